@@ -117,6 +117,7 @@ type Broker struct {
 	serving       atomic.Pointer[servedShards]
 	delivered     sessionstore.Origins // see HasIt
 	identity      string               // see Identify
+	arrivals      arrivals             // see needlessEcho
 
 	links     atomic.Int64 // connections, accepted by CONNECT or not
 	connected atomic.Int64

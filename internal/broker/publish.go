@@ -70,6 +70,9 @@ func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.Inbou
 		}
 		return nil
 	}
+	if p.m.Retain && w.b.needlessEcho(p.m) {
+		return c.acknowledge(w, packet, in.Ticket, session.Answer{})
+	}
 	var capture Capture
 	if w.queues != nil {
 		if capture, err = w.queues.Capture(p.m, &packet.Properties); err != nil {

@@ -43,7 +43,9 @@ func (p *Publication) publish() (receivers int, err error) {
 	if p.m.Retain {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
-		if err = p.retain(); err != nil {
+		err = p.retain()
+		p.w.b.arrivals.stored(p.m)
+		if err != nil {
 			p.w.Count(RetainedRefused, 1)
 			if p.answered && p.m.QoS > 0 {
 				return 0, err

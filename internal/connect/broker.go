@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -101,17 +102,17 @@ func (b *broker) put(m *outgoing, now int64) (taken bool, err error) {
 	}
 	if b.version == mqtt.V5 {
 		hops, back := 0, false
-		if bytes.Contains(m.props, []byte(viaProperty)) && b.p.DecodeForward(m.props) == nil {
+		if bytes.Contains(m.props, []byte(session.ViaProperty)) && b.p.DecodeForward(m.props) == nil {
 			hops, back = passed(b.p.User, b.there, b.w.c.set.self)
 		}
-		if back {
+		if back && (hops > 1 || !b.echoes(m)) {
 			return true, nil
 		}
 		if hops >= maxHops {
 			return false, fmt.Errorf("it came through %d brokers: they send it round and round", hops)
 		}
 		b.props = append(b.props[:0], m.props...)
-		b.props = mqtt.UserProperties(b.props).Append(viaProperty, b.w.c.set.self)
+		b.props = mqtt.UserProperties(b.props).Append(session.ViaProperty, b.w.c.set.self)
 	}
 	if size := mqtt.PublishSize(b.version, h, len(m.topic), len(b.props), len(m.payload)); size > b.most {
 		return false, fmt.Errorf("it has %d bytes as a packet, and the broker takes %d", size, b.most)
@@ -124,8 +125,17 @@ func (b *broker) put(m *outgoing, now int64) (taken bool, err error) {
 	return false, nil
 }
 
-// viaProperty is a user property with the identity of a broker that has sent the message on.
-const viaProperty = "millrace-via"
+// echoes tells whether a retained message that has come straight from the other broker goes back
+// there, so that both end with the same when two have crossed (broker/publish_echo.go). Of two
+// Millraces one does so. Where the connector fetches the topic, the other broker does.
+func (b *broker) echoes(m *outgoing) bool {
+	c := b.w.c
+	if via, _ := b.p.User.Get(session.ViaProperty); !m.retain || !b.named || string(via) != b.there || c.set.self < b.there {
+		return false
+	}
+	_, fetched := appendTopic(nil, c.receives, m.topic)
+	return !fetched
+}
 
 // maxHops is how many brokers a message may come through.
 const maxHops = 8
@@ -134,7 +144,7 @@ const maxHops = 8
 // two is among them: then it has the message.
 func passed(user mqtt.UserProperties, one, other string) (hops int, back bool) {
 	for key, value := range user.All() {
-		if string(key) == viaProperty {
+		if string(key) == session.ViaProperty {
 			hops++
 			back = back || string(value) == one || string(value) == other
 		}

@@ -25,6 +25,7 @@ type link struct {
 	room    int           // messages that may be without an answer
 	qos     byte          // the highest that it takes
 	there   string        // identity of the broker, see connector.dial
+	named   bool          // it has told that itself
 	keep    time.Duration // without a packet of ours that the broker bears
 	timeout time.Duration // for a write, and for the answer to a ping
 
@@ -91,7 +92,7 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *link, err e
 	// a broker that does not tell its identity gets one: it is what this connector leads to
 	l.there = c.set.self + "@" + c.Name
 	if id, ok := p.User.Get(session.IdentityProperty); ok {
-		l.there = brief(string(id))
+		l.there, l.named = brief(string(id)), true
 	}
 	switch {
 	case l.there == c.set.self:

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -209,10 +210,11 @@ func (r *relay) arrived(ctx context.Context, head mqtt.Header, body []byte) erro
 	if r.topic, fits = appendTopic(r.topic[:0], r.c.receives, p.Topic); !fits {
 		return r.taken(&p) // the session is older than the settings
 	}
-	if _, back := passed(p.Properties.User, r.c.set.self, ""); back {
-		return r.taken(&p) // it has come from here
+	// What has come from here is dropped. Of the echo of a retained message this broker decides.
+	if hops, back := passed(p.Properties.User, r.c.set.self, ""); back && (hops > 1 || !p.Retain) {
+		return r.taken(&p)
 	}
-	r.props = mqtt.UserProperties(p.Properties.AppendForward(r.props[:0])).Append(viaProperty, r.there.there)
+	r.props = mqtt.UserProperties(p.Properties.AppendForward(r.props[:0])).Append(session.ViaProperty, r.there.there)
 	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: p.Retain, PacketID: p.PacketID, Expiry: -1}
 	if p.Properties.Has.Contains(mqtt.PropMessageExpiry) {
 		h.Expiry = int64(p.Properties.MessageExpiry)

@@ -140,6 +140,10 @@ func (s *Session) resume() {
 // is told in CONNACK, where it has got to: so it sends nothing back that came from there.
 const IdentityProperty = "millrace-identity"
 
+// ViaProperty is a user property of a message, once for each broker that a connector has taken it
+// from, in that order: the beginning of its identity, or a name for one that tells none.
+const ViaProperty = "millrace-via"
+
 // Fill is Connack for a packet that is used again and again.
 func (a *Accept) Fill(ack *mqtt.Connack) {
 	ack.SessionPresent, ack.Code = a.SessionPresent, mqtt.Success
