@@ -23,7 +23,7 @@ settings; docs/connectors.md tells how.
 
 What waits is in the queue connector.NAME, and what the other side refused for good in connector.NAME.dlq: millrace queue shows, sends again
 and drops that.`,
-		Example: "  millrace connector list\n  millrace connector try cloud",
+		Example: "  millrace connector list\n  millrace connector test cloud",
 		Args:    takes(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
@@ -105,7 +105,7 @@ func behind(c *admin.ConnectorState) string {
 func connectorTryCommand() *cobra.Command {
 	var q queueCall
 	return q.run(&cobra.Command{
-		Use: "try CONNECTOR", Short: "Connect to the other side, and say how that went", Args: takes(1, 1), Example: "  millrace connector try cloud",
+		Use: "test CONNECTOR", Aliases: []string{"try"}, Short: "Connect to the other side, and say how that went", Args: takes(1, 1), Example: "  millrace connector test cloud",
 	}, func(args []string) error {
 		var a admin.Tried
 		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(connectorsPath, args[0], "try"), nil, &a); err != nil {
