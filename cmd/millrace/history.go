@@ -167,6 +167,9 @@ func (q *queueCall) print(list []admin.PastMessage) error {
 		if m.Payload != nil {
 			payload = *m.Payload
 		}
+		if m.Sparkplug != nil {
+			payload = m.Sparkplug.String()
+		}
 		var err error
 		switch q.output {
 		case "json":

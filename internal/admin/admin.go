@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/admin/web"
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/listener"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
@@ -51,6 +52,10 @@ type Options struct {
 	Retained Retained
 	// History finds what was published before.
 	History func(ctx context.Context, q *HistoryQuery) (Page[PastMessage], error)
+	// Tree gives the topics that the history knows, with what each had said last at a moment.
+	Tree func(ctx context.Context, q *history.TreeQuery) (*history.Tree, error)
+	// Enter gives a connection to the broker on which anything may be published, without a login.
+	Enter func() (net.Conn, error)
 	// Forget has nobody see any more what was published until now to topics that match.
 	Forget func(ctx context.Context, filter string) error
 	// RetainedAt gives all that was retained at a time, by topic; a zero one is now.

@@ -93,6 +93,7 @@ func newAPI(o Options, mux *http.ServeMux) *api {
 	a.ofClients()
 	a.ofRetained()
 	a.ofHistory()
+	a.ofTopics()
 	a.ofConnectors()
 	a.ofTraces()
 	a.ofGate()

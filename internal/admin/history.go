@@ -3,6 +3,9 @@ package admin
 import (
 	"context"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/sparkplug"
 )
 
 // PastMessage is a message that was published before.
@@ -15,6 +18,18 @@ type PastMessage struct {
 	Payload       *string     `json:"payload,omitempty" doc:"Or in base64, when it is no UTF-8."`
 	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
 	Properties    *Properties `json:"properties,omitempty"`
+
+	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"What the payload says, if it is one of Sparkplug B."`
+}
+
+// DescribePast gives a message of the history with its date, unless that is zero.
+func DescribePast(m *history.PastMessage, at time.Time) PastMessage {
+	a := PastMessage{Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain, Properties: PropertiesIn(m.Props)}
+	if !at.IsZero() {
+		a.Time = Date(at)
+	}
+	a.Payload, a.PayloadBase64 = PayloadOf(m.Payload)
+	return a
 }
 
 // HistoryQuery says which of them are wanted, of all nodes. A time that is zero is no bound.
@@ -64,5 +79,7 @@ func (a *api) past(ctx context.Context, in *struct {
 	if !in.Since.IsZero() && !in.Until.IsZero() && in.Until.Before(in.Since) {
 		return page, Invalid("parameter until: it is before since")
 	}
-	return a.History(ctx, &HistoryQuery{Filter: in.Filter, Since: in.Since, Until: in.Until, Newest: in.Order == "newest", After: in.After, Limit: in.Limit})
+	page, err = a.History(ctx, &HistoryQuery{Filter: in.Filter, Since: in.Since, Until: in.Until, Newest: in.Order == "newest", After: in.After, Limit: in.Limit})
+	a.decodeSparkplug(ctx, pointersTo(page.Items))
+	return page, err
 }

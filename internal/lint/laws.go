@@ -15,6 +15,7 @@ var order = []string{
 	"internal/broker",
 	"internal/queues",
 	"internal/history",
+	"internal/sparkplug",
 	"internal/replog",
 	"internal/sessionstore",
 	"internal/wal",

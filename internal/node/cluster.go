@@ -155,6 +155,7 @@ func (m *membership) listen(name string) (err error) {
 			return &list, nil
 		}),
 		cluster.Answer("History", m.answerHistory),
+		cluster.Answer("Tree", m.answerTree),
 		cluster.Answer("Retained", m.answerRetained))
 	if err != nil {
 		return err

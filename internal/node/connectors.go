@@ -48,7 +48,12 @@ func (c connectors) Sync(ctx context.Context, name string) (int, error) {
 // enterAsConnector gives a connector a connection to this node, by which it publishes what it
 // brings.
 func (n *Node) enterAsConnector(name string) (net.Conn, error) {
-	door := &broker.Listener{Name: connectorDoor(name)}
+	return n.enter(connectorDoor(name))
+}
+
+// enter gives a connection to this node that seems to come by a listener of that name.
+func (n *Node) enter(listener string) (net.Conn, error) {
+	door := &broker.Listener{Name: listener}
 	loops := n.poller.Loops()
 	return loops[rand.IntN(len(loops))].Connect(&net.UnixAddr{Name: door.Name, Net: "unix"}, func(c *netpoll.Conn) netpoll.Handler {
 		return n.broker.Accept(c, door)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/catalog"
@@ -23,6 +22,7 @@ import (
 type past struct {
 	*history.Recorder
 	archive   *history.Archive
+	topics    *history.TopicIndex
 	partition *queues.Partition
 	m         *membership
 }
@@ -59,6 +59,7 @@ func (n *Node) openHistory(h *config.PublishHistory) {
 			p.Store(&partition.Message{Payload: block}, n.poller.Clock().Now(), func(_ partition.Outcome, err error) { done(err) })
 		},
 	})}
+	n.past.topics = history.NewTopicIndex(blockLog{p})
 	n.broker.UseHistory(n.past)
 	n.store.member.history.Store(n.past)
 }
@@ -152,16 +153,21 @@ func (n *Node) forget(ctx context.Context, filter string) error {
 
 // find asks whichever node leads the log.
 func (p *past) find(ctx context.Context, q *history.Query) (*pastPage, error) {
+	return askLeader(ctx, p, "History", q, p.m.answerHistory)
+}
+
+// askLeader has the node that leads the log answer: another one by a method, or this one by own.
+func askLeader[A, Q any](ctx context.Context, p *past, method string, q *Q, own func(context.Context, *Q) (*A, error)) (*A, error) {
 	leader := p.partition.Leader()
 	if p.m.mesh != nil && leader != p.m.id.Node {
 		p.Flush(ctx)
 		for _, n := range p.m.queues.Load().Nodes() {
 			if n.Number == leader {
-				return askNode[pastPage](ctx, p.m, &n, "History", q, nil)
+				return askNode[A](ctx, p.m, &n, method, q, nil)
 			}
 		}
 	}
-	return p.m.answerHistory(ctx, q)
+	return own(ctx, q)
 }
 
 // history says in the words of the admin API what was published.
@@ -189,7 +195,7 @@ func (n *Node) history(ctx context.Context, in *admin.HistoryQuery) (page admin.
 	page.Items = make([]admin.PastMessage, len(found.List))
 	for i := range found.List {
 		m := &found.List[i]
-		page.Items[i] = describePast(m, clock.Date(m.Time))
+		page.Items[i] = admin.DescribePast(m, clock.Date(m.Time))
 		if found.More {
 			page.Next = fmt.Sprintf("%d.%d.%d", m.Time, m.Block, m.Index)
 		}
@@ -203,13 +209,4 @@ func parsePlace(text string) (at history.Place, err error) {
 		err = admin.Invalid("parameter after: %q is not what a page had as next", text)
 	}
 	return at, err
-}
-
-func describePast(m *history.PastMessage, at time.Time) admin.PastMessage {
-	a := admin.PastMessage{Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain, Properties: admin.PropertiesIn(m.Props)}
-	if !at.IsZero() {
-		a.Time = admin.Date(at)
-	}
-	a.Payload, a.PayloadBase64 = admin.PayloadOf(m.Payload)
-	return a
 }

@@ -12,7 +12,7 @@ import (
 type listenerLogins map[string]string
 
 func loginsOf(cfg *config.Config) listenerLogins {
-	all := listenerLogins{}
+	all := listenerLogins{adminDoor: ownLogin}
 	for name, l := range cfg.Listeners {
 		if l.Login != "auto" {
 			all[name] = l.Login
@@ -24,8 +24,11 @@ func loginsOf(cfg *config.Config) listenerLogins {
 	return all
 }
 
-// ownLogin is for connectors: it is this node that comes there.
+// ownLogin is for connectors and the admin API: it is this node that comes there.
 const ownLogin = "own"
+
+// adminDoor is the listener by which the admin API seems to publish. None has a dot in its name.
+const adminDoor = "admin.api"
 
 // unasked lets a client in whom nobody asks who it is, and tells whether it did.
 func (l listenerLogins) unasked(p *broker.Peer) bool {

@@ -29,7 +29,7 @@ func (t *pastTree) add(m *history.PastMessage, at time.Time) error {
 	}
 	t.topics[m.Topic] = nil
 	if len(m.Payload) > 0 { // else it was cleared
-		one := describePast(m, at)
+		one := admin.DescribePast(m, at)
 		t.topics[m.Topic] = &one
 	}
 	if t.bytes += len(m.Topic) + len(m.Payload); t.bytes > maxTree {

@@ -54,6 +54,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	o.Clients, o.Traces, o.Retained, o.Monitor = n.clients(), traces{n.broker, now}, retainedMessages{n.broker, now}, m
 	o.Gate, o.Connectors = accounts{n}, connectors{n}
 	o.Busiest, o.History, o.RetainedAt, o.Forget = n.busiest, n.history, n.retainedAt, n.forget
+	o.Tree, o.Enter = n.topicTree, func() (net.Conn, error) { return n.enter(adminDoor) }
 	o.Reload, o.Access = n.ReloadFiles, n.accessFiles
 	if m := n.store.member; m.mesh != nil {
 		o.Cluster, o.RemoveNode, o.CompareRetained = m.describe, m.remove, m.equal

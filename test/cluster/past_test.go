@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// remembers waits until a node tells of payloads, the oldest first.
+// remembers waits until a node tells of payloads, the oldest first, and has the last in its tree.
 func (c *nodes) remembers(ctx context.Context, node int, want string) {
 	c.t.Helper()
 	for {
@@ -21,11 +21,15 @@ func (c *nodes) remembers(ctx context.Context, node int, want string) {
 		for _, m := range page.Items {
 			got = append(got, *m.Payload)
 		}
+		var tree admin.TopicTree
 		if err == nil && strings.Join(got, " ") == want {
+			err = get(ctx, "http://"+c.admin[node]+"/api/v1/history/topics?under=past/", &tree)
+		}
+		if len(tree.Items) == 1 && tree.Items[0].Message != nil && *tree.Items[0].Message.Payload == got[len(got)-1] {
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("node %d remembers %q, want %q: %v", node, got, want, err)
+			c.t.Fatalf("node %d remembers %q, want %q; its tree is %+v: %v", node, got, want, tree, err)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}

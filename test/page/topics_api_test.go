@@ -1,0 +1,137 @@
+package page
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/client"
+)
+
+const remembering = "history.enabled=true"
+
+// read asks the admin API for an answer of a type.
+func read[T any](s *server, path string) (answer T) {
+	s.t.Helper()
+	text, err := json.Marshal(s.asks("GET", path, ""))
+	if err == nil {
+		err = json.Unmarshal(text, &answer)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return answer
+}
+
+// says publishes, and gives the time of the message once the history has it and the node's clock
+// has gone on: what is published next is later.
+func (s *server) says(topic, payload string) string {
+	s.t.Helper()
+	s.asks("POST", "messages", fmt.Sprintf(`{"topic": %q, "payload_base64": %q}`, topic, base64.StdEncoding.EncodeToString([]byte(payload))))
+	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		list := read[admin.Page[admin.PastMessage]](s, "history/messages?order=newest&limit=1&filter="+url.QueryEscape(topic)).Items
+		if len(list) == 0 || read[admin.Overview](s, "overview").Now <= list[0].Time {
+			continue
+		}
+		if m := list[0]; string(m.PayloadBase64) == payload || m.Payload != nil && *m.Payload == payload {
+			return m.Time
+		}
+	}
+	s.t.Fatalf("the history does not have %s of %s", payload, topic)
+	return ""
+}
+
+// sparkplugBirth declares the alias 7 as an Int16 with a name of four letters, and the value -4.
+func sparkplugBirth(name string) string {
+	return "\x12\x22\x0a\x04" + name + unhex("100720024a100a07656e67556e69741205080c42014350fcffffff0f")
+}
+
+// sparkplugData has the alias 7 and the bits of a negative number, from -128 on, and no more.
+func sparkplugData(n int8) string {
+	return "\x12\x08\x10\x07\x50" + string([]byte{byte(n)}) + "\xff\xff\xff\x0f"
+}
+
+func unhex(text string) string {
+	b, _ := hex.DecodeString(text)
+	return string(b)
+}
+
+// An alias means what the birth certificate before it says, also when the device is born anew.
+func TestAliasesHaveTheirNames(t *testing.T) {
+	s := start(t, remembering)
+	const birth, data = "spBv1.0/hall/DBIRTH/gate/boiler", "spBv1.0/hall/DDATA/gate/boiler"
+	s.says(data, sparkplugData(-1))
+	s.says(birth, sparkplugBirth("Heat"))
+	then := s.says(data, sparkplugData(-2))
+	s.says(birth, sparkplugBirth("Flow"))
+	s.says(data, sparkplugData(-3))
+	var got []string
+	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter="+data).Items {
+		got = append(got, m.Sparkplug.String())
+	}
+	for _, b := range read[admin.TopicTree](s, "history/topics?at="+then).Items {
+		got = append(got, b.Message.Sparkplug.String())
+	}
+	if want := "alias 7=4294967295, Heat=-2, Flow=-3, Heat=-4, Heat=-2"; strings.Join(got, ", ") != want {
+		t.Errorf("%q, want %s", got, want)
+	}
+}
+
+// The role decides who publishes by the API, whatever the rules say of clients.
+func TestPublishByTheAPI(t *testing.T) {
+	rules := filepath.Join(t.TempDir(), "rules.yaml")
+	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s := start(t, "access.rules="+rules, "admin.token=all", "admin.operator_token=help", "admin.viewer_token=look")
+	lamp := s.connects("lamp")
+	if err := lamp.SubscribeTo(t.Context(), 2, "#"); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		token, body string
+		status      int
+	}{
+		{"look", `{"topic": "plant/config", "payload": "no"}`, 403},
+		{"help", `{"topic": "plant/+"}`, 400},
+		{"help", `{"topic": "$SYS/broker/version", "qos": 0}`, 400},
+		{"help", `{"topic": "a", "qos": 3}`, 400},
+		{"help", `{"topic": "a", "properties": {"response_topic": "a/#"}}`, 400},
+		{"help", `{"topic": "plant/config", "payload": "yes", "qos": 2, "properties": {"content_type": "text/plain"}}`, 204},
+	} {
+		r, _ := http.NewRequestWithContext(t.Context(), "POST", s.url+"/api/v1/messages", strings.NewReader(c.body))
+		r.Header.Set("Authorization", "Bearer "+c.token)
+		answer, err := http.DefaultClient.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _ = answer.Body.Close(); answer.StatusCode != c.status {
+			t.Fatalf("%s: %s, want %d", c.body, answer.Status, c.status)
+		}
+	}
+	if got := s.received(lamp); got != "plant/config yes qos 2 text/plain" {
+		t.Error(got)
+	}
+}
+
+// received gives the next message of a client in words.
+func (s *server) received(c *client.Client) string {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	defer cancel()
+	m, err := c.Receive(ctx)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return strings.TrimSpace(fmt.Sprintf("%s %s qos %d %s", m.Topic, m.Payload, m.QoS, m.Properties.ContentType))
+}
