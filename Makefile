@@ -149,7 +149,7 @@ chaos: build ## kill, pause and restart nodes under load for HOURS
 
 MESSAGES ?= 10000000
 bridge-proof: build ## MESSAGES messages go to another broker and come from one, while nodes on both sides are killed and the link is cut: docs/benchmarks/connectors.txt
-	$(BIN) verify --connectors --messages $(MESSAGES) > bin/connectors.txt; status=$$?; sed -n '/^MESSAGES/,$$p' bin/connectors.txt | tee docs/benchmarks/connectors.txt; exit $$status
+	$(BIN) verify --connectors --messages $(MESSAGES) --rate 20000 --rest 3s > bin/connectors.txt; status=$$?; sed -n '/^MESSAGES/,$$p' bin/connectors.txt | tee docs/benchmarks/connectors.txt; exit $$status
 
 CUTS ?= -1
 powerloss: ## cut the power in every write of a workload through a whole node (CUTS=24: in so many of them)

@@ -57,6 +57,7 @@ func StartBridge(ctx context.Context, program string, rate int, seed uint64) (b 
 	load := func(way string, from, to *Cluster) *Load {
 		return StartLoad(context.WithoutCancel(ctx), LoadOptions{
 			Dial: from.Dial, Nodes: len(from.Nodes), Queue: "verify", Rate: rate / 2, Bridged: way, Far: to.Dial, FarNodes: len(to.Nodes),
+			Burst: min(rate/200, 200), // so that a fault finds many on their way
 		})
 	}
 	b.Out = load("out", b.Near, b.Far)

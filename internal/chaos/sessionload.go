@@ -31,6 +31,9 @@ type sessionLoad struct {
 
 const (
 	boxes = 6
+	// maxBacklog is how far writers of bursts get ahead of readers. Else most messages would travel
+	// when the faults are over.
+	maxBacklog = 50_000
 	// A reader stays and is away for so long at most.
 	stayTime, awayTime = 20 * time.Second, 5 * time.Second
 )
@@ -84,13 +87,17 @@ func (m *sessionLoad) finish(ctx context.Context) {
 	}
 }
 
-// write sends the messages of a lane, each when the one before it was acknowledged.
+// write sends the messages of a lane, each burst when the one before it was acknowledged.
 func (m *sessionLoad) write(c *connection, box int) {
 	w := &writer{load: m, c: c, lane: m.newLane(), box: box}
 	m.mu.Lock()
 	m.boxes[box].lanes = append(m.boxes[box].lanes, w.lane)
 	m.mu.Unlock()
-	for due := time.Now(); m.load.wait(&due, boxes*m.load.o.Nodes) && w.send(); {
+	burst := max(1, m.load.o.Burst)
+	for due := time.Now(); m.load.wait(&due, burst*boxes*m.load.o.Nodes) && w.send(burst); {
+		for c := m.Counts(); burst > 1 && c.Acknowledged-c.Delivered > maxBacklog && m.load.publishing.Err() == nil; c = m.Counts() {
+			m.load.pause(lateSend)
+		}
 	}
 	c.lost(w.conn)
 }
@@ -103,31 +110,34 @@ type writer struct {
 	via  uint8          // counts the connections
 	lane int
 	box  int
+	last int // the number of its newest message
 }
 
-// send sends the next message until it was acknowledged; false: the load has ended before.
-func (w *writer) send() bool {
+// exchange is a message that has no answer yet.
+type exchange struct {
+	number   int
+	packet   mqtt.Publish
+	released bool
+	token    *client.Token // of the latest connection; nil: it was not sent by that
+}
+
+// send sends the next messages until they were acknowledged; false: the load has ended before.
+func (w *writer) send(burst int) bool {
 	m, l := w.load, w.load.load
-	number := m.next(w.lane)
-	p := &mqtt.Publish{Topic: []byte(m.topic(w.box)), Payload: []byte(nameOf(w.lane, number)), QoS: m.qos}
-	released := false
+	open := make([]*exchange, burst)
+	for i := range open {
+		w.last = m.next(w.lane)
+		open[i] = &exchange{number: w.last, packet: mqtt.Publish{Topic: []byte(m.topic(w.box)), Payload: []byte(nameOf(w.lane, w.last)), QoS: m.qos}}
+	}
 	for l.consuming.Err() == nil {
-		conn, err := w.c.get(l.consuming)
-		if err == nil {
+		if conn, err := w.c.get(l.consuming); err == nil {
 			if conn != w.conn {
 				m.recognized(conn, w.conn == nil)
 				w.conn = conn
 				w.via++
 			}
-			m.publishedBy(w.lane, number, w.via)
-			sent := time.Now()
-			if err = w.try(p, &released); err == nil {
-				m.acknowledged(w.lane, number, w.box, 0, sent)
+			if open = w.try(open); len(open) == 0 {
 				return true
-			}
-			if failed := new(client.Failed); errors.As(err, &failed) {
-				m.refused(failed.Error())
-				p.PacketID, released = 0, false // that ended the exchange
 			}
 		}
 		l.pause(retryTime)
@@ -143,25 +153,52 @@ func (m *sessionLoad) publishedBy(lane, number int, via uint8) {
 	m.lanes[lane].messages[number].via = via
 }
 
-// try sends a message once, or goes on where the connection before left it.
-func (w *writer) try(p *mqtt.Publish, released *bool) error {
-	limit, cancel := context.WithTimeout(w.load.load.consuming, answerTime)
+// try sends messages once, or goes on where the connection before left them, and gives those that
+// are to be sent again.
+func (w *writer) try(open []*exchange) (left []*exchange) {
+	m, sent := w.load, time.Now()
+	limit, cancel := context.WithTimeout(m.load.consuming, answerTime)
 	defer cancel()
-	var token *client.Token
 	var err error
-	if p.PacketID == 0 {
-		token, err = w.conn.Start(limit, p)
-	} else {
-		token, err = w.conn.Resume(limit, p, *released)
+	for _, x := range open {
+		if x.token = nil; err != nil {
+			continue
+		}
+		m.publishedBy(w.lane, x.number, w.via)
+		if x.packet.PacketID == 0 {
+			x.token, err = w.conn.Start(limit, &x.packet)
+		} else {
+			x.token, err = w.conn.Resume(limit, &x.packet, x.released)
+		}
 	}
-	if err == nil {
-		err = token.Wait(limit)
+	for _, x := range open {
+		switch err := w.answer(limit, x); {
+		case err == nil:
+			m.acknowledged(w.lane, x.number, w.box, 0, sent)
+		case !errors.As(err, new(*client.Failed)):
+			left = append(left, x)
+		default:
+			m.refused(err.Error())
+			x.packet.PacketID, x.released = 0, false // that ended the exchange
+			if x.number == w.last {
+				left = append(left, x) // another one would come behind later ones
+			}
+		}
 	}
-	if failed := new(client.Failed); err != nil && !errors.As(err, &failed) {
+	return left
+}
+
+// answer waits for that to a message, and ends a connection that gives none.
+func (w *writer) answer(ctx context.Context, x *exchange) error {
+	err := errors.New("it was not sent")
+	if x.token != nil {
+		err = x.token.Wait(ctx)
+	}
+	if err != nil && !errors.As(err, new(*client.Failed)) {
 		w.c.lost(w.conn)
-		if token != nil {
-			<-token.Done() // the connection is closed
-			*released = token.Released()
+		if x.token != nil {
+			<-x.token.Done() // the connection is closed
+			x.released = x.token.Released()
 		}
 	}
 	return err
