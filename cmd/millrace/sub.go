@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"slices"
 	"strconv"
@@ -36,9 +37,11 @@ type subCall struct {
 	reconnect         bool
 	properties        []string
 	code              uint8
+	since             moment
 
 	write      func(p *mqtt.Publish) error
-	subscribed bool // once at least
+	notes      io.Writer // is told of gaps in the past
+	subscribed bool      // once at least
 	seen       int
 }
 
@@ -51,9 +54,13 @@ func subCommand() *cobra.Command {
 		Long: `Subscribe to one or more topic filters and print the messages that arrive, a line each, until
 interrupted. A lost connection is made again. A message is acknowledged when it is printed.
 
+With --since it begins in the past, and says on standard error if something of it may be missing. After a lost
+connection it goes back to shortly before the last message, so that some may be printed twice.
+
 --format takes: ` + formatHelp,
 		Example: `  millrace sub '#'
   millrace sub -t -q 1 'readings/+' 'alerts/#'
+  millrace sub --since 10m 'sensors/#'                       # what was, and then what comes
   millrace sub -n 1 config/lamp                              # one message, then end
   millrace sub -g workers -q 1 jobs                          # shares them with other members of the group
   millrace sub -g workers '$queue/orders'                    # consumes from a durable queue
@@ -73,6 +80,7 @@ interrupted. A lost connection is made again. A message is acknowledged when it 
 	f.StringVarP(&o.format, "format", "F", "", "print each message in this `layout`, see above")
 	f.IntVarP(&o.count, "count", "n", 0, "end after so many messages; 0: never")
 	spanVar(f, &o.lasting, "for", "W", 0, "end after so much time; 0: never")
+	f.Var(&o.since, "since", "begin in the past (5.0): "+momentHelp)
 	f.BoolVar(&o.untilNow, "until-now", false, "read what a queue or stream has, and end: at the first message stored later, or when none came for 2s (5.0)")
 	f.BoolVar(&o.reconnect, "reconnect", true, "connect again when the connection is lost")
 	f.BoolVarP(&o.noRetained, "no-retained", "R", false, "leave out what was retained before")
@@ -107,6 +115,7 @@ func (o *subCall) run(c *cobra.Command, filters []string) error {
 	if o.write, err = o.writer(out); err != nil {
 		return err
 	}
+	o.notes = c.ErrOrStderr()
 	ctx, stop := interruptible(c)
 	defer stop()
 	if o.lasting > 0 {
@@ -132,9 +141,12 @@ func (o *subCall) subscribe(filters []string) (*mqtt.Subscribe, error) {
 		return nil, fmt.Errorf("--subscription-id %d: accepted is 1 to 268435455", o.id)
 	}
 	if o.protocol() == mqtt.V311 {
-		if err := o.refuse("until-now", "no-local", "retain-as-published", "retain-handling", "subscription-id", "user-property", "reason-code"); err != nil {
+		if err := o.refuse("since", "until-now", "no-local", "retain-as-published", "retain-handling", "subscription-id", "user-property", "reason-code"); err != nil {
 			return nil, err
 		}
+	}
+	if !o.since.IsZero() && (o.noRetained || o.group != "") {
+		return nil, errors.New("--since goes with neither --no-retained nor --group")
 	}
 	s := new(mqtt.Subscribe)
 	if o.id > 0 {
@@ -244,7 +256,7 @@ func storedAfter(p *mqtt.Publish, moment time.Time) bool {
 // connection is lost.
 func (o *subCall) receive(ctx context.Context, conn *client.Client, s *mqtt.Subscribe, out *bufio.Writer) error {
 	limit, cancel := context.WithTimeout(ctx, o.timeout)
-	err := conn.SubscribeAll(limit, s)
+	err := conn.SubscribeAll(limit, o.rewound(s))
 	cancel()
 	if err != nil {
 		return err
@@ -259,7 +271,8 @@ func (o *subCall) receive(ctx context.Context, conn *client.Client, s *mqtt.Subs
 		if err != nil {
 			return err
 		}
-		if !o.noRetained || !p.Retain || o.retainAsPublished {
+		if !o.tellsOfGap(p) && (!o.noRetained || !p.Retain || o.retainAsPublished) {
+			o.advance(p)
 			if err := errors.Join(o.write(p), out.Flush()); err != nil {
 				return &output{err}
 			}

@@ -178,3 +178,17 @@ func (r *Rights) Receive(topic []byte) bool {
 	v := r.view()
 	return v == nil || v.Receive(topic).Allowed
 }
+
+// Rewind checks the filter of a subscription that begins in the past (broker.PastRights).
+func (r *Rights) Rewind(filter string) error {
+	if v := r.view(); v != nil {
+		return v.answer(v.Rewind(filter))
+	}
+	return nil
+}
+
+// ReceivePast tells whether a message from before its subscription may be given to the client.
+func (r *Rights) ReceivePast(topic []byte) bool {
+	v := r.view()
+	return v == nil || v.ReceivePast(topic).Allowed
+}

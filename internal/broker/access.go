@@ -43,6 +43,15 @@ type Rights interface {
 	Receive(topic []byte) bool
 }
 
+// PastRights are Rights that may let a client have what was published before it subscribed. With
+// other Rights no subscription begins in the past. They are asked as Rights are, and beside them.
+type PastRights interface {
+	// Rewind checks the filter of a subscription that begins in the past.
+	Rewind(filter string) error
+	// ReceivePast tells whether the client may be given a message of the past, by its topic.
+	ReceivePast(topic []byte) bool
+}
+
 // AuthorAccess is an Access that can judge later who has published something: whoever subscribes is
 // given a retained message only if its author might still publish it.
 type AuthorAccess interface {

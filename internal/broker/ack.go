@@ -64,7 +64,7 @@ func (c *Connection) settle(w *Worker, a *mqtt.Ack) (settled session.Settled, er
 }
 
 // pump sends what waits in the session, as far as the client's window and its connection take
-// it, and then goes on with retained messages.
+// it, and then goes on with the past and with retained messages.
 func (c *Connection) pump(w *Worker) {
 	client := c.client
 	now := w.turn.Now()
@@ -78,6 +78,9 @@ func (c *Connection) pump(w *Worker) {
 	}
 	if g := client.Consumers(); g != nil {
 		g.Room(w)
+	}
+	if len(client.has().rewinding) > 0 {
+		client.catchUp(w)
 	}
 	if client.durable != nil {
 		w.MarkDirty()

@@ -123,6 +123,28 @@ func (c *Client) mayHave(reach session.AllowedPart, topic []byte) bool {
 	return reach == session.ReachSome && (granted == nil || granted.Receive(topic))
 }
 
+// mayRewind checks the filter of a subscription that begins in the past. The caller holds c.mu.
+func (c *Client) mayRewind(filter string) error {
+	switch granted := c.has().granted.(type) {
+	case nil:
+		return nil
+	case PastRights:
+		if err := granted.Rewind(filter); err != nil {
+			return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the past takes a right of its own (allow: history): " + detail(err)}
+		}
+		return nil
+	}
+	return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client's rights say nothing of the past"}
+}
+
+// mayHavePast tells whether a message of the past may be given to a client: it may have those of
+// now, and the past too. The caller holds c.mu.
+func (c *Client) mayHavePast(s *subscription, topic []byte) bool {
+	granted := c.has().granted
+	past, ok := granted.(PastRights)
+	return (granted == nil || ok && past.ReceivePast(topic)) && (s.Reach == session.ReachAll || c.mayHave(s.Reach, topic))
+}
+
 // mayGive tells whether the message on its way may be given to a member of a shared group.
 func (p *Publication) mayGive(s *subscription) bool {
 	if !p.w.b.limited.Load() {
@@ -160,7 +182,7 @@ func (w *Worker) grant(c *Client, r Rights) (left []session.ReturnedMessage) {
 			left = append(left, lessor.Review()...)
 			continue
 		}
-		filter := s.Filter
+		filter := routed(s.Filter)
 		if from, shared := sharedSource(s); shared {
 			filter = from.filter
 		}
@@ -182,7 +204,7 @@ func (w *Worker) withhold(c *Client, r Rights) {
 	if r == nil && w.b.historian == nil {
 		return
 	}
-	if c.sess.Withhold(func(m *message.Message) bool { return (r == nil || r.Receive(m.Topic)) && w.b.stands(m) }) > 0 {
+	if c.sess.Withhold(func(m *message.Message) bool { return (r == nil || r.Receive(published(m.Topic))) && w.b.stands(m) }) > 0 {
 		w.MarkDirty()
 	}
 }

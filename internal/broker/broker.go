@@ -100,8 +100,8 @@ type Broker struct {
 	clock    *clock.Clock
 	expiry   *clock.Timer[*Client] // of sessions and wills, in time awake
 	seed     maphash.Seed
-	queues   Queues   // nil: there are none
-	history  Recorder // nil: what was published is not remembered
+	queues   Queues // nil: there are none
+	past     past
 	// historian is Access, if it is one.
 	historian  AuthorAccess
 	peers      Peers // nil: the node is alone
@@ -157,6 +157,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 		retained: retained.New(o.Retained), refusals: newRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
 	b.historian, _ = o.Access.(AuthorAccess)
+	b.past.ctx, b.past.end = context.WithCancel(context.Background())
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
 	b.limits.Store(&o.Limits)
@@ -213,6 +214,7 @@ func (b *Broker) Accept(c *netpoll.Conn, ln *Listener) netpoll.Handler {
 // done, and ends the broker's own work. Sessions are not ended by it.
 func (b *Broker) Stop(ctx context.Context) error {
 	b.closing.Store(true)
+	b.past.end()
 	b.clients.each(b.dismiss)
 	for _, l := range b.loops {
 		l.Post((*announceStop)(b))

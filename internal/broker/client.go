@@ -71,6 +71,8 @@ type rareFields struct {
 	replay *replay
 	// news is nil unless there is a replay.
 	news *sentMeanwhile
+	// rewinding are the subscriptions that have not caught up; it is the first one's turn.
+	rewinding []*rewind
 }
 
 var noRareFields rareFields

@@ -189,7 +189,7 @@ func subscribes(s *session.Session, q *ClientQuery) bool {
 
 // reaches tells whether a subscription with a filter is for messages of a topic.
 func reaches(filter, name string) bool {
-	_, rest, _, err := topic.ParseShared(filter)
+	_, rest, _, err := topic.ParseShared(routed(filter))
 	return err == nil && topic.Match([]byte(rest), []byte(name))
 }
 

@@ -117,7 +117,7 @@ func memoryUseOf(c *Client) memoryUse {
 	waiting, inflight := c.sess.Footprint()
 	if l := c.link; l != nil {
 		filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
-		h.parts = [5]int{l.conn.Backlog(), l.conn.Unused(), inflight, waiting, filters}
+		h.parts = [5]int{l.conn.Backlog() + c.rewindBytes(), l.conn.Unused(), inflight, waiting, filters}
 	} else {
 		h.parts[3] = waiting // the rest must stay while the client is away
 	}

@@ -297,6 +297,10 @@ func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
 	subs := n.Subscriptions[:0]
 	for _, s := range n.Subscriptions {
 		s.Owner = c
+		if r.b.restoreRewind(s) {
+			subs = append(subs, s)
+			continue
+		}
 		if group, ok := sourceName(s.More); ok {
 			if r.b.queues != nil && r.b.queues.Restore(c, s, group) {
 				subs = append(subs, s)

@@ -89,8 +89,9 @@ func (b *Broker) ClearRetained(ctx context.Context, filter string, most int) (cl
 				var m message.Message
 				if found[i].Lend(0, &m) { // expired ones too
 					empty := &message.Message{Topic: slices.Clone(m.Topic), Retain: true}
-					if _, err := w.Begin(empty).publish(); err == nil {
-						w.remember("", empty)
+					w.stamp(empty)
+					if receivers, err := w.Begin(empty).publish(); err == nil {
+						w.remember("", empty, receivers)
 						cleared++
 					}
 				}

@@ -321,6 +321,7 @@ type PeerDelivery struct {
 	Version uint64 // it is to be retained, see Peers.Retain; 0: it is not
 	// Origin is where it is in an outbox, from which it may come again; Seq 0: in none.
 	Origin sessionstore.Origin
+	Stamp  message.Stamp // of the message
 }
 
 // PeerOutcome is what has become of a message of another node. The zero value: all have it.
@@ -340,6 +341,7 @@ type NoMember struct {
 // durable sessions have it on disk, or nobody knows whether they do, by any goroutine; waits is
 // false if there is nothing to wait for, and then it is not called.
 func (a *PeerReceiver) Deliver(m *message.Message, to *PeerDelivery, then func(PeerOutcome)) (o PeerOutcome, waits bool) {
+	m.Stamp = to.Stamp
 	p := a.w.Begin(m)
 	p.waits, p.seeks, p.shards, p.durableOnly = m.QoS > 0, to.Seeks, to.Shards, !to.Clean
 	if to.Origin.Seq != 0 {

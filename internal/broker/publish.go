@@ -102,6 +102,7 @@ func (c *Connection) received(w *Worker, packet *mqtt.Publish) *Publication {
 	m := &w.inbound
 	m.Topic, m.Payload, m.QoS, m.Retain = packet.Topic, packet.Payload, packet.QoS, packet.Retain
 	m.Sender, m.Expires, m.Props, m.Author = c.client.sess.Sender(), 0, nil, ""
+	w.stamp(m)
 	if m.Retain || m.QoS > 0 { // it may outlast his right to publish it
 		m.Author = c.client.author(w.b, c)
 		w.b.anonymize(m)
@@ -128,7 +129,7 @@ func (c *Connection) accept(p *Publication, id uint16) session.Answer {
 	}
 	n, err := c.publishOnce(p, id)
 	if err == nil || m.QoS == 0 {
-		w.remember(c.client.id(), m)
+		w.remember(c.client.id(), m, n)
 	}
 	switch {
 	case err != nil:

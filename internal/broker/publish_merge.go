@@ -49,6 +49,9 @@ func (g *merger) add(s *subscription) bool {
 	switch {
 	case s.NoLocal && g.client.sess.Sender() == g.sender:
 		return true
+	case rewindOf(s) != nil: // it has messages of its own, at times of its own
+		g.list = append(g.list, matchedClient{one: s, count: 1})
+		return true
 	case g.at < 0:
 		g.at = len(g.list)
 		g.index[g.client] = g.at

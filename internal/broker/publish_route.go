@@ -379,6 +379,10 @@ func (p *Publication) deliverToClient(s *subscription) {
 		}
 		w.MarkDirty()
 	}
+	if r := rewindOf(s); r != nil {
+		r.arrive(w, p.m)
+		return
+	}
 	d := c.sess.Deliver(w.turn.Now(), p.m, &s.SubOptions, w.Ready(c))
 	if kept != nil {
 		kept.waiter, kept.place, kept.blob = nil, nil, nil

@@ -100,23 +100,6 @@ func (b *Broker) UseQueues(q Queues) { b.queues = q }
 // session.IdentityProperty. Before Start.
 func (b *Broker) Identify(id string) { b.identity = id }
 
-// Recorder is the port to what remembers messages (package history).
-type Recorder interface {
-	// Add copies a message that a client published, on a loop by its index. It waits for nothing.
-	Add(loop int, now int64, client string, m *message.Message)
-}
-
-// UseHistory has messages remembered, before there are any.
-func (b *Broker) UseHistory(h Recorder) { b.history = h }
-
-// remember is for each message that somebody publishes to ordinary topics: once, on the node where
-// he does.
-func (w *Worker) remember(client string, m *message.Message) {
-	if h := w.b.history; h != nil {
-		h.Add(w.index, w.turn.Now(), client, m)
-	}
-}
-
 var queuePrefix = []byte(queues.Prefix)
 
 // ofQueue tells whether a topic names a queue, and what is published to it is for that queue alone.

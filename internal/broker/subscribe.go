@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"log/slog"
 	"slices"
 
@@ -32,7 +33,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			ack.Codes = append(ack.Codes, mqtt.UnspecifiedError)
 			continue
 		}
-		code, err := c.subscribe(w, c.client.NewSubscription(p, &p.Subscriptions[i]))
+		code, err := c.subscribe(w, c.client.NewSubscription(p, &p.Subscriptions[i]), p.Properties.User)
 		if err != nil {
 			return err
 		}
@@ -75,8 +76,11 @@ func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *sessi
 
 // subscribe makes one subscription, or changes it where the client has it already. An error
 // ends the connection.
-func (c *Connection) subscribe(w *Worker, s *subscription) (mqtt.ReasonCode, error) {
-	group, rest, err := c.checkFilter(s.Filter)
+func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserProperties) (mqtt.ReasonCode, error) {
+	group, rest, err := c.checkFilter(routed(s.Filter))
+	if err == nil {
+		err = w.askedSince(s, wishes)
+	}
 	if err != nil {
 		return c.RefuseFilter(w, s, err), nil
 	}
@@ -89,7 +93,10 @@ func (c *Connection) subscribe(w *Worker, s *subscription) (mqtt.ReasonCode, err
 		client.mu.Unlock()
 		return mqtt.UnspecifiedError, nil
 	}
-	if s.Reach, err = w.reach(client, rest, s.QoS); err != nil {
+	if s.Reach, err = w.reach(client, rest, s.QoS); err == nil && rewindOf(s) != nil {
+		err = client.mayRewind(rest)
+	}
+	if err != nil {
 		client.mu.Unlock()
 		return c.RefuseFilter(w, s, err), nil
 	}
@@ -104,15 +111,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription) (mqtt.ReasonCode, err
 	}
 	code, old, err := client.sess.Subscribe(s)
 	if err == nil && !code.IsError() {
-		if old == nil {
-			w.b.addRoute(s)
-		} else { // it keeps its place in the router, with new options
-			w.b.router.Touch(old.Filter)
-		}
-		if s.WantsRetained(old != nil) && w.b.mayBeRetained(s.Filter) {
-			client.owe(w.b, s)
-		}
-		client.Subscribed(w, s, "")
+		client.beginSubscription(w, s, old)
 	}
 	client.mu.Unlock()
 	if err != nil || code.IsError() {
@@ -120,6 +119,26 @@ func (c *Connection) subscribe(w *Worker, s *subscription) (mqtt.ReasonCode, err
 	}
 	w.Count(Subscribes, 1)
 	return code, nil
+}
+
+// beginSubscription has messages come to a subscription that the session has taken, or whose
+// options an old one has now. The caller holds c.mu.
+func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
+	if old == nil {
+		w.b.addRoute(s)
+	} else { // it keeps its place in the router, with new options
+		w.b.router.Touch(routed(old.Filter))
+		c.endRewind(old)
+	}
+	r := rewindOf(s)
+	switch {
+	case r != nil:
+		c.forgive(s.Filter)
+		r.begin(cmp.Or(old, s))
+	case s.WantsRetained(old != nil) && w.b.mayBeRetained(s.Filter):
+		c.owe(w.b, s)
+	}
+	c.Subscribed(w, s, r.bookmark())
 }
 
 // RefuseFilter gives the code for a filter that is refused, and says so in the log.
@@ -164,7 +183,7 @@ func (b *Broker) addRoute(s *subscription) {
 	if from, ok := sharedSource(s); ok {
 		b.router.SubscribeShared(from.group, from.filter, s)
 	} else {
-		b.router.Subscribe(s.Filter, s)
+		b.router.Subscribe(routed(s.Filter), s)
 	}
 	b.tellPeers(s)
 }
@@ -188,7 +207,7 @@ func (b *Broker) tellOf(s *subscription, shard uint8, by int) {
 	if s.Shared() && shard != sessionstore.Shards {
 		b.peers.Subscribed(sessionstore.Shards, s.Filter, by)
 	}
-	b.peers.Subscribed(int(shard), s.Filter, by)
+	b.peers.Subscribed(int(shard), routed(s.Filter), by)
 }
 
 // removeRoute makes the router forget it. The caller holds the client's mutex.
@@ -201,7 +220,8 @@ func (b *Broker) removeRoute(s *subscription) {
 		from.left = true
 		found = b.router.UnsubscribeShared(from.group, from.filter, s)
 	} else {
-		found = b.router.Unsubscribe(s.Filter, s)
+		found = b.router.Unsubscribe(routed(s.Filter), s)
+		owner(s).endRewind(s)
 	}
 	if found && b.peers != nil {
 		b.tellOf(s, s.Shard, -1)

@@ -44,7 +44,8 @@ func willOf(will *session.Will, now int64, c *Client, guarded uint64) *message.M
 // countWill counts and remembers a will that is about to be published.
 func (w *Worker) countWill(client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
-	w.remember(client, m)
+	w.stamp(m)
+	w.remember(client, m, -1)
 	w.b.anonymize(m)
 }
 

@@ -16,13 +16,17 @@ import (
 // Versions of the protocol between nodes that this program speaks.
 const (
 	oldestProtocol = 3
-	newestProtocol = 6 // see ResumeProtocol
+	newestProtocol = 7 // see StampProtocol
 	logEndProtocol = 4 // knows frameLogEnd
 )
 
 // ResumeProtocol is the first version in which ordinary messages outlive the link that they went
 // on, and are answered for one by one.
 const ResumeProtocol = 6
+
+// StampProtocol is the first version in which an ordinary message says where and when it was
+// published.
+const StampProtocol = 7
 
 // detourProtocol is the first version that takes connections on to a third node, and knows who
 // knocks.

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 
@@ -36,6 +38,16 @@ type Query struct {
 	Limit        int   // messages at most
 	After        Place // the last one of the page before; zero: this is the first page
 	Forgotten    []Forgotten
+	Exclude      []string // as Options have it
+	// Cut asks for the gaps too, and that the log has all that the nodes had then.
+	Cut *Cut
+}
+
+// Page is the answer to a Query.
+type Page struct {
+	List []PastMessage
+	More bool // there may be more
+	Gaps []Gap
 }
 
 // Forgotten are messages that nobody is to see any more: those of topics that match, from before a
@@ -87,21 +99,41 @@ func NewArchive(log BlockLog) *Archive {
 	return a
 }
 
-// Find gives a page of messages, and whether there may be more.
-func (a *Archive) Find(ctx context.Context, q *Query) (list []PastMessage, more bool, err error) {
-	p := page{q: q}
-	since, until := q.Since, q.Until
-	if q.After != (Place{}) && q.Newest {
-		until = q.After.Time
-	} else if q.After != (Place{}) {
-		since = q.After.Time
+// errBehind: the replica that was asked does not lead any more, or not yet.
+var errBehind = errors.New("history: the log here lacks what was stored last")
+
+// Find gives a page of messages.
+func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
+	if q.Cut != nil && a.log.From(math.MaxInt64) < q.Cut.End {
+		return nil, errBehind
 	}
-	for lo, hi := a.log.From(since), a.log.From(until+late); lo < hi; {
+	p := page{q: q, since: q.Since, until: q.Until}
+	if q.After != (Place{}) && q.Newest {
+		p.until = min(p.until, q.After.Time+1)
+	} else if q.After != (Place{}) {
+		p.since = max(p.since, q.After.Time)
+	}
+	err := a.scan(ctx, a.log.From(p.since), a.log.From(p.until+late), q.Newest, func(b *block) (bool, error) {
+		if p.ends(b.indexed) {
+			return false, nil
+		}
+		return true, a.search(&p, b)
+	})
+	found := &Page{List: p.list, More: p.full}
+	if err == nil && q.Cut != nil {
+		found.Gaps, err = a.gaps(ctx, q, p.since) // afterwards: blocks may have gone meanwhile
+	}
+	return found, err
+}
+
+// scan visits the blocks of the offsets from lo to before hi, for as long as visit wants more.
+func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit func(*block) (more bool, err error)) error {
+	for lo < hi {
 		if err := context.Cause(ctx); err != nil {
-			return nil, false, err
+			return err
 		}
 		from, to := lo, min(lo+stride, hi)
-		if q.Newest {
+		if backwards {
 			from, to = max(lo, hi-min(stride, hi)), hi
 			hi = from
 		} else {
@@ -109,21 +141,18 @@ func (a *Archive) Find(ctx context.Context, q *Query) (list []PastMessage, more 
 		}
 		blocks, err := a.blocks(from, to)
 		if err != nil {
-			return nil, false, err
+			return err
 		}
-		if q.Newest {
+		if backwards {
 			slices.Reverse(blocks)
 		}
-		for _, b := range blocks {
-			if p.ends(b.indexed) {
-				return p.finish()
-			}
-			if err := a.search(&p, &b); err != nil {
-				return nil, false, err
+		for i := range blocks {
+			if more, err := visit(&blocks[i]); !more || err != nil {
+				return err
 			}
 		}
 	}
-	return p.finish()
+	return nil
 }
 
 // block is one with its bytes, if they were read just now.
@@ -175,7 +204,7 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 		}
 		x := &indexed{h, s.Offset, s.Time}
 		a.mu.heads[s.Offset] = x
-		a.mu.bytes += len(h.keys) + 128
+		a.mu.bytes += len(h.keys) + 128*(1+len(h.losses))
 		list = append(list, block{x, s.Data})
 	}
 	return list, nil
@@ -204,7 +233,7 @@ func (a *Archive) search(p *page, b *block) error {
 		if p.takes(at) && (!p.q.Retained || e.flags&flagRetain != 0) && topic.Match(filter, e.topic) && !p.q.forgets(time, e.topic) {
 			p.list = append(p.list, PastMessage{
 				Place: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
-				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0,
+				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Node: b.node, Receivers: e.receivers(),
 			})
 		}
 	})
@@ -214,10 +243,11 @@ func (a *Archive) search(p *page, b *block) error {
 
 // page is what was found so far: the first ones in the order that is asked for.
 type page struct {
-	q    *Query
-	list []PastMessage
-	full bool  // there are more than fit
-	edge Place // of the last one then
+	q            *Query
+	since, until int64 // what is left of its times behind the pages before
+	list         []PastMessage
+	full         bool  // there are more than fit
+	edge         Place // of the last one then
 }
 
 // order compares places as the page has them.
@@ -237,7 +267,7 @@ func (p *page) takes(at Place) bool {
 
 // wants tells whether a block may have such a message.
 func (p *page) wants(b *indexed) bool {
-	if b.first >= p.q.Until || b.last < p.q.Since || p.q.Retained && !b.retained || !b.keys.mayMatch(p.q.Filter) {
+	if b.first >= p.until || b.last < p.since || p.q.Retained && b.flags&headRetained == 0 || !b.keys.mayMatch(p.q.Filter) {
 		return false
 	}
 	if p.q.Newest {
@@ -266,5 +296,3 @@ func (p *page) cut() {
 		}
 	}
 }
-
-func (p *page) finish() ([]PastMessage, bool, error) { return p.list, p.full, nil }

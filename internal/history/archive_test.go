@@ -39,7 +39,7 @@ func (l *memoryLog) Read(from, to uint64) (list []StoredBlock, err error) {
 // store makes a block of messages that were published at times, one each.
 func (l *memoryLog) store(now int64, d *draft) {
 	var x encoder
-	l.blocks = append(l.blocks, StoredBlock{Offset: uint64(len(l.blocks)), Time: now, Data: slices.Clone(x.encode(d))})
+	l.blocks = append(l.blocks, StoredBlock{Offset: uint64(len(l.blocks)), Time: now, Data: slices.Clone(x.encodeAll(0, []*draft{d})[0])})
 }
 
 // Whatever is asked, page by page, is what a look at each message gives, in order, although the
@@ -57,8 +57,8 @@ func TestFindAgreesWithLookingAtAll(t *testing.T) {
 		for i := range 1 + r.IntN(20) {
 			first += r.Int64N(200)
 			m := &message.Message{Topic: []byte(names[r.IntN(len(names))]), Payload: []byte(fmt.Sprint(len(all))), QoS: uint8(r.IntN(3)), Retain: r.IntN(4) == 0}
-			d.add(first, "c", m)
-			all = append(all, PastMessage{Place: Place{first, uint64(len(log.blocks)), i}, Client: "c", Topic: string(m.Topic), Payload: m.Payload, QoS: m.QoS, Retain: m.Retain})
+			d.add(first, "c", m, -1)
+			all = append(all, PastMessage{Place: Place{first, uint64(len(log.blocks)), i}, Client: "c", Topic: string(m.Topic), Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Receivers: -1})
 		}
 		log.store(max(first+r.Int64N(5000), log.stored()), &d)
 		now += r.Int64N(3000)
@@ -78,13 +78,12 @@ func TestFindAgreesWithLookingAtAll(t *testing.T) {
 		}
 		slices.SortFunc(want, func(x, y PastMessage) int { return order(x.Place, y.Place) })
 		for more := true; more; {
-			var list []PastMessage
-			var err error
-			if list, more, err = archive.Find(t.Context(), &q); err != nil {
+			found, err := archive.Find(t.Context(), &q)
+			if err != nil {
 				t.Fatal(err)
 			}
-			if got = append(got, list...); more {
-				q.After = list[len(list)-1].Place
+			if got, more = append(got, found.List...), found.More; more {
+				q.After = got[len(got)-1].Place
 			}
 		}
 		if fmt.Sprint(got) != fmt.Sprint(want) {
@@ -111,23 +110,23 @@ func TestFindReadsLittle(t *testing.T) {
 	for i := range 1000 {
 		var d draft
 		for k := range 50 {
-			d.add(int64(1000*i), "c", &message.Message{Topic: fmt.Appendf(nil, "site/%d/temperature", (50*i+k)%1000), Payload: []byte("21.5")})
+			d.add(int64(1000*i), "c", &message.Message{Topic: fmt.Appendf(nil, "site/%d/temperature", (50*i+k)%1000), Payload: []byte("21.5")}, -1)
 		}
 		log.store(int64(1000*i+999), &d)
 	}
 	archive := NewArchive(&log)
 	q := Query{Filter: "site/7/temperature", Until: 1 << 40, Limit: 1, Newest: true}
-	list, _, err := archive.Find(t.Context(), &q)
-	if err != nil || len(list) != 1 || log.read > 3*stride {
-		t.Fatalf("the last one: %v, %v, by %d blocks", list, err, log.read)
+	found, err := archive.Find(t.Context(), &q)
+	if err != nil || len(found.List) != 1 || log.read > 3*stride {
+		t.Fatalf("the last one: %v, %v, by %d blocks", found, err, log.read)
 	}
 	q.Limit = 1000
-	if list, _, err = archive.Find(t.Context(), &q); err != nil || len(list) != 50 {
-		t.Fatalf("all: %d messages, %v", len(list), err)
+	if found, err = archive.Find(t.Context(), &q); err != nil || len(found.List) != 50 {
+		t.Fatalf("all: %d messages, %v", len(found.List), err)
 	}
 	log.read = 0
-	if list, _, err = archive.Find(t.Context(), &q); err != nil || len(list) != 50 || log.read > 150 {
-		t.Errorf("once more: %d messages, %v, by %d blocks", len(list), err, log.read)
+	if found, err = archive.Find(t.Context(), &q); err != nil || len(found.List) != 50 || log.read > 150 {
+		t.Errorf("once more: %d messages, %v, by %d blocks", len(found.List), err, log.read)
 	}
 }
 
@@ -135,8 +134,8 @@ func TestFindReadsLittle(t *testing.T) {
 func FuzzBlock(f *testing.F) {
 	var x encoder
 	var d draft
-	d.add(5, "c", &message.Message{Topic: []byte("a/b"), Payload: []byte(strings.Repeat("x", 100)), Retain: true})
-	f.Add(x.encode(&d))
+	d.add(5, "c", &message.Message{Topic: []byte("a/b"), Payload: []byte(strings.Repeat("x", 100)), Retain: true}, -1)
+	f.Add(x.encodeAll(0, []*draft{&d})[0])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, messages, err := decodeHead(b)
 		if err != nil {

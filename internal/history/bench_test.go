@@ -1,6 +1,7 @@
 package history
 
 import (
+	"context"
 	"fmt"
 	"testing"
 
@@ -9,23 +10,23 @@ import (
 
 // What a message costs its publisher's loop, and then whoever makes the blocks.
 func BenchmarkAdd(b *testing.B) {
-	r := NewRecorder(Options{Loops: 1, Store: func(_ []byte, done func(error)) { done(nil) }})
+	r := NewRecorder(Options{Loops: 1, Now: now, Store: func(context.Context, uint64, [][]byte) (uint64, error) { return 0, nil }})
 	defer r.Stop()
 	m := &message.Message{Topic: []byte("bench/pairs/17"), Payload: make([]byte, 64)}
 	b.ReportAllocs()
 	for i := range b.N {
-		r.Add(0, int64(i/1000), "bench-client-17", m)
+		r.Add(0, int64(i/1000), "bench-client-17", m, 0)
 	}
 }
 
 func BenchmarkEncode(b *testing.B) {
 	var d draft
 	for i := 0; len(d.data) < blockSize; i++ {
-		d.add(int64(i/100), "bench-client-17", &message.Message{Topic: fmt.Appendf(nil, "bench/pairs/%d", i/16%50), Payload: make([]byte, 64)})
+		d.add(int64(i/100), "bench-client-17", &message.Message{Topic: fmt.Appendf(nil, "bench/pairs/%d", i/16%50), Payload: make([]byte, 64)}, -1)
 	}
 	var x encoder
 	for b.Loop() {
-		x.encode(&d)
+		x.encodeAll(0, []*draft{&d})
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*d.count), "ns/message")
 }

@@ -1,20 +1,22 @@
 // Package history remembers what was published: Recorder gathers it into blocks for the log of an
 // internal queue, and Archive finds it there again. It keeps no store of its own.
 //
-//	publisher's loop --copy--> lane --64 KiB, or a second or two--> block --> log --> Archive.Find
+//	loop --copy--> lane --64 KiB, or a second--> block --> log --> Archive.Find --> Cursor
 //
-// A publisher waits for nothing of this. What the log does not take in time is dropped, and
-// counted.
+// A publisher waits for nothing of this. What is left out, or what the log does not take in time,
+// is counted, and noted in a block for whoever reads: see Gap.
 //
 // A block is
 //
-//	version (1)
-//	head, behind its length: first time, time to the last, flags, topicKeys
+//	version (2)
+//	head, behind its length: first time, time to the last, flags, node, losses, topicKeys
+//	  losses, behind their number, each: time, how long, flags, what the topics begin with
 //	messages, compressed by S2, each
-//	  flags (two bits of QoS, retain, new), time since the one before
+//	  flags (two bits of QoS, retain, new, four bits of receivers), time since the one before
 //	  client and topic, if they are new, else as in the message before; properties, payload
 //
-// with numbers as uvarints, times in milliseconds, and bytes behind their length.
+// with numbers as uvarints, times in milliseconds, and bytes behind their length. Version 1 has
+// neither node nor losses.
 package history
 
 import (
@@ -32,10 +34,22 @@ import (
 )
 
 const (
-	blockVersion = 1
+	blockVersion = 2
 	flagRetain   = 1 << 2 // of a message
 	flagNew      = 1 << 3 // it has another client or topic than the one before
-	headRetained = 1 << 0 // of a head: a message of it was to be retained
+	// The bits from here on are one more than the number of receivers; 0: that is not known.
+	receiversShift = 4
+	// ManyReceivers stands for so many or more.
+	ManyReceivers = 14
+)
+
+// Flags of a head.
+const (
+	headRetained = 1 << iota // a message of it was to be retained
+	headOpens                // it is the first of a run of its node
+	headCloses               // it is the last: the node has stopped, and nothing is missing
+	// a message of it has cleared what was retained, or was retained for some time only
+	headFleeting
 )
 
 // PastMessage is a message as it was published.
@@ -47,6 +61,10 @@ type PastMessage struct {
 	Payload []byte
 	QoS     uint8
 	Retain  bool
+	Node    uint16 // where it was published, as message.Stamp has it
+	// Receivers counts the subscriptions and groups on that node that it matched, and the other
+	// nodes that it went to, up to ManyReceivers; -1: that is not known.
+	Receivers int
 }
 
 // Place is where a message stands: by time, and among those of one moment by the block and the
@@ -60,8 +78,9 @@ type Place struct {
 // draft is a block to be.
 type draft struct {
 	first, last int64
-	count       int
-	retained    bool
+	count, left int // messages that it has, and that were left out
+	flags       byte
+	losses      []loss
 	data        []byte
 	client      string
 	topic       []byte // of the last message, in data
@@ -70,16 +89,20 @@ type draft struct {
 
 type span struct{ from, to uint32 }
 
-// add appends a message. The turns of a lane may be a moment apart.
-func (d *draft) add(now int64, client string, m *message.Message) {
+// size is what it counts for while it waits, in bytes: a short one has its memory too.
+func (d *draft) size() int { return max(cap(d.data), 1<<10) }
+
+// add appends a message, which is not older than the one before.
+func (d *draft) add(now int64, client string, m *message.Message, receivers int) {
 	if d.count == 0 {
 		d.first, d.last = now, now
 	}
-	now = max(now, d.last)
-	flags := m.QoS
+	flags := m.QoS | byte(min(max(receivers, -1), ManyReceivers)+1)<<receiversShift
 	if m.Retain {
 		flags |= flagRetain
-		d.retained = true
+		if d.flags |= headRetained; len(m.Payload) == 0 || m.Expires != 0 {
+			d.flags |= headFleeting
+		}
 	}
 	old := d.count > 0 && client == d.client && bytes.Equal(m.Topic, d.topic)
 	if !old {
@@ -103,6 +126,8 @@ type entry struct {
 	client, topic, props, payload []byte
 }
 
+func (e *entry) receivers() int { return int(e.flags>>receiversShift) - 1 }
+
 // decode reads the message behind the one that e is.
 func (e *entry) decode(d *wire.Decoder) {
 	e.flags, e.time = d.Byte(), d.Uvarint()
@@ -115,18 +140,32 @@ func (e *entry) decode(d *wire.Decoder) {
 // head is what is known of a block without reading its messages.
 type head struct {
 	first, last int64
-	retained    bool
+	flags       byte
+	node        uint16
+	losses      []loss
 	keys        topicKeys
 }
 
 // encoder makes blocks of drafts, in memory that it uses again.
 type encoder struct {
-	block []byte
-	seen  map[uint32]bool // keys of the topics, and of what they begin with
+	blocks, head []byte
+	seen         map[uint32]bool // keys of the topics, and of what they begin with
 }
 
-// encode gives the block, which is good until the next one.
-func (x *encoder) encode(d *draft) []byte {
+// encodeAll gives the blocks of a node's drafts, which are good until the next ones.
+func (x *encoder) encodeAll(node uint16, drafts []*draft) [][]byte {
+	list := make([][]byte, len(drafts))
+	x.blocks = x.blocks[:0]
+	for i, d := range drafts {
+		from := len(x.blocks)
+		x.blocks = x.append(x.blocks, node, d)
+		list[i] = x.blocks[from:]
+	}
+	return list
+}
+
+// append appends the block of a draft.
+func (x *encoder) append(b []byte, node uint16, d *draft) []byte {
 	if x.seen == nil {
 		x.seen = map[uint32]bool{}
 	}
@@ -134,18 +173,13 @@ func (x *encoder) encode(d *draft) []byte {
 	for _, t := range d.topics {
 		x.note(d.data[t.from:t.to])
 	}
-	flags := byte(0)
-	if d.retained {
-		flags = headRetained
-	}
-	var h []byte
-	h = binary.AppendUvarint(h, uint64(d.first))
-	h = append(binary.AppendUvarint(h, uint64(d.last-d.first)), flags)
-	h = append(h, makeKeys(x.seen)...)
-	b := wire.AppendBytes(append(x.block[:0], blockVersion), h)
+	h := binary.AppendUvarint(x.head[:0], uint64(d.first))
+	h = append(binary.AppendUvarint(h, uint64(d.last-d.first)), d.flags)
+	h = appendLosses(binary.AppendUvarint(h, uint64(node)), d.losses)
+	x.head = append(h, makeKeys(x.seen)...)
+	b = wire.AppendBytes(append(b, blockVersion), x.head)
 	b = slices.Grow(b, s2.MaxEncodedLen(len(d.data)))
-	x.block = b[:len(b)+len(s2.Encode(b[len(b):], d.data))]
-	return x.block
+	return b[:len(b)+len(s2.Encode(b[len(b):], d.data))]
 }
 
 // note adds the keys of a topic: of itself, and of the levels that it begins with.
@@ -168,11 +202,16 @@ var errBlock = errors.New("history: a block cannot be read")
 // decodeHead reads the head, whose keys are its own, and gives the messages as they are stored.
 func decodeHead(block []byte) (h head, messages []byte, err error) {
 	d := wire.Decoder{Rest: block}
-	d.Check(d.Byte() == blockVersion)
+	version := d.Byte()
+	d.Check(version == 1 || version == blockVersion)
 	r := wire.Decoder{Rest: d.Bytes()}
 	h.first = r.Number()
 	h.last = h.first + r.Number()
-	h.retained = r.Byte()&headRetained != 0
+	if h.flags = r.Byte(); version > 1 {
+		h.node, h.losses = uint16(r.Uvarint()), decodeLosses(&r)
+	} else if h.flags&headRetained != 0 {
+		h.flags |= headFleeting // it does not say
+	}
 	h.keys = topicKeys(strings.Clone(string(r.Rest)))
 	if d.Bad || r.Bad {
 		return h, nil, errBlock

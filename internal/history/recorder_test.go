@@ -1,11 +1,13 @@
 package history
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,74 +15,142 @@ import (
 	"github.com/millrace-mq/millrace/internal/message"
 )
 
-// What is published is in the log after two seconds without anybody's doing, and what is left out
-// or the log refuses is not.
-func TestRecorder(t *testing.T) {
+func now() int64 { return time.Now().UnixMilli() }
+
+// rig is recorders of nodes with one log, in a bubble. It is the Source of their history.
+type rig struct {
+	t     *testing.T
+	nodes map[uint16]*Recorder
+
+	mu      sync.Mutex
+	log     memoryLog
+	has     map[[2]uint64]bool // node and number of each block
+	refusal error
+	unsure  bool // blocks are stored all the same
+	stores  int
+	exclude []string
+}
+
+func inRig(t *testing.T, test func(g *rig)) {
 	synctest.Test(t, func(t *testing.T) {
-		var mu sync.Mutex
-		var log memoryLog
-		var refusal error
-		r := NewRecorder(Options{Loops: 2, Exclude: []string{"secret/#"}, Store: func(block []byte, done func(error)) {
-			mu.Lock()
-			defer mu.Unlock()
-			if refusal == nil {
-				log.blocks = append(log.blocks, StoredBlock{Offset: uint64(len(log.blocks)), Time: time.Now().UnixMilli(), Data: slices.Clone(block)})
-			}
-			done(refusal)
-		}})
-		refuse := func(err error) {
-			mu.Lock()
-			defer mu.Unlock()
-			refusal = err
-		}
-		add := func(loop int, name, payload string) {
-			r.Add(loop, time.Now().UnixMilli(), "c", &message.Message{Topic: []byte(name), Payload: []byte(payload)})
-		}
-		add(0, "a", "1")
-		time.Sleep(time.Millisecond)
-		add(1, "a", "2")
-		add(0, "secret/a", "x")
-		add(0, "$SYS/a", "x")
-		add(-1, "a", strings.Repeat("x", MaxMessage)) // with its topic it is too large
-		time.Sleep(2 * flushPause)
-		refuse(errors.New("full"))
-		add(9, "a", "3")
-		time.Sleep(2 * flushPause)
-		refuse(nil)
-		for range 40_000 { // more than a block
-			add(0, "b", "12345")
-		}
-		r.Stop()
-		find := func(filter string) (payloads []string) {
-			list, _, err := NewArchive(&log).Find(t.Context(), &Query{Filter: filter, Until: time.Now().UnixMilli() + 1, Limit: 100_000})
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, m := range list {
-				payloads = append(payloads, string(m.Payload))
-			}
-			return payloads
-		}
-		if got := find("#")[:2]; !slices.Equal(got, []string{"1", "2"}) || len(find("b")) != 40_000 || len(find("+/a")) > 0 {
-			t.Errorf("%v, %d, %v", got, len(find("b")), find("+/a"))
-		}
-		if got, want := r.Counts(), [2]uint64{40_002, 2}; got != want {
-			t.Errorf("stored and dropped: %d, want %d", got, want)
+		g := &rig{t: t, nodes: map[uint16]*Recorder{}, has: map[[2]uint64]bool{}}
+		test(g)
+		for _, r := range g.nodes {
+			r.Stop()
 		}
 	})
 }
 
-// A client that floods loses some of its past, and others nothing.
+func (g *rig) start(node uint16, o Options) *Recorder {
+	o.Node, o.Now, o.Loops, g.exclude = node, now, 2, o.Exclude
+	o.Store = func(_ context.Context, seq uint64, blocks [][]byte) (uint64, error) {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.stores++
+		for i, b := range blocks {
+			if key := [2]uint64{uint64(node), seq + uint64(i)}; (g.refusal == nil || g.unsure) && !g.has[key] {
+				g.has[key] = true
+				g.log.blocks = append(g.log.blocks, StoredBlock{Offset: uint64(len(g.log.blocks)), Time: now(), Data: slices.Clone(b)})
+			}
+		}
+		return uint64(len(g.log.blocks)), g.refusal
+	}
+	g.nodes[node] = NewRecorder(o)
+	synctest.Wait()
+	return g.nodes[node]
+}
+
+func (g *rig) refuse(err error, unsure bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.refusal, g.unsure = err, unsure
+}
+
+// kill ends a node, of which nothing more is stored.
+func (g *rig) kill(node uint16) {
+	g.refuse(errors.New("dead"), false)
+	g.nodes[node].Stop()
+	delete(g.nodes, node)
+	g.refuse(nil, false)
+}
+
+// add publishes, and lets a moment pass.
+func (g *rig) add(node uint16, name, payload string) {
+	g.nodes[node].Add(0, now(), "c", &message.Message{Topic: []byte(name), Payload: []byte(payload)}, 0)
+	time.Sleep(time.Millisecond)
+}
+
+func (g *rig) Cut(ctx context.Context) *Cut {
+	cut := &Cut{Times: Times{}, Asked: now()}
+	for _, node := range slices.Sorted(maps.Keys(g.nodes)) {
+		cut.Times[node] = now()
+		cut.End, _ = g.nodes[node].Flush(ctx)
+	}
+	return cut
+}
+
+func (g *rig) Find(ctx context.Context, q *Query) (*Page, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	q.Exclude = g.exclude
+	return NewArchive(&g.log).Find(ctx, q)
+}
+
+// round gives the payloads of one, behind the causes of its gaps.
+func (g *rig) round(c *Cursor) (words []string) {
+	for more := true; more; {
+		page := c.Next(g.t.Context(), g)
+		for _, gap := range page.Gaps {
+			words = append(words, string(gap.Why))
+		}
+		for _, m := range page.List {
+			words = append(words, string(m.Payload))
+		}
+		more = page.More
+	}
+	return words
+}
+
+func (g *rig) want(filter string, since int64, want string) {
+	g.t.Helper()
+	if got := strings.Join(g.round(NewCursor(filter, since)), " "); got != want {
+		g.t.Errorf("%s: %.200q, want %q", filter, got, want)
+	}
+}
+
+// What is published is in the log after a second without anybody's doing, and what is left out is
+// not. While nothing is published the log is left alone.
+func TestRecorder(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{Exclude: []string{"secret/#"}})
+		g.add(1, "a", "1")
+		r.Add(-1, now(), "c", &message.Message{Topic: []byte("a"), Payload: []byte("2")}, 3)
+		g.add(1, "secret/a", "x")
+		g.add(1, "$SYS/a", "x")
+		g.add(1, "large", strings.Repeat("x", MaxMessage)) // with its topic it is too large
+		time.Sleep(time.Hour)
+		if got, want := r.Counts(), [2]uint64{2, 1}; got != want || g.stores != 2 {
+			t.Errorf("stored and dropped: %d, want %d, in %d steps", got, want, g.stores)
+		}
+		g.want("a", 0, "1 2")
+		g.want("+/a", 0, "excluded")
+		g.want("large", 0, "left_out")
+		if page, _ := g.Find(t.Context(), &Query{Filter: "a", Until: now(), Limit: 9}); page.List[1].Receivers != 3 || page.List[1].Node != 1 {
+			t.Errorf("%+v", page.List)
+		}
+	})
+}
+
+// A client that floods loses some of its past, which its readers are told, and others nothing.
 func TestFloodIsLeftOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := NewRecorder(Options{Loops: 1, MaxRate: 1000, Store: func(_ []byte, done func(error)) { done(nil) }})
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{MaxRate: 1000})
 		send := func(sender uint64, n int) (stored uint64) {
 			before := r.Counts()
-			for range n {
-				r.Add(0, 0, "c", &message.Message{Sender: sender, Topic: []byte("a"), Payload: make([]byte, 999)})
+			for i := range n {
+				r.Add(0, now(), "c", &message.Message{Sender: sender, Topic: fmt.Appendf(nil, "of/%d/%d", sender, i%10), Payload: make([]byte, 994)}, 0)
 			}
-			r.Flush(t.Context())
-			time.Sleep(flushPause)
+			time.Sleep(flushPause + time.Millisecond)
 			now := r.Counts()
 			if now[0]-before[0]+now[1]-before[1] != uint64(n) {
 				t.Errorf("%d messages, counted %d and %d", n, before, now)
@@ -96,30 +166,118 @@ func TestFloodIsLeftOut(t *testing.T) {
 		if n := send(1, 100); n < 1 || n > 5 {
 			t.Errorf("%d messages of the flood two seconds later", n)
 		}
-		r.Stop()
+		for filter, told := range map[string]bool{"of/1/7": true, "+/+/3": true, "#": true, "of/2/#": false, "other": false} {
+			if got := g.round(NewCursor(filter, 0)); slices.Contains(got, string(LeftOut)) != told {
+				t.Errorf("%s is told of a gap: %t", filter, !told)
+			}
+		}
+		g.want("#", now()-1, "")
 	})
 }
 
 // The disk is asked once for many blocks, not for each, unless there are too many to wait.
 func TestBlocksWaitForEachOther(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var stored atomic.Int32
-		r := NewRecorder(Options{Loops: 1, Store: func(_ []byte, done func(error)) { stored.Add(1); done(nil) }})
-		defer r.Stop()
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{})
 		// a block each
 		m := &message.Message{Topic: []byte("a"), Payload: make([]byte, blockSize-100)}
-		for _, want := range []struct{ added, stored int32 }{{storeFrom, 0}, {1, storeFrom}, {1, storeFrom}} {
+		for _, want := range []struct{ added, stores int }{{storeFrom / blockSize, 1}, {1, 2}, {1, 2}} {
 			for range want.added {
-				r.Add(0, 0, "c", m)
+				r.Add(0, now(), "c", m, 0)
 			}
-			synctest.Wait()
-			if n := stored.Load(); n != want.stored {
-				t.Errorf("%d blocks are stored, not %d", n, want.stored)
+			if synctest.Wait(); g.stores != want.stores {
+				t.Errorf("the log was asked %d times, not %d", g.stores, want.stores)
 			}
 		}
-		time.Sleep(2 * flushPause)
-		if n := stored.Load(); n != storeFrom+2 {
-			t.Errorf("%d blocks are stored after their time, not %d", n, storeFrom+2)
+		if time.Sleep(2 * flushPause); r.Counts()[0] != storeFrom/blockSize+2 {
+			t.Errorf("%d are stored after their time", r.Counts())
 		}
 	})
+}
+
+// A log that is between two leaders costs nothing, and doubles nothing. One that takes nothing for
+// long leaves a gap, and no more than maxWaiting in memory.
+func TestLogThatFails(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{})
+		g.refuse(errors.New("nobody knows"), true)
+		g.add(1, "a", "1")
+		time.Sleep(3 * flushPause)
+		g.add(1, "a", "2")
+		g.refuse(nil, false)
+		g.want("a", 0, "1 2")
+		g.refuse(errors.New("full"), false)
+		for range 2 * maxWaiting / blockSize {
+			g.add(1, "b", strings.Repeat("x", blockSize-100))
+		}
+		if r.Counts()[dropped] < maxWaiting/blockSize/2 {
+			t.Errorf("too much waits: %d", r.Counts())
+		}
+		time.Sleep(3 * retryTime)
+		g.refuse(nil, false)
+		g.add(1, "a", "3")
+		g.want("a", 0, "not_stored 1 2 3")
+	})
+}
+
+// Whoever reads over the death of a node is told so; a node that was stopped leaves no gap.
+func TestGapOfADeadNode(t *testing.T) {
+	inRig(t, func(g *rig) {
+		g.start(1, Options{})
+		g.start(2, Options{})
+		g.add(2, "a", "1")
+		g.nodes[2].Stop()
+		g.start(2, Options{})
+		g.add(2, "a", "2")
+		g.want("a", 0, "1 2")
+		time.Sleep(time.Hour)
+		idle := now()
+		g.add(2, "a", "lost")
+		g.kill(2)
+		g.add(1, "a", "3")
+		g.want("a", 0, "node_lost 1 2 3")
+		g.start(2, Options{})
+		g.add(2, "a", "4")
+		g.want("a", 0, "node_lost 1 2 3 4")
+		g.want("a", idle, "node_lost 3 4")
+		g.want("a", now()-1, "4")
+	})
+}
+
+// Round after round gives each message once, over the ends of pages and within one millisecond.
+func TestRounds(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{})
+		c, n := NewCursor("a", 0), 0
+		add := func(many int) {
+			for range many {
+				r.Add(0, now(), "c", &message.Message{Topic: []byte("a"), Payload: fmt.Appendf(nil, "%100d", n)}, 0)
+				n++
+			}
+		}
+		var got []string
+		for range 3 {
+			add(2500)
+			time.Sleep(time.Millisecond)
+			add(7) // in the log, but behind the cut
+			got = append(got, g.round(c)...)
+			if had := c.Had(); len(got) != n-7 || !had.Covers(message.StampOf(1, now()-1)) || had.Covers(message.StampOf(1, now())) || had.Covers(message.StampOf(2, 1)) {
+				t.Fatalf("%d of %d messages, up to %v", len(got), n, had)
+			}
+		}
+		for i, text := range got {
+			if text != fmt.Sprintf("%100d", i) {
+				t.Fatalf("message %d is %s", i, strings.TrimSpace(text))
+			}
+		}
+	})
+}
+
+// Blocks that earlier builds wrote are read.
+func TestBlockOfVersion1(t *testing.T) {
+	block := []byte{1, 4, 5, 0, 0, 0xff, 9, 8 << 2, flagNew | 1, 0, 1, 'c', 1, 'a', 0, 1, 'x'}
+	page, err := NewArchive(&memoryLog{blocks: []StoredBlock{{Time: 5, Data: block}}}).Find(t.Context(), &Query{Filter: "a", Until: 9, Limit: 9})
+	if err != nil || len(page.List) != 1 || string(page.List[0].Payload) != "x" || page.List[0].Receivers != -1 {
+		t.Errorf("%+v, %v", page, err)
+	}
 }

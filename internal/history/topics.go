@@ -331,7 +331,7 @@ func (b *Branch) take(at Place, e *entry, room int) int {
 	if b.Last != nil { // one of the same millisecond
 		room += len(b.Last.Props) + len(b.Last.Payload)
 	}
-	b.Last = &PastMessage{Place: at, Client: string(e.client), Topic: b.Topic, QoS: e.flags & 3, Retain: e.flags&flagRetain != 0}
+	b.Last = &PastMessage{Place: at, Client: string(e.client), Topic: b.Topic, QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Receivers: e.receivers()}
 	size := len(e.props) + len(e.payload)
 	if b.Omitted = 0; size > max(room, smallMessage) {
 		b.Omitted = len(e.payload)

@@ -16,7 +16,7 @@ import (
 func (l *memoryLog) says(now int64, pairs ...string) {
 	var d draft
 	for i := 0; i < len(pairs); i += 2 {
-		d.add(now, "c", &message.Message{Topic: []byte(pairs[i]), Payload: []byte(pairs[i+1])})
+		d.add(now, "c", &message.Message{Topic: []byte(pairs[i]), Payload: []byte(pairs[i+1])}, -1)
 	}
 	l.store(now, &d)
 }
@@ -61,7 +61,7 @@ func TestTreeAgreesWithFind(t *testing.T) {
 			at += r.Int64N(3) * 100
 			// t/0 has half of the messages, t/1 a quarter, and so on
 			name := fmt.Appendf(nil, "t/%x", min(11, bits.TrailingZeros32(r.Uint32())))
-			d.add(at, "c", &message.Message{Topic: name, Payload: fmt.Append(nil, n, ".", i)})
+			d.add(at, "c", &message.Message{Topic: name, Payload: fmt.Append(nil, n, ".", i)}, -1)
 		}
 		log.store(max(at+r.Int64N(20_000), log.stored()), &d)
 		if now += r.Int64N(6) * 100; n%20 != 0 {
@@ -74,9 +74,9 @@ func TestTreeAgreesWithFind(t *testing.T) {
 				t.Fatal(tree, err)
 			}
 			for _, b := range tree.Branches {
-				want, _, err := archive.Find(t.Context(), &Query{Filter: b.Topic, Until: until, Newest: true, Limit: 1, Forgotten: forgotten})
-				if err != nil || (b.Last == nil) != (len(want) == 0) || b.Last != nil && fmt.Sprint(*b.Last) != fmt.Sprint(want[0]) {
-					t.Fatalf("%d blocks, %s before %d: %v, want %v (%v)", n+1, b.Topic, until, b.Last, want, err)
+				found, err := archive.Find(t.Context(), &Query{Filter: b.Topic, Until: until, Newest: true, Limit: 1, Forgotten: forgotten})
+				if err != nil || (b.Last == nil) != (len(found.List) == 0) || b.Last != nil && fmt.Sprint(*b.Last) != fmt.Sprint(found.List[0]) {
+					t.Fatalf("%d blocks, %s before %d: %v, want %v (%v)", n+1, b.Topic, until, b.Last, found.List, err)
 				}
 			}
 		}

@@ -39,6 +39,8 @@ type Message struct {
 	// Sender stands for the client that published it, in SenderBits, for no-local
 	// subscriptions; 0 for the broker itself. The same client always has the same.
 	Sender uint64
+	// Stamp says where and when it was published, as the history has it; 0: that is not known.
+	Stamp Stamp
 	// Author describes who published a message that others may get later, for Access to judge him
 	// then; "" where nothing limits him.
 	Author string
@@ -59,6 +61,18 @@ type Message struct {
 	kept *Message
 	buf  []byte
 }
+
+// Stamp is a node, by the low bits of its number, and a time of its clock.
+type Stamp uint64
+
+// StampOf gives that of a node at a time, in milliseconds.
+func StampOf(node uint16, time int64) Stamp { return Stamp(time)<<16 | Stamp(node) }
+
+// Node is where the message was published.
+func (s Stamp) Node() uint16 { return uint16(s) }
+
+// Time is when, in the time of that node.
+func (s Stamp) Time() int64 { return int64(s >> 16) }
 
 // SenderBits is the number of bits that Sender has at most.
 const SenderBits = 48
@@ -144,5 +158,6 @@ func (k *Message) fill(m *Message) {
 	k.buf = b
 	// The capacities end where the slices do: appending to one never writes into the next.
 	k.Topic, k.Props, k.Payload = b[:t:t], b[t:p:p], b[p:len(b):len(b)]
+	k.Stamp = m.Stamp
 	k.Expires, k.Sender, k.Author, k.QoS, k.Retain, k.Will = m.Expires, m.Sender, m.Author, m.QoS, m.Retain, m.Will
 }

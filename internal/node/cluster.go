@@ -156,6 +156,7 @@ func (m *membership) listen(name string) (err error) {
 		}),
 		cluster.Answer("History", m.answerHistory),
 		cluster.Answer("Tree", m.answerTree),
+		cluster.Answer("HistoryCut", m.answerCut),
 		cluster.Answer("Retained", m.answerRetained))
 	if err != nil {
 		return err

@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
@@ -25,6 +28,9 @@ type past struct {
 	topics    *history.TopicIndex
 	partition *queues.Partition
 	m         *membership
+	broker    *broker.Broker
+	routing   *routing.Nodes // nil: the node is alone
+	exclude   []string
 }
 
 // maxHistory is the most that is remembered where nobody said how much, in bytes.
@@ -54,13 +60,16 @@ func (n *Node) openHistory(h *config.PublishHistory) {
 		return
 	}
 	p := q.Partitions[0]
-	n.past = &past{partition: p, m: n.store.member, archive: history.NewArchive(blockLog{p}), Recorder: history.NewRecorder(history.Options{
-		Loops: len(n.poller.Loops()), Exclude: h.Exclude, MaxRate: int(h.MaxRate), Store: func(block []byte, done func(error)) {
-			p.Store(&partition.Message{Payload: block}, n.poller.Clock().Now(), func(_ partition.Outcome, err error) { done(err) })
+	node := uint16(n.store.member.id.Node)
+	n.past = &past{partition: p, m: n.store.member, broker: n.broker, routing: n.routing, exclude: h.Exclude, archive: history.NewArchive(blockLog{p})}
+	n.past.Recorder = history.NewRecorder(history.Options{
+		Node: node, Now: n.poller.Clock().Now, Loops: len(n.poller.Loops()), Exclude: h.Exclude, MaxRate: int(h.MaxRate),
+		Store: func(ctx context.Context, seq uint64, blocks [][]byte) (uint64, error) {
+			return p.Append(ctx, partition.Origin{Lane: uint32(node), Seq: seq, Floor: seq}, blocks)
 		},
-	})}
+	})
+	n.broker.UseHistory(n.past.Recorder, n.past, node)
 	n.past.topics = history.NewTopicIndex(blockLog{p})
-	n.broker.UseHistory(n.past)
 	n.store.member.history.Store(n.past)
 }
 
@@ -93,16 +102,10 @@ func (l blockLog) Read(from, to uint64) (list []history.StoredBlock, err error) 
 	return list, nil
 }
 
-// pastPage is a page of what history.Archive finds.
-type pastPage struct {
-	List []history.PastMessage
-	More bool
-}
-
 var errNoHistory = errors.New("the node remembers nothing: history.enabled is not set")
 
 // answerHistory finds what another node asks for.
-func (m *membership) answerHistory(ctx context.Context, q *history.Query) (*pastPage, error) {
+func (m *membership) answerHistory(ctx context.Context, q *history.Query) (*history.Page, error) {
 	p := m.history.Load()
 	if p == nil {
 		return nil, errNoHistory
@@ -111,11 +114,18 @@ func (m *membership) answerHistory(ctx context.Context, q *history.Query) (*past
 	if q.Forgotten, err = p.forgotten(m.queues.Load().Document(catalog.Forgotten)); err != nil {
 		return nil, err
 	}
-	if q.After == (history.Place{}) {
-		p.Flush(ctx)
+	q.Exclude = p.exclude
+	if q.After == (history.Place{}) && q.Cut == nil {
+		p.refresh(ctx)
 	}
-	list, more, err := p.archive.Find(ctx, q)
-	return &pastPage{list, more}, err
+	return p.archive.Find(ctx, q)
+}
+
+// refresh has the log get what was published here last, if that takes no longer than a second.
+func (p *past) refresh(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_, _ = p.Flush(ctx) // the rest is an answer too
 }
 
 // forgotten reads what nobody is to see any more, without what is too old to be there.
@@ -151,8 +161,8 @@ func (n *Node) forget(ctx context.Context, filter string) error {
 	return err
 }
 
-// find asks whichever node leads the log.
-func (p *past) find(ctx context.Context, q *history.Query) (*pastPage, error) {
+// Find implements history.Source.
+func (p *past) Find(ctx context.Context, q *history.Query) (*history.Page, error) {
 	return askLeader(ctx, p, "History", q, p.m.answerHistory)
 }
 
@@ -160,7 +170,7 @@ func (p *past) find(ctx context.Context, q *history.Query) (*pastPage, error) {
 func askLeader[A, Q any](ctx context.Context, p *past, method string, q *Q, own func(context.Context, *Q) (*A, error)) (*A, error) {
 	leader := p.partition.Leader()
 	if p.m.mesh != nil && leader != p.m.id.Node {
-		p.Flush(ctx)
+		p.refresh(ctx)
 		for _, n := range p.m.queues.Load().Nodes() {
 			if n.Number == leader {
 				return askNode[A](ctx, p.m, &n, method, q, nil)
@@ -188,7 +198,7 @@ func (n *Node) history(ctx context.Context, in *admin.HistoryQuery) (page admin.
 			return page, err
 		}
 	}
-	found, err := n.past.find(ctx, q)
+	found, err := n.past.Find(ctx, q)
 	if err != nil {
 		return page, err
 	}

@@ -32,7 +32,7 @@ const adminDoor = "admin.api"
 
 // unasked lets a client in whom nobody asks who it is, and tells whether it did.
 func (l listenerLogins) unasked(p *broker.Peer) bool {
-	rule := rules.Rule{Allow: true, Actions: rules.Publish | rules.Subscribe | rules.Receive, Place: "listeners." + p.Listener + ".login"}
+	rule := rules.Rule{Allow: true, Actions: rules.Publish | rules.Subscribe | rules.Receive | rules.History, Place: "listeners." + p.Listener + ".login"}
 	switch l[p.Listener] {
 	case "off":
 	case ownLogin:

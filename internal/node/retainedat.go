@@ -93,7 +93,7 @@ func (p *past) tree(ctx context.Context, t *pastTree, filter string, at time.Tim
 // each finds all messages, page by page.
 func (p *past) each(ctx context.Context, q *history.Query, visit func(*history.PastMessage) error) error {
 	for {
-		page, err := p.find(ctx, q)
+		page, err := p.Find(ctx, q)
 		if err != nil {
 			return err
 		}

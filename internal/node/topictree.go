@@ -25,6 +25,6 @@ func (m *membership) answerTree(ctx context.Context, q *history.TreeQuery) (tree
 	if q.Forgotten, err = p.forgotten(m.queues.Load().Document(catalog.Forgotten)); err != nil {
 		return nil, err
 	}
-	p.Flush(ctx)
+	p.refresh(ctx)
 	return p.topics.Tree(ctx, q)
 }

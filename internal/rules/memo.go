@@ -56,9 +56,9 @@ func (s *memoSlot) remember(topic []byte, what uint8, hash uint64, v Verdict) {
 
 // kind tells questions about one topic apart.
 func (q *request) kind() uint8 {
-	k := uint8(q.action) | q.qos<<3
+	k := uint8(q.action) | q.qos<<4
 	if q.retain {
-		k |= 1 << 5
+		k |= 1 << 6
 	}
 	return k
 }

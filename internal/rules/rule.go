@@ -14,6 +14,9 @@ const (
 	Publish   Action = 1 << iota // a message to a topic or a queue
 	Subscribe                    // to a filter, a queue or a stream
 	Receive                      // a message, because of a subscription to a filter
+	// History is to be given messages from before one subscribed. It is no part of everything:
+	// nobody knows since when a client has had its other rights.
+	History
 )
 
 const everything = Publish | Subscribe | Receive
@@ -71,7 +74,7 @@ func (r *Rule) applies(q *request) bool {
 	switch {
 	case r.Actions&q.action == 0, r.wild && !q.wild, len(r.ConsumerGroups) > 0 && !(q.queue && matchAny(r.ConsumerGroups, q.group)):
 		return false
-	case q.action == Receive:
+	case q.action == Receive, q.action == History:
 		return true
 	}
 	return (len(r.QoS) == 0 || slices.Contains(r.QoS, q.qos)) && (q.action != Publish || r.Retain.matches(q.retain))

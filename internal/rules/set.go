@@ -226,6 +226,22 @@ func (v *ClientView) Publish(topic []byte, qos byte, retain bool) Verdict {
 // Receive tells whether the client may be given a message of a topic.
 func (v *ClientView) Receive(topic []byte) Verdict { return v.first(topic, &request{action: Receive}) }
 
+// ReceivePast tells whether the client may be given a message of a topic from before it subscribed,
+// provided that it may be given those of now.
+func (v *ClientView) ReceivePast(topic []byte) Verdict {
+	return v.first(topic, &request{action: History})
+}
+
+// Rewind tells whether the client may have the past of something that a filter matches.
+func (v *ClientView) Rewind(filter string) Verdict {
+	for _, t := range v.touching(filter, &request{action: History}) {
+		if t.covers || t.rule.Allow {
+			return decided(t.entry)
+		}
+	}
+	return Verdict{}
+}
+
 // touching gives the rules about something that a filter matches, by their order.
 func (v *ClientView) touching(filter string, q *request) []ruleMatch {
 	q.client = v.client

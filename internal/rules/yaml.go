@@ -178,10 +178,12 @@ func (p *parser) actions(n *yaml.Node) (a Action) {
 			a |= Subscribe | Receive
 		case "receive":
 			a |= Receive
+		case "history":
+			a |= History
 		case "all":
 			a |= everything
 		default:
-			p.say(n, "%q is not one of publish, subscribe, receive, all", word)
+			p.say(n, "%q is not one of publish, subscribe, receive, all, history", word)
 		}
 	}
 	return a

@@ -1,6 +1,8 @@
 package routing
 
 import (
+	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -57,6 +59,32 @@ func (w *worker) WhenKnown(then func()) bool {
 	}
 	q.answered()
 	return true
+}
+
+// knownPause is the time between two looks of Informed.
+const knownPause = 2 * time.Millisecond
+
+// Informed waits until a node knows what was subscribed to here so far, which a SUBACK does only
+// for a moment. false: there is no link to it, or ctx has ended.
+func (n *Nodes) Informed(ctx context.Context, number uint64) bool {
+	all := *n.all.Load()
+	i := slices.IndexFunc(all, func(o *node) bool { return o.number == number })
+	if i < 0 {
+		return false
+	}
+	o := &all[i].out
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	link, changes := o.stream, o.changes
+	for link != nil && o.stream == link && ctx.Err() == nil {
+		if o.known >= changes {
+			return true
+		}
+		o.mu.Unlock()
+		time.Sleep(knownPause)
+		o.mu.Lock()
+	}
+	return false
 }
 
 // knows hears how many changes of filters the node knows.

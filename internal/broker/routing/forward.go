@@ -34,6 +34,7 @@ type destination struct {
 	shares  []broker.GroupKey
 	place   sessionstore.Origin // see broker.PeerDelivery
 	term    uint64              // of place, where it matters: see overtaken
+	stamp   message.Stamp       // 0: the node is not told
 	asks    bool                // see findMember
 }
 
@@ -223,14 +224,15 @@ func (w *worker) EndTurn() {
 }
 
 // Whom a message is for: bits u8 | 0 u8 | version uvarint | shards u64, with toKept | shard u8,
-// lane, place, floor uvarints, with fromOutbox | term uvarint, with ofTerm | number of groups
-// uvarint | length uvarint and name of each group, and of its filter.
+// lane, place, floor uvarints, with fromOutbox | term uvarint, with ofTerm | stamp u64, with
+// stamped | number of groups uvarint | length uvarint and name of each group, and of its filter.
 const (
 	toClean    = 1 << iota // see destination
 	toKept                 // there are shards
 	fromOutbox             // there is a place
 	toAsk                  // it is a question: see findMember
 	ofTerm                 // there is a term
+	stamped                // there is a stamp
 )
 
 func appendDestination(b []byte, to *destination) []byte {
@@ -250,6 +252,9 @@ func appendDestination(b []byte, to *destination) []byte {
 	if to.term != 0 {
 		whom |= ofTerm
 	}
+	if to.stamp != 0 {
+		whom |= stamped
+	}
 	b = binary.AppendUvarint(append(b, whom, 0), to.version)
 	if to.shards != 0 {
 		b = binary.LittleEndian.AppendUint64(b, to.shards)
@@ -260,6 +265,9 @@ func appendDestination(b []byte, to *destination) []byte {
 	}
 	if to.term != 0 {
 		b = binary.AppendUvarint(b, to.term)
+	}
+	if to.stamp != 0 {
+		b = binary.LittleEndian.AppendUint64(b, uint64(to.stamp))
 	}
 	b = binary.AppendUvarint(b, uint64(len(to.shares)))
 	for _, s := range to.shares {

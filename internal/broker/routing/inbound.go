@@ -160,6 +160,11 @@ func (r *frameReader) destination(to *broker.PeerDelivery) (whom byte) {
 	if whom&ofTerm != 0 {
 		to.Origin.Term = r.Uvarint()
 	}
+	if to.Stamp = 0; whom&stamped != 0 {
+		if b := r.Take(8); b != nil {
+			to.Stamp = message.Stamp(binary.LittleEndian.Uint64(b))
+		}
+	}
 	for n := r.Uvarint(); n > 0 && !r.Bad; n-- {
 		to.Shares = append(to.Shares, broker.GroupKey{Group: r.Text(), Filter: r.Text()})
 	}

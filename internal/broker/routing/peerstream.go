@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 )
 
@@ -168,7 +169,7 @@ func (o *peerStream) unlock() {
 
 // sendBuffered has one message wait for Flush. The caller holds mu of the stream.
 func (n *Nodes) sendBuffered(o *peerStream, h outgoing) {
-	b := appendHead(appendDestination(nil, &destination{clean: true, place: h.place}), h.m, h.m.Author, n.b.Now())
+	b := appendHead(appendDestination(nil, &destination{clean: true, place: h.place, stamp: o.stampOf(h.m)}), h.m, h.m.Author, n.b.Now())
 	o.stream.Add(framePublish, b, h.m.Topic, h.m.Props, h.m.Payload)
 	o.sent.add(unacked{outgoing: h, clean: true})
 }
@@ -205,6 +206,7 @@ func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoing) bool {
 		for _, l := range list {
 			to := destination{shards: shard, place: l.place, asks: l.asks}
 			o.fence(&to)
+			to.stamp = o.stampOf(l.m)
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)
 			o.stream.Add(framePublish, b, l.m.Topic, l.m.Props, l.m.Payload)
 			o.sent.add(unacked{outgoing: l, shards: shard, stored: true})
@@ -243,11 +245,20 @@ func (o *peerStream) publish(head []byte, p *broker.Publication, to *destination
 		o.sent.add(unacked{outgoing: newOutgoing(p), clean: to.clean, stored: to.stored(), shards: to.shards, shares: slices.Clone(to.shares)})
 	}
 	o.fence(to)
+	to.stamp = o.stampOf(m)
 	var room [64]byte
 	if o.stream.Add(framePublish, appendDestination(room[:0], to), head, m.Topic, m.Props, m.Payload) > maxUnsent {
 		o.closed = true
 	}
 	return o.stream, o.closed && !droppable, left
+}
+
+// stampOf gives that of a message, if the node can read it. The caller holds mu.
+func (o *peerStream) stampOf(m *message.Message) message.Stamp {
+	if m.Stamp == 0 || o.stream.Version() < cluster.StampProtocol {
+		return 0
+	}
+	return m.Stamp
 }
 
 // fence has what groups get of an outbox say whose it is. The caller holds mu.
