@@ -14,13 +14,15 @@ func TestAccessible(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := start(t, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
+	s := start(t, remembering, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
 	s.has("orders", 3)
 	s.connects("lamp")
+	then := s.says("plant/tank", `{"level": 40}`)
+	s.says("plant/tank", `{"level": 41}`)
 	p := open(t, s.url, "/")
 	evaluate[chromedp.Void](p, "%s", axe)
 	for _, route := range []string{
-		"/", "/clients", "/clients/lamp", "/queues", "/queues/orders", "/queues/orders/messages", "/queues/orders/letters", "/queues/orders/partitions", "/queues/orders/settings", "/connectors", "/connectors/cloud", "/topics", "/access?publish=a", "/access/users", "/access/rules", "/access/audit", "/cluster", "/try", "/explain",
+		"/", "/clients", "/clients/lamp", "/queues", "/queues/orders", "/queues/orders/messages", "/queues/orders/letters", "/queues/orders/partitions", "/queues/orders/settings", "/connectors", "/connectors/cloud", "/topics/retained", "/topics?topic=plant/tank&versus=" + then, "/access?publish=a", "/access/users", "/access/rules", "/access/audit", "/cluster", "/try", "/explain",
 	} {
 		p.goes(route)
 		if !p.until(`document.querySelector('h1') && !document.querySelector('.waiting')`) {

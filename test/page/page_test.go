@@ -170,6 +170,7 @@ func TestTryIt(t *testing.T) {
 	s := start(t)
 	p := open(t, s.url, "/try")
 	for _, version := range []string{"5", "4"} {
+		p.holds(`document.querySelector('[name=version]')`)
 		evaluate[chromedp.Void](p, `document.querySelector('[name=version]').value = %q`, version)
 		p.presses("Connect")
 		p.sees("Connected")
@@ -200,7 +201,7 @@ func TestTopics(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := open(t, s.url, "/topics")
+	p := open(t, s.url, "/topics/retained")
 	p.sees("garden /")
 	p.presses("(empty) /")
 	p.presses("hall /")

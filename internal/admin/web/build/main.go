@@ -33,8 +33,12 @@ func bundle(dir string) (map[string][]byte, error) {
 		EntryPoints:   []string{"src/app.tsx", "src/app.css"},
 		Outdir:        "dist",
 		Bundle:        true,
-		Format:        api.FormatESModule,
-		Target:        api.ES2022,
+		// What is imported on demand has files of its own. Their names change with them: a page
+		// that was open while the node was replaced cannot load what does not fit it.
+		Splitting:  true,
+		ChunkNames: "[name]-[hash]",
+		Format:     api.FormatESModule,
+		Target:     api.ES2022,
 		// Browsers of 2024 and later. Without this, colours for light and dark would be written out
 		// for older ones.
 		Supported:         map[string]bool{"nesting": true},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 )
 
@@ -13,9 +14,7 @@ func TestDistIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	total := 0
 	for name, text := range want {
-		total += len(text)
 		if got, err := os.ReadFile(filepath.Join("..", "dist", name)); err != nil || !bytes.Equal(got, text) {
 			t.Errorf(`dist/%s is not what src gives now: run "make page"`, name)
 		}
@@ -27,7 +26,29 @@ func TestDistIsCurrent(t *testing.T) {
 	if len(entries) != len(want) {
 		t.Errorf(`dist has %d files instead of %d: run "make page"`, len(entries), len(want))
 	}
-	if total > 150_000 {
-		t.Errorf("the page has %d bytes, more than 150,000", total)
+	first := map[string]bool{"index.html": true, "icon.svg": true, "app.css": true}
+	addImports(want, "app.js", first)
+	size := map[bool]int{}
+	for name, text := range want {
+		size[first[name]] += len(text)
+	}
+	if size[true] > 150_000 {
+		t.Errorf("the page loads %d bytes at first, more than 150,000", size[true])
+	}
+	if size[false] > 40_000 {
+		t.Errorf("the page loads %d bytes on demand, more than 40,000", size[false])
+	}
+}
+
+// staticImport is one that a browser follows at once, unlike import("./name").
+var staticImport = regexp.MustCompile(`(?:from|import)"\./([^"]+)"`)
+
+// addImports adds a script to a set, with all that is loaded before it runs.
+func addImports(files map[string][]byte, name string, set map[string]bool) {
+	set[name] = true
+	for _, m := range staticImport.FindAllSubmatch(files[name], -1) {
+		if !set[string(m[1])] {
+			addImports(files, string(m[1]), set)
+		}
 	}
 }

@@ -11,14 +11,16 @@ import { Explain, TraceView } from './explain'
 import { shortTime } from './format'
 import { Login } from './login'
 import type { Me } from './me'
+import { onDemand } from './on-demand'
 import { OneClient } from './one-client'
 import { OverviewPage } from './overview'
 import { QueueView } from './queue'
 import { Queues } from './queues'
 import { type Route, useRoute } from './route'
-import { Topics } from './topics'
-import { TryIt } from './try'
 import { Announcements, Head } from './ui'
+
+const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
+const TryIt = onDemand('Try it', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   overview: ['Overview', (route) => <OverviewPage route={route} />],
@@ -28,7 +30,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   topics: ['Topics', (route) => <Topics route={route} />],
   access: ['Access', (route) => <Access route={route} />],
   cluster: ['Cluster', () => <ClusterView />],
-  try: ['Try it', () => <TryIt />],
+  try: ['Try it', (route) => <TryIt route={route} />],
   explain: ['Explain', (route) => (route.path[1] ? <TraceView id={route.path[1]} key={route.path[1]} /> : <Explain route={route} />)],
 }
 

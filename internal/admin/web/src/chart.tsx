@@ -19,11 +19,24 @@ const height = 132
 const minutes = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440] // between times on the axis
 
 /** What a custom colour is where an element stands, as a canvas wants it. */
-function colour(at: HTMLElement, name: string): string {
+export function colour(at: HTMLElement, name: string): string {
   at.style.color = `var(${name})`
   const c = getComputedStyle(at).color
   at.style.color = ''
   return c
+}
+
+/** Counts changes of the colours, after which a canvas is drawn anew. */
+export function useLook(): number {
+  const [look, setLook] = useState(0)
+  useEffect(() => {
+    const changed = () => setLook((n) => n + 1)
+    const dark = matchMedia('(prefers-color-scheme: dark)')
+    dark.addEventListener('change', changed)
+    addEventListener('theme', changed)
+    return () => { dark.removeEventListener('change', changed); removeEventListener('theme', changed) }
+  }, [])
+  return look
 }
 
 function options(at: HTMLElement, lines: Line[], show: (n: number) => string, moved: (index?: number) => void): uPlot.Options {
@@ -46,14 +59,7 @@ export function Chart({ title, span, lines, show }: { title: string; span: Span;
   const box = useRef<HTMLDivElement>(null)
   const plot = useRef<uPlot>(undefined)
   const [index, setIndex] = useState<number>()
-  const [look, setLook] = useState(0) // counts changes of the colours
-  useEffect(() => {
-    const changed = () => setLook((n) => n + 1)
-    const dark = matchMedia('(prefers-color-scheme: dark)')
-    dark.addEventListener('change', changed)
-    addEventListener('theme', changed)
-    return () => { dark.removeEventListener('change', changed); removeEventListener('theme', changed) }
-  }, [])
+  const look = useLook()
   const data = () => [lines[0].values.map((_, i) => span.start + i * span.step), ...lines.map((l) => l.values)] as uPlot.AlignedData
   useEffect(() => {
     const at = box.current!

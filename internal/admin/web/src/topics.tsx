@@ -1,110 +1,77 @@
-// Retained messages, as the tree of their topics: a level at a time.
-import { ask, withQuery } from './client'
-import { useData, useList } from './data'
-import { count } from './format'
-import { useMay } from './me'
-import { Payload, type Properties, UserProperties } from './messages'
-import { Further } from './queues'
-import { href, type Route } from './route'
-import { Ask, Field, Head, Table, text, Time, Trouble } from './ui'
-
-interface Level {
-  level: string
-  topic: string
-  retained: boolean
-  below: boolean
-}
-
-interface Retained {
-  topic: string
-  qos: number
-  payload?: string
-  payload_base64?: string
-  properties?: Properties
-  expires?: string
-}
+// Topics: what each of them said at any moment that the history knows, and what is retained.
+import { sentence } from './format'
+import { Numbers, TopicHead, TopicMessages, useMessages, usePaths } from './one-topic'
+import { mainPath } from './payload'
+import { mostSeries, Plot, type Series } from './plot'
+import { RetainedTopics } from './retained'
+import { href, type Query, type Route, setQuery } from './route'
+import { around, moment, queryOf, stretchOf, TimeBar, useMoments } from './timebar'
+import { TopicTree, useTree } from './tree'
+import { announce, Tabs, Trouble, Waiting } from './ui'
 
 export function Topics({ route }: { route: Route }) {
-  const may = useMay()
-  const under = route.query.get('under') ?? '' // ends in a slash, but at the root
-  const after = route.query.get('after') ?? ''
-  const topic = route.query.get('topic') ?? undefined
-  const { data, failure } = useList<Level>(withQuery('retained', { under, after, limit: 100 }), 100, 5)
-  const levels = under.split('/').slice(0, -1)
+  const retained = route.path[1] === 'retained'
   return (
     <>
-      <Head title="Topics">{may('operator') && <Clear under={under} />}</Head>
-      <p class="path mono">
-        <a href={href(['topics'])}>all</a>
-        {levels.map((level, i) => <span key={i}> / <a href={href(['topics'], { under: levels.slice(0, i + 1).join('/') + '/' })} aria-current={i === levels.length - 1 || undefined}>{level || '(empty)'}</a></span>)}
-      </p>
-      {!under && <p class="quiet">Topics with a retained message. Others are not listed, as nothing of them is kept: to see their messages, subscribe to # under <a href={href(['try'])}>Try it</a>; <a href={href(['clients'])}>Clients</a> finds who would get a topic.</p>}
-      <Trouble failure={failure} />
-      <div class={topic === undefined ? undefined : 'beside'}>
-        <div>
-          {(data || !failure) && (
-            <Table
-              label="Topics" rows={data?.items} id={(l) => l.topic}
-              columns={[
-                { head: 'Level', cell: (l) => (l.below ? <a class="mono" href={href(['topics'], { under: l.topic + '/' })}>{l.level || '(empty)'} /</a> : <span class="mono">{l.level || '(empty)'}</span>) },
-                { head: 'Retained message', cell: (l) => (l.retained ? <a href={href(['topics'], { under, after, topic: l.topic })} aria-current={l.topic === topic || undefined}>Show</a> : <span class="zero">–</span>) },
-              ]}
-              empty={!under ? <>No message is retained. One that is published with the flag retain stays here for whoever subscribes later: <code>millrace pub -r -q 1 lamp on</code></> : 'Nothing below this level any more.'}
-            />
-          )}
-          <Further after={after} next={data?.next} path={['topics']} keep={{ under }} />
-        </div>
-        {topic !== undefined && <OneMessage topic={topic} />}
-      </div>
+      <Tabs label="Topics" current={retained ? 'retained' : 'said'} items={[['said', 'What was said', href(['topics'])], ['retained', 'Retained', href(['topics', 'retained'])]]} />
+      {retained ? <RetainedTopics route={route} /> : <Past route={route} />}
     </>
   )
 }
 
-function OneMessage({ topic }: { topic: string }) {
-  const may = useMay()
-  const { data: m, failure } = useData<Retained>('retained/message?topic=' + encodeURIComponent(topic), 3)
+/** What an address says is to be plotted; undefined: it leaves that open, or was typed by hand. */
+function seriesIn(text: string | null): Series[] | undefined {
+  try {
+    return (JSON.parse(text!) as unknown[][]).slice(0, mostSeries).map(([topic, path]) => [String(topic), String(path ?? '')])
+  } catch {
+    return undefined
+  }
+}
+
+function Past({ route }: { route: Route }) {
+  const given = (name: string) => route.query.get(name) ?? ''
+  const scope = { under: given('under'), contains: given('contains'), after: given('after') }, topic = given('topic') || undefined
+  const [moments, move] = useMoments(route)
+  const { data: seen, failure, stale } = useTree(scope, moments)
+  const messages = useMessages(failure?.status === 409 ? undefined : topic, moments.at)
+  const paths = usePaths(topic, messages.list)
+  if (failure?.status === 409) return <><Off /><RetainedTopics route={route} /></>
+  if (!seen) return failure?.code === 'indexing' ? <p class="quiet" role="status">{sentence(failure.message)}</p> : failure ? <Trouble failure={failure} /> : <Waiting />
+
+  const now = () => Date.now() + seen.ahead, since = Date.parse(seen.since ?? '') || Infinity
+  const stretch = stretchOf(moments, since, now())
+  const go = (at: number) => move(at >= stretch[0] && at <= stretch[1] ? { ...moments, at } : around({ ...moments, at }, now()))
+  // Until somebody picks numbers, the plot has one of the topic that is looked at.
+  const picked = seriesIn(route.query.get('plot')), main = mainPath(paths)
+  const plotted: Series[] = picked ?? (topic !== undefined && main !== undefined ? [[topic, main]] : [])
+  const plot = (list: Series[]) => (list.length > mostSeries ? announce(`A plot has ${mostSeries} lines at most.`) : setQuery({ ...queryOf(moments), plot: JSON.stringify(list) }))
+  const link = (change: Query) => href(['topics'], { ...scope, topic, ...queryOf(moments), plot: picked?.length ? given('plot') : undefined, ...change })
   return (
-    <section aria-label="Retained message">
-      <h2 class="mono">{topic}</h2>
+    <div class="past">
+      <TimeBar moments={moments} move={move} since={since} now={now} />
       <Trouble failure={failure} />
-      {m && (
-        <>
-          <Payload m={m} />
-          <dl class="pairs one">
-            <div><dt>QoS</dt><dd>{m.qos}</dd></div>
-            {m.expires && <div><dt>Expires</dt><dd><Time at={m.expires} /></dd></div>}
-            {m.properties?.content_type && <div><dt>Content type</dt><dd>{m.properties.content_type}</dd></div>}
-          </dl>
-          <UserProperties list={m.properties?.user} />
-          <p class="more">
-            <a href={href(['clients'], { topic })}>Who gets this topic</a>
-            {may('operator') && <a href={href(['explain'], { topic })}>Trace it</a>}
-          </p>
-        </>
-      )}
-    </section>
+      {seen.since && (moments.at ?? since) < since && <p class="quiet">That is before the history begins, at {moment(since)}. <button type="button" class="link" onClick={() => go(since)}>Go there</button></p>}
+      <div class="split">
+        <TopicTree seen={seen} stale={stale} scope={scope} topic={topic} link={link} plotted={plotted} plot={plot} />
+        {(topic !== undefined || plotted.length > 0) && (
+          <section aria-label={topic ?? 'Plot'}>
+            {topic !== undefined && <TopicHead topic={topic} close={link({ topic: undefined })} />}
+            {topic !== undefined && <Numbers topic={topic} paths={paths} plotted={plotted} plot={plot} />}
+            {plotted.length > 0 && <Plot series={plotted} plot={plot} stretch={stretch} moments={moments} go={go} />}
+            {topic !== undefined && <TopicMessages topic={topic} messages={messages} from={stretch[0]} end={moments.end} go={go} />}
+          </section>
+        )}
+      </div>
+    </div>
   )
 }
 
-interface Cleared {
-  cleared: number
-  left: boolean
-}
-
-function Clear({ under }: { under: string }) {
+function Off() {
   return (
-    <Ask
-      label="Clear…" title="Clear retained messages" verb="Clear" danger typed="clear"
-      run={async (form) => {
-        let n = 0
-        for (;;) {
-          const r = await ask<Cleared>('DELETE', 'retained?filter=' + encodeURIComponent(text(form, 'filter')))
-          n += r.cleared
-          if (!r.left) return `${count(n)} retained messages cleared.`
-        }
-      }}
-    >
-      <Field label="Topic filter" hint="Every retained message that it matches goes, for good. Subscribers are not told."><input name="filter" required defaultValue={under && under + '#'} placeholder="plant/#" autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-    </Ask>
+    <div class="empty">
+      This node does not remember what was published, so here are the retained messages alone. To see what any topic said at any moment, start it
+      with <code>millrace serve --set history.enabled=true</code>, or say so in the configuration:
+      <pre>{'history:\n  enabled: true'}</pre>
+    </div>
   )
 }

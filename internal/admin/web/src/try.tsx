@@ -4,7 +4,7 @@ import { useData } from './data'
 import { count } from './format'
 import { Connection, type Message, type QoS, type Version } from './mqtt'
 import type { Listener, Overview } from './overview'
-import { Field, Head, Section, Table, text, Time, Trouble } from './ui'
+import { Field, Section, Table, text, Time, Trouble } from './ui'
 
 interface Entry {
   n: number
@@ -26,7 +26,6 @@ export function TryIt() {
   const listeners = o?.listeners.filter((l) => l.type === 'ws' || l.type === 'wss') ?? []
   return (
     <>
-      <Head title="Try it" />
       <Trouble failure={failure} />
       {o && listeners.length === 0 && (
         <div class="empty">

@@ -133,46 +133,47 @@ export function useAction() {
       refresh()
     }
   }
-  return { busy, failure, act, forget: () => setFailure(undefined) }
+  return { busy, failure, act }
 }
 
-/**
- * A button that opens a dialog. verb names what the dialog does; do does it, and gives what to announce. With typed the button can be
- * pressed when that was typed: for what loses data.
- */
-export function Ask({ label, title, verb, typed, danger, main, disabled, run, children }: Children & {
-  label: string; title: string; verb: string; typed?: string; danger?: boolean; main?: boolean; disabled?: boolean; run: (form: FormData) => Promise<string>
-}) {
-  const dialog = useRef<HTMLDialogElement>(null)
+type Question = Children & { title: string; verb: string; typed?: string; danger?: boolean; run: (form: FormData) => Promise<string> }
+
+/** A button that opens a dialog. */
+export function Ask({ label, main, disabled, ...question }: Question & { label: string; main?: boolean; disabled?: boolean }) {
   const [open, setOpen] = useState(false)
+  return (
+    <>
+      <button type="button" class={main ? 'main' : undefined} disabled={disabled} onClick={() => setOpen(true)}>{label}</button>
+      {open && <Dialog {...question} closed={() => setOpen(false)} />}
+    </>
+  )
+}
+
+/** verb names what it does; run does it, and gives what to announce. With typed the button can be pressed when that was typed: for what loses data. */
+export function Dialog({ title, verb, typed, danger, run, closed, children }: Question & { closed: () => void }) {
+  const dialog = useRef<HTMLDialogElement>(null)
   const [text, setText] = useState('')
-  const { busy, failure, act, forget } = useAction()
+  const { busy, failure, act } = useAction()
   const id = useId()
-  useLayoutEffect(() => { if (open) dialog.current?.showModal() }, [open]) // at once: what is typed next belongs in it
-  const close = () => { setOpen(false); setText(''); forget() }
+  useLayoutEffect(() => dialog.current?.showModal(), []) // at once: what is typed next belongs in it
   const submit = async (e: SubmitEvent) => {
     e.preventDefault()
     const form = new FormData(e.currentTarget as HTMLFormElement)
     if (await act(() => run(form))) dialog.current?.close()
   }
   return (
-    <>
-      <button type="button" class={main ? 'main' : undefined} disabled={disabled} onClick={() => setOpen(true)}>{label}</button>
-      {open && (
-        <dialog ref={dialog} aria-labelledby={id} onClose={close}>
-          <form onSubmit={submit}>
-            <h2 id={id}>{title}</h2>
-            {children}
-            {typed && <Field label={<>Type <b>{typed}</b> to go on</>}><input name="typed" autocomplete="off" spellcheck={false} value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
-            <Trouble failure={failure} />
-            <footer>
-              <button type="button" onClick={() => dialog.current?.close()}>Cancel</button>
-              <button class={danger ? 'danger' : 'main'} disabled={busy || (typed !== undefined && text !== typed)}>{verb}</button>
-            </footer>
-          </form>
-        </dialog>
-      )}
-    </>
+    <dialog ref={dialog} aria-labelledby={id} onClose={closed}>
+      <form onSubmit={submit}>
+        <h2 id={id}>{title}</h2>
+        {children}
+        {typed && <Field label={<>Type <b>{typed}</b> to go on</>}><input name="typed" autocomplete="off" spellcheck={false} value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
+        <Trouble failure={failure} />
+        <footer>
+          <button type="button" onClick={() => dialog.current?.close()}>Cancel</button>
+          <button class={danger ? 'danger' : 'main'} disabled={busy || (typed !== undefined && text !== typed)}>{verb}</button>
+        </footer>
+      </form>
+    </dialog>
   )
 }
 
