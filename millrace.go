@@ -24,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/storage"
 )
 
 // Config holds all settings; docs/configuration.md describes each.
@@ -117,15 +118,15 @@ func WithSettings(load func() (*Config, error)) Option { return node.WithSetting
 func InMemory() Option { return node.InMemory() }
 
 // ErrBackupRuns is what Node.Backup gives while another backup is made of the node.
-var ErrBackupRuns = node.ErrBackupRuns
+var ErrBackupRuns = storage.ErrBackupRuns
 
 // BackupInfo says what a backup is of.
-type BackupInfo = node.BackupInfo
+type BackupInfo = storage.BackupInfo
 
 // VerifyBackup reads a backup to its end and verifies all of it, as Restore does, and writes
 // nothing. progress may be nil.
 func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, error) {
-	return node.VerifyBackup(r, progress)
+	return storage.VerifyBackup(r, progress)
 }
 
 // Restore writes a backup to a folder, from which a node with node.data_dir set to it goes on. The
@@ -134,28 +135,28 @@ func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, e
 // That of a node in a cluster becomes the first node of a new one. What that node kept no copy of
 // is taken from the backups of others; ErrIncomplete: something is in none of them.
 func Restore(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
-	return node.Restore(r, dir, progress, others...)
+	return storage.Restore(r, dir, progress, others...)
 }
 
 // ErrIncomplete is what Recover gives where only nodes that are lost had some of the queues, or of
 // the sessions.
-var ErrIncomplete = node.ErrIncomplete
+var ErrIncomplete = storage.ErrIncomplete
 
 // Recover makes the data folder of a node that does not run, and whose others are lost for good,
 // that of the first node of a new cluster. What others had acknowledged and this one had not got
 // yet is lost. Where it does not have everything Recover gives ErrIncomplete and changes nothing,
 // unless incomplete says that the rest may be lost.
-func Recover(dir string, incomplete bool) error { return node.Recover(dir, incomplete) }
+func Recover(dir string, incomplete bool) error { return storage.Recover(dir, incomplete) }
 
 // DataReport is what CheckData looked at, and what is wrong with it.
-type DataReport = node.DataReport
+type DataReport = storage.DataReport
 
 // StateReport is the part of a DataReport on sessions and retained messages.
-type StateReport = node.StateReport
+type StateReport = storage.StateReport
 
 // DataProblem is one damage that CheckData found.
-type DataProblem = node.DataProblem
+type DataProblem = storage.DataProblem
 
 // CheckData reads everything in the data folder of a node that does not run, and says what is
 // damaged. Nothing is changed. The error says why it could not look.
-func CheckData(dir string) (*DataReport, error) { return node.CheckData(dir) }
+func CheckData(dir string) (*DataReport, error) { return storage.Check(dir) }

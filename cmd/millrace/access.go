@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/node"
 )
 
 func accessCommand() *cobra.Command {
@@ -114,7 +114,7 @@ func (t *accessTest) files(ctx context.Context, told bool) (users, file string, 
 	if err != nil {
 		return "", "", err
 	}
-	users, file = node.UsersFile(conf), node.RulesFile(conf)
+	users, file = accessfiles.Users(conf, true), accessfiles.Rules(conf, true)
 	if t.rules != "" {
 		file = t.rules
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
@@ -195,7 +195,7 @@ func sayAccess(p *progress, conf *millrace.Config) {
 	own := *conf
 	own.Access.Users, own.Access.Rules = "", ""
 	for _, f := range []struct{ key, named, restored string }{
-		{"access.users", conf.Access.Users, node.UsersFile(&own)}, {"access.rules", conf.Access.Rules, node.RulesFile(&own)},
+		{"access.users", conf.Access.Users, accessfiles.Users(&own, true)}, {"access.rules", conf.Access.Rules, accessfiles.Rules(&own, true)},
 	} {
 		if f.named != "" && f.restored != "" {
 			p.say("%s is %s, and that file counts; what was restored is in %s: copy it there, or remove the setting", f.key, f.named, f.restored)

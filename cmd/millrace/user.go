@@ -20,8 +20,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/node"
 )
 
 // userCall is what the commands below `millrace user` have in common.
@@ -83,7 +83,7 @@ func (u *userCall) locate(ctx context.Context) error {
 	}
 	chosen := u.path
 	if chosen == "" && (u.file != "" || u.data != "") {
-		chosen = node.UsersFile(conf)
+		chosen = accessfiles.Users(conf, true)
 	}
 	if told := u.c.Flags().Changed("admin") || os.Getenv("MILLRACE_ADMIN_URL") != ""; told || conf.Admin.Address != "" {
 		if !told {
@@ -99,7 +99,7 @@ func (u *userCall) locate(ctx context.Context) error {
 		}
 	}
 	if u.path = chosen; chosen == "" {
-		u.path = node.UsersFile(conf)
+		u.path = accessfiles.Users(conf, true)
 	}
 	return nil
 }

@@ -16,8 +16,14 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/admin/web"
-	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/connect"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
 	"github.com/millrace-mq/millrace/internal/listener"
+	"github.com/millrace-mq/millrace/internal/membership"
+	"github.com/millrace-mq/millrace/internal/monitor"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -38,52 +44,38 @@ type Options struct {
 	Metrics http.Handler
 	// Ready returns why clients should go elsewhere, or nil. Called by several goroutines.
 	Ready func() error
-	// Backup writes a backup of the node, until ctx ends or w fails; ErrConflict while another one
-	// is made, or if the node does not keep everything and partial does not allow that. nil: there
-	// is none.
+	// Backup writes a backup of the node, as storage.Storage.Backup does; nil: there is none.
 	Backup func(ctx context.Context, w io.Writer, partial bool) error
 	// Reload reads settings, users and certificates again; nil: it cannot be asked for.
 	Reload func() error
 	// Access tells which files say who may connect and do what. It is there if Reload is.
-	Access   func() AccessInfo
-	Clients  Clients
-	Traces   Traces
-	Monitor  Monitor
-	Retained Retained
-	// History finds what was published before.
-	History func(ctx context.Context, q *HistoryQuery) (Page[PastMessage], error)
-	// Tree gives the topics that the history knows, with what each had said last at a moment.
-	Tree func(ctx context.Context, q *history.TreeQuery) (*history.Tree, error)
+	Access func() AccessInfo
 	// Enter gives a connection to the broker on which anything may be published, without a login.
 	Enter func() (net.Conn, error)
-	// Forget has nobody see any more what was published until now to topics that match.
-	Forget func(ctx context.Context, filter string) error
-	// RetainedAt gives all that was retained at a time, by topic; a zero one is now.
-	RetainedAt func(ctx context.Context, filter string, at time.Time) ([]PastMessage, error)
-	Connectors Connectors
-	Gate       AccessControl
-	// Busiest counts for a time what clients do, and what passes on topics.
-	Busiest func(ctx context.Context, lasting time.Duration) (Activity, error)
-	// Queues are served below /api/v1/queues; nil: they are not.
-	Queues *queues.Set
-	// Cluster describes the node's cluster; nil: it is in none.
-	Cluster func() *Cluster
-	// RemoveNode takes a node out of it, if there is Cluster. heir gets what it keeps; 0: all
-	// others.
-	RemoveNode func(ctx context.Context, number, heir uint64) error
-	// CompareRetained compares the retained messages of its nodes, if there is Cluster.
-	CompareRetained func(ctx context.Context) (*RetainedCheck, error)
-	// OtherLogins are those of the other nodes, if there is Cluster.
-	OtherLogins OtherLogins
-	Log         *slog.Logger
+	Log   *slog.Logger
+	Parts
 
 	logins    *logins
 	guesses   *access.Guesses // of tokens
 	newcomers *listener.Newcomers
 }
 
-// ErrConflict is an error of a part for which the request came at the wrong moment.
-var ErrConflict = errors.New("admin: conflict")
+// Parts are those of a node that serves: what the API shows and changes.
+type Parts struct {
+	Name, Version string // of the node, and of its program
+	Clock         *clock.Clock
+	Broker        *broker.Broker
+	Listeners     *listener.Set
+	Queues        *queues.Set
+	Connectors    *connect.Connectors
+	Monitor       *monitor.Monitor
+	Past          *replicated.Past // nil: nothing is remembered
+	// Users tell who somebody is; nil: the program that runs the node decides, and nobody logs in.
+	Users *access.Logins
+	// Member and Routing are nil if the node is in no cluster.
+	Member  *membership.Self
+	Routing *routing.Nodes
+}
 
 // Server is the running admin listener.
 type Server struct {

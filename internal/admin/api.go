@@ -6,10 +6,12 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/url"
 	"reflect"
 	"sort"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
@@ -96,7 +98,7 @@ func newAPI(o Options, mux *http.ServeMux) *api {
 	a.ofTopics()
 	a.ofConnectors()
 	a.ofTraces()
-	a.ofGate()
+	a.ofAccounts()
 	a.ofQueues()
 	a.ofMessages()
 	a.ofGroups()
@@ -151,4 +153,18 @@ func head(w http.ResponseWriter) {
 	h.Set("Content-Type", "application/json")
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
+}
+
+// Date is how the API says a time.
+func Date(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z07:00") }
+
+// date says a node time so.
+func (p *Parts) date(ms int64) string { return Date(p.Clock.Date(ms)) }
+
+// PathOf is the path of what has a name below another path, and of what is below that again.
+func PathOf(above string, names ...string) string {
+	for _, n := range names {
+		above += "/" + strings.ReplaceAll(url.PathEscape(n), ".", "%2E") // a name may be ".."
+	}
+	return above
 }

@@ -3,12 +3,19 @@ package admin
 import (
 	"errors"
 	"net/http"
+	"slices"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/storage"
 )
 
 // stalled is how long a client may take nothing of a backup, before it is given up: the node holds
 // room for it.
 const stalled = time.Minute
+
+// backupRefusals say that a backup was asked for at the wrong moment, or of the wrong node.
+var backupRefusals = []error{storage.ErrBackupRuns, storage.ErrBackupFull, storage.ErrBackupTables, queues.ErrPartial}
 
 // backup streams a backup. Whether it is whole, it says itself: a failure after the first byte
 // breaks the connection.
@@ -23,7 +30,7 @@ func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
 	case err == nil:
 		a.Log.Info("backup made", "peer", r.RemoteAddr, "bytes", s.bytes, "took", time.Since(began).Round(time.Millisecond).String())
 		return
-	case errors.Is(err, ErrConflict):
+	case slices.ContainsFunc(backupRefusals, func(r error) bool { return errors.Is(err, r) }):
 		reply(w, http.StatusConflict, "error", err.Error())
 		return
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/storage"
 )
 
 // backups serves one kind of backup, on a server that gives other answers little time.
@@ -51,7 +53,7 @@ func TestBackupThatFails(t *testing.T) {
 		code int
 	}{
 		"before it begins":  {errors.New("no disk"), http.StatusInternalServerError},
-		"beside another":    {fmt.Errorf("%w: wait", ErrConflict), http.StatusConflict},
+		"beside another":    {fmt.Errorf("%w: wait", storage.ErrBackupRuns), http.StatusConflict},
 		"without the token": {nil, http.StatusUnauthorized},
 	} {
 		token := ""

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"time"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/rules"
 )
@@ -102,24 +102,8 @@ type ClientQuery struct {
 	Lasting bool         // only those whose session outlives the connection
 }
 
-// Clients are those of the node, or of all nodes of its cluster where a context is given. A page of
-// theirs may be short and have a next one: each call looks at a bounded piece of a registry that
-// may have millions.
-type Clients interface {
-	Clients(ctx context.Context, q *ClientQuery, after string, limit int) (Page[Client], error)
-	Subscriptions(ctx context.Context, client, filter, topic, after string, limit int) (Page[Subscription], error)
-	// Client is nil if there is none.
-	Client(ctx context.Context, id string) *ClientDetail
-	Refusals(client string, from netip.Addr, limit int) []Refusal
-	// Usage is what those take who have a quota, by their keys.
-	Usage() []Usage
-	// Disconnect ends the connection of a client, and its session if ends is set. It tells whether
-	// there was one.
-	Disconnect(ctx context.Context, id string, ends bool) (found bool, err error)
-}
-
-// ErrAway is an error of Disconnect: a node that may have the client does not answer.
-var ErrAway = errors.New("a node of the cluster does not answer")
+// errAway: a node that may have the client does not answer.
+var errAway = errors.New("a node of the cluster does not answer")
 
 // OfClient is a request about one client.
 type OfClient struct {
@@ -151,7 +135,7 @@ func (a *api) clients(lasting bool) func(context.Context, *struct {
 				return page, err
 			}
 		}
-		return a.Clients.Clients(ctx, &in.ClientQuery, in.After, in.Limit)
+		return a.findClients(ctx, &in.ClientQuery, in.After, in.Limit)
 	}
 }
 
@@ -167,7 +151,7 @@ func network(text string) (netip.Prefix, error) {
 func errNoClient(id string) error { return NotFound("there is no client %q", id) }
 
 func (a *api) client(ctx context.Context, in *OfClient) (out ClientDetail, err error) {
-	d := a.Clients.Client(ctx, in.Client)
+	d := a.findClient(ctx, in.Client)
 	if d == nil {
 		return out, errNoClient(in.Client)
 	}
@@ -176,7 +160,7 @@ func (a *api) client(ctx context.Context, in *OfClient) (out ClientDetail, err e
 
 func (a *api) disconnect(ends bool) func(context.Context, *OfClient) error {
 	return func(ctx context.Context, in *OfClient) error {
-		found, err := a.Clients.Disconnect(ctx, in.Client, ends)
+		found, err := a.disconnectClient(ctx, in.Client, ends)
 		if err == nil && !found {
 			err = errNoClient(in.Client)
 		}
@@ -190,17 +174,24 @@ func (a *api) subscriptions(ctx context.Context, in *struct {
 	Topic  string `query:"topic" doc:"Such as match it."`
 	Paging
 }) (Page[Subscription], error) {
-	return a.Clients.Subscriptions(ctx, in.Client, in.Filter, in.Topic, in.After, in.Limit)
+	return a.findSubscriptions(ctx, &subscriptionQuery{in.Client, in.Filter, in.Topic}, in.After, in.Limit)
 }
 
+// usage and refusals are of this node alone: each counts for itself.
 func (a *api) usage(_ context.Context, in *struct {
 	Quota string `query:"quota" doc:"Just this one."`
 	Paging
 }) (Page[Usage], error) {
-	all := a.Clients.Usage()
-	if in.Quota != "" {
-		all = slices.DeleteFunc(all, func(u Usage) bool { return u.Quota != in.Quota })
+	var all []Usage
+	for _, u := range a.Broker.QuotaUsage() {
+		if in.Quota == "" || u.Quota == in.Quota {
+			all = append(all, Usage{
+				Key: u.Quota + "/" + string(u.Scope) + "/" + u.Name, Quota: u.Quota, Scope: string(u.Scope), Name: u.Name,
+				Connections: u.Connections, Behind: u.Behind.Milliseconds(),
+			})
+		}
 	}
+	slices.SortFunc(all, func(a, b Usage) int { return strings.Compare(a.Key, b.Key) })
 	return pageOf(all, &in.Paging, func(u Usage) string { return u.Key }), nil
 }
 
@@ -215,9 +206,6 @@ func (a *api) refusals(_ context.Context, in *struct {
 			return page, Invalid("parameter address: %q is no address", in.Address)
 		}
 	}
-	page.Items = a.Clients.Refusals(in.Client, from, in.Limit)
+	page.Items = a.refusalsHere(in.Client, from, in.Limit)
 	return page, nil
 }
-
-// Date is how the API says a time.
-func Date(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z07:00") }

@@ -2,7 +2,9 @@ package admin
 
 import (
 	"context"
+	"slices"
 
+	"github.com/millrace-mq/millrace/internal/monitor"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -59,14 +61,25 @@ func (a *api) ofCluster() {
 var errAlone = NotFound("the node is in no cluster: it has no cluster.address")
 
 func (a *api) cluster(context.Context, *struct{}) (out Cluster, err error) {
-	if a.Cluster == nil {
+	if a.Member == nil {
 		return out, errAlone
 	}
-	return *a.Cluster(), nil
+	out = Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node}
+	loads, drained, distances := a.Queues.NodeLoads(), a.Queues.Drained(), a.Queues.Distances()
+	following, leaderless := a.Queues.Following()
+	out.Leaderless = leaderless
+	for _, n := range a.Queues.Nodes() {
+		l, f := loads[n.Number], following[n.Number]
+		out.Nodes = append(out.Nodes, ClusterNode{
+			Number: n.Number, Name: n.Name, Address: n.Address, Up: a.Member.Mesh().Up(n.Number), Replicas: l.Replicas, Leads: l.Leads,
+			Drained: slices.Contains(drained, n.Number), OutOfSync: f.OutOfSync, Lag: f.LagTime.Milliseconds(), RoundTrip: monitor.Milliseconds(distances[n.Number].RoundTrip),
+		})
+	}
+	return out, nil
 }
 
 func (a *api) moves(context.Context, *struct{}) (out queues.PendingMoves, err error) {
-	if a.Cluster == nil {
+	if a.Member == nil {
 		return out, errAlone
 	}
 	return a.Queues.Moves()
@@ -76,7 +89,7 @@ func (a *api) compare(ctx context.Context, in *struct {
 	After string   `query:"after" doc:"Where to go on: next of the page before."`
 	Since []string `query:"since" doc:"Places where earlier comparisons stopped, one for each log: compare what came later alone."`
 }) (page Page[queues.Comparison], err error) {
-	if a.Cluster == nil {
+	if a.Member == nil {
 		return page, errAlone
 	}
 	page.Items, page.Next, err = a.Queues.Compare(ctx, in.After, in.Since)
@@ -84,35 +97,6 @@ func (a *api) compare(ctx context.Context, in *struct {
 }
 
 func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Queues.Rebalance(ctx) }
-
-// ComparedParts is how many parts that differ are looked at topic by topic.
-const ComparedParts = 16
-
-// RetainedCheck says whether all nodes retain the same.
-type RetainedCheck struct {
-	// Parts is how many of the 256 parts that topics are divided into are not the same on all
-	// nodes. Those of the first ComparedParts are in Differ.
-	Parts    int                  `json:"parts"`
-	Differ   []RetainedDifference `json:"differ"`
-	Problems []string             `json:"problems" doc:"Why not all nodes were compared."`
-}
-
-// RetainedDifference is a topic for which not all nodes retain the same.
-type RetainedDifference struct {
-	Topic string   `json:"topic"`
-	Nodes []uint64 `json:"nodes" doc:"Those that have not got the newest message, by their numbers."`
-}
-
-func (a *api) compareRetained(ctx context.Context, _ *struct{}) (out RetainedCheck, err error) {
-	if a.Cluster == nil {
-		return out, errAlone
-	}
-	c, err := a.CompareRetained(ctx)
-	if err != nil {
-		return out, err
-	}
-	return *c, nil
-}
 
 type transfer struct {
 	Queue     string `json:"queue,omitempty" doc:"With partition: what the node is to lead."`
@@ -147,8 +131,8 @@ func (a *api) removeNode(ctx context.Context, in *struct {
 	OfNode
 	Heir uint64 `query:"heir" doc:"The number of a node that gets what it keeps, before others."`
 }) error {
-	if a.Cluster == nil {
+	if a.Member == nil {
 		return errAlone
 	}
-	return a.RemoveNode(ctx, in.Node, in.Heir)
+	return a.Member.Remove(ctx, in.Node, in.Heir)
 }

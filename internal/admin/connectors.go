@@ -8,18 +8,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/connect"
+	"github.com/millrace-mq/millrace/internal/membership"
 )
-
-// Connectors are those of all nodes.
-type Connectors interface {
-	// Status describes them as each node sees them, by the node's name. missing are nodes that did
-	// not answer.
-	Status(ctx context.Context) (byNode map[string][]connect.ConnectorStatus, missing []string)
-	// Try is connect.Connectors.Try.
-	Try(ctx context.Context, name string) (string, error)
-	// Sync is connect.Connectors.Sync.
-	Sync(ctx context.Context, name string) (int, error)
-}
 
 // ConnectorState is a connector in a list.
 type ConnectorState struct {
@@ -79,8 +69,40 @@ func (a *api) ofConnectors() {
 	serve(a, endpoint{request: "POST " + c + "/{connector}/sync", role: Operator, about: "Send all that is retained and fits, once more"}, a.syncConnector)
 }
 
+// connectorsByNode describes them as each node sees them, by the node's name. missing are nodes
+// that did not answer.
+func (p *Parts) connectorsByNode(ctx context.Context) (byNode map[string][]connect.ConnectorStatus, missing []string) {
+	byNode = map[string][]connect.ConnectorStatus{p.Name: p.Connectors.Status()}
+	if p.Member == nil {
+		return byNode, nil
+	}
+	for _, n := range p.Member.Nodes() {
+		if n.Number == p.Member.ID().Node {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, answerTime)
+		list, err := membership.Ask[[]connect.ConnectorStatus](limited, p.Member, &n, "Connectors", &struct{}{}, nil)
+		cancel()
+		if err != nil {
+			missing = append(missing, n.Name)
+			continue
+		}
+		byNode[n.Name] = *list
+	}
+	return byNode, missing
+}
+
+// answerConnectors answers another node. One that starts has none yet.
+func (a *Answers) answerConnectors(context.Context, *struct{}) (*[]connect.ConnectorStatus, error) {
+	list := []connect.ConnectorStatus{}
+	if p := a.parts.Load(); p != nil {
+		list = p.Connectors.Status()
+	}
+	return &list, nil
+}
+
 func (a *api) connectors(ctx context.Context, in *Paging) (page Page[ConnectorState], err error) {
-	byNode, missing := a.Connectors.Status(ctx)
+	byNode, missing := a.connectorsByNode(ctx)
 	var all []ConnectorState
 	at := map[string]int{}
 	for node, list := range byNode {
@@ -155,7 +177,7 @@ func (c *ConnectorState) add(node string, s *connect.ConnectorStatus) {
 }
 
 func (a *api) connectorDetail(ctx context.Context, in *ofConnector) (d ConnectorDetail, err error) {
-	byNode, _ := a.Connectors.Status(ctx)
+	byNode, _ := a.connectorsByNode(ctx)
 	known := false
 	d.Connections = []ConnectorLink{}
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {

@@ -4,4 +4,7 @@
 //
 // Errors are JSON: {"error": "..."}. Requests are bounded in time, headers and body, and lists come
 // in pages.
+//
+// Each subject has a file with its types, its endpoints and their answers, which are taken from the
+// Parts of the node. What is of all nodes is asked of the others, where Answers replies.
 package admin

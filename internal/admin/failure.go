@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/connect"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/replog"
@@ -96,6 +97,8 @@ var failures = []struct {
 	{queues.ErrRedriving, http.StatusConflict, "conflict"},
 	{queues.ErrGroupInUse, http.StatusConflict, "conflict"},
 	{catalog.ErrNoNode, http.StatusNotFound, "not_found"},
+	{replicated.ErrOff, http.StatusConflict, "conflict"},
+	{replicated.ErrTooMany, http.StatusConflict, "conflict"},
 	{connect.ErrNone, http.StatusNotFound, "not_found"},
 	{connect.ErrNothingOut, http.StatusConflict, "conflict"},
 	{queues.ErrNoCluster, http.StatusNotFound, "not_found"},
@@ -114,7 +117,7 @@ var failures = []struct {
 	{replog.ErrNotLeader, http.StatusServiceUnavailable, "unavailable"},
 	{replog.ErrStopped, http.StatusServiceUnavailable, "unavailable"},
 	{queues.ErrStopped, http.StatusServiceUnavailable, "unavailable"},
-	{ErrAway, http.StatusServiceUnavailable, "unavailable"},
+	{errAway, http.StatusServiceUnavailable, "unavailable"},
 	{replog.ErrUnknown, http.StatusServiceUnavailable, "unknown"},
 	{context.DeadlineExceeded, http.StatusServiceUnavailable, "unknown"},
 }

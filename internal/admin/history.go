@@ -2,9 +2,11 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
 	"github.com/millrace-mq/millrace/internal/sparkplug"
 )
 
@@ -22,23 +24,14 @@ type PastMessage struct {
 	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"What the payload says, if it is one of Sparkplug B."`
 }
 
-// DescribePast gives a message of the history with its date, unless that is zero.
-func DescribePast(m *history.PastMessage, at time.Time) PastMessage {
+// describePast gives a message of the history with its date, unless that is zero.
+func describePast(m *history.PastMessage, at time.Time) PastMessage {
 	a := PastMessage{Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain, Properties: PropertiesIn(m.Props)}
 	if !at.IsZero() {
 		a.Time = Date(at)
 	}
 	a.Payload, a.PayloadBase64 = PayloadOf(m.Payload)
 	return a
-}
-
-// HistoryQuery says which of them are wanted, of all nodes. A time that is zero is no bound.
-type HistoryQuery struct {
-	Filter       string
-	Since, Until time.Time
-	Newest       bool // these first
-	After        string
-	Limit        int
 }
 
 func (a *api) ofHistory() {
@@ -52,7 +45,10 @@ func (a *api) forget(ctx context.Context, in *OfFilter) error {
 		return err
 	}
 	callerOf(ctx).note("filter", in.Filter)
-	return a.Forget(ctx, in.Filter)
+	if a.Past == nil {
+		return replicated.ErrOff
+	}
+	return a.Past.Forget(ctx, in.Filter)
 }
 
 func (a *api) retainedAt(ctx context.Context, in *struct {
@@ -62,7 +58,7 @@ func (a *api) retainedAt(ctx context.Context, in *struct {
 	if err := in.check(); err != nil {
 		return page, err
 	}
-	page.Items, err = a.RetainedAt(ctx, in.Filter, in.At)
+	page.Items, err = a.treeAt(ctx, in.Filter, in.At)
 	return page, err
 }
 
@@ -79,7 +75,41 @@ func (a *api) past(ctx context.Context, in *struct {
 	if !in.Since.IsZero() && !in.Until.IsZero() && in.Until.Before(in.Since) {
 		return page, Invalid("parameter until: it is before since")
 	}
-	page, err = a.History(ctx, &HistoryQuery{Filter: in.Filter, Since: in.Since, Until: in.Until, Newest: in.Order == "newest", After: in.After, Limit: in.Limit})
+	if a.Past == nil {
+		return page, replicated.ErrOff
+	}
+	q := &history.Query{Filter: in.Filter, Until: a.Clock.Now() + 1, Newest: in.Order == "newest", Limit: in.Limit}
+	if !in.Until.IsZero() {
+		q.Until = min(q.Until, a.Clock.FromDate(in.Until))
+	}
+	if !in.Since.IsZero() {
+		q.Since = a.Clock.FromDate(in.Since)
+	}
+	if in.After != "" {
+		if q.After, err = parsePlace(in.After); err != nil {
+			return page, err
+		}
+	}
+	found, err := a.Past.Find(ctx, q)
+	if err != nil {
+		return page, err
+	}
+	page.Items = make([]PastMessage, len(found.List))
+	for i := range found.List {
+		m := &found.List[i]
+		page.Items[i] = describePast(m, a.Clock.Date(m.Time))
+		if found.More {
+			page.Next = fmt.Sprintf("%d.%d.%d", m.Time, m.Block, m.Index)
+		}
+	}
 	a.decodeSparkplug(ctx, pointersTo(page.Items))
-	return page, err
+	return page, nil
+}
+
+func parsePlace(text string) (at history.Place, err error) {
+	var rest string
+	if n, _ := fmt.Sscanf(text+" ", "%d.%d.%d%s", &at.Time, &at.Block, &at.Index, &rest); n != 3 {
+		err = Invalid("parameter after: %q is not what a page had as next", text)
+	}
+	return at, err
 }

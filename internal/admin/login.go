@@ -4,12 +4,18 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
+	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/membership"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // logins are the users who have said who they are, here or at other nodes. They end with the
@@ -20,16 +26,16 @@ type logins struct {
 }
 
 type login struct {
-	key   LoginKey
+	key   loginKey
 	user  string
-	proof []byte // see AccessControl.Login
+	proof []byte // see userProof
 	ends  time.Time
 }
 
-// LoginKey is the digest of a token.
-type LoginKey [sha256.Size]byte
+// loginKey is the digest of a token.
+type loginKey [sha256.Size]byte
 
-func keyOf(token string) LoginKey { return sha256.Sum256([]byte(token)) }
+func keyOf(token string) loginKey { return sha256.Sum256([]byte(token)) }
 
 const loginLasts = 12 * time.Hour
 
@@ -42,7 +48,7 @@ func (l *logins) add(role Role, from string, in *login) {
 }
 
 // find gives the login of a token, nil for none that counts.
-func (l *logins) find(key LoginKey) *login {
+func (l *logins) find(key loginKey) *login {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, e := range l.all.list {
@@ -53,48 +59,74 @@ func (l *logins) find(key LoginKey) *login {
 	return nil
 }
 
-func (l *logins) end(key LoginKey) (found bool) {
+func (l *logins) end(key loginKey) (found bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.all.remove(func(in *login) bool { return in.key == key })
 }
 
-// SharedLogin is a login as nodes of a cluster tell each other of it, so that one is enough for
+// sharedLogin is a login as nodes of a cluster tell each other of it, so that one is enough for
 // all.
-type SharedLogin struct {
+type sharedLogin struct {
 	User  string
 	Proof []byte
 	Left  time.Duration // until it ends
 }
 
-// OtherLogins are those of the other nodes. The key of a login is no secret.
-type OtherLogins interface {
-	// Find gives one; nil: no node that answers knows it.
-	Find(ctx context.Context, key []byte) *SharedLogin
-	// End has the nodes forget one.
-	End(ctx context.Context, key []byte)
+// loginQuestion asks another node about a login, or has it forget one. The key is no secret.
+type loginQuestion struct {
+	Key  []byte
+	Ends bool
 }
 
-// FindLogin answers another node; nil: there is no such login here.
-func (s *Server) FindLogin(key []byte) *SharedLogin {
-	in := s.logins.find(LoginKey(key))
-	if in == nil {
-		return nil
+// loginAnswer has the login; nil: there is none.
+type loginAnswer struct{ Login *sharedLogin }
+
+// answerLogin answers another node.
+func (a *Answers) answerLogin(_ context.Context, q *loginQuestion) (*loginAnswer, error) {
+	switch {
+	case a.server == nil || len(q.Key) != len(loginKey{}):
+	case q.Ends:
+		a.server.logins.end(loginKey(q.Key))
+	default:
+		if in := a.server.logins.find(loginKey(q.Key)); in != nil {
+			return &loginAnswer{&sharedLogin{in.user, in.proof, time.Until(in.ends)}}, nil
+		}
 	}
-	return &SharedLogin{in.user, in.proof, time.Until(in.ends)}
+	return new(loginAnswer), nil
 }
 
-// EndLogin does it for another node.
-func (s *Server) EndLogin(key []byte) { s.logins.end(LoginKey(key)) }
+// askLogin asks all other nodes at the same time, and gives the first login that one of them has.
+func (p *Parts) askLogin(ctx context.Context, q *loginQuestion) *sharedLogin {
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	nodes := p.Member.Nodes()
+	found := make(chan *sharedLogin, len(nodes))
+	for _, n := range nodes {
+		go func() { // ends with ctx
+			a, err := membership.Ask(ctx, p.Member, &n, "Login", q, func() (*loginAnswer, error) { return new(loginAnswer), nil })
+			if err != nil { // it is away, or of an earlier build
+				a = new(loginAnswer)
+			}
+			found <- a.Login
+		}()
+	}
+	for range nodes {
+		if in := <-found; in != nil {
+			return in
+		}
+	}
+	return nil
+}
 
 // fetch gives the login of a token that was made at another node; nil: none knows it. Others are
 // asked once about each.
 func (o *Options) fetch(ctx context.Context, c *caller, token string) *login {
-	if o.OtherLogins == nil || len(token) != len(rand.Text()) || o.guesses.Failed(o.guesses.Attempt(fair.Origin(c.address()), "", []byte(token))) {
+	if o.Member == nil || len(token) != len(rand.Text()) || o.guesses.Failed(o.guesses.Attempt(fair.Origin(c.address()), "", []byte(token))) {
 		return nil
 	}
 	key := keyOf(token)
-	told := o.OtherLogins.Find(ctx, key[:])
+	told := o.askLogin(ctx, &loginQuestion{Key: key[:]})
 	if told == nil {
 		return nil
 	}
@@ -122,14 +154,14 @@ func (a *api) ofLogins() {
 	act(a, endpoint{request: "DELETE " + prefix + "login", role: Viewer, about: "Log out: the token does not count any more"}, a.logout)
 }
 
-// ErrNobody is the answer of Gate.Login to a wrong name or password.
-var ErrNobody = errors.New("unknown user, or wrong password")
+// errNobody is the answer of proveUser to a wrong name or password.
+var errNobody = errors.New("unknown user, or wrong password")
 
 func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out LoggedIn, err error) {
 	c := callerOf(ctx)
 	c.name = in.Body.User
-	proof, err := a.Gate.Login(ctx, c.address(), in.Body.User, []byte(in.Body.Password))
-	if errors.Is(err, ErrNobody) {
+	proof, err := a.proveUser(ctx, c.address(), in.Body.User, []byte(in.Body.Password))
+	if errors.Is(err, errNobody) {
 		return out, &Failure{Message: err.Error(), Code: "login", status: http.StatusUnauthorized}
 	}
 	if err != nil {
@@ -147,11 +179,67 @@ func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out Lo
 
 func (a *api) logout(ctx context.Context, _ *struct{}) error {
 	key := keyOf(callerOf(ctx).token)
-	if a.OtherLogins != nil {
-		a.OtherLogins.End(ctx, key[:])
+	if a.Member != nil {
+		a.askLogin(ctx, &loginQuestion{Key: key[:], Ends: true})
 	}
 	if !a.logins.end(key) {
 		return NotFound("this is no login: a token of the configuration counts as long as it is there")
 	}
 	return nil
+}
+
+// groupsOfRoles are the groups whose users may log in at the admin API.
+var groupsOfRoles = []struct {
+	group string
+	role  Role
+}{{"millrace-admin", Admin}, {"millrace-operator", Operator}, {"millrace-viewer", Viewer}}
+
+// userProof is what let a user in. The users are the same as for clients.
+type userProof struct {
+	Peer   []byte
+	Secret string // see access.Logins.SecretOf
+}
+
+// proveUser finds out whether a password is a user's. The error is errNobody for a wrong one.
+func (p *Parts) proveUser(ctx context.Context, from net.Addr, user string, password []byte) (proof []byte, err error) {
+	if p.Users == nil || user == "" {
+		return nil, errNobody
+	}
+	secret := p.Users.SecretOf(user)
+	who := &broker.Peer{Listener: "admin", Remote: from, Version: mqtt.V5, ClientID: "admin", User: user}
+	err = p.Users.Login(ctx, who, password)
+	if refused := new(mqtt.Error); errors.As(err, &refused) || err == nil && !who.Proven() {
+		return nil, errNobody
+	}
+	if err != nil {
+		return nil, err
+	}
+	if who.User != user { // which a token says better
+		secret = p.Users.SecretOf(who.User)
+	}
+	peer, err := who.Encode(true)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(userProof{peer, secret})
+}
+
+// roleOfUser is the role that a user has now who has logged in with proof: Anyone if the user is
+// gone or has another password.
+func (p *Parts) roleOfUser(proof []byte) Role {
+	var in userProof
+	if err := json.Unmarshal(proof, &in); err != nil || p.Users == nil {
+		return Anyone
+	}
+	who, err := p.Users.DecodePeer(in.Peer)
+	if err != nil || p.Users.Stands(who) != nil || p.Users.SecretOf(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(p.Clock.Date(p.Clock.Now())) {
+		return Anyone
+	}
+	groups := p.Users.Today(who).Groups
+	for _, r := range groupsOfRoles {
+		if slices.Contains(groups, r.group) {
+			return r.role
+		}
+	}
+	return Anyone
 }

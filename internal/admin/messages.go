@@ -60,7 +60,7 @@ func (a *api) dateOf(ms int64) string {
 	if ms == 0 {
 		return ""
 	}
-	return Date(a.Queues.Clock().Date(ms))
+	return a.date(ms)
 }
 
 func (a *api) ofMessages() {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"strconv"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/monitor"
 )
 
 // Overview is how the node is and what it does.
@@ -98,19 +100,38 @@ func (p Point) MarshalJSON() ([]byte, error) {
 	return strconv.AppendFloat(nil, float64(p), 'g', 6, 32), nil
 }
 
-// Monitor follows the node.
-type Monitor interface {
-	Overview() Overview
-	History(last time.Duration, points int) History
-}
-
 func (a *api) ofMonitor() {
 	serve(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, about: "How the node is, what it does, and what somebody should look at"}, a.overview)
 	serve(a, endpoint{request: "GET " + prefix + "history", role: Viewer, about: "The course of its figures"}, a.history)
 }
 
 func (a *api) overview(context.Context, *struct{}) (Overview, error) {
-	return a.Monitor.Overview(), nil
+	r, state := a.Monitor.Report(), a.Broker.State()
+	s := &r.Sample
+	o := Overview{
+		Node: a.Name, Version: a.Version, Started: a.date(r.Started), Now: a.date(a.Clock.Now()), Ready: true,
+		Connections: state.Connections, Clients: state.Clients, Sessions: state.Sessions, Subscriptions: state.Subscriptions,
+		RetainedMessages: state.RetainedMessages, RetainedBytes: state.RetainedBytes,
+		Rates: r.Rates, Totals: r.Totals, Dropped: s.ByReason("Dropped"), Refused: s.ByReason("ConnectsRefused"),
+		Queues:    QueueTotals{Count: s.Queues, Messages: s.QueueDepth, Bytes: s.QueueBytes},
+		Latency:   Latency{Loops: monitor.Milliseconds(r.LoopWait), Disk: monitor.Milliseconds(r.DiskWait)},
+		Memory:    Memory{Used: s.MemoryInUse, Limit: s.MemoryLimit},
+		Disk:      Disk{Free: s.DiskFree, MinFree: s.DiskMinFree, Full: s.LogFull == 1},
+		Listeners: []Listener{}, Alarms: []Alarm{},
+	}
+	o.Refused["publish"] = s.PublishRefused
+	if err := a.Ready(); err != nil {
+		o.Ready, o.Trouble = false, err.Error()
+	}
+	for _, l := range a.Listeners.Listeners() {
+		o.Listeners = append(o.Listeners, Listener{
+			Name: l.Name(), Type: string(l.Type()), Address: l.Addr().String(), Path: l.Path(), Connections: l.Connections(),
+		})
+	}
+	for _, x := range r.Alarms {
+		o.Alarms = append(o.Alarms, Alarm{Code: x.Code, Severity: x.Severity, Subject: x.Subject, Text: x.Text, Since: a.date(x.Since)})
+	}
+	return o, nil
 }
 
 // spans are the times that a history can be of.
@@ -120,5 +141,14 @@ func (a *api) history(_ context.Context, in *struct {
 	Last   string `query:"last" enum:"10m,1h,6h,24h,7d" default:"1h"`
 	Points int    `query:"points" minimum:"1" maximum:"1500" default:"360" doc:"Steps at most."`
 }) (History, error) {
-	return a.Monitor.History(spans[in.Last], in.Points), nil
+	start, step, series := a.Monitor.Series(spans[in.Last], in.Points)
+	h := History{Start: a.date(start), Step: step, Series: make(map[string][]Point, len(series))}
+	for name, values := range series {
+		points := make([]Point, len(values))
+		for i, v := range values {
+			points[i] = Point(v)
+		}
+		h.Series[name] = points
+	}
+	return h, nil
 }

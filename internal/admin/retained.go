@@ -1,9 +1,12 @@
 package admin
 
 import (
+	"bytes"
 	"context"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/retained"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -37,20 +40,11 @@ type Cleared struct {
 	Left    bool `json:"left" doc:"There are more: ask again."`
 }
 
-// Retained is the store of retained messages.
-type Retained interface {
-	// Levels gives the levels that follow a beginning of topics, behind the one named after unless
-	// that is nil.
-	Levels(under string, after *string, limit int) []Level
-	Topics(filter, after string, limit int) (Page[RetainedTopic], error)
-	// Get is nil if the topic has none.
-	Get(topic string) *RetainedMessage
-	// Clear removes messages that match, most at most.
-	Clear(ctx context.Context, filter string, most int) (Cleared, error)
-}
-
 // mostCleared is how many messages one request clears.
 const mostCleared = 10_000
+
+// mostWalked is how many messages one request looks at, some 10 ms.
+const mostWalked = 50_000
 
 func (a *api) ofRetained() {
 	const r = prefix + "retained"
@@ -75,7 +69,10 @@ func (a *api) levels(_ context.Context, in *struct {
 		}
 		after = &name
 	}
-	list := a.Retained.Levels(in.Under, after, in.Limit+1)
+	list := []Level{}
+	for _, l := range a.Broker.RetainedStore().Levels(in.Under, after, in.Limit+1) {
+		list = append(list, Level{Level: l.Name, Topic: in.Under + l.Name, Retained: l.Retained, Below: l.Below})
+	}
 	if page.Items = list[:min(in.Limit, len(list))]; len(list) > in.Limit {
 		page.Next = "/" + list[in.Limit-1].Level
 	}
@@ -101,24 +98,52 @@ func (a *api) retained(_ context.Context, in *struct {
 	if err := in.check(); err != nil {
 		return page, err
 	}
-	return a.Retained.Topics(in.Filter, in.After, in.Limit)
+	c := a.Broker.RetainedStore().Walk(in.Filter)
+	if in.After != "" {
+		var ok bool
+		if c, ok = a.Broker.RetainedStore().Resume(in.Filter, in.After); !ok {
+			return page, Invalid("parameter after: %q is not what a page had as next", in.After)
+		}
+	}
+	found := make([]retained.Found, in.Limit)
+	n, done := c.Find(mostWalked, found)
+	page.Items = []RetainedTopic{}
+	for i := range n {
+		var m message.Message
+		if found[i].Lend(a.Clock.Now(), &m) {
+			page.Items = append(page.Items, a.describeRetained(&m))
+		}
+	}
+	if !done {
+		page.Next = c.Place()
+	}
+	return page, nil
+}
+
+func (a *api) describeRetained(m *message.Message) RetainedTopic {
+	return RetainedTopic{Topic: string(m.Topic), QoS: int(m.QoS), Bytes: m.Size(), Expires: a.dateOf(m.Expires)}
 }
 
 func (a *api) retainedMessage(_ context.Context, in *struct {
 	Topic string `query:"topic" required:"true"`
 }) (out RetainedMessage, err error) {
-	m := a.Retained.Get(in.Topic)
+	m := a.Broker.RetainedStore().Get([]byte(in.Topic), a.Clock.Now())
 	if m == nil {
 		return out, NotFound("%q has no retained message", in.Topic)
 	}
-	return *m, nil
+	defer m.Release()
+	out = RetainedMessage{RetainedTopic: a.describeRetained(m), Properties: PropertiesIn(m.Props)}
+	text, binary := PayloadOf(m.Payload)
+	out.Payload, out.PayloadBase64 = text, bytes.Clone(binary)
+	return out, nil
 }
 
 func (a *api) clear(ctx context.Context, in *OfFilter) (out Cleared, err error) {
 	if err := in.check(); err != nil {
 		return out, err
 	}
-	out, err = a.Retained.Clear(ctx, in.Filter, mostCleared)
+	cleared, done, err := a.Broker.ClearRetained(ctx, in.Filter, mostCleared)
+	out = Cleared{Cleared: cleared, Left: !done}
 	callerOf(ctx).note("filter", in.Filter)
 	callerOf(ctx).note("messages", out.Cleared)
 	return out, err

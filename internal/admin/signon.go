@@ -53,7 +53,7 @@ type signOnProof struct {
 func (o *Options) standing(proof []byte) Role {
 	text, ok := strings.CutPrefix(string(proof), signedOn)
 	if !ok {
-		return o.Gate.Standing(proof)
+		return o.roleOfUser(proof)
 	}
 	var in signOnProof
 	if o.SignOn == nil || json.Unmarshal([]byte(text), &in) != nil || in.Issuer != o.SignOn.Issuer {

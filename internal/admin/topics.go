@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
 )
 
 // TopicTree is a page of the topics that the history knows.
@@ -54,7 +55,7 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 		}
 		q.After = &name
 	}
-	tree, err := a.Tree(ctx, q)
+	tree, err := a.findTree(ctx, q)
 	if err != nil {
 		return out, err
 	}
@@ -77,7 +78,7 @@ func (a *api) pastTopics(ctx context.Context, branches []history.Branch) []PastT
 		if b.Last == nil {
 			continue
 		}
-		m := DescribePast(b.Last, a.Queues.Clock().Date(b.Last.Time))
+		m := describePast(b.Last, a.Queues.Clock().Date(b.Last.Time))
 		if list[i].Message = &m; b.Omitted > 0 {
 			m.Payload = nil
 		}
@@ -85,4 +86,12 @@ func (a *api) pastTopics(ctx context.Context, branches []history.Branch) []PastT
 	}
 	a.decodeSparkplug(ctx, messages)
 	return list
+}
+
+// findTree gives the topics that the history knows, with what each had said last at a moment.
+func (p *Parts) findTree(ctx context.Context, q *history.TreeQuery) (*history.Tree, error) {
+	if p.Past == nil {
+		return nil, replicated.ErrOff
+	}
+	return p.Past.Tree(ctx, q)
 }

@@ -3,9 +3,13 @@ package admin
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // TraceQuery says what is to be recorded. What is given must all fit.
@@ -53,16 +57,6 @@ type TraceRecords struct {
 	Ended bool          `json:"ended" doc:"There is nothing more to come."`
 }
 
-// Traces record what the broker decides. The errors are those of requests.
-type Traces interface {
-	Start(q *TraceQuery, address netip.Prefix, lasting time.Duration) (Trace, error)
-	List() []Trace
-	// Records gives those after a number. Without any it waits for the next one, or until ctx ends.
-	// ok is false if there is no such trace.
-	Records(ctx context.Context, id int, after uint64, limit int) (r TraceRecords, ok bool)
-	End(id int) bool
-}
-
 // OfTrace is a request about one trace.
 type OfTrace struct {
 	Trace int `path:"trace"`
@@ -78,7 +72,10 @@ func (a *api) ofTraces() {
 }
 
 func (a *api) listTraces(context.Context, *struct{}) (page Page[Trace], err error) {
-	page.Items = a.Traces.List()
+	page.Items = []Trace{}
+	for _, t := range a.Broker.Traces() {
+		page.Items = append(page.Items, a.describeTrace(t))
+	}
 	return page, nil
 }
 
@@ -101,7 +98,16 @@ func (a *api) startTrace(_ context.Context, in *struct{ Body NewTrace }) (out Tr
 			return out, err
 		}
 	}
-	return a.Traces.Start(&q.TraceQuery, from, lasting)
+	if q.Topic != "" {
+		if err := topic.ValidateFilter([]byte(q.Topic), 0); err != nil {
+			return out, Invalid("topic: %v", err)
+		}
+	}
+	started, err := a.Broker.StartTrace(broker.TraceQuery{Client: q.Client, Topic: q.Topic, Address: from}, lasting)
+	if err != nil {
+		return out, Conflict(err)
+	}
+	return a.describeTrace(started), nil
 }
 
 func (a *api) traceRecords(ctx context.Context, in *struct {
@@ -112,18 +118,84 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 }) (out TraceRecords, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(in.Wait)*time.Second)
 	defer cancel()
-	out, ok := a.Traces.Records(ctx, in.Trace, in.After, in.Limit)
-	if !ok {
+	all := a.Broker.Traces()
+	at := slices.IndexFunc(all, func(t *broker.Trace) bool { return t.Number == in.Trace })
+	if at < 0 {
 		return out, errNoTrace(in.Trace)
+	}
+	list, changed, ended := all[at].Decisions(in.After, in.Limit)
+	for len(list) == 0 && !ended && ctx.Err() == nil {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+		list, changed, ended = all[at].Decisions(in.After, in.Limit)
+	}
+	out = TraceRecords{Items: []TraceRecord{}, Next: in.After, Ended: ended && len(list) < in.Limit}
+	for i := range list {
+		out.Items = append(out.Items, a.describeDecision(&list[i]))
+		out.Next = list[i].Seq
 	}
 	return out, nil
 }
 
 func (a *api) endTrace(_ context.Context, in *OfTrace) error {
-	if !a.Traces.End(in.Trace) {
+	if !a.Broker.EndTrace(in.Trace) {
 		return errNoTrace(in.Trace)
 	}
 	return nil
 }
 
 func errNoTrace(id int) error { return NotFound("there is no trace %d", id) }
+
+func (a *api) describeTrace(x *broker.Trace) Trace {
+	t := Trace{ID: x.Number, TraceQuery: TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: a.date(x.Ends)}
+	if x.Address.IsValid() {
+		t.Address = x.Address.String()
+	}
+	t.Records, t.Lost, t.Ended = x.State()
+	return t
+}
+
+func (a *api) describeDecision(d *broker.Decision) TraceRecord {
+	r := TraceRecord{
+		Seq: d.Seq, Time: a.date(d.Time), Event: d.What, Client: d.Client, Topic: d.Topic, QoS: int(d.QoS), PacketID: int(d.ID),
+		Code: int(d.Code), Detail: d.Detail,
+	}
+	if d.Remote != nil {
+		r.Address = d.Remote.String()
+	}
+	if d.Code != mqtt.Success {
+		r.Reason = d.Code.String()
+	}
+	return r
+}
+
+// Busy is a client or a topic, with what passes per second.
+type Busy struct {
+	Name        string  `json:"name" doc:"The beginning of it, if it is long."`
+	MessagesIn  float64 `json:"messages_in" doc:"Published."`
+	MessagesOut float64 `json:"messages_out" doc:"Delivered."`
+	BytesIn     float64 `json:"bytes_in" doc:"Of payload."`
+	BytesOut    float64 `json:"bytes_out"`
+}
+
+func (a *api) busiest(ctx context.Context, in *struct {
+	By      string `query:"by" enum:"clients,topics" required:"true"`
+	Seconds int    `query:"seconds" minimum:"1" maximum:"10" default:"2" doc:"How long to count. The answer comes then."`
+	Limited
+}) (page Page[Busy], err error) {
+	list, topics, counted, err := a.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second)
+	if err != nil {
+		return page, err
+	}
+	if in.By == "topics" {
+		list = topics
+	}
+	page.Items = make([]Busy, min(len(list), in.Limit))
+	for i, x := range list[:len(page.Items)] {
+		s := counted.Seconds()
+		page.Items[i] = Busy{Name: x.Name, MessagesIn: float64(x.In) / s, MessagesOut: float64(x.Out) / s, BytesIn: float64(x.BytesIn) / s, BytesOut: float64(x.BytesOut) / s}
+	}
+	return page, nil
+}

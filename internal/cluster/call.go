@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -44,6 +45,18 @@ func Answer[Q, A any](name string, answer func(context.Context, *Q) (*A, error))
 		}
 		return answer(ctx, q)
 	}}}
+}
+
+// AnswerBy is Answer with a method of a part that is made after the port is open. While there is
+// none, the answer is the error missing.
+func AnswerBy[P, Q, A any](part *atomic.Pointer[P], missing error, name string, answer func(*P, context.Context, *Q) (*A, error)) Method {
+	return Answer(name, func(ctx context.Context, q *Q) (*A, error) {
+		p := part.Load()
+		if p == nil {
+			return nil, missing
+		}
+		return answer(p, ctx, q)
+	})
 }
 
 // serverOf makes a server that answers those who know the token.

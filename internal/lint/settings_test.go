@@ -25,14 +25,13 @@ func TestMetricsAreFilled(t *testing.T) {
 }
 
 // everyField reports the fields with a tag in the structs of an internal package that neither the
-// node nor its command touches, queues, catalog and connectors among it. It gives the number of
-// all.
+// command touches nor a package that is given them. It gives the number of all.
 func everyField(t *testing.T, pkg, tag, complaint string) (seen int) {
 	touched := map[string]bool{}
 	var schema *packages.Package
 	for _, p := range product(t) {
 		switch inside(p) {
-		case "node", "queues", "catalog", "connect":
+		case "node", "storage", "membership", "accessfiles", "history/replicated", "monitor", "queues", "catalog", "connect":
 			selected(p, touched)
 		case pkg:
 			schema = p

@@ -2,16 +2,22 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"path/filepath"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/internal/rules"
 	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/storage"
 )
 
 // loginOptions says in the words of access what the configuration says. A node that keeps nothing
@@ -30,7 +36,7 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 		o.CertificateUser = a.CertificateUser
 	}
 	if o.Users == "" && keeps {
-		o.Users, o.MayLack = UsersFile(cfg), true
+		o.Users, o.MayLack = accessfiles.Users(cfg, true), true
 	}
 	return o
 }
@@ -43,12 +49,12 @@ func (n *Node) accessFiles() (files admin.AccessInfo) {
 	if n.access.Logins == nil {
 		return files
 	}
-	files.Users = absolute(usersFile(n.config, n.keeps))
-	files.Rules = absolute(rulesFile(n.config, n.keeps))
-	if text, path := n.shared.text(usersDocument); text != nil {
+	files.Users = absolute(accessfiles.Users(n.config, n.keeps))
+	files.Rules = absolute(accessfiles.Rules(n.config, n.keeps))
+	if text, path := n.shared.Text(datadir.Users); text != nil {
 		files.Users = absolute(path)
 	}
-	if text, path := n.shared.text(rulesDocument); text != nil {
+	if text, path := n.shared.Text(datadir.Rules); text != nil {
 		files.Rules = absolute(path)
 	}
 	return files
@@ -65,6 +71,32 @@ func absolute(path string) string {
 	return ""
 }
 
+// usersElsewhere is a file of users without any: it keeps everybody out whom no other setting lets
+// in.
+const usersElsewhere = "# The node that this was saved of had no users of its own, and did not let in who is nobody.\n"
+
+// savedAccess gives the users and the rules for a backup, wherever they are. What let nobody in
+// without a name does not when it is restored.
+func (n *Node) savedAccess() ([]storage.SavedFile, error) {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	if n.access.Logins == nil {
+		return nil, nil
+	}
+	var users, rules storage.SavedFile
+	var err, wrong error
+	users.Name, users.Text, err = n.shared.Saved(datadir.Users, accessfiles.Users(n.config, n.keeps))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	if users.Name == "" && (n.access.Knows() || n.config.Access.Anonymous == "false") {
+		users = storage.SavedFile{Name: datadir.Users, Text: usersElsewhere}
+	}
+	rules.Name, rules.Text, wrong = n.shared.Saved(datadir.Rules, accessfiles.Rules(n.config, n.keeps))
+	all := slices.DeleteFunc([]storage.SavedFile{users, rules}, func(f storage.SavedFile) bool { return f.Name == "" })
+	return all, errors.Join(err, wrong)
+}
+
 // Admits says in a few words who may connect; "" if WithAccess decides.
 func (n *Node) Admits() string {
 	if n.access.Logins == nil {
@@ -78,11 +110,11 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if o.access != nil {
 		return defaultAccess{}, nil
 	}
-	l, err := access.OpenLogins(loginOptions(cfg, o.disk.lasting()), log)
+	l, err := access.OpenLogins(loginOptions(cfg, o.disk.Lasting()), log)
 	if err != nil {
 		return defaultAccess{}, fmt.Errorf("access: %w", err)
 	}
-	set, err := readRules(cfg, o.disk.lasting(), nil)
+	set, err := readRules(cfg, o.disk.Lasting(), nil)
 	if err != nil {
 		return defaultAccess{}, err
 	}
@@ -95,11 +127,11 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 
 // readRules reads the rules of the cluster or, without one, those of the node; nil if there are
 // none.
-func readRules(cfg *config.Config, keeps bool, shared *sharedFiles) (*rules.Set, error) {
-	if text, path := shared.text(rulesDocument); text != nil {
+func readRules(cfg *config.Config, keeps bool, shared *accessfiles.Shared) (*rules.Set, error) {
+	if text, path := shared.Text(datadir.Rules); text != nil {
 		return access.ParseRules([]byte(*text), path)
 	}
-	path := rulesFile(cfg, keeps)
+	path := accessfiles.Rules(cfg, keeps)
 	if path == "" {
 		return nil, nil
 	}
@@ -159,13 +191,13 @@ func (c defaultAccess) StillMay(author string, topic []byte, qos byte, retain bo
 }
 
 // reload takes over other settings, and reads the files again. After an error all is as it was.
-func (c defaultAccess) reload(cfg *config.Config, keeps bool, shared *sharedFiles) error {
+func (c defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.Shared) error {
 	set, err := readRules(cfg, keeps, shared)
 	if err != nil {
 		return err
 	}
 	o := loginOptions(cfg, keeps)
-	if text, path := shared.text(usersDocument); text != nil {
+	if text, path := shared.Text(datadir.Users); text != nil {
 		o.Users, o.UsersText = path, text
 	}
 	if err = c.Reload(o); err != nil {

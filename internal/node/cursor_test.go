@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -47,7 +46,7 @@ func TestCursorsGoWithTheirSessions(t *testing.T) {
 			var got []string
 			for began := time.Now(); time.Since(began) < 20*time.Second; time.Sleep(time.Millisecond) {
 				got = nil
-				for _, q := range n.store.queues.Queues() {
+				for _, q := range n.store.Queues.Queues() {
 					for _, p := range q.Status() {
 						for _, g := range p.Groups {
 							if name := q.Name + "/" + g.Name; !slices.Contains(got, name) {
@@ -69,14 +68,14 @@ func TestCursorsGoWithTheirSessions(t *testing.T) {
 // of them, of which one expires before the next start.
 func leaveCursors(t *testing.T, cfg *config.Config) {
 	t.Helper()
-	s, err := openStore(begin(t.Context(), slog.New(slog.DiscardHandler)), cfg, idle{}, nil, systemDisk(), clock.New(clock.System()))
+	s, err := openStore(t.Context(), cfg, idle{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"a", "b"} {
 		settings := catalog.DefaultSettings()
 		settings.Partitions = 2
-		q, err := s.queues.Create(t.Context(), name, settings)
+		q, err := s.Queues.Create(t.Context(), name, settings)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -90,20 +89,20 @@ func leaveCursors(t *testing.T, cfg *config.Config) {
 			}
 		}
 	}
-	if s.sessions != nil {
+	if s.Sessions != nil {
 		for id, ends := range map[string]int64{"alive": 1<<63 - 1, "ended": time.Now().UnixMilli() - 1000} {
-			shard := s.sessions.set.Shard(sessionstore.ShardOf(id))
+			shard := s.Sessions.Set.Shard(sessionstore.ShardOf(id))
 			sid := shard.NewSession()
 			shard.Head(sessionstore.Waiters{}, sid, &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: 60, EndsAt: ends})
 			for _, name := range []string{"a", "b"} {
 				shard.Subscribe(sessionstore.Waiters{}, sid, "$stream/"+name, &session.SubOptions{QoS: 1}, "$stream/5/"+id+"/")
 			}
 		}
-		for s.sessions.set.FlushDirty(); !s.sessions.set.Idle(); s.sessions.set.FlushDirty() {
+		for s.Sessions.Set.FlushDirty(); !s.Sessions.Set.Idle(); s.Sessions.Set.FlushDirty() {
 			time.Sleep(time.Millisecond)
 		}
 	}
-	if err := s.close(); err != nil {
+	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 }

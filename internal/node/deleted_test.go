@@ -49,7 +49,7 @@ func join(t *testing.T, n *Node, id string, kept bool) *wire.Conn {
 // drop deletes a queue and waits until the node has none of the name.
 func (n *Node) drop(t *testing.T, name string) {
 	t.Helper()
-	if err := n.store.queues.Delete(t.Context(), name); err != nil {
+	if err := n.store.Queues.Delete(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
 	n.without(t, name)
@@ -93,7 +93,7 @@ func TestConsumersFollowTheQueueOfTheirName(t *testing.T) {
 		readers[id].Close()
 		readers[id] = join(t, n, id, true)
 	}
-	if _, err := n.store.queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
+	if _, err := n.store.Queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
 		t.Fatal(err)
 	}
 	told("made again by hand")
@@ -120,14 +120,14 @@ func TestConsumersFollowTheQueueOfTheirName(t *testing.T) {
 func TestPublishingToADeletedQueue(t *testing.T) {
 	for _, auto := range []bool{false, true} {
 		n := start(t, t.TempDir(), func(c *config.Config) { c.Queues.AutoCreate = strconv.FormatBool(auto) })
-		if _, err := n.store.queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
+		if _, err := n.store.Queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
 			t.Fatal(err)
 		}
 		c := join(t, n, "reader", false)
 		c.Subscribe("$queue/q", 1)
 		n.drop(t, "q")
 		time.Sleep(20 * time.Millisecond)
-		if n.store.queues.Find([]byte("q")) != nil {
+		if n.store.Queues.Find([]byte("q")) != nil {
 			t.Error("a consumer brought the queue back")
 		}
 		p := join(t, n, "publisher", true)
@@ -158,11 +158,11 @@ func TestDeletingUnderLoad(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) { c.Queues.AutoCreate = "false" })
 	p := join(t, n, "publisher", false)
 	for range 5 {
-		if _, err := n.store.queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
+		if _, err := n.store.Queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
 			t.Fatal(err)
 		}
 		ended := make(chan error, 1)
-		go func() { ended <- n.store.queues.Delete(context.Background(), "q") }()
+		go func() { ended <- n.store.Queues.Delete(context.Background(), "q") }()
 		const many = 500
 		for i := range many {
 			p.Write(wire.Publish{Topic: "$queue/q", Payload: "m", QoS: 1, ID: uint16(i + 1)}.Bytes(wire.V5))
@@ -182,7 +182,7 @@ func TestDeletingUnderLoad(t *testing.T) {
 // without waits until the node has no queue of a name.
 func (n *Node) without(t *testing.T, name string) {
 	t.Helper()
-	for began := time.Now(); n.store.queues.Find([]byte(name)) != nil; time.Sleep(time.Millisecond) {
+	for began := time.Now(); n.store.Queues.Find([]byte(name)) != nil; time.Sleep(time.Millisecond) {
 		if time.Since(began) > 20*time.Second {
 			t.Fatal("the queue is still there")
 		}
@@ -200,7 +200,7 @@ func TestDeletedGroup(t *testing.T) {
 	p := join(t, n, "publisher", false)
 	p.Publish(wire.Publish{Topic: "$queue/q", Payload: "first", QoS: 1})
 	c.Deliver("$queue/q", "first")
-	q := n.store.queues.Find([]byte("q"))
+	q := n.store.Queues.Find([]byte("q"))
 	remove := func() error {
 		answers := make(chan error, 1)
 		q.DeleteGroup("g", func(err error) { answers <- err })

@@ -11,21 +11,21 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/storage"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/wal"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // startOn starts a node on a disk of the test.
-func startOn(t *testing.T, d Disk) (*tight, error) {
+func startOn(t *testing.T, d storage.Disk) (*tight, error) {
 	t.Helper()
 	cfg := testConfig("/data")
 	cfg.Storage.MinFree = 64 << 20
@@ -46,7 +46,7 @@ func (n *tight) stop() {
 // acknowledged is there afterwards.
 func TestFailedSyncStopsTheNode(t *testing.T) {
 	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
-	n, err := startOn(t, Disk{Log: log, State: state})
+	n, err := startOn(t, storage.Disk{Log: log, State: state})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func TestFailedSyncStopsTheNode(t *testing.T) {
 		t.Fatal("the node goes on")
 	}
 	n.stop()
-	if n, err = startOn(t, Disk{Log: log.Crash(), State: state}); err != nil {
+	if n, err = startOn(t, storage.Disk{Log: log.Crash(), State: state}); err != nil {
 		t.Fatal(err)
 	}
 	defer n.stop()
@@ -74,7 +74,7 @@ func TestFailedSyncStopsTheNode(t *testing.T) {
 // On a full disk messages are refused, consumers go on, and it mends itself when there is room.
 func TestFullDisk(t *testing.T) {
 	log := memdisk.NewFaulty(1)
-	n, err := startOn(t, Disk{Log: log, State: pebblefs.NewMem(), Segment: 512 << 10})
+	n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem(), Segment: 512 << 10})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +105,7 @@ func TestFullDisk(t *testing.T) {
 // names the file and the place.
 func TestFlippedBitIsNamed(t *testing.T) {
 	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
-	n, err := startOn(t, Disk{Log: log, State: state})
+	n, err := startOn(t, storage.Disk{Log: log, State: state})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +125,7 @@ func TestFlippedBitIsNamed(t *testing.T) {
 			if err := log.Flip(flipped, 5000, 3); err != nil {
 				t.Fatal(err)
 			}
-			n, err := startOn(t, Disk{Log: log, State: state})
+			n, err := startOn(t, storage.Disk{Log: log, State: state})
 			if err == nil {
 				n.stop()
 				t.Fatalf("the node starts with a flipped bit in %s", flipped)
@@ -143,7 +143,7 @@ func TestFlippedBitIsNamed(t *testing.T) {
 // messages are cleared, queues are deleted, the node starts. Subscriptions cannot take the rest.
 func TestWhatMakesRoomHasRoom(t *testing.T) {
 	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
-	d := Disk{Log: log, State: state, Segment: 512 << 10}
+	d := storage.Disk{Log: log, State: state, Segment: 512 << 10}
 	n, err := startOn(t, d)
 	if err != nil {
 		t.Fatal(err)
@@ -167,7 +167,7 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 			t.Fatalf("message %d on a full disk: %v", i, err)
 		}
 	}
-	n.until("the log has no segment to go on in", n.node.store.wal.Scarce)
+	n.until("the log has no segment to go on in", n.node.store.WAL.Scarce)
 	glutton := n.connect("glutton", mqtt.V5, true)
 	for i := 0; ; i++ {
 		err := glutton.SubscribeTo(t.Context(), 1, fmt.Sprint(i, "/", strings.Repeat("g", 4000)))
@@ -189,11 +189,11 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 	n.must(s.SubscribeTo(t.Context(), 1, "$queue/other"))
 	n.receive(s, 1)
 	used := func() int {
-		s := n.node.store.wal.Stats()
+		s := n.node.store.WAL.Stats()
 		return s.HotSegments + s.ColdSegments
 	}
 	before := used()
-	n.must(n.node.store.queues.Delete(t.Context(), "fill"))
+	n.must(n.node.store.Queues.Delete(t.Context(), "fill"))
 	n.until("the log gives room back", func() bool { return used() < before })
 	log.SetCapacity(1 << 40)
 	c = n.connect("p", mqtt.V5, true)
@@ -205,7 +205,7 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 // stored is refused, and others make room.
 func TestBurstOntoAFullDisk(t *testing.T) {
 	log := memdisk.NewFaulty(1)
-	n, err := startOn(t, Disk{Log: log, State: pebblefs.NewMem(), Segment: 4 << 20})
+	n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem(), Segment: 4 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}

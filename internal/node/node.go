@@ -6,11 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/queueing"
@@ -19,10 +23,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connect"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
 	"github.com/millrace-mq/millrace/internal/listener"
 	"github.com/millrace-mq/millrace/internal/logging"
+	"github.com/millrace-mq/millrace/internal/membership"
 	"github.com/millrace-mq/millrace/internal/netpoll"
 	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/storage"
 	"github.com/millrace-mq/millrace/internal/telemetry"
 	"github.com/millrace-mq/millrace/internal/vfs"
 )
@@ -37,7 +44,7 @@ type options struct {
 	access     broker.Access
 	mechanisms session.MechanismOpener
 	source     func() (*config.Config, error)
-	disk       *Disk
+	disk       *storage.Disk
 	time       clock.TimeSource
 	network    cluster.Network // nil: that of the system
 }
@@ -63,6 +70,17 @@ func In(n cluster.Network, c clock.TimeSource) Option {
 	return func(o *options) { o.network, o.time = n, c }
 }
 
+// InMemory has the node use memory in place of node.data_dir: nothing is kept when it stops. For
+// tests, and for nodes without a disk.
+func InMemory() Option {
+	return func(o *options) { o.disk = storage.MemoryDisk() }
+}
+
+// OnDisk has the node use d in place of the operating system's files, under the names that
+// node.data_dir gives. For tests of this module with disks that lose power, fail and fill up: the
+// types in it are internal.
+func OnDisk(d storage.Disk) Option { return func(o *options) { o.disk = &d } }
+
 // listen opens addresses for clients; nil: the system does.
 func (o *options) listen() func(network, address string) (net.Listener, error) {
 	if o.network == nil {
@@ -73,35 +91,36 @@ func (o *options) listen() func(network, address string) (net.Listener, error) {
 
 // Node is a running broker. Its methods may be called by any goroutine.
 type Node struct {
-	log       *slog.Logger
-	logs      *logging.Log // behind log
-	poller    *netpoll.Poller
-	broker    *broker.Broker
-	queueing  *queueing.Queues
-	routing   *routing.Nodes // nil: the node is alone
-	listeners *listener.Set
-	starting  *startProgress
-	store     *store
-	admin     *admin.Server // nil: none
-	name      string
-	access    defaultAccess                  // without Logins: WithAccess took its place
-	memory    int64                          // limit of the process, in bytes
-	keeps     bool                           // there is a folder node.data_dir
-	source    func() (*config.Config, error) // of settings that are read again; nil: none
-	reload    sync.Mutex                     // guards config and common
-	config    *config.Config                 // what counts now
-	shared    *sharedFiles                   // nil: the node is alone, or WithAccess decides
-	backup    sync.Mutex                     // held while one is made
-	leaving   atomic.Bool
-	unsettled atomic.Pointer[string] // what it waits for since its start; nil or "": nothing
+	log        *slog.Logger
+	logs       *logging.Log // behind log
+	poller     *netpoll.Poller
+	broker     *broker.Broker
+	queueing   *queueing.Queues
+	routing    *routing.Nodes // nil: the node is alone
+	listeners  *listener.Set
+	starting   *startProgress
+	store      *storage.Storage
+	connectors *connect.Connectors // nil until there are listeners
+	answers    *admin.Answers
+	admin      *admin.Server // nil: none
+	name       string
+	access     defaultAccess                  // without Logins: WithAccess took its place
+	memory     int64                          // limit of the process, in bytes
+	keeps      bool                           // there is a folder node.data_dir
+	source     func() (*config.Config, error) // of settings that are read again; nil: none
+	reload     sync.Mutex                     // guards config and shared
+	config     *config.Config                 // what counts now
+	shared     *accessfiles.Shared            // nil: the node is alone, or WithAccess decides
+	leaving    atomic.Bool
+	unsettled  atomic.Pointer[string] // what it waits for since its start; nil or "": nothing
 
-	monitoring sync.WaitGroup
-	unwatched  chan struct{}     // closed when nobody is to follow the node any more
-	past       *past             // nil: nothing is remembered
-	tracer     *telemetry.Tracer // nil: no message has spans
-	loopWait   atomic.Uint64     // microseconds, as the monitor measured it last
-	stop       sync.Once
-	stopped    error
+	watchers sync.WaitGroup
+	watching context.Context // ends by unwatch, when nobody is to follow the node any more
+	unwatch  context.CancelFunc
+	past     atomic.Pointer[replicated.Past] // nil: nothing is remembered
+	tracer   *telemetry.Tracer               // nil: no message has spans
+	stop     sync.Once
+	stopped  error
 }
 
 // Start runs a node with the settings of cfg, which it does not change, and returns when every
@@ -109,7 +128,7 @@ type Node struct {
 // The node never waits for log: a goroutine gives it the records, and what comes too fast is
 // counted and left out.
 func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Option) (*Node, error) {
-	o := options{disk: systemDisk(), time: clock.System()}
+	o := options{disk: storage.SystemDisk(), time: clock.System()}
 	for _, set := range opts {
 		set(&o)
 	}
@@ -135,26 +154,26 @@ func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Op
 		return nil, err
 	}
 	n := &Node{
-		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, keeps: o.disk.lasting(),
-		poller: poller, broker: broker.New(bo, poller), starting: begin(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer, unwatched: make(chan struct{}),
+		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, keeps: o.disk.Lasting(),
+		poller: poller, broker: broker.New(bo, poller), starting: begin(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
 	}
-	n.starting.network = o.network
+	n.watching, n.unwatch = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
 	if cfg.Cluster.Address != "" {
 		n.routing = routing.New(n.broker, log)
 	}
 	go n.starting.say() // ends with start
-	if err := n.start(ctx, cfg, o.disk, now); err != nil {
+	if err := n.start(ctx, cfg, &o); err != nil {
 		return nil, allTaken(cfg, err)
 	}
 	return n, nil
 }
 
 // start makes the node one that serves, or ends all that it began.
-func (n *Node) start(ctx context.Context, cfg *config.Config, d *Disk, now *clock.Clock) (err error) {
+func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err error) {
 	defer n.starting.end()
 	if err = n.openAdmin(cfg); err == nil {
-		n.store, err = openStore(n.starting, cfg, n.queueing, n.routing, d, now)
+		n.store, err = storage.Open(ctx, n.storageOptions(cfg, o))
 	}
 	if err == nil {
 		err = n.joinAccess(ctx, cfg)
@@ -163,55 +182,65 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, d *Disk, now *cloc
 		err = n.restore(ctx)
 	}
 	if err != nil {
-		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.close(), n.stopAdmin())
+		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 	}
-	n.broker.Identify(n.store.member.id.Cluster)
-	n.openHistory(&cfg.History)
+	n.broker.Identify(n.store.Member.ID().Cluster)
+	n.past.Store(replicated.Open(replicated.Options{
+		Config: &cfg.History, Queues: n.store.Queues, Member: n.store.Member, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
+	}))
 	n.broker.Start()
 	if n.routing != nil {
 		n.routing.Start()
 	}
-	if k := n.store.sessions; k != nil && k.owners != nil {
-		k.owners.begin(n.broker)
+	if owners := n.store.Owners(); owners != nil {
+		owners.Begin(n.broker)
 	}
 	if n.listeners, err = n.listen(cfg); err != nil {
 		return errors.Join(err, n.Stop(ctx))
 	}
-	n.store.member.connects.Store(connect.Start(connect.Options{
-		Log: n.log, Queues: n.store.queues, Retained: n.broker.RetainedStore(), Enter: n.enterAsConnector, Identity: n.store.member.id.Cluster,
-	}, cfg.Connectors))
-	if m := n.store.member; m.mesh != nil {
-		m.own.Store(&clients{n.broker, n.poller.Clock(), n.name})
-		n.arrive()
-		m.routing.Store(n.routing)
+	n.connectors = connect.Start(connect.Options{
+		Log: n.log, Queues: n.store.Queues, Retained: n.broker.RetainedStore(), Enter: n.enterAsConnector, Identity: n.store.Member.ID().Cluster,
+	}, cfg.Connectors)
+	if n.store.Member.Mesh() != nil {
+		n.settle()
 	}
 	if n.access.Logins != nil {
 		n.access.warn(n.log)
 	}
 	if n.shared != nil {
-		n.monitoring.Go(n.followAccess)
+		n.watchers.Go(n.followAccess)
 	}
 	n.serveAdmin(cfg)
 	return nil
 }
 
+func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
+	return &storage.Options{
+		Options: membership.Options{
+			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.step, Halt: n.starting.halt,
+			Answers: slices.Concat(n.answers.Methods(), replicated.Answers(&n.past)),
+		},
+		Disk: o.disk, Runner: n.queueing, Routing: n.routing, Reading: n.starting.progress,
+	}
+}
+
 // restore gives the broker what the disk has.
 func (n *Node) restore(ctx context.Context) error {
 	n.starting.step("restoring sessions")
-	n.queueing.Use(n.store.queues)
-	switch k := n.store.sessions; {
+	n.queueing.Use(n.store.Queues)
+	switch k := n.store.Sessions; {
 	case k == nil:
-	case k.owners != nil:
-		if err := n.broker.UseShards(ctx, k.set, k.local, k.owners); err != nil {
+	case k.Owners != nil:
+		if err := n.broker.UseShards(ctx, k.Set, k.Local, k.Owners); err != nil {
 			return err
 		}
 	default:
-		if err := n.broker.UseState(ctx, k.set, k.local); err != nil {
+		if err := n.broker.UseState(ctx, k.Set, k.Local); err != nil {
 			return err
 		}
 	}
 	// sessions that are not here have cursors too
-	if k := n.store.sessions; n.store.queues.Shared() || k != nil && k.owners != nil {
+	if n.store.Queues.Shared() || n.store.Owners() != nil {
 		return nil
 	}
 	if err := n.queueing.ForgetCursors(ctx); err != nil {
@@ -240,7 +269,7 @@ func (n *Node) listen(cfg *config.Config) (*listener.Set, error) {
 func (n *Node) Failed() <-chan struct{} { return n.store.Failed() }
 
 // Err is nil, or why the node cannot go on.
-func (n *Node) Err() error { return n.store.err() }
+func (n *Node) Err() error { return n.store.Err() }
 
 // Addr is where a listener accepts connections; nil when there is none of that name.
 func (n *Node) Addr(name string) net.Addr {
@@ -252,6 +281,17 @@ func (n *Node) Addr(name string) net.Addr {
 	return nil
 }
 
+// Backup writes a backup of everything that the node keeps, as Restore reads it: what a power cut
+// at one moment, after the call and before the first byte, would leave. Clients are served
+// meanwhile, and nothing that they do waits for w. Until it ends, room of the log of that moment,
+// and of tables that are replaced, is not given back. It ends early when ctx does, or when w fails.
+// Of a node in a cluster it has what was acknowledged by any. Unless it keeps a copy of everything
+// there is an error or, with partial, a backup that can be restored together with those of other
+// nodes. Error: ErrBackupRuns.
+func (n *Node) Backup(ctx context.Context, w io.Writer, partial bool) error {
+	return n.store.Backup(ctx, w, storage.BackupOptions{Node: n.name, Version: Version, Partial: partial, Access: n.savedAccess})
+}
+
 // Stop ends the node: no connection is accepted any more, clients are told and get what is on its
 // way to them until ctx is done, then everything is closed. Calling it again waits for the same
 // end.
@@ -261,21 +301,38 @@ func (n *Node) Stop(ctx context.Context) error {
 		if n.listeners != nil {
 			n.listeners.Close()
 		}
-		n.store.member.connects.Load().Stop()
-		close(n.unwatched)
-		n.monitoring.Wait()
-		if k := n.store.sessions; k != nil {
-			k.owners.stop()
-		}
+		n.connectors.Stop()
+		n.unwatch()
+		n.watchers.Wait()
+		n.store.Owners().Stop()
 		err := n.broker.Stop(ctx)
-		n.past.stop()
-		if n.store.queues != nil {
-			n.store.queues.Leave()
+		n.past.Load().Stop()
+		if n.store.Queues != nil {
+			n.store.Queues.Leave()
 		}
-		n.stopped = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.close(), n.stopAdmin())
+		n.stopped = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 		n.access.Close()
 		n.tracer.Stop()
 		n.logs.Flush(logging.FlushTime)
 	})
 	return n.stopped
 }
+
+// enterAsConnector gives a connector a connection to this node, by which it publishes what it
+// brings.
+func (n *Node) enterAsConnector(name string) (net.Conn, error) {
+	return n.enter(connectorDoor(name))
+}
+
+// enter gives a connection to this node that seems to come by a listener of that name.
+func (n *Node) enter(listener string) (net.Conn, error) {
+	door := &broker.Listener{Name: listener}
+	loops := n.poller.Loops()
+	return loops[rand.IntN(len(loops))].Connect(&net.UnixAddr{Name: door.Name, Net: "unix"}, func(c *netpoll.Conn) netpoll.Handler {
+		return n.broker.Accept(c, door)
+	})
+}
+
+// connectorDoor is the name of the listener that a connector seems to come by. None has a dot in
+// its name.
+func connectorDoor(name string) string { return "connectors." + name }

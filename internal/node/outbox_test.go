@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/partition"
@@ -34,7 +33,7 @@ func TestOutboxIntoQueuesOnce(t *testing.T) {
 		}
 		for name, want := range map[string]uint64{"direct": 3, "captures": 2, "full": 1} {
 			got := uint64(0)
-			for _, p := range n.store.queues.Find([]byte(name)).Status() {
+			for _, p := range n.store.Queues.Find([]byte(name)).Status() {
 				got += p.End
 			}
 			if got != want {
@@ -62,7 +61,7 @@ func TestOutboxIntoQueuesOnce(t *testing.T) {
 // part.
 func leaveOutbox(t *testing.T, cfg *config.Config) {
 	t.Helper()
-	s, err := openStore(begin(t.Context(), slog.New(slog.DiscardHandler)), cfg, idle{}, nil, systemDisk(), clock.New(clock.System()))
+	s, err := openStore(t.Context(), cfg, idle{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +74,7 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 		case "full":
 			settings.Partitions, settings.MaxDepth = 1, 1
 		}
-		if made[name], err = s.queues.Create(t.Context(), name, settings); err != nil {
+		if made[name], err = s.Queues.Create(t.Context(), name, settings); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -86,7 +85,7 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 			t.Fatal(err)
 		}
 	}
-	shard := s.sessions.set.Shard(sessionstore.ShardOf("publisher"))
+	shard := s.Sessions.Set.Shard(sessionstore.ShardOf("publisher"))
 	sid := shard.NewSession()
 	shard.Head(sessionstore.Waiters{}, sid, &session.Snapshot{ClientID: "publisher", Version: mqtt.V5, Expiry: 60, EndsAt: 1<<63 - 1})
 	post := func(id uint16, topic string) partition.Origin {
@@ -108,10 +107,10 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 	if posted, other := shard.Floor(1), shard.Floor(2); posted != 1 || other != 1 {
 		t.Errorf("floors %d and %d, want 1 of both", posted, other)
 	}
-	for s.sessions.set.FlushDirty(); !s.sessions.set.Idle(); s.sessions.set.FlushDirty() {
+	for s.Sessions.Set.FlushDirty(); !s.Sessions.Set.Idle(); s.Sessions.Set.FlushDirty() {
 		time.Sleep(time.Millisecond)
 	}
-	if err := s.close(); err != nil {
+	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -8,9 +8,11 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/storage"
 	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
@@ -34,7 +36,7 @@ func Check(cfg *config.Config) error {
 func Warnings(cfg *config.Config) (all []string) {
 	cfg = cfg.Completed()
 	a := &cfg.Access
-	_, err := os.Stat(UsersFile(cfg))
+	_, err := os.Stat(accessfiles.Users(cfg, true))
 	// whose users may be elsewhere
 	knows := err == nil || a.JWT.Secret+a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
 	if set, err := readRules(cfg, true, nil); err == nil && set != nil && !knows && set.Named() != "" {
@@ -83,7 +85,7 @@ func tryPlaces(cfg *config.Config) (errs []error) {
 	if cfg.Admin.Address != "" {
 		try("admin.address", tryAddress(config.TypeMQTT, cfg.Admin.Address))
 	}
-	try("node.data_dir", explained(tryFolder(cfg.Node.DataDir)))
+	try("node.data_dir", storage.Explained(tryFolder(cfg.Node.DataDir)))
 	return errs
 }
 

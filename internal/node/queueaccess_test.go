@@ -54,7 +54,7 @@ func TestAccessToQueues(t *testing.T) {
 		subscriptionsPastADeny(t, n, version)
 		publishesPastADeny(t, n, version)
 	}
-	for _, q := range n.store.queues.Queues() {
+	for _, q := range n.store.Queues.Queues() {
 		want := map[string]uint64{"secret": 1, "open": 1, "captures": 1}[q.Name]
 		for _, p := range q.Status() {
 			if p.End != want || len(p.Groups) > 0 {

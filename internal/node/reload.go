@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
@@ -95,10 +96,10 @@ func (n *Node) readAccess(cfg *config.Config) (untold, err error) {
 		return nil, nil
 	}
 	if n.shared != nil {
-		if err = n.shared.check(cfg); err != nil {
+		if err = n.shared.Check(cfg); err != nil {
 			return nil, err
 		}
-		untold = n.shared.agree(context.Background(), cfg, true)
+		untold = n.shared.Agree(context.Background(), cfg, true)
 		n.shareQuotas()
 	}
 	if err = n.access.reload(cfg, n.keeps, n.shared); err != nil {
@@ -122,4 +123,61 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 		}
 	}
 	return listeners, err
+}
+
+// joinAccess has a node of a cluster that starts go by what the others have.
+func (n *Node) joinAccess(ctx context.Context, cfg *config.Config) (err error) {
+	if n.store.Member.Mesh() == nil || n.access.Logins == nil || !n.keeps {
+		return nil
+	}
+	c, err := accessfiles.Open(n.store.Queues, n.store.Dir, cfg.Node.DataDir, n.log)
+	if err != nil {
+		return err
+	}
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	if err = c.Check(cfg); err != nil {
+		return err
+	}
+	for _, err := range each(c.Agree(ctx, cfg, false)) {
+		n.log.Warn("users, rules and quotas are not all as this node has them", "detail", err)
+	}
+	n.shared = c
+	n.shareQuotas()
+	return n.access.reload(cfg, n.keeps, c)
+}
+
+// shareQuotas has the quotas of the cluster count if they have changed. The caller holds n.reload.
+func (n *Node) shareQuotas() {
+	if cfg := n.shared.NewQuotas(n.config); cfg != nil {
+		n.broker.SetQuotas(quotas(cfg))
+	}
+}
+
+// followAccess has the node go by what others change, until it stops.
+func (n *Node) followAccess() {
+	for {
+		select {
+		case <-n.watching.Done():
+			return
+		case <-n.store.Queues.DocumentsChanged():
+			n.followDocuments()
+		}
+	}
+}
+
+func (n *Node) followDocuments() {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	c := n.shared
+	if !c.Hear() {
+		return
+	}
+	err := errors.Join(c.Show(n.config), n.access.reload(n.config, n.keeps, c))
+	if err != nil {
+		n.log.Error("what another node has changed about users and rules does not count here", "error", err)
+	}
+	n.broker.Review()
+	n.shareQuotas()
+	n.log.Info("another node has changed users, rules or quotas", "clients", n.Admits())
 }

@@ -10,11 +10,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/storage"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -70,12 +70,12 @@ func (f *flight) next(n int, set *sessionstore.Set) *single {
 	return &single{f}
 }
 
-func benchStore(b *testing.B, dir string) *store {
+func benchStore(b *testing.B, dir string) *storage.Storage {
 	b.Helper()
 	cfg := config.Default()
 	cfg.Node.DataDir = dir
 	cfg = cfg.Completed()
-	s, err := openStore(begin(b.Context(), slog.New(slog.DiscardHandler)), cfg, nil, nil, systemDisk(), clock.New(clock.System()))
+	s, err := openStore(b.Context(), cfg, nil)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -92,21 +92,21 @@ func cpu(b *testing.B) int64 {
 }
 
 // measured runs f as the measured part, the writing of tables included.
-func measured(b *testing.B, s *store, f func(fl *flight)) {
+func measured(b *testing.B, s *storage.Storage, f func(fl *flight)) {
 	b.Helper()
 	fl := newFlight(b)
 	b.ReportAllocs()
 	b.ResetTimer()
 	began := cpu(b)
 	f(fl)
-	s.sessions.set.FlushDirty()
+	s.Sessions.Set.FlushDirty()
 	fl.wg.Wait()
-	if err := s.sessions.store.Sync(); err != nil {
+	if err := s.Sessions.Tables.Sync(); err != nil {
 		b.Fatal(err)
 	}
 	b.StopTimer()
 	b.ReportMetric(float64(cpu(b)-began)/float64(b.N), "cpu-ns/op")
-	if err := s.close(); err != nil {
+	if err := s.Close(); err != nil {
 		b.Fatal(err)
 	}
 }
@@ -118,7 +118,7 @@ func BenchmarkKeptRetained(b *testing.B) {
 	}{{"new", 0}, {"again", 10_000}} {
 		b.Run(c.name, func(b *testing.B) {
 			s := benchStore(b, b.TempDir())
-			set := s.sessions.set
+			set := s.Sessions.Set
 			measured(b, s, func(fl *flight) {
 				m := &message.Message{Payload: make([]byte, 64), QoS: 1, Retain: true}
 				for n := range b.N {
@@ -147,7 +147,7 @@ func BenchmarkKeptOffline(b *testing.B) {
 		}
 		b.Run(name, func(b *testing.B) {
 			s := benchStore(b, b.TempDir())
-			set := s.sessions.set
+			set := s.Sessions.Set
 			var shards [sessions]*sessionstore.Shard
 			var ids, last [sessions]uint64
 			for i := range shards {

@@ -9,11 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/storage"
 	"github.com/millrace-mq/millrace/internal/wal"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -64,8 +65,8 @@ func TestManySessionsComeBack(t *testing.T) {
 // fill writes sessions with a subscription each.
 func fill(t testing.TB, cfg *config.Config, many int) {
 	t.Helper()
-	withStore(t, cfg, func(s *store) {
-		set := s.sessions.set
+	withStore(t, cfg, func(s *storage.Storage) {
+		set := s.Sessions.Set
 		for i := range many {
 			id := fmt.Sprint("device-", i)
 			shard := set.Shard(sessionstore.ShardOf(id))
@@ -94,16 +95,16 @@ func TestInMemory(t *testing.T) {
 // An entry that this version cannot read keeps the node from starting, and says where it is.
 func TestUnknownEntryRefusesTheStart(t *testing.T) {
 	// the catalog of queues, a shard of sessions
-	for _, group := range []uint64{0, firstShard + 3} {
+	for _, group := range []uint64{0, catalog.FirstShard + 3} {
 		cfg := testConfig(t.TempDir())
 		cfg = cfg.Completed()
-		withStore(t, cfg, func(s *store) {
-			info, err := s.wal.Info(group)
+		withStore(t, cfg, func(s *storage.Storage) {
+			info, err := s.WAL.Info(group)
 			if err != nil {
 				t.Fatal(err)
 			}
 			of := wal.Entry{Index: info.Last + 1, Term: info.State.Term, Data: []byte{99}}
-			if err := s.wal.Append(&wal.Update{Group: group, Entries: []wal.Entry{of}}, nil); err != nil {
+			if err := s.WAL.Append(&wal.Update{Group: group, Entries: []wal.Entry{of}}, nil); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -126,12 +127,12 @@ func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	withStore(t, cfg, func(s *store) {
+	withStore(t, cfg, func(s *storage.Storage) {
 		for i := range 10 {
 			topic := fmt.Sprint("t/", i)
-			retain(s.sessions.set, (sessionstore.TopicShard(topic)+17)%sessionstore.Shards, topic, "old")
+			retain(s.Sessions.Set, (sessionstore.TopicShard(topic)+17)%sessionstore.Shards, topic, "old")
 			if i < 5 {
-				retain(s.sessions.set, sessionstore.TopicShard(topic), topic, "new")
+				retain(s.Sessions.Set, sessionstore.TopicShard(topic), topic, "new")
 			}
 		}
 	})
@@ -145,10 +146,10 @@ func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 	if err := n.Stop(context.Background()); err != nil {
 		t.Fatal(err)
 	}
-	withStore(t, cfg, func(s *store) {
+	withStore(t, cfg, func(s *storage.Storage) {
 		found := map[string]string{}
 		for i := range sessionstore.Shards {
-			if err := s.sessions.set.Shard(i).Load(visitor(func(m *message.Message) {
+			if err := s.Sessions.Set.Shard(i).Load(visitor(func(m *message.Message) {
 				topic := string(m.Topic)
 				if i != sessionstore.TopicShard(topic) || found[topic] != "" {
 					t.Errorf("%s is in shard %d", topic, i)
@@ -179,18 +180,18 @@ func (v visitor) Posted(_ sessionstore.Origin, _ uint64, _ uint16, m *message.Me
 
 // withStore opens what a node keeps, without the node, and has everything on disk when it closes
 // it.
-func withStore(t testing.TB, cfg *config.Config, f func(s *store)) {
+func withStore(t testing.TB, cfg *config.Config, f func(s *storage.Storage)) {
 	t.Helper()
-	s, err := openStore(begin(t.Context(), slog.New(slog.DiscardHandler)), cfg, nil, nil, systemDisk(), clock.New(clock.System()))
+	s, err := openStore(t.Context(), cfg, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	f(s)
-	for set := s.sessions.set; !set.Idle(); {
+	for set := s.Sessions.Set; !set.Idle(); {
 		set.FlushDirty()
 		time.Sleep(time.Millisecond)
 	}
-	if err := s.close(); err != nil {
+	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -1,6 +1,15 @@
 package node
 
-import "github.com/millrace-mq/millrace/internal/config"
+import (
+	"context"
+	"log/slog"
+
+	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/membership"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/storage"
+)
 
 // testConfig is that of a node of a test: the defaults, with data in dir, a free port of loopback
 // and no admin listener.
@@ -11,4 +20,12 @@ func testConfig(dir string) *config.Config {
 	l.Address = "127.0.0.1:0"
 	cfg.Listeners["mqtt"] = l
 	return cfg
+}
+
+// openStore opens what a node keeps, without the node.
+func openStore(ctx context.Context, cfg *config.Config, runner queues.PumpScheduler) (*storage.Storage, error) {
+	return storage.Open(ctx, &storage.Options{
+		Options: membership.Options{Config: cfg, Log: slog.New(slog.DiscardHandler), Clock: clock.New(clock.System()), Step: func(string) {}},
+		Disk:    storage.SystemDisk(), Runner: runner,
+	})
 }

@@ -1,15 +1,17 @@
 package node
 
 import (
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/rules"
 )
 
 // What is changed by hand on one node while another one changes the same is not lost: users go
@@ -18,7 +20,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	n := ruled(t, "rules: [{allow: all}]", func(c *config.Config) { c.Cluster.Address = "127.0.0.1:0" })
 	elsewhere := func(name string, change func(string) string) {
 		t.Helper()
-		_, err := n.store.queues.Rewrite(t.Context(), name, func(now catalog.Document) (catalog.Document, error) {
+		_, err := n.store.Queues.Rewrite(t.Context(), name, func(now catalog.Document) (catalog.Document, error) {
 			now.Text = change(now.Text)
 			return now, nil
 		})
@@ -26,7 +28,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	users := filepath.Join(n.config.Node.DataDir, usersDocument)
+	users := filepath.Join(n.config.Node.DataDir, datadir.Users)
 	line := func(name string) string {
 		return (&access.User{Name: name, Hash: access.HashSecret([]byte("x"))}).String() + "\n"
 	}
@@ -43,7 +45,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	add("ben")
-	elsewhere(usersDocument, func(text string) string {
+	elsewhere(datadir.Users, func(text string) string {
 		return access.MergeUsers(text, line("carl")+text[:strings.Index(text, "mallory")], text)
 	})
 	if err := n.ReloadFiles(); err != nil {
@@ -51,12 +53,12 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	}
 	text, err := os.ReadFile(users)
 	all, wrong := access.ParseUsers(string(text), users)
-	if err != nil || wrong != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.queues.Document(usersDocument).Text != string(text) {
+	if err != nil || wrong != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.Queues.Document(datadir.Users).Text != string(text) {
 		t.Errorf("%v, %v\n%s", err, wrong, text)
 	}
 
 	n.write(t, "rules: [{allow: publish}]")
-	elsewhere(rulesDocument, func(string) string { return "rules: [{allow: subscribe}]" })
+	elsewhere(datadir.Rules, func(string) string { return "rules: [{allow: subscribe}]" })
 	if err := n.ReloadFiles(); err == nil || !strings.Contains(err.Error(), "rules.yaml.mine") {
 		t.Errorf("rules that were changed on two nodes: %v", err)
 	}
@@ -66,12 +68,12 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 		}
 	}
 	n.rule(t, "rules: [{allow: all}]") // whoever has seen the other's may change them
-	if text := n.store.queues.Document(rulesDocument).Text; !strings.Contains(text, "all") {
+	if text := n.store.Queues.Document(datadir.Rules).Text; !strings.Contains(text, "all") {
 		t.Errorf("the cluster has %s", text)
 	}
 
 	// A file of another form than the one that is named here stands in the data folder.
-	_, err = n.store.queues.Rewrite(t.Context(), rulesDocument, func(catalog.Document) (catalog.Document, error) {
+	_, err = n.store.Queues.Rewrite(t.Context(), datadir.Rules, func(catalog.Document) (catalog.Document, error) {
 		return catalog.Document{Text: "topic read x\n"}, nil
 	})
 	if err != nil {
@@ -80,22 +82,9 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	if err := n.ReloadFiles(); err != nil {
 		t.Fatal(err)
 	}
-	verdict, err := accounts{n.Node}.Ask(&admin.Question{Address: "127.0.0.1", Publish: "x"})
+	asked := access.Question{Client: rules.Client{Address: netip.MustParseAddr("127.0.0.1")}, Publish: "x"}
+	verdict, err := asked.Ask(n.accessFiles().Rules)
 	if file := n.accessFiles().Rules; err != nil || verdict.Allowed || file != filepath.Join(n.config.Node.DataDir, "rules") {
 		t.Errorf("%s: %+v, %v", file, verdict, err)
-	}
-}
-
-func TestQuotasGoTogether(t *testing.T) {
-	for _, c := range []struct{ base, mine, others, want string }{
-		{`{}`, `{"a":1}`, `{"b":2}`, `{"a":1,"b":2}`},
-		{`{"a":1}`, `{}`, `{"a":1,"b":2}`, `{"b":2}`},
-		{`{"a":1,"b":2}`, `{"a":3,"b":2}`, `{"a":1,"b":4}`, `{"a":3,"b":4}`},
-		{`{"a":1}`, `{"a":2}`, `{"a":1}`, `{"a":2}`},
-		{`null`, `{"a":2}`, `null`, `{"a":2}`},
-	} {
-		if got := mergeQuotas(c.base, c.mine, c.others); got != c.want {
-			t.Errorf("%s to %s, and %s: %s", c.base, c.mine, c.others, got)
-		}
 	}
 }

@@ -33,7 +33,7 @@ func TestManySmallMessagesAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	stored := func(want uint64) bool {
-		q := n.store.queues.Find([]byte("q"))
+		q := n.store.Queues.Find([]byte("q"))
 		return q != nil && q.Status()[0].Depth == want
 	}
 	for tries := 0; !stored(1); tries++ {
@@ -51,7 +51,7 @@ func TestManySmallMessagesAtOnce(t *testing.T) {
 	}
 	for tries := 0; !stored(many + 1); tries++ {
 		if tries > 20_000 {
-			t.Fatalf("%d messages are stored, want %d", n.store.queues.Find([]byte("q")).Status()[0].Depth, many+1)
+			t.Fatalf("%d messages are stored, want %d", n.store.Queues.Find([]byte("q")).Status()[0].Depth, many+1)
 		}
 		time.Sleep(time.Millisecond)
 	}

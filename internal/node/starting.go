@@ -2,22 +2,21 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
 // startProgress is how far the start of a node is: for the log each sayEvery, for /readyz at any
 // time, and for an end of the start when its context has ended.
 type startProgress struct {
-	ctx     context.Context
-	log     *slog.Logger
-	network cluster.Network // nil: that of the system
-	mu      struct {
+	ctx context.Context
+	log *slog.Logger
+	mu  struct {
 		sync.Mutex
 		step        string // "" once the node serves
 		done, total int64  // bytes of the log
@@ -98,4 +97,33 @@ func (s *startProgress) say() {
 func (s *startProgress) end() {
 	s.step("")
 	close(s.over)
+}
+
+// ready says why clients should go elsewhere.
+func (n *Node) ready() error {
+	if n.leaving.Load() {
+		return errors.New("the node is stopping")
+	}
+	if why := n.starting.halted(); why != "" {
+		return errors.New(why)
+	}
+	if at := n.starting.String(); at != "" {
+		return errors.New("the node is starting: " + at)
+	}
+	if why := n.unsettled.Load(); why != nil && *why != "" {
+		return errors.New("the node serves, and is not ready yet: " + *why)
+	}
+	if n.Err() != nil {
+		return errors.New("the disk failed") // what and where is for the log alone
+	}
+	if n.store.Trouble() != nil {
+		return errors.New("the state of sessions cannot be written; it is tried again")
+	}
+	return nil
+}
+
+// settle has a node of a cluster get ready once the others can rely on it.
+func (n *Node) settle() {
+	n.unsettled.Store(new("it has just started"))
+	n.watchers.Go(func() { n.store.Member.Settle(n.watching, func(why string) { n.unsettled.Store(&why) }) })
 }

@@ -10,11 +10,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/millrace-mq/millrace/internal/storage"
 	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 )
 
 // slowFS stops at the first piece of the log that is read, until it may go on.
@@ -55,7 +55,7 @@ func TestStartSaysHowFarItIsAndEnds(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	disk := Disk{Log: memdisk.New(), State: pebblefs.NewMem()}
+	disk := storage.Disk{Log: memdisk.New(), State: pebblefs.NewMem()}
 	n, err := Start(t.Context(), cfg, slog.New(slog.DiscardHandler), OnDisk(disk))
 	if err != nil {
 		t.Fatal(err)

@@ -33,7 +33,7 @@ func (b *board) set(n *Node, by time.Duration) {
 	b.t.Helper()
 	b.ahead.Add(int64(by))
 	for end := time.Now().Add(wire.Patience); ; time.Sleep(10 * time.Millisecond) {
-		c := n.store.time.clock
+		c := n.poller.Clock()
 		if off := c.Date(c.Now()).Sub(b.date()); off.Abs() < time.Hour {
 			return
 		}

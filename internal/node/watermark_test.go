@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/storage"
 	"github.com/millrace-mq/millrace/internal/vfs"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -44,7 +45,7 @@ func newTight(t *testing.T) *tight {
 	cfg.Storage.MinFree, cfg.Storage.ResumeFree = 1<<30, 2<<30
 	n.disk.free.Store(4 << 30)
 	var err error
-	n.node, err = Start(t.Context(), cfg, slog.New(slog.NewTextHandler(&n.log, nil)), OnDisk(Disk{Log: n.disk}))
+	n.node, err = Start(t.Context(), cfg, slog.New(slog.NewTextHandler(&n.log, nil)), OnDisk(storage.Disk{Log: n.disk}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +61,7 @@ func newTight(t *testing.T) *tight {
 func (n *tight) room(free int64, full bool) {
 	n.Helper()
 	n.disk.free.Store(free)
-	w := n.node.store.wal
+	w := n.node.store.WAL
 	n.until("the room is seen", func() bool { return w.Room() >= free && w.Room() < free+(1<<29) && w.Full() == full })
 }
 
@@ -164,10 +165,10 @@ func TestWatermarks(t *testing.T) {
 	n.must(n.publish(pub, "nobody", 1, false))
 	n.must(worker.SubscribeTo(t.Context(), 1, "$queue/q"))
 	n.receive(worker, many)
-	n.until("the queue is empty", func() bool { return n.node.store.queues.Find([]byte("q")).Status()[0].Depth == 0 })
+	n.until("the queue is empty", func() bool { return n.node.store.Queues.Find([]byte("q")).Status()[0].Depth == 0 })
 	back := n.connect("away", mqtt.V5, false)
 	n.receive(back, many)
-	if err := n.node.Backup(t.Context(), io.Discard, false); !errors.Is(err, errBackupFull) {
+	if err := n.node.Backup(t.Context(), io.Discard, false); !errors.Is(err, storage.ErrBackupFull) {
 		t.Errorf("a backup while there is no room: %v", err)
 	}
 	if code, _ := n.get("/readyz"); code != http.StatusOK {
@@ -192,7 +193,7 @@ func TestWatermarks(t *testing.T) {
 	}
 	n.must(n.node.Stop(t.Context()))
 	// What was subscribed to while there was no room is on the disk as well.
-	if rep, err := CheckData(n.dir); err != nil || len(rep.Problems) > 0 || rep.State.Subscriptions != 3 {
+	if rep, err := storage.Check(n.dir); err != nil || len(rep.Problems) > 0 || rep.State.Subscriptions != 3 {
 		t.Errorf("%+v, %v", rep.State, err)
 	}
 	n.log.mu.Lock()

@@ -10,13 +10,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/storage"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 )
 
 // Machine is a host of the network with disks, a clock and a node.
@@ -91,7 +91,7 @@ func (m *Machine) Start(ctx context.Context) error {
 		return err
 	}
 	m.mu.Lock()
-	process, disk := m.net.Run(m.addr), node.Disk{Log: m.logs, State: m.state, Segment: 1 << 20}
+	process, disk := m.net.Run(m.addr), storage.Disk{Log: m.logs, State: m.state, Segment: 1 << 20}
 	m.logs.Watch(m.change)
 	m.mu.Unlock()
 	n, err := node.Start(ctx, cfg, m.log, node.In(process, m.clock()), node.OnDisk(disk))

@@ -12,15 +12,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-
-	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/storage"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 )
 
 var cutsWanted = flag.Int("cuts", 0, "at how many writes of a workload the power is cut (make powerloss); 0: at a few, the same each time; -1: at every one")
@@ -116,7 +115,7 @@ func (m *machine) start(settings ...string) error {
 	log := slog.New(slog.NewTextHandler(m.said, nil))
 	// A start that hangs, also on a disk that is off, is left to the limit of the tests, which
 	// shows who waits for what.
-	m.node, err = millrace.Start(context.Background(), cfg, log, node.OnDisk(node.Disk{Log: m.log, State: state, Segment: 512 << 10}))
+	m.node, err = millrace.Start(context.Background(), cfg, log, node.OnDisk(storage.Disk{Log: m.log, State: state, Segment: 512 << 10}))
 	return err
 }
 

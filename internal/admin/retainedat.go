@@ -1,0 +1,91 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
+	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/retained"
+)
+
+// pastTree is what was retained at a time, by topic; nil: nothing, or nobody knows any more what.
+type pastTree struct {
+	topics map[string]*PastMessage
+	bytes  int
+}
+
+// maxTree bounds it, in bytes of topics and payloads.
+const maxTree = 16 << 20
+
+// add notes what was retained for a topic, unless that is known.
+func (t *pastTree) add(m *history.PastMessage, at time.Time) error {
+	if _, known := t.topics[m.Topic]; known {
+		return nil
+	}
+	t.topics[m.Topic] = nil
+	if len(m.Payload) > 0 { // else it was cleared
+		one := describePast(m, at)
+		t.topics[m.Topic] = &one
+	}
+	if t.bytes += len(m.Topic) + len(m.Payload); t.bytes > maxTree {
+		return Invalid("parameter filter: it matches more than %d MiB of retained messages: write a narrower one", maxTree>>20)
+	}
+	return nil
+}
+
+// treeAt gives what was retained at a time, by topic: of each what was published last to be
+// retained before, or what is retained now if nothing was for as long as the history goes back.
+func (p *Parts) treeAt(ctx context.Context, filter string, at time.Time) ([]PastMessage, error) {
+	t := pastTree{topics: map[string]*PastMessage{}}
+	if !at.IsZero() {
+		if err := p.addPast(ctx, &t, filter, at); err != nil {
+			return nil, err
+		}
+	}
+	found, now := make([]retained.Found, 256), p.Clock.Now()
+	for c, done := p.Broker.RetainedStore().Walk(filter), false; !done; {
+		var some int
+		some, done = c.Find(mostWalked, found)
+		for i := range some {
+			var m message.Message
+			if !found[i].Lend(now, &m) {
+				continue
+			}
+			if err := t.add(&history.PastMessage{Topic: string(m.Topic), Props: m.Props, Payload: bytes.Clone(m.Payload), QoS: m.QoS, Retain: true}, time.Time{}); err != nil {
+				return nil, err
+			}
+		}
+	}
+	list := []PastMessage{}
+	for _, name := range slices.Sorted(maps.Keys(t.topics)) {
+		if m := t.topics[name]; m != nil {
+			list = append(list, *m)
+		}
+	}
+	return list, nil
+}
+
+// addPast adds what the history says of a time: what was published before and, for topics that only
+// have something since, that this does not count.
+func (p *Parts) addPast(ctx context.Context, t *pastTree, filter string, at time.Time) error {
+	if p.Past == nil {
+		return replicated.ErrOff
+	}
+	clock := p.Clock
+	moment := clock.FromDate(at) + 1
+	before := history.Query{Filter: filter, Until: moment, Retained: true, Newest: true, Limit: 1000}
+	err := p.Past.Each(ctx, &before, func(m *history.PastMessage) error { return t.add(m, clock.Date(m.Time)) })
+	if err != nil {
+		return err
+	}
+	since := history.Query{Filter: filter, Since: moment, Until: clock.Now() + 1, Retained: true, Limit: 1000}
+	return p.Past.Each(ctx, &since, func(m *history.PastMessage) error {
+		m.Payload = nil
+		return t.add(m, at)
+	})
+}

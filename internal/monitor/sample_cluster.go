@@ -1,0 +1,44 @@
+package monitor
+
+import (
+	"strconv"
+
+	"github.com/millrace-mq/millrace/internal/metrics"
+)
+
+// sampleCluster says in the words of metrics how the cluster stands.
+func (m *Monitor) sampleCluster(s *metrics.Sample) {
+	s.NodeBytes, s.NodeRoundTrip, s.NodeSkew = map[[2]string]uint64{}, map[string]uint64{}, map[string]uint64{}
+	s.ReplicasOutOfSync, s.ReplicaLag = map[string]uint64{}, map[string]uint64{}
+	s.ReplicaLagBytes, s.ReplicaLagTime = map[string]uint64{}, map[string]uint64{}
+	mesh, self := m.parts.Store.Member.Mesh(), m.parts.Store.Member.ID().Node
+	if mesh == nil {
+		return
+	}
+	queues := m.parts.Store.Queues
+	for _, n := range queues.Nodes() {
+		if mesh.Up(n.Number) {
+			s.ClusterNodes[0]++
+		} else {
+			s.ClusterNodes[1]++
+		}
+	}
+	label := func(node uint64) string { return strconv.FormatUint(node, 10) }
+	s.PartitionsLed = uint64(queues.NodeLoads()[self].Leads)
+	s.Elections = queues.Elections()
+	following, leaderless := queues.Following()
+	s.PartitionsLeaderless = uint64(leaderless)
+	for node, f := range following {
+		if node == self {
+			continue
+		}
+		s.ReplicasOutOfSync[label(node)], s.ReplicaLag[label(node)] = uint64(f.OutOfSync), f.Lag
+		s.ReplicaLagBytes[label(node)], s.ReplicaLagTime[label(node)] = uint64(max(0, f.LagBytes)), uint64(f.LagTime.Milliseconds())
+	}
+	for node, t := range mesh.Traffic() {
+		s.NodeBytes[[2]string{label(node), "sent"}], s.NodeBytes[[2]string{label(node), "received"}] = t.Sent, t.Received
+	}
+	for node, d := range queues.Distances() {
+		s.NodeRoundTrip[label(node)], s.NodeSkew[label(node)] = uint64(d.RoundTrip.Microseconds()), uint64(d.Skew.Abs().Milliseconds())
+	}
+}

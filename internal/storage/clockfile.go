@@ -1,0 +1,66 @@
+package storage
+
+import (
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/vfs"
+)
+
+// clockKeeper has the time of a node go on from one run to the next, whatever happens to the date.
+type clockKeeper struct {
+	clock   *clock.Clock
+	dir     *datadir.Dir
+	log     *slog.Logger
+	running sync.WaitGroup
+	ended   chan struct{}
+}
+
+// keepTime has a clock go on from where it was when the folder was last used, and watches over it
+// until stop.
+func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockKeeper {
+	var m clock.SavedTime
+	text, err := dir.Read(datadir.ClockFile)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), &m)
+	}
+	switch {
+	case err == nil:
+		c.Continue(m)
+	case !errors.Is(err, vfs.ErrNotExist):
+		log.Warn("the time of the last run is not known, the node goes by the date", "file", datadir.ClockFile, "error", err)
+	}
+	k := &clockKeeper{clock: c, dir: dir, log: log, ended: make(chan struct{})}
+	k.note(0)
+	k.running.Go(func() { c.Run(k.ended, k.note) })
+	return k
+}
+
+// note keeps the present moment for the next run. If the disk does not take it, an earlier one does
+// nearly as well.
+func (k *clockKeeper) note(set time.Duration) {
+	if set != 0 {
+		k.log.Info("the date of the system was set; the node counts on", "by", set.String())
+	}
+	if err := k.dir.Write(datadir.ClockFile, k.text()); err != nil {
+		k.log.Warn("the time is not noted for the next start", "file", datadir.ClockFile, "error", err)
+	}
+}
+
+// text is what CLOCK says of the present moment.
+func (k *clockKeeper) text() string {
+	b, _ := json.Marshal(k.clock.Mark()) // numbers and a string
+	return string(b) + "\n"
+}
+
+// stop ends the watch.
+func (k *clockKeeper) stop() {
+	close(k.ended)
+	k.running.Wait()
+	k.note(0)
+}
