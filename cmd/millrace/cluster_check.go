@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 func clusterCheckCommand() *cobra.Command {
@@ -45,10 +45,10 @@ The status is 1 if one is not as the leader of the log has it, or could not be c
 
 // clusterCheck is what came of comparing all logs.
 type clusterCheck struct {
-	Logs    []queues.Comparison `json:"logs"`
-	Entries uint64              `json:"entries"`
-	Bytes   int64               `json:"bytes"`
-	Wrong   int                 `json:"wrong"` // logs
+	Logs    []replicas.Comparison `json:"logs"`
+	Entries uint64                `json:"entries"`
+	Bytes   int64                 `json:"bytes"`
+	Wrong   int                   `json:"wrong"` // logs
 	// Retained is what came of comparing retained messages.
 	Retained admin.RetainedCheck `json:"retained"`
 }
@@ -57,11 +57,11 @@ func (r *clusterCheck) retainedSame() bool { return r.Retained.Parts+len(r.Retai
 
 // compared asks for page after page.
 func (q *queueCall) compared() (*clusterCheck, error) {
-	r := &clusterCheck{Logs: []queues.Comparison{}}
+	r := &clusterCheck{Logs: []replicas.Comparison{}}
 	p := newProgress(q.errs, "")
 	defer p.end()
 	for path := clusterPath + "/check"; ; {
-		var page admin.Page[queues.Comparison]
+		var page admin.Page[replicas.Comparison]
 		if err := q.call(q.ctx, http.MethodGet, path, nil, &page); err != nil {
 			return nil, err
 		}
@@ -83,12 +83,12 @@ func (q *queueCall) compared() (*clusterCheck, error) {
 }
 
 // add takes a log, or more of the last one.
-func (r *clusterCheck) add(c *queues.Comparison) {
+func (r *clusterCheck) add(c *replicas.Comparison) {
 	r.Entries, r.Bytes = r.Entries+c.Entries, r.Bytes+c.Bytes
 	if last := len(r.Logs) - 1; last >= 0 && r.Logs[last].Log == c.Log {
 		c.Entries, c.Bytes = c.Entries+r.Logs[last].Entries, c.Bytes+r.Logs[last].Bytes
 		for i := range c.Replicas {
-			old := slices.IndexFunc(r.Logs[last].Replicas, func(o queues.ComparedReplica) bool { return o.Node == c.Replicas[i].Node })
+			old := slices.IndexFunc(r.Logs[last].Replicas, func(o replicas.ComparedReplica) bool { return o.Node == c.Replicas[i].Node })
 			if old >= 0 && r.Logs[last].Replicas[old].Differs > 0 {
 				c.Replicas[i].Differs = r.Logs[last].Replicas[old].Differs
 			}

@@ -3,17 +3,17 @@ package main
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // A log that goes on with the next page is one, and a difference on an earlier page is not
 // forgotten.
 func TestClusterCheckJoinsPages(t *testing.T) {
 	var r clusterCheck
-	for _, c := range []queues.Comparison{
+	for _, c := range []replicas.Comparison{
 		{Log: "catalog", Entries: 1, Bytes: 10},
-		{Log: "orders/0", Entries: 2, Bytes: 20, More: true, Replicas: []queues.ComparedReplica{{Node: 1}, {Node: 2, Differs: 7}}},
-		{Log: "orders/0", Entries: 3, Bytes: 30, Replicas: []queues.ComparedReplica{{Node: 1}, {Node: 2}}},
+		{Log: "orders/0", Entries: 2, Bytes: 20, More: true, Replicas: []replicas.ComparedReplica{{Node: 1}, {Node: 2, Differs: 7}}},
+		{Log: "orders/0", Entries: 3, Bytes: 30, Replicas: []replicas.ComparedReplica{{Node: 1}, {Node: 2}}},
 	} {
 		r.add(&c)
 	}

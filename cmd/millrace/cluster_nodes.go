@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 const clusterPath = "/api/v1/cluster"
@@ -57,11 +57,11 @@ func (q *queueCall) moved() error {
 	p := newProgress(q.errs, "")
 	defer p.end()
 	for {
-		var m queues.PendingMoves
+		var m replicas.PendingMoves
 		if err := q.call(q.ctx, http.MethodGet, clusterPath+"/moves", nil, &m); err != nil {
 			return err
 		}
-		if m == (queues.PendingMoves{}) {
+		if m == (replicas.PendingMoves{}) {
 			return nil
 		}
 		p.note("left to move: %d leaderships, %d replicas", m.Leaderships, m.Replicas)
@@ -256,7 +256,7 @@ func (q *queueCall) remove(n *admin.ClusterNode, parameters string) error {
 		if err == nil || !errors.As(err, &f) || f.Code != "conflict" {
 			return err
 		}
-		var m queues.PendingMoves
+		var m replicas.PendingMoves
 		if q.call(ctx, http.MethodGet, clusterPath+"/moves", nil, &m) != nil || m.Replicas == 0 || m.Replicas == before {
 			return err
 		}

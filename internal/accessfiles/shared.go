@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
@@ -25,13 +25,13 @@ import (
 // goes to all when the node reads its files again, or starts. It is for one goroutine at a time.
 // A node that is alone has none, and goes by its files.
 type Shared struct {
-	queues *queues.Set
-	dir    *datadir.Dir
-	root   string // of the data folder
-	log    *slog.Logger
-	now    map[string]catalog.Document // the newest that this node knows, by name
-	files  map[string]string           // the paths of those that show them, by name
-	seen   map[string]string           // what was in a file when it was last dealt with, by path
+	replicas *replicas.Controller
+	dir      *datadir.Dir
+	root     string // of the data folder
+	log      *slog.Logger
+	now      map[string]catalog.Document // the newest that this node knows, by name
+	files    map[string]string           // the paths of those that show them, by name
+	seen     map[string]string           // what was in a file when it was last dealt with, by path
 
 	counted uint64 // the version of the quotas that the broker has
 }
@@ -57,8 +57,8 @@ const agreePatience = 5 * time.Second
 var errNoMajority = errors.New("no majority of the nodes has answered; reload when they are back")
 
 // Open reads what a node with the data folder root has noted of its files.
-func Open(all *queues.Set, dir *datadir.Dir, root string, log *slog.Logger) (*Shared, error) {
-	c := &Shared{queues: all, dir: dir, root: root, log: log, now: map[string]catalog.Document{}, files: map[string]string{}, seen: map[string]string{}}
+func Open(all *replicas.Controller, dir *datadir.Dir, root string, log *slog.Logger) (*Shared, error) {
+	c := &Shared{replicas: all, dir: dir, root: root, log: log, now: map[string]catalog.Document{}, files: map[string]string{}, seen: map[string]string{}}
 	text, err := dir.Read(datadir.AccessFile)
 	if errors.Is(err, vfs.ErrNotExist) {
 		return c, nil
@@ -75,7 +75,7 @@ func Open(all *queues.Set, dir *datadir.Dir, root string, log *slog.Logger) (*Sh
 // Hear takes what other nodes have changed, and tells whether there is something.
 func (c *Shared) Hear() (changed bool) {
 	for _, name := range []string{datadir.Users, datadir.Rules, quotasDocument} {
-		changed = c.learn(name, c.queues.Document(name)) || changed
+		changed = c.learn(name, c.replicas.Document(name)) || changed
 	}
 	return changed
 }
@@ -193,7 +193,7 @@ func (c *Shared) Agree(ctx context.Context, cfg *config.Config, asked bool) erro
 func (c *Shared) offer(ctx context.Context, p *sharedFile, asked bool) error {
 	base, known := c.seen[p.path]
 	mine, outdone := catalog.Document{Form: formOf(p.path), Text: p.text}, false
-	d, err := c.queues.Rewrite(ctx, p.name, func(now catalog.Document) (catalog.Document, error) {
+	d, err := c.replicas.Rewrite(ctx, p.name, func(now catalog.Document) (catalog.Document, error) {
 		alike := now.Form == mine.Form
 		outdone = false
 		switch {

@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/membership"
 	"github.com/millrace-mq/millrace/internal/monitor"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // Options say what is served.
@@ -67,6 +68,7 @@ type Parts struct {
 	Broker        *broker.Broker
 	Listeners     *listener.Set
 	Queues        *queues.Set
+	Replicas      *replicas.Controller
 	Connectors    *connect.Connectors
 	Monitor       *monitor.Monitor
 	Past          *replicated.Past // nil: nothing is remembered

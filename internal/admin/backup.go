@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/storage"
 )
 
@@ -15,7 +15,7 @@ import (
 const stalled = time.Minute
 
 // backupRefusals say that a backup was asked for at the wrong moment, or of the wrong node.
-var backupRefusals = []error{storage.ErrBackupRuns, storage.ErrBackupFull, storage.ErrBackupTables, queues.ErrPartial}
+var backupRefusals = []error{storage.ErrBackupRuns, storage.ErrBackupFull, storage.ErrBackupTables, replicas.ErrPartial}
 
 // backup streams a backup. Whether it is whole, it says itself: a failure after the first byte
 // breaks the connection.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/monitor"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // Cluster describes the cluster of a node, as that node sees it.
@@ -65,10 +65,10 @@ func (a *api) cluster(context.Context, *struct{}) (out Cluster, err error) {
 		return out, errAlone
 	}
 	out = Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node}
-	loads, drained, distances := a.Queues.NodeLoads(), a.Queues.Drained(), a.Queues.Distances()
-	following, leaderless := a.Queues.Following()
+	loads, drained, distances := a.Replicas.NodeLoads(), a.Replicas.Drained(), a.Replicas.Distances()
+	following, leaderless := a.Replicas.Following()
 	out.Leaderless = leaderless
-	for _, n := range a.Queues.Nodes() {
+	for _, n := range a.Replicas.Nodes() {
 		l, f := loads[n.Number], following[n.Number]
 		out.Nodes = append(out.Nodes, ClusterNode{
 			Number: n.Number, Name: n.Name, Address: n.Address, Up: a.Member.Mesh().Up(n.Number), Replicas: l.Replicas, Leads: l.Leads,
@@ -78,25 +78,25 @@ func (a *api) cluster(context.Context, *struct{}) (out Cluster, err error) {
 	return out, nil
 }
 
-func (a *api) moves(context.Context, *struct{}) (out queues.PendingMoves, err error) {
+func (a *api) moves(context.Context, *struct{}) (out replicas.PendingMoves, err error) {
 	if a.Member == nil {
 		return out, errAlone
 	}
-	return a.Queues.Moves()
+	return a.Replicas.Moves()
 }
 
 func (a *api) compare(ctx context.Context, in *struct {
 	After string   `query:"after" doc:"Where to go on: next of the page before."`
 	Since []string `query:"since" doc:"Places where earlier comparisons stopped, one for each log: compare what came later alone."`
-}) (page Page[queues.Comparison], err error) {
+}) (page Page[replicas.Comparison], err error) {
 	if a.Member == nil {
 		return page, errAlone
 	}
-	page.Items, page.Next, err = a.Queues.Compare(ctx, in.After, in.Since)
+	page.Items, page.Next, err = a.Replicas.Compare(ctx, in.After, in.Since)
 	return page, err
 }
 
-func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Queues.Rebalance(ctx) }
+func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Replicas.Rebalance(ctx) }
 
 type transfer struct {
 	Queue     string `json:"queue,omitempty" doc:"With partition: what the node is to lead."`
@@ -111,11 +111,11 @@ func (a *api) transfer(ctx context.Context, in *struct{ Body transfer }) error {
 	case (t.Queue == "") == (t.From == 0):
 		return Invalid("either queue or from is wanted")
 	case t.From != 0:
-		return a.Queues.TransferAll(ctx, t.From, t.Node)
+		return a.Replicas.TransferAll(ctx, t.From, t.Node)
 	case t.Node == 0:
 		return Invalid("node: the number of the node that is to lead is missing")
 	}
-	return a.Queues.Transfer(ctx, t.Queue, t.Partition, t.Node)
+	return a.Replicas.Transfer(ctx, t.Queue, t.Partition, t.Node)
 }
 
 // OfNode names a node.
@@ -123,9 +123,9 @@ type OfNode struct {
 	Node uint64 `path:"node" doc:"Its number."`
 }
 
-func (a *api) drain(ctx context.Context, in *OfNode) error { return a.Queues.Drain(ctx, in.Node) }
+func (a *api) drain(ctx context.Context, in *OfNode) error { return a.Replicas.Drain(ctx, in.Node) }
 
-func (a *api) undrain(ctx context.Context, in *OfNode) error { return a.Queues.Undrain(ctx, in.Node) }
+func (a *api) undrain(ctx context.Context, in *OfNode) error { return a.Replicas.Undrain(ctx, in.Node) }
 
 func (a *api) removeNode(ctx context.Context, in *struct {
 	OfNode

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/history/replicated"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -91,22 +92,22 @@ var failures = []struct {
 	{catalog.ErrName, http.StatusBadRequest, "invalid"},
 	{queues.ErrNoLetters, http.StatusBadRequest, "invalid"},
 	{catalog.ErrReplicas, http.StatusBadRequest, "invalid"},
-	{queues.ErrPlace, http.StatusBadRequest, "invalid"},
+	{replicas.ErrPlace, http.StatusBadRequest, "invalid"},
 	{catalog.ErrExists, http.StatusConflict, "exists"},
 	{catalog.ErrPartitions, http.StatusConflict, "conflict"},
 	{queues.ErrRedriving, http.StatusConflict, "conflict"},
-	{queues.ErrGroupInUse, http.StatusConflict, "conflict"},
+	{partition.ErrGroupInUse, http.StatusConflict, "conflict"},
 	{catalog.ErrNoNode, http.StatusNotFound, "not_found"},
 	{replicated.ErrOff, http.StatusConflict, "conflict"},
 	{replicated.ErrTooMany, http.StatusConflict, "conflict"},
 	{connect.ErrNone, http.StatusNotFound, "not_found"},
 	{connect.ErrNothingOut, http.StatusConflict, "conflict"},
-	{queues.ErrNoCluster, http.StatusNotFound, "not_found"},
+	{replicas.ErrNoCluster, http.StatusNotFound, "not_found"},
 	{catalog.ErrNoPartition, http.StatusNotFound, "not_found"},
 	{catalog.ErrNoReplica, http.StatusConflict, "conflict"},
 	{catalog.ErrDrained, http.StatusConflict, "conflict"},
 	{catalog.ErrLastNode, http.StatusConflict, "conflict"},
-	{queues.ErrNeeded, http.StatusConflict, "conflict"},
+	{replicas.ErrNeeded, http.StatusConflict, "conflict"},
 	{catalog.ErrTooMany, http.StatusConflict, "quota"},
 	{partition.ErrFull, http.StatusConflict, "full"},
 	{partition.ErrTooLarge, http.StatusRequestEntityTooLarge, "too_large"},

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // Queue is a queue in a list.
@@ -39,8 +40,8 @@ type Partition struct {
 	Leads     bool `json:"leads"` // this node
 	// Leader is the number of the node that leads, and Replicas are as it sees them. Only in a
 	// cluster.
-	Leader   uint64                 `json:"leader,omitempty"`
-	Replicas []queues.ReplicaStatus `json:"replicas,omitempty"`
+	Leader   uint64                   `json:"leader,omitempty"`
+	Replicas []replicas.ReplicaStatus `json:"replicas,omitempty"`
 
 	Start    uint64 `json:"start"` // offset of the oldest message that is kept
 	End      uint64 `json:"end"`   // offset of the next one to come

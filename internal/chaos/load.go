@@ -30,7 +30,7 @@ type LoadOptions struct {
 	Consumers  int // connections, all in one group
 	Rate       int // messages per second in all; 0: as many as are acknowledged
 	Payload    int // bytes, at least
-	Burst      int // messages that a publisher to sessions sends before it waits for answers; 0: one
+	Burst      int // messages that a publisher to sessions sends before it waits; 0: one
 
 	// Topics has ordinary messages published too, as many as go to the queue of each kind: at QoS 1
 	// and 2 to durable sessions, and retained ones.

@@ -30,15 +30,15 @@ type (
 
 // add answers a node that wants to join.
 func (m *Self) add(ctx context.Context, q *joinQuestion) (*joinAnswer, error) {
-	queues := m.queues.Load()
-	if queues == nil {
+	all := m.replicas.Load()
+	if all == nil {
 		return nil, ErrStarting
 	}
-	number, err := queues.AddNode(ctx, &q.Node)
+	number, err := all.AddNode(ctx, &q.Node)
 	if err != nil {
 		return nil, err
 	}
-	return &joinAnswer{Cluster: m.shown.Load().Cluster, Number: number, Nodes: queues.Nodes(), Now: m.clock.Now()}, nil
+	return &joinAnswer{Cluster: m.shown.Load().Cluster, Number: number, Nodes: all.Nodes(), Now: m.clock.Now()}, nil
 }
 
 // joinPause is the time between two rounds in which a new node asks those of cluster.join.

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/vfs"
 	"github.com/millrace-mq/millrace/internal/wal"
@@ -40,22 +40,22 @@ type Options struct {
 // Self is this node in its cluster. Once Serve has returned its methods may be called by any
 // goroutine.
 type Self struct {
-	cfg     *config.Cluster
-	log     *slog.Logger
-	dir     *datadir.Dir
-	id      datadir.Identity // as it is on disk
-	shown   atomic.Pointer[datadir.Identity]
-	self    catalog.Node
-	nodes   []catalog.Node // as known at the start
-	joins   bool           // it is new in the cluster since this start
-	caller  cluster.Caller
-	network cluster.Network // nil: TCP
-	clock   *clock.Clock
-	past    *highWater // nil: there is no cluster
-	port    *cluster.Port
-	mesh    *cluster.Mesh
-	visit   func(node uint64, c net.Conn) // nil: the node keeps no sessions
-	queues  atomic.Pointer[queues.Set]    // nil while the node starts
+	cfg      *config.Cluster
+	log      *slog.Logger
+	dir      *datadir.Dir
+	id       datadir.Identity // as it is on disk
+	shown    atomic.Pointer[datadir.Identity]
+	self     catalog.Node
+	nodes    []catalog.Node // as known at the start
+	joins    bool           // it is new in the cluster since this start
+	caller   cluster.Caller
+	network  cluster.Network // nil: TCP
+	clock    *clock.Clock
+	past     *highWater // nil: there is no cluster
+	port     *cluster.Port
+	mesh     *cluster.Mesh
+	visit    func(node uint64, c net.Conn)       // nil: the node keeps no sessions
+	replicas atomic.Pointer[replicas.Controller] // nil while the node starts
 }
 
 // ErrStarting is the answer to a question that came before the part that answers it.
@@ -116,7 +116,7 @@ func (m *Self) Mesh() *cluster.Mesh { return m.mesh }
 
 // Nodes gives those of the cluster, in the order of their numbers.
 func (m *Self) Nodes() []catalog.Node {
-	list := slices.Clone(m.queues.Load().Nodes())
+	list := slices.Clone(m.replicas.Load().Nodes())
 	slices.SortFunc(list, func(a, b catalog.Node) int { return cmp.Compare(a.Number, b.Number) })
 	return list
 }
@@ -232,16 +232,16 @@ func (m *Self) Transport() replog.Transport {
 	return m.mesh
 }
 
-// Connect begins to talk to the other nodes, and lays into o what queues need for that. visit
+// Connect begins to talk to the other nodes, and lays into o what the logs need for that. visit
 // takes the connections that others make for their clients; nil: the node keeps no sessions.
-func (m *Self) Connect(host *replog.Host, nodes *routing.Nodes, visit func(uint64, net.Conn), o *queues.Options) {
+func (m *Self) Connect(host *replog.Host, nodes *routing.Nodes, visit func(uint64, net.Conn), o *replicas.Options) {
 	if m.mesh == nil {
-		o.Logs = queues.OnHost(host, m.id.Node)
+		o.Logs = replicas.OnHost(host, m.id.Node)
 		return
 	}
-	o.Peers = queues.NewPeers(m.id.Node, m.mesh.Post, m.mesh.Stops)
+	o.Peers = replicas.NewPeers(m.id.Node, m.mesh.Post, m.mesh.Stops)
 	m.visit = visit
-	o.Logs = queues.OnCluster(host, o.Peers)
+	o.Logs = replicas.OnCluster(host, o.Peers)
 	o.Self, o.Nodes, o.Successor = &m.self, m.follow, nodes
 	all := make([]cluster.Node, len(m.nodes))
 	for i, n := range m.nodes {
@@ -254,7 +254,7 @@ func (m *Self) Connect(host *replog.Host, nodes *routing.Nodes, visit func(uint6
 }
 
 // Serve has the node let others join from now on, by the catalog that it has read.
-func (m *Self) Serve(all *queues.Set) { m.queues.Store(all) }
+func (m *Self) Serve(all *replicas.Controller) { m.replicas.Store(all) }
 
 // Close ends all links. m may be nil.
 func (m *Self) Close() error {
@@ -269,7 +269,7 @@ func (m *Self) Close() error {
 }
 
 // errSelf: who leaves cannot see to it that others have all.
-var errSelf = fmt.Errorf("%w: it is the node that was asked; ask another one", queues.ErrNeeded)
+var errSelf = fmt.Errorf("%w: it is the node that was asked; ask another one", replicas.ErrNeeded)
 
 // Remove takes a node out of the cluster. successor gets what it keeps; 0: all
 // others.
@@ -277,7 +277,7 @@ func (m *Self) Remove(ctx context.Context, number, successor uint64) error {
 	if number == m.id.Node {
 		return errSelf
 	}
-	return m.queues.Load().RemoveNode(ctx, number, successor)
+	return m.replicas.Load().RemoveNode(ctx, number, successor)
 }
 
 var errDown = errors.New("there is no link to the node")

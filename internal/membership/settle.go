@@ -28,7 +28,7 @@ type settling struct {
 // Settle returns when nothing is missing any more for this node to be ready, or ctx has ended.
 // waits hears after each look what is missing, "" at last. The node has a Mesh.
 func (m *Self) Settle(ctx context.Context, waits func(why string)) {
-	s := &settling{m: m, fresh: m.joins || slices.ContainsFunc(m.queues.Load().Nodes(), m.succeeds), began: time.Now()}
+	s := &settling{m: m, fresh: m.joins || slices.ContainsFunc(m.replicas.Load().Nodes(), m.succeeds), began: time.Now()}
 	s.settle(ctx, waits)
 }
 
@@ -70,7 +70,7 @@ func (s *settling) settle(ctx context.Context, waits func(why string)) {
 // lacks does what it can, and says what is missing then.
 func (s *settling) lacks(ctx context.Context) string {
 	m := s.m
-	all := m.queues.Load()
+	all := m.replicas.Load()
 	if !s.fresh {
 		alone := unlinked(all.Nodes(), m.mesh.Up, all.Lives)
 		if alone != "" && time.Since(s.began) > linkPatience {

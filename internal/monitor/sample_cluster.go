@@ -15,8 +15,8 @@ func (m *Monitor) sampleCluster(s *metrics.Sample) {
 	if mesh == nil {
 		return
 	}
-	queues := m.parts.Store.Queues
-	for _, n := range queues.Nodes() {
+	logs := m.parts.Store.Replicas
+	for _, n := range logs.Nodes() {
 		if mesh.Up(n.Number) {
 			s.ClusterNodes[0]++
 		} else {
@@ -24,9 +24,9 @@ func (m *Monitor) sampleCluster(s *metrics.Sample) {
 		}
 	}
 	label := func(node uint64) string { return strconv.FormatUint(node, 10) }
-	s.PartitionsLed = uint64(queues.NodeLoads()[self].Leads)
-	s.Elections = queues.Elections()
-	following, leaderless := queues.Following()
+	s.PartitionsLed = uint64(logs.NodeLoads()[self].Leads)
+	s.Elections = logs.Elections()
+	following, leaderless := logs.Following()
 	s.PartitionsLeaderless = uint64(leaderless)
 	for node, f := range following {
 		if node == self {
@@ -38,7 +38,7 @@ func (m *Monitor) sampleCluster(s *metrics.Sample) {
 	for node, t := range mesh.Traffic() {
 		s.NodeBytes[[2]string{label(node), "sent"}], s.NodeBytes[[2]string{label(node), "received"}] = t.Sent, t.Received
 	}
-	for node, d := range queues.Distances() {
+	for node, d := range logs.Distances() {
 		s.NodeRoundTrip[label(node)], s.NodeSkew[label(node)] = uint64(d.RoundTrip.Microseconds()), uint64(d.Skew.Abs().Milliseconds())
 	}
 }

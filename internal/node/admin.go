@@ -43,7 +43,7 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 func (n *Node) serveAdmin(cfg *config.Config) {
 	parts := admin.Parts{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
-		Connectors: n.connectors, Past: n.past.Load(), Users: n.access.Logins, Routing: n.routing,
+		Replicas: n.store.Replicas, Connectors: n.connectors, Past: n.past.Load(), Users: n.access.Logins, Routing: n.routing,
 	}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member

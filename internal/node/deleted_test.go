@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -206,13 +205,13 @@ func TestDeletedGroup(t *testing.T) {
 		q.DeleteGroup("g", func(err error) { answers <- err })
 		return <-answers
 	}
-	if err := remove(); !errors.Is(err, queues.ErrGroupInUse) {
+	if err := remove(); !errors.Is(err, partition.ErrGroupInUse) {
 		t.Errorf("deleting a group with a member: %v", err)
 	}
 	c.Close()
 	var err error
 	for began := time.Now(); time.Since(began) < 20*time.Second; time.Sleep(time.Millisecond) {
-		if err = remove(); !errors.Is(err, queues.ErrGroupInUse) {
+		if err = remove(); !errors.Is(err, partition.ErrGroupInUse) {
 			break
 		}
 	}

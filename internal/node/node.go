@@ -186,7 +186,8 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}
 	n.broker.Identify(n.store.Member.ID().Cluster)
 	n.past.Store(replicated.Open(replicated.Options{
-		Config: &cfg.History, Queues: n.store.Queues, Member: n.store.Member, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
+		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,
+		Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
 	}))
 	n.broker.Start()
 	if n.routing != nil {
@@ -307,9 +308,7 @@ func (n *Node) Stop(ctx context.Context) error {
 		n.store.Owners().Stop()
 		err := n.broker.Stop(ctx)
 		n.past.Load().Stop()
-		if n.store.Queues != nil {
-			n.store.Queues.Leave()
-		}
+		n.store.Replicas.Leave()
 		n.stopped = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 		n.access.Close()
 		n.tracer.Stop()

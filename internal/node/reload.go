@@ -130,7 +130,7 @@ func (n *Node) joinAccess(ctx context.Context, cfg *config.Config) (err error) {
 	if n.store.Member.Mesh() == nil || n.access.Logins == nil || !n.keeps {
 		return nil
 	}
-	c, err := accessfiles.Open(n.store.Queues, n.store.Dir, cfg.Node.DataDir, n.log)
+	c, err := accessfiles.Open(n.store.Replicas, n.store.Dir, cfg.Node.DataDir, n.log)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (n *Node) followAccess() {
 		select {
 		case <-n.watching.Done():
 			return
-		case <-n.store.Queues.DocumentsChanged():
+		case <-n.store.Replicas.DocumentsChanged():
 			n.followDocuments()
 		}
 	}

@@ -20,7 +20,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	n := ruled(t, "rules: [{allow: all}]", func(c *config.Config) { c.Cluster.Address = "127.0.0.1:0" })
 	elsewhere := func(name string, change func(string) string) {
 		t.Helper()
-		_, err := n.store.Queues.Rewrite(t.Context(), name, func(now catalog.Document) (catalog.Document, error) {
+		_, err := n.store.Replicas.Rewrite(t.Context(), name, func(now catalog.Document) (catalog.Document, error) {
 			now.Text = change(now.Text)
 			return now, nil
 		})
@@ -53,7 +53,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	}
 	text, err := os.ReadFile(users)
 	all, wrong := access.ParseUsers(string(text), users)
-	if err != nil || wrong != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.Queues.Document(datadir.Users).Text != string(text) {
+	if err != nil || wrong != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.Replicas.Document(datadir.Users).Text != string(text) {
 		t.Errorf("%v, %v\n%s", err, wrong, text)
 	}
 
@@ -68,12 +68,12 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 		}
 	}
 	n.rule(t, "rules: [{allow: all}]") // whoever has seen the other's may change them
-	if text := n.store.Queues.Document(datadir.Rules).Text; !strings.Contains(text, "all") {
+	if text := n.store.Replicas.Document(datadir.Rules).Text; !strings.Contains(text, "all") {
 		t.Errorf("the cluster has %s", text)
 	}
 
 	// A file of another form than the one that is named here stands in the data folder.
-	_, err = n.store.Queues.Rewrite(t.Context(), datadir.Rules, func(catalog.Document) (catalog.Document, error) {
+	_, err = n.store.Replicas.Rewrite(t.Context(), datadir.Rules, func(catalog.Document) (catalog.Document, error) {
 		return catalog.Document{Text: "topic read x\n"}, nil
 	})
 	if err != nil {

@@ -35,6 +35,9 @@ var (
 	ErrUnknown       = errors.New("queue: command of a newer version")
 )
 
+// ErrGroupInUse: the group has members, so that it is not deleted.
+var ErrGroupInUse = errors.New("queue: the group has members")
+
 // StartPosition says where a group begins to read.
 type StartPosition struct {
 	Kind StartKind

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -51,7 +52,7 @@ func (a *appended) Proposed(o replog.Outcome) {
 	if a.err = o.Err; a.err != nil {
 		return
 	}
-	r := ResultOf(&o)
+	r := replicas.ResultOf(&o)
 	if a.err = r.Err; a.err != nil {
 		return
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -117,7 +118,7 @@ func (s pendingDeadLetter) Proposed(o replog.Outcome) {
 		s(partition.Outcome{}, o.Err)
 		return
 	}
-	r := ResultOf(&o)
+	r := replicas.ResultOf(&o)
 	if r.Err != nil {
 		s(partition.Outcome{}, r.Err)
 		return

@@ -71,9 +71,9 @@ func (q *Queue) expiredEverywhere(name string, now int64) bool {
 			}
 		}
 	}
-	for _, n := range *first.peers().nodes.Load() {
+	for _, n := range first.peers().Nodes() {
 		f := q.followed(name)
-		if n.Number != first.peers().node && first.peers().query(n.Number, first.group, &f, askFollowers, []byte(name)) != nil {
+		if n.Number != first.peers().Node() && first.peers().Query(n.Number, first.group, &f, askFollowers, []byte(name)) != nil {
 			return false
 		}
 		if at, ok := q.expires(&all, f); !ok || at > now {

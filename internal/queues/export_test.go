@@ -1,20 +1,10 @@
 package queues
 
-import "github.com/millrace-mq/millrace/internal/replog"
+// Held is the number of bytes of logs that are in memory for consumers.
+func (d *Set) Held() int64 { return d.caches.used.Load() }
 
-// Follow has a partition believe that its replica on another node leads, to which and from which
-// letters go through x.
-func (x *Peers) Follow(p *Partition, node uint64) {
-	x.Lead(p)
-	p.Lead(replog.Leadership{Node: node, Term: 1})
-}
+// RaftGroup gives that of the partition's log.
+func (p *Partition) RaftGroup() uint64 { return p.group }
 
-// Lead has letters about a partition come to it.
-func (x *Peers) Lead(p *Partition) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.mu.logs[p.group] = &sharedLog{x: x, group: p.group, machine: p}
-}
-
-// Settles tells whether a letter says what became of a message.
-func Settles(letter []byte) bool { return letter[0] == msgSettle }
+// Settles tells whether a message between nodes says what became of a delivery.
+func Settles(message []byte) bool { return message[0] == msgSettle }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -87,7 +88,7 @@ func (q *Queue) missing(g *partition.NewGroup) (missing []*Partition, err error)
 // know, and says that it has: whoever does something to the group then hears it from the leader.
 func (q *Queue) HasGroup(name string) bool {
 	p := q.Partitions[0]
-	if l, ok := p.log.(*sharedLog); ok && l.replica() == nil {
+	if l, ok := p.log.(*replicas.SharedLog); ok && !l.HasReplica() {
 		return true
 	}
 	p.mu.Lock()
@@ -115,12 +116,9 @@ func (q *Queue) seek(name string, to partition.StartPosition, tries int, done fu
 	})
 }
 
-// ErrGroupInUse: the group has members.
-var ErrGroupInUse = errors.New("queue: the group has members")
-
 // DeleteGroup forgets a group in every partition. That a partition does not have it is no error,
-// unless none has. The error is ErrGroupInUse while it has members: they would make it again, and
-// get everything once more.
+// unless none has. The error is partition.ErrGroupInUse while it has members: they would make it
+// again, and get everything once more.
 func (q *Queue) DeleteGroup(name string, done func(error)) {
 	if q.Gone() || !q.HasGroup(name) {
 		done(partition.ErrNoGroup)
@@ -128,7 +126,7 @@ func (q *Queue) DeleteGroup(name string, done func(error)) {
 	}
 	for _, p := range q.Partitions {
 		if p.members(name) > 0 {
-			done(ErrGroupInUse)
+			done(partition.ErrGroupInUse)
 			return
 		}
 	}
@@ -212,7 +210,7 @@ func (a *fanOutProposal) propose(p *Partition, command []byte) {
 func (a *fanOutProposal) Proposed(o replog.Outcome) {
 	err := o.Err
 	if err == nil {
-		r := ResultOf(&o)
+		r := replicas.ResultOf(&o)
 		err = r.Err
 		a.sum.Add(r.Value)
 	}

@@ -10,18 +10,19 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
 // late are logs whose leaders are not heard of before lead.
 type late struct {
-	queues.ReplicatedLogs
+	replicas.ReplicatedLogs
 	mu   sync.Mutex
 	hold bool
 	tell []func()
 }
 
-func (l *late) Open(group uint64, m replog.StateMachine, r queues.Replication, at *catalog.Placement) (queues.ReplicatedLog, error) {
+func (l *late) Open(group uint64, m replog.StateMachine, r replicas.Replication, at *catalog.Placement) (replicas.ReplicatedLog, error) {
 	return l.ReplicatedLogs.Open(group, lateMachine{m, l}, r, at)
 }
 
@@ -54,7 +55,7 @@ func (l *late) lead() {
 func TestLateLeader(t *testing.T) {
 	l := &late{}
 	r := newRig(t, func(o *queues.Options) { o.Patience = 20 * time.Millisecond })
-	r.wrap = func(logs queues.ReplicatedLogs) queues.ReplicatedLogs { l.ReplicatedLogs = logs; return l }
+	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs { l.ReplicatedLogs = logs; return l }
 	r.restart()
 	l.mu.Lock()
 	l.hold = true

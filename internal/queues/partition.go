@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -19,8 +20,8 @@ type Partition struct {
 	Number int
 	Serial int
 	group  uint64
-	ready  chan struct{} // closed when there is a leader for the first time
-	log    ReplicatedLog // set by opened, before anybody else has the partition
+	ready  chan struct{}          // closed when there is a leader for the first time
+	log    replicas.ReplicatedLog // set by opened, before anybody else has the partition
 
 	woken atomic.Bool // Wake was called and Pump was not
 
@@ -77,7 +78,7 @@ func newPartition(d *Set, q *Queue, number int, group uint64) *Partition {
 }
 
 // opened gives the partition its log, which may have begun to drive it.
-func (p *Partition) opened(log ReplicatedLog) {
+func (p *Partition) opened(log replicas.ReplicatedLog) {
 	p.mu.Lock()
 	p.log = log
 	p.mu.Unlock()
@@ -150,14 +151,6 @@ func sizeOf(e *replog.Entry) (bytes int) {
 		bytes += len(e.Commands[i].Data)
 	}
 	return bytes
-}
-
-// ResultOf gives the machine's answer to a command whose outcome has no error.
-func ResultOf(o *replog.Outcome) partition.CommandResult {
-	if r, ok := o.Result.Detail.(*partition.CommandResult); ok {
-		return *r
-	}
-	return partition.CommandResult{Value: o.Result.Value}
 }
 
 // Snapshot implements replog.StateMachine.
@@ -302,15 +295,15 @@ func (p *Partition) Propose(batch []byte, to replog.Proposer) error {
 	return p.log.Propose(batch, false, to)
 }
 
-// Admit implements member. Of what is essential only one thing can be wrong: a group is to be
-// deleted that has members.
+// Admit implements replicas.PartitionMachine. Of what is essential only one thing can be wrong: a
+// group is to be deleted that has members.
 func (p *Partition) Admit(command []byte, essential bool) error {
 	if !essential {
 		return p.takes(command)
 	}
 	for _, g := range p.groups() {
 		if bytes.Equal(command, partition.AppendDeleteGroup(nil, g.Name)) && p.members(g.Name) > 0 {
-			return ErrGroupInUse
+			return partition.ErrGroupInUse
 		}
 	}
 	return nil
@@ -327,7 +320,8 @@ func (p *Partition) takes(batch []byte) error {
 	return nil
 }
 
-// First implements member: a machine has no limits before it has the queue's settings.
+// First implements replicas.PartitionMachine: a machine has no limits before it has the queue's
+// settings.
 func (p *Partition) First() []byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,48 +1,6 @@
 package queues
 
-import (
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replog"
-)
-
-// ReplicatedLog is one replicated log, as queues uses it.
-type ReplicatedLog interface {
-	// Propose hands a command to the log, which copies it. to hears how that ended, once; an error
-	// is a refusal, and to hears nothing. What is essential makes room, and goes on when the disk
-	// is full. It does not block.
-	Propose(data []byte, essential bool, to replog.Proposer) error
-	// Read gives committed entries from the index lo on: as many as have about maxBytes, at least
-	// one. The bytes lie in r and are good until its next use. It may wait for the disk.
-	Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry, error)
-	// Set changes how the log is replicated, and where.
-	Set(r Replication, at *catalog.Placement) error
-}
-
-// Replication says how a log is replicated.
-type Replication struct {
-	MinInSync int // replicas that must be in sync for a proposal to be taken; 0: a majority
-	Mode      replog.Mode
-}
-
-// ReplicatedLogs opens the logs of a node.
-type ReplicatedLogs interface {
-	// Open opens the log of a group, which is made if there is none. m is driven by it from Begin
-	// on, and is told by Lead when it can be used.
-	Open(group uint64, m replog.StateMachine, r Replication, at *catalog.Placement) (ReplicatedLog, error)
-	// Begin has the logs of groups drive their machines, or without any given, all that were
-	// opened: together they are read once.
-	Begin(groups ...uint64) error
-	// Remove stops a group and forgets all that it stored.
-	Remove(group uint64) error
-	// Kept gives the groups of which something is on this node's disk, those of others than queues
-	// among them.
-	Kept() []uint64
-	// Nodes is how many there are, and so how many replicas a log can have.
-	Nodes() int
-	// MaxCommand is the length in bytes of the longest command that a log takes.
-	MaxCommand() int
-}
+import "github.com/millrace-mq/millrace/internal/partition"
 
 // PumpScheduler has partitions pumped.
 type PumpScheduler interface {

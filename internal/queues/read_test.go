@@ -7,23 +7,23 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
 // failing are logs that cannot be read so many times.
 type failing struct {
-	queues.ReplicatedLogs
+	replicas.ReplicatedLogs
 	left atomic.Int32
 }
 
-func (f *failing) Open(group uint64, m replog.StateMachine, r queues.Replication, at *catalog.Placement) (queues.ReplicatedLog, error) {
+func (f *failing) Open(group uint64, m replog.StateMachine, r replicas.Replication, at *catalog.Placement) (replicas.ReplicatedLog, error) {
 	l, err := f.ReplicatedLogs.Open(group, m, r, at)
 	return failingLog{l, f}, err
 }
 
 type failingLog struct {
-	queues.ReplicatedLog
+	replicas.ReplicatedLog
 	of *failing
 }
 
@@ -38,7 +38,7 @@ func (l failingLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.En
 func TestReadFails(t *testing.T) {
 	f := &failing{}
 	r := newRig(t, nil)
-	r.wrap = func(logs queues.ReplicatedLogs) queues.ReplicatedLogs { f.ReplicatedLogs = logs; return f }
+	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs { f.ReplicatedLogs = logs; return f }
 	r.restart()
 	q := r.use("orders")
 	r.store(q, "k", "m") // nobody consumes: it is on the disk alone

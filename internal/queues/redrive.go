@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -132,16 +133,6 @@ func (q *Queue) letters(chosen []MessageID) (list []offsetRange, err error) {
 	return list, nil
 }
 
-// wait gives the next answer.
-func (a outcomeChannel) wait(ctx context.Context) error {
-	select {
-	case err := <-a:
-		return err
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
 // giveBack stores letters in the queue that they came from, and drops them here. The error is that
 // of the first one which was not stored.
 func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessage, r *Redriven) (err error) {
@@ -196,11 +187,11 @@ func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessag
 		return err
 	}
 	slices.Sort(done)
-	errs := make(outcomeChannel, 1)
+	errs := make(replicas.OutcomeChannel, 1)
 	if e := p.log.Propose(partition.AppendRemove(nil, done), true, errs); e != nil {
 		return errors.Join(err, e)
 	}
-	if e := errs.wait(ctx); e != nil {
+	if e := errs.Wait(ctx); e != nil {
 		return errors.Join(err, e)
 	}
 	p.Wake()
@@ -230,7 +221,7 @@ func (b *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 	if o.Err != nil {
 		return nil, o.Err
 	}
-	r := ResultOf(&o)
+	r := replicas.ResultOf(&o)
 	if r.Err != nil {
 		return nil, r.Err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -102,7 +103,7 @@ func TestRedriveThatFailsHalfWay(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 2 })
 	q := r.use("orders")
 	r.makeDeadLetters(q, 10)
-	r.wrap = func(l queues.ReplicatedLogs) queues.ReplicatedLogs { return noRemove{l} }
+	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return noRemove{l} }
 	r.restart()
 	done, err := r.Redrive(t.Context(), "orders.dlq", queues.Redrive{Limit: 100, Lasting: time.Minute})
 	if !errors.Is(err, errNoRemove) || done != (queues.Redriven{Left: 10}) {
@@ -126,14 +127,14 @@ func TestRedriveThatFailsHalfWay(t *testing.T) {
 var errNoRemove = errors.New("nothing is removed")
 
 // noRemove gives logs that refuse to drop messages.
-type noRemove struct{ queues.ReplicatedLogs }
+type noRemove struct{ replicas.ReplicatedLogs }
 
-func (n noRemove) Open(group uint64, m replog.StateMachine, rep queues.Replication, at *catalog.Placement) (queues.ReplicatedLog, error) {
+func (n noRemove) Open(group uint64, m replog.StateMachine, rep replicas.Replication, at *catalog.Placement) (replicas.ReplicatedLog, error) {
 	l, err := n.ReplicatedLogs.Open(group, m, rep, at)
 	return noRemoveLog{l}, err
 }
 
-type noRemoveLog struct{ queues.ReplicatedLog }
+type noRemoveLog struct{ replicas.ReplicatedLog }
 
 func (n noRemoveLog) Propose(data []byte, essential bool, to replog.Proposer) error {
 	if remove := partition.AppendRemove(nil, nil); data[1] == remove[1] {
@@ -323,7 +324,7 @@ func TestPeek(t *testing.T) {
 }
 
 // threeNodes says that there are three, of which only one is up.
-type threeNodes struct{ queues.ReplicatedLogs }
+type threeNodes struct{ replicas.ReplicatedLogs }
 
 func (threeNodes) Nodes() int { return 3 }
 
@@ -331,7 +332,7 @@ func (threeNodes) Nodes() int { return 3 }
 // starting; it can be altered.
 func TestTooFewReplicas(t *testing.T) {
 	r := newRig(t, nil)
-	r.wrap = func(l queues.ReplicatedLogs) queues.ReplicatedLogs { return threeNodes{l} }
+	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return threeNodes{l} }
 	r.restart()
 	s := catalog.DefaultSettings()
 	s.ReplicationFactor, s.MinISR = 3, 2

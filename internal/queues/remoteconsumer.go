@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/wire"
 )
 
 // remoteConsumers are the consumers on other nodes of a partition that leads here; see
@@ -37,7 +38,7 @@ func (s *slot) isRemote() bool {
 }
 
 // fromConsumer takes a letter of a node with consumers.
-func (p *Partition) fromConsumer(node uint64, kind byte, r *messageReader) {
+func (p *Partition) fromConsumer(node uint64, kind byte, r *wire.Decoder) {
 	at := remoteSlot{node, r.Uvarint()}
 	switch kind {
 	case msgJoin:
@@ -122,7 +123,7 @@ func (p *Partition) dropRemotes() {
 }
 
 // answered takes what a remote consumer says of its room, or of a message.
-func (p *Partition) answered(i int, kind byte, r *messageReader) {
+func (p *Partition) answered(i int, kind byte, r *wire.Decoder) {
 	s, d := &p.mu.slots[i], p.mu.dispatcher
 	g := s.consumer.Owner.(*remoteConsumer)
 	if kind == msgReady {
@@ -164,8 +165,8 @@ func (g *remoteConsumer) drop(t partition.Token) (oldest bool) {
 
 // deliver sends a message.
 func (g *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.OfferResult {
-	b := p.post(msgMessage, g.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
-	if g.owed || !p.peers().post(g.node, appendDelivery(slices.Grow(b, d.Message.Size()+32), d)) {
+	b := p.header(msgMessage, g.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
+	if g.owed || !p.peers().Post(g.node, appendDelivery(slices.Grow(b, d.Message.Size()+32), d)) {
 		p.remotesStall()
 		return partition.NoRoom
 	}
@@ -176,7 +177,7 @@ func (g *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.
 // hear tells the node that all has arrived that was sent to the consumer so far. The caller holds
 // the lock of the partition.
 func (g *remoteConsumer) hear(p *Partition) {
-	if g.owed = !p.peers().post(g.node, p.post(msgHeard, g.number)); g.owed {
+	if g.owed = !p.peers().Post(g.node, p.header(msgHeard, g.number)); g.owed {
 		p.remotesStall()
 	}
 }
@@ -192,7 +193,7 @@ func (g *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now i
 	if o.Last {
 		last = 1
 	}
-	p.peers().post(g.node, append(p.post(msgLapsed, g.number, p.mu.leads.Term, uint64(o.Token), o.Offset), last))
+	p.peers().Post(g.node, append(p.header(msgLapsed, g.number, p.mu.leads.Term, uint64(o.Token), o.Offset), last))
 	oldest := g.drop(o.Token)
 	if begun = g.stuck == o.Offset+1 || g.stuck == 0 && oldest; begun {
 		if g.stuck = o.Offset + 1; o.Last {
@@ -203,7 +204,7 @@ func (g *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now i
 }
 
 // lost tells the node that its consumer has no group any more.
-func (g *remoteConsumer) lost() { g.p.peers().post(g.node, g.p.post(msgGone, g.number)) }
+func (g *remoteConsumer) lost() { g.p.peers().Post(g.node, g.p.header(msgGone, g.number)) }
 
 // remotesStall has the partition try again soon to send what could not be sent to another node.
 func (p *Partition) remotesStall() {

@@ -5,7 +5,9 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/wire"
 )
 
 // Consumers of a partition that another node leads.
@@ -69,10 +71,10 @@ const (
 	noRoom Settlement = 100
 )
 
-func (p *Partition) peers() *Peers { return p.set.o.Peers }
+func (p *Partition) peers() *replicas.Peers { return p.set.peers }
 
-// post begins one to the leader, or from it, about this partition.
-func (p *Partition) post(kind byte, numbers ...uint64) []byte {
+// header begins a message to the leader, or from it, about this partition.
+func (p *Partition) header(kind byte, numbers ...uint64) []byte {
 	b := binary.AppendUvarint(append(make([]byte, 0, 64), kind), p.group)
 	for _, n := range numbers {
 		b = binary.AppendUvarint(b, n)
@@ -87,7 +89,7 @@ func (p *Partition) remoteElected(l *replog.Leadership) {
 		return
 	}
 	node := l.Node
-	if node == x.node {
+	if node == x.Node() {
 		node = 0
 	}
 	// without a leader, the one of before may come back
@@ -101,7 +103,7 @@ func (p *Partition) remoteElected(l *replog.Leadership) {
 func (p *Partition) remoteBegin(leader, term uint64) {
 	f := &p.mu.remote
 	if f.leader != 0 {
-		p.peers().post(f.leader, p.post(msgLeave, 0))
+		p.peers().Post(f.leader, p.header(msgLeave, 0))
 	}
 	p.mu.epoch++
 	f.leader, f.term, f.out, f.inbox = leader, term, nil, nil
@@ -136,9 +138,9 @@ func (p *Partition) remoteJoin(i int) {
 	// A consumer has one window for all partitions. If each leader sent as much, most would come
 	// back for want of room.
 	window := int64(max(0, s.consumer.Window()))
-	b := p.post(msgJoin, at.number, uint64(share(window, len(p.queue.Partitions))))
+	b := p.header(msgJoin, at.number, uint64(share(window, len(p.queue.Partitions))))
 	// if it cannot be sent, the next link begins anew
-	p.peers().post(f.leader, append(b, s.consumer.Group...))
+	p.peers().Post(f.leader, append(b, s.consumer.Group...))
 }
 
 // remoteDetach takes a slot away from the leader. It gives true when the slot stays, for what its
@@ -154,12 +156,12 @@ func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 		}
 		if keep {
 			s.leaving, s.remote.hasRoom = true, false
-			p.peers().post(f.leader, append(p.post(msgJoin, s.remote.number, 0), s.consumer.Group...))
+			p.peers().Post(f.leader, append(p.header(msgJoin, s.remote.number, 0), s.consumer.Group...))
 			return true
 		}
 		delete(f.out, t)
 	}
-	p.peers().post(f.leader, p.post(msgLeave, s.remote.number))
+	p.peers().Post(f.leader, p.header(msgLeave, s.remote.number))
 	return false
 }
 
@@ -175,7 +177,7 @@ func (p *Partition) remoteSettle(t partition.Token, how Settlement) {
 }
 
 func (p *Partition) remoteAnswer(number, term uint64, t partition.Token, how Settlement) {
-	p.peers().post(p.mu.remote.leader, p.post(msgSettle, number, term, uint64(t), uint64(how)))
+	p.peers().Post(p.mu.remote.leader, p.header(msgSettle, number, term, uint64(t), uint64(how)))
 }
 
 // remotePump hands out what the leader has sent, and gives the consumers that have lost their
@@ -262,7 +264,7 @@ func (p *Partition) remoteDeliver(at int, a *leaderMessage, now int64, out Deliv
 }
 
 // fromLeader takes a letter of the node that leads.
-func (p *Partition) fromLeader(node uint64, kind byte, r *messageReader) {
+func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f := &p.mu.remote
@@ -276,7 +278,7 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *messageReader) {
 		if kind == msgLapsed {
 			a.last = r.Byte() != 0
 		} else {
-			r.delivery(&a.Delivery)
+			readDelivery(r, &a.Delivery)
 		}
 		if r.Bad {
 			return
@@ -301,15 +303,6 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *messageReader) {
 	p.Wake()
 }
 
-// linked says that there is a link to a node again.
-func (p *Partition) linked(node uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if f := &p.mu.remote; f.leader == node {
-		p.remoteBegin(node, f.term)
-	}
-}
-
 // appendDelivery encodes what a consumer gets to see of a message, behind its offset:
 //
 //	time uvarint | count uvarint | expires uvarint | QoS and 0x80 if captured u8 | topic, properties: length uvarint and bytes | payload
@@ -327,8 +320,8 @@ func appendDelivery(b []byte, d *partition.Delivery) []byte {
 	return append(append(b, m.Props...), m.Payload...)
 }
 
-// delivery decodes one, with bytes of its own.
-func (r *messageReader) delivery(d *partition.Delivery) {
+// readDelivery decodes one, with bytes of its own.
+func readDelivery(r *wire.Decoder, d *partition.Delivery) {
 	r.Rest = slices.Clone(r.Rest)
 	d.Time, d.Count = int64(r.Uvarint()), uint32(r.Uvarint())
 	m := &d.Message

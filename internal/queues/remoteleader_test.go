@@ -9,29 +9,46 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
+	"github.com/millrace-mq/millrace/internal/wal"
 )
 
-// wire takes letters to a node, in order, and keeps them while it is held.
+// wire takes messages to a node, in order, and keeps them while it is held.
 type wire struct {
-	to      *queues.Peers
-	letters chan []byte
-	held    sync.Mutex
+	to       *replicas.Peers
+	messages chan []byte
+	held     sync.Mutex
 }
 
 func (w *wire) run() {
-	for b := range w.letters {
+	for b := range w.messages {
 		w.held.Lock()
 		w.to.Message(2, b)
 		w.held.Unlock()
 	}
 }
 
+// address has messages about a partition come to it, as to one that has no replica on its node.
+func (w *wire) address(t *testing.T, p *queues.Partition) {
+	log, err := wal.Open(wal.Options{FS: memdisk.New(), Dir: "wal", SegmentSize: 1 << 20})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	host := replog.New(replog.Options{Log: log, Node: 1})
+	defer host.Close()
+	if _, err := replicas.OnCluster(host, w.to).Open(p.RaftGroup(), p, replicas.Replication{}, &catalog.Placement{Born: []uint64{2}}); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // nodes are two of a cluster, each of which takes itself for node 1 and the other for 2: the first
-// leads the partition of a queue, the second has consumers. back takes letters from the second to
+// leads the partition of a queue, the second has consumers. back takes messages from the second to
 // the first, and answers counts those that settle.
 func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, answers *atomic.Int32) {
-	wires := [2]*wire{{letters: make(chan []byte, 1<<10)}, {letters: make(chan []byte, 1<<10)}}
+	wires := [2]*wire{{messages: make(chan []byte, 1<<10)}, {messages: make(chan []byte, 1<<10)}}
 	answers = new(atomic.Int32)
 	var rigs [2]*rig
 	for i := range rigs {
@@ -39,22 +56,22 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 			if i == 1 && queues.Settles(b) {
 				answers.Add(1)
 			}
-			wires[1-i].letters <- b
+			wires[1-i].messages <- b
 			return true
 		}
-		x := queues.NewPeers(1, post, func() uint64 { return 0 })
+		x := replicas.NewPeers(1, post, func() uint64 { return 0 })
 		wires[i].to = x
-		rigs[i] = newRig(t, func(o *queues.Options) {
-			o.Peers, o.Self, o.Nodes = x, &catalog.Node{Number: 1, Name: "n", Folder: "f"}, func([]catalog.Node) {}
-		})
+		rigs[i] = newRigOf(t, replicas.Options{Peers: x, Self: &catalog.Node{Number: 1, Name: "n", Folder: "f"}, Nodes: func([]catalog.Node) {}}, nil)
 		q[i] = rigs[i].use("orders")
 		rigs[i].consume(q[i], partition.NewGroup{Name: "g"}, 0) // it leads its log by then
 	}
 	for _, w := range wires {
-		go w.run() // ends with the process: letters come until the last consumer has left
+		go w.run() // ends with the process: messages come until the last consumer has left
 	}
-	wires[0].to.Lead(q[0].Partitions[0])
-	wires[1].to.Follow(q[1].Partitions[0], 2)
+	for i, w := range wires {
+		w.address(t, q[i].Partitions[0])
+	}
+	q[1].Partitions[0].Lead(replog.Leadership{Node: 2, Term: 1})
 	return rigs[0], rigs[1], q, wires[0], answers
 }
 

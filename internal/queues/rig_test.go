@@ -9,13 +9,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/wal"
 )
 
@@ -28,9 +28,10 @@ type rig struct {
 	t    testing.TB
 	disk vfs.FS
 	o    queues.Options
+	of   replicas.Options
 	wal  *wal.Log
 	host *replog.Host
-	wrap func(queues.ReplicatedLogs) queues.ReplicatedLogs // nil: logs are used as they are
+	wrap func(replicas.ReplicatedLogs) replicas.ReplicatedLogs // nil: logs are used as they are
 	// refusal is the text of the error that opening must end with.
 	refusal string
 
@@ -60,7 +61,12 @@ type got struct {
 
 func newRig(t testing.TB, change func(*queues.Options)) *rig {
 	t.Helper()
-	r := &rig{t: t, disk: memdisk.New()}
+	return newRigOf(t, replicas.Options{}, change)
+}
+
+func newRigOf(t testing.TB, of replicas.Options, change func(*queues.Options)) *rig {
+	t.Helper()
+	r := &rig{t: t, disk: memdisk.New(), of: of}
 	r.o = queues.Options{Log: slog.New(slog.DiscardHandler), AutoCreate: true, Defaults: catalog.DefaultSettings()}
 	if change != nil {
 		change(&r.o)
@@ -78,18 +84,21 @@ func (r *rig) start() {
 	}
 	r.wal, r.host = w, replog.New(replog.Options{Log: w, Node: 1})
 	r.wake, r.stop = make(chan *queues.Partition, 1<<16), make(chan struct{})
-	logs := queues.OnHost(r.host, 1)
-	if s, ok := r.o.Logs.(*stubborn); ok {
+	logs := replicas.OnHost(r.host, 1)
+	if s, ok := r.of.Logs.(*stubborn); ok {
 		s.ReplicatedLogs = logs
 		logs = s
 	}
-	r.o.Logs, r.o.Runner = logs, r
+	r.of.Log, r.of.Logs, r.o.Runner = r.o.Log, logs, r
 	if r.wrap != nil {
-		r.o.Logs = r.wrap(r.o.Logs)
+		r.of.Logs = r.wrap(r.of.Logs)
 	}
 	r.pumping.Go(r.pump)
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+	if r.o.Replicas, err = replicas.Open(ctx, r.of); err != nil {
+		r.t.Fatal(err)
+	}
 	if r.Set, err = queues.Open(ctx, r.o); err != nil && err.Error() != r.refusal || err == nil && r.refusal != "" {
 		r.t.Fatalf("open: %v, want %q", err, r.refusal)
 	}
@@ -101,6 +110,7 @@ func (r *rig) close() {
 		return
 	}
 	r.Set.Stop()
+	r.o.Replicas.Stop()
 	r.host.Close()
 	if err := r.wal.Close(); err != nil {
 		r.t.Error(err)

@@ -15,14 +15,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/topic"
 )
 
 // Options are what a set of queues is told once.
 type Options struct {
-	Logs ReplicatedLogs
-	Log  *slog.Logger
+	// Replicas has the catalog, and opens the logs.
+	Replicas *replicas.Controller
+	Log      *slog.Logger
 	// Clock is the time of the node; nil: one of its own.
 	Clock *clock.Clock
 	// Runner has partitions pumped.
@@ -40,18 +42,6 @@ type Options struct {
 	Memory int64
 	// Readers is the number of reads from the disk for consumers at a time; 0: 4.
 	Readers int
-	// Peers is what this set says to those of other nodes, and Self this node; nil: there is no
-	// cluster.
-	Peers *Peers
-	Self  *catalog.Node
-	// Sessions are the machines of the logs of sessions, where the nodes of a cluster have them
-	// together: SessionShards of them, or nil.
-	Sessions []SessionShard
-	// Successor is what this node does about clients of nodes that are dead; nil: there is no
-	// cluster.
-	Successor Successor
-	// Nodes hears which nodes there are, at first and whenever that changes. It must not block.
-	Nodes func([]catalog.Node)
 	// Patience bounds how long a change of the queues waits for the leaders of new ones, which are
 	// tried again later; 0: a minute.
 	Patience time.Duration
@@ -66,12 +56,11 @@ type Set struct {
 	readers readers
 	clock   *clock.Clock
 	timer   *clock.Timer[*Partition] // rings them, in node time
-	catalog *catalogLog
-	// changed and documents have a token when the catalog may have changed.
-	changed, documents <-chan struct{}
-	serials            atomic.Int64
-	began              int64   // in node time
-	epochs             *epochs // nil: there are no other nodes
+	logs    replicas.ReplicatedLogs
+	peers   *replicas.Peers // nil: there is no cluster
+	changed <-chan struct{} // has a token when the catalog may have changed
+	serials atomic.Int64
+	began   int64 // in node time
 
 	// queues and captures are replaced when they change; readers take no lock.
 	queues   atomic.Pointer[map[string]*Queue]
@@ -82,12 +71,6 @@ type Set struct {
 	// follow have both.
 	opened          map[uint64]*Queue
 	settingsPending bool
-	nodes           []catalog.Node // as last told to Options.Nodes
-	// sessions are the logs of sessions, and where they are to be; nil: they are not open.
-	sessions struct {
-		record *catalog.Record
-		logs   [catalog.SessionShards]ReplicatedLog
-	}
 
 	mu struct {
 		sync.Mutex
@@ -112,7 +95,7 @@ const owingPause = time.Second
 // ErrStopped: the Set has ended.
 var ErrStopped = errors.New("queue: stopped")
 
-// Open opens the catalog and every queue in it, and makes and alters queues so that they are as
+// Open opens every queue of the catalog, and makes and alters queues so that they are as
 // declared. ctx bounds the wait. Stop ends what Open began, also after an error.
 func Open(ctx context.Context, o Options) (*Set, error) {
 	if o.Memory == 0 {
@@ -128,24 +111,15 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 		o.Clock = clock.New(clock.System())
 	}
 	d := &Set{
-		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, catalog: newCatalogLog(), opened: map[uint64]*Queue{},
+		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, opened: map[uint64]*Queue{},
+		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(),
 	}
-	d.changed, d.documents = d.catalog.changed(), d.catalog.changed()
+	o.Replicas.UsePartitions(d.partitions)
 	d.timer = clock.NewTimer(d.clock.Now, func(at int64, p *Partition) { p.ring(at) })
 	d.stopping, d.stop = context.WithCancel(context.Background())
 	d.queues.Store(&map[string]*Queue{})
 	d.readers.start(o.Readers)
 	d.running.Go(func() { d.timer.Run(d.stopping.Done()) })
-	var err error
-	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, Replication{}, d.catalogPlace()); err != nil {
-		return d, fmt.Errorf("queue: catalog: %w", err)
-	}
-	if err := o.Logs.Begin(catalog.Group); err != nil { // alone: it says which others there are
-		return d, fmt.Errorf("queue: catalog: %w", err)
-	}
-	if err := d.enter(ctx); err != nil {
-		return d, fmt.Errorf("queue: catalog: %w", err)
-	}
 	if err := d.follow(ctx); err != nil {
 		return d, err
 	}
@@ -155,27 +129,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	d.began = d.clock.Now()
 	d.running.Go(d.keep)
 	d.running.Go(d.expireGroups)
-	if d.o.Peers != nil {
-		d.o.Peers.clock.Store(d.clock)
-		d.running.Go(d.measure)
-	}
-	return d, errors.Join(d.declare(ctx), d.live(ctx))
-}
-
-// enter returns when the catalog is that of now.
-func (d *Set) enter(ctx context.Context) error {
-	if d.o.Peers != nil {
-		d.running.Go(func() { d.o.Peers.Run(d.stopping.Done()) })
-		return d.register(ctx)
-	}
-	for !d.catalog.leads() {
-		select {
-		case <-d.changed:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	return nil
+	return d, d.declare(ctx)
 }
 
 // Clock is the time that messages are stored with.
@@ -228,20 +182,14 @@ func (d *Set) keep() {
 
 // follow makes what is open that of the catalog. One goroutine calls it at a time.
 func (d *Set) follow(ctx context.Context) error {
-	s := d.catalog.state()
-	if err := d.followNodes(s); err != nil {
+	table, err := d.o.Replicas.Follow()
+	if err != nil {
 		return err
 	}
-	if err := d.followSessions(s); err != nil {
-		return err
-	}
-	return d.followQueues(ctx, s.Queues)
-}
-
-func (d *Set) followQueues(ctx context.Context, records []*catalog.Record) error {
+	records := table.Queues
 	old := *d.queues.Load()
 	now, fresh, errs := d.openQueues(records, old)
-	if err := d.o.Logs.Begin(); err != nil {
+	if err := d.logs.Begin(); err != nil {
 		return err
 	}
 	d.settingsPending = false
@@ -293,7 +241,7 @@ func (d *Set) openQueues(records []*catalog.Record, old map[string]*Queue) (now 
 		}
 		changed := !q.Settings().Equal(&r.Settings)
 		if changed {
-			q.set(&r.Settings, d.o.Logs.MaxCommand())
+			q.set(&r.Settings, d.logs.MaxCommand())
 			for _, p := range q.Partitions {
 				p.resize()
 			}
@@ -328,7 +276,7 @@ func (d *Set) remove(q *Queue) error {
 	var errs []error
 	for _, p := range q.Partitions {
 		d.lost(p.close())
-		if err := d.o.Logs.Remove(p.group); err != nil {
+		if err := d.logs.Remove(p.group); err != nil {
 			errs = append(errs, fmt.Errorf("queue %s: partition %d: %w", q.Name, p.Number, err))
 		}
 	}
@@ -339,15 +287,15 @@ func (d *Set) remove(q *Queue) error {
 // it ended.
 func (d *Set) forget() error {
 	known := map[uint64]bool{}
-	for _, r := range d.catalog.state().Queues {
+	for _, r := range d.o.Replicas.Table().Queues {
 		for _, group := range r.Groups {
 			known[group] = true
 		}
 	}
 	var errs []error
-	for _, group := range d.o.Logs.Kept() {
+	for _, group := range d.logs.Kept() {
 		if group >= catalog.FirstGroup && !known[group] {
-			errs = append(errs, d.o.Logs.Remove(group))
+			errs = append(errs, d.logs.Remove(group))
 		}
 	}
 	return errors.Join(errs...)
@@ -379,7 +327,7 @@ const opening = 32
 // openQueue opens the logs of a queue.
 func (d *Set) openQueue(r *catalog.Record) (*Queue, error) {
 	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), record: r}
-	q.set(&r.Settings, d.o.Logs.MaxCommand())
+	q.set(&r.Settings, d.logs.MaxCommand())
 	errs := make([]error, len(r.Groups))
 	var running sync.WaitGroup
 	room := make(chan struct{}, opening)
@@ -388,7 +336,7 @@ func (d *Set) openQueue(r *catalog.Record) (*Queue, error) {
 		q.Partitions[i] = p
 		room <- struct{}{}
 		running.Go(func() {
-			log, err := d.o.Logs.Open(group, p, replicationOf(&r.Settings), r.Place(i))
+			log, err := d.logs.Open(group, p, replicationOf(&r.Settings), r.Place(i))
 			if err != nil {
 				errs[i] = fmt.Errorf("queue %s: partition %d: %w", r.Name, i, err)
 			} else {
@@ -423,7 +371,7 @@ func (d *Set) configure(ctx context.Context, q *Queue) error {
 	answers := make(chan error, len(q.Partitions))
 	proposed := 0
 	for _, p := range q.Partitions {
-		if d.o.Peers == nil || d.began != 0 {
+		if d.peers == nil || d.began != 0 {
 			select {
 			case <-p.ready:
 			case <-ctx.Done():
@@ -437,7 +385,7 @@ func (d *Set) configure(ctx context.Context, q *Queue) error {
 		if skip {
 			continue
 		}
-		if err := p.log.Propose(partition.AppendConfigure(nil, &want), false, outcomeChannel(answers)); err != nil {
+		if err := p.log.Propose(partition.AppendConfigure(nil, &want), false, replicas.OutcomeChannel(answers)); err != nil {
 			return err
 		}
 		proposed++
@@ -453,18 +401,6 @@ func (d *Set) configure(ctx context.Context, q *Queue) error {
 		}
 	}
 	return nil
-}
-
-// outcomeChannel sends what became of a proposal to a channel with room for it.
-type outcomeChannel chan error
-
-// Proposed implements replog.Proposer.
-func (a outcomeChannel) Proposed(o replog.Outcome) {
-	if o.Err == nil {
-		r := ResultOf(&o)
-		o.Err = r.Err
-	}
-	a <- o.Err
 }
 
 // capture makes the table of captured topics.
@@ -561,8 +497,21 @@ func (d *Set) all() []*Queue {
 	return list
 }
 
-// Creator is in whose name a queue is made that is used and does not exist. The zero Maker may make
-// any.
+// partitions gives those of all queues, in the order of their names and numbers.
+func (d *Set) partitions() (list []replicas.PartitionMachine) {
+	for _, q := range d.all() {
+		for _, p := range q.Partitions {
+			list = append(list, p)
+		}
+	}
+	return list
+}
+
+// Shared tells whether there are other nodes.
+func (d *Set) Shared() bool { return d.peers != nil && d.logs.Nodes() > 1 }
+
+// Creator is in whose name a queue is made that is used and does not exist. The zero Creator may
+// make any.
 type Creator struct {
 	Name     string // counts the queues that were made in it
 	Max      int    // number of them; 0: any
@@ -600,7 +549,7 @@ func (d *Set) Use(name string, by Creator, done func(*Queue, error)) {
 // Create makes a queue and waits until it can be used. Errors: ErrExists, ErrName, ErrTooMany,
 // ErrReplicas, those of Settings.Check.
 func (d *Set) Create(ctx context.Context, name string, s catalog.Settings) (*Queue, error) {
-	if err := errors.Join(checkName(name), s.CheckReplicas(d.o.Logs.Nodes(), &d.o.Defaults)); err != nil {
+	if err := errors.Join(checkName(name), s.CheckReplicas(d.logs.Nodes(), &d.o.Defaults)); err != nil {
 		return nil, err
 	}
 	return d.await(ctx, func(done func(*Queue, error)) { d.create(name, s, Creator{}, false, done) })
@@ -633,7 +582,7 @@ func checkName(name string) error {
 // create proposes a queue. found says that one that exists will do.
 func (d *Set) create(name string, s catalog.Settings, by Creator, found bool, done func(*Queue, error)) {
 	c := catalog.Change{Create: &catalog.CreateQueue{Name: name, Settings: s, Maker: by.Name, MaxMade: by.Max, MaxQueues: d.o.MaxQueues, MaxPartitions: d.o.MaxPartitions}}
-	d.propose(&c, func(id, _ uint64, err error) {
+	d.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
 		if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
 			done(nil, err)
 			return
@@ -645,7 +594,7 @@ func (d *Set) create(name string, s catalog.Settings, by Creator, found bool, do
 // whenOpen calls done when the queue of an id can be used; with id 0, the one of a name.
 func (d *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	if id == 0 {
-		for _, r := range d.catalog.state().Queues {
+		for _, r := range d.o.Replicas.Table().Queues {
 			if r.Name == name {
 				id = r.ID
 			}
@@ -657,7 +606,7 @@ func (d *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	if !stopped && (q == nil || q.ID != id) {
 		d.mu.waiting = append(d.mu.waiting, waiter{id, done})
 		d.mu.Unlock()
-		d.catalog.look() // it may have been opened just before
+		d.o.Replicas.Look() // it may have been opened just before
 		return
 	}
 	d.mu.Unlock()
@@ -676,7 +625,7 @@ func (d *Set) Alter(ctx context.Context, name string, s catalog.Settings) error 
 		return err
 	}
 	if q := d.Find([]byte(name)); q != nil {
-		if err := s.CheckReplicas(d.o.Logs.Nodes(), q.Settings()); err != nil {
+		if err := s.CheckReplicas(d.logs.Nodes(), q.Settings()); err != nil {
 			return err
 		}
 	}
@@ -685,7 +634,7 @@ func (d *Set) Alter(ctx context.Context, name string, s catalog.Settings) error 
 
 // alter is Alter with any number of replicas.
 func (d *Set) alter(ctx context.Context, name string, s catalog.Settings) error {
-	if err := d.change(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s}}); err != nil {
+	if err := d.o.Replicas.Change(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s}}); err != nil {
 		return err
 	}
 	for {
@@ -720,38 +669,12 @@ func (d *Set) followed(id uint64, done func(*Queue, error)) {
 		done(nil, ErrStopped)
 		return
 	}
-	d.catalog.look()
+	d.o.Replicas.Look()
 }
 
 // Delete removes a queue with all that it holds.
 func (d *Set) Delete(ctx context.Context, name string) error {
-	return d.change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}})
-}
-
-// change proposes a change and waits for its outcome.
-func (d *Set) change(ctx context.Context, c *catalog.Change) error {
-	_, _, err := d.commit(ctx, c)
-	return err
-}
-
-// commit is change that says what the change was about, and which entry of the catalog has it.
-func (d *Set) commit(ctx context.Context, c *catalog.Change) (id, index uint64, err error) {
-	type outcome struct {
-		id, index uint64
-		err       error
-	}
-	outcomes := make(chan outcome, 1)
-	d.propose(c, func(id, index uint64, err error) { outcomes <- outcome{id, index, err} })
-	select {
-	case o := <-outcomes:
-		return o.id, o.index, o.err
-	case <-ctx.Done():
-		return 0, 0, context.Cause(ctx)
-	}
-}
-
-func (d *Set) propose(c *catalog.Change, done proposedChange) {
-	d.catalog.propose(c, func(id, index uint64, err error) { done(id, index, d.explain(err)) })
+	return d.o.Replicas.Change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}})
 }
 
 // declare makes the declared queues, and gives them their settings.
@@ -763,7 +686,7 @@ func (d *Set) declare(ctx context.Context) error {
 		case q == nil:
 			// Nodes that its replicas want may join later.
 			// another node has declared it just now
-			if _, err = d.await(ctx, func(done func(*Queue, error)) { d.create(name, s, Creator{}, false, done) }); d.o.Peers != nil && errors.Is(err, catalog.ErrExists) {
+			if _, err = d.await(ctx, func(done func(*Queue, error)) { d.create(name, s, Creator{}, false, done) }); d.peers != nil && errors.Is(err, catalog.ErrExists) {
 				err = nil
 			}
 		case s.Partitions != len(q.Partitions):

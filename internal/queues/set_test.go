@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -146,16 +147,16 @@ func TestLongestMessage(t *testing.T) {
 
 // stubborn are logs that refuse commands for a while.
 type stubborn struct {
-	queues.ReplicatedLogs
+	replicas.ReplicatedLogs
 	refuses atomic.Bool
 }
 
 type stubbornLog struct {
-	queues.ReplicatedLog
+	replicas.ReplicatedLog
 	of *stubborn
 }
 
-func (s *stubborn) Open(group uint64, m replog.StateMachine, r queues.Replication, at *catalog.Placement) (queues.ReplicatedLog, error) {
+func (s *stubborn) Open(group uint64, m replog.StateMachine, r replicas.Replication, at *catalog.Placement) (replicas.ReplicatedLog, error) {
 	l, err := s.ReplicatedLogs.Open(group, m, r, at)
 	return stubbornLog{l, s}, err
 }
@@ -171,7 +172,7 @@ func (l stubbornLog) Propose(data []byte, essential bool, to replog.Proposer) er
 // holds. They can be given again.
 func TestSettingsThatAreNotTakenLoseNothing(t *testing.T) {
 	s := &stubborn{}
-	r := newRig(t, func(o *queues.Options) { o.Logs = s })
+	r := newRigOf(t, replicas.Options{Logs: s}, nil)
 	q := r.use("orders")
 	r.store(q, "k", "m")
 	s.refuses.Store(true)
@@ -259,7 +260,7 @@ func TestDeletedGroupTellsItsMembers(t *testing.T) {
 	// something is on its way
 	q.Partitions[0].Store(&partition.Message{}, 0, func(partition.Outcome, error) {})
 	q.DeleteGroup("g", func(err error) { answers <- err })
-	if err := wait(t, "a refusal", answers); !errors.Is(err, queues.ErrGroupInUse) {
+	if err := wait(t, "a refusal", answers); !errors.Is(err, partition.ErrGroupInUse) {
 		t.Errorf("deleting a group with a member: %v", err)
 	}
 	if err := q.Partitions[0].Propose(partition.AppendDeleteGroup(nil, "g"), r); err != nil {

@@ -3,6 +3,7 @@ package queues
 import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -46,6 +47,6 @@ func partitionSettings(s *catalog.Settings, name string) partition.Settings {
 // share is what each of n partitions may have of a limit.
 func share(limit int64, n int) int64 { return (limit + int64(n) - 1) / int64(n) }
 
-func replicationOf(s *catalog.Settings) Replication {
-	return Replication{MinInSync: s.MinISR, Mode: modes[s.ReplicaSync]}
+func replicationOf(s *catalog.Settings) replicas.Replication {
+	return replicas.Replication{MinInSync: s.MinISR, Mode: modes[s.ReplicaSync]}
 }

@@ -3,7 +3,7 @@ package queues
 import (
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // PartitionStatus describes a partition at a moment.
@@ -20,20 +20,7 @@ type PartitionStatus struct {
 	// Leader is the node that leads, and Replicas are as it sees them. Without a cluster there are
 	// none.
 	Leader   uint64
-	Replicas []ReplicaStatus
-}
-
-// ReplicaStatus describes how a replica of a partition keeps up.
-type ReplicaStatus struct {
-	Node uint64 `json:"node"`
-	// Learner: it is new, and its copy does not count yet.
-	Learner bool `json:"learner,omitempty"`
-	InSync  bool `json:"in_sync"`
-	// What it lacks: entries of the log, bytes, and for how many milliseconds it has lacked the
-	// oldest of them.
-	Lag      uint64 `json:"lag"`
-	LagBytes int64  `json:"lag_bytes"`
-	LagTime  int64  `json:"lag_ms"`
+	Replicas []replicas.ReplicaStatus
 }
 
 // GroupStatus describes a group in a partition.
@@ -67,26 +54,11 @@ func (p *Partition) Status() PartitionStatus {
 // statusAsLeader is StatusHere with the replicas, if this node leads. It waits for the log.
 func (p *Partition) statusAsLeader() PartitionStatus {
 	s := p.StatusHere()
-	if l, ok := p.log.(*sharedLog); ok && s.Leads {
-		log := l.replica().Status()
-		s.Leader, s.Replicas = l.x.node, describe(log.Replicas)
-		for i := range s.Replicas {
-			// until that is over the copies of before must be there, and those of now do not count
-			if r := &s.Replicas[i]; log.Changing && r.Node != s.Leader {
-				r.Learner, r.InSync = true, false
-			}
-		}
+	if l, ok := p.log.(*replicas.SharedLog); ok && s.Leads {
+		log := l.StatusAsLeader()
+		s.Leader, s.Replicas = log.Leader, log.Replicas
 	}
 	return s
-}
-
-func describe(replicas []replog.Replica) (list []ReplicaStatus) {
-	for _, r := range replicas {
-		list = append(list, ReplicaStatus{
-			Node: r.Node, Learner: r.Learner, InSync: r.InSync && !r.Learner, Lag: r.Lag, LagBytes: r.LagBytes, LagTime: r.LagTime.Milliseconds(),
-		})
-	}
-	return list
 }
 
 // StatusHere describes the partition as this node has it.

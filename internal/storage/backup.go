@@ -11,7 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/backup"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/internal/vfs"
 	"github.com/millrace-mq/millrace/internal/wal"
@@ -43,14 +43,14 @@ type BackupOptions struct {
 
 // Backup writes what a power cut at one moment, after the call and before the first byte, would
 // leave, as Restore reads it. It ends early when ctx does, or when w fails. Errors: ErrBackupRuns,
-// ErrBackupFull, ErrBackupTables, queues.ErrPartial.
+// ErrBackupFull, ErrBackupTables, replicas.ErrPartial.
 func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) error {
 	if !s.backup.TryLock() {
 		return ErrBackupRuns
 	}
 	defer s.backup.Unlock()
 	lacks, err := s.whole(ctx)
-	if errors.Is(err, queues.ErrPartial) && o.Partial {
+	if errors.Is(err, replicas.ErrPartial) && o.Partial {
 		err = nil
 	}
 	if err != nil {
@@ -80,7 +80,7 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 func (s *Storage) whole(ctx context.Context) (lacks int, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, wholeTime, errors.New("other nodes have more, or are missing"))
 	defer cancel()
-	return s.Queues.Complete(ctx)
+	return s.Replicas.Complete(ctx)
 }
 
 // contextWriter writes as long as a context has not ended.

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/ownership"
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/internal/vfs"
@@ -116,7 +115,7 @@ func (c *dataCheck) log(known wal.ExpectedEnd) error {
 // group restores the state machine of a group and has it take the entries after that, as a start
 // does.
 func (c *dataCheck) group(id uint64, s wal.Snapshot, after iter.Seq2[wal.Entry, error]) error {
-	t, known := queues.VerifierOf(id)
+	t, known := verifierOf(id)
 	if !known {
 		t.Restore = func(index uint64, data []byte) (err error) {
 			c.stored[id], err = ownership.StoredUpTo(index, data)

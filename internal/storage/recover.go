@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/ownership"
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/internal/vfs"
@@ -79,7 +79,7 @@ func standAlone(fs vfs.FS, dir string, others []string, known wal.ExpectedEnd, i
 type survivor struct {
 	wal     *wal.Log
 	state   *sessionstore.Store
-	missing []queues.MissingLog
+	missing []replicas.MissingLog
 }
 
 func openSurvivor(fs vfs.FS, dir string, known wal.ExpectedEnd) (*survivor, error) {
@@ -99,7 +99,7 @@ func (e *survivor) close() error { return errors.Join(e.state.Close(), e.wal.Clo
 
 // survey finds out what there is, and what is missing.
 func (e *survivor) survey() (*replog.Survivors, error) {
-	q := queues.NewSurvivor()
+	q := replicas.NewSurvivor()
 	all, err := replog.Survey(e.wal, catalog.Group, func(group uint64) replog.StateMachine {
 		if m := q.Machine(group); m != nil {
 			return m

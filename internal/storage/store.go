@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/internal/membership"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/internal/vfs"
@@ -42,6 +43,7 @@ type Storage struct {
 	Dir      *datadir.Dir
 	WAL      *wal.Log
 	Member   *membership.Self
+	Replicas *replicas.Controller
 	Queues   *queues.Set
 	Sessions *Sessions // nil: sessions end with the process
 
@@ -152,18 +154,25 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if err != nil {
 		return err
 	}
+	ro := replicas.Options{Log: o.Log, Clock: o.Clock}
 	var visit func(uint64, net.Conn)
 	if owners := s.Owners(); owners != nil {
-		qo.Sessions, visit = owners.Machines(), owners.Visit
+		ro.Sessions, visit = owners.Machines(), owners.Visit
 	}
-	if s.Member.Connect(s.logs, o.Routing, visit, &qo); qo.Peers != nil {
+	if s.Member.Connect(s.logs, o.Routing, visit, &ro); ro.Peers != nil {
 		o.Step("waiting for a majority of the nodes")
 	}
-	s.Queues, err = queues.Open(ctx, qo)
-	s.Member.Serve(s.Queues)
-	if err != nil {
+	if s.Replicas, err = replicas.Open(ctx, ro); err != nil {
 		return err
 	}
+	qo.Replicas = s.Replicas
+	if s.Queues, err = queues.Open(ctx, qo); err != nil {
+		return err
+	}
+	if err := s.Replicas.Live(ctx); err != nil {
+		return err
+	}
+	s.Member.Serve(s.Replicas)
 	return s.Sessions.lead(ctx, o.Log, s.WAL)
 }
 
@@ -245,6 +254,9 @@ func (s *Storage) Close() error {
 	}
 	if s.Queues != nil {
 		s.Queues.Stop()
+	}
+	if s.Replicas != nil {
+		s.Replicas.Stop()
 	}
 	err := s.Member.Close()
 	if s.stopped != nil {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // equal waits until every replica of every log has everything that any has, and fails if they do
@@ -18,7 +18,7 @@ func (c *nodes) equal(queue string) (entries uint64) {
 	ctx := within(c.t)
 	var places []string // where the comparison of each log has stopped
 	for after := ""; ; {
-		var page admin.Page[queues.Comparison]
+		var page admin.Page[replicas.Comparison]
 		err := get(ctx, "http://"+c.admin[0]+"/api/v1/cluster/check"+after, &page)
 		if err != nil {
 			c.t.Fatal(err)
@@ -51,7 +51,7 @@ func (c *nodes) equal(queue string) (entries uint64) {
 		}
 		after = "?after=" + url.QueryEscape(page.Next)
 	}
-	var page admin.Page[queues.Comparison]
+	var page admin.Page[replicas.Comparison]
 	if err := get(ctx, "http://"+c.admin[1]+"/api/v1/cluster/check?since="+strings.Join(places, ","), &page); err != nil {
 		c.t.Fatal(err)
 	}

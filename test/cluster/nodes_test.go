@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/chaos"
 	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
@@ -73,9 +73,9 @@ func (c *nodes) moved(by int) {
 	c.t.Helper()
 	ctx := within(c.t)
 	for {
-		m := queues.PendingMoves{Replicas: 1}
+		m := replicas.PendingMoves{Replicas: 1}
 		err := get(ctx, "http://"+c.admin[by]+"/api/v1/cluster/moves", &m)
-		if err == nil && m == (queues.PendingMoves{}) {
+		if err == nil && m == (replicas.PendingMoves{}) {
 			return
 		}
 		if ctx.Err() != nil {
@@ -164,7 +164,7 @@ func (c *nodes) dial(ctx context.Context, i int) (*client.Client, error) {
 
 // settle waits until each partition of a queue has so many replicas that count, all of them in
 // sync.
-func (c *nodes) settle(queue string, replicas int) {
+func (c *nodes) settle(queue string, copies int) {
 	c.t.Helper()
 	began := time.Now()
 	defer func() {
@@ -175,7 +175,7 @@ func (c *nodes) settle(queue string, replicas int) {
 		var page admin.Page[admin.Partition]
 		err := get(ctx, "http://"+c.admin[i%len(c.admin)]+"/api/v1/queues/"+queue+"/partitions", &page)
 		wrong := slices.IndexFunc(page.Items, func(p admin.Partition) bool {
-			return len(p.Replicas) != replicas || slices.ContainsFunc(p.Replicas, func(r queues.ReplicaStatus) bool { return !r.InSync })
+			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r replicas.ReplicaStatus) bool { return !r.InSync })
 		})
 		if err == nil && len(page.Items) > 0 && wrong < 0 {
 			return

@@ -13,7 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 )
@@ -38,7 +38,7 @@ type Owners struct {
 	ended  chan struct{} // closed when keep has ended; nil: it has not begun
 }
 
-// ownedShard is the machine of a shard: a queues.SessionShard.
+// ownedShard is the machine of a shard: a replicas.SessionShard.
 type ownedShard struct {
 	ShardMachine
 	in *Owners
@@ -75,8 +75,8 @@ func (o *Owners) NewSet(store *sessionstore.Store) *sessionstore.Set {
 }
 
 // Machines gives the shards to queues, which place their logs.
-func (o *Owners) Machines() []queues.SessionShard {
-	list := make([]queues.SessionShard, len(o.shards))
+func (o *Owners) Machines() []replicas.SessionShard {
+	list := make([]replicas.SessionShard, len(o.shards))
 	for i, s := range o.shards {
 		list[i] = s
 	}
@@ -210,7 +210,7 @@ func (s *ownedShard) Export() (io.ReadCloser, error) {
 // yieldTime bounds how long a handover waits for the end of a shard's sessions here.
 const yieldTime = 2 * time.Second
 
-// Yield implements queues.SessionShard.
+// Yield implements replicas.SessionShard.
 func (s *ownedShard) Yield() {
 	s.in.mu.Lock()
 	s.yields = true
@@ -221,7 +221,7 @@ func (s *ownedShard) Yield() {
 	s.in.await(ctx, func() bool { return !s.in.served(s.shard) })
 }
 
-// Resume implements queues.SessionShard.
+// Resume implements replicas.SessionShard.
 func (s *ownedShard) Resume() {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()

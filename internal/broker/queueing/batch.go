@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/netpoll"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
@@ -178,7 +179,7 @@ func (t *batch) Mail(turn *netpoll.Turn) { t.complete(t.all.worker(turn)) }
 func (t *batch) complete(w *worker) {
 	w.outstanding -= t.size
 	if t.outcome.Err == nil {
-		t.results = queues.ResultOf(&t.outcome)
+		t.results = replicas.ResultOf(&t.outcome)
 	}
 	w.AcknowledgeAll(t.publishers, t.result, t.p.Queue().Name)
 	w.Count(broker.QueueStored, t.stored)

@@ -7,17 +7,18 @@ import (
 	"github.com/millrace-mq/millrace/internal/message"
 )
 
-// Nodes is the queues.Successor of its node: it hears from the catalog whose epoch is over.
+// Nodes is the replicas.Successor of its node: it hears from the catalog whose epoch is over.
 
 // recentlyTime is how long nobody can have heard much more of a node than who has lost the link to
 // it: twice as long as it takes until that counts as dead.
 const recentlyTime = 6 * time.Second
 
-// Process implements queues.Successor.
+// Process implements replicas.Successor.
 func (n *Nodes) Process() uint64 { return n.process }
 
-// Down implements queues.Successor: the epoch of another node is over. What is held for its clients
-// still is: if they live they get it before they lose their connections, so that nobody sees a gap.
+// Down implements replicas.Successor: the epoch of another node is over. What is held for its
+// clients still is: if they live they get it before they lose their connections, so that nobody
+// sees a gap.
 func (n *Nodes) Down(node uint64) {
 	n.log.Info("the nodes agree that one of them has stopped, or is dead", "node", node)
 	if o := n.known(node); o != nil && !o.out.linked.Load() {
@@ -25,7 +26,7 @@ func (n *Nodes) Down(node uint64) {
 	}
 }
 
-// Living implements queues.Successor.
+// Living implements replicas.Successor.
 func (n *Nodes) Living(nodes []uint64, last uint64) {
 	n.connects.observe(last + 1<<(64-message.SenderBits)) // see message.SenderOf
 	n.living.Store(&nodes)
@@ -49,7 +50,7 @@ func (n *Nodes) mayReturn(o *node) bool {
 	return time.Since(since) < returnTime
 }
 
-// Inherits implements queues.Successor.
+// Inherits implements replicas.Successor.
 func (n *Nodes) Inherits(node, process uint64) (now, once bool) {
 	w := &n.wills
 	w.mu.Lock()
@@ -62,7 +63,7 @@ func (n *Nodes) Inherits(node, process uint64) (now, once bool) {
 	return false, false
 }
 
-// Settle implements queues.Successor.
+// Settle implements replicas.Successor.
 func (n *Nodes) Settle(node uint64) (last uint64) {
 	o := n.known(node)
 	if o == nil {
@@ -75,7 +76,7 @@ func (n *Nodes) Settle(node uint64) (last uint64) {
 	return last
 }
 
-// Settled implements queues.Successor.
+// Settled implements replicas.Successor.
 func (n *Nodes) Settled(node, last uint64) {
 	n.node(node).settled.Store(last)
 	w := &n.wills
@@ -92,7 +93,7 @@ func (n *Nodes) Settled(node, last uint64) {
 // than there is between two.
 const vouchedTime = 2 * time.Second
 
-// Vouch implements queues.Successor.
+// Vouch implements replicas.Successor.
 func (n *Nodes) Vouch() {
 	n.vouched.Store(int64(time.Since(n.connects.began)))
 	n.b.PublishHeldWills()
@@ -108,7 +109,7 @@ func (n *Nodes) Vouched() bool {
 // whose link is cut is reached over a third one by then, or counts as dead.
 const finishTime = 3 * time.Second
 
-// Finish implements queues.Successor.
+// Finish implements replicas.Successor.
 func (n *Nodes) Finish() (last uint64, done bool) {
 	last = n.connects.next(n.self)
 	waits := func(o *node) bool { return o.out.owes() || n.mayReturn(o) }
@@ -120,7 +121,7 @@ func (n *Nodes) Finish() (last uint64, done bool) {
 	return last, true
 }
 
-// Part implements queues.Successor.
+// Part implements replicas.Successor.
 func (n *Nodes) Part(last uint64) { n.b.Part(last) }
 
 // known gives a node that there has been a link to; nil: there was none.

@@ -14,7 +14,7 @@ import (
 
 // The will of a client whose session is not durable would be lost with its node. So all other nodes
 // have it, and when the catalog says that the node's epoch is over, one of them publishes it: Nodes
-// is the queues.Successor. Who connects anew, to whichever node, has no earlier will any more.
+// is the replicas.Successor. Who connects anew, to whichever node, has no earlier will any more.
 //
 // Nodes of a program without epochs entrust each will to one other node, by a hash of the client,
 // and that one publishes it when their node is away for willPause, or comes back as another

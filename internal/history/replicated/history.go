@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/membership"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
 )
 
 // Past is what was published: this node remembers what clients publish here, and finds what all
@@ -33,6 +34,7 @@ type Past struct {
 	topics    *history.TopicIndex
 	partition *queues.Partition
 	queues    *queues.Set
+	replicas  *replicas.Controller
 	member    *membership.Self
 	broker    *broker.Broker
 	routing   *routing.Nodes // nil: the node is alone
@@ -41,12 +43,13 @@ type Past struct {
 
 // Options are the parts that the history is made of.
 type Options struct {
-	Config  *config.PublishHistory
-	Queues  *queues.Set
-	Member  *membership.Self
-	Broker  *broker.Broker
-	Routing *routing.Nodes // nil: the node is alone
-	Loops   int            // event loops of the broker
+	Config   *config.PublishHistory
+	Queues   *queues.Set
+	Replicas *replicas.Controller
+	Member   *membership.Self
+	Broker   *broker.Broker
+	Routing  *routing.Nodes // nil: the node is alone
+	Loops    int            // event loops of the broker
 }
 
 // Open has the broker remember, before it starts. It gives nil if nothing is to be remembered.
@@ -57,7 +60,7 @@ func Open(o Options) *Past {
 	}
 	log, node := q.Partitions[0], uint16(o.Member.ID().Node)
 	p := &Past{
-		partition: log, queues: o.Queues, member: o.Member, broker: o.Broker, routing: o.Routing, exclude: h.Exclude,
+		partition: log, queues: o.Queues, replicas: o.Replicas, member: o.Member, broker: o.Broker, routing: o.Routing, exclude: h.Exclude,
 		archive: history.NewArchive(blockLog{log}), topics: history.NewTopicIndex(blockLog{log}),
 	}
 	p.Recorder = history.NewRecorder(history.Options{
@@ -114,7 +117,7 @@ func (l blockLog) Read(from, to uint64) (list []history.StoredBlock, err error) 
 // answerFind finds what another node asks for.
 func (p *Past) answerFind(ctx context.Context, q *history.Query) (*history.Page, error) {
 	var err error
-	if q.Forgotten, err = p.forgotten(p.queues.Document(catalog.Forgotten)); err != nil {
+	if q.Forgotten, err = p.forgotten(p.replicas.Document(catalog.Forgotten)); err != nil {
 		return nil, err
 	}
 	q.Exclude = p.exclude
@@ -149,7 +152,7 @@ var ErrTooMany = fmt.Errorf("%d filters are forgotten already: write one that ma
 // Forget has nobody see any more what was published until now to topics that match.
 // Error: ErrTooMany.
 func (p *Past) Forget(ctx context.Context, filter string) error {
-	_, err := p.queues.Rewrite(ctx, catalog.Forgotten, func(now catalog.Document) (catalog.Document, error) {
+	_, err := p.replicas.Rewrite(ctx, catalog.Forgotten, func(now catalog.Document) (catalog.Document, error) {
 		list, err := p.forgotten(now)
 		if err != nil {
 			return now, err
@@ -210,7 +213,7 @@ func (p *Past) Tree(ctx context.Context, q *history.TreeQuery) (*history.Tree, e
 
 // answerTree is for the node that leads it.
 func (p *Past) answerTree(ctx context.Context, q *history.TreeQuery) (tree *history.Tree, err error) {
-	if q.Forgotten, err = p.forgotten(p.queues.Document(catalog.Forgotten)); err != nil {
+	if q.Forgotten, err = p.forgotten(p.replicas.Document(catalog.Forgotten)); err != nil {
 		return nil, err
 	}
 	p.refresh(ctx)

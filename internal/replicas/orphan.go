@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"encoding/binary"
@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
-// Stray replicas.
+// Orphans.
 //
 // The catalog says where the replicas of a log are to be, and its leader changes the members until
 // that is so. A replica that is to be elsewhere counts until then, and must run. When it has left,
@@ -24,7 +24,7 @@ const (
 
 // isOrphan tells whether the catalog has another replica than the one here, or none. The caller
 // holds mu.
-func (l *sharedLog) isOrphan() bool {
+func (l *SharedLog) isOrphan() bool {
 	if l.local == nil || l.group == catalog.Group {
 		return false
 	}
@@ -32,9 +32,9 @@ func (l *sharedLog) isOrphan() bool {
 	return !ok || r.ID != l.local.Replica()
 }
 
-// checkMembership has the replica here ask whether it belongs, as long as it strays. The caller
-// holds mu.
-func (l *sharedLog) checkMembership(pause time.Duration) {
+// checkMembership has the replica here ask whether it belongs, as long as it is an orphan. The
+// caller holds mu.
+func (l *SharedLog) checkMembership(pause time.Duration) {
 	if l.checking {
 		return
 	}
@@ -57,7 +57,7 @@ func (l *sharedLog) checkMembership(pause time.Duration) {
 }
 
 // belongs answers whether a replica does, if this node leads.
-func (l *sharedLog) belongs(node, replica uint64) {
+func (l *SharedLog) belongs(node, replica uint64) {
 	if l.leaderNode() != l.x.node {
 		return
 	}
@@ -72,7 +72,7 @@ func (l *sharedLog) belongs(node, replica uint64) {
 }
 
 // dismissed hears that a replica that is here, or was, is none any more.
-func (l *sharedLog) dismissed(replica uint64) {
+func (l *SharedLog) dismissed(replica uint64) {
 	l.setting.Lock()
 	defer l.setting.Unlock()
 	l.mu.Lock()
@@ -84,8 +84,9 @@ func (l *sharedLog) dismissed(replica uint64) {
 	if err := l.remove(); err != nil { // of no use to anybody
 		return
 	}
-	if p, ok := l.machine.(*Partition); ok {
-		p.set.log.Info("deleted a replica, as others have taken its place", "queue", p.queue.Name, "partition", p.Number)
+	if p, ok := l.machine.(PartitionMachine); ok {
+		queue, number := p.Name()
+		l.x.logger.Info("deleted a replica, as others have taken its place", "queue", queue, "partition", number)
 	}
 	if err := l.join(); err == nil {
 		_ = l.host.Begin(l.group) // a disk that fails ends the node

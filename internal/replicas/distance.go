@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"encoding/binary"
@@ -11,13 +11,13 @@ const measurePause = 5 * time.Second
 
 // NodeDistance is how far away a node is.
 type NodeDistance struct {
-	RoundTrip time.Duration // of a letter and its answer, with what was to be sent before them
+	RoundTrip time.Duration // of a message and its answer, with what was to be sent before them
 	// how far its node time is ahead of this node's, to within half a round trip
 	Skew time.Duration
 }
 
 // Distances gives those of the nodes to which there is a link, by number.
-func (d *Set) Distances() map[uint64]NodeDistance {
+func (d *Controller) Distances() map[uint64]NodeDistance {
 	all := map[uint64]NodeDistance{}
 	if x := d.o.Peers; x != nil {
 		x.mu.Lock()
@@ -32,11 +32,11 @@ func (d *Set) Distances() map[uint64]NodeDistance {
 }
 
 // measure asks all nodes now and then, until Stop.
-func (d *Set) measure() {
+func (d *Controller) measure() {
 	tick := time.NewTicker(measurePause)
 	defer tick.Stop()
 	for x := d.o.Peers; ; {
-		for _, n := range *x.nodes.Load() {
+		for _, n := range x.Nodes() {
 			if n.Number != x.node {
 				x.post(n.Number, binary.AppendUvarint([]byte{msgTime}, uint64(time.Since(x.began))))
 			}
@@ -75,36 +75,34 @@ type FollowerLag struct {
 
 // Following gives that of each node, by number, and how many partitions have no leader that this
 // node knows. It waits for the logs.
-func (d *Set) Following() (by map[uint64]FollowerLag, leaderless int) {
+func (d *Controller) Following() (by map[uint64]FollowerLag, leaderless int) {
 	by = map[uint64]FollowerLag{}
-	for _, q := range d.all() {
-		for _, p := range q.Partitions {
-			l, ok := p.log.(*sharedLog)
-			if !ok {
-				continue
+	for _, p := range d.partitions() {
+		l, ok := p.Log().(*SharedLog)
+		if !ok {
+			continue
+		}
+		leader, local := l.leaderNode(), l.replica()
+		if leader == 0 {
+			leaderless++
+		}
+		if leader != l.x.node || local == nil {
+			continue
+		}
+		for _, r := range local.Status().Replicas {
+			f := by[r.Node]
+			if !r.InSync && !r.Learner {
+				f.OutOfSync++
 			}
-			leader, local := l.leaderNode(), l.replica()
-			if leader == 0 {
-				leaderless++
-			}
-			if leader != l.x.node || local == nil {
-				continue
-			}
-			for _, r := range local.Status().Replicas {
-				f := by[r.Node]
-				if !r.InSync && !r.Learner {
-					f.OutOfSync++
-				}
-				f.Lag, f.LagBytes, f.LagTime = max(f.Lag, r.Lag), max(f.LagBytes, r.LagBytes), max(f.LagTime, r.LagTime)
-				by[r.Node] = f
-			}
+			f.Lag, f.LagBytes, f.LagTime = max(f.Lag, r.Lag), max(f.LagBytes, r.LagBytes), max(f.LagTime, r.LagTime)
+			by[r.Node] = f
 		}
 	}
 	return by, leaderless
 }
 
 // Elections is how often this node has begun to lead a log.
-func (d *Set) Elections() uint64 {
+func (d *Controller) Elections() uint64 {
 	if d.o.Peers == nil {
 		return 0
 	}

@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"time"
@@ -16,9 +16,6 @@ import (
 const (
 	// steadyTime is how long there must have been a link to a node before it gets a leadership.
 	steadyTime = 2 * time.Second
-	// settleTime is how long consumers are given to settle what they have. The rest is delivered
-	// again.
-	settleTime = time.Second
 	// holdTime bounds how long proposals wait for the other replica to have everything, and then
 	// for it to lead. Else this one goes on.
 	holdTime = 200 * time.Millisecond
@@ -30,7 +27,7 @@ const (
 
 // successor gives the replica that is to lead in place of this node's; 0: none. wait says that
 // there will be one soon.
-func (l *sharedLog) successor(have []replog.Replica) (replica uint64, wait bool) {
+func (l *SharedLog) successor(have []replog.Replica) (replica uint64, wait bool) {
 	l.mu.Lock()
 	to := l.place.Lead
 	l.mu.Unlock()
@@ -53,17 +50,18 @@ func (l *sharedLog) successor(have []replog.Replica) (replica uint64, wait bool)
 
 // preparer is a machine that can prepare for another one to lead.
 type preparer interface {
-	// yield begins nothing new, and returns when nothing is under way, or after a time.
-	yield(time.Duration)
-	// resume goes on, if the machine still leads.
-	resume()
+	// Yield begins nothing new, as another node is to lead, and returns when nothing is under way,
+	// or after a second or two.
+	Yield()
+	// Resume goes on, if the machine still leads.
+	Resume()
 }
 
 // handOver has another replica lead. It gives false if that failed: then this one goes on.
-func (l *sharedLog) handOver(to uint64) bool {
+func (l *SharedLog) handOver(to uint64) bool {
 	if y, ok := l.machine.(preparer); ok {
-		y.yield(settleTime)
-		defer y.resume()
+		y.Yield()
+		defer y.Resume()
 	}
 	l.mu.Lock()
 	local := l.local
@@ -92,31 +90,4 @@ func (l *sharedLog) handOver(to uint64) bool {
 	}
 	local.Transfer(to)
 	return wait(func() bool { return !local.Leadership().Mine })
-}
-
-// yield implements yielding.
-func (p *Partition) yield(most time.Duration) {
-	for limit := time.Now().Add(most); time.Now().Before(limit); time.Sleep(handPause) {
-		p.mu.Lock()
-		d := p.mu.dispatcher
-		if d != nil {
-			d.Hold(true)
-		}
-		idle := d == nil || d.Idle() && !p.mu.settling && p.mu.again == nil
-		p.mu.Unlock()
-		if idle {
-			return
-		}
-		p.Wake()
-	}
-}
-
-// resume implements yielding.
-func (p *Partition) resume() {
-	p.mu.Lock()
-	if d := p.mu.dispatcher; d != nil {
-		d.Hold(false)
-	}
-	p.mu.Unlock()
-	p.Wake()
 }

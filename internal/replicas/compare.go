@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"cmp"
@@ -66,7 +66,7 @@ func parsePlace(s string) (p logPlace, err error) {
 // Compare compares the replicas of logs, one log after the other, from a place on: "" for the
 // first, and then what it gave as next, until that is "". Since has places where earlier
 // comparisons stopped: of those logs the entries from there on are compared alone.
-func (d *Set) Compare(ctx context.Context, after string, since []string) (list []Comparison, next string, err error) {
+func (d *Controller) Compare(ctx context.Context, after string, since []string) (list []Comparison, next string, err error) {
 	x := d.o.Peers
 	if x == nil {
 		return nil, "", ErrNoCluster
@@ -87,7 +87,7 @@ func (d *Set) Compare(ctx context.Context, after string, since []string) (list [
 		from[first.group] = max(from[first.group], first.entry)
 	}
 	logs := x.all()
-	slices.SortFunc(logs, func(a, b *sharedLog) int { return cmp.Compare(a.group, b.group) })
+	slices.SortFunc(logs, func(a, b *SharedLog) int { return cmp.Compare(a.group, b.group) })
 	for began := time.Now(); len(logs) > 0; logs = logs[1:] {
 		l := logs[0]
 		if l.group < first.group {
@@ -109,10 +109,11 @@ func (d *Set) Compare(ctx context.Context, after string, since []string) (list [
 }
 
 // name is what people call the log.
-func (l *sharedLog) name() string {
-	switch p, ok := l.machine.(*Partition); {
+func (l *SharedLog) name() string {
+	switch p, ok := l.machine.(PartitionMachine); {
 	case ok:
-		return fmt.Sprint(p.queue.Name, "/", p.Number)
+		queue, number := p.Name()
+		return fmt.Sprint(queue, "/", number)
 	case l.group == catalog.Group:
 		return "catalog"
 	}
@@ -131,7 +132,7 @@ type replicaDigest struct {
 }
 
 // holds reads a stretch of the replica here, or with hi 0 says which there is.
-func (l *sharedLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
+func (l *SharedLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
 	local := l.replica()
 	if local == nil {
 		return replicaDigest{Error: "it has no replica"}
@@ -151,12 +152,12 @@ func (l *sharedLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
 }
 
 // ask has a node say what its replica holds.
-func (l *sharedLog) ask(node, lo, hi uint64, maxBytes int64) (h replicaDigest) {
+func (l *SharedLog) ask(node, lo, hi uint64, maxBytes int64) (h replicaDigest) {
 	if node == l.x.node {
 		return l.holds(lo, hi, maxBytes)
 	}
 	about := binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, lo), hi), uint64(maxBytes))
-	if err := l.x.query(node, l.group, &h, askHeld, about); err != nil {
+	if err := l.x.Query(node, l.group, &h, askHeld, about); err != nil {
 		h.Error = "it does not answer"
 	}
 	return h
@@ -166,7 +167,7 @@ func (l *sharedLog) ask(node, lo, hi uint64, maxBytes int64) (h replicaDigest) {
 var errGone = errors.New("the log was shortened meanwhile")
 
 // compare compares the replicas from an entry on, until a time.
-func (l *sharedLog) compare(from uint64, until time.Time) (c Comparison) {
+func (l *SharedLog) compare(from uint64, until time.Time) (c Comparison) {
 	const attempts = 5
 	for range attempts {
 		var err error
@@ -180,7 +181,7 @@ func (l *sharedLog) compare(from uint64, until time.Time) (c Comparison) {
 	return c
 }
 
-func (l *sharedLog) compareOnce(lo uint64, until time.Time) (c Comparison, err error) {
+func (l *SharedLog) compareOnce(lo uint64, until time.Time) (c Comparison, err error) {
 	c = Comparison{Log: l.name(), Replicas: []ComparedReplica{}}
 	s, err := l.x.logStatus(l.group)
 	if err != nil {
@@ -223,7 +224,7 @@ func (l *sharedLog) compareOnce(lo uint64, until time.Time) (c Comparison, err e
 
 // comparePiece compares what the leader, the first replica, has in its next few megabytes, and
 // gives where they end.
-func (l *sharedLog) comparePiece(c *Comparison, lo, hi uint64) (end uint64, err error) {
+func (l *SharedLog) comparePiece(c *Comparison, lo, hi uint64) (end uint64, err error) {
 	led := l.ask(c.Replicas[0].Node, lo, hi, comparePiece)
 	if err := led.err(c.Replicas[0].Node); err != nil {
 		return 0, err
@@ -261,7 +262,7 @@ func (h *replicaDigest) err(node uint64) error {
 }
 
 // difference finds the first entry that two nodes have otherwise, in a stretch where there is one.
-func (l *sharedLog) difference(a, b, lo, hi uint64) (uint64, error) {
+func (l *SharedLog) difference(a, b, lo, hi uint64) (uint64, error) {
 	for hi-lo > 1 {
 		middle := lo + (hi-lo)/2
 		x, y := l.ask(a, lo, middle, wholePiece), l.ask(b, lo, middle, wholePiece)

@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"context"
@@ -16,17 +16,17 @@ import (
 var ErrNoCluster = errors.New("queue: the node is in no cluster")
 
 // Nodes gives those of the cluster, by number; none without one. They must not be changed.
-func (d *Set) Nodes() []catalog.Node { return d.catalog.state().Nodes }
+func (d *Controller) Nodes() []catalog.Node { return d.catalog.state().Nodes }
 
 // AddNode brings a node into the cluster, or notes where it is now, and gives its number. A node is
 // known by its folder.
-func (d *Set) AddNode(ctx context.Context, n *catalog.Node) (uint64, error) {
+func (d *Controller) AddNode(ctx context.Context, n *catalog.Node) (uint64, error) {
 	number, _, err := d.addNode(ctx, n)
 	return number, err
 }
 
 // addNode gives the entry of the catalog that says so, too.
-func (d *Set) addNode(ctx context.Context, n *catalog.Node) (number, index uint64, err error) {
+func (d *Controller) addNode(ctx context.Context, n *catalog.Node) (number, index uint64, err error) {
 	if d.o.Peers == nil {
 		return 0, 0, ErrNoCluster
 	}
@@ -34,7 +34,7 @@ func (d *Set) addNode(ctx context.Context, n *catalog.Node) (number, index uint6
 }
 
 // explain says what is missing where the catalog has no leader; other errors stay as they are.
-func (d *Set) explain(err error) error {
+func (d *Controller) explain(err error) error {
 	if d.o.Peers == nil || !errors.Is(err, replog.ErrNotLeader) {
 		return err
 	}
@@ -55,7 +55,7 @@ const registerPause = 100 * time.Millisecond
 
 // register tells the cluster where this node is, and returns when its catalog is that of now. It
 // waits for a majority of the nodes.
-func (d *Set) register(ctx context.Context) error {
+func (d *Controller) register(ctx context.Context) error {
 	number, index, err := d.addNode(ctx, d.o.Self)
 	for ; err != nil; number, index, err = d.addNode(ctx, d.o.Self) {
 		select {
@@ -80,7 +80,7 @@ func (d *Set) register(ctx context.Context) error {
 }
 
 // catalogPlace is where the catalog is kept, as this node knows before it has read it.
-func (d *Set) catalogPlace() *catalog.Placement {
+func (d *Controller) catalogPlace() *catalog.Placement {
 	p := &catalog.Placement{Born: []uint64{1}}
 	if d.o.Self != nil && d.o.Self.Number != 1 {
 		p.Moved = []catalog.Replica{{ID: 1, Node: 1}, {ID: d.o.Self.Number, Node: d.o.Self.Number}}
@@ -90,7 +90,7 @@ func (d *Set) catalogPlace() *catalog.Placement {
 
 // followNodes tells those who want to know which nodes there are, and gives each a replica of the
 // catalog.
-func (d *Set) followNodes(s *catalog.Table) error {
+func (d *Controller) followNodes(s *catalog.Table) error {
 	if d.o.Peers == nil {
 		return nil
 	}
@@ -107,24 +107,11 @@ func (d *Set) followNodes(s *catalog.Table) error {
 	return d.catalog.log.Set(Replication{}, place)
 }
 
-// elsewhere tells whether another node leads.
-func (d *Set) elsewhere(l *replog.Leadership) bool {
-	return d.o.Peers != nil && l.Node != 0 && l.Node != d.o.Peers.node
-}
-
-// here tells whether this node leads, or is about to.
-func (d *Set) here(l *replog.Leadership) bool {
-	return d.o.Peers == nil || l.Node == d.o.Peers.node
-}
-
-// Shared tells whether there are other nodes.
-func (d *Set) Shared() bool { return d.o.Peers != nil && d.o.Logs.Nodes() > 1 }
-
 // NodeLoad is what a node does for partitions, as this one sees it.
 type NodeLoad struct{ Replicas, Leads int }
 
 // NodeLoads gives that of each node, by number.
-func (d *Set) NodeLoads() map[uint64]NodeLoad {
+func (d *Controller) NodeLoads() map[uint64]NodeLoad {
 	loads := map[uint64]NodeLoad{}
 	for _, r := range d.catalog.state().Queues {
 		for i := range r.Groups {
@@ -135,15 +122,11 @@ func (d *Set) NodeLoads() map[uint64]NodeLoad {
 			}
 		}
 	}
-	for _, q := range d.all() {
-		for _, p := range q.Partitions {
-			p.mu.Lock()
-			node := p.mu.leads.Node
-			p.mu.Unlock()
-			l := loads[node]
-			l.Leads++
-			loads[node] = l
-		}
+	for _, p := range d.partitions() {
+		node := p.Leader()
+		l := loads[node]
+		l.Leads++
+		loads[node] = l
 	}
 	return loads
 }
@@ -154,25 +137,25 @@ var ErrPartial = errors.New("queue: the node does not keep everything")
 // Complete returns when this node has on its disk all that was acknowledged before the call,
 // whichever nodes lead, of what it keeps a copy of. Error: ErrPartial where there are logs of which
 // it does not, so many; that of ctx where one has no leader.
-func (d *Set) Complete(ctx context.Context) (lacks int, err error) {
+func (d *Controller) Complete(ctx context.Context) (lacks int, err error) {
 	if d.o.Peers == nil {
 		return 0, nil
 	}
 	logs := d.o.Peers.all()
 	var missing []string
-	var replicas []*replog.Group
+	var here []*replog.Group
 	for _, l := range logs {
 		if local := l.replica(); local != nil {
-			replicas = append(replicas, local)
+			here = append(here, local)
 		} else {
 			missing = append(missing, l.name())
 		}
 	}
 	errs := make(chan error, len(logs))
-	for _, local := range replicas {
+	for _, local := range here {
 		go func() { errs <- local.Whole(ctx) }() // ends with ctx
 	}
-	for range replicas {
+	for range here {
 		if err := <-errs; err != nil {
 			return 0, fmt.Errorf("queue: not everything has a leader that could say what there is: %w", err)
 		}
@@ -191,14 +174,14 @@ const leavePause = 200 * time.Millisecond
 // there are any; with a successor that is not 0, on that one before others. It may be dead. The
 // error is ErrNoNode, ErrLastNode or, when ctx ends, what still needs it; then it goes on, and
 // another call waits for the rest.
-func (d *Set) RemoveNode(ctx context.Context, number, successor uint64) error {
-	if err := d.change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Successor: successor}}); err != nil {
+func (d *Controller) RemoveNode(ctx context.Context, number, successor uint64) error {
+	if err := d.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Successor: successor}}); err != nil {
 		return err
 	}
 	for {
 		left := d.needs(number)
 		if left == "" {
-			return d.change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Done: true}})
+			return d.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Done: true}})
 		}
 		select {
 		case <-ctx.Done():
@@ -212,15 +195,14 @@ func (d *Set) RemoveNode(ctx context.Context, number, successor uint64) error {
 var ErrNeeded = errors.New("queue: the node is still needed")
 
 // needs says what still has a replica on a node.
-func (d *Set) needs(node uint64) string {
+func (d *Controller) needs(node uint64) string {
 	has := func(r ReplicaStatus) bool { return r.Node == node }
-	for _, q := range d.all() {
-		for _, p := range q.Partitions {
-			if s := p.Status(); s.Leader == 0 {
-				return fmt.Sprintf("partition %d of queue %s has no leader", p.Number, q.Name)
-			} else if slices.ContainsFunc(s.Replicas, has) {
-				return fmt.Sprintf("partition %d of queue %s has not moved", p.Number, q.Name)
-			}
+	for _, p := range d.partitions() {
+		queue, number := p.Name()
+		if s := p.LogStatus(); s.Leader == 0 {
+			return fmt.Sprintf("partition %d of queue %s has no leader", number, queue)
+		} else if slices.ContainsFunc(s.Replicas, has) {
+			return fmt.Sprintf("partition %d of queue %s has not moved", number, queue)
 		}
 	}
 	for i := range uint64(len(d.o.Sessions)) {
@@ -230,7 +212,7 @@ func (d *Set) needs(node uint64) string {
 			return fmt.Sprintf("shard %d of sessions has not moved", i)
 		}
 	}
-	for _, r := range d.catalog.log.(*sharedLog).replica().Status().Replicas {
+	for _, r := range d.catalog.log.(*SharedLog).replica().Status().Replicas {
 		if r.Node == node {
 			return "it keeps the catalog of queues"
 		}

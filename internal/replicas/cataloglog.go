@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"errors"
@@ -140,8 +140,8 @@ func (c *catalogLog) Lead(l replog.Leadership) {
 	c.signal()
 }
 
-// First implements member.
+// First implements replicatedMachine.
 func (c *catalogLog) First() []byte { return nil }
 
-// Admit implements member.
+// Admit implements replicatedMachine.
 func (c *catalogLog) Admit([]byte, bool) error { return nil }

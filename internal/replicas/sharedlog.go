@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"errors"
@@ -12,10 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
-// sharedLog is a log that another node may lead, and of which this one may have no replica. What is
+// SharedLog is a log that another node may lead, and of which this one may have no replica. What is
 // proposed goes to the leader, and waits while there is none, in the order in which it came. To a
 // new leader it goes when what the one before was given has its outcome: that one may pass it on.
-type sharedLog struct {
+type SharedLog struct {
 	x       *Peers
 	host    *replog.Host
 	group   uint64
@@ -47,15 +47,6 @@ type sharedLog struct {
 	bytes  int        // of both
 }
 
-// replicatedMachine is a state machine whose log may be led by another node.
-type replicatedMachine interface {
-	replog.StateMachine
-	// First gives the command that must come before all others, as long as it has not; else nil.
-	First() []byte
-	// Admit tells the leader what speaks against a command from another node.
-	Admit(command []byte, essential bool) error
-}
-
 // proposal is a command for a log.
 type proposal struct {
 	data      []byte
@@ -85,13 +76,13 @@ const (
 // errElsewhere: the proposal has to go to another node, or to wait.
 var errElsewhere = errors.New("queue: another node leads")
 
-// Propose implements Log.
-func (l *sharedLog) Propose(data []byte, essential bool, to replog.Proposer) error {
+// Propose implements ReplicatedLog.
+func (l *SharedLog) Propose(data []byte, essential bool, to replog.Proposer) error {
 	return l.take(&l.waits, &proposal{data: data, essential: essential, to: to})
 }
 
 // take gives a proposal to the leader, or puts it into a line.
-func (l *sharedLog) take(line *[]proposal, p *proposal) error {
+func (l *SharedLog) take(line *[]proposal, p *proposal) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(*line) == 0 {
@@ -110,7 +101,7 @@ func (l *sharedLog) take(line *[]proposal, p *proposal) error {
 }
 
 // send gives a proposal to the leader. errElsewhere: there is none now. The caller holds mu.
-func (l *sharedLog) send(p *proposal) error {
+func (l *SharedLog) send(p *proposal) error {
 	switch {
 	case l.held, l.leader == 0, l.asked > 0 && l.askedAt != l.leader && !p.fromRemote():
 	case l.leader == l.x.node:
@@ -130,7 +121,7 @@ func (l *sharedLog) send(p *proposal) error {
 }
 
 // answered says that a proposal of this node, which another one had, has its outcome.
-func (l *sharedLog) answered() {
+func (l *SharedLog) answered() {
 	l.mu.Lock()
 	l.asked--
 	next := l.asked == 0 && len(l.waits) > 0
@@ -141,7 +132,7 @@ func (l *sharedLog) answered() {
 }
 
 // sendHere proposes on this node, which leads. The caller holds mu.
-func (l *sharedLog) sendHere(p *proposal) error {
+func (l *SharedLog) sendHere(p *proposal) error {
 	if l.owes {
 		if first := l.machine.First(); first != nil {
 			if err := l.local.Propose(replog.Proposal{Data: first, Essential: true}); err != nil {
@@ -154,7 +145,7 @@ func (l *sharedLog) sendHere(p *proposal) error {
 }
 
 // receive takes a proposal from another node, which believes that this one leads.
-func (l *sharedLog) receive(node uint64, p *proposal) error {
+func (l *SharedLog) receive(node uint64, p *proposal) error {
 	if err := l.machine.Admit(p.data, p.essential); err != nil {
 		return err
 	}
@@ -165,7 +156,7 @@ func (l *sharedLog) receive(node uint64, p *proposal) error {
 }
 
 // arm has flush called soon. The caller holds mu.
-func (l *sharedLog) arm() {
+func (l *SharedLog) arm() {
 	if l.armed {
 		return
 	}
@@ -183,7 +174,7 @@ func (l *sharedLog) arm() {
 }
 
 // flush tries what waits again, and refuses what has waited for too long.
-func (l *sharedLog) flush() {
+func (l *SharedLog) flush() {
 	l.mu.Lock()
 	refused := append(l.drain(&l.passed), l.drain(&l.waits)...)
 	if seeks := l.local == nil && l.leader == 0; seeks || len(l.waits)+len(l.passed) > 0 {
@@ -208,7 +199,7 @@ type refusal struct {
 
 // drain sends what stands in a line, as far as that can be done, and gives what is refused. The
 // caller holds mu.
-func (l *sharedLog) drain(line *[]proposal) (refused []refusal) {
+func (l *SharedLog) drain(line *[]proposal) (refused []refusal) {
 	for len(*line) > 0 {
 		p := (*line)[0]
 		err := l.send(&p)
@@ -229,7 +220,7 @@ func (l *sharedLog) drain(line *[]proposal) (refused []refusal) {
 }
 
 // led notes who leads, as the replica on this node sees it.
-func (l *sharedLog) led(by replog.Leadership) {
+func (l *SharedLog) led(by replog.Leadership) {
 	l.mu.Lock()
 	led := l.leader == l.x.node
 	l.leader, l.term, l.owes = by.Node, by.Term, by.Mine
@@ -251,7 +242,7 @@ func (l *sharedLog) led(by replog.Leadership) {
 
 // told notes who leads, as another node sees it. One that leads again has forgotten its consumers
 // on other nodes. News of several nodes come in any order: the latest term counts.
-func (l *sharedLog) told(by replog.Leadership) {
+func (l *SharedLog) told(by replog.Leadership) {
 	if by.Node == l.x.node { // it did, before it gave up its replica
 		by.Node = 0
 	}
@@ -270,7 +261,7 @@ func (l *sharedLog) told(by replog.Leadership) {
 }
 
 // lost says that there is no link to a node any more.
-func (l *sharedLog) lost(node uint64) {
+func (l *SharedLog) lost(node uint64) {
 	l.mu.Lock()
 	leads := l.leader == node
 	l.mu.Unlock()
@@ -280,20 +271,20 @@ func (l *sharedLog) lost(node uint64) {
 }
 
 // leads gives who does, as this node knows.
-func (l *sharedLog) leads() replog.Leadership {
+func (l *SharedLog) leads() replog.Leadership {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return replog.Leadership{Node: l.leader, Term: l.term}
 }
 
-func (l *sharedLog) leaderNode() uint64 {
+func (l *SharedLog) leaderNode() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.leader
 }
 
-// Read implements Log.
-func (l *sharedLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry, error) {
+// Read implements ReplicatedLog.
+func (l *SharedLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry, error) {
 	local := l.replica()
 	if local == nil {
 		return nil, fmt.Errorf("queue: group %d has no replica on this node", l.group)

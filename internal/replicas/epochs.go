@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"cmp"
@@ -84,7 +84,7 @@ const (
 
 // epochs follows those of all nodes. It belongs to one goroutine.
 type epochs struct {
-	d       *Set
+	d       *Controller
 	self    uint64
 	process uint64
 	version uint64 // of the document that all is from
@@ -102,9 +102,9 @@ type epochs struct {
 	stops uint64
 }
 
-// live begins an epoch of this node, and returns when all agree on that.
-func (d *Set) live(ctx context.Context) error {
-	if d.o.Peers == nil || d.o.Successor == nil {
+// beginEpoch begins an epoch of this node, and returns when all agree on that.
+func (d *Controller) beginEpoch(ctx context.Context) error {
+	if d.o.Successor == nil {
 		return nil
 	}
 	e := &epochs{
@@ -145,7 +145,7 @@ func (e *epochs) run() {
 			return
 		case <-changed:
 		case <-tick.C:
-			e.d.o.Peers.tellHeard(e.d.catalog.log.(*sharedLog).leaderNode())
+			e.d.o.Peers.tellHeard(e.d.catalog.log.(*SharedLog).leaderNode())
 		}
 	}
 }
@@ -215,7 +215,7 @@ func (e *epochs) hear() {
 }
 
 // Lives tells whether a node does, as far as the nodes have agreed on it: see Epoch.
-func (d *Set) Lives(node uint64) bool {
+func (d *Controller) Lives(node uint64) bool {
 	doc := d.Document(epochsDocument)
 	return epochsIn(&doc)[node].Up
 }

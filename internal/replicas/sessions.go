@@ -1,25 +1,21 @@
-package queues
+package replicas
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
-// SessionShard is the state machine of one of them. It is led where its sessions are served, and
+// SessionShard is the state machine of a shard of sessions. It is led where they are served, and
 // takes no commands from other nodes.
 type SessionShard interface {
 	replog.DurableMachine
-	// Yield ends what the shard does on this node, as another one is to lead it, and returns when
-	// that is done. Resume undoes it if that failed.
-	Yield()
-	Resume()
+	preparer
 }
 
 // followSessions opens the logs of sessions, and has their replicas where the catalog says.
-func (d *Set) followSessions(s *catalog.Table) error {
+func (d *Controller) followSessions(s *catalog.Table) error {
 	r := s.Sessions
 	if d.o.Sessions == nil || r == nil || r == d.sessions.record {
 		return nil
@@ -42,22 +38,16 @@ func (d *Set) followSessions(s *catalog.Table) error {
 // sessionMachine is a SessionShard as a member of a cluster.
 type sessionMachine struct{ SessionShard }
 
-// First implements member.
+// First implements replicatedMachine.
 func (sessionMachine) First() []byte { return nil }
 
-// Admit implements member.
+// Admit implements replicatedMachine.
 func (sessionMachine) Admit([]byte, bool) error { return replog.ErrNotLeader }
-
-// yield implements yielding. The shard bounds the time itself.
-func (m sessionMachine) yield(time.Duration) { m.Yield() }
-
-// resume implements yielding.
-func (m sessionMachine) resume() { m.Resume() }
 
 // leaderAwareStored is a leaderAwareMachine that has its state on disk.
 type leaderAwareStored struct {
 	sessionMachine
-	log *sharedLog
+	log *SharedLog
 }
 
 // Lead implements replog.StateMachine.

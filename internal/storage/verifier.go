@@ -1,4 +1,4 @@
-package queues
+package storage
 
 import (
 	"errors"
@@ -7,17 +7,17 @@ import (
 	"github.com/millrace-mq/millrace/internal/partition"
 )
 
-// Verifier is the state machine of a group, to check what its log has: it is restored and takes
+// verifier is the state machine of a group, to check what its log has: it is restored and takes
 // commands as at a start.
-type Verifier struct {
+type verifier struct {
 	Restore func(index uint64, data []byte) error
 	// Apply gives an error for a command that this program does not know. One that was refused is
 	// none.
 	Apply func(index uint64, n int, data []byte) error
 }
 
-// VerifierOf gives a new one. known is false if the group is none of the Set's.
-func VerifierOf(group uint64) (t Verifier, known bool) {
+// verifierOf gives a new one. known is false if the group is that of a shard of sessions.
+func verifierOf(group uint64) (t verifier, known bool) {
 	switch {
 	case group == catalog.Group:
 		c := catalog.Empty()
@@ -28,7 +28,7 @@ func VerifierOf(group uint64) (t Verifier, known bool) {
 			}
 			return err
 		}
-		return Verifier{restore, func(_ uint64, _ int, data []byte) error {
+		return verifier{restore, func(_ uint64, _ int, data []byte) error {
 			if _, err := c.Apply(data); errors.Is(err, catalog.ErrCommand) {
 				return err
 			}
@@ -36,7 +36,7 @@ func VerifierOf(group uint64) (t Verifier, known bool) {
 		}}, true
 	case group >= catalog.FirstGroup:
 		m := partition.New()
-		return Verifier{m.Restore, func(index uint64, n int, data []byte) error {
+		return verifier{m.Restore, func(index uint64, n int, data []byte) error {
 			if r := m.Apply(index, n, data); errors.Is(r.Err, partition.ErrUnknown) {
 				return r.Err
 			}

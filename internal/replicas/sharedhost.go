@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"cmp"
@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
-// OnCluster gives logs whose replicas are on several nodes, and which can be used on all. Run sees
-// to it that the replicas are where they are to be.
+// OnCluster gives logs whose replicas are on several nodes, and which can be used on all.
+// arrangeAll sees to it that the replicas are where they are to be.
 func OnCluster(h *replog.Host, x *Peers) ReplicatedLogs { return &sharedLogs{hostLogs{h, x.node}, x} }
 
 type sharedLogs struct {
@@ -19,16 +19,16 @@ type sharedLogs struct {
 	x *Peers
 }
 
-// Open implements Logs.
+// Open implements ReplicatedLogs.
 func (s *sharedLogs) Open(group uint64, m replog.StateMachine, r Replication, at *catalog.Placement) (ReplicatedLog, error) {
-	l := &sharedLog{x: s.x, host: s.host, group: group, machine: m.(replicatedMachine), most: s.host.MaxCommand(), place: at}
+	l := &SharedLog{x: s.x, host: s.host, group: group, machine: m.(replicatedMachine), most: s.host.MaxCommand(), place: at}
 	s.x.mu.Lock()
 	s.x.mu.logs[group] = l
 	s.x.mu.Unlock()
 	return l, l.Set(r, at)
 }
 
-// Begin implements Logs.
+// Begin implements ReplicatedLogs.
 func (s *sharedLogs) Begin(groups ...uint64) error {
 	err := s.host.Begin(groups...)
 	for _, l := range s.x.all() {
@@ -41,10 +41,10 @@ func (s *sharedLogs) Begin(groups ...uint64) error {
 	return err
 }
 
-// Nodes implements Logs.
+// Nodes implements ReplicatedLogs.
 func (s *sharedLogs) Nodes() int { return len(*s.x.nodes.Load()) }
 
-// Remove implements Logs.
+// Remove implements ReplicatedLogs.
 func (s *sharedLogs) Remove(group uint64) error {
 	s.x.mu.Lock()
 	delete(s.x.mu.logs, group)
@@ -58,7 +58,7 @@ func (s *sharedLogs) Remove(group uint64) error {
 // leaderAwareMachine is a machine whose log hears too who leads.
 type leaderAwareMachine struct {
 	replicatedMachine
-	log *sharedLog
+	log *SharedLog
 }
 
 // Lead implements replog.StateMachine.
@@ -67,9 +67,9 @@ func (m leaderAwareMachine) Lead(l replog.Leadership) {
 	m.log.led(l)
 }
 
-// Set implements Log. A replica that is to be here, and is not, is made; it gets what the others
-// have from them.
-func (l *sharedLog) Set(r Replication, at *catalog.Placement) error {
+// Set implements ReplicatedLog. A replica that is to be here, and is not, is made; it gets what the
+// others have from them.
+func (l *SharedLog) Set(r Replication, at *catalog.Placement) error {
 	l.setting.Lock()
 	defer l.setting.Unlock()
 	l.mu.Lock()
@@ -96,7 +96,7 @@ func (r *Replication) settings() replog.Settings {
 
 // join opens the replica that is to be here, or the one that was and may still count. The caller
 // holds setting.
-func (l *sharedLog) join() error {
+func (l *SharedLog) join() error {
 	l.mu.Lock()
 	at, how := l.place, l.how
 	l.mu.Unlock()
@@ -135,7 +135,7 @@ func (l *sharedLog) join() error {
 }
 
 // remove gives up the replica of this node, which uses the log through others from now on.
-func (l *sharedLog) remove() error {
+func (l *SharedLog) remove() error {
 	l.mu.Lock()
 	l.local, l.leader, l.term = nil, 0, 0
 	l.arm()
@@ -146,24 +146,24 @@ func (l *sharedLog) remove() error {
 	return l.machine.Restore(0, nil) // nobody keeps it up to date
 }
 
-func (l *sharedLog) replica() *replog.Group {
+func (l *SharedLog) replica() *replog.Group {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.local
 }
 
-func (x *Peers) all() []*sharedLog {
+func (x *Peers) all() []*SharedLog {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	list := make([]*sharedLog, 0, len(x.mu.logs))
+	list := make([]*SharedLog, 0, len(x.mu.logs))
 	for _, l := range x.mu.logs {
 		list = append(list, l)
 	}
 	return list
 }
 
-// arrangeSoon has Run look after the replicas of a log.
-func (x *Peers) arrangeSoon(l *sharedLog) {
+// arrangeSoon has arrangeAll look after the replicas of a log.
+func (x *Peers) arrangeSoon(l *SharedLog) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.mu.arrange[l] = true
@@ -181,11 +181,11 @@ const (
 	arrangeTime = 500 * time.Millisecond
 )
 
-// Run sees to it that the logs which this node leads have the replicas and the leader that they are
-// to have, until stop is closed: one log after the other, but for those that take long.
-func (x *Peers) Run(stop <-chan struct{}) { x.run(stop, (*sharedLog).arrange) }
+// arrangeAll sees to it that the logs which this node leads have the replicas and the leader that
+// they are to have, until stop is closed: one log after the other, but for those that take long.
+func (x *Peers) arrangeAll(stop <-chan struct{}) { x.run(stop, (*SharedLog).arrange) }
 
-func (x *Peers) run(stop <-chan struct{}, arrange func(*sharedLog) (done bool)) {
+func (x *Peers) run(stop <-chan struct{}, arrange func(*SharedLog) (done bool)) {
 	for {
 		select {
 		case <-stop:
@@ -194,11 +194,11 @@ func (x *Peers) run(stop <-chan struct{}, arrange func(*sharedLog) (done bool)) 
 		}
 		x.mu.Lock()
 		work := slices.Collect(maps.Keys(x.mu.arrange))
-		x.mu.arrange = map[*sharedLog]bool{}
+		x.mu.arrange = map[*SharedLog]bool{}
 		x.mu.Unlock()
 		// The catalog comes first: without it nothing can be arranged when its only replica is
 		// lost.
-		slices.SortFunc(work, func(a, b *sharedLog) int { return cmp.Compare(min(a.group, 1), min(b.group, 1)) })
+		slices.SortFunc(work, func(a, b *SharedLog) int { return cmp.Compare(min(a.group, 1), min(b.group, 1)) })
 		for _, l := range work {
 			if l.arranging.Swap(true) { // since the last time
 				x.arrangeSoon(l)
@@ -229,7 +229,7 @@ func (x *Peers) run(stop <-chan struct{}, arrange func(*sharedLog) (done bool)) 
 
 // arrange does the next step towards the replicas and the leader that the log is to have. It gives
 // true when there is none.
-func (l *sharedLog) arrange() (done bool) {
+func (l *SharedLog) arrange() (done bool) {
 	l.mu.Lock()
 	local, want := l.local, l.place.Replicas()
 	leads := l.leader == l.x.node
@@ -240,7 +240,7 @@ func (l *sharedLog) arrange() (done bool) {
 	have := local.Status().Replicas
 	changes, done := nextChange(have, want, l.x.node)
 	if len(changes) > 0 {
-		answers := make(outcomeChannel, 1)
+		answers := make(OutcomeChannel, 1)
 		if err := local.ChangeMembers(changes, answers); err == nil && <-answers == nil {
 			for _, c := range changes {
 				if c.Remove {
@@ -268,7 +268,7 @@ func (l *sharedLog) arrange() (done bool) {
 const caughtUp = 1000
 
 // placed gives the replica that the catalog has on this node.
-func (l *sharedLog) placed() (r catalog.Replica, ok bool) {
+func (l *SharedLog) placed() (r catalog.Replica, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.place.On(l.x.node)

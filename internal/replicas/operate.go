@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"context"
@@ -16,43 +16,42 @@ import (
 // Transfer has a node lead a partition, until leaderships are evened out: by Rebalance, and when
 // nodes come or go for good. Errors: ErrNotFound, ErrNoPartition, ErrNoReplica, ErrDrained,
 // ErrNoCluster.
-func (d *Set) Transfer(ctx context.Context, queue string, partition int, node uint64) error {
+func (d *Controller) Transfer(ctx context.Context, queue string, partition int, node uint64) error {
 	return d.operate(ctx, &catalog.Change{Transfer: &catalog.Transfer{Queue: queue, Partition: partition, Node: node}})
 }
 
 // TransferAll has others lead what a node leads, likewise: another node as far as it has replicas,
 // or with 0 all in turn. Errors: ErrNoNode, ErrDrained, ErrNoCluster.
-func (d *Set) TransferAll(ctx context.Context, from, to uint64) error {
+func (d *Controller) TransferAll(ctx context.Context, from, to uint64) error {
 	return d.operate(ctx, &catalog.Change{Transfer: &catalog.Transfer{From: from, Node: to}})
 }
 
 // Drain has a node lead nothing, and get replicas only where there are too few other nodes, until
 // Undrain. Errors: ErrNoNode, ErrNoCluster.
-func (d *Set) Drain(ctx context.Context, node uint64) error {
+func (d *Controller) Drain(ctx context.Context, node uint64) error {
 	return d.operate(ctx, &catalog.Change{Drain: &catalog.DrainNode{Node: node}})
 }
 
 // Undrain ends Drain. Errors: likewise.
-func (d *Set) Undrain(ctx context.Context, node uint64) error {
+func (d *Controller) Undrain(ctx context.Context, node uint64) error {
 	return d.operate(ctx, &catalog.Change{Drain: &catalog.DrainNode{Node: node, End: true}})
 }
 
 // Rebalance spreads replicas and leaderships evenly over the nodes. Error: ErrNoCluster.
-func (d *Set) Rebalance(ctx context.Context) error {
+func (d *Controller) Rebalance(ctx context.Context) error {
 	return d.operate(ctx, &catalog.Change{Rebalance: &catalog.Rebalance{}})
 }
 
-func (d *Set) operate(ctx context.Context, c *catalog.Change) error {
+func (d *Controller) operate(ctx context.Context, change *catalog.Change) error {
 	if d.o.Peers == nil {
 		return ErrNoCluster
 	}
-	return d.change(ctx, c)
+	return d.Change(ctx, change)
 }
 
 // Drained gives the nodes that are.
-func (d *Set) Drained() []uint64 {
-	drained := d.catalog.state().Drained
-	return drained
+func (d *Controller) Drained() []uint64 {
+	return d.catalog.state().Drained
 }
 
 // PendingMoves is how much is left to be done until everything is where it is to be. What needs a
@@ -68,12 +67,12 @@ const asking = 32
 // Moves asks the leader of each partition, of each log of sessions, and of the catalog. What does
 // not answer within seconds counts as left to do. The error is a replog.ErrNotLeader when a
 // majority of the nodes is missing: then nothing can be moved.
-func (d *Set) Moves() (m PendingMoves, err error) {
+func (d *Controller) Moves() (m PendingMoves, err error) {
 	if d.o.Peers == nil {
 		return m, nil
 	}
 	limit := time.Now().Add(queryTime)
-	for table := d.catalog.log.(*sharedLog); table.leaderNode() == 0; time.Sleep(leaderPause) {
+	for table := d.catalog.log.(*SharedLog); table.leaderNode() == 0; time.Sleep(leaderPause) {
 		if time.Now().After(limit) {
 			return m, d.explain(replog.ErrNotLeader)
 		}
@@ -81,10 +80,10 @@ func (d *Set) Moves() (m PendingMoves, err error) {
 	var mu sync.Mutex
 	var running sync.WaitGroup
 	room := make(chan struct{}, asking)
-	ask := func(l *sharedLog, status func() PartitionStatus) {
+	ask := func(l *SharedLog, status func() LogStatus) {
 		room <- struct{}{}
 		running.Go(func() {
-			var s PartitionStatus
+			var s LogStatus
 			if time.Now().Before(limit) {
 				s = status()
 			}
@@ -96,10 +95,8 @@ func (d *Set) Moves() (m PendingMoves, err error) {
 			<-room
 		})
 	}
-	for _, q := range d.all() {
-		for _, p := range q.Partitions {
-			ask(p.log.(*sharedLog), p.Status)
-		}
+	for _, p := range d.partitions() {
+		ask(p.Log().(*SharedLog), p.LogStatus)
 	}
 	others := []uint64{catalog.Group}
 	for i := range uint64(len(d.o.Sessions)) {
@@ -107,7 +104,7 @@ func (d *Set) Moves() (m PendingMoves, err error) {
 	}
 	for _, group := range others {
 		if l := d.o.Peers.log(group); l != nil {
-			ask(l, func() PartitionStatus {
+			ask(l, func() LogStatus {
 				s, _ := d.o.Peers.logStatus(l.group) // without an answer everything is left to do
 				return s
 			})
@@ -118,7 +115,7 @@ func (d *Set) Moves() (m PendingMoves, err error) {
 }
 
 // left compares where a log is with where it is to be.
-func (x *Peers) left(l *sharedLog, s *PartitionStatus) (lead, replicas int) {
+func (x *Peers) left(l *SharedLog, s *LogStatus) (lead, replicas int) {
 	up := func(node uint64) bool {
 		_, linked := x.linkedSince(node)
 		return linked || node == x.node
@@ -147,7 +144,7 @@ const (
 
 // Leave hands over what this node leads, as far as others have it all, since the node is about to
 // stop. It takes some seconds at most.
-func (d *Set) Leave() {
+func (d *Controller) Leave() {
 	x := d.o.Peers
 	if x == nil {
 		return
@@ -159,7 +156,7 @@ func (d *Set) Leave() {
 		case <-time.After(leaveTime):
 		}
 	}
-	for _, n := range *x.nodes.Load() {
+	for _, n := range x.Nodes() {
 		if n.Number != x.node {
 			x.post(n.Number, []byte{msgBye})
 		}
@@ -184,7 +181,7 @@ func (d *Set) Leave() {
 
 // nearest gives the replica on another node that lacks least, of those that are to stay; 0: there
 // is none that is in sync.
-func (l *sharedLog) nearest() uint64 {
+func (l *SharedLog) nearest() uint64 {
 	local := l.replica()
 	if local == nil {
 		return 0

@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"encoding/binary"
@@ -16,7 +16,7 @@ var known = [...]error{
 	nil, // another one, of which the text is left
 	replog.ErrUnknown, replog.ErrNotLeader, replog.ErrBusy, replog.ErrFull, replog.ErrTooFewInSync, replog.ErrTooLarge, replog.ErrStopped,
 	partition.ErrFull, partition.ErrFilter, partition.ErrNoGroup, partition.ErrTooManyGroups, partition.ErrMalformed, partition.ErrUnknown, partition.ErrTooLarge,
-	catalog.ErrExists, catalog.ErrNotFound, catalog.ErrPartitions, catalog.ErrTooMany, catalog.ErrName, catalog.ErrReplicas, catalog.ErrCommand, ErrGroupInUse, catalog.ErrNoNode, catalog.ErrLastNode, catalog.ErrTooManyMade,
+	catalog.ErrExists, catalog.ErrNotFound, catalog.ErrPartitions, catalog.ErrTooMany, catalog.ErrName, catalog.ErrReplicas, catalog.ErrCommand, partition.ErrGroupInUse, catalog.ErrNoNode, catalog.ErrLastNode, catalog.ErrTooManyMade,
 	catalog.ErrOutdated,
 }
 
@@ -127,5 +127,5 @@ func (r *messageReader) outcome() (o replog.Outcome) {
 	return o
 }
 
-// messageReader takes a letter apart.
+// messageReader takes a message apart.
 type messageReader struct{ wire.Decoder }

@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"fmt"
@@ -16,7 +16,7 @@ type hostLogs struct {
 	node uint64
 }
 
-// Open implements Logs.
+// Open implements ReplicatedLogs.
 func (l *hostLogs) Open(group uint64, m replog.StateMachine, r Replication, _ *catalog.Placement) (ReplicatedLog, error) {
 	g, err := l.host.Open(replog.GroupConfig{
 		ID: group, Replica: 1, Machine: m, Members: []replog.Member{{Replica: 1, Node: l.node}},
@@ -28,29 +28,29 @@ func (l *hostLogs) Open(group uint64, m replog.StateMachine, r Replication, _ *c
 	return hostLog{g}, nil
 }
 
-// Begin implements Logs.
+// Begin implements ReplicatedLogs.
 func (l *hostLogs) Begin(groups ...uint64) error { return l.host.Begin(groups...) }
 
-// Remove implements Logs.
+// Remove implements ReplicatedLogs.
 func (l *hostLogs) Remove(group uint64) error { return l.host.Remove(group) }
 
-// Kept implements Logs.
+// Kept implements ReplicatedLogs.
 func (l *hostLogs) Kept() []uint64 { return l.host.Kept() }
 
-// MaxCommand implements Logs.
+// MaxCommand implements ReplicatedLogs.
 func (l *hostLogs) MaxCommand() int { return l.host.MaxCommand() }
 
-// Nodes implements Logs.
+// Nodes implements ReplicatedLogs.
 func (l *hostLogs) Nodes() int { return 1 }
 
 type hostLog struct{ g *replog.Group }
 
-// Propose implements Log.
+// Propose implements ReplicatedLog.
 func (l hostLog) Propose(data []byte, essential bool, to replog.Proposer) error {
 	return l.g.Propose(replog.Proposal{Data: data, Proposer: to, Essential: essential})
 }
 
-// Read implements Log.
+// Read implements ReplicatedLog.
 func (l hostLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry, error) {
 	// What the machine was given just now counts as applied a moment later.
 	for pause := 20 * time.Microsecond; l.g.Applied() < lo && pause < time.Second; pause *= 2 {
@@ -67,7 +67,7 @@ func (l hostLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry
 	return nil, fmt.Errorf("queue: group %d has no entry %d", l.g.ID(), lo)
 }
 
-// Set implements Log.
+// Set implements ReplicatedLog.
 func (l hostLog) Set(r Replication, _ *catalog.Placement) error {
 	l.g.SetSettings(replog.Settings{Mode: r.Mode, MinInSync: r.MinInSync})
 	return nil

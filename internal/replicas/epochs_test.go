@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"testing"
@@ -9,7 +9,7 @@ import (
 func TestNodeIsHeardOfByOthers(t *testing.T) {
 	const leader, between, far = 1, 2, 3
 	here := NewPeers(leader, nil, nil)
-	there := NewPeers(between, func(_ uint64, letter []byte) bool { here.Message(between, letter); return true }, nil)
+	there := NewPeers(between, func(_ uint64, message []byte) bool { here.Message(between, message); return true }, nil)
 	later := func() time.Time { return time.Now().Add(time.Hour) }
 	silent := func(what string, want bool) {
 		t.Helper()

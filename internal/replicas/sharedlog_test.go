@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"slices"
@@ -21,15 +21,15 @@ func (m *listener) Lead(l replog.Leadership) { m.heard = append(m.heard, l) }
 func TestLeaderComesBack(t *testing.T) {
 	far := &listener{}
 	there := NewPeers(2, func(uint64, []byte) bool { return true }, nil)
-	there.mu.logs[9] = &sharedLog{x: there, group: 9, machine: far, place: &catalog.Placement{}}
-	here := NewPeers(1, func(node uint64, letter []byte) bool {
+	there.mu.logs[9] = &SharedLog{x: there, group: 9, machine: far, place: &catalog.Placement{}}
+	here := NewPeers(1, func(node uint64, message []byte) bool {
 		if node == 2 {
-			there.Message(1, letter)
+			there.Message(1, message)
 		}
 		return true
 	}, nil)
 	here.nodes.Store(&[]catalog.Node{{Number: 1}, {Number: 2}})
-	l := &sharedLog{x: here, group: 9, machine: &listener{}, place: &catalog.Placement{}}
+	l := &SharedLog{x: here, group: 9, machine: &listener{}, place: &catalog.Placement{}}
 	for _, by := range []replog.Leadership{{Node: 1, Term: 5, Mine: true}, {Term: 6}, {Node: 1, Term: 7}, {Node: 1, Term: 7, Mine: true}} {
 		l.led(by)
 	}
@@ -41,14 +41,14 @@ func TestLeaderComesBack(t *testing.T) {
 // Of two elections a node without a replica may hear in any order. It goes to the leader of the
 // later one.
 func TestLaterLeaderIsKnown(t *testing.T) {
-	letters := make(chan []byte, 1)
-	from := NewPeers(1, func(_ uint64, letter []byte) bool { letters <- letter; return true }, nil)
+	messages := make(chan []byte, 1)
+	from := NewPeers(1, func(_ uint64, message []byte) bool { messages <- message; return true }, nil)
 	to := NewPeers(9, nil, nil)
-	l := &sharedLog{x: to, group: 5, machine: &listener{}}
+	l := &SharedLog{x: to, group: 5, machine: &listener{}}
 	to.mu.logs[l.group] = l
 	for _, news := range []struct{ leader, term, want uint64 }{{2, 3, 2}, {3, 5, 3}, {4, 4, 3}, {0, 4, 3}, {4, 6, 4}} {
 		from.tellLeader(9, l.group, replog.Leadership{Node: news.leader, Term: news.term})
-		to.Message(1, <-letters)
+		to.Message(1, <-messages)
 		if got := l.leaderNode(); got != news.want {
 			t.Errorf("after node %d in term %d, node %d counts as the leader", news.leader, news.term, got)
 		}
@@ -60,14 +60,14 @@ func TestArrangeGoesOn(t *testing.T) {
 	x := NewPeers(1, nil, nil)
 	stop, stopped := make(chan struct{}), make(chan struct{})
 	// the first one is looked at first
-	stuck, free := &sharedLog{group: catalog.Group}, &sharedLog{group: catalog.FirstGroup}
-	steps, letGo := make(chan *sharedLog), make(chan struct{})
+	stuck, free := &SharedLog{group: catalog.Group}, &SharedLog{group: catalog.FirstGroup}
+	steps, letGo := make(chan *SharedLog), make(chan struct{})
 	x.arrangeSoon(stuck)
 	x.arrangeSoon(free)
 	tries := 0
 	go func() { // ends with stop
 		defer close(stopped)
-		x.run(stop, func(l *sharedLog) bool {
+		x.run(stop, func(l *SharedLog) bool {
 			steps <- l
 			if l == stuck {
 				if tries++; tries == 1 {
@@ -78,7 +78,7 @@ func TestArrangeGoesOn(t *testing.T) {
 			return true
 		})
 	}()
-	for i, want := range []*sharedLog{stuck, free, stuck} {
+	for i, want := range []*SharedLog{stuck, free, stuck} {
 		if i == 2 {
 			close(letGo)
 		}

@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"errors"
@@ -37,19 +37,16 @@ func TestOutcomeOnAnotherNode(t *testing.T) {
 	}
 }
 
-// No letter of another node does more than be passed over, whatever is in it.
-func FuzzLetter(f *testing.F) {
+// No message of another node does more than be passed over, whatever is in it.
+func FuzzMessage(f *testing.F) {
 	f.Add([]byte{msgOutcome, 1, outcomeFailed, 2, 0})
 	f.Add(appendOutcome([]byte{msgOutcome, 1}, &replog.Outcome{Index: 9, Result: replog.Result{Detail: &partition.CommandResult{Outcomes: make([]partition.Outcome, 3)}}}))
 	f.Add([]byte{msgPropose, 1, 5, 0, 'x'})
-	f.Add([]byte{msgQuery, 1, 5, askPeek, 0, 1, 1})
-	f.Add([]byte{msgMessage, 5, 1, 1, 1, 1, 1, 1, 1, 0, 1, 'a', 0, 'b'})
-	f.Fuzz(func(t *testing.T, letter []byte) {
+	f.Add([]byte{msgQuery, 1, 5, askHeld, 0, 1, 1})
+	f.Fuzz(func(t *testing.T, message []byte) {
 		x := NewPeers(1, func(uint64, []byte) bool { return true }, nil)
 		x.mu.asked[1] = pendingProposal{node: 2, to: proposedChange(func(_, _ uint64, _ error) {})}
-		x.Message(2, letter)
-		r := messageReader{wire.Decoder{Rest: letter}}
-		r.delivery(new(partition.Delivery))
+		x.Message(2, message)
 	})
 }
 

@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"fmt"
@@ -16,7 +16,7 @@ type Survivor struct{ catalog *catalogLog }
 // NewSurvivor gives one that knows nothing yet.
 func NewSurvivor() *Survivor { return &Survivor{newCatalogLog()} }
 
-// Machine gives a new machine for a group, nil if it is none of the Set's.
+// Machine gives a new machine for a group, nil if it is that of a shard of sessions.
 func (s *Survivor) Machine(group uint64) replog.StateMachine {
 	switch {
 	case group == catalog.Group:

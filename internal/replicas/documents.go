@@ -1,4 +1,4 @@
-package queues
+package replicas
 
 import (
 	"context"
@@ -10,12 +10,12 @@ import (
 )
 
 // Document gives the one with a name as this node has it.
-func (d *Set) Document(name string) catalog.Document {
+func (d *Controller) Document(name string) catalog.Document {
 	return d.catalog.state().Documents[name]
 }
 
 // DocumentsChanged has a token when documents may have changed. It is for one goroutine.
-func (d *Set) DocumentsChanged() <-chan struct{} { return d.documents }
+func (d *Controller) DocumentsChanged() <-chan struct{} { return d.documents }
 
 // rewritePause is the time between two attempts to change a document that others change too.
 const rewritePause = 10 * time.Millisecond
@@ -23,7 +23,7 @@ const rewritePause = 10 * time.Millisecond
 // Rewrite changes a document: edit makes the next one of the one there is, and is called again if
 // another node was faster. It gives what the document is then, which this node's Document may say a
 // moment later. If edit gives the same text nothing is changed; its error ends it.
-func (d *Set) Rewrite(ctx context.Context, name string, edit func(now catalog.Document) (catalog.Document, error)) (catalog.Document, error) {
+func (d *Controller) Rewrite(ctx context.Context, name string, edit func(now catalog.Document) (catalog.Document, error)) (catalog.Document, error) {
 	for {
 		now := d.Document(name)
 		next, err := edit(now)
@@ -31,7 +31,7 @@ func (d *Set) Rewrite(ctx context.Context, name string, edit func(now catalog.Do
 			return now, err
 		}
 		next.Version = now.Version + 1
-		err = d.change(ctx, &catalog.Change{Write: &catalog.WriteDocument{Name: name, Document: next}})
+		err = d.Change(ctx, &catalog.Change{Write: &catalog.WriteDocument{Name: name, Document: next}})
 		if !errors.Is(err, catalog.ErrOutdated) && !errors.Is(err, replog.ErrUnknown) {
 			return next, err
 		}
