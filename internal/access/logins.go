@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -346,4 +347,15 @@ func (l *Logins) hint(p *Peer) {
 	}
 	l.log.Warn("clients of other machines are refused, since this node has no users: add one with `millrace user add NAME`,"+
 		" or let everybody in with access.anonymous: true", "peer", p.Remote, "client", p.ClientID, "listener", p.Listener)
+}
+
+// Local tells whether a client is on the same machine.
+func Local(remote net.Addr) bool {
+	switch a := remote.(type) {
+	case *net.UnixAddr:
+		return true
+	case *net.TCPAddr:
+		return a.IP.IsLoopback()
+	}
+	return false
 }

@@ -217,7 +217,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	b.past.end()
 	b.clients.each(b.dismiss)
 	for _, l := range b.loops {
-		l.Post((*announceStop)(b))
+		l.Do(b.announceStop)
 	}
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()

@@ -149,29 +149,23 @@ func (b *Broker) evict(c *Client, why Counter) {
 	l := c.link
 	c.mu.Unlock()
 	if l != nil {
-		l.conn.Loop().Post(&eviction{l, why})
+		l.do(func(t *netpoll.Turn) { l.evict(l.b.worker(t), why) })
 	}
 }
 
-type eviction struct {
-	l   *Connection
-	why Counter
-}
-
-func (e *eviction) Mail(t *netpoll.Turn) {
-	l := e.l
-	if l.state != linkLive {
+// evict ends the connection, as memory is short.
+func (c *Connection) evict(w *Worker, why Counter) {
+	if c.state != linkLive {
 		return
 	}
-	w := l.b.worker(t)
-	w.Count(e.why, 1)
-	if e.why == ReclaimedFilters {
-		l.end = session.Removed
+	w.Count(why, 1)
+	if why == ReclaimedFilters {
+		c.end = session.Removed
 	}
-	l.Log(slog.LevelInfo, "connection closed, as memory is short")
-	l.quit(w, mqtt.QuotaExceeded, "the server is short of memory", "")
-	if l.conn.Backlog() > 0 {
-		l.conn.Abort() // it does not read
+	c.Log(slog.LevelInfo, "connection closed, as memory is short")
+	c.quit(w, mqtt.QuotaExceeded, "the server is short of memory", "")
+	if c.conn.Backlog() > 0 {
+		c.conn.Abort() // it does not read
 	}
-	l.detach(w)
+	c.detach(w)
 }

@@ -75,6 +75,9 @@ func (c *Connection) Live() bool { return c.state == linkLive }
 // that loop.
 func (c *Connection) Post(m netpoll.Mail) { c.conn.Loop().Post(m) }
 
+// do is Post of a function: see netpoll.Loop.Do.
+func (c *Connection) do(f func(*netpoll.Turn)) { c.conn.Loop().Do(f) }
+
 // Data takes the packets of b, as many as are whole. What is acknowledged meanwhile goes to the
 // connection in one piece at the end.
 func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {

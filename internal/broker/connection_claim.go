@@ -87,7 +87,7 @@ func (b *Broker) Yield(clientID, user string, then func(contested bool)) {
 		then(l != nil)
 		return
 	}
-	l.Post(&takeover{l: l, c: c, then: func() { then(false) }})
+	l.do(func(t *netpoll.Turn) { l.takenOverElsewhere(b.worker(t), c, false, func() { then(false) }) })
 }
 
 // TakeOver ends a client's connection to this node if one to another node has a higher number
@@ -111,31 +111,26 @@ func (b *Broker) TakeOver(clientID, user string, number uint64, lives bool) bool
 	if lives && keepsOut(owner, user) {
 		return false
 	}
-	l.Post(&takeover{l: l, c: c, lives: lives})
+	l.do(func(t *netpoll.Turn) { l.takenOverElsewhere(b.worker(t), c, lives, nil) })
 	return true
 }
 
-type takeover struct {
-	l     *Connection
-	c     *Client
-	lives bool
-	then  func() // nil: nobody waits
-}
-
-func (m *takeover) Mail(t *netpoll.Turn) {
+// takenOverElsewhere ends the connection of a client that has one to another node now. With lives
+// its will is not published. then, unless nil, is called when that one may go on.
+func (c *Connection) takenOverElsewhere(w *Worker, client *Client, lives bool, then func()) {
 	wait := time.Duration(0)
-	if m.l.client == m.c { // else it has gone meanwhile
-		if m.lives {
-			m.c.dropWill()
+	if c.client == client { // else it has gone meanwhile
+		if lives {
+			client.dropWill()
 		}
-		wait = m.l.takenOver(m.l.b.worker(t), "a connection to another node")
+		wait = c.takenOver(w, "a connection to another node")
 	}
 	switch {
-	case m.then == nil:
+	case then == nil:
 	case wait > 0:
-		time.AfterFunc(wait, m.then)
+		time.AfterFunc(wait, then)
 	default:
-		m.then()
+		then()
 	}
 }
 
@@ -189,7 +184,10 @@ func (b *Broker) Part(last uint64) {
 		c.mu.Unlock()
 		if ends {
 			all.Add(1)
-			l.Post(&disconnectAsDead{l, c, last, all.Done})
+			l.do(func(t *netpoll.Turn) {
+				defer all.Done()
+				l.dropAsDead(t, c, last)
+			})
 		}
 	})
 	done := make(chan struct{})
@@ -204,22 +202,16 @@ func (b *Broker) Part(last uint64) {
 	}
 }
 
-type disconnectAsDead struct {
-	l    *Connection
-	c    *Client
-	last uint64
-	done func()
-}
-
-func (m *disconnectAsDead) Mail(t *netpoll.Turn) {
-	defer m.done()
-	if m.l.client != m.c {
+// dropAsDead ends the connection of a client that other nodes took for lost: they have published
+// the wills of connections up to the number last.
+func (c *Connection) dropAsDead(t *netpoll.Turn, client *Client, last uint64) {
+	if c.client != client {
 		return
 	}
-	m.c.mu.Lock()
-	if m.c.since <= m.last {
-		m.c.sess.DropWill()
+	client.mu.Lock()
+	if client.since <= last {
+		client.sess.DropWill()
 	}
-	m.c.mu.Unlock()
-	(*dropSilently)(m.l).Mail(t)
+	client.mu.Unlock()
+	(*dropSilently)(c).Mail(t)
 }

@@ -66,23 +66,19 @@ func (w *Worker) throttleStored(l *Connection) {
 	}
 	l.PauseReading(stopStored)
 	if w.slow = append(w.slow, l); len(w.slow) == 1 {
-		w.turn.Loop().Post(&resumeStored{w.b, w.turn.Loop()})
+		w.turn.Loop().Do(w.b.resumeStored)
 	}
 }
 
 // resumeStored goes on reading the publishers of a loop when less is on its way to the disk,
 // whoever has published that.
-type resumeStored struct {
-	b    *Broker
-	loop *netpoll.Loop
-}
-
-func (m *resumeStored) Mail(t *netpoll.Turn) {
-	w := m.b.worker(t)
-	if w.b.sessions.Pending() > maxPending/2 {
-		time.AfterFunc(relief, func() { m.loop.Post(m) }) // ends with the loop
+func (b *Broker) resumeStored(t *netpoll.Turn) {
+	if b.sessions.Pending() > maxPending/2 {
+		loop := t.Loop()
+		time.AfterFunc(relief, func() { loop.Do(b.resumeStored) }) // ends with the loop
 		return
 	}
+	w := b.worker(t)
 	for _, l := range w.slow {
 		l.ResumeReading(stopStored)
 	}
@@ -160,17 +156,17 @@ type mailFence struct {
 }
 
 func (m *mailFence) Mail(t *netpoll.Turn) {
-	b, home := m.l.b, m.l.conn.Loop()
+	b, own := m.l.b, m.l.conn.Loop()
 	for m.next < len(b.loops) {
 		to := m.next
 		m.next++
-		if to != home.Index() && b.lane(home.Index(), to).Load() > 0 {
+		if to != own.Index() && b.lane(own.Index(), to).Load() > 0 {
 			b.loops[to].Post(m)
 			return
 		}
 	}
-	if t.Loop() != home {
-		home.Post(m)
+	if t.Loop() != own {
+		own.Post(m)
 		return
 	}
 	m.l.ResumeReading(stopQuantum)

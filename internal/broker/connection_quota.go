@@ -50,20 +50,14 @@ func (c *Connection) takeTurn(w *Worker, pending *pendingConnect) error {
 	c.rest().connect = own
 	c.conn.Pause()
 	c.conn.SetAlarm(wait + answerPatience)
-	time.AfterFunc(wait, func() { c.Post(&delayedConnect{c, own}) })
+	time.AfterFunc(wait, func() {
+		c.do(func(t *netpoll.Turn) {
+			if c.awaits(own) { // else the client has gone
+				c.resumeWith(c.b.worker(t), own)
+			}
+		})
+	})
 	return nil
-}
-
-// delayedConnect is a CONNECT whose turn it is.
-type delayedConnect struct {
-	l       *Connection
-	pending *pendingConnect
-}
-
-func (m *delayedConnect) Mail(t *netpoll.Turn) {
-	if m.l.awaits(m.pending) { // else the client has gone
-		m.l.resumeWith(m.l.b.worker(t), m.pending)
-	}
 }
 
 // join counts a connection of c, and gives the session the limits of its quota. The error refuses

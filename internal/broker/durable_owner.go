@@ -171,10 +171,8 @@ const finishTime = time.Second
 func (b *Broker) finish(shards []*sessionstore.Shard) {
 	limit := time.After(finishTime)
 	for _, l := range b.loops { // one may be in the middle of a message
-		passed := make(mailBarrier)
-		l.Post(passed)
 		select {
-		case <-passed:
+		case <-mailBarrier(l):
 		case <-limit:
 			return
 		}

@@ -148,18 +148,14 @@ func (k *muxClient) sendOn(shard func(int) bool) {
 // of a mux that was made before may take minutes to notice.
 func (b *Broker) Unlinked(node uint64) {
 	for _, l := range b.loops {
-		l.Post(&nodeUnlinked{b, node})
+		l.Do(func(t *netpoll.Turn) { b.worker(t).retireMuxes(t, node) })
 	}
 }
 
-type nodeUnlinked struct {
-	b    *Broker
-	node uint64
-}
-
-func (m *nodeUnlinked) Mail(t *netpoll.Turn) {
-	for _, k := range m.b.worker(t).muxes {
-		if k.node != m.node || k.old {
+// retireMuxes has a loop use its muxes to a node no more.
+func (w *Worker) retireMuxes(t *netpoll.Turn, node uint64) {
+	for _, k := range w.muxes {
+		if k.node != node || k.old {
 			continue
 		}
 		k.old = true
@@ -197,32 +193,28 @@ const movedPause = 250 * time.Millisecond
 
 // Moved says that a shard has another owner: this node or another one, by its number. The one
 // before may stand still or be cut off, and tell nobody.
-func (b *Broker) Moved(shard int, home uint64) {
-	b.moved[shard].Store(home)
+func (b *Broker) Moved(shard int, node uint64) {
+	b.moved[shard].Store(node)
 	for _, l := range b.loops {
-		l.Post(&ownerMoved{b, shard, false})
-		time.AfterFunc(movedPause, func() { l.Post(&ownerMoved{b, shard, true}) }) // ends by itself
+		l.Do(func(t *netpoll.Turn) { b.worker(t).ownerMoved(shard, false) })
+		time.AfterFunc(movedPause, func() { // ends by itself
+			l.Do(func(t *netpoll.Turn) { b.worker(t).ownerMoved(shard, true) })
+		})
 	}
 }
 
-// ownerMoved sends those to a shard's owner who are on their way to an earlier one, and ends what
-// others of the loop's clients still have there.
-type ownerMoved struct {
-	b     *Broker
-	shard int
-	all   bool
-}
-
-func (m *ownerMoved) Mail(t *netpoll.Turn) {
-	home := m.b.moved[m.shard].Load()
-	for _, k := range m.b.worker(t).muxes {
-		if k.node == home {
+// ownerMoved sends those to a shard's owner who are on their way to an earlier one. With all it
+// ends what others of the loop's clients still have there.
+func (w *Worker) ownerMoved(moved int, all bool) {
+	node := w.b.moved[moved].Load()
+	for _, k := range w.muxes {
+		if k.node == node {
 			continue
 		}
-		k.sendOn(func(shard int) bool { return shard == m.shard })
+		k.sendOn(func(shard int) bool { return shard == moved })
 		if k.mux != nil {
 			k.mux.Each(func(h netpoll.Handler) {
-				if e := h.(*upstream); e.shard == m.shard && (m.all || e.forwarded != nil) {
+				if e := h.(*upstream); e.shard == moved && (all || e.forwarded != nil) {
 					e.upstream.Abort()
 				}
 			})
@@ -232,10 +224,7 @@ func (m *ownerMoved) Mail(t *netpoll.Turn) {
 
 // announceStop tells the owners of clients that are connected here that this node stops. They tell
 // the clients, as they know where a packet ends.
-type announceStop Broker
-
-func (d *announceStop) Mail(t *netpoll.Turn) {
-	b := (*Broker)(d)
+func (b *Broker) announceStop(t *netpoll.Turn) {
 	for _, k := range b.worker(t).muxes {
 		if k.mux != nil {
 			k.mux.Tell(t, append([]byte{leaves}, b.o.ServerReference...))
@@ -266,26 +255,21 @@ func (k *muxServer) Told(t *netpoll.Turn, what []byte) {
 		return
 	}
 	loop, number, id := t.Loop(), binary.LittleEndian.Uint32(what[1:]), string(what[saidHead:])
-	k.b.owners.Serves(sessionstore.ShardOf(id), func(here bool) { loop.Post(&sessionAnswer{k, number, id, here}) })
+	k.b.owners.Serves(sessionstore.ShardOf(id), func(here bool) {
+		loop.Do(func(t *netpoll.Turn) { k.answer(t, number, id, here) })
+	})
 }
 
-// sessionAnswer answers a question about a client.
-type sessionAnswer struct {
-	k      *muxServer
-	number uint32
-	id     string
-	here   bool
-}
-
-func (a *sessionAnswer) Mail(t *netpoll.Turn) {
+// answer says whether a client has a durable session here.
+func (k *muxServer) answer(t *netpoll.Turn, number uint32, id string, here bool) {
 	said := byte(saidAway)
-	if a.here {
+	if here {
 		said = saidNo
-		if c := a.k.b.clients.find(a.id); c != nil && c.is(isDurable) {
+		if c := k.b.clients.find(id); c != nil && c.is(isDurable) {
 			said = saidYes
 		}
 	}
-	a.k.mux.Tell(t, binary.LittleEndian.AppendUint32([]byte{said}, a.number))
+	k.mux.Tell(t, binary.LittleEndian.AppendUint32([]byte{said}, number))
 }
 
 // Closed implements netpoll.MuxHandler.

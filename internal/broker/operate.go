@@ -23,10 +23,13 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 	l := c.link
 	c.mu.Unlock()
 	if l != nil {
-		e := &disconnectByOperator{l: l, ends: ends, done: make(chan struct{})}
-		l.conn.Loop().Post(e)
+		done := make(chan struct{})
+		l.do(func(t *netpoll.Turn) {
+			defer close(done)
+			l.disconnectByOperator(b.worker(t), ends)
+		})
 		select {
-		case <-e.done:
+		case <-done:
 			return true, nil
 		case <-ctx.Done():
 			return true, context.Cause(ctx)
@@ -44,28 +47,19 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 	return found, nil
 }
 
-// disconnectByOperator ends a connection because an operator wants it.
-type disconnectByOperator struct {
-	l    *Connection
-	ends bool // with the session
-	done chan struct{}
-}
-
-func (r *disconnectByOperator) Mail(t *netpoll.Turn) {
-	defer close(r.done)
-	l := r.l
-	if l.state != linkLive {
+// disconnectByOperator ends the connection because an operator wants it, with ends the session too.
+func (c *Connection) disconnectByOperator(w *Worker, ends bool) {
+	if c.state != linkLive {
 		return
 	}
-	w := l.b.worker(t)
-	if r.ends {
-		l.end = session.Removed
+	if ends {
+		c.end = session.Removed
 	}
-	l.quit(w, mqtt.AdministrativeAction, "an operator ended the connection", "")
-	if l.conn.Backlog() > 0 {
-		l.conn.Abort() // it does not read
+	c.quit(w, mqtt.AdministrativeAction, "an operator ended the connection", "")
+	if c.conn.Backlog() > 0 {
+		c.conn.Abort() // it does not read
 	}
-	l.detach(w)
+	c.detach(w)
 }
 
 // RetainedStore has the retained messages.

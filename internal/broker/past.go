@@ -58,8 +58,8 @@ func (b *Broker) NextMoment(ctx context.Context) (int64, error) {
 	for _, l := range b.loops {
 		for began := int64(0); began < moment; {
 			time.Sleep(time.Duration(moment-b.clock.Now()) * time.Millisecond)
-			answer := make(turnTime, 1)
-			l.Post(answer)
+			answer := make(chan int64, 1)
+			l.Do(func(t *netpoll.Turn) { answer <- t.Now() })
 			select {
 			case began = <-answer:
 			case <-ctx.Done():
@@ -69,11 +69,6 @@ func (b *Broker) NextMoment(ctx context.Context) (int64, error) {
 	}
 	return moment, nil
 }
-
-// turnTime is told when the turn of a loop began.
-type turnTime chan int64
-
-func (m turnTime) Mail(t *netpoll.Turn) { m <- t.Now() }
 
 // pastPrefix begins the filter $history/<since>/<filter>.
 const pastPrefix = "$history/"

@@ -289,10 +289,8 @@ func (a *PeerReceiver) Turn(deliver func()) {
 	a.b.poller.TurnOf(&a.turn, func(*netpoll.Turn) { deliver() })
 	for to, l := range a.b.loops {
 		if a.b.lane(a.w.index, to).Load() > maxParcels {
-			caught := make(mailBarrier)
-			l.Post(caught)
 			select {
-			case <-caught:
+			case <-mailBarrier(l):
 			case <-a.b.stop:
 			}
 		}
@@ -302,10 +300,12 @@ func (a *PeerReceiver) Turn(deliver func()) {
 // maxParcels is how many messages from another node may wait for a loop.
 const maxParcels = 256
 
-// mailBarrier is closed when a loop has delivered what was mailed before.
-type mailBarrier chan struct{}
-
-func (m mailBarrier) Mail(*netpoll.Turn) { close(m) }
+// mailBarrier gives a channel that is closed when a loop has delivered what was mailed before.
+func mailBarrier(l *netpoll.Loop) <-chan struct{} {
+	passed := make(chan struct{})
+	l.Do(func(*netpoll.Turn) { close(passed) })
+	return passed
+}
 
 // Now is the node time of the turn.
 func (a *PeerReceiver) Now() int64 { return a.turn.Now() }

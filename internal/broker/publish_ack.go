@@ -310,20 +310,17 @@ func (w *Worker) failConnection(l *Connection, err error) {
 	case l.conn.Loop() == w.turn.Loop():
 		_ = l.Fail(w, err) // the connection ends
 	default:
-		l.conn.Loop().Post(&failedConnection{l, err})
+		l.failSoon(err)
 	}
 }
 
-// failedConnection has a link ended on its own loop.
-type failedConnection struct {
-	l   *Connection
-	err error
-}
-
-func (f *failedConnection) Mail(t *netpoll.Turn) {
-	if f.l.state == linkLive {
-		_ = f.l.Fail(f.l.b.worker(t), f.err)
-	}
+// failSoon has the connection's own loop end it.
+func (c *Connection) failSoon(err error) {
+	c.do(func(t *netpoll.Turn) {
+		if c.state == linkLive {
+			_ = c.Fail(c.b.worker(t), err) // the connection ends
+		}
+	})
 }
 
 // answerPublish sends a PUBACK or PUBREC to w.emitFor, whose mutex the caller holds, with what its

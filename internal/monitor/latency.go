@@ -11,22 +11,14 @@ import (
 // each: it waits for its event loop, which a probe each second does too, and what is to be stored
 // waits for the disk, whose syncs are timed.
 
-// loopProbe is mail that tells how long it took to reach its loop.
-type loopProbe struct {
-	sent time.Time
-	took chan<- time.Duration
-}
-
-// Mail implements netpoll.Mail.
-func (p *loopProbe) Mail(*netpoll.Turn) { p.took <- time.Since(p.sent) }
-
 // measureLoops gives how long the slowest event loop takes to look after what comes, 0 if stop is
 // closed meanwhile.
 func (m *Monitor) measureLoops(stop <-chan struct{}) (slowest time.Duration) {
 	loops := m.parts.Poller.Loops()
 	took := make(chan time.Duration, len(loops))
 	for _, l := range loops {
-		l.Post(&loopProbe{time.Now(), took})
+		sent := time.Now()
+		l.Do(func(*netpoll.Turn) { took <- time.Since(sent) })
 	}
 	for range loops {
 		select {

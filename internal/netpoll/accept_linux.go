@@ -129,10 +129,14 @@ func prepareSocket(fd int, network string) error {
 	return unix.Listen(fd, listenBacklog)
 }
 
-// closeEpoll has the loops close their sockets.
+// closeEpoll has the loops close their own sockets, so that none is in the middle of accepting.
 func (ln *Listener) closeEpoll() {
 	for i := range ln.sockets {
-		if !ln.poller.loops.all[i].Post(&closeSocket{ln, i}) {
+		closeSocket := func(*Turn) {
+			sysClose(ln.sockets[i])
+			ln.sockets[i] = -1
+		}
+		if !ln.poller.loops.all[i].Do(closeSocket) {
 			sysClose(ln.sockets[i]) // the loop has ended
 		}
 	}
@@ -140,18 +144,6 @@ func (ln *Listener) closeEpoll() {
 		// someone else may have removed it, or put theirs in its place: not ours to report
 		_ = os.Remove(ln.cfg.Address)
 	}
-}
-
-// closeSocket has the loop close its own socket, so that it is not in the middle of accepting from
-// it.
-type closeSocket struct {
-	ln *Listener
-	i  int
-}
-
-func (m *closeSocket) Mail(*Turn) {
-	sysClose(m.ln.sockets[m.i])
-	m.ln.sockets[m.i] = -1
 }
 
 // acceptAll takes what waits at a listener.

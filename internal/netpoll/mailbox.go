@@ -34,6 +34,14 @@ func (l *Loop) Post(m Mail) bool {
 	return true
 }
 
+// Do is Post of a function, which usually costs an allocation: it is for what is rare. What comes
+// with each message, or for all connections at once, has a type of its own.
+func (l *Loop) Do(f func(*Turn)) bool { return l.Post(mailFunc(f)) }
+
+type mailFunc func(*Turn)
+
+func (f mailFunc) Mail(t *Turn) { f(t) }
+
 // attend has the loop look at a connection whose flags someone has changed.
 func (l *Loop) attend(c *Conn) {
 	b := &l.box

@@ -125,7 +125,7 @@ func (p *Poller) Stop(ctx context.Context) error {
 			ln.Close()
 		}
 		for _, l := range p.loops.all {
-			l.Post(stopMail{})
+			l.Do(stopLoop)
 		}
 	}
 	done := make(chan struct{})
@@ -141,10 +141,8 @@ func (p *Poller) Stop(ctx context.Context) error {
 	}
 }
 
-// stopMail ends the loop that gets it.
-type stopMail struct{}
-
-func (stopMail) Mail(t *Turn) {
+// stopLoop ends the loop that does it.
+func stopLoop(t *Turn) {
 	l := t.loop
 	l.box.close(true)
 	for c := range l.std {
@@ -158,7 +156,7 @@ func (stopMail) Mail(t *Turn) {
 	l.ended = l.conns.Load() == 0
 	if !l.ended {
 		l.box.close(false)
-		l.Post(stopMail{}) // someone is just writing to one of them, or one was just accepted
+		l.Do(stopLoop) // someone is just writing to one of them, or one was just accepted
 	}
 }
 

@@ -248,7 +248,9 @@ func (ln *Listener) acceptPortable() {
 		}
 		loops := ln.poller.loops.all
 		if why, ok := ln.admit(descriptorOf(conn)); !ok {
-			loops[turn%len(loops)].Post(roomMaker{conn.RemoteAddr()})
+			// so that whoever comes next finds a place
+			from := conn.RemoteAddr()
+			loops[turn%len(loops)].Do(func(t *Turn) { t.loop.makeRoom(from) })
 			ln.turnAway(why)
 			conn.Close()
 			continue

@@ -9,9 +9,6 @@ import (
 )
 
 // mailFunc is mail that calls a function.
-type mailFunc func(t *Turn)
-
-func (f mailFunc) Mail(t *Turn) { f(t) }
 
 const sharingPatience = 20 * time.Second
 

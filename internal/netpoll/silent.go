@@ -99,8 +99,3 @@ func (l *Loop) chooseYielding() bool {
 
 // yieldPart says which part of the silent connections is chosen at once: one in so many.
 const yieldPart = 16
-
-// roomMaker has a loop do it that does not accept by itself: whoever comes next finds a place.
-type roomMaker struct{ from net.Addr }
-
-func (m roomMaker) Mail(t *Turn) { t.loop.makeRoom(m.from) }

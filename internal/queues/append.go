@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -26,41 +27,45 @@ func (p *Partition) Append(ctx context.Context, first partition.Origin, payloads
 			return 0, err
 		}
 	}
-	done := appended{last: len(payloads) - 1, done: make(chan struct{})}
-	if err := p.Propose(b.Command(), &done); err != nil {
+	ended := make(chan replog.Outcome, 1)
+	if err := p.Propose(b.Command(), replog.ProposerFunc(func(o replog.Outcome) { ended <- o })); err != nil {
 		return 0, err
 	}
 	select {
-	case <-done.done:
-		return done.end, done.err
+	case o := <-ended:
+		r := replicas.ResultOf(&o)
+		if err := cmp.Or(o.Err, r.Err); err != nil {
+			return 0, err
+		}
+		if last := r.Outcome(len(payloads) - 1); last.Status != partition.Full {
+			return last.Offset + 1, nil
+		}
+		return 0, errFull
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
 }
 
-// appended is what came of Append.
-type appended struct {
-	last int
-	end  uint64
-	err  error
-	done chan struct{}
-}
-
-// Proposed implements replog.Proposer.
-func (a *appended) Proposed(o replog.Outcome) {
-	defer close(a.done)
-	if a.err = o.Err; a.err != nil {
-		return
-	}
-	r := replicas.ResultOf(&o)
-	if a.err = r.Err; a.err != nil {
-		return
-	}
-	if last := r.Outcome(a.last); last.Status == partition.Full {
-		a.err = errFull
-	} else {
-		a.end = last.Offset + 1
-	}
-}
-
 var errFull = errors.New("queue: it is full")
+
+// Store stores one message and tells done, at once or later, on any goroutine. The message must not
+// change meanwhile.
+func (p *Partition) Store(m *partition.Message, now int64, done func(partition.Outcome, error)) {
+	var b partition.Batch
+	p.Begin(&b, nil, now)
+	if _, err := b.Add(m); err != nil {
+		done(partition.Outcome{}, err)
+		return
+	}
+	stored := replog.ProposerFunc(func(o replog.Outcome) {
+		r := replicas.ResultOf(&o)
+		if err := cmp.Or(o.Err, r.Err); err != nil {
+			done(partition.Outcome{}, err)
+		} else {
+			done(r.Outcome(0), nil)
+		}
+	})
+	if err := p.Propose(b.Command(), stored); err != nil {
+		done(partition.Outcome{}, err)
+	}
+}

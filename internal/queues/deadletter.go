@@ -5,8 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -94,34 +92,4 @@ func (l *deadLetter) ended(err error) {
 		p.set.log.Warn("dead letter not stored, it is tried again", append(l.about, "error", err)...)
 	}
 	p.Wake()
-}
-
-// Store stores one message and tells done, at once or later, on any goroutine. The message must not
-// change meanwhile.
-func (p *Partition) Store(m *partition.Message, now int64, done func(partition.Outcome, error)) {
-	var b partition.Batch
-	p.Begin(&b, nil, now)
-	if _, err := b.Add(m); err != nil {
-		done(partition.Outcome{}, err)
-		return
-	}
-	if err := p.Propose(b.Command(), pendingDeadLetter(done)); err != nil {
-		done(partition.Outcome{}, err)
-	}
-}
-
-type pendingDeadLetter func(partition.Outcome, error)
-
-// Proposed implements replog.Proposer.
-func (s pendingDeadLetter) Proposed(o replog.Outcome) {
-	if o.Err != nil {
-		s(partition.Outcome{}, o.Err)
-		return
-	}
-	r := replicas.ResultOf(&o)
-	if r.Err != nil {
-		s(partition.Outcome{}, r.Err)
-		return
-	}
-	s(r.Outcome(0), nil)
 }

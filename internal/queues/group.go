@@ -2,8 +2,12 @@ package queues
 
 import (
 	"errors"
+	"math"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/replicas"
@@ -47,12 +51,12 @@ func (q *Queue) makeGroup(g *partition.NewGroup, tries int, told func(error)) {
 	if missing[0].Number != 0 {
 		first, rest = missing, nil
 	}
-	onAll(first, true, partition.AppendCreateGroup(nil, g), func(err error) {
+	onAll(first, partition.AppendCreateGroup(nil, g), func(err error) {
 		if errors.Is(err, partition.ErrTooManyGroups) {
 			if names, _ := first[0].idle(); len(names) > 0 {
 				q.end(names[0], "a consumer group without members that never settled anything makes room for another group")
 				// behind it in the log
-				onAll(missing, true, partition.AppendCreateGroup(nil, g), done)
+				onAll(missing, partition.AppendCreateGroup(nil, g), done)
 				return
 			}
 		}
@@ -60,7 +64,7 @@ func (q *Queue) makeGroup(g *partition.NewGroup, tries int, told func(error)) {
 			done(err)
 			return
 		}
-		onAll(rest, true, partition.AppendCreateGroup(nil, g), done)
+		onAll(rest, partition.AppendCreateGroup(nil, g), done)
 	})
 }
 
@@ -104,7 +108,7 @@ func (q *Queue) Seek(name string, to partition.StartPosition, done func(error)) 
 }
 
 func (q *Queue) seek(name string, to partition.StartPosition, tries int, done func(error)) {
-	onAll(q.Partitions, true, partition.AppendSeek(nil, name, to), func(err error) {
+	onAll(q.Partitions, partition.AppendSeek(nil, name, to), func(err error) {
 		if errors.Is(err, replog.ErrUnknown) && tries > 1 {
 			q.seek(name, to, tries-1, done)
 			return
@@ -130,7 +134,7 @@ func (q *Queue) DeleteGroup(name string, done func(error)) {
 			return
 		}
 	}
-	onAll(q.Partitions, true, partition.AppendDeleteGroup(nil, name), func(err error) {
+	onAll(q.Partitions, partition.AppendDeleteGroup(nil, name), func(err error) {
 		if errors.Is(err, partition.ErrNoGroup) {
 			err = nil
 		}
@@ -152,7 +156,8 @@ func (p *Partition) members(group string) int {
 // ForgetCursors deletes the cursors of streams that keep does not want, in every partition, and
 // calls done, at once or later, on any goroutine.
 func (q *Queue) ForgetCursors(keep func(name string) bool, done func(error)) {
-	a := &fanOutProposal{left: int32Of(1), done: done, essential: true}
+	a := &fanOutProposal{done: done}
+	a.left.Store(1)
 	for _, p := range q.Partitions {
 		p.mu.Lock()
 		groups := p.mu.machine.Groups(nil)
@@ -169,39 +174,34 @@ func (q *Queue) ForgetCursors(keep func(name string) bool, done func(error)) {
 
 // Purge drops every message that is there now, for all groups.
 func (q *Queue) Purge(done func(dropped uint64, err error)) {
-	a := &fanOutProposal{left: int32Of(len(q.Partitions)), essential: true}
+	a := &fanOutProposal{}
+	a.left.Store(int32(len(q.Partitions)))
 	a.done = func(err error) { done(a.sum.Load(), err) }
 	for _, p := range q.Partitions {
 		a.propose(p, partition.AppendPurge(nil, p.Status().End))
 	}
 }
 
-// fanOutProposal proposes a command to several partitions and calls done once.
+// fanOutProposal proposes a command to several partitions and calls done once. All
+// such commands make room, or let somebody make it: they are essential.
 type fanOutProposal struct {
-	left *atomic.Int32
+	left atomic.Int32
 	sum  atomic.Uint64 // of the results
 	done func(error)
-	// essential: see ReplicatedLog.Propose
-	essential bool
-	mu        sync.Mutex
-	err       error // guarded by mu; the first one
+	mu   sync.Mutex
+	err  error // guarded by mu; the first one
 }
 
-func int32Of(n int) *atomic.Int32 {
-	var v atomic.Int32
-	v.Store(int32(n))
-	return &v
-}
-
-func onAll(parts []*Partition, essential bool, command []byte, done func(error)) {
-	a := &fanOutProposal{left: int32Of(len(parts)), done: done, essential: essential}
+func onAll(parts []*Partition, command []byte, done func(error)) {
+	a := &fanOutProposal{done: done}
+	a.left.Store(int32(len(parts)))
 	for _, p := range parts {
 		a.propose(p, command)
 	}
 }
 
 func (a *fanOutProposal) propose(p *Partition, command []byte) {
-	if err := p.log.Propose(command, a.essential, a); err != nil {
+	if err := p.log.Propose(command, true, a); err != nil {
 		a.ended(err)
 	}
 }
@@ -228,4 +228,42 @@ func (a *fanOutProposal) ended(err error) {
 	if a.left.Add(-1) == 0 {
 		a.done(a.err)
 	}
+}
+
+// ParsePlace reads a place in a queue, as users write it everywhere: earliest, latest, offset:N or
+// time:T, with T a date of RFC 3339 or Unix milliseconds. A number alone is an offset, a date alone
+// a time.
+func (d *Set) ParsePlace(text string) (partition.StartPosition, bool) {
+	switch text {
+	case "earliest":
+		return partition.StartPosition{Kind: partition.Earliest}, true
+	case "latest":
+		return partition.StartPosition{Kind: partition.Latest}, true
+	}
+	if value, ok := strings.CutPrefix(text, "offset:"); ok {
+		return d.parsePosition(value, false)
+	}
+	if value, ok := strings.CutPrefix(text, "time:"); ok {
+		return d.parsePosition(value, true)
+	}
+	if f, ok := d.parsePosition(text, false); ok {
+		return f, true
+	}
+	return d.parsePosition(text, true)
+}
+
+// parsePosition reads an offset, or a time.
+func (d *Set) parsePosition(text string, isTime bool) (partition.StartPosition, bool) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	valid := err == nil && n <= math.MaxInt64
+	if !isTime {
+		return partition.StartPosition{Kind: partition.AtOffset, Value: n}, valid
+	}
+	date := time.UnixMilli(int64(n))
+	if !valid {
+		if date, err = time.Parse(time.RFC3339Nano, text); err != nil {
+			return partition.StartPosition{}, false
+		}
+	}
+	return partition.StartPosition{Kind: partition.AtTime, Value: uint64(max(0, d.clock.FromDate(date)))}, true
 }

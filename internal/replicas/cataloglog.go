@@ -1,7 +1,6 @@
 package replicas
 
 import (
-	"errors"
 	"math"
 	"sync"
 
@@ -76,23 +75,6 @@ func (c *catalogLog) look() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.signal()
-}
-
-// proposedChange hears what became of a change: the number of the queue or the node that it was
-// about, and the entry that has it.
-type proposedChange func(id, index uint64, err error)
-
-// Proposed implements replog.Proposer.
-func (p proposedChange) Proposed(o replog.Outcome) {
-	r := ResultOf(&o)
-	p(r.Value, o.Index, errors.Join(o.Err, r.Err))
-}
-
-// propose hands a change to the log.
-func (c *catalogLog) propose(change *catalog.Change, done proposedChange) {
-	if err := c.log.Propose(change.Encode(), change.Delete != nil || change.Join != nil, done); err != nil {
-		done(0, 0, err)
-	}
 }
 
 // Apply implements replog.StateMachine.

@@ -2,12 +2,14 @@ package replicas
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/replog"
 )
 
 // Options are what a Controller is told once.
@@ -164,5 +166,11 @@ func (d *Controller) commit(ctx context.Context, change *catalog.Change) (id, in
 // Propose is Change without waiting: done is called at once or later, on any goroutine, with the
 // number of the queue or node that the change was about, and the entry that has it.
 func (d *Controller) Propose(change *catalog.Change, done func(id, index uint64, err error)) {
-	d.catalog.propose(change, func(id, index uint64, err error) { done(id, index, d.explain(err)) })
+	ended := replog.ProposerFunc(func(o replog.Outcome) {
+		r := ResultOf(&o)
+		done(r.Value, o.Index, d.explain(errors.Join(o.Err, r.Err)))
+	})
+	if err := d.catalog.log.Propose(change.Encode(), change.Delete != nil || change.Join != nil, ended); err != nil {
+		done(0, 0, d.explain(err))
+	}
 }

@@ -45,7 +45,7 @@ func FuzzMessage(f *testing.F) {
 	f.Add([]byte{msgQuery, 1, 5, askHeld, 0, 1, 1})
 	f.Fuzz(func(t *testing.T, message []byte) {
 		x := NewPeers(1, func(uint64, []byte) bool { return true }, nil)
-		x.mu.asked[1] = pendingProposal{node: 2, to: proposedChange(func(_, _ uint64, _ error) {})}
+		x.mu.asked[1] = pendingProposal{node: 2, to: replog.ProposerFunc(func(replog.Outcome) {})}
 		x.Message(2, message)
 	})
 }

@@ -136,6 +136,12 @@ type Proposer interface {
 	Proposed(o Outcome)
 }
 
+// ProposerFunc is a function as a Proposer.
+type ProposerFunc func(Outcome)
+
+// Proposed implements Proposer.
+func (f ProposerFunc) Proposed(o Outcome) { f(o) }
+
 // Outcome is the end of a proposal.
 type Outcome struct {
 	// Index and Command are the position, Term the term of the entry. They are

@@ -177,27 +177,16 @@ func (w *worker) Relay(m *message.Message, from partition.Origin, to broker.Publ
 	}
 	name, _ := queues.Split(rest)
 	loop := w.Turn().Loop()
-	w.all.set.Use(string(name), queues.Creator{}, func(q *queues.Queue, err error) { loop.Post(&relayed{w, m, &wishes, from, to, q, err}) })
+	w.all.set.Use(string(name), queues.Creator{}, func(q *queues.Queue, err error) {
+		loop.Do(func(*netpoll.Turn) {
+			if err != nil {
+				w.Acknowledge(to, broker.RefusedWith(err))
+				return
+			}
+			_ = w.take(m, &wishes)
+			w.capture.m.Origin = from
+			w.store(q, &w.capture.m, to)
+		})
+	})
 	return true
-}
-
-// relayed is a message of an outbox for a queue that there is now, or cannot be.
-type relayed struct {
-	w      *worker // of the loop that it is for
-	m      *message.Message
-	wishes *mqtt.Properties
-	from   partition.Origin
-	to     broker.Publisher
-	q      *queues.Queue
-	err    error
-}
-
-func (r *relayed) Mail(*netpoll.Turn) {
-	if r.err != nil {
-		r.w.Acknowledge(r.to, broker.RefusedWith(r.err))
-		return
-	}
-	_ = r.w.take(r.m, r.wishes)
-	r.w.capture.m.Origin = r.from
-	r.w.store(r.q, &r.w.capture.m, r.to)
 }
