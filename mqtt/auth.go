@@ -3,7 +3,7 @@ package mqtt
 // Auth is a step of an enhanced authentication exchange (3.15). V311 does not have it.
 //
 //	| 1111 0000 | remaining length |
-//	| reason code | property length | properties |   all absent when it is Success and there are no properties
+//	| reason code | property length | properties |   all absent for Success without properties
 type Auth struct {
 	Code       ReasonCode // Success, ContinueAuthentication or ReAuthenticate
 	Properties Properties // Authentication Method and Data, Reason String, User Property

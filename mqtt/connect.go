@@ -9,7 +9,7 @@ import (
 // which version follows.
 //
 //	| 0001 0000 | remaining length |
-//	| 0 | 4 | M | Q | T | T | protocol level |           V31: | 0 | 6 | M | Q | I | s | d | p | 3 |
+//	| 0 | 4 | M | Q | T | T | protocol level |     V31: | 0 | 6 | M | Q | I | s | d | p | 3 |
 //	| username password will-retain will-QoS will-QoS will clean-start 0 | keep alive, two bytes |
 //	| property length | properties: V5 |
 //	| client identifier |

@@ -8,7 +8,7 @@ import "encoding/binary"
 //	two byte integer    | high | low |
 //	four byte integer   | high | ... | low |
 //	string and binary   | length, two bytes | length bytes |
-//	variable integer    | 1xxxxxxx | ... | 0xxxxxxx |    least significant seven bits first, four bytes at most
+//	variable integer    | 1xxxxxxx | ... | 0xxxxxxx |   lowest seven bits first, 4 bytes at most
 
 func takeByte(b []byte) (value byte, rest []byte, ok bool) {
 	if len(b) < 1 {

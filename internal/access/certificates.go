@@ -50,7 +50,9 @@ func (m *certificates) recall(p *Peer, _ []byte) (a answer, known bool) {
 
 func (m *certificates) places() *concurrencyLimit { return nil }
 
-func (m *certificates) ask(context.Context, *Peer, []byte) (answer, error) { return pass, nil } // recall knows it all
+func (m *certificates) ask(context.Context, *Peer, []byte) (answer, error) {
+	return pass, nil // recall knows it all
+}
 
 // revocationList are the certificates that authorities have called back, by authority and serial
 // number.

@@ -220,9 +220,9 @@ func (in *Publish) properties() (*mqtt.Properties, error) {
 // Redriven is the answer to a redrive.
 type Redriven struct {
 	Moved int `json:"moved"`
-	// Dropped are letters that every group of the dead-letter queue had settled.
+	// Dropped are dead letters that every group of the dead-letter queue had settled.
 	Dropped int `json:"dropped"`
-	// Stuck are letters that stay, since the group that failed at them is gone.
+	// Stuck are dead letters that stay, since the group that failed at them is gone.
 	Stuck int    `json:"stuck"`
 	Left  uint64 `json:"left"`
 }

@@ -2,7 +2,8 @@
 // nothing but itself to be judged.
 //
 //	MANIFEST.json   what it is of, and the name and length of every file that follows, in order
-//	the files       FORMAT, log/..., state/..., users, rules.yaml: the folder of a node as a power cut would have left it
+//	the files       FORMAT, log/..., state/..., users, rules.yaml: the folder of a node as a
+//	                power cut would have left it
 //	SHA256SUMS      the checksum of everything before, as sha256sum prints them
 //
 // What is cut short lacks the last file, what was changed has another checksum, and both are

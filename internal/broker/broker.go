@@ -132,7 +132,7 @@ type Broker struct {
 	limited   atomic.Bool
 	dropNotes dropNotes
 
-	// lanes[from][to] counts the parcels that loop from has mailed to loop to and that were not
+	// lanes[from][to] counts the deliveries that loop from has mailed to loop to and that were not
 	// delivered yet. While there are any, from delivers to clients of to by mail only. Behind the
 	// loops stand arrivals from other nodes.
 	lanes [][]paddedCount
@@ -222,7 +222,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var err error
-	// members whose sessions are durable here may have no other home before this node has ended
+	// members whose sessions are durable here may have no other owner before this node has ended
 	handover := time.Now().Add(finishTime)
 	for (b.connected.Load()+b.proxied.Load() > 0 || b.peers != nil && b.peers.Leftovers() && time.Now().Before(handover)) && err == nil {
 		select {

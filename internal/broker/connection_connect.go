@@ -174,7 +174,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	}
 	now := w.turn.Awake()
 	expiry := w.b.limits.Load().Session.ExpiryOf(p)
-	home, here := w.b.ownedShard(client, expiry)
+	owned, here := w.b.ownedShard(client, expiry)
 	if !here {
 		client.mu.Unlock()
 		c.turnAway(w)
@@ -192,7 +192,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, now)
 		return true
 	}
-	var left bequest
+	var left leftovers
 	if !resumed {
 		left = w.endSession(client)
 	}
@@ -217,7 +217,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	}
 	left.moved = append(left.moved, w.grant(client, pending.rights)...)
 	client.sess.SignWill(client.author(w.b, c))
-	w.noteConnect(client, home, accept.SessionExpiry)
+	w.noteConnect(client, owned, accept.SessionExpiry)
 	c.answer(w, pending, &accept)
 	client.link = c
 	if w.peers != nil {
@@ -228,8 +228,8 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	}
 	client.mark(online, true)
 	client.mu.Unlock()
-	if home != nil && home.Shared() && home.Closed() {
-		go w.b.left(client, home) // ends by itself
+	if owned != nil && owned.Shared() && owned.Closed() {
+		go w.b.left(client, owned) // ends by itself
 	}
 	if pending.paused {
 		c.conn.Resume()

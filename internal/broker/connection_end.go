@@ -70,7 +70,7 @@ func (c *Connection) detach(w *Worker) {
 	if g := client.Consumers(); g != nil {
 		g.Detach(c.end)
 	}
-	var left bequest
+	var left leftovers
 	if end.Ends {
 		left = w.endSession(client)
 	} else {
@@ -99,7 +99,7 @@ func (c *Connection) detach(w *Worker) {
 
 // endSession makes the router forget the client's subscriptions and discards the session. It
 // gives what others may have of it. The caller holds c.mu.
-func (w *Worker) endSession(c *Client) (left bequest) {
+func (w *Worker) endSession(c *Client) (left leftovers) {
 	for s := range c.sess.All() {
 		w.b.removeRoute(s)
 	}

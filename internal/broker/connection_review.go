@@ -141,7 +141,7 @@ func (e *review) Mail(t *netpoll.Turn) {
 			w.MarkDirty()
 		}
 		e.c.mu.Unlock()
-		w.giveAwayLeftovers(e.c, bequest{moved: left})
+		w.giveAwayLeftovers(e.c, leftovers{moved: left})
 		return
 	}
 	code, reason := consequence(e.err)

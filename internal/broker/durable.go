@@ -12,11 +12,11 @@ import (
 
 // This file and its neighbours make sessions outlive the process (package sessionstore):
 //
-//	durable.go  what a client has whose session is durable, and what it does when something is on disk
-//	durable_begin.go        when sessions begin to be kept, change and end
-//	publish_ack.go     acknowledgements that wait for the disk, or for queues
-//	durable_qos2.go      QoS 2 from a durable session: through the outbox, exactly once
-//	durable_restore.go     the start of a node
+//	durable.go          what a client with a durable session has, and does once that is on disk
+//	durable_begin.go    when sessions begin to be durable, change and end
+//	publish_ack.go      acknowledgements that wait for the disk, or for queues
+//	durable_qos2.go     QoS 2 from a durable session: through the outbox, exactly once
+//	durable_restore.go  the start of a node
 //
 // What is decided under a client's lock is appended to the client's shard under the same lock, by
 // the session itself where it is about messages (session.Journal). The shard's lock is taken last

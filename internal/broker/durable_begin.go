@@ -11,12 +11,12 @@ import (
 
 // noteConnect begins to keep the session of a connection that was accepted, in the shard of its
 // owner, or goes on. The caller holds c.mu.
-func (w *Worker) noteConnect(c *Client, home *sessionstore.Shard, expiry uint32) {
+func (w *Worker) noteConnect(c *Client, owned *sessionstore.Shard, expiry uint32) {
 	if w.b.sessions == nil || expiry == 0 {
 		return
 	}
 	if c.durable == nil {
-		c.makeDurable(w.b, home, home.NewSession())
+		c.makeDurable(w.b, owned, owned.NewSession())
 	}
 	c.durable.storeHead()
 	w.MarkDirty()

@@ -147,13 +147,15 @@ func (a *absent) FindMember(m *message.Message, with GroupKey, place sessionstor
 
 type nobody struct{}
 
-func (nobody) Forward(_ *Publication, groups []*Group) (int, []*Group, uint64) { return 0, groups, 0 }
-func (nobody) ForwardToMember(*Publication, GroupKey)                          {}
-func (nobody) Connected(string, string, *message.Message) uint64               { return 1 }
-func (nobody) Claim(string, string, func(bool)) bool                           { return false }
-func (nobody) Pace()                                                           {}
-func (nobody) WhenKnown(func()) bool                                           { return false }
-func (nobody) EndTurn()                                                        {}
+func (nobody) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
+	return 0, groups, 0
+}
+func (nobody) ForwardToMember(*Publication, GroupKey)            {}
+func (nobody) Connected(string, string, *message.Message) uint64 { return 1 }
+func (nobody) Claim(string, string, func(bool)) bool             { return false }
+func (nobody) Pace()                                             {}
+func (nobody) WhenKnown(func()) bool                             { return false }
+func (nobody) EndTurn()                                          {}
 
 // nowhere leads to owners at other nodes, of which there are none.
 type nowhere struct{}
@@ -163,20 +165,20 @@ func (nowhere) Serves(int, func(bool))                {}
 func (nowhere) Connect(uint64) (net.Conn, int, error) { return nil, 0, net.ErrClosed }
 func (nowhere) Term(int) uint64                       { return 1 }
 
-// home is a broker on a node of a cluster, which has all shards at first.
-type home struct {
+// sessionOwner is a broker on a node of a cluster, which has all shards at first.
+type sessionOwner struct {
 	*rig
 	t    *testing.T
 	logs [sessionstore.Machines]led
 }
 
-func newHome(t *testing.T) *home {
+func newOwner(t *testing.T) *sessionOwner {
 	t.Helper()
-	return newHomeWith(t, func(*Broker) SessionOwners { return nowhere{} })
+	return newOwnerWith(t, func(*Broker) SessionOwners { return nowhere{} })
 }
 
-// newHomeWith is newHome with a way to other nodes.
-func newHomeWith(t *testing.T, others func(*Broker) SessionOwners) *home {
+// newOwnerWith is newOwner with a way to other nodes.
+func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwner {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	store, err := sessionstore.OpenStore(sessionstore.StoreOptions{FS: vfs.NewMem(), Dir: "db", Log: log})
@@ -188,7 +190,7 @@ func newHomeWith(t *testing.T, others func(*Broker) SessionOwners) *home {
 			t.Error(err)
 		}
 	})
-	h := &home{t: t}
+	h := &sessionOwner{t: t}
 	for i := range h.logs {
 		h.logs[i].machine = store.Machine(i)
 	}
@@ -209,7 +211,7 @@ func newHomeWith(t *testing.T, others func(*Broker) SessionOwners) *home {
 	return h
 }
 
-func (h *home) open(shards ...int) {
+func (h *sessionOwner) open(shards ...int) {
 	h.t.Helper()
 	for _, i := range shards {
 		h.logs[i].set(stored)
@@ -220,7 +222,7 @@ func (h *home) open(shards ...int) {
 }
 
 // shut has the node lose the shard of a client.
-func (h *home) shut(id string) (shard int) {
+func (h *sessionOwner) shut(id string) (shard int) {
 	shard = sessionstore.ShardOf(id)
 	h.logs[shard].set(lost)
 	if s := h.find(id).durable.shard; s != nil {
@@ -230,7 +232,7 @@ func (h *home) shut(id string) (shard int) {
 }
 
 // untilSent waits until the outbox of a client's shard has nothing before a place.
-func (h *home) untilSent(id string, place uint64) {
+func (h *sessionOwner) untilSent(id string, place uint64) {
 	h.t.Helper()
 	s := h.sessions.Shard(sessionstore.ShardOf(id))
 	for began := time.Now(); max(s.Floor(0), s.Floor(1)) < place; time.Sleep(time.Millisecond) {
@@ -241,7 +243,7 @@ func (h *home) untilSent(id string, place uint64) {
 }
 
 // resume connects a client whose session is durable, and goes on with it.
-func (h *home) resume(id string) *peer {
+func (h *sessionOwner) resume(id string) *peer {
 	h.t.Helper()
 	p := h.dial(h.t, mqtt.V5, id, func(c *mqtt.Connect) {
 		keep(c)
@@ -256,7 +258,7 @@ func (h *home) resume(id string) *peer {
 // A session leaves this node with its shard, without a word to its client, and is there again, with
 // all that it had, when the shard is.
 func TestSessionFollowsItsShard(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	first := h.dial(t, mqtt.V5, "camera", keep)
 	first.subscribe("a", 1)
 	other := h.dial(t, mqtt.V5, "other", nil)
@@ -277,7 +279,7 @@ func TestSessionFollowsItsShard(t *testing.T) {
 
 // A shard is served, and stores what comes, while another one that came with it has still to wait.
 func TestShardsDoNotWaitForEachOther(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
 	h.dial(t, mqtt.V5, "lamp", keep).subscribe("b", 1)
 	other, ready, late := h.dial(t, mqtt.V5, "other", nil), h.shut("camera"), h.shut("lamp")
@@ -311,7 +313,7 @@ func TestShardsDoNotWaitForEachOther(t *testing.T) {
 // Nobody is told that a message was stored, or refused, if the shard of a session that is to have
 // it was lost meanwhile.
 func TestOutcomeIsUnknownWhenShardIsLost(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
 	pub := h.dial(t, mqtt.V5, "pub", nil)
 	h.logs[sessionstore.ShardOf("camera")].set(lost)
@@ -324,7 +326,7 @@ func TestOutcomeIsUnknownWhenShardIsLost(t *testing.T) {
 
 // What a client published is stored after its session has left the node: there is nobody to tell.
 func TestStoredWhenPublisherHasAnotherHome(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	camera := h.dial(t, mqtt.V5, "camera", keep)
 	camera.subscribe("a", 1)
 	pub, other := h.dial(t, mqtt.V5, "pub", keep), h.dial(t, mqtt.V5, "other", nil)
@@ -356,7 +358,7 @@ func TestStoredWhenPublisherHasAnotherHome(t *testing.T) {
 // and nobody knows whether it was stored.
 func TestExactlyOnceAcrossLostShard(t *testing.T) {
 	for _, f := range []fate{lost, unknown} {
-		h := newHome(t)
+		h := newOwner(t)
 		h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 2)
 		pub := h.dial(t, mqtt.V5, "pub", keep)
 		shard := sessionstore.ShardOf("camera")
@@ -382,7 +384,7 @@ func TestExactlyOnceAcrossLostShard(t *testing.T) {
 // way to the disk, and others wait for that.
 func TestOrderAcrossLostShard(t *testing.T) {
 	for _, f := range []fate{lost, unknown} {
-		h := newHome(t)
+		h := newOwner(t)
 		h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 2)
 		pub := h.dial(t, mqtt.V5, "pub", keep)
 		shard, held := sessionstore.ShardOf("camera"), make(chan struct{})
@@ -425,7 +427,7 @@ func TestExactlyOnceWhenShardStays(t *testing.T) {
 	for name, again := range map[string]bool{"again": true, "another": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			h := newHome(t)
+			h := newOwner(t)
 			sub := h.dial(t, mqtt.V5, "camera", keep)
 			sub.subscribe("a", 2)
 			pub := h.dial(t, mqtt.V5, "pub", keep)
@@ -473,7 +475,7 @@ func TestExactlyOnceWhenShardStays(t *testing.T) {
 // A publisher that was not read because too much was on its way to the disk is read again when that
 // is there, though nothing of it was the publisher's.
 func TestPublisherIsReadAgain(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	h.dial(t, mqtt.V5, "archive", keep).subscribe("large", 1)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
 	pub, log, held := h.dial(t, mqtt.V5, "pub", nil), &h.logs[sessionstore.ShardOf("archive")], make(chan struct{})
@@ -496,7 +498,7 @@ func TestPublisherIsReadAgain(t *testing.T) {
 // A session is there with its shard although its client was just coming when that was opened: it
 // had looked for the session while the shard was away.
 func TestSessionOutlivesEarlyClient(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep)
 	shard := h.shut("camera")
 	early, _ := h.clients.claim("camera", func() *Client { return h.newClient("camera") })
@@ -511,7 +513,7 @@ func TestSessionOutlivesEarlyClient(t *testing.T) {
 // connection, as others do.
 func TestClientIsNotLeftBehind(t *testing.T) {
 	var leaves atomic.Bool
-	h := newHomeWith(t, func(b *Broker) SessionOwners {
+	h := newOwnerWith(t, func(b *Broker) SessionOwners {
 		b.sessions.LimitGrowth(func() bool {
 			if leaves.Swap(false) { // the connection has found its shard
 				b.CloseShards([]*sessionstore.Shard{b.sessions.Shard(sessionstore.ShardOf("camera"))})
@@ -565,12 +567,12 @@ func (h *undecided) Connect(uint64) (net.Conn, int, error) {
 // A client on its way to an owner that stands still goes to the next one as soon as there is one,
 // or begins anew when the nodes have lost each other.
 func TestJourneyGoesToNextHome(t *testing.T) {
-	for name, change := range map[string]func(h *home, shard int){
-		"moved":    func(h *home, shard int) { h.Moved(shard, 2) },
-		"unlinked": func(h *home, _ int) { h.Unlinked(1) },
+	for name, change := range map[string]func(h *sessionOwner, shard int){
+		"moved":    func(h *sessionOwner, shard int) { h.Moved(shard, 2) },
+		"unlinked": func(h *sessionOwner, _ int) { h.Unlinked(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newHomeWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
+			h := newOwnerWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
 			h.dial(t, mqtt.V5, "camera", keep)
 			shard := h.shut("camera")
 			go func() {
@@ -589,7 +591,7 @@ func TestJourneyGoesToNextHome(t *testing.T) {
 // Nothing is left of a client whose owner never says whether it takes it, at either node.
 func TestNothingIsLeftOfJourneys(t *testing.T) {
 	t.Parallel()
-	h := newHomeWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
+	h := newOwnerWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
 	h.dial(t, mqtt.V5, "camera", keep)
 	h.shut("camera")
 	c, err := net.Dial("tcp", h.addr)
@@ -613,7 +615,7 @@ func TestNothingIsLeftOfJourneys(t *testing.T) {
 // A will is published when this node is sure that no other one does so, and not at all if another
 // one has.
 func TestWillWaitsUntilNodeIsSure(t *testing.T) {
-	h := newHome(t)
+	h := newOwner(t)
 	sub := h.dial(t, mqtt.V5, "sub", nil)
 	sub.subscribe("will/+", 0)
 	h.peers.(*absent).doubts.Store(true)
@@ -650,7 +652,7 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 // the session, and nobody knows whether that was stored.
 func TestWillOnceAcrossLostShard(t *testing.T) {
 	for _, f := range []fate{stored, lost, unknown} {
-		h := newHome(t)
+		h := newOwner(t)
 		sub := h.dial(t, mqtt.V5, "sub", nil)
 		sub.subscribe("will/+", 1)
 		camera := h.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {

@@ -345,8 +345,8 @@ func shareOf(filter string) *session.RareOptions {
 
 // Retained implements state.Visitor.
 func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
-	home := r.b.retainedState.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
-	if !home || r.b.peers == nil {
+	belongs := r.b.retainedState.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
+	if !belongs || r.b.peers == nil {
 		version = 0 // of a cluster that the node has left
 	}
 	if expired := m.Expired(r.now); expired || len(m.Payload) == 0 {
@@ -359,7 +359,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 		return nil
 	}
 	r.retained.Add(1)
-	if !home {
+	if !belongs {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.mu.away = append(r.mu.away, misplacedRetained{m.Keep(), r.shard})

@@ -55,7 +55,7 @@ const (
 // errPeerCodec: whoever decides about clients at this node cannot tell others of them.
 var errPeerCodec = errors.New("access cannot be told to other nodes")
 
-// forwardedConnect is a CONNECT on its way to the owner of its session.
+// forwardedConnect is a CONNECT on its mux to the owner of its session.
 type forwardedConnect struct {
 	l       *Connection
 	connect *pendingConnect
@@ -177,16 +177,16 @@ func (j *forwardedConnect) tell(version int) (hello []byte, err error) {
 }
 
 // send sends the client to its owner by a mux.
-func (j *forwardedConnect) send(w *Worker, way *netpoll.Mux, version int) {
+func (j *forwardedConnect) send(w *Worker, mux *netpoll.Mux, version int) {
 	hello, err := j.tell(version)
 	if err != nil {
 		j.l.Log(slog.LevelError, "the client's session is at another node, which cannot be told of it", "client", j.connect.id(), "error", err)
 		j.l.turnAway(w)
 		return
 	}
-	way.Open(w.turn, hello, func(home *netpoll.Conn) netpoll.Handler {
-		j.owner = home
-		return &upstream{proxied: &proxied{j.l.b, j.l.conn, home}, forwarded: j, shard: j.shard}
+	mux.Open(w.turn, hello, func(owner *netpoll.Conn) netpoll.Handler {
+		j.owner = owner
+		return &upstream{proxied: &proxied{j.l.b, j.l.conn, owner}, forwarded: j, shard: j.shard}
 	})
 }
 

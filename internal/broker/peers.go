@@ -72,7 +72,7 @@ type WorkerPeers interface {
 	// it is here. The publication's waiter is told when the nodes have the message. moved are
 	// shards of sessions that this node has begun to serve since the publication was matched: they
 	// are to have it here.
-	Forward(p *Publication, groups []*Group) (nodes int, here []*Group, moved uint64)
+	Forward(p *Publication, groups []*SharedGroup) (nodes int, here []*SharedGroup, moved uint64)
 	// ForwardToMember has the message, of QoS 1 or 2, go to a member of a group on another node, as
 	// there is none here at the moment, or to one that comes here.
 	ForwardToMember(p *Publication, with GroupKey)
@@ -94,8 +94,8 @@ type WorkerPeers interface {
 	EndTurn()
 }
 
-// Group is the members of a shared subscription on this node.
-type Group = topic.Group[session.Subscription]
+// SharedGroup is the members of a shared subscription on this node.
+type SharedGroup = topic.Group[session.Subscription]
 
 // arrivalLanes is how many other nodes have lanes of their own. More of them share these, which
 // costs no more than a detour by mail.
@@ -288,7 +288,7 @@ func (b *Broker) NewPeerReceiver(node uint64) *PeerReceiver {
 func (a *PeerReceiver) Turn(deliver func()) {
 	a.b.poller.TurnOf(&a.turn, func(*netpoll.Turn) { deliver() })
 	for to, l := range a.b.loops {
-		if a.b.lane(a.w.index, to).Load() > maxParcels {
+		if a.b.lane(a.w.index, to).Load() > maxMailed {
 			select {
 			case <-mailBarrier(l):
 			case <-a.b.stop:
@@ -297,8 +297,8 @@ func (a *PeerReceiver) Turn(deliver func()) {
 	}
 }
 
-// maxParcels is how many messages from another node may wait for a loop.
-const maxParcels = 256
+// maxMailed is how many messages from another node may wait for a loop.
+const maxMailed = 256
 
 // mailBarrier gives a channel that is closed when a loop has delivered what was mailed before.
 func mailBarrier(l *netpoll.Loop) <-chan struct{} {

@@ -14,7 +14,7 @@ import (
 // durable session that goes on, d, goes by the outbox, which it enters as it leaves the session:
 // else whoever serves the session next could publish it again. The client waits for that when it
 // comes back: what it publishes then is newer. Without d, s waits until the will is on disk.
-func (w *Worker) publishWill(c *Client, left *bequest, s *pendingAck) {
+func (w *Worker) publishWill(c *Client, left *leftovers, s *pendingAck) {
 	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.kept()
 	w.countWill(c.id(), m)
 	if d == nil {
@@ -157,7 +157,7 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 			w := b.worker(t)
 			if will != nil {
 				c.mu.Lock()
-				left := bequest{will: will, departure: c.beginCleanup(false)}
+				left := leftovers{will: will, departure: c.beginCleanup(false)}
 				c.mu.Unlock()
 				w.giveAwayLeftovers(c, left)
 			}
@@ -182,8 +182,8 @@ func (w *Worker) expire(c *Client, now int64) bool {
 	return true
 }
 
-// bequest are what a client leaves to others when its connection or its session ends.
-type bequest struct {
+// leftovers are what a client leaves to others when its connection or its session ends.
+type leftovers struct {
 	will    *session.Will
 	guarded uint64 // see willOf
 	// messages of shared subscriptions, and what it had of queues
@@ -192,7 +192,7 @@ type bequest struct {
 }
 
 // giveAwayLeftovers publishes and gives away what a client has left.
-func (w *Worker) giveAwayLeftovers(c *Client, left bequest) {
+func (w *Worker) giveAwayLeftovers(c *Client, left leftovers) {
 	s := left.departure.begin()
 	if left.will != nil {
 		w.publishWill(c, &left, s)

@@ -39,8 +39,8 @@ type Options struct {
 	// Timeout of connecting, CONNACK included, and of each write. 0: 30 seconds.
 	Timeout time.Duration
 
-	// Buffer is how many received messages wait for Receive before the client stops to read. 0: 1024.
-	// A caller that publishes and receives in one goroutine must not let it fill up.
+	// Buffer is how many received messages wait for Receive before the client stops to read. 0:
+	// 1024. A caller that publishes and receives in one goroutine must not let it fill up.
 	Buffer int
 
 	// ManualAck leaves acknowledging to the caller: see Ack. Otherwise Receive acknowledges what it

@@ -3,10 +3,12 @@
 // node counts for itself, in milliseconds that read like Unix time where the date was right from
 // the beginning, and has two counts:
 //
-//	node time   goes on whatever happens to the date, also while the machine sleeps, and from one run of the node to the next.
-//	            Whatever is stored has its times in it: when a message came, when it expires, from when on it may be delivered.
-//	time awake  stands still while the process cannot listen: stopped, on a machine that sleeps or is suspended, or held up
-//	            otherwise. The patience with others is measured in it: keep alive, sessions without a connection, wills, leases.
+//	node time   goes on whatever happens to the date, also while the machine sleeps, and from
+//	            one run of the node to the next. Whatever is stored has its times in it: when a
+//	            message came, when it expires, from when on it may be delivered.
+//	time awake  stands still while the process cannot listen: stopped, on a machine that sleeps
+//	            or is suspended, or held up otherwise. The patience with others is measured in
+//	            it: keep alive, sessions without a connection, wills, leases.
 //
 // Dates are for people: [Clock.Date] and [Clock.FromDate] convert them at the edge, and correct
 // what was stored before the date was.

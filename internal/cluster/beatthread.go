@@ -10,7 +10,7 @@ import (
 // Beats that are late look like death, and Go code is late on a busy machine: whatever rank its
 // thread has, it waits for one of Go's processors, and those are with threads that wait for the
 // machine's. With 40 other busy threads on two processors living nodes were taken for dead every
-// few seconds. So the heart makes beats in advance, and a thread that needs nothing of Go sends
+// few seconds. So beats are made in advance, and a thread that needs nothing of Go sends
 // them: see beats.
 
 // beatQueueSize is how many beats are made in advance: for so long a node counts as alive that

@@ -25,7 +25,7 @@ type beatThread struct {
 
 // run beats until end.
 func (d *beatThread) run() {
-	runtime.LockOSThread() // for good, as in heart
+	runtime.LockOSThread() // for good, as in heartbeat
 	ahead()
 	d.beat(unix.NsecToTimespec(int64(beatTime)))
 }

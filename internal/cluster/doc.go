@@ -1,11 +1,11 @@
 // Package cluster joins the nodes of a cluster: who they are, whether they live, and the links on
 // which their replicated logs talk.
 //
-//	                 Send, Post               frames                 Groups.Receive, MessageHandler.Message
-//	logs, queues ----------------> link =================> link ------------------------------------> logs, queues
-//	                                                                                                      ^
-//	               a beat every 25 ms ===================> heart ---------- NodeDown, NodeUp -------------+
-//	Call ========================= gRPC =================> Method    (who are you, may I join)
+//	               Send, Post         frames         Groups.Receive, MessageHandler.Message
+//	logs, queues -------------> link ========> link ------------------------> logs, queues
+//	                                                                                ^
+//	           a beat every 25 ms ===========> heartbeat ---- NodeDown, NodeUp -----+
+//	Ask ================== gRPC =============> Method    (who are you, may I join)
 //
 // # Links
 //

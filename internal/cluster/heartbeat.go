@@ -51,7 +51,8 @@ type linkSilence struct {
 
 // beat tells the other node that this one lives, and how late its beats were lately, and judges
 // whether the other one does. What has arrived counts, whether or not anybody here had the time to
-// read it, and so does all else that it sends: on a busy node the heart may wait while others work.
+// read it, and so does all else that it sends: on a busy node the heartbeat may wait while others
+// work.
 func (l *link) beat(late byte) {
 	if err := l.live(late); err != nil {
 		l.end(err.Error())

@@ -193,7 +193,8 @@ func (m *Mesh) welcome(c net.Conn, r io.Reader, stranger error) (*peer, *hello, 
 		answer, why = &hello{Oldest: oldestProtocol, Newest: newestProtocol}, "it has another cluster.token"
 	case why == "" && theirs.To != m.o.Self.Number && theirs.For != forContact:
 		why = fmt.Sprintf("node %d is wanted, and this is node %d", theirs.To, m.o.Self.Number)
-	case theirs.To == m.o.Self.Number && m.outdated(theirs): // else it is another node that it knows to have come so far
+	case theirs.To == m.o.Self.Number && m.outdated(theirs):
+		// else it is another node that it knows to have come so far
 		why = errOutdated.Error()
 	}
 	answer.Refusal = why

@@ -27,7 +27,7 @@ type link struct {
 	conns   map[purpose]net.Conn // constant once there is one for each purpose
 	frames  *writeQueue          // of forFrames
 	heard   atomic.Uint32        // reads that brought beats
-	silence linkSilence          // of the heart
+	silence linkSilence          // of the heartbeat
 	beats   *beatQueue           // of beats; nil: each is sent when it is made
 	told    LogEnd               // that the other side knows; of who writes frames
 	ended   chan struct{}        // closed by end
@@ -168,7 +168,8 @@ func (l *link) take(f *frameReader, kind byte, body []byte) error {
 	p.taking.Lock()
 	defer p.taking.Unlock()
 	select {
-	case <-l.ended: // others may have been told, and what they do since must not be undone by what came before
+	case <-l.ended:
+		// others may have been told, and what they do since must not be undone by what came before
 		return net.ErrClosed
 	default:
 	}

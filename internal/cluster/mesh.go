@@ -40,7 +40,7 @@ type Groups interface {
 type MessageHandler interface {
 	// Message takes one, in the order in which they were posted. It must not keep the bytes, nor
 	// block for long.
-	Message(node uint64, letter []byte)
+	Message(node uint64, message []byte)
 	// Lost says that letters to and from a node that were under way may be lost, Linked that there
 	// is a link again.
 	Lost(node uint64)

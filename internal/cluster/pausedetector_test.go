@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A node that stood still knows it before its heart beats again.
+// A node that stood still knows it before its next heartbeat.
 func TestPulse(t *testing.T) {
 	p := pauseDetector{began: time.Now()}
 	now := p.began

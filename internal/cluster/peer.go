@@ -330,14 +330,14 @@ func (m *Mesh) Send(node, group uint64, msg *raftpb.Message) {
 	}
 }
 
-// Post sends a letter to the MessageHandler of another node: whole, in order and once, or not at
+// Post sends a message to the MessageHandler of another node: whole, in order and once, or not at
 // all if it says false. What it sent may be lost, and then Lost tells. The caller must not change
-// the letter afterwards.
-func (m *Mesh) Post(node uint64, letter []byte) bool {
+// the message afterwards.
+func (m *Mesh) Post(node uint64, message []byte) bool {
 	p := m.peer(node)
 	if p == nil {
 		return false
 	}
 	l := p.link.Load()
-	return l != nil && l.send(framePost, letter)
+	return l != nil && l.send(framePost, message)
 }

@@ -62,7 +62,7 @@ func Default() *Config {
 		},
 		History: PublishHistory{MaxAge: 24 * time.Hour, MaxRate: 64 * KiB, Exclude: []string{}},
 		Sys:     Sys{Enabled: true, Interval: 10 * time.Second},
-		Log:     Log{Level: "info", Format: "text"},
+		Log:     Logging{Level: "info", Format: "text"},
 		Admin: Admin{Address: "127.0.0.1:18083", OIDC: OIDC{
 			GroupsClaim: "groups", Admins: []string{"millrace-admin"}, Operators: []string{"millrace-operator"}, Viewers: []string{"millrace-viewer"},
 		}},

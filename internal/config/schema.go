@@ -55,7 +55,7 @@ type Config struct {
 	Sys Sys `yaml:"sys"`
 
 	// The log, on standard error.
-	Log Log `yaml:"log"`
+	Log Logging `yaml:"log"`
 
 	// HTTP for operators: health, metrics, profiles. Never on a listener that clients use.
 	Admin Admin `yaml:"admin"`
@@ -299,7 +299,7 @@ type Limits struct {
 
 	// What is dropped, and counted, when a client's queue is full: the message that waited longest,
 	// or the new one.
-	QueueOverflow Overflow `yaml:"queue_overflow" one:"drop_oldest|drop_newest" reload:"yes"`
+	QueueOverflow SessionOverflow `yaml:"queue_overflow" one:"drop_oldest|drop_newest" reload:"yes"`
 
 	// Bytes that may wait for one client because its connection does not take them. Past it QoS 0
 	// messages for that client are dropped and counted, QoS 1 and 2 wait in its queue; nobody else
@@ -697,8 +697,8 @@ type Sys struct {
 	Interval time.Duration `yaml:"interval" min:"1s" max:"24h"`
 }
 
-// Log is the section log.
-type Log struct {
+// Logging is the section log.
+type Logging struct {
 	// Least severe records that are written. debug has a record for each connect and disconnect.
 	Level string `yaml:"level" one:"debug|info|warn|error" reload:"yes"`
 

@@ -43,13 +43,13 @@ const (
 	ClientAuthRequire  ClientAuth = "require"
 )
 
-// Overflow is the rule of a full queue.
-type Overflow string
+// SessionOverflow is the rule of a full queue.
+type SessionOverflow string
 
 // The values of queue_overflow.
 const (
-	DropOldest Overflow = "drop_oldest"
-	DropNewest Overflow = "drop_newest"
+	DropOldest SessionOverflow = "drop_oldest"
+	DropNewest SessionOverflow = "drop_newest"
 )
 
 // SharedStrategy says which member of a shared subscription gets a message.

@@ -118,60 +118,19 @@ var answersThatCount = map[string]string{
 // to be added.
 var sharedNames = map[string]int{
 	"Client":       4,
-	"Group":        4,
+	"Group":        3,
 	"Listener":     5,
-	"Log":          3,
 	"Message":      3,
 	"Node":         4,
-	"Overflow":     3,
 	"Queue":        3,
 	"Queues":       3,
-	"Refusal":      3,
 	"Set":          5,
 	"Subscription": 3,
-}
-
-// wideComments are files with the number of their lines whose comment goes beyond column 100.
-// Nothing is to be added.
-var wideComments = map[string]int{
-	"internal/access/certificates.go":        1,
-	"internal/backup/doc.go":                 1,
-	"internal/broker/durable.go":             1,
-	"internal/broker/queueing/deliver.go":    1,
-	"internal/broker/queueing/rejoin.go":     1,
-	"internal/broker/routing/unassigned.go":  1,
-	"internal/client/options.go":             1,
-	"internal/clock/doc.go":                  4,
-	"internal/cluster/doc.go":                4,
-	"internal/cluster/hello.go":              1,
-	"internal/cluster/link.go":               1,
-	"internal/lint/names_test.go":            2,
-	"internal/netpoll/sharing.go":            1,
-	"internal/partition/check/doc.go":        7,
-	"internal/partition/doc.go":              10,
-	"internal/partition/scenario_test.go":    2,
-	"internal/queues/doc.go":                 2,
-	"internal/replicas/encoding.go":          1,
-	"internal/queues/remoteleader.go":        1,
-	"internal/replog/propose.go":             1,
-	"internal/rules/doc.go":                  1,
-	"internal/rules/set.go":                  1,
-	"internal/session/auth.go":               1,
-	"internal/session/doc.go":                9,
-	"internal/session/scenario_test.go":      1,
-	"internal/sessionstore/contents.go":      1,
-	"internal/wal/admit.go":                  2,
-	"mqtt/auth.go":                           1,
-	"mqtt/connect.go":                        1,
-	"mqtt/wire.go":                           1,
-	"tools/brokers/queuebench/queuebench.go": 1,
-	"tools/ratio/main.go":                    2,
-	"tools/restart/main.go":                  1,
 }
 
 // oneImplementation are interfaces with one implementation, which stands no higher than they do,
 // with the reason.
 var oneImplementation = map[string]string{
 	"internal/broker.Lenient":  "errors of programs that embed a node may be so too",
-	"internal/cluster.Network": "of before this rule",
+	"internal/cluster.Network": "a simulation has the other one",
 }

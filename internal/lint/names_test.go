@@ -8,7 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// A name of a type stands for one idea in the module. Who reads it in three packages has to ask each time which it is.
+// A name of a type stands for one idea in the module. Who reads it in three packages has to ask
+// each time which it is.
 func TestNamesStandForOneIdea(t *testing.T) {
 	in := map[string]map[string]bool{}
 	for _, s := range sources(t) {
@@ -37,18 +38,16 @@ func TestNamesStandForOneIdea(t *testing.T) {
 
 // Comments wrap at 100 columns, where a tab is four.
 func TestCommentWidth(t *testing.T) {
-	counts := map[string]int{}
 	for _, s := range sources(t) {
 		lines := strings.Split(read(t, s.path), "\n")
 		for _, group := range s.file.Comments {
 			for _, c := range group.List {
 				if l := lines[s.line(c)-1]; !strings.HasPrefix(c.Text, "//go:") && utf8.RuneCountInString(l)+3*strings.Count(l, "\t") > 100 {
-					counts[s.path]++
+					t.Errorf("%s:%d: a comment goes beyond column 100", s.path, s.line(c))
 				}
 			}
 		}
 	}
-	onlyLess(t, "wideComments", "lines whose comment goes beyond column 100", wideComments, counts)
 }
 
 // onlyLess compares what is excused with what there is: neither may be more than the other.
@@ -66,7 +65,8 @@ func onlyLess(t *testing.T, list, what string, excused, there map[string]int) {
 	}
 }
 
-// An interface with one implementation is a detour for whoever reads, unless a package below is to call one above, or a line in oneImplementation says why.
+// An interface with one implementation is a detour for whoever reads, unless a package below is to
+// call one above, or a line in oneImplementation says why.
 func TestInterfacesHaveReasons(t *testing.T) {
 	type port struct {
 		pkg, name string

@@ -63,7 +63,7 @@ func TestRefusalsAreToldApart(t *testing.T) {
 	for _, c := range []struct {
 		listener int
 		client   func(net.Conn)
-		why      netpoll.Refusal
+		why      netpoll.RefusalCause
 		says     string
 	}{
 		{0, say("\x10\x0c\x00\x04MQTT\x04\x02\x00\x00\x00\x00"), netpoll.BadHandshake, "does not look like a TLS handshake"},

@@ -39,7 +39,7 @@ type Sample struct {
 
 	Dropped [5]uint64 `metric:"messages_dropped_total" label:"reason" values:"slow_consumer,queue_full,expired,too_large,slow_node" help:"Messages not delivered to one subscriber: it does not read (limits.max_outbound_buffer), its queue was full (limits.max_queued_messages, _bytes), the message expired, the client takes no packets of that size, another node does not take them as fast as they come."`
 
-	AwaitingHome uint64 `metric:"messages_awaiting_home" help:"Messages of QoS 1 and 2 that were published on this node of a cluster for persistent sessions that no node serves at the moment. Each is delivered when one does; after five seconds its publisher's connection ends without an acknowledgement."`
+	AwaitingOwner uint64 `metric:"messages_awaiting_home" help:"Messages of QoS 1 and 2 that were published on this node of a cluster for persistent sessions that no node serves at the moment. Each is delivered when one does; after five seconds its publisher's connection ends without an acknowledgement."`
 
 	MemoryLimit   uint64    `metric:"memory_limit_bytes" help:"Memory that the process is to stay within (node.memory_limit); 0: no limit."`
 	MemoryInUse   uint64    `metric:"memory_in_use_bytes" help:"Heap in use at the last garbage collection. Beyond three quarters of the limit the clients that hold most pay."`

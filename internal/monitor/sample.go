@@ -56,7 +56,7 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 	s.PublishRefused = c(broker.PublishRefused)
 	s.Dropped = [5]uint64{c(broker.DroppedSlow), c(broker.DroppedQueueFull), c(broker.DroppedExpired), c(broker.DroppedTooLarge), c(broker.DroppedNode)}
 	if m.parts.Routing != nil {
-		s.AwaitingHome = m.parts.Routing.Waiting()
+		s.AwaitingOwner = m.parts.Routing.Waiting()
 	}
 	s.Subscribes = c(broker.Subscribes)
 	s.Unsubscribes = c(broker.Unsubscribes)

@@ -118,7 +118,7 @@ func (ln *Listener) connectTimeout() time.Duration { return time.Duration(ln.tim
 
 // admit counts a new connection, or says why there is no place for it. fd is its descriptor, or -1
 // if that has no number.
-func (ln *Listener) admit(fd int) (why Refusal, ok bool) {
+func (ln *Listener) admit(fd int) (why RefusalCause, ok bool) {
 	if limit := ln.poller.options.MaxDescriptor; limit > 0 && fd >= limit {
 		return OutOfFiles, false
 	}
@@ -131,7 +131,7 @@ func (ln *Listener) admit(fd int) (why Refusal, ok bool) {
 }
 
 // turnAway counts and logs a connection that was not admitted.
-func (ln *Listener) turnAway(why Refusal) {
+func (ln *Listener) turnAway(why RefusalCause) {
 	if why == OutOfFiles {
 		ln.refused[OutOfFiles].Add(1)
 		ln.exhausted(fmt.Errorf("%d descriptors are in use, and the rest is kept for files", ln.poller.options.MaxDescriptor))

@@ -6,12 +6,12 @@ import (
 	"net"
 )
 
-// Refusal is why a connection was closed before Listener's Open was asked about it.
-type Refusal uint8
+// RefusalCause is why a connection was closed before Listener's Open was asked about it.
+type RefusalCause uint8
 
 // The reasons. A peer that gives up by itself is none.
 const (
-	OverLimit Refusal = iota // ListenConfig.MaxConnections, or Admit
+	OverLimit RefusalCause = iota // ListenConfig.MaxConnections, or Admit
 	// the process has no descriptors or memory left; logged by exhausted
 	OutOfFiles
 	BadProxy // no valid header of the PROXY protocol
@@ -22,7 +22,7 @@ const (
 	refusalsCount // the number of them
 )
 
-// Refusals are numbers of connections, by Refusal.
+// Refusals are numbers of connections, by RefusalCause.
 type Refusals [refusalsCount]uint64
 
 var refusalTexts = [refusalsCount]string{
@@ -32,7 +32,7 @@ var refusalTexts = [refusalsCount]string{
 }
 
 // refuse counts a connection that is not served, and logs why. peer and err may be nil.
-func (ln *Listener) refuse(why Refusal, peer net.Addr, err error) {
+func (ln *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
 	ln.refused[why].Add(1)
 	level := slog.LevelInfo
 	if why == OverLimit { // it is not the peer's fault

@@ -17,7 +17,8 @@ import (
 // more.
 //
 //	guest's goroutine                              host's goroutine (loop 0)
-//	joinHost: hosted, guest's set into host's  ->  wakes, passes for itself and for each guest with something to do
+//	joinHost: hosted, guest's set into host's  ->  wakes, passes for itself and for each guest
+//	                                               with something to do
 //	waits for released                             releaseGuests: guest's set out of host's
 //	drives itself again                        <-  released
 //

@@ -8,8 +8,6 @@ import (
 	"time"
 )
 
-// mailFunc is mail that calls a function.
-
 const sharingPatience = 20 * time.Second
 
 func sharingPoller(t *testing.T) *Poller {

@@ -29,7 +29,7 @@ const (
 // stepHandler is what the handlers of the steps have in common.
 type stepHandler struct {
 	c       *Conn
-	refusal Refusal // when the step fails
+	refusal RefusalCause // when the step fails
 }
 
 func (stepHandler) Drained(*Turn) {}

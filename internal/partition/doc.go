@@ -10,14 +10,16 @@
 //	Batch ------------------------+   log   +-------+ reads  +------------+  Deliver, DeadLetter
 //	AppendCreateGroup, ... -------+-------->|Machine|<-------| Dispatcher |-----------------> Sink
 //	Dispatcher.Proposal ----------+         +-------+        +------------+
-//	                                                            ^  Join, Leave, Room, Ack, Nack, Reject, Release, Fail
+//	                                                            ^  Join, Leave, Room, Ack, Nack,
+//	                                                               Reject, Release, Fail
 //
 // # Driving a Machine
 //
 // One mutex of the owner guards a Machine and the Dispatcher on it. The owner adapts the Machine to
 // the port of the log:
 //
-//	a committed command      result = Apply(index, n, data); Result to the proposer; then Pump, if there is a Dispatcher
+//	a committed command      result = Apply(index, n, data); Result to the proposer; then Pump,
+//	                         if there is a Dispatcher
 //	a snapshot is wanted     Snapshot(dst)
 //	start, or a snapshot     Restore(index, data), before Apply goes on behind index
 //	what may the log drop    entries below Floor
@@ -37,19 +39,23 @@
 //
 // # Consuming
 //
-//	SUBSCRIBE                AppendCreateGroup; its CommandResult: ErrFilter, ErrTooManyGroups, or the group is there; Join; Pump
+//	SUBSCRIBE                AppendCreateGroup; its CommandResult: ErrFilter, ErrTooManyGroups,
+//	                         or the group is there; Join; Pump
 //	Sink.Deliver             session.Lease, under its own mutex; map the verdict:
-//	                           Send at QoS 1 or 2: Leased; Send at QoS 0: Done; NoRoom: NoRoom; TooLarge: Unfit;
-//	                           Expired: Leased, and Ack after Pump
+//	                           Send at QoS 1 or 2: Leased; Send at QoS 0: Done; NoRoom: NoRoom;
+//	                           TooLarge: Unfit; Expired: Leased, and Ack after Pump
 //	the client has room      Room(member), Pump
 //	PUBACK, PUBCOMP          Ack(token)
-//	PUBACK or PUBREC         0x99 or 0x90: Reject(token); another of 0x80 or more: Nack(token, now)
-//	disconnect, unsubscribe  Release for the tokens of session.TakeShared, then Leave(member). While a QoS 2 message stays
-//	                         with the session: Resize(member, 0), and Leave when the session has ended
-//	connection lost          the same, but Fail for the oldest message that the client had: the one that it was at
-//	Sink.Overdue             the client may have been busy with others, or had not begun with this one
-//	Sink.DeadLetter           publish to <name>.dlq, with a DedupID made of queue, partition, offset and group; stored: DeadLetterStored(token);
-//	                         refused or unknown: DeadLetterFailed(token, now)
+//	PUBACK or PUBREC         0x99 or 0x90: Reject(token); another from 0x80: Nack(token, now)
+//	disconnect, unsubscribe  Release for the tokens of session.TakeShared, then Leave(member).
+//	                         While a QoS 2 message stays with the session: Resize(member, 0),
+//	                         and Leave when the session has ended
+//	connection lost          the same, but Fail for the oldest message that the client had: the
+//	                         one that it was at
+//	Sink.Overdue             the client may have been busy with others, or had not begun with it
+//	Sink.DeadLetter          publish to <name>.dlq, with a DedupID made of queue, partition,
+//	                         offset and group; stored: DeadLetterStored(token); refused or
+//	                         unknown: DeadLetterFailed(token, now)
 //	after any of these       Pump(now), again while it says more; then Proposal
 //	a timer                  at NextDue: Pump and Proposal
 //

@@ -14,10 +14,11 @@ import (
 // by step. A command stands above the line, what came of it below. After a change that is meant,
 // `go test ./internal/partition -run Scenarios -rewrite` writes the lower parts again.
 //
-//	queue [dispatch=key] [overflow=drop-oldest] [lease= backoff= deliveries= depth= age= dedup=]    a new partition; times in ms
+//	queue [dispatch=key] [overflow=drop-oldest] [lease= backoff= deliveries= depth= age= dedup=]
+//	                                                   a new partition; times in ms
 //	publish [key=K] [id=DEDUP] [delay=MS] TEXT...      store messages in one batch
 //	group NAME [filter=F] [from=latest]                make a consumer group
-//	join GROUP MEMBER [window=N]                       a consumer comes, and takes N messages at a time (default 10)
+//	join GROUP MEMBER [window=N]                       a consumer comes, to take N (10) at a time
 //	ack|nack|reject MEMBER TEXT...                     what its client answers
 //	leave|lose MEMBER                                  it disconnects, or its connection breaks
 //	wait MS                                            time passes

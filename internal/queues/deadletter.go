@@ -38,7 +38,7 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	m.Props = append(props, m.Props...)
 	m.Payload = append([]byte(nil), m.Payload...)
 	m.Expires, m.NotBefore = 0, 0
-	// A letter is stored once, however often it is tried.
+	// A dead letter is stored once, however often it is tried.
 	id := append([]byte(nil), p.queue.Name...)
 	id = append(id, 0)
 	id = strconv.AppendInt(id, int64(p.Number), 10)

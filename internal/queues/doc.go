@@ -1,16 +1,17 @@
 // Package queues is the queues of a node: those that the catalog has, the partitions of each, who
 // consumes from them, and where their messages are read from. It joins package partition, which
-// decides, to the logs of package replicas, which keep. It knows no network: the broker
-// gives it messages to store, and takes messages out.
+// decides, to the logs of package replicas, which keep. It knows no network: the broker gives
+// it messages to store, and takes messages out.
 //
-//	              Create, Find                Propose                    Outcome
-//	broker ------------------------> Set      -------------> Log --------------------+
-//	   |                               |                      ^                      |
-//	   | Propose, Settle, Attach       v      settles, groups |  Apply, Lead         v
-//	   +---------------------------> Partition ---------------+<-------------- partition.Machine
-//	   ^                               |                                       partition.Dispatcher
-//	   |  DeliverySink.Deliver                  |
-//	   +-------------------------------+   within Partition.Pump, which the broker calls when Runner.Wake asks for it
+//	              Create, Find                Propose                Outcome
+//	broker ------------------------> Set      -------------> log ----------------+
+//	   |                               |                      ^                  |
+//	   | Propose, Settle, Attach       v      settles, groups |  Apply, Lead     v
+//	   +---------------------------> Partition ---------------+<------- partition.Machine
+//	   ^                               |                                partition.Dispatcher
+//	   |  DeliverySink.Deliver         |
+//	   +-------------------------------+  within Partition.Pump, which the broker calls when
+//	                                      PumpScheduler.Wake asks for it
 //
 // # A message's way in
 //
@@ -21,10 +22,10 @@
 // # A message's way out
 //
 // Whatever may make a message deliverable (it was stored, a consumer came or has room, a lease ran
-// out) wakes the partition: Runner.Wake, once until Pump is called. Pump asks the dispatcher, which
-// reads messages and hands them to Out. Messages are read from what was stored last, which stays in
-// memory for a while if anybody consumes, or from pieces of the log that a reader fetched from the
-// disk; no pump waits for the disk.
+// out) wakes the partition: PumpScheduler.Wake, once until Pump is called. Pump asks the
+// dispatcher, which reads messages and hands them to a DeliverySink. Messages are read from what
+// was stored last, which stays in memory for a while if anybody consumes, or from pieces of the log
+// that a reader fetched from the disk; no pump waits for the disk.
 //
 // # Locks
 //

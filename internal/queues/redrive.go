@@ -56,14 +56,14 @@ const (
 )
 
 // Redrive sends dead letters back to the queue that they came from, each to the group that failed
-// at it and to no other. Letters that every group of the dead-letter queue has settled are done
-// with, and are dropped instead.
+// at it and to no other. Dead letters that every group of the dead-letter queue has settled are
+// done with, and are dropped instead.
 //
 // The queue follows from the name of the dead-letter queue, the group from a user property of the
-// letter. One that has none, since a publisher wrote it, goes to all groups. A letter is stored in
-// its queue before it is dropped here. What ends in between, a crash among it, leaves it in both,
-// and the next Redrive stores it again: a dedup-id keeps that out within the dedup_window of the
-// queue.
+// letter. One that has none, since a publisher wrote it, goes to all groups. A dead letter is
+// stored in its queue before it is dropped here. What ends in between, a crash among it, leaves it
+// in both, and the next Redrive stores it again: a dedup-id keeps that out within the dedup_window
+// of the queue.
 func (d *Set) Redrive(ctx context.Context, name string, o Redrive) (r Redriven, err error) {
 	if !catalog.IsDeadLetterQueue(name) {
 		return r, ErrNoLetters
@@ -107,8 +107,8 @@ type offsetRange struct {
 	first, end uint64
 }
 
-// letters gives the stretches that the chosen letters are, each of which must be there; without
-// any, all that the queue has now.
+// letters gives the stretches that the chosen dead letters are, each of which must be there;
+// without any, all that the queue has now.
 func (q *Queue) letters(chosen []MessageID) (list []offsetRange, err error) {
 	if chosen == nil {
 		for i, s := range q.Status() {
@@ -133,8 +133,8 @@ func (q *Queue) letters(chosen []MessageID) (list []offsetRange, err error) {
 	return list, nil
 }
 
-// giveBack stores letters in the queue that they came from, and drops them here. The error is that
-// of the first one which was not stored.
+// giveBack stores dead letters in the queue that they came from, and drops them here. The error is
+// that of the first one which was not stored.
 func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessage, r *Redriven) (err error) {
 	type target struct {
 		p     *Partition
@@ -200,7 +200,7 @@ func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessag
 	return err
 }
 
-// pendingRedrive is letters on their way to a partition of their queue.
+// pendingRedrive is dead letters on their way to a partition of their queue.
 type pendingRedrive struct {
 	batch   partition.Batch
 	letters []uint64 // their offsets
@@ -210,7 +210,7 @@ type pendingRedrive struct {
 // Proposed implements replog.Proposer.
 func (b *pendingRedrive) Proposed(o replog.Outcome) { b.ended <- o }
 
-// wait gives the letters that were stored, and why others were not.
+// wait gives the dead letters that were stored, and why others were not.
 func (b *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) {
 	var o replog.Outcome
 	select {
@@ -235,8 +235,8 @@ func (b *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 	return stored, err
 }
 
-// original is the message that a letter was, with a dedup-id of the letter's own, and the group
-// that failed at it, "" if it does not say.
+// original is the message that a dead letter was, with a dedup-id of the dead letter's own, and the
+// group that failed at it, "" if it does not say.
 func (p *Partition) original(k *StoredMessage) (m partition.Message, group string) {
 	m = k.Message
 	m.Props, group = withoutBody(m.Props)

@@ -37,7 +37,7 @@ func (s *slot) isRemote() bool {
 	return ok
 }
 
-// fromConsumer takes a letter of a node with consumers.
+// fromConsumer takes a message of a node with consumers.
 func (p *Partition) fromConsumer(node uint64, kind byte, r *wire.Decoder) {
 	at := remoteSlot{node, r.Uvarint()}
 	switch kind {

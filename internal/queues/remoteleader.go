@@ -263,7 +263,7 @@ func (p *Partition) remoteDeliver(at int, a *leaderMessage, now int64, out Deliv
 	return false
 }
 
-// fromLeader takes a letter of the node that leads.
+// fromLeader takes a message of the node that leads.
 func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -305,7 +305,8 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 
 // appendDelivery encodes what a consumer gets to see of a message, behind its offset:
 //
-//	time uvarint | count uvarint | expires uvarint | QoS and 0x80 if captured u8 | topic, properties: length uvarint and bytes | payload
+//	time uvarint | count uvarint | expires uvarint | QoS and 0x80 if captured u8
+//	| topic, properties: length uvarint and bytes | payload
 func appendDelivery(b []byte, d *partition.Delivery) []byte {
 	m := &d.Message
 	b = binary.AppendUvarint(b, uint64(d.Time))

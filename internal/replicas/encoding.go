@@ -66,7 +66,8 @@ const (
 
 // appendOutcome encodes what became of a proposal:
 //
-//	flags u8 | error, or: index uvarint | term uvarint | command uvarint | value uvarint | error if refused | if each: n uvarint, n times: status u8, offset uvarint
+//	flags u8 | error, or: index uvarint | term uvarint | command uvarint | value uvarint
+//	| error if refused | if each: n uvarint, n times: status u8, offset uvarint
 func appendOutcome(b []byte, o *replog.Outcome) []byte {
 	if o.Err != nil {
 		return appendError(append(b, outcomeFailed), o.Err)

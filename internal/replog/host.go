@@ -98,7 +98,7 @@ type Host struct {
 	active struct {
 		sync.Mutex
 		groups map[*Group]struct{}
-		ticks  int           // since the last patrol
+		ticks  int           // since the last check of quorums
 		total  int64         // ticks, of a Manual host
 		round  uint64        // of patrols
 		some   chan struct{} // has a token when groups were added: tick may sleep

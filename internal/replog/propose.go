@@ -56,7 +56,8 @@ func (g *Group) Propose(p Proposal) error {
 	switch {
 	case g.mu.ended:
 		return ErrStopped
-	case g.mu.waiting > 0 && g.mu.waiting+len(p.Data) > g.host.opt.MaxUncommitted: // one alone goes, however long
+	case g.mu.waiting > 0 && g.mu.waiting+len(p.Data) > g.host.opt.MaxUncommitted:
+		// one alone goes, however long
 		return ErrBusy
 	}
 	in := &g.mu.in

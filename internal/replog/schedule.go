@@ -227,9 +227,9 @@ func (h *Host) advance() int {
 	}
 	h.active.ticks++
 	h.active.total++
-	patrol := h.active.ticks >= quorumCheckTicks && h.opt.Transport != nil
+	checkQuorum := h.active.ticks >= quorumCheckTicks && h.opt.Transport != nil
 	h.active.Unlock()
-	if patrol {
+	if checkQuorum {
 		h.checkQuorum()
 	}
 	sortGroups(gs)

@@ -80,16 +80,16 @@ func (g *Group) endStates() {
 
 // leaveToFaster hands over to a voter that has more on its disk than this leader.
 func (g *Group) leaveToFaster() {
-	best, heir := g.store.durable, raft.None
+	best, successor := g.store.durable, raft.None
 	g.peers(func(id uint64, p tracker.Progress) {
 		if p.Match > best && !g.host.isDown(g.nodeOf(id)) {
-			best, heir = p.Match, id
+			best, successor = p.Match, id
 		}
 	})
-	if heir != raft.None {
-		g.host.opt.Logger.Warn("the disk is slow: another replica is to lead", "group", g.id, "replica", heir, "node", g.nodeOf(heir))
+	if successor != raft.None {
+		g.host.opt.Logger.Warn("the disk is slow: another replica is to lead", "group", g.id, "replica", successor, "node", g.nodeOf(successor))
 		// raft itself would wait until the other has what this disk lacks
-		g.send(g.timeoutNow(heir))
+		g.send(g.timeoutNow(successor))
 	}
 }
 

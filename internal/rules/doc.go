@@ -2,7 +2,7 @@
 // asked in their order, and the first that matches decides; where none does, the answer is no.
 //
 //	Set       all rules, as a file has them: ParseYAML, ParseACL, ParseDynamicSecurity
-//	Set.For   what they are for one client: a ClientView, which answers from memory and without garbage
+//	Set.For   what they are for one client: a ClientView, which answers without allocating
 //
 // A filter may match more than a client may have. Then subscribing is allowed, and each message is
 // asked about (ClientView.Receive).

@@ -88,7 +88,8 @@ type ClientView struct {
 func view(c *Client, common, own *tree) *ClientView {
 	v := &ClientView{client: c, common: common, own: own, memo: common.memo}
 	switch {
-	case common.memo == nil || common.personal || own != nil && own.personal: // the answers are this client's alone
+	case common.memo == nil || common.personal || own != nil && own.personal:
+		// the answers are this client's alone
 		v.memo = make(memo, ownSlots)
 	case own != nil:
 		v.memo = own.memo

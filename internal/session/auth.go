@@ -24,7 +24,7 @@ type MechanismOpener func(method string) (Mechanism, error)
 //
 //	CONNECT with method       Begin     -> AUTH 0x18, or done: go on with CONNECT
 //	AUTH 0x18                 Continue  -> the same
-//	AUTH 0x19, after CONNACK  Continue  -> AUTH 0x18, or done: AUTH 0x00; meanwhile everything else goes on
+//	AUTH 0x19, after CONNACK  Continue  -> AUTH 0x18, or done: AUTH 0x00; all else goes on
 //
 // One run at a time. Only AUTH and DISCONNECT may come from the client between Begin and CONNACK
 // ([MQTT-3.1.2-30]): the owner sees to that.

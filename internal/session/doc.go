@@ -15,10 +15,10 @@
 // The owner looks the client up and decides whether the session goes on: Clean Start is not set and
 // there is a session that has not Ended. A client that sent no identifier gets one first.
 //
-//	CONNECT                  enhanced authentication first, if the client asks for it (AuthExchange)
-//	  session has a link     Close(now, TakenOver), as below; DISCONNECT 0x8E to the old connection
-//	  Clean Start, or Ended  will = End(), publish it; take All out of the router; TakeShared(true) before
-//	                         s = New(limits, id)
+//	CONNECT                  enhanced authentication first, if it is asked for (AuthExchange)
+//	  session has a link     Close(now, TakenOver), as below; DISCONNECT 0x8E to the old one
+//	  Clean Start, or Ended  will = End(), publish it; take All out of the router;
+//	                         TakeShared(true) before; s = New(limits, id)
 //	  Connect(now, packet, resumed)
 //	    error                CONNACK with its code, close
 //	    Accept               CONNACK from Accept.Connack; keep alive from Accept.KeepAlive
@@ -27,13 +27,14 @@
 // # From the client
 //
 //	PUBLISH                  in = Publish(packet); error: DISCONNECT with its code, close
-//	                         in.Refuse is set: Acknowledge(in.Ticket, Answer{Code: in.Refuse}, emit)
-//	                         in.Duplicate:     Acknowledge(in.Ticket, Answer{}, emit)
-//	                         else route the message; now or later Acknowledge(in.Ticket, answer, emit)
+//	                         in.Refuse: Acknowledge(in.Ticket, Answer{Code: in.Refuse}, emit)
+//	                         in.Duplicate: Acknowledge(in.Ticket, Answer{}, emit)
+//	                         else route it; now or later Acknowledge(in.Ticket, answer, emit)
 //	PUBREL                   PUBCOMP with the code from Pubrel(id)
-//	PUBACK, PUBREC, PUBCOMP  Puback, Pubrec (its PUBREL is sent), Pubcomp; error: DISCONNECT, close;
-//	                         Settled is for the source of the message; then Next until false
-//	SUBSCRIBE                Subscribe for each filter; SUBACK; the router; retained messages if WantsRetained
+//	PUBACK, PUBREC, PUBCOMP  Puback, Pubrec (its PUBREL is sent), Pubcomp; error: DISCONNECT,
+//	                         close; Settled is for the message's source; then Next until false
+//	SUBSCRIBE                Subscribe for each filter; SUBACK; the router; retained messages
+//	                         if WantsRetained
 //	UNSUBSCRIBE              Unsubscribe for each filter; UNSUBACK; the router
 //	AUTH                     AuthExchange.Continue
 //	DISCONNECT               Disconnect(packet); error: DISCONNECT with its code; then Close
@@ -51,10 +52,12 @@
 //
 // # Closing
 //
-//	the connection is gone   end = Close(now, cause); publish end.Will; moved = TakeShared(end.Ends), give these to others
+//	the connection is gone   end = Close(now, cause); publish end.Will;
+//	                         moved = TakeShared(end.Ends), give these to others
 //	  end.Ends               take All out of the router; End(); forget the client
-//	  Due() is ok            at that time: will, ends = Expire(now), unless the client is back; publish will; if ends, the same as
-//	                         for end.Ends; else Due says when to call again
+//	  Due() is ok            at that time: will, ends = Expire(now), unless the client is back;
+//	                         publish will; if ends, the same as for end.Ends; else Due says
+//	                         when to call again
 //
 // # Messages
 //

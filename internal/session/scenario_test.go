@@ -16,7 +16,8 @@ import (
 // packet. What the client or the network does stands above the line, what the server sends below.
 // `go test ./internal/session -run Scenarios -rewrite` writes the lower parts again.
 //
-//	connect [version=3.1.1] [clean] [expiry=S] [receive=N] [will=TOPIC delay=S]    CONNECT; 5.0 unless it says otherwise
+//	connect [version=3.1.1] [clean] [expiry=S] [receive=N] [will=TOPIC delay=S]
+//	                                          CONNECT; 5.0 unless it says otherwise
 //	message [qos=N] [expiry=S] TEXT...        messages that a subscription of QoS 2 matches
 //	puback|pubrec|pubcomp ID                  what the client answers
 //	publish [qos=N] [id=ID] TEXT              what it publishes; the server has it stored at once

@@ -22,7 +22,8 @@ import (
 
 // The contents of a shard, on their way to another replica, are a stream of bytes:
 //
-//	version u8 = 1 | records: key length uvarint, key, value length uvarint, value | 0 u8 | CRC-32C of all before it, u32
+//	version u8 = 1 | records: key length uvarint, key, value length uvarint, value
+//	| 0 u8 | CRC-32C of all before it, u32
 //
 // The keys are those of the shard in the store, without the shard's number, in their order. So the
 // first one is 'A', whose value says which entry of the log the contents end with.

@@ -26,10 +26,12 @@ func (l *Log) Admit(entries, bytes int, essential bool) (room int64, ok bool) {
 		switch {
 		case !essential && l.full.Load():
 			return 0, false
-		case free >= 2*room+last.size/left: // a record that does not fit into the rest of a segment leaves that empty
+		case free >= 2*room+last.size/left:
+			// a record that does not fit into the rest of a segment leaves that empty
 			l.mu.admitted += room
 			return room, true
-		case l.mu.next == nil && l.mu.stuck, l.mu.next != nil && grown > 0 && l.full.Load(): // there are none, or no longer ones
+		case l.mu.next == nil && l.mu.stuck, l.mu.next != nil && grown > 0 && l.full.Load():
+			// there are none, or no longer ones
 			return 0, false
 		case l.mu.next != nil && grown == 3:
 			return 0, true

@@ -18,16 +18,16 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// estate is one of everything that a cluster keeps: a session with a message, a retained message,
+// keptData is one of everything that a cluster keeps: a session with a message, a retained message,
 // and what a load has published to a queue.
-type estate struct {
+type keptData struct {
 	c    *nodes
 	load *load
 }
 
-func (c *nodes) settleEstate(messages int) *estate {
+func (c *nodes) keepData(messages int) *keptData {
 	c.t.Helper()
-	e := &estate{c: c, load: startLoad(c, "orders", 3)}
+	e := &keptData{c: c, load: startLoad(c, "orders", 3)}
 	e.load.more(messages)
 	e.load.end()
 	ctx := within(c.t)
@@ -46,7 +46,7 @@ func (c *nodes) settleEstate(messages int) *estate {
 	return e
 }
 
-func (e *estate) dial(ctx context.Context, c *nodes, node int, id string) *client.Client {
+func (e *keptData) dial(ctx context.Context, c *nodes, node int, id string) *client.Client {
 	c.t.Helper()
 	for {
 		o := client.Options{ClientID: id, KeepAlive: 5 * time.Second}
@@ -62,7 +62,7 @@ func (e *estate) dial(ctx context.Context, c *nodes, node int, id string) *clien
 }
 
 // found fails the test if a cluster does not have everything.
-func (e *estate) found(c *nodes) {
+func (e *keptData) found(c *nodes) {
 	c.t.Helper()
 	ctx := within(c.t)
 	reader := e.dial(ctx, c, 0, "reader")
@@ -114,7 +114,7 @@ func (c *nodes) backup(i int, query string) (*bytes.Reader, error) {
 // lost.
 func TestBackup(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
-	e := c.settleEstate(200)
+	e := c.keepData(200)
 	b, err := c.backup(2, "")
 	if err != nil {
 		t.Fatal(err)
@@ -132,7 +132,7 @@ func TestBackup(t *testing.T) {
 // Where no node keeps everything, the backups of several have it together.
 func TestBackupOfParts(t *testing.T) {
 	c := start(t, 2, "queues.defaults.partitions=4") // with two nodes each log is on one of them
-	e := c.settleEstate(200)
+	e := c.keepData(200)
 	if _, err := c.backup(0, ""); err == nil || !strings.Contains(err.Error(), "does not keep everything") {
 		t.Fatalf("a backup of a node that has not got everything: %v", err)
 	}
@@ -164,7 +164,7 @@ func TestBackupOfParts(t *testing.T) {
 // nothing of clusters can go on with it, too.
 func TestRecover(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
-	e := c.settleEstate(200)
+	e := c.keepData(200)
 	c.equal("orders")
 	c.kill(c.all()...)
 	dir := c.list[1].Dir

@@ -2,10 +2,10 @@
 // units, as a multiple of what a bare epoll loop (tools/floor) needs for the same traffic in the
 // same run. Run it from anywhere in the repository:
 //
-//	go run ./tools/ratio                        every workload, three rounds, floor, Millrace and Mosquitto
+//	go run ./tools/ratio                        all, three rounds: floor, Millrace, Mosquitto
 //	go run ./tools/ratio -only fanout,pairs -rounds 5
 //	go run ./tools/ratio -brokers floor,millrace -only pairs-qos1 -seconds 10 -o json
-//	go run ./tools/ratio -suite durable         durable queues beside NATS JetStream and RabbitMQ's quorum queues
+//	go run ./tools/ratio -suite durable         durable queues beside JetStream and RabbitMQ
 //	go run ./tools/ratio -suite cluster         the same on three nodes each
 //
 // Brokers take turns within each round, each in a fresh process on loopback. A run that lost,

@@ -2,7 +2,8 @@
 // small messages were spread over queues or over sessions that are away. Run it as `make
 // bench-restart`, or
 //
-//	go run ./tools/restart -messages 100000,1000000 -over 1,1000,sessions -binary new=bin/millrace,old=/usr/bin/millrace
+//	go run ./tools/restart -messages 100000,1000000 -over 1,1000,sessions \
+//		-binary new=bin/millrace,old=/usr/bin/millrace
 //
 // For each build, number and kind it makes a new data folder, publishes messages of -size bytes
 // with QoS 1 and 1,000 on their way for each client, ends the node (in order, or with -kill at

@@ -77,7 +77,8 @@ func (q *Queues) describe(dst []byte, p *queues.Partition, d *partition.Delivery
 	switch m, name := &d.Message, p.Queue().Name; {
 	case m.Captured:
 		dst = broker.AppendUser(dst, propSource, m.Topic)
-	case len(m.Topic) > 0 && len(queues.Prefix)+len(name)+1+len(m.Topic) <= math.MaxUint16: // a dead letter's queue has a longer name than the one before
+	case len(m.Topic) > 0 && len(queues.Prefix)+len(name)+1+len(m.Topic) <= math.MaxUint16:
+		// a dead letter's queue has a longer name than the one before
 		dst = broker.AppendUser(dst, propSource, nil)
 		at := len(dst)
 		dst = append(append(append(dst, queues.Prefix...), name...), '/')

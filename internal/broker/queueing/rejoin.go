@@ -101,7 +101,9 @@ func (j *joining) Mail(*netpoll.Turn) {
 // joinPause is the time before a consumer tries again to join.
 const joinPause = time.Second
 
-func (j *joining) again() { time.AfterFunc(joinPause, func() { j.all.joinSoon(j.cs) }) } // ends by itself
+func (j *joining) again() {
+	time.AfterFunc(joinPause, func() { j.all.joinSoon(j.cs) }) // ends by itself
+}
 
 // join begins to join a consumer to its group, which is made if it is not there, in the queue of
 // its name. It does nothing if the consumer or its client is gone.

@@ -32,7 +32,7 @@ func (q *filterWaiter) tell() {
 	}
 }
 
-// filterWait is an inquiry that waits until a node knows so many changes.
+// filterWait is a question that waits until a node knows so many changes.
 type filterWait struct {
 	changes uint64
 	*filterWaiter

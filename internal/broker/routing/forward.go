@@ -48,7 +48,7 @@ func (a *destination) stored() bool { return a.shards != 0 || a.version != 0 || 
 func (n *Nodes) Worker(w *broker.Worker) broker.WorkerPeers { return &worker{Worker: w, n: n} }
 
 // Forward implements broker.WorkerPeers.
-func (w *worker) Forward(p *broker.Publication, groups []*broker.Group) (nodes int, here []*broker.Group, moved uint64) {
+func (w *worker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (nodes int, here []*broker.SharedGroup, moved uint64) {
 	m, all := p.Message(), *w.n.all.Load()
 	if message.Reserved(m.Topic) { // what a node says of itself
 		return 0, groups, 0

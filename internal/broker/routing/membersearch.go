@@ -90,7 +90,7 @@ func (a *shardQuery) Done(_ uint64, err error) (again bool) {
 }
 
 // findMembers has each group that the message is for get it, unless it has.
-func (w *worker) findMembers(p *broker.Publication, groups []*broker.Group) {
+func (w *worker) findMembers(p *broker.Publication, groups []*broker.SharedGroup) {
 	for _, with := range w.known(groups) {
 		l := newOutgoing(p)
 		w.n.FindMember(l.m, with, l.place, l.to)
@@ -100,7 +100,7 @@ func (w *worker) findMembers(p *broker.Publication, groups []*broker.Group) {
 }
 
 // known gives all groups that this node knows of for the message on its way.
-func (w *worker) known(groups []*broker.Group) (all []broker.GroupKey) {
+func (w *worker) known(groups []*broker.SharedGroup) (all []broker.GroupKey) {
 	add := func(with broker.GroupKey) {
 		if !slices.Contains(all, with) {
 			all = append(all, with)

@@ -197,7 +197,7 @@ func TestShardDoesNotWaitForGroups(t *testing.T) {
 	}
 	s.leave()
 	if s.former != before {
-		t.Fatal("what the home was sent is forgotten")
+		t.Fatal("what the owner was sent is forgotten")
 	}
 	n.done(before, 4, answer{left: s.bit()})
 	n.done(before, 3, answer{})
@@ -206,7 +206,7 @@ func TestShardDoesNotWaitForGroups(t *testing.T) {
 	}
 	n.done(before, 2, answer{left: s.bit()})
 	if s.former != nil || n.Waiting() != 2 || string(s.back[0].m.Payload)+string(s.back[1].m.Payload) != "24" {
-		t.Errorf("the shard waits for its earlier home, or what that did not take is not in its order: %d messages", n.Waiting())
+		t.Errorf("the shard waits for its earlier owner, or what that did not take is not in its order: %d messages", n.Waiting())
 	}
 	if len(o.sent.list()) != 4 || o.sent.at(1) == nil {
 		t.Error("the message to the group is forgotten")
@@ -232,7 +232,7 @@ func TestLinkEnds(t *testing.T) {
 	}
 	n.lose(o)
 	if len(pub.errs) != 5 || slices.ContainsFunc(pub.errs, func(err error) bool { return err != nil }) || n.Waiting() != 1 {
-		t.Errorf("the publisher was told %v, and %d messages wait for a home", pub.errs, n.Waiting())
+		t.Errorf("the publisher was told %v, and %d messages wait for an owner", pub.errs, n.Waiting())
 	}
 	meets := func(process, knows, had uint64) {
 		b := binary.AppendUvarint(binary.AppendUvarint(nil, knows), had)
@@ -301,11 +301,11 @@ func TestNextHomeIsHeardEarly(t *testing.T) {
 		s := &n.shards[shard]
 		s.here, s.direct = true, true
 		if !s.hearAll(next, term+1, 0, &frameReader{}) {
-			t.Fatal("the next home is not heard")
+			t.Fatal("the next owner is not heard")
 		}
 		s.settle(next)
 		if late(n); s.owner != next {
-			t.Errorf("%s: the next home is forgotten", name)
+			t.Errorf("%s: the next owner is forgotten", name)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func (r *nodeChoice) add(with broker.GroupKey, node uint64, at int, members uint
 }
 
 // assignGroups gives each group to a node, and what is left of those that have members here.
-func (w *worker) assignGroups(m *message.Message, groups []*broker.Group) []*broker.Group {
+func (w *worker) assignGroups(m *message.Message, groups []*broker.SharedGroup) []*broker.SharedGroup {
 	r := &w.choice
 	for _, g := range groups {
 		r.add(broker.KeyOf(g), w.n.self, here, uint64(g.Members.Len()))
@@ -61,7 +61,7 @@ func (w *worker) assignGroups(m *message.Message, groups []*broker.Group) []*bro
 	}
 	clear(r.candidates)
 	r.candidates = r.candidates[:0]
-	return slices.DeleteFunc(groups, func(g *broker.Group) bool {
+	return slices.DeleteFunc(groups, func(g *broker.SharedGroup) bool {
 		return slices.Contains(lost, broker.KeyOf(g))
 	})
 }
@@ -108,7 +108,7 @@ func hash(x uint64) uint64 {
 
 // unassignedGroups has a message look for members of groups that have some, but none that anybody
 // serves, and of groups that are not known yet. It gives how many groups these are.
-func (w *worker) unassignedGroups(p *broker.Publication, groups []*broker.Group) (n int) {
+func (w *worker) unassignedGroups(p *broker.Publication, groups []*broker.SharedGroup) (n int) {
 	for _, g := range w.kept.Groups {
 		if with := broker.KeyOf(g); !w.isServed(with, groups) {
 			w.n.offer(p, with)
@@ -125,9 +125,9 @@ func (w *worker) unassignedGroups(p *broker.Publication, groups []*broker.Group)
 	return n
 }
 
-func (w *worker) isServed(with broker.GroupKey, groups []*broker.Group) bool {
+func (w *worker) isServed(with broker.GroupKey, groups []*broker.SharedGroup) bool {
 	return slices.ContainsFunc(w.choice.candidates, func(b candidate) bool { return b.with == with }) ||
-		slices.ContainsFunc(groups, func(g *broker.Group) bool { return broker.KeyOf(g) == with })
+		slices.ContainsFunc(groups, func(g *broker.SharedGroup) bool { return broker.KeyOf(g) == with })
 }
 
 // ForwardToMember implements broker.WorkerPeers.

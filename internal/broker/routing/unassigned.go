@@ -87,7 +87,8 @@ func (g *unassignedMessages) giveAll() {
 			case <-g.more:
 			case <-g.n.b.Stopped(): // their publishers were told that it is unknown
 				return
-			case <-time.After(lookPause + time.Duration(len(left))*lookPause/1000): // many cost time to look at
+			// many cost time to look at
+			case <-time.After(lookPause + time.Duration(len(left))*lookPause/1000):
 			}
 			if time.Since(began) > standstill {
 				// other nodes may have taken over what is served here, which is heard in a moment

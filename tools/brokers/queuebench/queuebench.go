@@ -24,7 +24,8 @@ import (
 // Broker is a broker's queues, as a client library shows them. Main calls its methods one at a
 // time.
 type Broker interface {
-	// Create makes empty durable queues, numbered from 0, each with consumer groups numbered from 0.
+	// Create makes empty durable queues, numbered from 0, each with consumer groups numbered from
+	// 0.
 	Create(queues, groups int) error
 	// Publisher opens a connection. confirmed is called, by one goroutine, for each message that is
 	// on disk, with its place in the order of the calls of Publish, or with the reason why it is

@@ -9,16 +9,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/netpoll"
 )
 
-// trunkEnd is a side of a mux made of functions.
-type trunkEnd struct {
+// muxEnd is a side of a mux made of functions.
+type muxEnd struct {
 	opened func(c *netpoll.Conn, hello []byte) netpoll.Handler
 	told   func(t *netpoll.Turn, what []byte)
 	closed func()
 }
 
-func (e *trunkEnd) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler { return e.opened(c, hello) }
-func (e *trunkEnd) Told(t *netpoll.Turn, what []byte)                    { e.told(t, what) }
-func (e *trunkEnd) Closed(*netpoll.Turn) {
+func (e *muxEnd) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler { return e.opened(c, hello) }
+func (e *muxEnd) Told(t *netpoll.Turn, what []byte)                    { e.told(t, what) }
+func (e *muxEnd) Closed(*netpoll.Turn) {
 	if e.closed != nil {
 		e.closed()
 	}
@@ -62,17 +62,17 @@ func passer(from, to *netpoll.Conn) netpoll.Handler {
 // open. The mux is that of loop 0.
 func tunnelled(t *testing.T, b netpoll.Backend, linger time.Duration, open func(c *netpoll.Conn, hello []byte) netpoll.Handler) *server {
 	t.Helper()
-	home := serve(t, b, tcpConfig(t), echo)
+	owner := serve(t, b, tcpConfig(t), echo)
 	near, far := joined(t)
-	if err := home.poller.Loops()[0].Multiplex(far, func(*netpoll.Mux) netpoll.MuxHandler { return &trunkEnd{opened: open} }); err != nil {
+	if err := owner.poller.Loops()[0].Multiplex(far, func(*netpoll.Mux) netpoll.MuxHandler { return &muxEnd{opened: open} }); err != nil {
 		t.Fatal(err)
 	}
 	up := make(chan struct{})
-	var trunk *netpoll.Mux // of the loop
+	var mux *netpoll.Mux // of the loop
 	edge := serveWith(t, netpoll.Options{Backend: b, Loops: 1, Linger: linger}, tcpConfig(t), func(c *netpoll.Conn) netpoll.Handler {
 		var h netpoll.Handler
 		c.Loop().Post(mailFunc(func(turn *netpoll.Turn) {
-			trunk.Open(turn, []byte("hello"), func(way *netpoll.Conn) netpoll.Handler {
+			mux.Open(turn, []byte("hello"), func(way *netpoll.Conn) netpoll.Handler {
 				h = passer(c, way)
 				c.Hand(h)
 				c.Resume()
@@ -82,7 +82,7 @@ func tunnelled(t *testing.T, b netpoll.Backend, linger time.Duration, open func(
 		c.Pause()
 		return &script{}
 	})
-	if err := edge.poller.Loops()[0].Multiplex(near, func(k *netpoll.Mux) netpoll.MuxHandler { trunk = k; close(up); return &trunkEnd{} }); err != nil {
+	if err := edge.poller.Loops()[0].Multiplex(near, func(k *netpoll.Mux) netpoll.MuxHandler { mux = k; close(up); return &muxEnd{} }); err != nil {
 		t.Fatal(err)
 	}
 	<-up
@@ -91,7 +91,7 @@ func tunnelled(t *testing.T, b netpoll.Backend, linger time.Duration, open func(
 
 // Each connection of a mux carries its own bytes in order, and one whose client does not read holds
 // up no other.
-func TestTrunkCarriesConnections(t *testing.T) {
+func TestMuxCarriesConnections(t *testing.T) {
 	for _, b := range backends() {
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
@@ -110,7 +110,7 @@ func TestTrunkCarriesConnections(t *testing.T) {
 }
 
 // A connection of a mux looks ahead as any other, further than what may be on its way.
-func TestTrunkHearsAhead(t *testing.T) {
+func TestMuxHearsAhead(t *testing.T) {
 	h, conns := &lookahead{closed: make(chan int64, 1)}, make(chan *netpoll.Conn, 1)
 	s := tunnelled(t, netpoll.BackendPortable, time.Minute, func(c *netpoll.Conn, _ []byte) netpoll.Handler {
 		conns <- c
@@ -126,7 +126,7 @@ func (endless) Read(b []byte) (int, error) { return len(b), nil }
 
 // What was sent before the end arrives, on whichever side the end comes from, and a connection that
 // is not taken ends.
-func TestTrunkEndsConnections(t *testing.T) {
+func TestMuxEndsConnections(t *testing.T) {
 	const last = 300_000 // more than is on the way at a time
 	s := tunnelled(t, netpoll.BackendPortable, time.Minute, func(c *netpoll.Conn, _ []byte) netpoll.Handler {
 		return &script{data: func(turn *netpoll.Turn, b []byte) (int, error) {
@@ -153,7 +153,7 @@ func TestTrunkEndsConnections(t *testing.T) {
 }
 
 // A client that reads nothing is let go when the other side of the mux has ended it.
-func TestTrunkEndsDeafConnections(t *testing.T) {
+func TestMuxEndsDeafConnections(t *testing.T) {
 	for _, b := range backends() {
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
@@ -171,7 +171,7 @@ func TestTrunkEndsDeafConnections(t *testing.T) {
 				left = c.Backlog()
 			}
 			c.Abort()
-			waitFor(t, "only the trunk is left", func() bool { return s.poller.Connections() == 1 })
+			waitFor(t, "only the mux is left", func() bool { return s.poller.Connections() == 1 })
 		})
 	}
 }
