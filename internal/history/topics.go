@@ -141,23 +141,21 @@ func (x *TopicIndex) update(ctx context.Context) (unread float64, err error) {
 			return float64(end-to) / float64(end-begin), context.Cause(ctx)
 		}
 	}
-	if x.since == 0 {
-		return 0, x.findBeginning()
-	}
-	return 0, nil
+	return 0, x.findBeginning()
 }
 
-// findBeginning reads how old the oldest is that it knows.
+// findBeginning reads how old the oldest is that it knows. Some blocks have no messages.
 func (x *TopicIndex) findBeginning() error {
-	blocks, err := x.log.Read(x.first, min(x.first+stride, x.next))
-	if err != nil {
-		return err
-	}
-	return visit(blocks, func(at Place, _ *entry) {
-		if x.since == 0 || at.Time < x.since {
-			x.since = at.Time
+	for from := x.first; x.since == 0 && len(x.topics) > 0 && from < x.next; from += stride {
+		blocks, err := x.log.Read(from, min(from+stride, x.next))
+		if err == nil {
+			err = visit(blocks, func(at Place, _ *entry) { x.since = min(cmp.Or(x.since, at.Time), at.Time) })
 		}
-	})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // note adds a message.
