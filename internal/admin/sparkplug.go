@@ -62,7 +62,11 @@ func (a *api) births(ctx context.Context, list []*PastMessage, d *sparkplug.Deco
 		topic, _ := sparkplug.BirthTopic(m.Topic)
 		wanted[topic] = true
 	}
-	tree, err := a.findTree(ctx, &history.TreeQuery{Names: slices.Collect(maps.Keys(wanted)), Until: a.Queues.Clock().FromDate(at) + 1, Limit: len(wanted)})
+	q := &history.TreeQuery{Names: slices.Collect(maps.Keys(wanted)), Until: a.Queues.Clock().FromDate(at) + 1, Limit: len(wanted)}
+	tree, err := a.findTree(ctx, q)
+	for err == nil && tree.Unread > 0 { // until the request has no more time
+		tree, err = a.findTree(ctx, q)
+	}
 	if err != nil {
 		return nil // aliases without names are still worth an answer
 	}

@@ -215,8 +215,15 @@ func (x *TopicIndex) branches(q *TreeQuery) *Tree {
 		all[path] = b
 	}
 	list := slices.SortedFunc(maps.Values(all), func(a, b Branch) int { return compareTopics(a.Topic, b.Topic) })
-	return &Tree{Branches: list[:min(len(list), q.Limit)], More: len(list) > q.Limit, Since: x.since}
+	n := 0
+	for size := 0; n < min(len(list), q.Limit) && size < maxNames; n++ {
+		size += len(list[n].Topic)
+	}
+	return &Tree{Branches: list[:n], More: len(list) > n, Since: x.since}
 }
+
+// maxNames is the size of topics, in bytes, beyond which a page ends early.
+const maxNames = 128 << 10
 
 // firstLevels gives so many levels of a name; 0: all.
 func firstLevels(name string, depth int) string {

@@ -153,4 +153,9 @@ func TestTreeIsBounded(t *testing.T) {
 	if want := []int{len(large), 0, 0, len(large), 5, 0}; !slices.Equal(sizes, want) {
 		t.Errorf("given and omitted: %v, want %v", sizes, want)
 	}
+	long := strings.Repeat("x", maxNames/2)
+	log.says(1002, "y/1"+long, "", "y/2"+long, "", "y/3"+long, "")
+	if tree, err = NewTopicIndex(&log).Tree(t.Context(), &TreeQuery{Under: "y/", Until: 2000, Limit: 1000}); err != nil || len(tree.Branches) != 2 || !tree.More {
+		t.Errorf("%d of three long names: %v", len(tree.Branches), err)
+	}
 }
