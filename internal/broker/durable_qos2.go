@@ -3,7 +3,6 @@ package broker
 import (
 	"bytes"
 	"errors"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/netpoll"
@@ -235,7 +234,7 @@ func (c *shardDelivery) Done(generation uint64, err error) (again bool) {
 	return false
 }
 
-// Mail stores the message in its queues, for the first time or again.
+// Mail stores the message in its queues.
 func (o *outboxRelay) Mail(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
 
 // enqueue stores the message in the queue that it is published to, or in those that capture it. A
@@ -250,17 +249,10 @@ func (o *outboxRelay) enqueue(w *Worker, r PublishResult) {
 	}
 }
 
-// lostPause is the time before a message is stored again whose outcome is unknown.
-const lostPause = 100 * time.Millisecond
-
 // conclude takes what became of the message: it is told, once the outbox is right. Of a message
 // that is refused, the client may use the packet identifier again, so that the disk must have that
 // before.
 func (o *outboxRelay) conclude(w *Worker, r PublishResult) {
-	if r.Lost {
-		time.AfterFunc(lostPause, func() { o.loop.Post(o) }) // ends by itself
-		return
-	}
 	if !r.Answer.Code.IsError() {
 		o.finish(r)
 		w.MarkDirty()

@@ -26,6 +26,8 @@ type batch struct {
 	outcome    replog.Outcome
 	results    partition.CommandResult // nothing unless outcome is good
 	stored     int                     // of the messages
+	ordered    bool                    // its messages are of outboxes, see ordered.go
+	command    []byte                  // of such a one, when it takes no more
 }
 
 // store adds a message to the batch of its partition. Without a key of its own it gets one by the
@@ -35,7 +37,12 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.Publishe
 		m.Key = q.KeyOf(m)
 		defer func() { m.Key = 0 }() // the next queue may have another
 	}
-	t := w.batch(q.Partition(m.PartitionKey()))
+	var t *batch
+	if p := q.Partition(m.PartitionKey()); m.Origin.Seq == 0 {
+		t = w.batch(p)
+	} else {
+		t = w.orderedBatch(p)
+	}
 	had := t.queue.Size()
 	if _, err := t.queue.Add(m); err != nil {
 		w.Acknowledge(to, broker.RefusedWith(err))
@@ -60,16 +67,21 @@ func (w *worker) batch(p *queues.Partition) *batch {
 	}
 	t := w.open[p]
 	if t == nil {
-		t = w.spareBatch()
-		t.p = p
-		if t.loop = w.Turn().Loop(); t.loop == nil {
-			t.loop = w.all.b.Loop(0)
-		}
-		p.Begin(&t.queue, w.spareBuf(), w.Turn().Now())
+		t = w.newBatch(p)
 		w.open[p] = t
 		w.order = append(w.order, t)
 	}
 	w.last = t
+	return t
+}
+
+func (w *worker) newBatch(p *queues.Partition) *batch {
+	t := w.spareBatch()
+	t.p = p
+	if t.loop = w.Turn().Loop(); t.loop == nil {
+		t.loop = w.all.b.Loop(0)
+	}
+	p.Begin(&t.queue, w.spareBuf(), w.Turn().Now())
 	return t
 }
 
@@ -125,6 +137,10 @@ func (w *worker) keepBatch(t *batch) {
 
 // propose hands a batch to the log, once.
 func (w *worker) propose(t *batch) {
+	if t.ordered {
+		w.closeOrdered(t)
+		return
+	}
 	if w.open[t.p] != t {
 		return
 	}
@@ -174,7 +190,13 @@ func (t *batch) Proposed(o replog.Outcome) {
 }
 
 // Mail tells whoever published what became of it.
-func (t *batch) Mail(turn *netpoll.Turn) { t.complete(t.all.worker(turn)) }
+func (t *batch) Mail(turn *netpoll.Turn) {
+	if w := t.all.worker(turn); t.ordered {
+		w.concludeOrdered(t)
+	} else {
+		t.complete(w)
+	}
+}
 
 func (t *batch) complete(w *worker) {
 	w.outstanding -= t.size

@@ -70,7 +70,7 @@ func (q *Queues) Has(filter string) bool {
 
 // Worker implements broker.Queues.
 func (q *Queues) Worker(w *broker.Worker) broker.WorkerQueues {
-	return &worker{Worker: w, all: q, open: map[*queues.Partition]*batch{}}
+	return &worker{Worker: w, all: q, open: map[*queues.Partition]*batch{}, lines: map[*queues.Partition][]*batch{}}
 }
 
 // worker is what a worker of the broker does with queues, and keeps for it.
@@ -79,15 +79,16 @@ type worker struct {
 	all *Queues
 
 	// of publishes
-	open        map[*queues.Partition]*batch // not proposed yet
-	last        *batch                       // the one of them that was used last
-	order       []*batch                     // of opening
-	spare       []*batch                     // for reuse
-	bufs        [][]byte                     // for reuse, spareBytes at most
-	bufBytes    int                          // their capacity
-	outstanding int                          // bytes that were proposed and have no outcome
-	throttled   []*broker.Connection         // not read until there are fewer
-	capture     capture                      // the message on its way
+	open        map[*queues.Partition]*batch   // not proposed yet
+	last        *batch                         // the one of them that was used last
+	order       []*batch                       // of opening
+	lines       map[*queues.Partition][]*batch // see ordered.go
+	spare       []*batch                       // for reuse
+	bufs        [][]byte                       // for reuse, spareBytes at most
+	bufBytes    int                            // their capacity
+	outstanding int                            // bytes that were proposed and have no outcome
+	throttled   []*broker.Connection           // not read until there are fewer
+	capture     capture                        // the message on its way
 	matches     topic.Matches[queues.Queue]
 
 	// of deliveries

@@ -1,0 +1,67 @@
+package queueing
+
+import (
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replog"
+)
+
+// Messages of outboxes are this node's to store, whatever happens to a partition's leader, and a
+// partition knows them when they come again. So a batch of them whose outcome is unknown is
+// proposed once more, and none may overtake it meanwhile: a loop has a line of such batches for
+// each partition, of which the first one alone is under way while the last one gathers.
+
+// lostPause is the time before a batch is proposed again whose outcome is unknown.
+const lostPause = 20 * time.Millisecond
+
+// orderedBatch gives the batch that gathers for a partition.
+func (w *worker) orderedBatch(p *queues.Partition) *batch {
+	line := w.lines[p]
+	if n := len(line); n > 0 && line[n-1].command == nil {
+		return line[n-1]
+	}
+	t := w.newBatch(p)
+	t.ordered = true
+	if w.lines[p] = append(line, t); len(line) == 0 {
+		w.order = append(w.order, t)
+	}
+	return t
+}
+
+// closeOrdered has a batch take no more, and proposes it if it is the first.
+func (w *worker) closeOrdered(t *batch) {
+	if t.command == nil {
+		if t.command = t.queue.Command(); w.lines[t.p][0] == t {
+			t.send()
+		}
+	}
+}
+
+// send proposes a batch of a line. Its outcome comes by mail.
+func (t *batch) send() {
+	if len(t.publishers) == 0 {
+		t.Proposed(replog.Outcome{Err: replog.ErrBusy}) // which is told to nobody
+	} else if err := t.p.Propose(t.command, t); err != nil {
+		t.Proposed(replog.Outcome{Err: err})
+	}
+}
+
+// concludeOrdered takes the outcome of the first batch of a line.
+func (w *worker) concludeOrdered(t *batch) {
+	p := t.p
+	if errors.Is(t.outcome.Err, replog.ErrUnknown) && !p.Queue().Gone() {
+		time.AfterFunc(lostPause, t.send) // ends by itself
+		return
+	}
+	if rest := w.lines[p][1:]; len(rest) == 0 {
+		delete(w.lines, p)
+	} else if w.lines[p] = rest; rest[0].command == nil {
+		w.closeOrdered(rest[0])
+	} else {
+		rest[0].send()
+	}
+	w.keepBuf(t.command)
+	t.complete(w)
+}
