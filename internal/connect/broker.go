@@ -34,8 +34,8 @@ func (c *connector) openBroker(ctx context.Context, w *worker) (sink, error) {
 	o := client.Options{ClientID: c.clientID(w.p), CleanStart: true}
 	if c.o.ExactlyOnce && !c.lowered.Load() {
 		w.once.rest(ctx)
-		w.once = nil
-		b.once = newOnce()
+		b.once = w.once.next()
+		w.once = b.once
 		o.CleanStart = false
 		o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
 	}
@@ -59,10 +59,8 @@ func (c *connector) openBroker(ctx context.Context, w *worker) (sink, error) {
 }
 
 func (b *broker) window() int {
-	if b.once != nil {
-		return min(maxWindow, max(0, b.room-int(b.once.held.Load())))
-	}
-	return min(maxWindow, b.room)
+	_, held := b.once.bounds()
+	return min(maxWindow, max(0, b.room-held))
 }
 func (b *broker) ended() <-chan struct{} { return b.over }
 func (b *broker) err() error             { return b.why }
@@ -81,6 +79,9 @@ func (b *broker) send(list []*outgoing) error {
 	for _, m := range list {
 		if taken, err := b.put(m, now); taken || err != nil {
 			settled = append(settled, answer{m.at, err})
+			if b.once != nil {
+				b.buf = b.once.begin(b.buf, m.offset, false)
+			}
 		} else if len(b.buf) >= writeSize {
 			if err := b.write(); err != nil {
 				return err
@@ -119,7 +120,7 @@ func (b *broker) put(m *outgoing, now int64) (taken bool, err error) {
 	}
 	if b.once != nil {
 		h.QoS, h.PacketID = 2, packetID(m.offset)
-		b.buf = b.once.begin(b.buf, m.offset)
+		b.buf = b.once.begin(b.buf, m.offset, true)
 	}
 	b.buf = mqtt.AppendPublish(b.buf, b.version, h, m.topic, b.props, m.payload)
 	return false, nil
@@ -196,8 +197,7 @@ func (b *broker) take(list []answer, head mqtt.Header, body []byte) ([]answer, e
 	}
 	at, known := ack.PacketID-1, true
 	if b.once != nil {
-		if ack.Type == mqtt.PUBCOMP {
-			b.once.completed()
+		if b.once.answered(ack); ack.Type == mqtt.PUBCOMP {
 			b.w.nudge() // there may be room
 			return list, nil
 		}
@@ -218,8 +218,6 @@ func (b *broker) take(list []answer, head mqtt.Header, body []byte) ([]answer, e
 		return list, &pauseError{refused, firstPause}
 	case b.once != nil && ack.Type == mqtt.PUBACK:
 		b.w.c.lower("it answers messages of QoS 2 as if they had QoS 1")
-	case b.once != nil:
-		b.once.received(ack.PacketID)
 	}
 	return append(list, answer{at: at}), nil
 }

@@ -1,7 +1,9 @@
 package connect
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,35 +18,88 @@ import (
 // this is on disk may the other broker forget the identifier (PUBREL): nobody sends the message any
 // more.
 //
-// What another connection has not come to release is released before the first message that
-// follows: an identifier that is still held when its turn comes again would swallow a message.
+// An identifier that is still held when its turn comes again would swallow a message. So nothing
+// goes on that is a window ahead of an identifier without PUBCOMP, and a connection begins by
+// releasing the window before its first message: whoever has left these need not tell it.
 type once struct {
-	upto  uint64       // guarded by link.writing: below it identifiers are in use, or released
-	again atomic.Int64 // PUBRELs for what earlier connections have left, without an answer
-	held  atomic.Int64 // identifiers that the other broker holds though the message is taken
-	taken []uint16     // the reader's: PUBREC has come since the last answers were passed on
-
 	settling atomic.Int64  // batches of taken that are not on disk yet
 	wake     chan struct{} // holds a token when there is something in due
-	mu       sync.Mutex
-	due      []uint16 // guarded by mu: to be released
+
+	mu    sync.Mutex
+	upto  uint64       // guarded by mu, as the others; below it all was sent or released
+	known uint64       // below it earlier connections have left nothing but what is in open
+	open  []identifier // that the other broker may hold, by their offsets
+	held  int          // of them, those that are neither doubtful nor sent
+	taken []uint64     // PUBREC has come since the last answers were passed on
+	due   []uint64     // to be released
 }
 
-func newOnce() *once { return &once{wake: make(chan struct{}, 1)} }
+// identifier is that of a message, and how far its exchange is.
+type identifier struct {
+	offset uint64
+	step   step
+}
+
+type step byte
+
+const (
+	doubtful step = iota // an earlier connection has sent it, or may have
+	sent
+	taken    // PUBREC has come
+	released // it is settled on disk: PUBREL has left, or is due
+)
+
+// next gives what the connection after this one begins with; o may be nil. The queue may drop more
+// than a window while there is none, so that what this one knows is not left to be guessed.
+func (o *once) next() *once {
+	n := &once{wake: make(chan struct{}, 1)}
+	if o == nil {
+		return n
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	n.known = max(o.known, o.upto)
+	for _, id := range o.open {
+		if id.step == released {
+			n.due, n.held = append(n.due, id.offset), n.held+1
+		} else {
+			id.step = doubtful
+		}
+		n.open = append(n.open, id)
+	}
+	n.wake <- struct{}{}
+	return n
+}
 
 func packetID(offset uint64) uint16 { return uint16(offset%65535) + 1 }
 
-// begin releases what lies between the message that was sent last and the one that follows.
-func (o *once) begin(buf []byte, offset uint64) []byte {
-	from := o.upto
-	if offset > maxWindow {
-		from = max(from, offset-maxWindow)
+// at gives the identifier of an offset, which is doubtful if there was none. The caller holds mu.
+func (o *once) at(offset uint64) *identifier {
+	i, ok := slices.BinarySearchFunc(o.open, offset, func(id identifier, offset uint64) int { return cmp.Compare(id.offset, offset) })
+	if !ok {
+		o.open = slices.Insert(o.open, i, identifier{offset: offset})
 	}
-	for ; from < offset; from++ {
-		o.again.Add(1)
-		buf = appendPubrel(buf, packetID(from))
+	return &o.open[i]
+}
+
+// begin releases what lies between the message before and this one, which is sent or passed over.
+func (o *once) begin(buf []byte, offset uint64, sends bool) []byte {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if offset > o.upto {
+		for from := max(o.known, o.upto, offset-min(offset, maxWindow)); from < offset; from++ {
+			o.at(from)
+		}
+		for i := range o.open {
+			if id := &o.open[i]; id.step == doubtful && id.offset < offset {
+				id.step, o.held = released, o.held+1
+				buf = appendPubrel(buf, packetID(id.offset))
+			}
+		}
 	}
-	o.upto = max(o.upto, offset+1)
+	if o.upto = max(o.upto, offset+1); sends {
+		o.at(offset).step = sent
+	}
 	return buf
 }
 
@@ -52,33 +107,70 @@ func appendPubrel(buf []byte, id uint16) []byte {
 	return append(buf, byte(mqtt.PUBREL)<<4|2, 2, byte(id>>8), byte(id))
 }
 
-// received notes a PUBREC.
-func (o *once) received(id uint16) {
-	o.held.Add(1)
-	o.taken = append(o.taken, id)
+// bounds gives the offset from which on messages have to wait, and how many identifiers take room
+// at the other broker though their messages have their answers. o may be nil.
+func (o *once) bounds() (offset uint64, held int) {
+	if o == nil {
+		return math.MaxUint64, 0
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, id := range o.open {
+		if id.step != doubtful {
+			return id.offset + maxWindow, o.held
+		}
+	}
+	return math.MaxUint64, o.held
 }
 
-// completed notes a PUBCOMP. They come in the order of the PUBRELs.
-func (o *once) completed() {
-	if o.again.Load() > 0 {
-		o.again.Add(-1)
-	} else {
-		o.held.Add(-1)
+// find gives the place of a packet identifier at a step, -1 for none. The caller holds mu.
+func (o *once) find(packet uint16, at step) int {
+	return slices.IndexFunc(o.open, func(id identifier) bool { return id.step == at && packetID(id.offset) == packet })
+}
+
+// answered notes what the other broker says of a packet identifier.
+func (o *once) answered(ack *mqtt.Ack) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	from := sent
+	if ack.Type == mqtt.PUBCOMP {
+		from = released
 	}
+	i := o.find(ack.PacketID, from)
+	switch {
+	case i < 0:
+		return
+	case ack.Type == mqtt.PUBREC && !ack.Code.IsError():
+		o.open[i].step, o.held = taken, o.held+1
+		o.taken = append(o.taken, o.open[i].offset)
+		return
+	case from == released:
+		o.held--
+	}
+	copy(o.open[1:], o.open[:i]) // it is the first one, as a rule
+	o.open = o.open[1:]
 }
 
 // settled gives what is to be called when the messages are on disk as settled whose PUBREC has
 // come.
 func (o *once) settled() func() {
-	if o == nil || len(o.taken) == 0 {
+	if o == nil {
 		return nil
 	}
-	ids := slices.Clone(o.taken)
-	o.taken = o.taken[:0]
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.taken) == 0 {
+		return nil
+	}
+	offsets := o.taken
+	o.taken = nil
 	o.settling.Add(1)
 	return func() {
 		o.mu.Lock()
-		o.due = append(o.due, ids...)
+		for _, offset := range offsets {
+			o.at(offset).step = released
+		}
+		o.due = append(o.due, offsets...)
 		o.mu.Unlock()
 		o.settling.Add(-1)
 		select {
@@ -104,12 +196,12 @@ func (b *broker) release() {
 		case <-b.once.wake:
 		}
 		b.once.mu.Lock()
-		ids := b.once.due
+		due := b.once.due
 		b.once.due = nil
 		b.once.mu.Unlock()
 		b.writing.Lock()
-		for _, id := range ids {
-			b.buf = appendPubrel(b.buf, id)
+		for _, offset := range due {
+			b.buf = appendPubrel(b.buf, packetID(offset))
 		}
 		_ = b.write() // who reads hears of it
 		b.writing.Unlock()

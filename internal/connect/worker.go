@@ -243,10 +243,15 @@ func (w *worker) limit(window int) int {
 // unsent gives what is to be sent next, and what nobody wants any more.
 func (w *worker) unsent(list []*outgoing, stale []answer, window int) ([]*outgoing, []answer) {
 	now := w.c.set.o.Queues.Clock().Now()
+	bound, _ := w.once.bounds()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for ; w.sent < w.next && w.sent-w.first < uint64(window) && len(list) < w.pace.Burst(); w.sent++ {
-		switch m := w.ring[w.sent%maxWindow]; {
+		m := w.ring[w.sent%maxWindow]
+		if m.offset >= bound {
+			break // it waits for a PUBCOMP
+		}
+		switch {
 		case m.done:
 		case m.expires != 0 && m.expires <= now:
 			stale = append(stale, answer{at: m.at})
@@ -392,6 +397,7 @@ func (w *worker) leads() bool {
 // follow gives back what this node has had of a partition that another one leads. Tokens of before
 // name nothing any more, but it may lead again since a moment.
 func (w *worker) follow() {
+	w.once = nil // another node goes on with its identifiers
 	w.mu.Lock()
 	var left []partition.Token
 	for ; w.first < w.next; w.first++ {

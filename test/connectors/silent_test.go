@@ -86,3 +86,66 @@ func TestNoAnswerIsNoDelivery(t *testing.T) {
 		conn.Close()
 	}
 }
+
+// A packet identifier that the other broker still holds would swallow the message that has it next.
+// None is left, however long PUBRELs got no answer, however many messages were passed over
+// meanwhile, and though the node remembers nothing of it.
+func TestNoIdentifierIsLeftHeld(t *testing.T) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	here := process.New(t, "", "connectors.far.url="+process.URL(ln.Addr().String()), "connectors.far.out=a", "connectors.far.exactly_once=true", "connectors.far.timeout=1m")
+	here.Start()
+	near := joined(t, here.Addr, "near")
+	const total, passedOver = 1200, 1100
+	for i := range total {
+		p := wire.Publish{Topic: "a", Payload: strconv.Itoa(i)}
+		if i >= 10 && i < 10+passedOver {
+			p.Props = []wire.Prop{wire.User("millrace-via", "far")}
+		}
+		near.Publish(p)
+	}
+	near.Publish(wire.Publish{Topic: "a", Payload: "all are on disk", QoS: 1})
+	held, last := map[uint16]bool{}, false
+	serve := func(hearsPubrel bool) (err error) {
+		conn, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		r, wait := bufio.NewReader(conn), patience
+		for !hearsPubrel || !last || len(held) > 0 {
+			_ = conn.SetDeadline(time.Now().Add(wait))
+			head, body, err := mqtt.ReadPacket(r, 0)
+			if err != nil {
+				return err
+			}
+			var p mqtt.Publish
+			switch ack := (mqtt.Ack{Type: mqtt.PUBREL}); {
+			case head.Type == mqtt.CONNECT:
+				hello := mqtt.Connack{SessionPresent: hearsPubrel}
+				hello.Properties.AddUser("millrace-identity", "far")
+				_, _ = conn.Write(hello.Append(nil, mqtt.V5))
+			case head.Type == mqtt.PUBLISH && p.Decode(mqtt.V5, head.Flags, body) == nil:
+				held[p.PacketID], last = true, string(p.Payload) == "last"
+				_, _ = conn.Write((&mqtt.Ack{Type: mqtt.PUBREC, PacketID: p.PacketID}).Append(nil, mqtt.V5))
+			case head.Type == mqtt.PUBREL && !hearsPubrel:
+				wait = time.Second / 2
+			case head.Type == mqtt.PUBREL && ack.Decode(mqtt.V5, head.Flags, body) == nil:
+				delete(held, ack.PacketID)
+				_, _ = conn.Write((&mqtt.Ack{Type: mqtt.PUBCOMP, PacketID: ack.PacketID}).Append(nil, mqtt.V5))
+			}
+		}
+		return nil
+	}
+	_ = serve(false) // until it is silent
+	here.Kill()
+	here.Start()
+	last = false
+	joined(t, here.Addr, "near").Publish(wire.Publish{Topic: "a", Payload: "last", QoS: 1})
+	if err := serve(true); err != nil {
+		t.Errorf("%d identifiers are held: %v", len(held), err)
+	}
+}
