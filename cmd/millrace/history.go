@@ -69,7 +69,7 @@ func historyCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use: "history FILTER", Short: "Show what was published before", Args: takes(1, 1),
 		Long: `Show messages that were published before, the oldest first, of topics that match a filter: those of the last hour, or as --since, --until and
---last say. The node remembers them if history.enabled is set; docs/history.md tells more.
+--last say. A node remembers them for a day, unless its settings say otherwise; docs/history.md tells more.
 
 A time is ` + momentHelp + `.`,
 		Example: `  millrace history 'sensors/#'
@@ -119,7 +119,7 @@ func retainedCommand() *cobra.Command {
 	var at moment
 	c := &cobra.Command{
 		Use: "retained [FILTER]", Short: "Show what is retained, or was", Args: takes(0, 1),
-		Long: `Show retained messages by topic, those that match a filter or all: of now, or with --at as they were. For that history.enabled has to be set;
+		Long: `Show retained messages by topic, those that match a filter or all: of now, or with --at as they were.
 docs/history.md tells more.
 
 A time is ` + momentHelp + `.`,

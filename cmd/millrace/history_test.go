@@ -24,7 +24,7 @@ func TestMoments(t *testing.T) {
 
 // A device has published, and somebody asks what.
 func TestHistoryCommand(t *testing.T) {
-	b := broker(t, "history.enabled=true")
+	b := broker(t)
 	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
 	for _, payload := range []string{"20", "21", "22,5"} {
 		if _, err := command(t, "", "pub", "-b", b.url, "-i", "sensor", "-q", "1", "site/temperature", payload); err != nil {
@@ -46,7 +46,7 @@ func TestHistoryCommand(t *testing.T) {
 	if _, err := command(t, "", "history", "#", "--since", "noon"); err == nil || !strings.Contains(err.Error(), "14:32") {
 		t.Errorf("a time that is none: %v", err)
 	}
-	if _, err := command(t, "", "history", "#", "-a", broker(t).admin); err == nil || !strings.Contains(err.Error(), "history.enabled") {
+	if _, err := command(t, "", "history", "#", "-a", broker(t, "history.enabled=false").admin); err == nil || !strings.Contains(err.Error(), "history.enabled") {
 		t.Errorf("without a history: %v", err)
 	}
 }

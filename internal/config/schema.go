@@ -556,7 +556,7 @@ type PublishHistory struct {
 
 	// Bytes that they may take of the disk, compressed. Beyond, the oldest are forgotten. The nodes
 	// of a cluster have one bound, that of the node which started last. 0: a hundredth of the disk,
-	// 1 GiB at most.
+	// 1 GiB at most; 16 MiB on a node that has memory in place of a disk.
 	MaxBytes Size `yaml:"max_bytes" min:"0" max:"1024TiB"`
 
 	// Bytes per second that are remembered of one client, on average; 256 KiB may come at once.

@@ -75,7 +75,7 @@ func benchStore(b *testing.B, dir string) *storage.Storage {
 	cfg := config.Default()
 	cfg.Node.DataDir = dir
 	cfg = cfg.Completed()
-	s, err := openStore(b.Context(), cfg, nil)
+	s, err := openStore(b.Context(), cfg, idle{})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -182,7 +182,7 @@ func (v visitor) Posted(_ sessionstore.Origin, _ uint64, _ uint16, m *message.Me
 // it.
 func withStore(t testing.TB, cfg *config.Config, f func(s *storage.Storage)) {
 	t.Helper()
-	s, err := openStore(t.Context(), cfg, nil)
+	s, err := openStore(t.Context(), cfg, idle{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -581,7 +581,9 @@ func checkName(name string) error {
 
 // create proposes a queue. found says that one that exists will do.
 func (d *Set) create(name string, s catalog.Settings, by Creator, found bool, done func(*Queue, error)) {
-	c := catalog.Change{Create: &catalog.CreateQueue{Name: name, Settings: s, Maker: by.Name, MaxMade: by.Max, MaxQueues: d.o.MaxQueues, MaxPartitions: d.o.MaxPartitions}}
+	c := catalog.Change{Create: &catalog.CreateQueue{
+		Name: name, Settings: s, Maker: by.Name, MaxMade: by.Max, MaxQueues: d.bound(name, d.o.MaxQueues), MaxPartitions: d.bound(name, d.o.MaxPartitions),
+	}}
 	d.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
 		if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
 			done(nil, err)
@@ -675,28 +677,4 @@ func (d *Set) followed(id uint64, done func(*Queue, error)) {
 // Delete removes a queue with all that it holds.
 func (d *Set) Delete(ctx context.Context, name string) error {
 	return d.o.Replicas.Change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}})
-}
-
-// declare makes the declared queues, and gives them their settings.
-func (d *Set) declare(ctx context.Context) error {
-	for name, s := range d.o.Declared {
-		q := d.find(name)
-		var err error
-		switch {
-		case q == nil:
-			// Nodes that its replicas want may join later.
-			// another node has declared it just now
-			if _, err = d.await(ctx, func(done func(*Queue, error)) { d.create(name, s, Creator{}, false, done) }); d.peers != nil && errors.Is(err, catalog.ErrExists) {
-				err = nil
-			}
-		case s.Partitions != len(q.Partitions):
-			err = fmt.Errorf("%w: it has %d, and %d are declared", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
-		case !s.Equal(q.Settings()):
-			err = d.alter(ctx, name, s)
-		}
-		if err != nil {
-			return fmt.Errorf("queue %s: %w", name, err)
-		}
-	}
-	return nil
 }

@@ -81,6 +81,8 @@ func (m *Machine) Start(ctx context.Context) error {
 		"network.backend=portable", "limits.max_queued_messages=100000",
 		"cluster.address=" + m.at(clusterPort), "cluster.join=" + strings.Join(join, ","),
 	}
+	// no promise here is about it, and the plans that once broke one were found without it
+	settings = append([]string{"history.enabled=false"}, settings...)
 	flags := make([]config.Flag, len(settings))
 	for i, s := range settings {
 		key, value, _ := strings.Cut(s, "=")

@@ -50,7 +50,7 @@ func small(t *testing.T, format int) ([]byte, map[string]string) {
 // forget what they lack.
 func TestImageFitsTogether(t *testing.T) {
 	cfg := config.Default()
-	cfg.Node.DataDir = t.TempDir()
+	cfg.Node.DataDir, cfg.History.Enabled = t.TempDir(), false // nobody pumps queues
 	s, err := Open(t.Context(), &Options{
 		Options: membership.Options{Config: cfg.Completed(), Log: slog.New(slog.DiscardHandler), Clock: clock.New(clock.System()), Step: func(string) {}},
 		Disk:    SystemDisk(),

@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/wal"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -308,8 +309,12 @@ func (s *Storage) queuesOptions(from *Options) (queues.Options, error) {
 	return o, err
 }
 
-// maxHistory is the most that is remembered where nobody said how much, in bytes.
-const maxHistory = config.GiB
+// The most that is remembered where nobody said how much, in bytes: on a disk, and in its place in
+// memory.
+const (
+	maxHistory         = config.GiB
+	maxHistoryInMemory = 16 * config.MiB
+)
 
 // historyQueue gives the settings of the queue with what was published.
 func (s *Storage) historyQueue(h *config.PublishHistory) (catalog.Settings, error) {
@@ -321,6 +326,10 @@ func (s *Storage) historyQueue(h *config.PublishHistory) (catalog.Settings, erro
 	q := catalog.DefaultSettings()
 	q.Retention, q.MaxAge, q.MaxBytes, q.MaxMessageSize, q.DedupWindow = "log", h.MaxAge, h.MaxBytes, 0, 0
 	if q.MaxBytes > 0 {
+		return q, nil
+	}
+	if _, inMemory := s.fs.(*memdisk.Memory); inMemory {
+		q.MaxBytes = maxHistoryInMemory
 		return q, nil
 	}
 	disk, err := s.fs.Space(s.root)

@@ -187,7 +187,7 @@ func TestReadme(t *testing.T) {
 	}
 	r.heard.WriteString(r.listener.end())
 	r.broker.end()
-	for _, want := range []string{"greetings/world hello\n", "hello over TLS", "order 1", "hello ben", "\non\n"} {
+	for _, want := range []string{"greetings/world hello\n", "hello over TLS", "order 1", "hello ben", "greetings/world  hello\n", "\non\n"} {
 		if !strings.Contains(r.heard.String(), want) {
 			t.Errorf("nobody has seen %q", want)
 		}

@@ -121,7 +121,7 @@ func same(lines, want []string) bool {
 }
 
 func TestCommandsOfTheQueuesPage(t *testing.T)  { runPage(t, "queues.md", 20) }
-func TestCommandsOfTheHistoryPage(t *testing.T) { runPage(t, "history.md", 6, "history.enabled=true") }
+func TestCommandsOfTheHistoryPage(t *testing.T) { runPage(t, "history.md", 6) }
 
 // runPage runs the commands of a page, of which there are so many at least.
 func runPage(t *testing.T, name string, least int, settings ...string) {

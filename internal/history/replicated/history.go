@@ -81,7 +81,7 @@ func (p *Past) Stop() {
 }
 
 // ErrOff is the answer of a node that has no Past.
-var ErrOff = errors.New("the node remembers nothing: history.enabled is not set")
+var ErrOff = errors.New("the node remembers nothing: history.enabled is false, or its log says why")
 
 // Answers gives the questions of other nodes with what answers them: whichever Past is there then.
 func Answers(p *atomic.Pointer[Past]) []cluster.Method {
