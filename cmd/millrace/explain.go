@@ -16,27 +16,46 @@ import (
 
 // explanation is why a client, or a message to it, fares as it does.
 type explanation struct {
-	Findings []string            `json:"findings"`
-	Client   *admin.ClientDetail `json:"client,omitempty"`
-	Refusals []admin.Refusal     `json:"refusals"`
+	Findings  []string            `json:"findings"`
+	Client    *admin.ClientDetail `json:"client,omitempty"`
+	Refusals  []admin.Refusal     `json:"refusals"`
+	Message   *admin.PastMessage  `json:"message,omitempty"`
+	Receivers []fate              `json:"receivers,omitempty"`
 }
 
 func explainCommand() *cobra.Command {
 	var q queueCall
-	return q.run(&cobra.Command{
-		Use:   "explain CLIENT|ADDRESS [TOPIC]",
-		Short: "Say why a client was refused, or why a message does not reach it",
+	var past pastSearch
+	c := &cobra.Command{
+		Use:   "explain [CLIENT|ADDRESS [TOPIC]]",
+		Short: "Say why a client was refused, or where a message is",
 		Long: `Say why a client was refused, or why a message does not reach it: from what the node knows of its session, its
 subscriptions and what it was refused in the last hour. With an IP address it is about the clients that connect from
-there. "millrace trace" shows what happens from now on.`,
+there. "millrace trace" shows what happens from now on.
+
+With --topic, --at or --payload it is about a message that was published: who did, and what has become of it for each
+subscriber, or for the one client that is named. It says what of that is recorded, and what is inferred.`,
 		Example: `  millrace explain sensor-7
   millrace explain 10.0.0.7
-  millrace explain dashboard factory/1/temperature`,
-		Args: takes(1, 2),
-	}, func(args []string) error {
+  millrace explain dashboard factory/1/temperature
+  millrace explain --topic factory/1/temperature --at 14:32
+  millrace explain dashboard --payload order-4711`,
+		Args: func(c *cobra.Command, words []string) error {
+			if past.wanted() {
+				return takes(0, 1)(c, words)
+			}
+			return takes(1, 2)(c, words)
+		},
+	}
+	c.Flags().StringVarP(&past.filter, "topic", "t", "", "the last message to topics that match this `filter`")
+	c.Flags().Var(&past.at, "at", "the message that is nearest to this time: "+momentHelp)
+	c.Flags().StringVar(&past.part, "payload", "", "the last message that has this `text` in its payload")
+	return q.run(c, func(args []string) error {
 		var x explanation
 		var err error
-		if _, notAddress := netip.ParseAddr(args[0]); notAddress == nil {
+		if past.wanted() {
+			err = q.explainPast(&x, &past, strings.Join(args, ""))
+		} else if _, notAddress := netip.ParseAddr(args[0]); notAddress == nil {
 			if len(args) > 1 {
 				return errors.New("a message is for a client: write its identifier, not an address")
 			}
@@ -159,12 +178,7 @@ func (q *queueCall) explainMessage(x *explanation, topic string) error {
 		return nil
 	}
 	s := fitting[0]
-	may := &accessTest{node: q.adminFlags, from: "127.0.0.1", Question: access.Question{Receive: topic}}
-	may.Client.ID, may.Client.User, may.Client.Listener = c.ID, c.User, c.Listener
-	if host, err := netip.ParseAddrPort(c.Address); err == nil {
-		may.from = host.Addr().Unmap().String()
-	}
-	_, err = may.ask(q.ctx, true)
+	err = q.mayReceive(&c.Client, topic)
 	var no denial
 	switch {
 	case errors.As(err, &no):
@@ -183,4 +197,15 @@ func (q *queueCall) explainMessage(x *explanation, topic string) error {
 	}
 	x.find("To see what becomes of the next one: millrace trace --client %s --topic '%s'", visible(c.ID), topic)
 	return nil
+}
+
+// mayReceive asks the rules of now. The error is a denial if they say no.
+func (q *queueCall) mayReceive(c *admin.Client, topic string) error {
+	may := &accessTest{node: q.adminFlags, from: "127.0.0.1", Question: access.Question{Receive: topic}}
+	may.Client.ID, may.Client.User, may.Client.Listener = c.ID, c.User, c.Listener
+	if host, err := netip.ParseAddrPort(c.Address); err == nil {
+		may.from = host.Addr().Unmap().String()
+	}
+	_, err := may.ask(q.ctx, true)
+	return err
 }

@@ -35,7 +35,7 @@ func TestHistoryCommand(t *testing.T) {
 		{"", `\S+ \S+  site/temperature  20\n.*  21\n.*  22,5\n`},
 		{"--last 2", `.*  21\n.*  22,5\n`},
 		{"-n 1 -o csv", `20\S+Z,site/temperature,sensor,"22,5"\n`},
-		{"--since 1m -o json", `\{"time":"[^"]*","topic":"site/temperature","client":"sensor","qos":1,"payload":"20"\}\n.*\n.*\n`},
+		{"--since 1m -o json", `\{"time":"[^"]*","topic":"site/temperature","client":"sensor","qos":1,"receivers":0,"payload":"20"\}\n.*\n.*\n`},
 		{"--until 1m", ``},
 	} {
 		out, err := command(t, "", append([]string{"history", "site/#"}, strings.Fields(x.flags)...)...)

@@ -44,11 +44,12 @@ type ClientDetail struct {
 
 // ClientMessage is a message on its way to a client, or its will.
 type ClientMessage struct {
-	State    string `json:"state,omitempty" enum:"in_flight,waiting"`
-	Topic    string `json:"topic,omitempty" doc:"Missing when the client has the message, and only the end of the exchange of QoS 2 is to come."`
-	QoS      int    `json:"qos"`
-	Bytes    int    `json:"bytes,omitempty" doc:"Of topic, properties and payload."`
-	PacketID int    `json:"packet_id,omitempty"`
+	State     string `json:"state,omitempty" enum:"in_flight,waiting"`
+	Topic     string `json:"topic,omitempty" doc:"Missing when the client has the message, and only the end of the exchange of QoS 2 is to come."`
+	QoS       int    `json:"qos"`
+	Bytes     int    `json:"bytes,omitempty" doc:"Of topic, properties and payload."`
+	PacketID  int    `json:"packet_id,omitempty"`
+	Published string `json:"published,omitempty" format:"date-time" doc:"Its time in the history; missing: that is not known."`
 }
 
 // Subscription is one of a client.

@@ -87,7 +87,11 @@ func (p *Parts) clientHere(id string) *ClientDetail {
 		if m.PacketID == 0 {
 			state = "waiting"
 		}
-		a.Messages = append(a.Messages, ClientMessage{State: state, Topic: m.Topic, QoS: int(m.QoS), Bytes: m.Bytes, PacketID: int(m.PacketID)})
+		one := ClientMessage{State: state, Topic: m.Topic, QoS: int(m.QoS), Bytes: m.Bytes, PacketID: int(m.PacketID)}
+		if m.Published != 0 {
+			one.Published = p.date(m.Published)
+		}
+		a.Messages = append(a.Messages, one)
 	}
 	return a
 }

@@ -17,6 +17,7 @@ type PastMessage struct {
 	Client        string      `json:"client,omitempty" doc:"Who published it."`
 	QoS           int         `json:"qos"`
 	Retain        bool        `json:"retain,omitempty"`
+	Receivers     *int        `json:"receivers,omitempty" doc:"How many it was for: subscribers and shared groups on its node, and other nodes; 14 stands for more too. Missing: that is not known."`
 	Payload       *string     `json:"payload,omitempty" doc:"Or in base64, when it is no UTF-8."`
 	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
 	Properties    *Properties `json:"properties,omitempty"`
@@ -36,8 +37,41 @@ func describePast(m *history.PastMessage, at time.Time) PastMessage {
 
 func (a *api) ofHistory() {
 	serve(a, endpoint{request: "GET " + prefix + "history/messages", role: Viewer, about: "Messages that were published before, of topics that match a filter"}, a.past)
+	serve(a, endpoint{request: "GET " + prefix + "history/gaps", role: Viewer, about: "Times of which messages may be missing in the history, and why; all nodes store what they have first"}, a.gaps)
 	act(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, about: "Have nobody see any more what was published until now to topics that match a filter"}, a.forget)
 	serve(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, about: "What was retained at a time, by topic; what is older than the history has no time"}, a.retainedAt)
+}
+
+// Gap is a time of which messages may be missing in the history.
+type Gap struct {
+	Since  string        `json:"since" format:"date-time"`
+	Until  string        `json:"until" format:"date-time"`
+	Cause  history.Cause `json:"cause" doc:"As in docs/history.md."`
+	Detail string        `json:"detail" doc:"The cause in words."`
+}
+
+func (a *api) gaps(ctx context.Context, in *struct {
+	OfFilter
+	Since time.Time `query:"since" doc:"The oldest that is wanted."`
+	Until time.Time `query:"until" doc:"Only what came before."`
+}) (page Page[Gap], err error) {
+	if err := in.check(); err != nil {
+		return page, err
+	}
+	if a.Past == nil {
+		return page, replicated.ErrOff
+	}
+	q := a.pastQuery(in.Filter, in.Since, in.Until)
+	q.Cut = a.Past.Cut(ctx)
+	found, err := a.Past.Find(ctx, q)
+	if err != nil {
+		return page, err
+	}
+	page.Items = make([]Gap, len(found.Gaps))
+	for i, g := range found.Gaps {
+		page.Items[i] = Gap{Since: Date(a.Clock.Date(g.Since)), Until: Date(a.Clock.Date(g.Until)), Cause: g.Why, Detail: g.Why.Explain()}
+	}
+	return page, nil
 }
 
 func (a *api) forget(ctx context.Context, in *OfFilter) error {
@@ -64,9 +98,10 @@ func (a *api) retainedAt(ctx context.Context, in *struct {
 
 func (a *api) past(ctx context.Context, in *struct {
 	OfFilter
-	Since time.Time `query:"since" doc:"The oldest that is wanted."`
-	Until time.Time `query:"until" doc:"Only what came before."`
-	Order string    `query:"order" enum:"oldest,newest" default:"oldest" doc:"Which of them come first."`
+	Since    time.Time `query:"since" doc:"The oldest that is wanted."`
+	Until    time.Time `query:"until" doc:"Only what came before."`
+	Contains string    `query:"contains" maxLength:"1024" doc:"A part of the payload."`
+	Order    string    `query:"order" enum:"oldest,newest" default:"oldest" doc:"Which of them come first."`
 	Paging
 }) (page Page[PastMessage], err error) {
 	if err := in.check(); err != nil {
@@ -78,13 +113,8 @@ func (a *api) past(ctx context.Context, in *struct {
 	if a.Past == nil {
 		return page, replicated.ErrOff
 	}
-	q := &history.Query{Filter: in.Filter, Until: a.Clock.Now() + 1, Newest: in.Order == "newest", Limit: in.Limit}
-	if !in.Until.IsZero() {
-		q.Until = min(q.Until, a.Clock.FromDate(in.Until))
-	}
-	if !in.Since.IsZero() {
-		q.Since = a.Clock.FromDate(in.Since)
-	}
+	q := a.pastQuery(in.Filter, in.Since, in.Until)
+	q.Contains, q.Newest, q.Limit = []byte(in.Contains), in.Order == "newest", in.Limit
 	if in.After != "" {
 		if q.After, err = parsePlace(in.After); err != nil {
 			return page, err
@@ -98,12 +128,27 @@ func (a *api) past(ctx context.Context, in *struct {
 	for i := range found.List {
 		m := &found.List[i]
 		page.Items[i] = describePast(m, a.Clock.Date(m.Time))
+		if m.Receivers >= 0 {
+			page.Items[i].Receivers = &m.Receivers
+		}
 		if found.More {
 			page.Next = fmt.Sprintf("%d.%d.%d", m.Time, m.Block, m.Index)
 		}
 	}
 	a.decodeSparkplug(ctx, pointersTo(page.Items))
 	return page, nil
+}
+
+// pastQuery asks for the time between two dates; one that is zero is no bound.
+func (a *api) pastQuery(filter string, since, until time.Time) *history.Query {
+	q := &history.Query{Filter: filter, Until: a.Clock.Now() + 1}
+	if !until.IsZero() {
+		q.Until = min(q.Until, a.Clock.FromDate(until))
+	}
+	if !since.IsZero() {
+		q.Since = a.Clock.FromDate(since)
+	}
+	return q
 }
 
 func parsePlace(text string) (at history.Place, err error) {

@@ -302,10 +302,11 @@ type ClientDetail struct {
 
 // MessageInfo is a message that a client is to have.
 type MessageInfo struct {
-	Topic    string // "" if the client has it, and only the end of the exchange is missing
-	QoS      byte
-	Bytes    int    // of topic, properties and payload
-	PacketID uint16 // 0: it waits
+	Topic     string // "" if the client has it, and only the end of the exchange is missing
+	QoS       byte
+	Bytes     int    // of topic, properties and payload
+	PacketID  uint16 // 0: it waits
+	Published int64  // as the history has it; 0: that is not known
 }
 
 // Client describes a client, with most items of each list; nil if there is none of that identifier.
@@ -332,7 +333,7 @@ func (b *Broker) Client(id string, most int) *ClientDetail {
 	for _, o := range messages[:min(most, len(messages))] {
 		m := MessageInfo{QoS: o.QoS, PacketID: o.PacketID}
 		if o.Message != nil {
-			m.Topic, m.Bytes = string(o.Message.Topic), o.Message.Size()
+			m.Topic, m.Bytes, m.Published = string(o.Message.Topic), o.Message.Size(), o.Message.Stamp.Time()
 		}
 		d.Messages = append(d.Messages, m)
 	}

@@ -315,7 +315,7 @@ func (r *rewind) sendLive(w *Worker, m *message.Message) {
 	if r.prefix != "" {
 		m = &message.Message{
 			Topic: append([]byte(r.prefix), m.Topic...), Props: m.Props, Payload: m.Payload,
-			Expires: m.Expires, Sender: m.Sender, QoS: m.QoS, Retain: m.Retain,
+			Expires: m.Expires, Sender: m.Sender, Stamp: m.Stamp, QoS: m.QoS, Retain: m.Retain,
 		}
 		defer m.Return()
 	}

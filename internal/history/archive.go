@@ -32,11 +32,12 @@ type StoredBlock struct {
 // Query says which messages are wanted.
 type Query struct {
 	Filter       string
-	Since, Until int64 // in node time, the second one not included
-	Retained     bool  // only those that were to be retained
-	Newest       bool  // these first
-	Limit        int   // messages at most
-	After        Place // the last one of the page before; zero: this is the first page
+	Since, Until int64  // in node time, the second one not included
+	Retained     bool   // only those that were to be retained
+	Contains     []byte // only those whose payload has it
+	Newest       bool   // these first
+	Limit        int    // messages at most; 0: none, but the gaps
+	After        Place  // the last one of the page before; zero: this is the first page
 	Forgotten    []Forgotten
 	Exclude      []string // as Options have it
 	// Cut asks for the gaps too, and that the log has all that the nodes had then.
@@ -114,7 +115,7 @@ func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 		p.since = max(p.since, q.After.Time)
 	}
 	err := a.scan(ctx, a.log.From(p.since), a.log.From(p.until+late), q.Newest, func(b *block) (bool, error) {
-		if p.ends(b.indexed) {
+		if q.Limit == 0 || p.ends(b.indexed) {
 			return false, nil
 		}
 		return true, a.search(&p, b)
@@ -230,7 +231,7 @@ func (a *Archive) search(p *page, b *block) error {
 	filter := []byte(p.q.Filter)
 	err = b.each(messages, func(i int, time int64, e *entry) {
 		at := Place{time, b.offset, i}
-		if p.takes(at) && (!p.q.Retained || e.flags&flagRetain != 0) && topic.Match(filter, e.topic) && !p.q.forgets(time, e.topic) {
+		if p.takes(at) && (!p.q.Retained || e.flags&flagRetain != 0) && topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains) && !p.q.forgets(time, e.topic) {
 			p.list = append(p.list, PastMessage{
 				Place: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
 				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Node: b.node, Receivers: e.receivers(),
