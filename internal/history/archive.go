@@ -32,12 +32,14 @@ type StoredBlock struct {
 // Query says which messages are wanted.
 type Query struct {
 	Filter       string
-	Since, Until int64  // in node time, the second one not included
-	Retained     bool   // only those that were to be retained
-	Contains     []byte // only those whose payload has it
-	Newest       bool   // these first
-	Limit        int    // messages at most; 0: none, but the gaps
-	After        Place  // the last one of the page before; zero: this is the first page
+	Since, Until int64    // in node time, the second one not included
+	Retained     bool     // only those that were to be retained
+	Fleeting     bool     // it will do to look where some have cleared what was retained, or expire
+	Names        []string // only these topics, unless there is none
+	Contains     []byte   // only those whose payload has it
+	Newest       bool     // these first
+	Limit        int      // messages at most; 0: none, but the gaps
+	After        Place    // the last one of the page before; zero: this is the first page
 	Forgotten    []Forgotten
 	Exclude      []string // as Options have it
 	// Cut asks for the gaps too, and that the log has all that the nodes had then.
@@ -80,6 +82,8 @@ type Archive struct {
 		sync.Mutex
 		heads map[uint64]*indexed // by offset; nil: there is none
 		bytes int
+		// strides, by their first offset, in which no block is headFleeting
+		lasting map[uint64]bool
 	}
 }
 
@@ -96,7 +100,7 @@ type indexed struct {
 // NewArchive reads from a log.
 func NewArchive(log BlockLog) *Archive {
 	a := &Archive{log: log}
-	a.mu.heads = map[uint64]*indexed{}
+	a.mu.heads, a.mu.lasting = map[uint64]*indexed{}, map[uint64]bool{}
 	return a
 }
 
@@ -109,17 +113,29 @@ func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 		return nil, errBehind
 	}
 	p := page{q: q, since: q.Since, until: q.Until}
+	if len(q.Names) > 0 {
+		p.names = map[string]bool{}
+		for _, name := range q.Names {
+			p.names[name] = true
+		}
+	}
 	if q.After != (Place{}) && q.Newest {
 		p.until = min(p.until, q.After.Time+1)
 	} else if q.After != (Place{}) {
 		p.since = max(p.since, q.After.Time)
 	}
-	err := a.scan(ctx, a.log.From(p.since), a.log.From(p.until+late), q.Newest, func(b *block) (bool, error) {
+	visit := func(b *block) (bool, error) {
 		if q.Limit == 0 || p.ends(b.indexed) {
 			return false, nil
 		}
 		return true, a.search(&p, b)
-	})
+	}
+	var err error
+	if lo, hi := a.log.From(p.since), a.log.From(p.until+late); q.Fleeting && !q.Newest {
+		err = a.scanFleeting(ctx, lo, hi, visit)
+	} else {
+		err = a.scan(ctx, lo, hi, q.Newest, visit)
+	}
 	found := &Page{List: p.list, More: p.full}
 	if err == nil && q.Cut != nil {
 		found.Gaps, err = a.gaps(ctx, q, p.since) // afterwards: blocks may have gone meanwhile
@@ -147,6 +163,9 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 		if backwards {
 			slices.Reverse(blocks)
 		}
+		for i := 1; i < len(blocks); i++ {
+			blocks[i-1].next = &blocks[i]
+		}
 		for i := range blocks {
 			if more, err := visit(&blocks[i]); !more || err != nil {
 				return err
@@ -156,10 +175,37 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 	return nil
 }
 
+// scanFleeting is scan without the strides that are known to have no block with headFleeting. That
+// is remembered apart: it is asked of the whole log, whose heads may be more than are kept.
+func (a *Archive) scanFleeting(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
+	for at, more := lo-lo%stride, true; at < hi && more && err == nil; at += stride {
+		a.mu.Lock()
+		known := a.mu.lasting[at]
+		a.mu.Unlock()
+		if known {
+			continue
+		}
+		lasting := true
+		err = a.scan(ctx, at, min(at+stride, hi), false, func(b *block) (_ bool, err error) {
+			lasting = lasting && b.flags&headFleeting == 0
+			more, err = visit(b)
+			return more, err
+		})
+		a.mu.Lock()
+		if len(a.mu.lasting) > maxIndex>>9 {
+			clear(a.mu.lasting)
+		}
+		a.mu.lasting[at] = lasting && more && err == nil && at+stride <= hi
+		a.mu.Unlock()
+	}
+	return err
+}
+
 // block is one with its bytes, if they were read just now.
 type block struct {
 	*indexed
 	data []byte
+	next *block // in the stride that it is visited with
 }
 
 // known gives those of a range of offsets, if all of them are known.
@@ -206,9 +252,28 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 		x := &indexed{h, s.Offset, s.Time}
 		a.mu.heads[s.Offset] = x
 		a.mu.bytes += len(h.keys) + 128*(1+len(h.losses))
-		list = append(list, block{x, s.Data})
+		list = append(list, block{indexed: x, data: s.Data})
 	}
 	return list, nil
+}
+
+// load reads a block, with those right behind it that are wanted too: they may have been stored
+// together, and then each of them costs as much as all.
+func (a *Archive) load(p *page, b *block) error {
+	if b.data != nil {
+		return nil
+	}
+	last := b
+	for last.next != nil && p.wants(last.next.indexed) {
+		last = last.next
+	}
+	read, err := a.log.Read(min(b.offset, last.offset), max(b.offset, last.offset)+1)
+	for x := b; x != last.next; x = x.next {
+		if i := slices.IndexFunc(read, func(s StoredBlock) bool { return s.Offset == x.offset }); i >= 0 {
+			x.data = read[i].Data
+		}
+	}
+	return err
 }
 
 // search adds what a page wants of a block.
@@ -216,36 +281,34 @@ func (a *Archive) search(p *page, b *block) error {
 	if !p.wants(b.indexed) {
 		return nil
 	}
-	data := b.data
-	if data == nil {
-		read, err := a.log.Read(b.offset, b.offset+1)
-		if err != nil || len(read) == 0 { // it is gone
-			return err
-		}
-		data = read[0].Data
+	if err := a.load(p, b); err != nil || b.data == nil { // it is gone
+		return err
 	}
-	_, messages, err := decodeHead(data)
+	_, messages, err := decodeHead(b.data)
 	if err != nil {
 		return fmt.Errorf("%w: block %d", err, b.offset)
 	}
-	filter := []byte(p.q.Filter)
+	filter, had := []byte(p.q.Filter), len(p.list)
 	err = b.each(messages, func(i int, time int64, e *entry) {
 		at := Place{time, b.offset, i}
-		if p.takes(at) && (!p.q.Retained || e.flags&flagRetain != 0) && topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains) && !p.q.forgets(time, e.topic) {
+		if p.takes(at) && p.fits(filter, e) && !p.q.forgets(time, e.topic) {
 			p.list = append(p.list, PastMessage{
 				Place: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
 				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Node: b.node, Receivers: e.receivers(),
 			})
 		}
 	})
-	p.cut()
+	if len(p.list) > had {
+		p.cut()
+	}
 	return err
 }
 
 // page is what was found so far: the first ones in the order that is asked for.
 type page struct {
 	q            *Query
-	since, until int64 // what is left of its times behind the pages before
+	since, until int64           // what is left of its times behind the pages before
+	names        map[string]bool // of the query; nil: all
 	list         []PastMessage
 	full         bool  // there are more than fit
 	edge         Place // of the last one then
@@ -266,9 +329,18 @@ func (p *page) takes(at Place) bool {
 		(!p.full || p.order(at, p.edge) < 0)
 }
 
+// fits tells whether a message is one of those that are asked for, its time apart.
+func (p *page) fits(filter []byte, e *entry) bool {
+	return (!p.q.Retained || e.flags&flagRetain != 0) && (p.names == nil || p.names[string(e.topic)]) &&
+		topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains)
+}
+
 // wants tells whether a block may have such a message.
 func (p *page) wants(b *indexed) bool {
 	if b.first >= p.until || b.last < p.since || p.q.Retained && b.flags&headRetained == 0 || !b.keys.mayMatch(p.q.Filter) {
+		return false
+	}
+	if p.q.Fleeting && b.flags&headFleeting == 0 || p.names != nil && !slices.ContainsFunc(p.q.Names, b.keys.mayMatch) {
 		return false
 	}
 	if p.q.Newest {

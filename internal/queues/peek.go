@@ -50,7 +50,7 @@ func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMess
 		}
 		i, found := slices.BinarySearchFunc(entries, pos.Index, func(e replog.Entry, index uint64) int { return int(int64(e.Index - index)) })
 		if !found {
-			if entries, err = p.log.Read(new(replog.Reader), pos.Index, mostPiece); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
+			if entries, err = p.log.Read(new(replog.Reader), pos.Index, peekPiece(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
 				if now, _, _ := p.locate(k.Offset); now.Offset != k.Offset {
 					continue // it was dropped before it was read
 				}
@@ -71,6 +71,9 @@ func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMess
 	}
 	return list, from, nil
 }
+
+// peekPiece is how much of the log is read at a time for so many messages, in bytes.
+func peekPiece(messages int) int { return min(messages, mostPiece>>12) << 12 }
 
 func errOr(err error) error {
 	if err == nil {

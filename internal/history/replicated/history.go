@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -187,23 +188,32 @@ func askLeader[A, Q any](ctx context.Context, p *Past, method string, q *Q, own 
 	return own(ctx, q)
 }
 
-// Each finds all messages, page by page.
-func (p *Past) Each(ctx context.Context, q *history.Query, visit func(*history.PastMessage) error) error {
-	for {
+// mostNames is the number of topics that a query names.
+const mostNames = 2000
+
+// Each finds messages page by page: all of them, or until each topic that is open has had one.
+// Those are taken out of open.
+func (p *Past) Each(ctx context.Context, q *history.Query, open map[string]bool, visit func(*history.PastMessage) error) error {
+	for open == nil || len(open) > 0 {
+		if len(open) <= mostNames {
+			q.Names = slices.Collect(maps.Keys(open))
+		}
 		page, err := p.Find(ctx, q)
 		if err != nil {
 			return err
 		}
 		for i := range page.List {
+			delete(open, page.List[i].Topic)
 			if err := visit(&page.List[i]); err != nil {
 				return err
 			}
 		}
 		if !page.More {
-			return nil
+			break
 		}
 		q.After = page.List[len(page.List)-1].Place
 	}
+	return nil
 }
 
 // Tree asks whichever node leads the log what topics had said at a moment.

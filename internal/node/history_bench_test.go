@@ -1,0 +1,120 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/storage"
+)
+
+// storedBlocks is told when blocks are in the log.
+type storedBlocks chan error
+
+func (s storedBlocks) Proposed(o replog.Outcome) { s <- o.Err }
+
+// fillDay gives a store the history of a day, in the blocks that a node with two loops would have
+// made of it: 1,000 topics, 100 retained messages a second.
+func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
+	var now atomic.Int64
+	now.Store(from.UnixMilli())
+	p := s.Queues.History().Partitions[0]
+	stored, underWay := make(storedBlocks, 1000), 0
+	await := func(most int) {
+		for ; underWay > most; underWay-- {
+			if err := <-stored; err != nil {
+				b.Error(err)
+			}
+		}
+	}
+	r := history.NewRecorder(history.Options{Loops: 2, Now: from.UnixMilli, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
+		var batch partition.Batch
+		p.Begin(&batch, nil, now.Load())
+		for _, block := range blocks {
+			_, _ = batch.Add(&partition.Message{Payload: block}) // there is no largest
+		}
+		await(500)
+		underWay++
+		return 0, p.Propose(batch.Command(), stored)
+	}})
+	for i := range 86_400 * 100 {
+		id := fmt.Sprint("sensor-", i%1000)
+		m := message.Message{Topic: []byte("plant/" + id + "/temperature"), Payload: fmt.Appendf(nil, `{"value":%.2f,"unit":"C"}`, 15+10*rand.Float64()), Retain: true}
+		if r.Add(i%2, now.Add(10), id, &m, 0); i%100 == 99 {
+			_, _ = r.Flush(b.Context()) // await tells
+		}
+	}
+	r.Stop()
+	await(0)
+}
+
+// What it takes to ask a node that has a day: the first time after its start, and again.
+func BenchmarkDayOfHistory(b *testing.B) {
+	cfg, from, ctx := testConfig(b.TempDir()), time.Now().Add(-24*time.Hour), b.Context()
+	cfg.Admin.Address = "127.0.0.1:0"
+	cfg.History.MaxAge, cfg.History.MaxBytes = 48*time.Hour, config.GiB
+	withStore(b, cfg, func(s *storage.Storage) { fillDay(b, s, from) })
+	n, err := Start(ctx, cfg, slog.New(slog.DiscardHandler))
+	if err != nil {
+		b.Fatal(err)
+	}
+	defer func() { _ = n.Stop(context.Background()) }()
+	for i := range 1000 { // what is retained now
+		m := message.Message{Topic: fmt.Append(nil, "plant/sensor-", i, "/temperature"), Payload: []byte("20"), Retain: true}
+		if err := n.broker.RetainedStore().Set(&m); err != nil {
+			b.Fatal(err)
+		}
+	}
+	for _, ask := range []struct {
+		path string
+		want int
+	}{
+		{"messages?filter=plant/sensor-7/temperature&limit=1000&since=FROM&until=TO", 360},
+		{"retained?filter=%23&at=FROM", 1000},
+		{"topics?limit=1000&at=FROM", 1000},
+	} {
+		var took []string
+		for _, hour := range []time.Duration{7, 7, 15, 15, 20} {
+			at := from.Add(hour * time.Hour).UTC()
+			path := strings.NewReplacer("FROM", at.Format(time.RFC3339), "TO", at.Add(time.Hour).Format(time.RFC3339)).Replace(ask.path)
+			began, used := time.Now(), processorTime()
+			if got := countItems(b, "http://"+n.AdminAddr().String()+"/api/v1/history/"+path); got != ask.want {
+				b.Fatalf("%s: %d, want %d", path, got, ask.want)
+			}
+			took = append(took, fmt.Sprintf("%d (%d)", time.Since(began).Milliseconds(), (processorTime()-used)/1e6))
+		}
+		b.Logf("%s, ms (of the processor): %v", ask.path, took)
+	}
+}
+
+// countItems asks for a page, again while its index is made.
+func countItems(b *testing.B, url string) int {
+	for {
+		answer, err := http.Get(url)
+		if err != nil {
+			b.Fatal(err)
+		}
+		var page struct {
+			Items []json.RawMessage
+		}
+		if err := errors.Join(json.NewDecoder(answer.Body).Decode(&page), answer.Body.Close()); err != nil {
+			b.Fatal(err)
+		}
+		if answer.StatusCode != http.StatusServiceUnavailable {
+			return len(page.Items)
+		}
+	}
+}
