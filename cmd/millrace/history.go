@@ -99,7 +99,7 @@ func historyForgetCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use: "forget FILTER", Short: "Have nobody see any more what was published", Args: takes(1, 1),
 		Long: `Have nobody see any more what was published until now to topics that match a filter. What is published from now on is remembered, unless
-history.exclude has the topics; what is retained stays. It leaves the disk when it is as old as history.max_age.`,
+history.exclude has the topics; what is retained stays. It leaves the disk some time after history.max_age.`,
 		Example: "  millrace history forget 'people/#'",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")

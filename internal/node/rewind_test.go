@@ -95,7 +95,7 @@ func TestSlowSubscriberStaysInThePast(t *testing.T) {
 	}
 	publish(0, 200) // more than its session takes
 	c.Subscribe("a", 1, wire.User(history.SinceProperty, "1h"))
-	first := c.Message()
+	first := c.Expect(wire.PUBLISH)
 	publish(200, 300)
 	c.Acknowledge(first)
 	for i := 1; i < 300; i++ {
@@ -134,7 +134,7 @@ func TestRewindOutlivesItsNode(t *testing.T) {
 		sensor.Publish(wire.Publish{Topic: "a", Payload: fmt.Sprint(i), QoS: 1})
 	}
 	c.Subscribe("$history/1h/a", 1)
-	c.Message()
+	c.Expect(wire.PUBLISH)
 	restart := func() {
 		c.Close()
 		sensor.Close()
@@ -150,7 +150,6 @@ func TestRewindOutlivesItsNode(t *testing.T) {
 			if seen[string(p.Payload)] = true; p.Topic != "$history/1h/a" {
 				t.Fatalf("%v", p)
 			}
-			c.Acknowledge(p)
 		}
 		return seen
 	}
