@@ -45,7 +45,7 @@ func (c *Consumer) Settled(now int64) { c.settled.Store(now) }
 
 // Attach begins to deliver to c, or goes on after Detach has kept places. It gives false when some
 // partition does not have c's group (Queue.Group): nothing is delivered from there. Whoever finds
-// the queue gone afterwards (Queue.Gone) may not hear of it by Runner.Lost. Pump runs soon.
+// the queue gone afterwards (Queue.Gone) may not hear of it by PumpScheduler.Lost. Pump runs soon.
 func (c *Consumer) Attach() (complete bool) {
 	parts := c.Queue.Partitions
 	if c.slots == nil {

@@ -343,8 +343,8 @@ func (p *Partition) Begin(b *partition.Batch, buf []byte, now int64) {
 	b.Begin(buf, s, now)
 }
 
-// Pump hands out what can be handed out. The broker calls it when Runner.Wake asked for it, and
-// after Settle, Release and Room. more asks to be called again, after others had their turn.
+// Pump hands out what can be handed out. The broker calls it when PumpScheduler.Wake asked for it,
+// and after Settle, Release and Room. more asks to be called again, after others had their turn.
 func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	p.woken.Store(false)
 	p.mu.Lock()

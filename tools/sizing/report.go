@@ -44,7 +44,7 @@ func (r *report) text() string {
 	r.row(&b, "one that goes to another node, beside these", us(load{r.o.subscriptions, 100}))
 	r.row(&b, "to a session that is kept, its client on the node that has it", func(c *costs) string { return fmt.Sprintf("%.1f", c.home) })
 	r.row(&b, "the same, its client on another node", func(c *costs) string { return clustered(c, fmt.Sprintf("%.1f", c.away)) })
-	r.row(&b, "**that is, times one at home**", func(c *costs) string { return clustered(c, fmt.Sprintf("**%.1f**", c.away/c.home)) })
+	r.row(&b, "**that is, times one at its owner**", func(c *costs) string { return clustered(c, fmt.Sprintf("**%.1f**", c.away/c.home)) })
 
 	b.WriteString("\n![Processor for a message, by how many go to another node](images/sizing.svg)\n\n![The same, by the number of subscriptions](images/sizing-subscriptions.svg)\n")
 	m, t := r.model(), r.trial
