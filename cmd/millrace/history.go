@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
@@ -64,7 +65,7 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 
 func historyCommand() *cobra.Command {
 	q := queueCall{csv: true}
-	var since, until moment
+	var since, until, at moment
 	var last int
 	c := &cobra.Command{
 		Use: "history FILTER", Short: "Show what was published before", Args: takes(1, 1),
@@ -74,20 +75,28 @@ func historyCommand() *cobra.Command {
 A time is ` + momentHelp + `.`,
 		Example: `  millrace history 'sensors/#'
   millrace history sensors/1/temperature --since 2h --until 14:32
+  millrace history 'sensors/#' --at 5m
   millrace history 'sensors/#' --last 10 -o json
   millrace history '+/temperature' --since 7d -o csv > temperatures.csv`,
 	}
 	f := c.Flags()
-	f.Var(&since, "since", "the oldest that is shown (default: an hour ago; with --last: no matter how old)")
+	f.Var(&since, "since", "the oldest that is shown (default: an hour before --until, or now; with --last: no matter how old)")
 	f.Var(&until, "until", "only what came before")
 	f.IntVarP(&last, "last", "n", 0, "only so many, the newest; 0: all")
+	f.Var(&at, "at", "the last message of each topic as of then")
 	c.AddCommand(historyForgetCommand())
 	return q.run(c, func(args []string) error {
 		if last < 0 {
 			return fmt.Errorf("--last %d: less than none", last)
 		}
+		if !at.IsZero() {
+			if !since.IsZero() || !until.IsZero() || last > 0 {
+				return errors.New("--at says one moment: leave out --since, --until and --last")
+			}
+			return q.historyAt(args[0], &at)
+		}
 		if since.IsZero() && last == 0 {
-			since.Time = time.Now().Add(-time.Hour)
+			since.Time = cmp.Or(until.Time, time.Now()).Add(-time.Hour)
 		}
 		return q.history(args[0], &since, &until, last)
 	})

@@ -1,0 +1,39 @@
+package main
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+// Each topic that matches has its last message, also one that a page of the tree has no room for.
+func TestHistoryAtAMoment(t *testing.T) {
+	b := broker(t, "history.enabled=true", "history.max_rate=0")
+	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
+	large := strings.Repeat("x", 600_000)
+	for _, m := range [][2]string{{"a/b", "1"}, {"a/b/c", "2\n3"}, {"a/bb", "4"}, {"z/1", large}, {"z/2", large}} {
+		if _, err := command(t, m[1]+"\n", "pub", "-b", b.url, "-q", "1", "-l", m[0]); err != nil {
+			t.Fatal(err)
+		}
+	}
+	times := regexp.MustCompile(`(?m)^\S+ \S+  `)
+	for words, want := range map[string]string{
+		"a/b/# --at 2999-01-01": "a/b  1\na/b/c  3\n",
+		"+/bb --at 2999-01-01":  "a/bb  4\n",
+		"z/+ --at 2999-01-01":   "z/1  large\nz/2  large\n",
+		"# --at 1h":             "",
+		"# --until 2h":          "",
+	} {
+		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) { // a slow disk has them later
+			out, err := command(t, "", append([]string{"history"}, strings.Fields(words)...)...)
+			got := strings.ReplaceAll(times.ReplaceAllString(out, ""), large, "large")
+			if err == nil && got == want {
+				break
+			}
+			if err != nil || time.Now().After(deadline) {
+				t.Fatalf("%s: %.200q, %v, want %q", words, got, err, want)
+			}
+		}
+	}
+}
