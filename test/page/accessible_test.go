@@ -14,7 +14,7 @@ func TestAccessible(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := start(t, remembering, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
+	s := start(t, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
 	s.has("orders", 3)
 	s.connects("lamp")
 	then := s.says("plant/tank", `{"level": 40}`)

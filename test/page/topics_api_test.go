@@ -18,8 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/client"
 )
 
-const remembering = "history.enabled=true"
-
 // read asks the admin API for an answer of a type.
 func read[T any](s *server, path string) (answer T) {
 	s.t.Helper()
@@ -68,7 +66,7 @@ func unhex(text string) string {
 
 // An alias means what the birth certificate before it says, also when the device is born anew.
 func TestAliasesHaveTheirNames(t *testing.T) {
-	s := start(t, remembering)
+	s := start(t)
 	const birth, data = "spBv1.0/hall/DBIRTH/gate/boiler", "spBv1.0/hall/DDATA/gate/boiler"
 	s.says(data, sparkplugData(-1))
 	s.says(birth, sparkplugBirth("Heat"))

@@ -39,7 +39,7 @@ func (p *tab) copies(button string) string {
 // What a topic said five minutes ago is two clicks from the first page, and the keyboard goes
 // through time as well.
 func TestFiveMinutesAgo(t *testing.T) {
-	s := start(t, remembering)
+	s := start(t)
 	then := s.says("plant/boiler/heat", "61.5")
 	s.says("plant/boiler/heat", "62.5")
 	s.says("plant/door", "open")
@@ -68,7 +68,7 @@ func TestFiveMinutesAgo(t *testing.T) {
 
 // Numbers are picked by their paths, of several topics, and the plot says them as of the moment.
 func TestPlot(t *testing.T) {
-	s := start(t, remembering)
+	s := start(t)
 	s.says("spBv1.0/hall/NBIRTH/gate", sparkplugBirth("Heat"))
 	s.says("spBv1.0/hall/NDATA/gate", sparkplugData(-9))
 	then := s.says("tank", `{"ts": 1, "level": 40, "pump": {"on": false}}`)
@@ -99,7 +99,7 @@ func TestPlot(t *testing.T) {
 
 // Two moments stand side by side, and what is copied of them cannot run in a spreadsheet.
 func TestCompare(t *testing.T) {
-	s := start(t, remembering)
+	s := start(t)
 	s.says("door", "open")
 	then := s.says("tank", `{"level": 40.1, "rate": 3}`)
 	s.says("tank", `{"level": 40.3, "rate": 3}`)
@@ -119,7 +119,7 @@ func TestCompare(t *testing.T) {
 
 // An operator publishes a message again, byte for byte; a viewer is not offered to.
 func TestPublishAgain(t *testing.T) {
-	s := start(t, remembering, "admin.viewer_token=look")
+	s := start(t, "admin.viewer_token=look")
 	s.says("valve", "\xffshut")
 	lamp := s.connects("lamp")
 	if err := lamp.SubscribeTo(t.Context(), 2, "test/#"); err != nil {
@@ -144,7 +144,7 @@ func TestPublishAgain(t *testing.T) {
 
 // More topics than a page has are folded into their levels, and found by a part of their names.
 func TestManyTopics(t *testing.T) {
-	s := start(t, remembering)
+	s := start(t)
 	c := s.connects("fleet")
 	for i := range 300 {
 		if err := c.Publish(t.Context(), &mqtt.Publish{QoS: 1, Topic: fmt.Appendf(nil, "site/%d/meter-%d", i%3, i), Payload: []byte("on")}); err != nil {
