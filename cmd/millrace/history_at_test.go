@@ -25,7 +25,8 @@ func TestHistoryAtAMoment(t *testing.T) {
 		"# --at 1h":             "",
 		"# --until 2h":          "",
 	} {
-		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) { // a slow disk has them later
+		// a slow disk has them later
+		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
 			out, err := command(t, "", append([]string{"history"}, strings.Fields(words)...)...)
 			got := strings.ReplaceAll(times.ReplaceAllString(out, ""), large, "large")
 			if err == nil && got == want {

@@ -84,13 +84,11 @@ func open(t *testing.T, base, route string) *tab {
 	if err := chromedp.Do(ctx); err != nil {
 		t.Fatal(err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, 4*patience)
-	p := &tab{t: t, ctx: bounded, base: base}
+	p := &tab{t: t, ctx: ctx, base: base}
 	t.Cleanup(func() {
 		if t.Failed() {
 			p.shoot(ctx)
 		}
-		cancel()
 		closeTab()
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -143,9 +141,17 @@ func (p *tab) watch(event any) {
 	}
 }
 
+// step bounds one thing that the browser is asked. A whole test has no bound: on a busy machine
+// one of many steps takes minutes.
+func (p *tab) step() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(p.ctx, 4*patience)
+}
+
 func (p *tab) do(steps ...chromedp.Action[chromedp.Void]) {
 	p.t.Helper()
-	if err := chromedp.Do(p.ctx, steps...); err != nil {
+	ctx, cancel := p.step()
+	defer cancel()
+	if err := chromedp.Do(ctx, steps...); err != nil {
 		p.t.Fatal(err)
 	}
 }
@@ -153,7 +159,9 @@ func (p *tab) do(steps ...chromedp.Action[chromedp.Void]) {
 // evaluate gives what an expression is, once a promise is kept.
 func evaluate[T any](p *tab, expression string, args ...any) T {
 	p.t.Helper()
-	v, err := chromedp.Run(p.ctx, chromedp.Evaluate[T](fmt.Sprintf(expression, args...), chromedp.EvalAwaitPromise))
+	ctx, cancel := p.step()
+	defer cancel()
+	v, err := chromedp.Run(ctx, chromedp.Evaluate[T](fmt.Sprintf(expression, args...), chromedp.EvalAwaitPromise))
 	if err != nil {
 		p.t.Fatal(err)
 	}
