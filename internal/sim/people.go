@@ -59,8 +59,9 @@ func (w *World) live(p *Person) {
 // sent is a message whose publisher has no answer yet.
 type sent struct {
 	*message
-	packet mqtt.Publish
-	token  *client.Token // nil: it was not sent on this connection
+	packet   mqtt.Publish
+	token    *client.Token // nil: it was not sent on this connection
+	released bool          // its PUBREC has come
 }
 
 func (w *World) publish(p *Person) {
@@ -77,13 +78,14 @@ func (w *World) publish(p *Person) {
 		had = p.Kept
 		open = w.unanswered(open)
 		for _, one := range open { // [MQTT-4.4.0-1]
-			released := one.token != nil && one.token.Released()
+			// a connection that ends at once gives no token, and what was released stays so
+			one.released = one.released || one.token != nil && one.token.Released()
 			one.node, one.again = node, true
 			if one.packet.PacketID == 0 && one.qos > 0 { // it was not sent
 				one.token, _ = c.Start(w.life, &one.packet)
 				continue
 			}
-			one.token, _ = c.Resume(w.life, &one.packet, released)
+			one.token, _ = c.Resume(w.life, &one.packet, one.released)
 		}
 		for w.talk.Err() == nil && c.Err() == nil {
 			number++
