@@ -118,8 +118,9 @@ func (t *outboxEntry) Done(_ uint64, err error) (again bool) {
 func (t *outboxEntry) Mail(turn *netpoll.Turn) {
 	w, d := t.d.b.worker(turn), t.d
 	if t.err == nil {
-		w.relay(&outboxRelay{b: w.b, loop: turn.Loop(), shard: d.shard, m: t.m, origin: t.origin, sid: t.sid, id: t.id, s: t.s}, false)
+		w.relay(&outboxRelay{b: w.b, loop: turn.Loop(), shard: d.shard, m: t.m, origin: t.origin, sid: t.sid, id: t.id, s: t.s, from: d}, false)
 	} else {
+		defer d.routing.Add(-1)
 		d.shard.Vacate(t.origin.Lane, t.origin.Seq)
 		if t.s != nil {
 			t.s.Done(0, t.err)
@@ -128,7 +129,6 @@ func (t *outboxEntry) Mail(turn *netpoll.Turn) {
 		}
 		t.m.Release()
 	}
-	d.routing.Add(-1)
 }
 
 // outboxRelay is a message of the outbox while it is routed. The publisher is told when all the
@@ -142,8 +142,9 @@ type outboxRelay struct {
 	origin sessionstore.Origin
 	sid    uint64 // of the session that it is from
 	id     uint16
-	s      *pendingAck // whom to tell; nil for a will, and when the node starts
-	ended  func()      // what follows in place of telling
+	s      *pendingAck     // whom to tell; nil for a will, and when the node starts
+	from   *durableSession // keeps its lane until queues have the message; nil when the node starts
+	ended  func()          // what follows in place of telling
 
 	arrival *pendingAck // waits until it is on disk wherever it belongs
 }
@@ -267,6 +268,9 @@ func (o *outboxRelay) conclude(w *Worker, r PublishResult) {
 
 // finish lets the outbox forget the message, and tells. It runs on any goroutine.
 func (o *outboxRelay) finish(r PublishResult) {
+	if o.from != nil {
+		o.from.routing.Add(-1)
+	}
 	if !o.b.sessions.Shared() { // else arrived does
 		o.m.Release()
 	}

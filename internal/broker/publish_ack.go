@@ -37,6 +37,9 @@ func (to Publisher) Among(n int) Publisher {
 	return to
 }
 
+// Absent tells that nobody waits for the answer: the message is a will, or was found in an outbox.
+func (to Publisher) Absent() bool { return to.relay != nil && to.relay.s == nil }
+
 // jointAck is one PUBLISH that several places store. It belongs to the loop of the publisher.
 type jointAck struct {
 	left   int

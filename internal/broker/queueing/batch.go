@@ -27,6 +27,7 @@ type batch struct {
 	results    partition.CommandResult // nothing unless outcome is good
 	stored     int                     // of the messages
 	ordered    bool                    // its messages are of outboxes, see ordered.go
+	doubtful   bool                    // an outcome of it was unknown
 	command    []byte                  // of such a one, when it takes no more
 }
 

@@ -2,8 +2,10 @@ package queueing
 
 import (
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/replog"
 )
@@ -48,10 +50,22 @@ func (t *batch) send() {
 	}
 }
 
+// again tells whether a batch of a line has to be proposed once more. It cannot be refused for the
+// moment if it may be stored already, or if nobody would send its messages again.
+func (t *batch) again() bool {
+	err := t.outcome.Err
+	if err == nil || len(t.publishers) == 0 || t.p.Queue().Gone() {
+		return false
+	}
+	t.doubtful = t.doubtful || errors.Is(err, replog.ErrUnknown)
+	passing := errors.Is(err, replog.ErrUnknown) || errors.Is(err, replog.ErrNotLeader) || errors.Is(err, replog.ErrBusy) || errors.Is(err, replog.ErrTooFewInSync)
+	return passing && (t.doubtful || slices.ContainsFunc(t.publishers, broker.Publisher.Absent))
+}
+
 // concludeOrdered takes the outcome of the first batch of a line.
 func (w *worker) concludeOrdered(t *batch) {
 	p := t.p
-	if errors.Is(t.outcome.Err, replog.ErrUnknown) && !p.Queue().Gone() {
+	if t.again() {
 		time.AfterFunc(lostPause, t.send) // ends by itself
 		return
 	}
