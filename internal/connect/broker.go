@@ -198,7 +198,7 @@ func (b *broker) take(list []answer, head mqtt.Header, body []byte) ([]answer, e
 	at, known := ack.PacketID-1, true
 	if b.once != nil {
 		if b.once.answered(ack); ack.Type == mqtt.PUBCOMP {
-			b.w.nudge() // there may be room
+			b.w.completed()
 			return list, nil
 		}
 		if at, known = b.w.placeOf(ack.PacketID); !known {

@@ -105,6 +105,7 @@ type worker struct {
 	ring              [maxWindow]*outgoing // guarded by mu, as are the others
 	first, next, sent uint64
 	bytes             int
+	tenure            uint64    // of the partition, in which they have come; written by who keeps the connection
 	full              bool      // a message found no room
 	heard             time.Time // when something was sent or answered last
 	// messages up to here are sent one at a time: one of them may be what ends the connections
@@ -131,6 +132,11 @@ func newPace(perSecond int) *rate.Limiter {
 func (w *worker) deliver(d *partition.Delivery) partition.OfferResult {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.tenure != w.p.Tenure() { // what it holds is of before
+		w.full = true
+		w.nudge()
+		return partition.NoRoom
+	}
 	if w.next-w.first == maxWindow || w.bytes > maxBytes {
 		w.full = true
 		return partition.NoRoom
@@ -178,6 +184,14 @@ func (w *worker) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// A node that only believes to lead would send again what its successor has released. Whoever
+	// leads after this moment connects later, and so ends this connection.
+	if w.once != nil {
+		if err := w.p.Confirm(); err != nil {
+			s.close()
+			return errElsewhere
+		}
+	}
 	w.begin()
 	err = w.send(ctx, s)
 	s.close()
@@ -191,7 +205,7 @@ func (w *worker) send(ctx context.Context, s sink) error {
 	defer tick.Stop()
 	var list []*outgoing
 	var stale []answer
-	for {
+	for w.tenure == w.p.Tenure() {
 		if list, stale = w.unsent(list[:0], stale[:0], w.limit(s.window())); len(list)+len(stale) > 0 {
 			err := w.answered(stale, nil)
 			if err == nil {
@@ -212,7 +226,7 @@ func (w *worker) send(ctx context.Context, s sink) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-tick.C:
-			if !w.p.Leads() || w.from.paused() {
+			if w.from.paused() {
 				return errElsewhere
 			}
 			if w.silent() {
@@ -220,6 +234,7 @@ func (w *worker) send(ctx context.Context, s sink) error {
 			}
 		}
 	}
+	return errElsewhere
 }
 
 // begin has all that has no answer sent by a new connection.
@@ -251,6 +266,9 @@ func (w *worker) unsent(list []*outgoing, stale []answer, window int) ([]*outgoi
 		if m.offset >= bound {
 			break // it waits for a PUBCOMP
 		}
+		if w.once != nil {
+			bound = min(bound, m.offset+maxWindow)
+		}
 		switch {
 		case m.done:
 		case m.expires != 0 && m.expires <= now:
@@ -277,11 +295,20 @@ func (w *worker) placeOf(id uint16) (at uint16, ok bool) {
 	return 0, false
 }
 
+// completed hears of a PUBCOMP, after which there may be room.
+func (w *worker) completed() {
+	w.mu.Lock()
+	w.heard = time.Now()
+	w.mu.Unlock()
+	w.nudge()
+}
+
 // silent tells whether something should have been answered by now.
 func (w *worker) silent() bool {
+	_, held := w.once.bounds()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.first < w.sent && time.Since(w.heard) > w.c.o.Timeout
+	return (w.first < w.sent || held > 0) && time.Since(w.heard) > w.c.o.Timeout
 }
 
 // answered hears what became of messages. then is called when it is on disk that the other side has
@@ -387,29 +414,19 @@ func (w *worker) end(why error) {
 
 // leads tells whether this node is to send.
 func (w *worker) leads() bool {
-	if w.p.Leads() {
-		return !w.from.paused()
+	if tenure := w.p.Tenure(); tenure != w.tenure {
+		w.forget(tenure)
 	}
-	w.follow()
-	return false
+	return w.tenure != 0 && !w.from.paused()
 }
 
-// follow gives back what this node has had of a partition that another one leads. Tokens of before
-// name nothing any more, but it may lead again since a moment.
-func (w *worker) follow() {
-	w.once = nil // another node goes on with its identifiers
+// forget drops what this node has had of the partition: another one may have sent it since, and
+// what is not settled is delivered again.
+func (w *worker) forget(tenure uint64) {
+	w.once = nil
 	w.mu.Lock()
-	var left []partition.Token
-	for ; w.first < w.next; w.first++ {
-		if m := w.ring[w.first%maxWindow]; !m.done {
-			left = append(left, m.token)
-		}
-	}
-	had := w.full || len(left) > 0
-	w.sent, w.bytes, w.full = w.next, 0, false
+	w.tenure, w.first, w.sent, w.bytes, w.full = tenure, w.next, w.next, 0, false
 	w.mu.Unlock()
-	if had {
-		w.consumer.Room(w.p)
-		w.p.SettleAll(left, queues.Released, 0, nil)
-	}
+	w.consumer.Room(w.p)
+	w.p.Wake()
 }

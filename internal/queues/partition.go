@@ -23,7 +23,8 @@ type Partition struct {
 	ready  chan struct{}          // closed when there is a leader for the first time
 	log    replicas.ReplicatedLog // set by opened, before anybody else has the partition
 
-	woken atomic.Bool // Wake was called and Pump was not
+	woken  atomic.Bool   // Wake was called and Pump was not
+	tenure atomic.Uint64 // see Tenure; written under mu
 
 	mu struct {
 		sync.Mutex
@@ -196,6 +197,7 @@ func (p *Partition) Lead(l replog.Leadership) {
 	case p.mu.dispatcher == nil && !p.mu.closed:
 		p.remoteElected(&l)
 		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*source)(p), (*sink)(p))
+		p.tenure.Store(p.mu.epoch + 1)
 		for i := range p.mu.slots {
 			if !p.mu.slots[i].leaving && !p.join(i) {
 				lost = append(lost, p.mu.slots[i].consumer)
@@ -460,6 +462,7 @@ func (p *Partition) settles(now int64) []byte {
 // forgetSettles is for a replica that does not lead: whoever does delivers again what is not
 // settled. The caller holds the lock.
 func (p *Partition) forgetSettles() {
+	p.tenure.Store(0)
 	p.mu.dispatcher, p.mu.settling, p.mu.again, p.mu.waiting, p.mu.told = nil, false, nil, nil, nil
 }
 

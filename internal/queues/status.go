@@ -102,3 +102,17 @@ func (p *Partition) Leads() bool {
 	defer p.mu.Unlock()
 	return p.mu.dispatcher != nil
 }
+
+// Tenure numbers the times that this node leads the partition, from 1; 0: it does not. What was
+// delivered in an earlier one may have been settled by another leader since. It takes no lock, so
+// that a DeliveryHandler may call it.
+func (p *Partition) Tenure() uint64 { return p.tenure.Load() }
+
+// Confirm returns when this replica knows all that a majority had decided when the call began, such
+// as that another one leads. It waits for a few seconds at most.
+func (p *Partition) Confirm() error {
+	if l, ok := p.log.(*replicas.SharedLog); ok {
+		return l.ConfirmLeader(0)
+	}
+	return nil
+}
