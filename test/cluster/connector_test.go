@@ -2,6 +2,10 @@ package cluster
 
 import (
 	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strconv"
 	"sync"
@@ -193,5 +197,70 @@ func (c *nodes) sender(ask int) int {
 		if ctx.Err() != nil {
 			c.t.Fatalf("nobody sends: %+v, %v", page, err)
 		}
+	}
+}
+
+// A node that has waited for the other side while another one led, and leads again, does not send
+// what the other has settled.
+func TestConnectorForgetsWhatItHadAsLeader(t *testing.T) {
+	var asked atomic.Bool
+	calls := make(chan string, 100)
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if !asked.Swap(true) {
+			w.Header().Set("Retry-After", "4")
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		calls <- string(body)
+	}))
+	defer hook.Close()
+	c := start(t, 3, "connectors.far.url="+hook.URL, "connectors.far.out=a")
+	c.settle("connector.far", 3)
+	ctx := within(t)
+	until := func(what string, done func() bool) {
+		t.Helper()
+		for ; !done(); time.Sleep(10 * time.Millisecond) {
+			if ctx.Err() != nil {
+				t.Fatal("waited in vain until ", what)
+			}
+		}
+	}
+	pass := func(payload string) (before []string) {
+		t.Helper()
+		until("it is published", func() bool {
+			pub, err := c.dial(ctx, 0)
+			if err == nil {
+				defer pub.Close()
+				err = pub.Publish(ctx, &mqtt.Publish{Topic: []byte("a"), QoS: 1, Payload: []byte(payload)})
+			}
+			return err == nil
+		})
+		until("it has come", func() bool {
+			for len(calls) > 0 {
+				before = append(before, <-calls)
+			}
+			return slices.Contains(before, payload)
+		})
+		return before
+	}
+	var partitions admin.Page[admin.Partition]
+	known := func() bool {
+		return get(ctx, "http://"+c.admin[0]+"/api/v1/queues/connector.far/partitions", &partitions) == nil && len(partitions.Items) > 0 && partitions.Items[0].Leader > 0
+	}
+	lead := func(node uint64) {
+		until("it has another leader", func() bool {
+			status, _, _ := request(ctx, "POST", "http://"+c.admin[0]+"/api/v1/cluster/transfer", fmt.Sprintf(`{"queue":"connector.far","node":%d}`, node))
+			return status/100 == 2
+		})
+	}
+	pass("old")
+	until("it has a leader", known)
+	first := partitions.Items[0].Leader
+	lead(first%3 + 1)
+	until("it is settled", func() bool { return known() && partitions.Items[0].Depth == 0 })
+	pass("behind the settling in the log")
+	lead(first)
+	if came := pass("new"); slices.Contains(came, "old") {
+		t.Errorf("%q came", came)
 	}
 }
