@@ -105,7 +105,7 @@ type worker struct {
 	ring              [maxWindow]*outgoing // guarded by mu, as are the others
 	first, next, sent uint64
 	bytes             int
-	tenure            uint64    // of the partition, in which they have come; written by who keeps the connection
+	tenure            uint64    // in which they have come; only the keeper writes it
 	full              bool      // a message found no room
 	heard             time.Time // when something was sent or answered last
 	// messages up to here are sent one at a time: one of them may be what ends the connections
