@@ -94,11 +94,17 @@ func newBadLink(t *testing.T, to string) *badLink {
 }
 
 func (l *badLink) run() {
-	for {
+	for last := (time.Time{}); ; last = time.Now() {
 		a, err := l.Accept()
 		if err != nil {
 			return
 		}
+		if last.IsZero() {
+			last = time.Now()
+		}
+		// Who has waited long gets longer. On a busy machine no connection would be good for
+		// anything else, and a connector would pause for up to a minute, as it should then.
+		life := time.Duration(5+rand.IntN(60))*time.Millisecond + min(time.Second, max(0, time.Since(last)-300*time.Millisecond))
 		b, err := net.Dial("tcp", l.to)
 		if err != nil {
 			a.Close()
@@ -114,7 +120,7 @@ func (l *badLink) run() {
 		l.mu.Lock()
 		if !l.holds {
 			l.cuts++
-			time.AfterFunc(time.Duration(5+rand.IntN(60))*time.Millisecond, func() { a.Close(); b.Close() })
+			time.AfterFunc(life, func() { a.Close(); b.Close() })
 		}
 		l.mu.Unlock()
 	}

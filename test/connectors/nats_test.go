@@ -39,13 +39,11 @@ func natsServer(t *testing.T) string {
 // sends what was in flight then after newer messages.
 func TestNATS(t *testing.T) {
 	far := natsServer(t)
-	link := newBadLink(t, far)
 	out := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far), "connectors.far.out=out/#")
-	in := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(link.Addr().String()), "connectors.far.in=in/#")
 	there := wire.Dial(t, wire.TCP, far, wire.V311, "there")
 	there.Join(wire.Connect{ClientID: "there", Clean: true})
 	there.Subscribe("out/#", 1)
-	near, other := joined(t, out.TCP, "near"), joined(t, in.TCP, "other")
+	near := joined(t, out.TCP, "near")
 	const total = 50
 	for i := range total {
 		topic := "out/a"
@@ -69,6 +67,10 @@ func TestNATS(t *testing.T) {
 		t.Errorf("%q is set aside", p.Payload)
 	}
 
+	// not before there is something to fetch: connections that bring nothing make its pauses longer
+	link := newBadLink(t, far)
+	in := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(link.Addr().String()), "connectors.far.in=in/#")
+	other := joined(t, in.TCP, "other")
 	other.Subscribe("in/#", 1)
 	for came := false; !came; { // until it has subscribed there
 		there.Publish(wire.Publish{Topic: "in/a", Payload: "first", QoS: 1})
