@@ -185,9 +185,12 @@ func TestBlocksWaitForEachOther(t *testing.T) {
 			for range want.added {
 				r.Add(0, now(), "c", m, 0)
 			}
-			if synctest.Wait(); g.stores != want.stores {
+			synctest.Wait()
+			g.mu.Lock()
+			if g.stores != want.stores {
 				t.Errorf("the log was asked %d times, not %d", g.stores, want.stores)
 			}
+			g.mu.Unlock()
 		}
 		if time.Sleep(2 * flushPause); r.Counts()[0] != storeFrom/blockSize+2 {
 			t.Errorf("%d are stored after their time", r.Counts())
