@@ -21,7 +21,7 @@ export CGO_ENABLED ?= 0
 export PATH := $(PATH):$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-bridge bench-restart crash pages failover kubernetes upgrade storm bridge-proof faults sizing chaos scenarios powerloss simulate profile ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate profile ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -105,6 +105,13 @@ bench-cluster: ## replicated queues of three nodes beside JetStream and RabbitMQ
 	tools/brokers/deps
 	$(GO) run ./tools/ratio -suite cluster -report docs/benchmarks/cluster $(ARGS)
 
+bench-history: ## cost and p99 of a message with the history as multiples of those without (7 minutes; ARGS="-only pairs -rounds 15")
+	$(GO) run ./tools/ratio -suite history -rounds 5 $(ARGS)
+
+bench-rankings: ## the workloads of the Open MQTT Benchmark Suite and of mqperf beside the peers, into docs/benchmarks/rankings (15 minutes; short: ARGS="-rounds 1 -seconds 4")
+	tools/brokers/deps
+	$(GO) run ./tools/ratio -suite rankings -report docs/benchmarks/rankings $(ARGS)
+
 bench-restart: build ## how long a start takes, and how much memory, after many small messages (ARGS="-messages 10000000 -over 1000")
 	$(GO) run ./tools/restart -binary millrace=$(BIN) $(ARGS)
 
@@ -139,9 +146,13 @@ SESSIONS ?= 100000
 storm: ## SESSIONS sessions of three nodes come back at once, as one is killed, and each finds its message
 	$(GO) test ./test/cluster -v -count 1 -timeout 30m -run 'TestStorm$$' -sessions $(SESSIONS)
 
+CLIENTS ?= 1000000
+million: build ## CLIENTS subscribers of one node ping and get messages, while a tenth leaves and comes back (short: CLIENTS=10000, a minute)
+	scripts/million $(BIN) $(CLIENTS)
+
 MINUTES ?= 200
 simulate: ## three nodes in one process live through MINUTES with faults, of which a thousand take a quarter of an hour of one processor (SEED=1)
-	$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),1)
+	$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),10000000)
 
 HOURS ?= 1
 chaos: build ## kill, pause and restart nodes under load for HOURS

@@ -92,7 +92,7 @@ type Access = broker.Access
 type Rights = broker.Rights
 
 // Peer is who Access is asked about.
-type Peer = broker.Peer
+type Peer = broker.ClientIdentity
 
 // Redirect is the error with which Access.Connect sends a client to another server.
 type Redirect = session.Redirect

@@ -28,10 +28,11 @@ func NewPubrel(id uint16, code ReasonCode) Ack { return Ack{Type: PUBREL, Packet
 func NewPubcomp(id uint16, code ReasonCode) Ack { return Ack{Type: PUBCOMP, PacketID: id, Code: code} }
 
 var (
-	receivedCodes = newCodeSet(Success, NoMatchingSubscribers, UnspecifiedError, ImplementationSpecificError, NotAuthorized,
+	receivedCodes = newReasonCodeSet(Success, NoMatchingSubscribers, UnspecifiedError, ImplementationSpecificError, NotAuthorized,
 		// [MQTT-3.4.2-1] [MQTT-3.5.2-1]
 		TopicNameInvalid, PacketIdentifierInUse, QuotaExceeded, PayloadFormatInvalid)
-	releasedCodes = newCodeSet(Success, PacketIdentifierNotFound) // [MQTT-3.6.2-1] [MQTT-3.7.2-1]
+	// [MQTT-3.6.2-1] [MQTT-3.7.2-1]
+	releasedCodes = newReasonCodeSet(Success, PacketIdentifierNotFound)
 )
 
 // allows tells whether the packet may carry the code.

@@ -10,7 +10,7 @@ type Auth struct {
 }
 
 // authCodes are what an AUTH may carry. [MQTT-3.15.2-1]
-var authCodes = newCodeSet(Success, ContinueAuthentication, ReAuthenticate)
+var authCodes = newReasonCodeSet(Success, ContinueAuthentication, ReAuthenticate)
 
 // Decode reads the packet behind its fixed header. [MQTT-3.15.1-1] An Authentication Method is
 // there whenever there are properties; only the form without any, which the specification allows

@@ -99,7 +99,7 @@ func (p *Properties) decode(all []byte, allowed PropertySet) error {
 	if allowed&forwardProperties == forwardProperties {
 		take = takeText
 	}
-	var users userRun
+	var users userPropertySpan
 	for at := 0; at < len(all); {
 		id := Property(all[at])
 		if id >= propertyLimit || !allowed.Contains(id) {
@@ -191,8 +191,8 @@ func checkResponseTopic(topic []byte) error {
 	return nil
 }
 
-// userRun is where the user properties that were found so far stand in the input.
-type userRun struct {
+// userPropertySpan is where the user properties that were found so far stand in the input.
+type userPropertySpan struct {
 	from, to int
 	found    bool
 	joined   bool // they did not stand side by side and were copied to Properties.joined
@@ -200,10 +200,10 @@ type userRun struct {
 
 // addEncodedUser adds the user property all[at:end] to User, which grows over the input while one
 // stands behind the other.
-func (p *Properties) addEncodedUser(run *userRun, all []byte, at, end int) {
+func (p *Properties) addEncodedUser(run *userPropertySpan, all []byte, at, end int) {
 	switch {
 	case !run.found:
-		*run = userRun{from: at, to: end, found: true}
+		*run = userPropertySpan{from: at, to: end, found: true}
 		p.User = all[at:end:end]
 		return
 	case !run.joined && run.to == at:

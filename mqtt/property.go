@@ -66,13 +66,13 @@ func setOf(properties ...Property) PropertySet {
 	return set
 }
 
-// kind is the data type of a property's value.
-type kind byte
+// propertyKind is the data type of a property's value.
+type propertyKind byte
 
 const (
-	kindUnknown kind = iota // not an identifier
-	kindByte                // one byte that is 0 or 1, kept as a number
-	kindBool                // one byte that is 0 or 1, kept as a bool
+	kindUnknown propertyKind = iota // not an identifier
+	kindByte                        // one byte that is 0 or 1, kept as a number
+	kindBool                        // one byte that is 0 or 1, kept as a bool
 	kindUint16
 	kindUint32
 	kindVarint // subscription identifiers only
@@ -85,7 +85,7 @@ const (
 // Protocol Error.
 var propertyTable = [propertyLimit]struct {
 	name          string
-	kind          kind
+	kind          propertyKind
 	zeroForbidden bool
 }{
 	PropPayloadFormat:           {name: "Payload Format Indicator", kind: kindByte},

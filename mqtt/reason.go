@@ -140,15 +140,15 @@ var connackFromV311 = [6]ReasonCode{
 	Success, UnsupportedProtocolVersion, ClientIdentifierNotValid, ServerUnavailable, BadUserNameOrPassword, NotAuthorized,
 }
 
-// codeSet is a set of reason codes, one bit for each.
-type codeSet [4]uint64
+// reasonCodeSet is a set of reason codes, one bit for each.
+type reasonCodeSet [4]uint64
 
-func newCodeSet(codes ...ReasonCode) codeSet {
-	var set codeSet
+func newReasonCodeSet(codes ...ReasonCode) reasonCodeSet {
+	var set reasonCodeSet
 	for _, code := range codes {
 		set[code/64] |= 1 << (code % 64)
 	}
 	return set
 }
 
-func (s *codeSet) contains(code ReasonCode) bool { return s[code/64]&(1<<(code%64)) != 0 }
+func (s *reasonCodeSet) contains(code ReasonCode) bool { return s[code/64]&(1<<(code%64)) != 0 }

@@ -15,11 +15,11 @@ type Suback struct {
 }
 
 var (
-	subackCodes = newCodeSet(GrantedQoS0, GrantedQoS1, GrantedQoS2, UnspecifiedError, ImplementationSpecificError,
+	subackCodes = newReasonCodeSet(GrantedQoS0, GrantedQoS1, GrantedQoS2, UnspecifiedError, ImplementationSpecificError,
 		NotAuthorized, TopicFilterInvalid, PacketIdentifierInUse, QuotaExceeded, SharedSubscriptionsNotSupported,
 		SubscriptionIdentifiersNotSupported, WildcardSubscriptionsNotSupported) // [MQTT-3.9.3-2]
 	// 3.1.1: [MQTT-3.9.3-2]
-	subackCodesV311 = newCodeSet(GrantedQoS0, GrantedQoS1, GrantedQoS2, UnspecifiedError)
+	subackCodesV311 = newReasonCodeSet(GrantedQoS0, GrantedQoS1, GrantedQoS2, UnspecifiedError)
 
 	errNoCodes = &Error{ProtocolError, "no reason code"}
 )
@@ -27,28 +27,20 @@ var (
 // Decode reads the packet behind its fixed header.
 func (s *Suback) Decode(v Version, flags byte, body []byte) error {
 	s.Codes = s.Codes[:0]
-	s.Properties.Reset()
-	if err := checkFlags(v, SUBACK, flags); err != nil {
-		return err
-	}
-	id, rest, err := takePacketID(body)
+	rest, err := takeVariableHeader(v, SUBACK, flags, body, &s.PacketID, &s.Properties, answerProperties)
 	if err != nil {
 		return err
 	}
-	s.PacketID = id
 	allowed := &subackCodesV311
 	if v == V5 {
 		allowed = &subackCodes
-		if rest, err = s.Properties.take(rest, answerProperties); err != nil {
-			return err
-		}
 	}
 	s.Codes, err = takeCodes(s.Codes, rest, allowed)
 	return err
 }
 
 // takeCodes reads reason codes up to the end of b.
-func takeCodes(codes []ReasonCode, b []byte, allowed *codeSet) ([]ReasonCode, error) {
+func takeCodes(codes []ReasonCode, b []byte, allowed *reasonCodeSet) ([]ReasonCode, error) {
 	if len(b) == 0 {
 		return codes, errNoCodes
 	}

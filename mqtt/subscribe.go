@@ -39,19 +39,9 @@ var errNoFilters = &Error{ProtocolError, "no topic filter"}
 // [MQTT-3.8.3-1] [MQTT-3.8.3-2]
 func (s *Subscribe) Decode(v Version, flags byte, body []byte) error {
 	s.Subscriptions = s.Subscriptions[:0]
-	s.Properties.Reset()
-	if err := checkFlags(v, SUBSCRIBE, flags); err != nil {
-		return err
-	}
-	id, rest, err := takePacketID(body)
+	rest, err := takeVariableHeader(v, SUBSCRIBE, flags, body, &s.PacketID, &s.Properties, subscribeProperties)
 	if err != nil {
 		return err
-	}
-	s.PacketID = id
-	if v == V5 {
-		if rest, err = s.Properties.take(rest, subscribeProperties); err != nil {
-			return err
-		}
 	}
 	if len(rest) == 0 {
 		return errNoFilters

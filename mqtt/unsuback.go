@@ -14,29 +14,21 @@ type Unsuback struct {
 }
 
 // unsubackCodes are what an UNSUBACK may carry. [MQTT-3.11.3-2]
-var unsubackCodes = newCodeSet(Success, NoSubscriptionExisted, UnspecifiedError, ImplementationSpecificError, NotAuthorized,
+var unsubackCodes = newReasonCodeSet(Success, NoSubscriptionExisted, UnspecifiedError, ImplementationSpecificError, NotAuthorized,
 	TopicFilterInvalid, PacketIdentifierInUse)
 
 // Decode reads the packet behind its fixed header.
 func (u *Unsuback) Decode(v Version, flags byte, body []byte) error {
 	u.Codes = u.Codes[:0]
-	u.Properties.Reset()
-	if err := checkFlags(v, UNSUBACK, flags); err != nil {
-		return err
-	}
-	id, rest, err := takePacketID(body)
+	rest, err := takeVariableHeader(v, UNSUBACK, flags, body, &u.PacketID, &u.Properties, answerProperties)
 	if err != nil {
 		return err
 	}
-	u.PacketID = id
 	if v != V5 {
 		if len(rest) > 0 {
 			return errTrailing
 		}
 		return nil
-	}
-	if rest, err = u.Properties.take(rest, answerProperties); err != nil {
-		return err
 	}
 	u.Codes, err = takeCodes(u.Codes, rest, &unsubackCodes)
 	return err

@@ -18,19 +18,9 @@ type Unsubscribe struct {
 // [MQTT-3.10.3-1] [MQTT-3.10.3-2]
 func (u *Unsubscribe) Decode(v Version, flags byte, body []byte) error {
 	u.Filters = u.Filters[:0]
-	u.Properties.Reset()
-	if err := checkFlags(v, UNSUBSCRIBE, flags); err != nil {
-		return err
-	}
-	id, rest, err := takePacketID(body)
+	rest, err := takeVariableHeader(v, UNSUBSCRIBE, flags, body, &u.PacketID, &u.Properties, unsubscribeProperties)
 	if err != nil {
 		return err
-	}
-	u.PacketID = id
-	if v == V5 {
-		if rest, err = u.Properties.take(rest, unsubscribeProperties); err != nil {
-			return err
-		}
 	}
 	if len(rest) == 0 {
 		return errNoFilters

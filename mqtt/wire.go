@@ -77,6 +77,19 @@ func takePacketID(b []byte) (id uint16, rest []byte, err error) {
 	return id, rest, nil
 }
 
+// takeVariableHeader begins to decode SUBSCRIBE, UNSUBSCRIBE or their answers: it checks the flags,
+// and cuts off the packet identifier and, for V5, the properties.
+func takeVariableHeader(v Version, t Type, flags byte, b []byte, id *uint16, p *Properties, allowed PropertySet) (rest []byte, err error) {
+	p.Reset()
+	if err := checkFlags(v, t, flags); err != nil {
+		return nil, err
+	}
+	if *id, rest, err = takePacketID(b); err != nil || v != V5 {
+		return rest, err
+	}
+	return p.take(rest, allowed)
+}
+
 // takeVarint cuts off a variable byte integer, which must be in the fewest bytes possible.
 // [MQTT-1.5.5-1]
 func takeVarint(b []byte) (value uint32, rest []byte, err error) {

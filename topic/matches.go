@@ -12,13 +12,13 @@ type Matches[S any] struct {
 	// Steps is the number of nodes that were looked at to find them.
 	Steps int
 
-	stack []walkStep[S] // of the walk down the trie
+	stack []pendingMatchStep[S] // of the walk down the trie
 }
 
-// walkStep is a place in the walk that is still to be visited: a node, and where in the name its
-// children's level begins.
-type walkStep[S any] struct {
-	node *entry[S]
+// pendingMatchStep is a place in the walk that is still to be visited: a node, and where in the
+// name its children's level begins.
+type pendingMatchStep[S any] struct {
+	node *filterNode[S]
 	at   int
 }
 
@@ -31,7 +31,7 @@ func (m *Matches[S]) Reset() {
 }
 
 // add takes over what hangs on an entry.
-func (m *Matches[S]) add(e *entry[S]) {
+func (m *Matches[S]) add(e *filterNode[S]) {
 	if !e.set.empty() {
 		m.Sets = append(m.Sets, &e.set)
 	}

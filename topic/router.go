@@ -17,7 +17,7 @@ import (
 // filter; they wait only for others that change the same shard of the exact filters, or a wildcard
 // filter with the same first level.
 //
-// Exact filters and the nodes of the trie stand in one [table]. A node leads to its literal
+// Exact filters and the nodes of the trie stand in one [nodeTable]. A node leads to its literal
 // children by the table, to "+" and "#" by pointers. Nodes and groups go when their last subscriber
 // goes.
 //
@@ -28,8 +28,8 @@ import (
 // 150 bytes when no other filter has it.
 type Router[S any] struct {
 	seed  maphash.Seed
-	root  entry[S]
-	table table[S]
+	root  filterNode[S]
+	table nodeTable[S]
 	trie  [trieLocks]trieLock
 
 	filters       atomic.Int64
@@ -71,7 +71,7 @@ func (r *Router[S]) Counts() Counts {
 // Subscribe adds s to the subscribers of filter, and tells whether it was not there; once it has
 // returned, every match finds s. The router keeps filter, without a copy, if it has no wildcard.
 func (r *Router[S]) Subscribe(filter string, s *S) (added bool) {
-	r.with(filter, true, func(e *entry[S], _ uint64) {
+	r.with(filter, true, func(e *filterNode[S], _ uint64) {
 		fresh := e.set.empty()
 		if added = e.set.add(s); added {
 			r.subscriptions.Add(1)
@@ -86,7 +86,7 @@ func (r *Router[S]) Subscribe(filter string, s *S) (added bool) {
 // Unsubscribe removes s from the subscribers of filter and tells whether it was there. A match that
 // began before may still find s.
 func (r *Router[S]) Unsubscribe(filter string, s *S) (found bool) {
-	r.with(filter, false, func(e *entry[S], _ uint64) {
+	r.with(filter, false, func(e *filterNode[S], _ uint64) {
 		if found = e.set.remove(s); found {
 			r.subscriptions.Add(-1)
 			if e.set.empty() {
@@ -100,7 +100,7 @@ func (r *Router[S]) Unsubscribe(filter string, s *S) (found bool) {
 // SubscribeShared adds s to the members of a group on filter (without its prefix) and returns the
 // group.
 func (r *Router[S]) SubscribeShared(group, filter string, s *S) (g *Group[S]) {
-	r.with(filter, true, func(e *entry[S], path uint64) {
+	r.with(filter, true, func(e *filterNode[S], path uint64) {
 		var created, added bool
 		g, created, added = e.join(group, filter, path, s)
 		if added {
@@ -116,7 +116,7 @@ func (r *Router[S]) SubscribeShared(group, filter string, s *S) (g *Group[S]) {
 
 // UnsubscribeShared removes s from the members of a group on filter and tells whether it was there.
 func (r *Router[S]) UnsubscribeShared(group, filter string, s *S) (found bool) {
-	r.with(filter, false, func(e *entry[S], _ uint64) {
+	r.with(filter, false, func(e *filterNode[S], _ uint64) {
 		left, ended := e.leave(group, s)
 		if found = left != nil; found {
 			r.subscriptions.Add(-1)
@@ -141,7 +141,7 @@ func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 	if b.kids.Load() == 0 && b.plus.Load() == nil && b.hash.Load() == nil {
 		return
 	}
-	stack := append(into.stack[:0], walkStep[S]{node: &r.root})
+	stack := append(into.stack[:0], pendingMatchStep[S]{node: &r.root})
 	for len(stack) > 0 {
 		last := len(stack) - 1
 		here := stack[last]
@@ -153,7 +153,7 @@ func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 }
 
 // descend collects what matches at one node and pushes the children that may.
-func (r *Router[S]) descend(name []byte, here walkStep[S], stack []walkStep[S], into *Matches[S]) []walkStep[S] {
+func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendingMatchStep[S], into *Matches[S]) []pendingMatchStep[S] {
 	b := here.node.branch.Load()
 	wild := here.at > 0 || len(name) == 0 || name[0] != '$' // [MQTT-4.7.2-1]
 	if b != nil && wild {
@@ -174,13 +174,13 @@ func (r *Router[S]) descend(name []byte, here walkStep[S], stack []walkStep[S], 
 	}
 	if wild {
 		if e := b.plus.Load(); e != nil {
-			stack = append(stack, walkStep[S]{e, next})
+			stack = append(stack, pendingMatchStep[S]{e, next})
 		}
 	}
 	if b.kids.Load() > 0 {
 		hash := extend(b.path, maphash.Bytes(r.seed, level))
 		if e := find(r.table.shard(hash), hash, here.node, level); e != nil {
-			stack = append(stack, walkStep[S]{e, next})
+			stack = append(stack, pendingMatchStep[S]{e, next})
 		}
 	}
 	return stack
@@ -188,7 +188,7 @@ func (r *Router[S]) descend(name []byte, here walkStep[S], stack []walkStep[S], 
 
 // with calls change on the entry of filter, under its lock, and removes what is idle afterwards.
 // When there is no entry it is made, or, without create, change is not called.
-func (r *Router[S]) with(filter string, create bool, change func(e *entry[S], path uint64)) {
+func (r *Router[S]) with(filter string, create bool, change func(e *filterNode[S], path uint64)) {
 	if hasWildcard(filter) {
 		r.withNode(filter, create, change)
 		return
@@ -203,7 +203,7 @@ func (r *Router[S]) with(filter string, create bool, change func(e *entry[S], pa
 		if !create {
 			return
 		}
-		e = &entry[S]{key: filter}
+		e = &filterNode[S]{key: filter}
 	}
 	change(e, hash)
 	defer s.changes.Add(1)
@@ -216,7 +216,7 @@ func (r *Router[S]) with(filter string, create bool, change func(e *entry[S], pa
 }
 
 // withNode is with for a filter that ends in the trie.
-func (r *Router[S]) withNode(filter string, create bool, change func(e *entry[S], path uint64)) {
+func (r *Router[S]) withNode(filter string, create bool, change func(e *filterNode[S], path uint64)) {
 	lock := r.trieLock(filter)
 	lock.Lock()
 	defer lock.Unlock()
@@ -252,11 +252,11 @@ func (r *Router[S]) Version(name []byte) uint64 {
 // Touch changes [Router.Version] for the names that filter matches: its subscribers are to be
 // looked at again.
 func (r *Router[S]) Touch(filter string) {
-	r.with(filter, false, func(*entry[S], uint64) {})
+	r.with(filter, false, func(*filterNode[S], uint64) {})
 }
 
 // child finds the child of a node, and the hash of the path to it. The caller holds the trie lock.
-func (r *Router[S]) child(node *entry[S], path uint64, level string) (*entry[S], uint64) {
+func (r *Router[S]) child(node *filterNode[S], path uint64, level string) (*filterNode[S], uint64) {
 	hash := extend(path, maphash.String(r.seed, level))
 	b := node.branch.Load()
 	switch {
@@ -271,10 +271,10 @@ func (r *Router[S]) child(node *entry[S], path uint64, level string) (*entry[S],
 }
 
 // addChild makes the child of a node. The caller holds the trie lock.
-func (r *Router[S]) addChild(node *entry[S], path, childPath uint64, level string) *entry[S] {
+func (r *Router[S]) addChild(node *filterNode[S], path, childPath uint64, level string) *filterNode[S] {
 	b := node.grown(path)
 	// A copy of the level: the node may outlive the filter that made it.
-	child := &entry[S]{key: strings.Clone(level), parent: node}
+	child := &filterNode[S]{key: strings.Clone(level), parent: node}
 	switch level {
 	case "+":
 		b.plus.Store(child)
@@ -291,7 +291,7 @@ func (r *Router[S]) addChild(node *entry[S], path, childPath uint64, level strin
 }
 
 // prune removes node, and those above it, as far as they are idle. The caller holds the trie lock.
-func (r *Router[S]) prune(node *entry[S]) {
+func (r *Router[S]) prune(node *filterNode[S]) {
 	for node != &r.root && node.idle() {
 		parent := node.parent
 		b := parent.branch.Load()

@@ -26,17 +26,17 @@ func accessCommand() *cobra.Command {
 	return c
 }
 
-// accessTest is a question to the rules.
-type accessTest struct {
+// accessTestOptions is a question to the rules.
+type accessTestOptions struct {
 	configFlags
 	node  adminFlags
 	rules string // file
 	from  string
-	access.Question
+	access.PermissionQuery
 }
 
 func accessTestCommand() *cobra.Command {
-	var t accessTest
+	var t accessTestOptions
 	c := &cobra.Command{
 		Use:   "test",
 		Short: "Ask whether a client may publish or subscribe, and which rule says so",
@@ -77,13 +77,13 @@ before the node has it. The exit status is 1 if the answer is no.`,
 	return c
 }
 
-// denial is the answer no, and why.
-type denial string
+// deniedError is the result of millrace access test when the rules say no, with the reason.
+type deniedError string
 
-func (d denial) Error() string { return "no: " + string(d) }
+func (d deniedError) Error() string { return "no: " + string(d) }
 
 // ask gives the answer if it is yes, and an error otherwise: a denial, if it is no.
-func (t *accessTest) ask(ctx context.Context, told bool) (string, error) {
+func (t *accessTestOptions) ask(ctx context.Context, told bool) (string, error) {
 	var err error
 	if t.Client.Address, err = netip.ParseAddr(t.from); err != nil {
 		return "", fmt.Errorf("--address %s: an address like 10.0.0.7 is wanted", t.from)
@@ -100,7 +100,7 @@ func (t *accessTest) ask(ctx context.Context, told bool) (string, error) {
 	case err != nil:
 		return "", err
 	case !d.Allowed:
-		return "", denial(d.Why)
+		return "", deniedError(d.Why)
 	case d.Part:
 		return "yes, in part: " + d.Why + " (--receive asks about a topic)", nil
 	}
@@ -109,7 +109,7 @@ func (t *accessTest) ask(ctx context.Context, told bool) (string, error) {
 
 // files finds the password file and the rules: of the configuration that was named, else of the
 // node that runs here.
-func (t *accessTest) files(ctx context.Context, told bool) (users, file string, err error) {
+func (t *accessTestOptions) files(ctx context.Context, told bool) (users, file string, err error) {
 	conf, err := t.load()
 	if err != nil {
 		return "", "", err

@@ -38,7 +38,7 @@ The backup is verified as it comes. The file gets its name when it is complete a
 		RunE: func(c *cobra.Command, _ []string) error {
 			ctx, stop := interruptible(c)
 			defer stop()
-			return backup(ctx, &o, file, partial, c.OutOrStdout(), newProgress(c.ErrOrStderr(), "backup"))
+			return backup(ctx, &o, file, partial, c.OutOrStdout(), newProgressLine(c.ErrOrStderr(), "backup"))
 		},
 	}
 	o.flags(c.Flags())
@@ -49,7 +49,7 @@ The backup is verified as it comes. The file gets its name when it is complete a
 }
 
 // backup copies the node's answer to a file, and reads it as a restore would.
-func backup(ctx context.Context, o *adminFlags, file string, partial bool, out io.Writer, p *progress) error {
+func backup(ctx context.Context, o *adminFlags, file string, partial bool, out io.Writer, p *progressLine) error {
 	var f *os.File
 	if file != "-" {
 		if _, err := os.Lstat(file); !errors.Is(err, os.ErrNotExist) {
@@ -75,7 +75,7 @@ func backup(ctx context.Context, o *adminFlags, file string, partial bool, out i
 	return nil
 }
 
-func copyBackup(ctx context.Context, o *adminFlags, partial bool, out io.Writer, p *progress) (*millrace.BackupInfo, error) {
+func copyBackup(ctx context.Context, o *adminFlags, partial bool, out io.Writer, p *progressLine) (*millrace.BackupInfo, error) {
 	path := "/api/v1/backup"
 	if partial {
 		path += "?partial=true"
@@ -148,7 +148,7 @@ does not have is taken from the others.`,
 				backups[i] = bufio.NewReaderSize(in, 256<<10)
 			}
 			if verify {
-				p := newProgress(c.ErrOrStderr(), "verify")
+				p := newProgressLine(c.ErrOrStderr(), "verify")
 				for i, in := range backups {
 					if err := restored(p, "sound")(millrace.VerifyBackup(in, p.show)); err != nil {
 						return fmt.Errorf("%s: %w", args[i], err)
@@ -156,7 +156,7 @@ does not have is taken from the others.`,
 				}
 				return nil
 			}
-			p := newProgress(c.ErrOrStderr(), "restore")
+			p := newProgressLine(c.ErrOrStderr(), "restore")
 			info, err := millrace.Restore(backups[0], conf.Node.DataDir, p.show, backups[1:]...)
 			if errors.Is(err, millrace.ErrIncomplete) {
 				err = fmt.Errorf("%w. Name the backups of other nodes, too", err)
@@ -177,7 +177,7 @@ does not have is taken from the others.`,
 }
 
 // restored says how it ended.
-func restored(p *progress, how string) func(info *millrace.BackupInfo, err error) error {
+func restored(p *progressLine, how string) func(info *millrace.BackupInfo, err error) error {
 	return func(info *millrace.BackupInfo, err error) error {
 		if err != nil {
 			return err
@@ -191,7 +191,7 @@ func restored(p *progress, how string) func(info *millrace.BackupInfo, err error
 }
 
 // sayAccess says where users and rules are that were restored, if the settings name other files.
-func sayAccess(p *progress, conf *millrace.Config) {
+func sayAccess(p *progressLine, conf *millrace.Config) {
 	own := *conf
 	own.Access.Users, own.Access.Rules = "", ""
 	for _, f := range []struct{ key, named, restored string }{
@@ -203,8 +203,8 @@ func sayAccess(p *progress, conf *millrace.Config) {
 	}
 }
 
-// progress shows on a terminal how far something is, and at the end how it went.
-type progress struct {
+// progressLine shows on a terminal how far something is, and at the end how it went.
+type progressLine struct {
 	w        io.Writer
 	what     string
 	terminal bool
@@ -212,12 +212,12 @@ type progress struct {
 	line     bool // one stands there unfinished
 }
 
-func newProgress(w io.Writer, what string) *progress {
-	return &progress{w: w, what: what, terminal: terminal(w) && os.Getenv("TERM") != "dumb"}
+func newProgressLine(w io.Writer, what string) *progressLine {
+	return &progressLine{w: w, what: what, terminal: terminal(w) && os.Getenv("TERM") != "dumb"}
 }
 
 // show may be called as often as anything changes.
-func (p *progress) show(done, total int64) {
+func (p *progressLine) show(done, total int64) {
 	const each = 200 * time.Millisecond
 	now := time.Now()
 	if !p.terminal || now.Sub(p.last) < each {
@@ -228,10 +228,10 @@ func (p *progress) show(done, total int64) {
 }
 
 // count shows how many of so many are done.
-func (p *progress) count(done, total int64) { p.note("%s: %d of %d", p.what, done, total) }
+func (p *progressLine) count(done, total int64) { p.note("%s: %d of %d", p.what, done, total) }
 
 // note shows a text.
-func (p *progress) note(format string, args ...any) {
+func (p *progressLine) note(format string, args ...any) {
 	if p.terminal {
 		p.line = true
 		fmt.Fprintf(p.w, "\r"+format+"\x1b[K", args...)
@@ -239,14 +239,14 @@ func (p *progress) note(format string, args ...any) {
 }
 
 // end takes away what is shown.
-func (p *progress) end() {
+func (p *progressLine) end() {
 	if p.line {
 		fmt.Fprint(p.w, "\r\x1b[K")
 		p.line = false
 	}
 }
 
-func (p *progress) say(format string, args ...any) {
+func (p *progressLine) say(format string, args ...any) {
 	p.end()
 	fmt.Fprintf(p.w, format+"\n", args...)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/bench"
 )
 
-// benchCall is `millrace bench`.
-type benchCall struct {
+// benchOptions holds the flags and the state of `millrace bench`.
+type benchOptions struct {
 	flags    *pflag.FlagSet
 	scenario bench.Scenario // what the flags say
 	clients  int
@@ -33,7 +33,7 @@ type benchCall struct {
 }
 
 func benchCommand() *cobra.Command {
-	o := new(benchCall)
+	o := new(benchOptions)
 	c := &cobra.Command{
 		Use:   "bench SCENARIO",
 		Short: "Drive load at a broker and measure what comes of it",
@@ -62,7 +62,7 @@ Ctrl-C ends the load and shows the result so far.`,
 	return c
 }
 
-func (o *benchCall) add(f *pflag.FlagSet) {
+func (o *benchOptions) add(f *pflag.FlagSet) {
 	o.flags = f
 	f.SortFlags = false
 	f.StringVarP(&o.broker, "broker", "b", "127.0.0.1:1883", "`address` or URL of the broker: mqtt://, mqtts://, ws://, wss://, and further nodes of its cluster, with commas in front")
@@ -104,7 +104,7 @@ func (o *benchCall) add(f *pflag.FlagSet) {
 }
 
 // apply lets the flags that were given change the scenario.
-func (o *benchCall) apply(s *bench.Scenario) {
+func (o *benchOptions) apply(s *bench.Scenario) {
 	given, from := o.flags.Changed, &o.scenario
 	if given("clients") {
 		switch {
@@ -140,7 +140,7 @@ func (o *benchCall) apply(s *bench.Scenario) {
 	}
 }
 
-func (o *benchCall) run(c *cobra.Command, name string) error {
+func (o *benchOptions) run(c *cobra.Command, name string) error {
 	s, err := bench.FindScenario(name)
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func (o *benchCall) run(c *cobra.Command, name string) error {
 		if o.rounds > 1 {
 			title += fmt.Sprintf(", round %d of %d", round+1, o.rounds)
 		}
-		screen := bench.NewScreen(os.Stderr, title)
+		screen := bench.NewProgressDisplay(os.Stderr, title)
 		options := bench.Options{
 			Scenario: s, Target: target, Workers: o.workers, Command: []string{self, "bench", "worker"}, PIDs: o.pids, Label: o.label,
 		}
@@ -200,7 +200,7 @@ func (o *benchCall) run(c *cobra.Command, name string) error {
 	return o.end(ctx, c, results)
 }
 
-func (o *benchCall) show(c *cobra.Command, r *bench.Result) error {
+func (o *benchOptions) show(c *cobra.Command, r *bench.Result) error {
 	if o.output == "json" {
 		return bench.WriteResults(c.OutOrStdout(), r)
 	}
@@ -208,7 +208,7 @@ func (o *benchCall) show(c *cobra.Command, r *bench.Result) error {
 }
 
 // end writes the report. Problems make the exit status 1, so that scripts notice.
-func (o *benchCall) end(ctx context.Context, c *cobra.Command, results []*bench.Result) error {
+func (o *benchOptions) end(ctx context.Context, c *cobra.Command, results []*bench.Result) error {
 	if o.report != "" {
 		if err := bench.WriteReport(o.report, results...); err != nil {
 			return err

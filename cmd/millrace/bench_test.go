@@ -36,7 +36,7 @@ func TestBenchFlagsChangeTheScenario(t *testing.T) {
 			}
 			got := want
 			c.want(&want)
-			o := new(benchCall)
+			o := new(benchOptions)
 			flags := pflag.NewFlagSet("bench", pflag.ContinueOnError)
 			o.add(flags)
 			if err := flags.Parse(strings.Fields(c.flags)); err != nil {

@@ -62,7 +62,7 @@ cluster:
 }
 
 func clusterStatusCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "status",
 		Short: "List the nodes of a cluster, as one of them sees them",
@@ -86,6 +86,6 @@ func clusterStatusCommand() *cobra.Command {
 			}
 			rows[i] = []string{strconv.FormatUint(n.Number, 10), n.Name, n.Address, state, strconv.Itoa(n.Replicas), strconv.Itoa(n.Leads)}
 		}
-		return newTable(q.out, "NODE", "NAME", "ADDRESS", "STATE", "REPLICAS", "LEADS").write(rows)
+		return newTextTable(q.out, "NODE", "NAME", "ADDRESS", "STATE", "REPLICAS", "LEADS").write(rows)
 	})
 }

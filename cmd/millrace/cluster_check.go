@@ -14,7 +14,7 @@ import (
 )
 
 func clusterCheckCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "check",
 		Short: "Compare what the nodes keep, byte by byte",
@@ -43,25 +43,27 @@ The status is 1 if one is not as the leader of the log has it, or could not be c
 	})
 }
 
-// clusterCheck is what came of comparing all logs.
-type clusterCheck struct {
-	Logs    []replicas.Comparison `json:"logs"`
-	Entries uint64                `json:"entries"`
-	Bytes   int64                 `json:"bytes"`
-	Wrong   int                   `json:"wrong"` // logs
+// clusterCheckResult is what came of comparing all logs.
+type clusterCheckResult struct {
+	Logs    []replicas.ReplicaComparison `json:"logs"`
+	Entries uint64                       `json:"entries"`
+	Bytes   int64                        `json:"bytes"`
+	Wrong   int                          `json:"wrong"` // logs
 	// Retained is what came of comparing retained messages.
 	Retained admin.RetainedCheck `json:"retained"`
 }
 
-func (r *clusterCheck) retainedSame() bool { return r.Retained.Parts+len(r.Retained.Problems) == 0 }
+func (r *clusterCheckResult) retainedSame() bool {
+	return r.Retained.Parts+len(r.Retained.Problems) == 0
+}
 
 // compared asks for page after page.
-func (q *queueCall) compared() (*clusterCheck, error) {
-	r := &clusterCheck{Logs: []replicas.Comparison{}}
-	p := newProgress(q.errs, "")
+func (q *queueOptions) compared() (*clusterCheckResult, error) {
+	r := &clusterCheckResult{Logs: []replicas.ReplicaComparison{}}
+	p := newProgressLine(q.errs, "")
 	defer p.end()
 	for path := clusterPath + "/check"; ; {
-		var page admin.Page[replicas.Comparison]
+		var page admin.Page[replicas.ReplicaComparison]
 		if err := q.call(q.ctx, http.MethodGet, path, nil, &page); err != nil {
 			return nil, err
 		}
@@ -83,7 +85,7 @@ func (q *queueCall) compared() (*clusterCheck, error) {
 }
 
 // add takes a log, or more of the last one.
-func (r *clusterCheck) add(c *replicas.Comparison) {
+func (r *clusterCheckResult) add(c *replicas.ReplicaComparison) {
 	r.Entries, r.Bytes = r.Entries+c.Entries, r.Bytes+c.Bytes
 	if last := len(r.Logs) - 1; last >= 0 && r.Logs[last].Log == c.Log {
 		c.Entries, c.Bytes = c.Entries+r.Logs[last].Entries, c.Bytes+r.Logs[last].Bytes
@@ -99,7 +101,7 @@ func (r *clusterCheck) add(c *replicas.Comparison) {
 	r.Logs = append(r.Logs, *c)
 }
 
-func (r *clusterCheck) write(q *queueCall) {
+func (r *clusterCheckResult) write(q *queueOptions) {
 	for i := range r.Logs {
 		l := &r.Logs[i]
 		if l.Problem != "" {

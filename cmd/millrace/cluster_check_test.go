@@ -9,8 +9,8 @@ import (
 // A log that goes on with the next page is one, and a difference on an earlier page is not
 // forgotten.
 func TestClusterCheckJoinsPages(t *testing.T) {
-	var r clusterCheck
-	for _, c := range []replicas.Comparison{
+	var r clusterCheckResult
+	for _, c := range []replicas.ReplicaComparison{
 		{Log: "catalog", Entries: 1, Bytes: 10},
 		{Log: "orders/0", Entries: 2, Bytes: 20, More: true, Replicas: []replicas.ComparedReplica{{Node: 1}, {Node: 2, Differs: 7}}},
 		{Log: "orders/0", Entries: 3, Bytes: 30, Replicas: []replicas.ComparedReplica{{Node: 1}, {Node: 2}}},

@@ -20,7 +20,7 @@ const clusterPath = "/api/v1/cluster"
 var errNoNode = errors.New("there is no node")
 
 // node finds a node of the cluster by its number or its name.
-func (q *queueCall) node(word string) (*admin.ClusterNode, error) {
+func (q *queueOptions) node(word string) (*admin.ClusterNode, error) {
 	var s admin.Cluster
 	if err := q.call(q.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
 		return nil, err
@@ -53,8 +53,8 @@ const movesPause = 200 * time.Millisecond
 
 // moved waits until everything is where it is to be, and shows how far that is. Who interrupts it
 // changes nothing: the nodes go on.
-func (q *queueCall) moved() error {
-	p := newProgress(q.errs, "")
+func (q *queueOptions) moved() error {
+	p := newProgressLine(q.errs, "")
 	defer p.end()
 	for {
 		var m replicas.PendingMoves
@@ -74,7 +74,7 @@ func (q *queueCall) moved() error {
 }
 
 // move makes a request that has something moved, and waits for that.
-func (q *queueCall) move(method, path string) error {
+func (q *queueOptions) move(method, path string) error {
 	if err := q.call(q.ctx, method, path, nil, nil); err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func (q *queueCall) move(method, path string) error {
 }
 
 func clusterRebalanceCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "rebalance",
 		Short: "Spread replicas and leaderships evenly over the nodes",
@@ -99,7 +99,7 @@ ends what "millrace cluster transfer" has asked for.`,
 }
 
 func clusterTransferCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "transfer QUEUE/PARTITION|NODE [NODE]",
 		Short: "Have a node lead a partition, or all that another one leads",
@@ -142,7 +142,7 @@ called by number or name, as in "millrace cluster status". It lasts until leader
 }
 
 func clusterDrainCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "drain NODE",
 		Short: "Have a node lead nothing, so that it can be stopped for a while",
@@ -172,7 +172,7 @@ A node that is only restarted needs none of this: when it is asked to stop it ha
 }
 
 func clusterUndrainCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:     "undrain NODE",
 		Short:   "Have a drained node lead its share again",
@@ -191,7 +191,7 @@ func clusterUndrainCommand() *cobra.Command {
 }
 
 func clusterRemoveCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "remove NODE",
 		Short: "Take a node out of a cluster, once others have what it keeps",
@@ -212,7 +212,7 @@ the one that is to go.`,
 }
 
 func clusterReplaceCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use:   "replace OLD NEW",
 		Short: "Put a new node in the place of one that is lost",
@@ -238,7 +238,7 @@ cluster.join: it joins by itself.`,
 
 // remove takes a node out, and shows how far that is. A request ends before a large move does: it
 // is made again as long as something moves.
-func (q *queueCall) remove(n *admin.ClusterNode, parameters string) error {
+func (q *queueOptions) remove(n *admin.ClusterNode, parameters string) error {
 	ctx := q.ctx
 	for before := -1; ; {
 		watching, stop := context.WithCancel(ctx)
@@ -252,7 +252,7 @@ func (q *queueCall) remove(n *admin.ClusterNode, parameters string) error {
 		err := q.call(ctx, http.MethodDelete, nodePath(n, parameters), nil, nil)
 		stop()
 		<-done
-		var f *refusal
+		var f *apiError
 		if err == nil || !errors.As(err, &f) || f.Code != "conflict" {
 			return err
 		}

@@ -32,12 +32,12 @@ and drops that.`,
 }
 
 func connectorListCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the connectors", Args: takes(0, 0),
 		Example: "  millrace connector list\n  millrace connector list -o json | jq .waiting",
 	}, func([]string) error {
-		t := newTable(q.out, "NAME", "TO", "STATE", "BEHIND", "WAITING", "SET ASIDE", "ERROR")
+		t := newTextTable(q.out, "NAME", "TO", "STATE", "BEHIND", "WAITING", "SET ASIDE", "ERROR")
 		return eachPage(q.ctx, &q.adminFlags, connectorsPath, "after", nil, func(list []admin.ConnectorState) (bool, error) {
 			var rows [][]string
 			for i := range list {
@@ -63,7 +63,7 @@ func connectorListCommand() *cobra.Command {
 }
 
 func connectorShowCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "show CONNECTOR", Short: "Show a connector with its connections", Args: takes(1, 1),
 		Example: "  millrace connector show cloud\n  millrace connector show cloud -o json | jq .connections",
@@ -89,7 +89,7 @@ func connectorShowCommand() *cobra.Command {
 			}
 			rows = append(rows, []string{l.Direction, fmt.Sprint(l.Partition), l.Node, state, l.Since, fmt.Sprint(l.Retries), l.Error})
 		}
-		return newTable(q.out, "WAY", "PARTITION", "NODE", "STATE", "SINCE", "RETRIES", "ERROR").write(rows)
+		return newTextTable(q.out, "WAY", "PARTITION", "NODE", "STATE", "SINCE", "RETRIES", "ERROR").write(rows)
 	})
 }
 
@@ -103,7 +103,7 @@ func behind(c *admin.ConnectorState) string {
 }
 
 func connectorTryCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "test CONNECTOR", Aliases: []string{"try"}, Short: "Connect to the other side, and say how that went", Args: takes(1, 1), Example: "  millrace connector test cloud",
 	}, func(args []string) error {
@@ -116,7 +116,7 @@ func connectorTryCommand() *cobra.Command {
 }
 
 func connectorSyncCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "sync CONNECTOR", Short: "Send all that is retained, once more", Args: takes(1, 1), Example: "  millrace connector sync cloud",
 	}, func(args []string) error {
@@ -129,7 +129,7 @@ func connectorSyncCommand() *cobra.Command {
 }
 
 func connectorPauseCommand(pause bool) *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	verb, done, short := "resume", "goes on", "Go on after a pause"
 	if pause {
 		verb, done, short = "pause", "is paused until it is resumed, or the node starts anew", "Send and fetch nothing; messages wait"

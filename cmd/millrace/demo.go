@@ -15,15 +15,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/demo"
 )
 
-// demoCall is `millrace demo`.
-type demoCall struct {
+// demoOptions holds the flags of `millrace demo`.
+type demoOptions struct {
 	output  string
 	rate    int
 	lasting time.Duration
 }
 
 func demoCommand() *cobra.Command {
-	o := new(demoCall)
+	o := new(demoOptions)
 	c := &cobra.Command{
 		Use:   "demo",
 		Short: "Watch three nodes keep a queue while you kill them",
@@ -47,7 +47,7 @@ that was acknowledged is lost.`,
 	return c
 }
 
-func (o *demoCall) run(c *cobra.Command) error {
+func (o *demoOptions) run(c *cobra.Command) error {
 	if err := textOrJSON(o.output); err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (o *demoCall) run(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	var report *demo.Report
+	var report *demo.ScriptReport
 	if o.output == "text" && !c.Flags().Changed("seconds") && terminal(c.InOrStdin()) && terminal(c.OutOrStdout()) {
 		if err = d.View(ctx); err == nil {
 			fmt.Fprintln(told, "Counting the messages ...")

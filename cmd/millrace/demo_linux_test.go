@@ -47,7 +47,7 @@ func TestDemoReports(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	var r demo.Report
+	var r demo.ScriptReport
 	if err := json.Unmarshal(out, &r); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

@@ -14,18 +14,18 @@ import (
 	"github.com/millrace-mq/millrace/internal/admin"
 )
 
-// explanation is why a client, or a message to it, fares as it does.
-type explanation struct {
+// deliveryExplanation is why a client, or a message to it, fares as it does.
+type deliveryExplanation struct {
 	Findings  []string            `json:"findings"`
 	Client    *admin.ClientDetail `json:"client,omitempty"`
 	Refusals  []admin.Refusal     `json:"refusals"`
 	Message   *admin.PastMessage  `json:"message,omitempty"`
-	Receivers []fate              `json:"receivers,omitempty"`
+	Receivers []deliveryOutcome   `json:"receivers,omitempty"`
 }
 
 func explainCommand() *cobra.Command {
-	var q queueCall
-	var past pastSearch
+	var q queueOptions
+	var past pastMessageQuery
 	c := &cobra.Command{
 		Use:   "explain [CLIENT|ADDRESS [TOPIC]]",
 		Short: "Say why a client was refused, or where a message is",
@@ -51,7 +51,7 @@ subscriber, or for the one client that is named. It says what of that is recorde
 	c.Flags().Var(&past.at, "at", "the message that is nearest to this time: "+momentHelp)
 	c.Flags().StringVar(&past.part, "payload", "", "the last message that has this `text` in its payload")
 	return q.run(c, func(args []string) error {
-		var x explanation
+		var x deliveryExplanation
 		var err error
 		if past.wanted() {
 			err = q.explainPast(&x, &past, strings.Join(args, ""))
@@ -74,11 +74,11 @@ subscriber, or for the one client that is named. It says what of that is recorde
 	})
 }
 
-func (x *explanation) find(format string, args ...any) {
+func (x *deliveryExplanation) find(format string, args ...any) {
 	x.Findings = append(x.Findings, fmt.Sprintf(format, args...))
 }
 
-func (q *queueCall) explainAddress(x *explanation, address string) error {
+func (q *queueOptions) explainAddress(x *deliveryExplanation, address string) error {
 	var page admin.Page[admin.Refusal]
 	if err := q.call(q.ctx, http.MethodGet, "/api/v1/refusals?address="+url.QueryEscape(address), nil, &page); err != nil {
 		return err
@@ -89,9 +89,9 @@ func (q *queueCall) explainAddress(x *explanation, address string) error {
 	return nil
 }
 
-func (q *queueCall) explainClient(x *explanation, id, topic string) error {
+func (q *queueOptions) explainClient(x *deliveryExplanation, id, topic string) error {
 	var c admin.ClientDetail
-	var f *refusal
+	var f *apiError
 	err := q.call(q.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", id), nil, &c)
 	if errors.As(err, &f) && f.Code == "not_found" {
 		x.find("%s is not connected to this node, and has no session here: nothing is kept for it.", visible(id))
@@ -117,7 +117,7 @@ func (q *queueCall) explainClient(x *explanation, id, topic string) error {
 }
 
 // session says how a client is, and what holds its messages up.
-func (x *explanation) session(c *admin.ClientDetail) {
+func (x *deliveryExplanation) session(c *admin.ClientDetail) {
 	name := visible(c.ID)
 	if c.Connected {
 		x.find("%s is connected from %s since %s.", name, c.Address, clockOf(c.Since))
@@ -138,7 +138,7 @@ func (x *explanation) session(c *admin.ClientDetail) {
 }
 
 // refused says what was refused, and why.
-func (x *explanation) refused(list []admin.Refusal) {
+func (x *deliveryExplanation) refused(list []admin.Refusal) {
 	x.Refusals = append([]admin.Refusal{}, list...)
 	for _, r := range list {
 		when := "at " + clockOf(r.Last)
@@ -159,7 +159,7 @@ func (x *explanation) refused(list []admin.Refusal) {
 }
 
 // explainMessage says whether a message would reach the client.
-func (q *queueCall) explainMessage(x *explanation, topic string) error {
+func (q *queueOptions) explainMessage(x *deliveryExplanation, topic string) error {
 	c := x.Client
 	var fitting []admin.Subscription
 	err := eachPage(q.ctx, &q.adminFlags, "/api/v1/subscriptions", "after", url.Values{"client": {c.ID}, "topic": {topic}}, func(page []admin.Subscription) (bool, error) {
@@ -179,7 +179,7 @@ func (q *queueCall) explainMessage(x *explanation, topic string) error {
 	}
 	s := fitting[0]
 	err = q.mayReceive(&c.Client, topic)
-	var no denial
+	var no deniedError
 	switch {
 	case errors.As(err, &no):
 		x.find("A message to %s matches its subscription %s, but it may not have it: %s", visible(topic), visible(s.Filter), string(no))
@@ -200,8 +200,8 @@ func (q *queueCall) explainMessage(x *explanation, topic string) error {
 }
 
 // mayReceive asks the rules of now. The error is a denial if they say no.
-func (q *queueCall) mayReceive(c *admin.Client, topic string) error {
-	may := &accessTest{node: q.adminFlags, from: "127.0.0.1", Question: access.Question{Receive: topic}}
+func (q *queueOptions) mayReceive(c *admin.Client, topic string) error {
+	may := &accessTestOptions{node: q.adminFlags, from: "127.0.0.1", PermissionQuery: access.PermissionQuery{Receive: topic}}
 	may.Client.ID, may.Client.User, may.Client.Listener = c.ID, c.User, c.Listener
 	if host, err := netip.ParseAddrPort(c.Address); err == nil {
 		may.from = host.Addr().Unmap().String()

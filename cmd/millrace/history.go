@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"encoding/csv"
 	"errors"
 	"fmt"
@@ -19,11 +20,11 @@ import (
 
 const momentHelp = "how long ago, as 10m or 2h, a time of the last 24 hours, as 14:32, or a date, as '2026-12-24 14:32'"
 
-// moment is a flag that says a time in the past; zero: none.
-type moment struct{ time.Time }
+// pastTimeFlag is a flag that says a time in the past; zero: none.
+type pastTimeFlag struct{ time.Time }
 
 // String implements pflag.Value.
-func (m *moment) String() string {
+func (m *pastTimeFlag) String() string {
 	if m.IsZero() {
 		return ""
 	}
@@ -31,10 +32,10 @@ func (m *moment) String() string {
 }
 
 // Type implements pflag.Value.
-func (*moment) Type() string { return "time" }
+func (*pastTimeFlag) Type() string { return "time" }
 
 // Set implements pflag.Value.
-func (m *moment) Set(text string) (err error) {
+func (m *pastTimeFlag) Set(text string) (err error) {
 	m.Time, err = parseMoment(text, time.Now())
 	return err
 }
@@ -64,8 +65,8 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 }
 
 func historyCommand() *cobra.Command {
-	q := queueCall{csv: true}
-	var since, until, at moment
+	q := queueOptions{csv: true}
+	var since, until, at pastTimeFlag
 	var last int
 	c := &cobra.Command{
 		Use: "history FILTER", Short: "Show what was published before", Args: takes(1, 1),
@@ -85,7 +86,12 @@ A time is ` + momentHelp + `.`,
 	f.IntVarP(&last, "last", "n", 0, "only so many, the newest; 0: all")
 	f.Var(&at, "at", "the last message of each topic as of then")
 	c.AddCommand(historyForgetCommand())
-	return q.run(c, func(args []string) error {
+	return q.run(c, func(args []string) (err error) {
+		defer func() {
+			if err == nil && q.printed == 0 {
+				q.hintBelow(args[0])
+			}
+		}()
 		if last < 0 {
 			return fmt.Errorf("--last %d: less than none", last)
 		}
@@ -102,8 +108,22 @@ A time is ` + momentHelp + `.`,
 	})
 }
 
+// hintBelow tells who has named a topic and got nothing that there are topics below it.
+func (q *queueOptions) hintBelow(filter string) {
+	if strings.HasSuffix(filter, "#") {
+		return
+	}
+	below := strings.TrimSuffix(filter, "/") + "/+/#"
+	var page admin.Page[admin.PastMessage]
+	v := url.Values{"filter": {below}, "limit": {"1"}, "order": {"newest"}}
+	if q.call(q.ctx, http.MethodGet, "/api/v1/history/messages?"+v.Encode(), nil, &page) == nil && len(page.Items) > 0 {
+		fmt.Fprintf(q.errs, "millrace: %s itself has nothing to show, but topics below it have, such as %s: write '%s'\n",
+			visible(filter), visible(page.Items[0].Topic), visible(strings.TrimSuffix(below, "+/#")+"#"))
+	}
+}
+
 func historyForgetCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var yes bool
 	c := &cobra.Command{
 		Use: "forget FILTER", Short: "Have nobody see any more what was published", Args: takes(1, 1),
@@ -124,8 +144,8 @@ history.exclude has the topics; what is retained stays. It leaves the disk some 
 }
 
 func retainedCommand() *cobra.Command {
-	q := queueCall{csv: true}
-	var at moment
+	q := queueOptions{csv: true}
+	var at pastTimeFlag
 	c := &cobra.Command{
 		Use: "retained [FILTER]", Short: "Show what is retained, or was", Args: takes(0, 1),
 		Long: `Show retained messages by topic, those that match a filter or all: of now, or with --at as they were.
@@ -146,16 +166,22 @@ A time is ` + momentHelp + `.`,
 }
 
 // history prints what a node remembers, the last messages of it unless that is 0.
-func (q *queueCall) history(filter string, since, until *moment, last int) error {
-	v := url.Values{"filter": {filter}, "limit": {"1000"}}
-	for name, at := range map[string]*moment{"since": since, "until": until} {
+func (q *queueOptions) history(filter string, since, until *pastTimeFlag, last int) error {
+	v := url.Values{"filter": {filter}}
+	for name, at := range map[string]*pastTimeFlag{"since": since, "until": until} {
 		if !at.IsZero() {
 			v.Set(name, at.String())
 		}
 	}
 	const path = "/api/v1/history/messages"
+	asked := v.Encode()
+	v.Set("limit", "1000")
 	if last == 0 {
-		return eachPage(q.ctx, &q.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) { return true, q.print(list) })
+		err := eachPage(q.ctx, &q.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) { return true, q.print(list) })
+		if err == nil {
+			q.noteGaps(asked)
+		}
+		return err
 	}
 	v.Set("order", "newest")
 	var all []admin.PastMessage
@@ -167,8 +193,24 @@ func (q *queueCall) history(filter string, since, until *moment, last int) error
 	return errors.Join(err, q.print(all))
 }
 
+// gapPatience is how long the answer about gaps is waited for: every node takes part in it.
+const gapPatience = 3 * time.Second
+
+// noteGaps says on standard error of which times messages may be missing in the answer to a query.
+func (q *queueOptions) noteGaps(query string) {
+	ctx, cancel := context.WithTimeout(q.ctx, gapPatience)
+	defer cancel()
+	var gaps admin.Page[admin.Gap] // none after an error: the messages are shown all the same
+	_ = q.call(ctx, http.MethodGet, "/api/v1/history/gaps?"+query, nil, &gaps)
+	for _, g := range gaps.Items {
+		fmt.Fprintf(q.errs, "millrace: messages from %s to %s may be missing: %s\n",
+			dateOf(g.Since).Local().Format(time.DateTime), dateOf(g.Until).Local().Format(time.DateTime), visible(g.Detail))
+	}
+}
+
 // print prints messages of the past, a line each.
-func (q *queueCall) print(list []admin.PastMessage) error {
+func (q *queueOptions) print(list []admin.PastMessage) error {
+	q.printed += len(list)
 	table := csv.NewWriter(q.out)
 	for i := range list {
 		m := &list[i]

@@ -12,7 +12,7 @@ import (
 )
 
 // historyAt prints what each topic that matches a filter had said last at a moment.
-func (q *queueCall) historyAt(filter string, at *moment) error {
+func (q *queueOptions) historyAt(filter string, at *pastTimeFlag) error {
 	if err := topic.ValidateFilter([]byte(filter), 0); err != nil {
 		return fmt.Errorf("filter %q: %w", filter, err)
 	}
@@ -32,7 +32,7 @@ func (q *queueCall) historyAt(filter string, at *moment) error {
 			}
 			return true, nil
 		})
-		if f, ok := errors.AsType[*refusal](err); !ok || f.Code != "indexing" {
+		if f, ok := errors.AsType[*apiError](err); !ok || f.Code != "indexing" {
 			return err
 		}
 		fmt.Fprintln(q.errs, "millrace:", err)
@@ -40,7 +40,7 @@ func (q *queueCall) historyAt(filter string, at *moment) error {
 }
 
 // printLast prints the message of a topic, if that matches.
-func (q *queueCall) printLast(filter string, t *admin.PastTopic) error {
+func (q *queueOptions) printLast(filter string, t *admin.PastTopic) error {
 	if t.Message == nil || !topic.Match([]byte(filter), []byte(t.Topic)) {
 		return nil
 	}
@@ -51,5 +51,5 @@ func (q *queueCall) printLast(filter string, t *admin.PastTopic) error {
 	if err != nil {
 		return err
 	}
-	return q.history(t.Topic, &moment{at}, &moment{at.Add(time.Millisecond)}, 1)
+	return q.history(t.Topic, &pastTimeFlag{at}, &pastTimeFlag{at.Add(time.Millisecond)}, 1)
 }

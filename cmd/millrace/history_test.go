@@ -43,10 +43,29 @@ func TestHistoryCommand(t *testing.T) {
 			t.Errorf("%s: %v\n%s, want %s", x.flags, err, out, x.want)
 		}
 	}
+	var hint strings.Builder
+	if err := run([]string{"history", "site"}, nil, &hint, &hint); err != nil || !strings.Contains(hint.String(), "write 'site/#'") {
+		t.Errorf("a level that has nothing itself: %q, %v", &hint, err)
+	}
 	if _, err := command(t, "", "history", "#", "--since", "noon"); err == nil || !strings.Contains(err.Error(), "14:32") {
 		t.Errorf("a time that is none: %v", err)
 	}
 	if _, err := command(t, "", "history", "#", "-a", broker(t, "history.enabled=false").admin); err == nil || !strings.Contains(err.Error(), "history.enabled") {
 		t.Errorf("without a history: %v", err)
+	}
+}
+
+// Who asks is told when the answer is not whole, beside it and not in it.
+func TestHistoryTellsOfGaps(t *testing.T) {
+	t.Setenv("MILLRACE_ADMIN_URL", broker(t, "history.exclude=secret/#").admin)
+	var out, notes strings.Builder
+	// a node that is slow to answer is not waited for
+	for deadline := time.Now().Add(time.Minute); notes.Len() == 0 && time.Now().Before(deadline); {
+		if err := run([]string{"history", "#"}, nil, &out, &notes); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if out.Len() > 0 || !strings.Contains(notes.String(), "may be missing: some of the topics are not remembered") {
+		t.Errorf("%q, and beside it %q", &out, &notes)
 	}
 }

@@ -21,7 +21,7 @@ import (
 
 // kubernetesCommand is what a Job of the Helm chart runs before anything is installed or changed.
 func kubernetesCommand() *cobra.Command {
-	var o preparation
+	var o kubernetesSetupJob
 	var account, scheme string
 	c := &cobra.Command{
 		Use: "kubernetes NAME", Hidden: true, Args: takes(1, 1),
@@ -33,7 +33,7 @@ func kubernetesCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			o.name, o.call = args[0], queueCall{ctx: ctx, out: c.OutOrStdout(), errs: c.ErrOrStderr()}
+			o.name, o.call = args[0], queueOptions{ctx: ctx, out: c.OutOrStdout(), errs: c.ErrOrStderr()}
 			o.call.url = fmt.Sprintf("%[1]s://%[2]s-0.%[2]s-nodes:18083", scheme, o.name)
 			return o.run(api)
 		},
@@ -45,14 +45,14 @@ func kubernetesCommand() *cobra.Command {
 	return c
 }
 
-// preparation is one run of the Job.
-type preparation struct {
+// kubernetesSetupJob is one run of the Job that prepares a cluster in Kubernetes.
+type kubernetesSetupJob struct {
 	name, secret string
 	replicas     int
-	call         queueCall // to the first node, which stays
+	call         queueOptions // to the first node, which stays
 }
 
-func (o *preparation) run(api *kubernetesAPI) error {
+func (o *kubernetesSetupJob) run(api *kubernetesAPI) error {
 	token, err := o.makeSecret(api)
 	if err != nil {
 		return fmt.Errorf("secret %s: %w", o.secret, err)
@@ -76,7 +76,7 @@ func (o *preparation) run(api *kubernetesAPI) error {
 }
 
 // makeSecret gives the admin token of the Secret, which it makes if there is none.
-func (o *preparation) makeSecret(api *kubernetesAPI) (token string, err error) {
+func (o *kubernetesSetupJob) makeSecret(api *kubernetesAPI) (token string, err error) {
 	type secret struct {
 		Metadata map[string]any    `json:"metadata"`
 		Data     map[string][]byte `json:"data"`
@@ -106,7 +106,7 @@ func (o *preparation) makeSecret(api *kubernetesAPI) (token string, err error) {
 
 // takeOut has others take what a node keeps. Its disk, of which nothing is needed then, goes with
 // its pod: a node that comes in its place begins with an empty one.
-func (o *preparation) takeOut(api *kubernetesAPI, node string) error {
+func (o *kubernetesSetupJob) takeOut(api *kubernetesAPI, node string) error {
 	n, err := o.call.node(node)
 	if errors.Is(err, errNoNode) { // it was taken out before, or has never joined
 		return nil

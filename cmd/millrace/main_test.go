@@ -197,7 +197,7 @@ func TestJSONCarriesProperties(t *testing.T) {
 		default:
 		}
 	}
-	var got record
+	var got messageJSON
 	if err := json.Unmarshal([]byte(out.await(t, "\n")), &got); err != nil {
 		t.Fatal(err)
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// pubCall is `millrace pub`.
-type pubCall struct {
+// pubOptions holds the flags and the state of `millrace pub`.
+type pubOptions struct {
 	connectFlags
 	qos      uint8
 	retain   bool
@@ -35,14 +35,14 @@ type pubCall struct {
 	text                                    bool
 	properties                              []string
 
-	payloads chan payload // closed at the end
-	waiting  []*sending   // in the order of publishing
-	started  bool         // something was published
+	payloads chan payloadOrError // closed at the end
+	waiting  []*unackedPublish   // in the order of publishing
+	started  bool                // something was published
 	report   func(*client.Token) error
 }
 
 func pubCommand() *cobra.Command {
-	o := new(pubCall)
+	o := new(pubOptions)
 	c := &cobra.Command{
 		Use:        "pub TOPIC [MESSAGE]",
 		Short:      "Publish messages",
@@ -85,13 +85,13 @@ published again.`,
 	f.StringVarP(&o.topic, "topic", "t", "", "the topic, in place of TOPIC")
 	f.StringVarP(&o.message, "message", "m", "", "the message, in place of MESSAGE")
 	o.add(c)
-	foreignFlags{"-c": "write --clean-start=false", "-L": "write -b mqtt://HOST TOPIC", "-n": "a message without payload is --empty", "-s": "write --file -"}.answer(c)
+	foreignFlagHints{"-c": "write --clean-start=false", "-L": "write -b mqtt://HOST TOPIC", "-n": "a message without payload is --empty", "-s": "write --file -"}.answer(c)
 	return c
 }
 
 // words gives the topic and the message, if there is one, from the arguments or from the flags of
 // mosquitto_pub.
-func (o *pubCall) words(args []string) ([]string, error) {
+func (o *pubOptions) words(args []string) ([]string, error) {
 	if o.flags.Changed("topic") {
 		args = append([]string{o.topic}, args...)
 	}
@@ -104,7 +104,7 @@ func (o *pubCall) words(args []string) ([]string, error) {
 	return args, nil
 }
 
-func (o *pubCall) run(c *cobra.Command, args []string) error {
+func (o *pubOptions) run(c *cobra.Command, args []string) error {
 	template, err := o.template(args[0])
 	if err != nil {
 		return err
@@ -122,13 +122,13 @@ func (o *pubCall) run(c *cobra.Command, args []string) error {
 	}
 	ctx, stop := interruptible(c)
 	defer stop()
-	o.payloads = make(chan payload)
+	o.payloads = make(chan payloadOrError)
 	go o.read(ctx, next) // ends with the input, or with the program
 	return o.follow(ctx, options, o.brokers(c.ErrOrStderr()), template)
 }
 
 // template is the message without its payload.
-func (o *pubCall) template(name string) (*mqtt.Publish, error) {
+func (o *pubOptions) template(name string) (*mqtt.Publish, error) {
 	if err := topic.ValidateName([]byte(name), 65535); err != nil {
 		return nil, fmt.Errorf("%w: %q", err, name)
 	}
@@ -171,7 +171,7 @@ func (o *pubCall) template(name string) (*mqtt.Publish, error) {
 }
 
 // source returns a function that gives one payload after the other, io.EOF at the end.
-func (o *pubCall) source(message []string, in io.Reader) (func() ([]byte, error), error) {
+func (o *pubOptions) source(message []string, in io.Reader) (func() ([]byte, error), error) {
 	given := 0
 	for _, b := range []bool{len(message) > 0, o.lines, o.file != "", o.empty} {
 		if b {
@@ -214,7 +214,7 @@ func (o *pubCall) source(message []string, in io.Reader) (func() ([]byte, error)
 }
 
 // reporter returns what is done with each message that was taken.
-func (o *pubCall) reporter(name string, out io.Writer) (func(*client.Token) error, error) {
+func (o *pubOptions) reporter(name string, out io.Writer) (func(*client.Token) error, error) {
 	switch o.output {
 	case "text":
 		return func(*client.Token) error { return nil }, nil

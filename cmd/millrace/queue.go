@@ -20,14 +20,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// queueCall is what the commands below `millrace queue` have in common.
-type queueCall struct {
+// queueOptions is what the commands below `millrace queue` have in common.
+type queueOptions struct {
 	adminFlags
-	output string
-	csv    bool // may be the output, too
-	out    io.Writer
-	errs   io.Writer
-	ctx    context.Context
+	output  string
+	csv     bool // may be the output, too
+	out     io.Writer
+	errs    io.Writer
+	ctx     context.Context
+	printed int // messages of the past
 }
 
 func queueCommand() *cobra.Command {
@@ -52,7 +53,7 @@ With -o json each command prints its answer for programs, an object for each lin
 }
 
 // run completes a command with its flags and what it does.
-func (q *queueCall) run(c *cobra.Command, do func(args []string) error) *cobra.Command {
+func (q *queueOptions) run(c *cobra.Command, do func(args []string) error) *cobra.Command {
 	q.flags(c.Flags())
 	formats := "text or json"
 	if q.csv {
@@ -75,7 +76,7 @@ func (q *queueCall) run(c *cobra.Command, do func(args []string) error) *cobra.C
 }
 
 // complete gives the names of queues to a shell, for the first argument.
-func (q *queueCall) complete(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+func (q *queueOptions) complete(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
@@ -86,7 +87,7 @@ func (q *queueCall) complete(c *cobra.Command, args []string, _ string) ([]strin
 }
 
 // json tells whether the answer is for a program.
-func (q *queueCall) json() bool { return q.output == "json" }
+func (q *queueOptions) json() bool { return q.output == "json" }
 
 const queuesPath = "/api/v1/queues"
 
@@ -96,13 +97,13 @@ func pathOf(name string, below ...string) string {
 }
 
 // ask is call for a queue, whose name is put before errors.
-func (q *queueCall) ask(method, name, path string, in, out any) error {
+func (q *queueOptions) ask(method, name, path string, in, out any) error {
 	return q.named(name, q.call(q.ctx, method, path, in, out))
 }
 
 // named puts the name of a queue before an error, and says what to do about it.
-func (q *queueCall) named(name string, err error) error {
-	var f *refusal
+func (q *queueOptions) named(name string, err error) error {
+	var f *apiError
 	switch {
 	case !errors.As(err, &f) || f.Code == "":
 		return err
@@ -118,7 +119,7 @@ func (q *queueCall) named(name string, err error) error {
 }
 
 // near gives the queues whose names are close to one that is none.
-func (q *queueCall) near(name string) []string {
+func (q *queueOptions) near(name string) []string {
 	return nearest(name, slices.DeleteFunc(q.names(), func(n string) bool {
 		// nobody who means orders means what died there
 		return catalog.IsDeadLetterQueue(n) != catalog.IsDeadLetterQueue(name)
@@ -126,7 +127,7 @@ func (q *queueCall) near(name string) []string {
 }
 
 // names are those of the first queues, none if the node does not tell.
-func (q *queueCall) names() (names []string) {
+func (q *queueOptions) names() (names []string) {
 	var page admin.Page[admin.Queue]
 	if q.call(q.ctx, http.MethodGet, queuesPath+"?limit=1000", nil, &page) != nil {
 		return nil
@@ -138,7 +139,7 @@ func (q *queueCall) names() (names []string) {
 }
 
 // say prints a line for a person, or a value for a program.
-func (q *queueCall) say(value any, format string, args ...any) error {
+func (q *queueOptions) say(value any, format string, args ...any) error {
 	if q.json() {
 		return writeJSON(q.out, value)
 	}
@@ -165,12 +166,12 @@ func confirm(c *cobra.Command, yes bool, format string, args ...any) error {
 }
 
 func queueListCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the queues", Args: takes(0, 0),
 		Example: "  millrace queue list\n  millrace queue list -o json | jq -r .name",
 	}, func([]string) error {
-		t := newTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
+		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
 		return eachPage(q.ctx, &q.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []admin.Queue) (bool, error) {
 			var rows [][]string
 			for i := range list {
@@ -202,7 +203,7 @@ func stateOf(s *admin.Queue) string {
 }
 
 func queueDeleteCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var yes bool
 	c := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a queue with all its messages and groups", Args: takes(1, 1),
@@ -228,7 +229,7 @@ publishing makes the queue again, unless queues.auto_create is off.`,
 }
 
 func queuePurgeCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var yes bool
 	c := &cobra.Command{
 		Use: "purge NAME", Short: "Drop every message that a queue has now", Args: takes(1, 1),
@@ -253,7 +254,7 @@ func queuePurgeCommand() *cobra.Command {
 }
 
 func queuePauseCommand(pause bool) *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	verb, done, short := "resume", "open", "Deliver again after a pause"
 	if pause {
 		verb, done, short = "pause", "paused", "Stop deliveries; publishes go on"
@@ -270,7 +271,7 @@ func queuePauseCommand(pause bool) *cobra.Command {
 }
 
 func queueRedriveCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var limit int
 	var chosen []string
 	c := &cobra.Command{
@@ -291,7 +292,7 @@ failed at it, and to no other.`,
 			return err
 		}
 		source := strings.TrimSuffix(args[0], catalog.DeadLetterSuffix)
-		p := newProgress(c.ErrOrStderr(), "redrive")
+		p := newProgressLine(c.ErrOrStderr(), "redrive")
 		total, err := q.redrive(source+catalog.DeadLetterSuffix, limit, letters, p)
 		p.end()
 		if total.Stuck > 0 {
@@ -326,7 +327,7 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 
 // redrive sends back the dead letters that are there now, limit at most unless it is 0, or the
 // chosen ones.
-func (q *queueCall) redrive(name string, limit int, chosen []queues.MessageID, p *progress) (total admin.Redriven, err error) {
+func (q *queueOptions) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
 	var s admin.Queue
 	if err := q.ask(http.MethodGet, name, pathOf(name), nil, &s); err != nil {
 		source := strings.TrimSuffix(name, catalog.DeadLetterSuffix)
@@ -343,7 +344,7 @@ func (q *queueCall) redrive(name string, limit int, chosen []queues.MessageID, p
 			body["letters"], left = chosen, 0 // with one request
 		}
 		err := q.ask(http.MethodPost, name, pathOf(name, "redrive"), body, &step)
-		if f, ok := errors.AsType[*refusal](err); ok && f.Done != nil {
+		if f, ok := errors.AsType[*apiError](err); ok && f.Done != nil {
 			err = errors.Join(err, f.done(&step))
 		}
 		did := step.Moved + step.Dropped

@@ -11,7 +11,7 @@ import (
 )
 
 func queueGroupsCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var forget string
 	var yes bool
 	c := &cobra.Command{
@@ -50,7 +50,7 @@ messages from going any more. Consumers of the group that are there make it agai
 }
 
 // groupList gives the groups of a queue, of which there are few.
-func (q *queueCall) groupList(name string) (all []admin.Group, err error) {
+func (q *queueOptions) groupList(name string) (all []admin.Group, err error) {
 	err = eachPage(q.ctx, &q.adminFlags, pathOf(name, "groups"), "after", url.Values{"limit": {"1000"}}, func(list []admin.Group) (bool, error) {
 		all = append(all, list...)
 		return true, nil
@@ -58,7 +58,7 @@ func (q *queueCall) groupList(name string) (all []admin.Group, err error) {
 	return all, err
 }
 
-func (q *queueCall) printGroups(list []admin.Group) error {
+func (q *queueOptions) printGroups(list []admin.Group) error {
 	var rows [][]string
 	for _, g := range list {
 		kind := "group"
@@ -70,11 +70,11 @@ func (q *queueCall) printGroups(list []admin.Group) error {
 			fmt.Sprint(g.Settled), fmt.Sprint(g.DeadLetters), g.Expires,
 		})
 	}
-	return newTable(q.out, "GROUP", "KIND", "FILTER", "MEMBERS", "LAG", "IN FLIGHT", "WAITING", "SETTLED", "DEAD LETTERS", "EXPIRES").write(rows)
+	return newTextTable(q.out, "GROUP", "KIND", "FILTER", "MEMBERS", "LAG", "IN FLIGHT", "WAITING", "SETTLED", "DEAD LETTERS", "EXPIRES").write(rows)
 }
 
 func queueSeekCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "seek NAME GROUP PLACE", Short: "Move a consumer group forward or back", Args: takes(3, 3),
 		Long: `Move a consumer group forward or back, in every partition. PLACE is earliest (the oldest message kept), latest (the next one to come),

@@ -16,7 +16,7 @@ import (
 )
 
 func queuePublishCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var m admin.Publish
 	var file, contentType string
 	var expiry time.Duration
@@ -89,7 +89,7 @@ func payloadOf(m *admin.Publish, message []string, file string, in io.Reader) er
 }
 
 func queuePeekCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var partition, count int
 	var offset uint64
 	c := &cobra.Command{
@@ -114,7 +114,7 @@ func queuePeekCommand() *cobra.Command {
 		if c.Flags().Changed("partition") {
 			first, last = partition, partition
 		}
-		t := newTable(q.out, "PARTITION", "OFFSET", "STORED", "LEVELS", "PAYLOAD", "USER PROPERTIES")
+		t := newTextTable(q.out, "PARTITION", "OFFSET", "STORED", "LEVELS", "PAYLOAD", "USER PROPERTIES")
 		left := count
 		for n := first; n <= last && (count == 0 || left > 0); n++ {
 			err := q.peek(name, n, offset, left, t, func(shown int) { left -= shown })
@@ -130,7 +130,7 @@ func queuePeekCommand() *cobra.Command {
 }
 
 // peek prints messages of a partition, most at most unless it is 0, and tells how many.
-func (q *queueCall) peek(name string, partition int, offset uint64, most int, t *table, shown func(int)) error {
+func (q *queueOptions) peek(name string, partition int, offset uint64, most int, t *textTable, shown func(int)) error {
 	const page = 100
 	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}
 	if most > 0 {

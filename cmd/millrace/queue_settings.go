@@ -65,7 +65,7 @@ func (f settingFlag) String() string { return "" }
 func (f settingFlag) Type() string { return f.Kind }
 
 func queueCreateCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var s queueSettings
 	c := &cobra.Command{
 		Use: "create NAME", Short: "Make a queue", Args: takes(1, 1),
@@ -95,7 +95,7 @@ func counted[N int | uint64](n N, what string) string {
 }
 
 func queueSetCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	var s queueSettings
 	c := &cobra.Command{
 		Use: "set NAME", Aliases: []string{"alter"}, Short: "Change settings of a queue", Args: takes(1, 1),
@@ -124,7 +124,7 @@ type queueDetail struct {
 }
 
 func queueShowCommand() *cobra.Command {
-	var q queueCall
+	var q queueOptions
 	return q.run(&cobra.Command{
 		Use: "show NAME", Short: "Show the settings, partitions and groups of a queue", Args: takes(1, 1),
 		Example: "  millrace queue show orders\n  millrace queue show orders -o json | jq .settings",
@@ -152,7 +152,7 @@ func queueShowCommand() *cobra.Command {
 }
 
 // printQueue prints a queue for people.
-func (q *queueCall) printQueue(d *queueDetail) error {
+func (q *queueOptions) printQueue(d *queueDetail) error {
 	fmt.Fprintf(q.out, "queue %s, %s\n", d.Name, stateOf(&d.Queue))
 	fmt.Fprintf(q.out, "%s in %s, %d in flight, %s, %d dropped\n\n",
 		counted(d.Messages, "message"), readable(int64(d.Bytes)), d.InFlight, counted(d.DeadLetters, "dead letter"), d.Dropped)
@@ -160,7 +160,7 @@ func (q *queueCall) printQueue(d *queueDetail) error {
 	for _, setting := range config.QueueSettings() {
 		rows = append(rows, []string{setting.Key, d.Settings.Get(setting.Key)})
 	}
-	if err := newTable(q.out, "SETTING", "VALUE").write(rows); err != nil {
+	if err := newTextTable(q.out, "SETTING", "VALUE").write(rows); err != nil {
 		return err
 	}
 	fmt.Fprintln(q.out)
@@ -179,7 +179,7 @@ func (q *queueCall) printQueue(d *queueDetail) error {
 		}
 		rows = append(rows, row)
 	}
-	if err := newTable(q.out, headings...).write(rows); err != nil {
+	if err := newTextTable(q.out, headings...).write(rows); err != nil {
 		return err
 	}
 	if len(d.GroupList) == 0 {

@@ -173,7 +173,7 @@ func TestQueueWithoutQoS(t *testing.T) {
 // What a client wrote can do nothing to the terminal of who looks at it.
 func TestTablesShowControlCharacters(t *testing.T) {
 	var out strings.Builder
-	if err := newTable(&out, "A", "N").write([][]string{{"\x1b[2J", "7"}, {"ü", "10"}}); err != nil {
+	if err := newTextTable(&out, "A", "N").write([][]string{{"\x1b[2J", "7"}, {"ü", "10"}}); err != nil {
 		t.Fatal(err)
 	}
 	if want := "A           N\n\"\\x1b[2J\"   7\nü          10\n"; out.String() != want {

@@ -53,7 +53,7 @@ certificates, limits and the log level again, and says which other settings have
 	c.Version = versionText()
 	// without -v, by which others mean a log that says more
 	c.Flags().Bool("version", false, "show the version")
-	foreignFlags{
+	foreignFlagHints{
 		"-d": "it runs in the foreground; what starts services puts it behind", "-p": "write --mqtt :PORT", "-v": "write --set log.level=debug",
 	}.answer(c)
 	return c

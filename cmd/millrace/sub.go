@@ -18,8 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// subCall is `millrace sub`.
-type subCall struct {
+// subOptions holds the flags and the state of `millrace sub`.
+type subOptions struct {
 	connectFlags
 	qos               uint8
 	noLocal           bool
@@ -37,7 +37,7 @@ type subCall struct {
 	reconnect         bool
 	properties        []string
 	code              uint8
-	since             moment
+	since             pastTimeFlag
 
 	write      func(p *mqtt.Publish) error
 	notes      io.Writer // is told of gaps in the past
@@ -46,7 +46,7 @@ type subCall struct {
 }
 
 func subCommand() *cobra.Command {
-	o := new(subCall)
+	o := new(subOptions)
 	c := &cobra.Command{
 		Use:        "sub FILTER...",
 		Short:      "Subscribe and print what arrives",
@@ -95,11 +95,11 @@ connection it goes back to shortly before the last message, so that some may be 
 	f.IntVarP(&o.count, "messages", "C", 0, "the same as --count")
 	f.BoolVarP(&o.topics, "verbose", "v", false, "the same as --topics")
 	o.add(c)
-	foreignFlags{"-c": "write --clean-start=false", "-N": "write -o raw", "-L": "write -b mqtt://HOST FILTER"}.answer(c)
+	foreignFlagHints{"-c": "write --clean-start=false", "-N": "write -o raw", "-L": "write -b mqtt://HOST FILTER"}.answer(c)
 	return c
 }
 
-func (o *subCall) run(c *cobra.Command, filters []string) error {
+func (o *subOptions) run(c *cobra.Command, filters []string) error {
 	subscribe, err := o.subscribe(filters)
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func (o *subCall) run(c *cobra.Command, filters []string) error {
 }
 
 // subscribe is the SUBSCRIBE packet.
-func (o *subCall) subscribe(filters []string) (*mqtt.Subscribe, error) {
+func (o *subOptions) subscribe(filters []string) (*mqtt.Subscribe, error) {
 	if o.qos > 2 || o.retainHandling > 2 {
 		return nil, errors.New("--qos and --retain-handling: accepted are 0, 1 and 2")
 	}
@@ -174,7 +174,7 @@ func (o *subCall) subscribe(filters []string) (*mqtt.Subscribe, error) {
 }
 
 // writer returns what prints one message.
-func (o *subCall) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, error) {
+func (o *subOptions) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, error) {
 	format := o.format
 	switch {
 	case format != "" && (o.output != "text" || o.topics):
@@ -196,7 +196,7 @@ func (o *subCall) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, error)
 
 // follow prints until it is done, over as many connections as it takes. The first one must get as
 // far as subscribing.
-func (o *subCall) follow(ctx context.Context, options client.Options, at *brokers, s *mqtt.Subscribe, out *bufio.Writer) error {
+func (o *subOptions) follow(ctx context.Context, options client.Options, at *brokerAddresses, s *mqtt.Subscribe, out *bufio.Writer) error {
 	for {
 		conn, err := at.dial(ctx, options)
 		if err == nil {
@@ -204,7 +204,7 @@ func (o *subCall) follow(ctx context.Context, options client.Options, at *broker
 				_ = conn.Disconnect(nil) // fails when the connection is lost, which err says
 			}
 		}
-		var local *output
+		var local *outputError
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return ctx.Err()
@@ -219,17 +219,17 @@ func (o *subCall) follow(ctx context.Context, options client.Options, at *broker
 	}
 }
 
-// output is a failure that connecting again does not mend: to print, or to acknowledge the last
-// message.
-type output struct{ err error }
+// outputError is a failure that reconnecting does not mend: printing failed, or acknowledging the
+// last message.
+type outputError struct{ err error }
 
-func (o *output) Error() string { return o.err.Error() }
+func (o *outputError) Error() string { return o.err.Error() }
 
 // quiet is how long nothing has to come until there is no more, with --until-now.
 const quiet = 2 * time.Second
 
 // next waits for a message, with --until-now not for long.
-func (o *subCall) next(ctx context.Context, conn *client.Client) (*mqtt.Publish, error) {
+func (o *subOptions) next(ctx context.Context, conn *client.Client) (*mqtt.Publish, error) {
 	if o.untilNow {
 		limit, cancel := context.WithTimeout(ctx, quiet)
 		defer cancel()
@@ -254,7 +254,7 @@ func storedAfter(p *mqtt.Publish, moment time.Time) bool {
 
 // receive subscribes and prints until the count is full (nil: then it has disconnected) or the
 // connection is lost.
-func (o *subCall) receive(ctx context.Context, conn *client.Client, s *mqtt.Subscribe, out *bufio.Writer) error {
+func (o *subOptions) receive(ctx context.Context, conn *client.Client, s *mqtt.Subscribe, out *bufio.Writer) error {
 	limit, cancel := context.WithTimeout(ctx, o.timeout)
 	err := conn.SubscribeAll(limit, o.rewound(s))
 	cancel()
@@ -274,11 +274,11 @@ func (o *subCall) receive(ctx context.Context, conn *client.Client, s *mqtt.Subs
 		if !o.tellsOfGap(p) && (!o.noRetained || !p.Retain || o.retainAsPublished) {
 			o.advance(p)
 			if err := errors.Join(o.write(p), out.Flush()); err != nil {
-				return &output{err}
+				return &outputError{err}
 			}
 			if o.seen++; o.seen == o.count {
 				if err := conn.AckLast(p, mqtt.ReasonCode(o.code)); err != nil {
-					return &output{fmt.Errorf("the last message is not acknowledged: %w", err)}
+					return &outputError{fmt.Errorf("the last message is not acknowledged: %w", err)}
 				}
 				return nil
 			}

@@ -13,7 +13,7 @@ import (
 
 // rewound gives the SUBSCRIBE with where it is to begin. That is said as a time ago, since the
 // clock of the broker may be another.
-func (o *subCall) rewound(s *mqtt.Subscribe) *mqtt.Subscribe {
+func (o *subOptions) rewound(s *mqtt.Subscribe) *mqtt.Subscribe {
 	if o.since.IsZero() {
 		return s
 	}
@@ -27,7 +27,7 @@ func (o *subCall) rewound(s *mqtt.Subscribe) *mqtt.Subscribe {
 const lateness = 2 * time.Second
 
 // advance notes where the next connection is to begin, after a message was printed.
-func (o *subCall) advance(p *mqtt.Publish) {
+func (o *subOptions) advance(p *mqtt.Publish) {
 	if o.since.IsZero() {
 		return
 	}
@@ -43,7 +43,7 @@ func (o *subCall) advance(p *mqtt.Publish) {
 }
 
 // tellsOfGap says so if a message is the broker's word that something of the past may be missing.
-func (o *subCall) tellsOfGap(p *mqtt.Publish) bool {
+func (o *subOptions) tellsOfGap(p *mqtt.Publish) bool {
 	var gap history.GapNotice
 	if string(p.Topic) != history.GapTopic || json.Unmarshal(p.Payload, &gap) != nil {
 		return false

@@ -24,9 +24,9 @@ func terminal(w any) bool {
 	return err != nil || !os.SameFile(info, null)
 }
 
-// table writes rows in columns that line up: numbers to the right, text to the left. Headings are
-// bold on a terminal.
-type table struct {
+// textTable writes rows in columns that line up: numbers to the right, text to the left. Headings
+// are bold on a terminal.
+type textTable struct {
 	w        io.Writer
 	headings []string
 	bold     bool
@@ -34,15 +34,15 @@ type table struct {
 	begun    bool
 }
 
-func newTable(w io.Writer, headings ...string) *table {
-	return &table{
+func newTextTable(w io.Writer, headings ...string) *textTable {
+	return &textTable{
 		w: w, headings: headings, widths: make([]int, len(headings)),
 		bold: terminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb",
 	}
 }
 
 // write writes rows, below the headings when they are the first.
-func (t *table) write(rows [][]string) error {
+func (t *textTable) write(rows [][]string) error {
 	numeric := make([]bool, len(t.headings))
 	for i, h := range t.headings {
 		t.widths[i], numeric[i] = max(t.widths[i], utf8.RuneCountInString(h)), len(rows) > 0

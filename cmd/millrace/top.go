@@ -12,15 +12,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/top"
 )
 
-// topCall is `millrace top`.
-type topCall struct {
+// topOptions holds the flags of `millrace top`.
+type topOptions struct {
 	adminFlags
 	output string
 	every  time.Duration
 }
 
 func topCommand() *cobra.Command {
-	o := new(topCall)
+	o := new(topOptions)
 	c := &cobra.Command{
 		Use:   "top",
 		Short: "Watch what a running node does",
@@ -39,7 +39,7 @@ clients and topics. ? shows the keys. With -o json it prints one sample, whose r
 	return c
 }
 
-func (o *topCall) run(c *cobra.Command) error {
+func (o *topOptions) run(c *cobra.Command) error {
 	if o.every < 100*time.Millisecond {
 		return errors.New("--interval: 100ms is the least")
 	}
@@ -55,17 +55,17 @@ func (o *topCall) run(c *cobra.Command) error {
 		return errors.New("this is no terminal: -o json prints one sample")
 	}
 	// who cannot ask reads why, and no empty page
-	if _, err := (&top.Sampler{Node: adminSource{&o.adminFlags}}).Look(ctx); err != nil {
+	if _, err := (&top.Sampler{Node: topAdminClient{&o.adminFlags}}).Look(ctx); err != nil {
 		return err
 	}
-	if err := top.View(ctx, adminSource{&o.adminFlags}, o.every); !errors.Is(err, context.Canceled) {
+	if err := top.View(ctx, topAdminClient{&o.adminFlags}, o.every); !errors.Is(err, context.Canceled) {
 		return err
 	}
 	return nil
 }
 
-func (o *topCall) sample(ctx context.Context, out io.Writer) error {
-	s := top.Sampler{Node: adminSource{&o.adminFlags}}
+func (o *topOptions) sample(ctx context.Context, out io.Writer) error {
+	s := top.Sampler{Node: topAdminClient{&o.adminFlags}}
 	if _, err := s.Look(ctx); err != nil {
 		return err
 	}
@@ -83,20 +83,20 @@ func (o *topCall) sample(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	x.Busy = busy
+	x.TopTalkers = busy
 	return writeJSON(out, x)
 }
 
-// adminSource is an operator as a page on a terminal needs him.
-type adminSource struct{ *adminFlags }
+// topAdminClient gives `millrace top` its access to the admin API.
+type topAdminClient struct{ *adminFlags }
 
 // Get reads the answer to a GET, which is JSON.
-func (o adminSource) Get(ctx context.Context, path string, into any) error {
+func (o topAdminClient) Get(ctx context.Context, path string, into any) error {
 	return o.call(ctx, http.MethodGet, path, nil, into)
 }
 
 // Metrics gives what Prometheus gets.
-func (o adminSource) Metrics(ctx context.Context) (io.ReadCloser, error) {
+func (o topAdminClient) Metrics(ctx context.Context) (io.ReadCloser, error) {
 	answer, err := o.request(ctx, http.MethodGet, "/metrics", nil)
 	if err != nil {
 		return nil, err

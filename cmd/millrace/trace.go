@@ -17,7 +17,7 @@ import (
 
 func traceCommand() *cobra.Command {
 	var (
-		q       queueCall
+		q       queueOptions
 		query   admin.TraceQuery
 		lasting time.Duration
 	)
@@ -60,7 +60,7 @@ all must fit.`,
 }
 
 // trace begins one, prints it until it ends, and has the node forget it.
-func (q *queueCall) trace(n admin.NewTrace) error {
+func (q *queueOptions) trace(n admin.NewTrace) error {
 	const path = "/api/v1/traces"
 	var t admin.Trace
 	if err := q.call(q.ctx, http.MethodPost, path, n, &t); err != nil {

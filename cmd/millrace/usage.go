@@ -67,12 +67,12 @@ func meant(c *cobra.Command, names []string) string {
 	return "did you mean " + strings.Join(slices.Compact(names), " or ") + "?"
 }
 
-// foreignFlags are flags of other programs that a command answers with its own way to say the same,
-// by what is typed: -s or --quiet.
-type foreignFlags map[string]string
+// foreignFlagHints are flags of other programs that a command answers with its own way to say the
+// same, by what is typed: -s or --quiet.
+type foreignFlagHints map[string]string
 
 // answer has the errors about a command's flags name them.
-func (h foreignFlags) answer(c *cobra.Command) {
+func (h foreignFlagHints) answer(c *cobra.Command) {
 	c.Annotations = h
 }
 

@@ -24,8 +24,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/admin"
 )
 
-// userCall is what the commands below `millrace user` have in common.
-type userCall struct {
+// userOptions is what the commands below `millrace user` have in common.
+type userOptions struct {
 	configFlags
 	path      string // of the password file
 	node      adminFlags
@@ -53,7 +53,7 @@ machine, unless --config, --data or --file say another. The node reads it again 
 }
 
 // run completes a command with its flags and what it does, once it is known with which file.
-func (u *userCall) run(c *cobra.Command, do func(args []string) error) *cobra.Command {
+func (u *userOptions) run(c *cobra.Command, do func(args []string) error) *cobra.Command {
 	u.place(c.Flags())
 	u.node.flags(c.Flags())
 	c.Flags().StringVarP(&u.path, "file", "f", "", "password `file`, Mosquitto's for one")
@@ -68,7 +68,7 @@ func (u *userCall) run(c *cobra.Command, do func(args []string) error) *cobra.Co
 }
 
 // passwords adds the flags that say where passwords come from.
-func (u *userCall) passwords(c *cobra.Command) {
+func (u *userOptions) passwords(c *cobra.Command) {
 	c.Flags().BoolVar(&u.fromStdin, "stdin", false, "read the password from standard input, its first line")
 	c.Flags().BoolVar(&u.draw, "generate", false, "draw passwords that nobody can guess, and print NAME PASSWORD: for devices. They are checked in microseconds, however many log in at once")
 	c.Flags().BoolVar(&u.scram, "scram", false, "store the password so that 5.0 clients can prove that they have it without showing it (SCRAM-SHA-256)")
@@ -76,7 +76,7 @@ func (u *userCall) passwords(c *cobra.Command) {
 }
 
 // locate finds the password file, and the node that uses it.
-func (u *userCall) locate(ctx context.Context) error {
+func (u *userOptions) locate(ctx context.Context) error {
 	conf, err := u.load()
 	if err != nil {
 		return err
@@ -126,7 +126,7 @@ func same(a, b string) bool {
 }
 
 // change edits the file and has the node read it.
-func (u *userCall) change(edit func(*access.UserFile) error) error {
+func (u *userOptions) change(edit func(*access.UserFile) error) error {
 	if err := os.MkdirAll(filepath.Dir(u.path), 0o700); err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (u *userCall) change(edit func(*access.UserFile) error) error {
 }
 
 func userAddCommand() *cobra.Command {
-	u := new(userCall)
+	u := new(userOptions)
 	var groups []string
 	var super bool
 	c := u.run(&cobra.Command{
@@ -154,7 +154,7 @@ func userAddCommand() *cobra.Command {
 		Example: "  millrace user add anna --group operators\n  echo \"$PASSWORD\" | millrace user add --stdin anna",
 	}, func(names []string) error {
 		first := false
-		err := u.store(names, func(f *access.UserFile, name string, h access.Hash) error {
+		err := u.store(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
 			if f.Find(name) != nil {
 				return fmt.Errorf("there is a user %s already: millrace user passwd %s changes the password", name, name)
 			}
@@ -173,13 +173,13 @@ func userAddCommand() *cobra.Command {
 }
 
 func userPasswordCommand() *cobra.Command {
-	u := new(userCall)
+	u := new(userOptions)
 	c := u.run(&cobra.Command{
 		Use:   "passwd NAME...",
 		Short: "Change the password of users",
 		Args:  takes(1, math.MaxInt),
 	}, func(names []string) error {
-		return u.store(names, func(f *access.UserFile, name string, h access.Hash) error {
+		return u.store(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
 			user := f.Find(name)
 			if user == nil {
 				return fmt.Errorf("there is no user %s in %s", name, u.path)
@@ -194,11 +194,11 @@ func userPasswordCommand() *cobra.Command {
 
 // store gets a password for each name, and hands its hash on. All that takes time is done before
 // the file is changed.
-func (u *userCall) store(names []string, set func(f *access.UserFile, name string, h access.Hash) error) error {
+func (u *userOptions) store(names []string, set func(f *access.UserFile, name string, h access.PasswordHash) error) error {
 	if len(names) > 1 && !u.draw {
 		return errors.New("several names at a time only with --generate")
 	}
-	hashes, drawn := make([]access.Hash, len(names)), make([]string, len(names))
+	hashes, drawn := make([]access.PasswordHash, len(names)), make([]string, len(names))
 	for i, name := range names {
 		password, hash := []byte(nil), access.HashPassword
 		if u.draw {
@@ -247,7 +247,7 @@ func drawPassword() string {
 const maxPassword = 65535
 
 // ask gets a password from a person, who types it twice, or from a program.
-func (u *userCall) ask(name string) ([]byte, error) {
+func (u *userOptions) ask(name string) ([]byte, error) {
 	in := u.c.InOrStdin()
 	if u.fromStdin {
 		line, err := bufio.NewReader(io.LimitReader(in, maxPassword+2)).ReadString('\n')
@@ -286,7 +286,7 @@ func checked(password []byte) ([]byte, error) {
 }
 
 func userRemoveCommand() *cobra.Command {
-	u := new(userCall)
+	u := new(userOptions)
 	return u.run(&cobra.Command{
 		Use:     "remove NAME...",
 		Aliases: []string{"rm", "delete"},
@@ -305,7 +305,7 @@ func userRemoveCommand() *cobra.Command {
 }
 
 func userListCommand() *cobra.Command {
-	u := new(userCall)
+	u := new(userOptions)
 	var output string
 	c := u.run(&cobra.Command{Use: "list", Short: "List the users, with their groups", Args: takes(0, 0)}, func([]string) error {
 		f, err := access.OpenUsers(u.path)
@@ -318,8 +318,8 @@ func userListCommand() *cobra.Command {
 	return c
 }
 
-// listed is a user as millrace user list -o json prints one.
-type listed struct {
+// userListEntry is a user as millrace user list -o json prints one.
+type userListEntry struct {
 	Name      string   `json:"name"`
 	Groups    []string `json:"groups"`
 	Superuser bool     `json:"superuser"`
@@ -330,7 +330,7 @@ func printUsers(w io.Writer, output string, users []*access.User) error {
 	case "json":
 		lines := json.NewEncoder(w)
 		for _, u := range users {
-			if err := lines.Encode(listed{u.Name, append([]string{}, u.Groups...), u.Superuser}); err != nil {
+			if err := lines.Encode(userListEntry{u.Name, append([]string{}, u.Groups...), u.Superuser}); err != nil {
 				return err
 			}
 		}
@@ -344,7 +344,7 @@ func printUsers(w io.Writer, output string, users []*access.User) error {
 			}
 			rows[i] = []string{u.Name, strings.Join(u.Groups, ","), may}
 		}
-		return newTable(w, "USER", "GROUPS", "MAY").write(rows)
+		return newTextTable(w, "USER", "GROUPS", "MAY").write(rows)
 	}
 	return fmt.Errorf("--output %s: accepted are text and json", output)
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/client"
 )
 
-// verifyCall is `millrace verify`.
-type verifyCall struct {
+// verifyOptions holds the flags and the state of `millrace verify`.
+type verifyOptions struct {
 	output  string
 	minutes float64
 	kills   int
@@ -35,7 +35,7 @@ type verifyCall struct {
 }
 
 func verifyCommand() *cobra.Command {
-	o := new(verifyCall)
+	o := new(verifyOptions)
 	c := &cobra.Command{
 		Use:   "verify",
 		Short: "Kill nodes and cut their links under load, and see whether a message is lost",
@@ -83,7 +83,7 @@ sides are killed, and the link between them is cut and stalls.`,
 	return c
 }
 
-func (o *verifyCall) check() error {
+func (o *verifyOptions) check() error {
 	if err := textOrJSON(o.output); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (o *verifyCall) check() error {
 	return nil
 }
 
-func (o *verifyCall) run(c *cobra.Command) error {
+func (o *verifyOptions) run(c *cobra.Command) error {
 	if err := o.check(); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ const (
 	endTime = 5 * time.Minute
 )
 
-func (o *verifyCall) besiege(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
+func (o *verifyOptions) besiege(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
 	attacks := chaos.Faults
 	if o.kills > 0 {
 		o.only = []string{"kill"}
@@ -205,7 +205,7 @@ func (o *verifyCall) besiege(ctx context.Context, told io.Writer) (r *chaos.Resu
 }
 
 // visit has the same clients use a broker that somebody else runs.
-func (o *verifyCall) visit(ctx context.Context, told io.Writer) (*chaos.Result, error) {
+func (o *verifyOptions) visit(ctx context.Context, told io.Writer) (*chaos.Result, error) {
 	t, err := chaos.Reach(ctx, o.targets)
 	if err != nil {
 		return nil, err
@@ -239,8 +239,8 @@ func (o *verifyCall) visit(ctx context.Context, told io.Writer) (*chaos.Result, 
 }
 
 // write prints the report for people.
-func (o *verifyCall) write(w io.Writer, r *chaos.Result) error {
-	counts := newTable(w, "MESSAGES", "PUBLISHED", "ACKNOWLEDGED", "CAME", "AGAIN", "LOST", "DOUBLED", "OUT OF ORDER", "CONNECTIONS ENDED")
+func (o *verifyOptions) write(w io.Writer, r *chaos.Result) error {
+	counts := newTextTable(w, "MESSAGES", "PUBLISHED", "ACKNOWLEDGED", "CAME", "AGAIN", "LOST", "DOUBLED", "OUT OF ORDER", "CONNECTIONS ENDED")
 	var lines [][]string
 	for _, k := range append([]*chaos.Result{r}, r.Others...) {
 		if k == r && (len(o.targets) > 0 || o.connectors) {
@@ -272,7 +272,7 @@ func (o *verifyCall) write(w io.Writer, r *chaos.Result) error {
 			rows = append(rows, []string{cause, fmt.Sprint(n), ms(50), ms(99), ms(100)})
 		}
 	}
-	if err := newTable(w, "DONE TO NODES", "TIMES", "NO MESSAGES FOR (P50)", "P99", "MOST").write(rows); err != nil {
+	if err := newTextTable(w, "DONE TO NODES", "TIMES", "NO MESSAGES FOR (P50)", "P99", "MOST").write(rows); err != nil {
 		return err
 	}
 	same := "the same on all"

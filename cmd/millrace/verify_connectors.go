@@ -13,7 +13,7 @@ import (
 )
 
 // bridge has messages go through connectors.
-func (o *verifyCall) bridge(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
+func (o *verifyOptions) bridge(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -44,14 +44,14 @@ func (o *verifyCall) bridge(ctx context.Context, told io.Writer) (r *chaos.Resul
 }
 
 // writeBridge prints what the brokers went through.
-func (o *verifyCall) writeBridge(w io.Writer, r *chaos.Result) error {
+func (o *verifyOptions) writeBridge(w io.Writer, r *chaos.Result) error {
 	rows := [][]string{}
 	for _, f := range chaos.BridgeFaults {
 		if n := r.Times(f.Name); n > 0 {
 			rows = append(rows, []string{f.Name, fmt.Sprint(n), f.About})
 		}
 	}
-	if err := newTable(w, "DONE", "TIMES", "WHICH IS").write(rows); err != nil {
+	if err := newTextTable(w, "DONE", "TIMES", "WHICH IS").write(rows); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintf(w, "\nAt QoS 1 a message may come again, at QoS 2 (exactly_once) it may not. What was done, in which order: --seed %d.\n", o.seed)

@@ -43,7 +43,7 @@ func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 		if c.Disabled || hash == "" {
 			continue
 		}
-		u := &User{Name: c.Name, Hash: Hash(hash), clientID: c.ClientID}
+		u := &User{Name: c.Name, Hash: PasswordHash(hash), clientID: c.ClientID}
 		if err := u.Check(); err != nil {
 			wrong = append(wrong, fmt.Errorf("%s: %w", file, err))
 		}

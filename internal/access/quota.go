@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/rules"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/session"
 )
 
@@ -24,25 +24,25 @@ type Quota struct {
 	MaxQueues     int
 	MaxQueueBytes int64
 
-	derived atomic.Pointer[sessionLimits]
+	derived atomic.Pointer[quotaSessionLimits]
 }
 
 // SessionQuota is what a client's session may hold.
 type SessionQuota struct{ MaxSubscriptions, MaxInflight, MaxQueued, MaxQueuedBytes int }
 
-// QuotaLimits are what those may take who count as one.
+// QuotaLimits bound the connections and rates of one quotaSubject.
 type QuotaLimits struct {
 	Connections int
-	Rates       [rates]int64 // by Limit, less Connects; each second
+	Rates       [rates]int64 // by QuotaLimitKind, less Connects; each second
 }
 
-// Limit is one that a quota has.
-type Limit int
+// QuotaLimitKind names one of the limits of a quota.
+type QuotaLimitKind int
 
 // The limits that are counted when they are met. Those of sessions are, with what is refused or
 // dropped because of them.
 const (
-	Connects Limit = iota // per second
+	Connects QuotaLimitKind = iota // per second
 	Messages
 	Bytes
 	rates
@@ -52,12 +52,12 @@ const (
 )
 
 // String is the limit as metrics have it.
-func (l Limit) String() string {
+func (l QuotaLimitKind) String() string {
 	return [limits]string{"connect_rate", "message_rate", "byte_rate", "max_connections", "max_queues"}[l]
 }
 
-// sessionLimits are the limits of sessions that have the quota.
-type sessionLimits struct {
+// quotaSessionLimits are the limits of sessions that have the quota.
+type quotaSessionLimits struct {
 	from *session.Limits
 	session.Limits
 }
@@ -69,7 +69,7 @@ func (q *Quota) Limits(all *session.Limits) *session.Limits {
 	}
 	d := q.derived.Load()
 	if d == nil || d.from != all {
-		d = &sessionLimits{all, *all}
+		d = &quotaSessionLimits{all, *all}
 		d.MaxSubscriptions = cmp.Or(q.Session.MaxSubscriptions, d.MaxSubscriptions)
 		d.MaxInflight = cmp.Or(uint16(q.Session.MaxInflight), d.MaxInflight)
 		d.MaxQueued = cmp.Or(q.Session.MaxQueued, d.MaxQueued)

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/fair"
-	"github.com/millrace-mq/millrace/internal/rules"
+	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -50,7 +50,7 @@ func (r *Rules) Named() string {
 }
 
 // For gives what a client may do; nil: everything, as long as the rules stay away.
-func (r *Rules) For(p *Peer) *Rights {
+func (r *Rules) For(p *ClientIdentity) *Rights {
 	if p.Superuser || r.now.Load() == nil && p.Rules == nil {
 		return nil
 	}
@@ -58,9 +58,9 @@ func (r *Rules) For(p *Peer) *Rights {
 }
 
 // Today gives the peer with the groups that its user has now.
-func (l *Logins) Today(p *Peer) *Peer {
+func (l *Authenticator) Today(p *ClientIdentity) *ClientIdentity {
 	u := (*l.passwords.users.Load())[p.User]
-	if p.by != method(l.passwords) || u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups) {
+	if p.by != loginMethod(l.passwords) || u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups) {
 		return p
 	}
 	now := *p
@@ -70,14 +70,14 @@ func (l *Logins) Today(p *Peer) *Peer {
 
 // bring takes the rules that the login has for the peer. Without any of them it may do nothing that
 // the node's rules do not allow.
-func (p *Peer) bring(text []byte) (err error) {
-	p.Rules, err = rules.ParseGrants(text, p.client())
+func (p *ClientIdentity) bring(text []byte) (err error) {
+	p.Rules, err = rules.ParseLoginRules(text, p.client())
 	return err
 }
 
 // client describes the peer for rules.
-func (p *Peer) client() *rules.Client {
-	c := &rules.Client{ID: p.ClientID, User: p.User, Groups: p.Groups, Listener: p.Listener, Attributes: p.Attributes, Address: fair.AddressOf(p.Remote), Rules: p.Rules}
+func (p *ClientIdentity) client() *rules.Client {
+	c := &rules.Client{ID: p.ClientID, User: p.User, Groups: p.Groups, Listener: p.Listener, Attributes: p.Attributes, Address: fairshare.AddressOf(p.Remote), Rules: p.Rules}
 	if len(p.Certificates) > 0 {
 		leaf := p.Certificates[0]
 		c.Names = append(append([]string{leaf.Subject.CommonName}, leaf.DNSNames...), leaf.EmailAddresses...)
@@ -92,20 +92,20 @@ func (p *Peer) client() *rules.Client {
 type Rights struct {
 	rules  *Rules
 	client *rules.Client
-	seen   atomic.Pointer[evaluatedRules]
+	seen   atomic.Pointer[cachedClientRules]
 }
 
-// evaluatedRules is what a set of rules says about the client.
-type evaluatedRules struct {
+// cachedClientRules is what a set of rules says about the client.
+type cachedClientRules struct {
 	by *rules.Set
-	*rules.ClientView
+	*rules.ClientRules
 }
 
 // noOthers are the rules of a node without any, for clients who bring their own.
 var noOthers = rules.New(nil, nil)
 
 // view gives what the rules of now say.
-func (r *Rights) view() *evaluatedRules {
+func (r *Rights) view() *cachedClientRules {
 	s, now := r.seen.Load(), r.rules.now.Load()
 	if now == nil && r.client.Rules != nil {
 		now = noOthers // what the login has brought is all that there is
@@ -114,37 +114,38 @@ func (r *Rights) view() *evaluatedRules {
 		if now == nil {
 			return nil
 		}
-		s = &evaluatedRules{now, now.For(r.client)}
+		s = &cachedClientRules{now, now.For(r.client)}
 		r.seen.Store(s)
 	}
 	return s
 }
 
-// refusal tells the client that it may not, and the log which rule says so.
-type refusal struct {
+// deniedError is a refusal by the rules: the client learns that it may not, and the log which rule
+// says so.
+type deniedError struct {
 	by      *rules.Rule
 	lenient bool
 }
 
 var errRules = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the rules do not allow it"}
 
-func (r *refusal) Error() string {
+func (r *deniedError) Error() string {
 	if r.by == nil {
 		return "no rule allows it"
 	}
 	return r.by.Place + " denies it"
 }
 
-func (r *refusal) Unwrap() error { return errRules }
+func (r *deniedError) Unwrap() error { return errRules }
 
-// Lenient implements broker.Lenient.
-func (r *refusal) Lenient() bool { return r.lenient }
+// Lenient implements broker.IgnorableWillError.
+func (r *deniedError) Lenient() bool { return r.lenient }
 
-func (s *evaluatedRules) answer(v rules.Verdict) error {
+func (s *cachedClientRules) answer(v rules.Verdict) error {
 	if v.Allowed {
 		return nil
 	}
-	return &refusal{v.Rule, s.by.Lenient()}
+	return &deniedError{v.Rule, s.by.Lenient()}
 }
 
 // Publish implements broker.Rights, as the other methods do.
@@ -179,7 +180,7 @@ func (r *Rights) Receive(topic []byte) bool {
 	return v == nil || v.Receive(topic).Allowed
 }
 
-// Rewind checks the filter of a subscription that begins in the past (broker.PastRights).
+// Rewind checks the filter of a subscription that begins in the past (broker.HistoryRights).
 func (r *Rights) Rewind(filter string) error {
 	if v := r.view(); v != nil {
 		return v.answer(v.Rewind(filter))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/xdg-go/scram"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -23,14 +23,14 @@ const (
 // HashSCRAM hashes a password so that the client can prove that it has it without showing it
 // (SCRAM-SHA-256, RFC 7677). Clients that show it are let in as well. The error says that the
 // password has characters that SCRAM does not take.
-func HashSCRAM(password []byte) (Hash, error) {
+func HashSCRAM(password []byte) (PasswordHash, error) {
 	salt := newSalt(saltSize)
 	c, err := scramKeys(password, salt, scramRounds)
 	if err != nil {
 		return "", err
 	}
 	std := base64.StdEncoding.EncodeToString
-	return Hash(fmt.Sprintf("$scram-sha-256$%d$%s$%s$%s", scramRounds, std(salt), std(c.ServerKey), std(c.StoredKey))), nil
+	return PasswordHash(fmt.Sprintf("$scram-sha-256$%d$%s$%s$%s", scramRounds, std(salt), std(c.ServerKey), std(c.StoredKey))), nil
 }
 
 func scramKeys(password, salt []byte, rounds int) (scram.StoredCredentials, error) {
@@ -42,7 +42,7 @@ func scramKeys(password, salt []byte, rounds int) (scram.StoredCredentials, erro
 }
 
 // Begin starts a run of a method of enhanced authentication, which completes p if it succeeds.
-func (l *Logins) Begin(p *Peer, method string) (session.Mechanism, error) {
+func (l *Authenticator) Begin(p *ClientIdentity, method string) (session.Mechanism, error) {
 	w := l.now.Load()
 	switch {
 	case method != scramMethod || !l.hasUsers():
@@ -59,7 +59,7 @@ func (l *Logins) Begin(p *Peer, method string) (session.Mechanism, error) {
 
 // scram gives what is stored of a user. Of one that there is not, or whose password has another
 // hash, it is something that fails at the end, as a wrong password does, and is the same each time.
-func (m *passwords) scram(user string) (scram.StoredCredentials, error) {
+func (m *passwordAuth) scram(user string) (scram.StoredCredentials, error) {
 	if u := (*m.users.Load())[user]; u != nil {
 		if h, err := u.Hash.parse(); err == nil && h.serverKey != nil {
 			return scram.StoredCredentials{KeyFactors: scram.KeyFactors{Salt: string(h.salt), Iters: h.rounds}, StoredKey: h.sum, ServerKey: h.serverKey}, nil
@@ -72,17 +72,17 @@ func (m *passwords) scram(user string) (scram.StoredCredentials, error) {
 	}, nil
 }
 
-// scramExchange is a client that proves that it has a password.
+// scramExchange is the server's side of one SCRAM authentication.
 type scramExchange struct {
 	*scram.ServerConversation
-	l *Logins
-	p *Peer
+	l *Authenticator
+	p *ClientIdentity
 }
 
 // Step implements session.Mechanism.
 func (r *scramExchange) Step(data []byte) (answer []byte, done bool, err error) {
 	// the proof differs each time, so each one that fails counts
-	try := r.l.guesses.Attempt(fair.Origin(r.p.Remote), r.Username(), data)
+	try := r.l.guesses.Attempt(fairshare.Origin(r.p.Remote), r.Username(), data)
 	if r.l.guesses.left(try) > 0 {
 		return nil, false, errGuessing
 	}

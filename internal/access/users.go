@@ -16,7 +16,7 @@ import (
 // behind it, which Mosquitto does not read. The word superuser among the groups makes one.
 type User struct {
 	Name      string
-	Hash      Hash
+	Hash      PasswordHash
 	Groups    []string
 	Superuser bool
 
@@ -78,7 +78,7 @@ func parseUser(line string) (*User, error) {
 	if len(fields) < 2 || len(fields) > 3 {
 		return nil, errors.New("NAME:HASH or NAME:HASH:GROUPS is wanted")
 	}
-	u := &User{Name: strings.TrimSpace(fields[0]), Hash: Hash(strings.TrimSpace(fields[1]))}
+	u := &User{Name: strings.TrimSpace(fields[0]), Hash: PasswordHash(strings.TrimSpace(fields[1]))}
 	if len(fields) == 3 {
 		for g := range strings.SplitSeq(fields[2], ",") {
 			if g = strings.TrimSpace(g); g == superuser {

@@ -33,14 +33,14 @@ func TestHashesOfOthers(t *testing.T) {
 }
 
 func TestOwnHashes(t *testing.T) {
-	proof := func(password []byte) Hash {
+	proof := func(password []byte) PasswordHash {
 		h, err := HashSCRAM(password)
 		if err != nil {
 			t.Error(err)
 		}
 		return h
 	}
-	for _, hash := range []func([]byte) Hash{HashPassword, HashSecret, proof} {
+	for _, hash := range []func([]byte) PasswordHash{HashPassword, HashSecret, proof} {
 		h := hash([]byte("sesame"))
 		if err := h.Check(); err != nil || !h.Verify([]byte("sesame")) || h.Verify([]byte("sesamo")) || h == hash([]byte("sesame")) {
 			t.Errorf("%s: %v", h, err)

@@ -1,3 +1,3 @@
-// Package accessfiles knows which files have the users and the rules of a node, and has the nodes
-// of a cluster keep the same users, rules and quotas. What the files mean is for package access.
+// Package accessfiles locates the files with a node's users and rules, and keeps users, rules and
+// quotas the same on all nodes of a cluster. What the files mean is for package access.
 package accessfiles

@@ -10,7 +10,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/rules"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 )
 
 // Account is a user of the password file.
@@ -20,7 +20,7 @@ type Account struct {
 	Superuser bool     `json:"superuser" doc:"No rule holds for it."`
 }
 
-// AccountChange is what a user is to be.
+// AccountChange is a request to create or change a user.
 type AccountChange struct {
 	Password  string   `json:"password,omitempty" doc:"Missing: it stays. A new user needs one."`
 	Groups    []string `json:"groups,omitempty"`
@@ -34,7 +34,7 @@ type RuleFile struct {
 	Version string `json:"version" doc:"Of the text, so that nobody writes over what he has not seen."`
 }
 
-// RuleChange is a new text for it.
+// RuleChange is a new text for the file of rules.
 type RuleChange struct {
 	Text    string `json:"text"`
 	Version string `json:"version" doc:"Of the text that this one takes the place of."`
@@ -63,8 +63,8 @@ type Verdict struct {
 	Why     string `json:"why"`
 }
 
-// OfUser is a request about one user.
-type OfUser struct {
+// UserParams is a request about one user.
+type UserParams struct {
 	User string `path:"user" doc:"Its name, percent-encoded."`
 }
 
@@ -99,13 +99,13 @@ func (a *api) accounts(_ context.Context, in *Paging) (page Page[Account], err e
 }
 
 func (a *api) setAccount(_ context.Context, in *struct {
-	OfUser
+	UserParams
 	Body AccountChange
 }) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	name, c := in.User, &in.Body
-	var hash access.Hash
+	var hash access.PasswordHash
 	if c.Password != "" { // which takes time, before others wait for the file
 		hash = access.HashPassword([]byte(c.Password))
 	}
@@ -123,7 +123,7 @@ func (a *api) setAccount(_ context.Context, in *struct {
 	})
 }
 
-func (a *api) removeAccount(_ context.Context, in *OfUser) error {
+func (a *api) removeAccount(_ context.Context, in *UserParams) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.editUsers(func(f *access.UserFile) error {
@@ -200,7 +200,7 @@ func (a *api) ask(_ context.Context, q *Question) (v Verdict, err error) {
 		return v, Invalid("parameter address: %q is no address like 10.0.0.7", q.Address)
 	}
 	files := a.Access()
-	asked := access.Question{
+	asked := access.PermissionQuery{
 		Client:  rules.Client{ID: q.Client, User: q.User, Groups: q.Groups, Listener: q.Listener, Address: at},
 		Publish: q.Publish, Subscribe: q.Subscribe, Receive: q.Receive, ConsumerGroup: q.ConsumerGroup, QoS: q.QoS, Retain: q.Retain,
 	}

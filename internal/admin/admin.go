@@ -54,15 +54,15 @@ type Options struct {
 	// Enter gives a connection to the broker on which anything may be published, without a login.
 	Enter func() (net.Conn, error)
 	Log   *slog.Logger
-	Parts
+	NodeComponents
 
-	logins    *logins
-	guesses   *access.Guesses // of tokens
-	newcomers *listener.Newcomers
+	logins    *loginSessions
+	guesses   *access.GuessLimiter // of tokens
+	newcomers *listener.UnauthenticatedConns
 }
 
-// Parts are those of a node that serves: what the API shows and changes.
-type Parts struct {
+// NodeComponents are the parts of a running node that the API shows and changes.
+type NodeComponents struct {
 	Name, Version string // of the node, and of its program
 	Clock         *clock.Clock
 	Broker        *broker.Broker
@@ -71,19 +71,19 @@ type Parts struct {
 	Replicas      *replicas.Controller
 	Connectors    *connect.Connectors
 	Monitor       *monitor.Monitor
-	Past          *replicated.Past // nil: nothing is remembered
+	Past          *replicated.History // nil: nothing is remembered
 	// Users tell who somebody is; nil: the program that runs the node decides, and nobody logs in.
-	Users *access.Logins
+	Users *access.Authenticator
 	// Member and Routing are nil if the node is in no cluster.
-	Member  *membership.Self
-	Routing *routing.Nodes
+	Member  *membership.LocalMember
+	Routing *routing.PeerNodes
 }
 
 // Server is the running admin listener.
 type Server struct {
 	http      http.Server
-	newcomers *listener.Newcomers
-	logins    *logins
+	newcomers *listener.UnauthenticatedConns
+	logins    *loginSessions
 	handler   atomic.Pointer[http.Handler]
 	listener  net.Listener
 	secure    *listener.Certificates // nil: it is HTTP
@@ -113,7 +113,7 @@ func Start(o Options) (*Server, error) {
 		}
 		l = tls.NewListener(l, secure.Config())
 	}
-	s := &Server{listener: l, secure: secure, newcomers: listener.NewNewcomers(maxNewcomers, maxKnown), logins: new(logins), profiles: o.Pprof, done: make(chan struct{})}
+	s := &Server{listener: l, secure: secure, newcomers: listener.NewUnauthenticatedConns(maxNewcomers, maxKnown), logins: new(loginSessions), profiles: o.Pprof, done: make(chan struct{})}
 	s.Serve(o)
 	s.http = http.Server{
 		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*s.handler.Load()).ServeHTTP(w, r) }),
@@ -123,8 +123,10 @@ func Start(o Options) (*Server, error) {
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    16 << 10,
 		ConnState:         s.follow,
-		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
-		ErrorLog:          slog.NewLogLogger(o.Log.Handler(), slog.LevelWarn),
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, connContextKey{}, c)
+		},
+		ErrorLog: slog.NewLogLogger(o.Log.Handler(), slog.LevelWarn),
 	}
 	if o.Pprof {
 		profile(true)
@@ -158,8 +160,8 @@ func (s *Server) follow(c net.Conn, now http.ConnState) {
 	}
 }
 
-// connKey finds the connection of a request by its context.
-type connKey struct{}
+// connContextKey finds the connection of a request by its context.
+type connContextKey struct{}
 
 // ReloadCertificate reads the certificate again, if there is one. After an error the one of before
 // stays.
@@ -190,7 +192,7 @@ func (s *Server) Stop(ctx context.Context) error {
 }
 
 func handler(o Options) http.Handler {
-	o.guesses = access.NewGuesses()
+	o.guesses = access.NewGuessLimiter()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { reply(w, http.StatusOK, "status", "live") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
@@ -240,7 +242,7 @@ func jsonErrors(mux *http.ServeMux) http.Handler {
 			return
 		}
 		// The mux knows whether it is the path or the method, and which methods there are.
-		answer := &discarded{header: http.Header{}}
+		answer := &discardingResponseWriter{header: http.Header{}}
 		mux.ServeHTTP(answer, r)
 		if allow := answer.header.Get("Allow"); allow != "" {
 			w.Header().Set("Allow", allow)
@@ -253,15 +255,15 @@ func jsonErrors(mux *http.ServeMux) http.Handler {
 	})
 }
 
-// discarded keeps the status and header of an answer.
-type discarded struct {
+// discardingResponseWriter keeps the status and header of a response, and drops its body.
+type discardingResponseWriter struct {
 	header http.Header
 	code   int
 }
 
-func (d *discarded) Header() http.Header         { return d.header }
-func (d *discarded) WriteHeader(code int)        { d.code = code }
-func (d *discarded) Write(b []byte) (int, error) { return len(b), nil }
+func (d *discardingResponseWriter) Header() http.Header         { return d.header }
+func (d *discardingResponseWriter) WriteHeader(code int)        { d.code = code }
+func (d *discardingResponseWriter) Write(b []byte) (int, error) { return len(b), nil }
 
 // reply writes an object with one member.
 func reply(w http.ResponseWriter, code int, key, value string) {

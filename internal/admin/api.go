@@ -23,12 +23,12 @@ import (
 // prefix begins the paths of the API.
 const prefix = "/api/v1/"
 
-// api serves what is below it.
+// api serves the endpoints of the admin API.
 type api struct {
 	Options
 	huma  huma.API
 	large [Admin + 1]chan struct{} // by role: a token for each large body that is being taken
-	audit audit
+	audit auditLog
 	mu    sync.Mutex // of changes that read settings before they write them
 }
 
@@ -49,11 +49,11 @@ type Page[T any] struct {
 // Paging is the parameters of a list that comes in pages.
 type Paging struct {
 	After string `query:"after" doc:"Where to go on: next of the page before."`
-	Limited
+	LimitParam
 }
 
-// Limited is the parameter of a list that may be long.
-type Limited struct {
+// LimitParam is the parameter of a list that may be long.
+type LimitParam struct {
 	Limit int `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"Items at most."`
 }
 
@@ -87,7 +87,7 @@ func newAPI(o Options, mux *http.ServeMux) *api {
 		DefaultFormat:                "application/json",
 		RejectUnknownQueryParameters: true,
 	})
-	a.huma.OpenAPI().Components.Schemas.RegisterTypeAlias(reflect.TypeFor[catalog.Settings](), reflect.TypeFor[settings]())
+	a.huma.OpenAPI().Components.Schemas.RegisterTypeAlias(reflect.TypeFor[catalog.QueueSettings](), reflect.TypeFor[settings]())
 	a.ofNode()
 	a.ofLogins()
 	a.ofSignOn(mux)
@@ -159,7 +159,7 @@ func head(w http.ResponseWriter) {
 func Date(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z07:00") }
 
 // date says a node time so.
-func (p *Parts) date(ms int64) string { return Date(p.Clock.Date(ms)) }
+func (p *NodeComponents) date(ms int64) string { return Date(p.Clock.Date(ms)) }
 
 // PathOf is the path of what has a name below another path, and of what is below that again.
 func PathOf(above string, names ...string) string {

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/logging"
 )
 
-// Deed is a request that changed something, or was to.
+// Deed is an entry of the audit log: a request that changed something, or tried to.
 type Deed struct {
 	Time    string `json:"time" format:"date-time"`
 	Who     string `json:"who" doc:"A user, the name of a setting with a token, or local: the node's own user, or root, on its machine."`
@@ -23,10 +23,11 @@ type Deed struct {
 	Status  int    `json:"status" doc:"400 and more: it was refused."`
 }
 
-// audit has the last deeds. The log of the node has them for good.
-type audit struct {
+// auditLog keeps the latest entries of the audit log in memory. The log of the node has them for
+// good.
+type auditLog struct {
 	mu    sync.Mutex
-	deeds shares[Deed] // guarded by mu
+	deeds fairShareList[Deed] // guarded by mu
 }
 
 // longestName is how much is kept of what somebody says to be called.
@@ -55,7 +56,7 @@ func (a *api) record(c *caller, status int) {
 
 func (a *api) deeds(_ context.Context, in *struct {
 	After int `query:"after" minimum:"0" doc:"Where to go on: next of the page before."`
-	Limited
+	LimitParam
 }) (page Page[Deed], err error) {
 	l := &a.audit
 	l.mu.Lock()

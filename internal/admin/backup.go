@@ -22,7 +22,7 @@ var backupRefusals = []error{storage.ErrBackupRuns, storage.ErrBackupFull, stora
 func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
 	Partial bool `query:"partial" doc:"Also if the node keeps a copy of some queues and sessions alone: to restore it takes the backups of other nodes as well."`
 }) {
-	s := &archive{w: w, c: http.NewResponseController(w)}
+	s := &backupResponseWriter{w: w, c: http.NewResponseController(w)}
 	a.Log.Info("backup begins", "peer", r.RemoteAddr)
 	began := time.Now()
 	err := a.Backup(r.Context(), s, in.Partial)
@@ -41,14 +41,15 @@ func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
 	reply(w, http.StatusInternalServerError, "error", err.Error())
 }
 
-// archive is an answer that may take as long as its reader goes on reading.
-type archive struct {
+// backupResponseWriter writes a response that may take any time, as long as the client goes on
+// reading.
+type backupResponseWriter struct {
 	w     http.ResponseWriter
 	c     *http.ResponseController
 	bytes int64
 }
 
-func (s *archive) Write(b []byte) (int, error) {
+func (s *backupResponseWriter) Write(b []byte) (int, error) {
 	if s.bytes == 0 {
 		h := s.w.Header()
 		h.Set("Content-Type", "application/zstd")

@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 )
 
 // Role is what somebody may do: whatever the roles before it may, and more.
@@ -52,12 +52,12 @@ func (c *caller) address() net.Addr {
 }
 
 // host is whom the request counts for, see access.Origin.
-func (c *caller) host() string { return fair.Origin(c.address()).String() }
+func (c *caller) host() string { return fairshare.Origin(c.address()).String() }
 
 // note adds something to the record of what the request changed.
 func (c *caller) note(key string, value any) { c.notes = append(c.notes, key, value) }
 
-// Me is who asks.
+// Me describes the caller to itself.
 type Me struct {
 	Name string `json:"name,omitempty" doc:"Of the token or the user; missing for the node's own user."`
 	Role string `json:"role" enum:"viewer,operator,admin"`
@@ -69,11 +69,11 @@ func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {
 	return Me{c.name, c.role.String(), c.by}, nil
 }
 
-type callerKey struct{}
+type callerContextKey struct{}
 
 // callerOf gives who made a request, by its context.
 func callerOf(ctx context.Context) *caller {
-	c, _ := ctx.Value(callerKey{}).(*caller)
+	c, _ := ctx.Value(callerContextKey{}).(*caller)
 	if c == nil {
 		return new(caller)
 	}
@@ -101,7 +101,7 @@ func (o *Options) identify(r *http.Request) (*caller, error) {
 }
 
 // loggedIn completes c if a login of the token, which may be nil, still counts.
-func (o *Options) loggedIn(c *caller, token string, in *login) bool {
+func (o *Options) loggedIn(c *caller, token string, in *loginSession) bool {
 	if in == nil {
 		return false
 	}
@@ -115,7 +115,7 @@ func (o *Options) loggedIn(c *caller, token string, in *login) bool {
 // recognize looks for a token among those of the configuration, which somebody may guess, and among
 // the logins of other nodes.
 func (o *Options) recognize(ctx context.Context, c *caller, given string) error {
-	from, held := fair.Origin(c.address()), false
+	from, held := fairshare.Origin(c.address()), false
 	for _, t := range []struct {
 		token, name string
 		role        Role
@@ -168,7 +168,7 @@ func (a *api) admit(least Role) func(huma.Context, func(huma.Context)) {
 		}
 		// whatever curl says: there is nothing else
 		r.Header.Set("Content-Type", "application/json")
-		next(huma.WithValue(ctx, callerKey{}, c))
+		next(huma.WithValue(ctx, callerContextKey{}, c))
 		if r.Method != http.MethodGet {
 			a.record(c, ctx.Status())
 		}
@@ -181,7 +181,7 @@ func (o *Options) permit(r *http.Request, least Role) (*caller, error) {
 		return nil, err
 	}
 	c, err := o.identify(r)
-	if conn, ok := r.Context().Value(connKey{}).(net.Conn); ok && err == nil {
+	if conn, ok := r.Context().Value(connContextKey{}).(net.Conn); ok && err == nil {
 		o.newcomers.Know(conn)
 	}
 	if least == Anyone {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/rules"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 )
 
 // Client is a client identifier with its session, whether it is connected or not.
@@ -52,7 +52,7 @@ type ClientMessage struct {
 	Published string `json:"published,omitempty" format:"date-time" doc:"Its time in the history; missing: that is not known."`
 }
 
-// Subscription is one of a client.
+// Subscription is a subscription of a client.
 type Subscription struct {
 	Client            string `json:"client"`
 	Filter            string `json:"filter" doc:"As the client sent it."`
@@ -106,8 +106,8 @@ type ClientQuery struct {
 // errAway: a node that may have the client does not answer.
 var errAway = errors.New("a node of the cluster does not answer")
 
-// OfClient is a request about one client.
-type OfClient struct {
+// ClientParams is a request about one client.
+type ClientParams struct {
 	Client string `path:"client" doc:"Its identifier, percent-encoded."`
 }
 
@@ -151,7 +151,7 @@ func network(text string) (netip.Prefix, error) {
 
 func errNoClient(id string) error { return NotFound("there is no client %q", id) }
 
-func (a *api) client(ctx context.Context, in *OfClient) (out ClientDetail, err error) {
+func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, err error) {
 	d := a.findClient(ctx, in.Client)
 	if d == nil {
 		return out, errNoClient(in.Client)
@@ -159,8 +159,8 @@ func (a *api) client(ctx context.Context, in *OfClient) (out ClientDetail, err e
 	return *d, nil
 }
 
-func (a *api) disconnect(ends bool) func(context.Context, *OfClient) error {
-	return func(ctx context.Context, in *OfClient) error {
+func (a *api) disconnect(ends bool) func(context.Context, *ClientParams) error {
+	return func(ctx context.Context, in *ClientParams) error {
 		found, err := a.disconnectClient(ctx, in.Client, ends)
 		if err == nil && !found {
 			err = errNoClient(in.Client)
@@ -199,7 +199,7 @@ func (a *api) usage(_ context.Context, in *struct {
 func (a *api) refusals(_ context.Context, in *struct {
 	Client  string `query:"client"`
 	Address string `query:"address"`
-	Limited
+	LimitParam
 }) (page Page[Refusal], err error) {
 	var from netip.Addr
 	if in.Address != "" {

@@ -12,9 +12,9 @@ import (
 
 // In a cluster, clients and subscriptions are those of all nodes.
 
-// clientsQuestion asks another node about its clients: for a page of them or of subscriptions, or
-// about one.
-type clientsQuestion struct {
+// clientsRPCRequest asks another node for a page of its clients or subscriptions, or about one
+// client.
+type clientsRPCRequest struct {
 	Clients       *ClientQuery       `json:",omitempty"`
 	Subscriptions *subscriptionQuery `json:",omitempty"`
 	After         string
@@ -27,7 +27,7 @@ type clientsQuestion struct {
 
 type subscriptionQuery struct{ Client, Filter, Topic string }
 
-type clientsAnswer struct {
+type clientsRPCResponse struct {
 	Clients       Page[Client]
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
@@ -35,8 +35,8 @@ type clientsAnswer struct {
 }
 
 // answerClients answers for this node.
-func (p *Parts) answerClients(ctx context.Context, q *clientsQuestion) (a *clientsAnswer, err error) {
-	a = new(clientsAnswer)
+func (p *NodeComponents) answerClients(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
+	a = new(clientsRPCResponse)
 	switch s := q.Subscriptions; {
 	case q.Clients != nil:
 		a.Clients, err = p.clientsHere(q.Clients, q.After, q.Limit)
@@ -50,14 +50,14 @@ func (p *Parts) answerClients(ctx context.Context, q *clientsQuestion) (a *clien
 	return a, err
 }
 
-func (p *Parts) askClients(ctx context.Context, n *catalog.Node, q *clientsQuestion) (*clientsAnswer, error) {
+func (p *NodeComponents) askClients(ctx context.Context, n *catalog.Node, q *clientsRPCRequest) (*clientsRPCResponse, error) {
 	limited, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
-	return membership.Ask(limited, p.Member, n, "Clients", q, func() (*clientsAnswer, error) { return p.answerClients(ctx, q) })
+	return membership.Ask(limited, p.Member, n, "Clients", q, func() (*clientsRPCResponse, error) { return p.answerClients(ctx, q) })
 }
 
 // pageOfAll gathers a page from one node after the other. Its places are NODE:PLACE.
-func pageOfAll[T any](p *Parts, after string, limit int, get func(n *catalog.Node, after string, limit int) (Page[T], error)) (page Page[T], err error) {
+func pageOfAll[T any](p *NodeComponents, after string, limit int, get func(n *catalog.Node, after string, limit int) (Page[T], error)) (page Page[T], err error) {
 	first, place, _ := strings.Cut(after, ":")
 	from := uint64(0)
 	if after != "" {
@@ -94,12 +94,12 @@ func pageOfAll[T any](p *Parts, after string, limit int, get func(n *catalog.Nod
 	return page, nil
 }
 
-func (p *Parts) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (Page[Client], error) {
+func (p *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (Page[Client], error) {
 	if p.Member == nil {
 		return p.clientsHere(q, after, limit)
 	}
 	return pageOfAll(p, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Client], err error) {
-		a, err := p.askClients(ctx, n, &clientsQuestion{Clients: q, After: after, Limit: limit})
+		a, err := p.askClients(ctx, n, &clientsRPCRequest{Clients: q, After: after, Limit: limit})
 		if err == nil {
 			page = a.Clients
 		}
@@ -107,12 +107,12 @@ func (p *Parts) findClients(ctx context.Context, q *ClientQuery, after string, l
 	})
 }
 
-func (p *Parts) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
+func (p *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
 	if p.Member == nil {
 		return p.subscriptionsHere(q.Client, q.Filter, q.Topic, after, limit)
 	}
 	return pageOfAll(p, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Subscription], err error) {
-		a, err := p.askClients(ctx, n, &clientsQuestion{Subscriptions: q, After: after, Limit: limit})
+		a, err := p.askClients(ctx, n, &clientsRPCRequest{Subscriptions: q, After: after, Limit: limit})
 		if err == nil {
 			page = a.Subscriptions
 		}
@@ -120,12 +120,12 @@ func (p *Parts) findSubscriptions(ctx context.Context, q *subscriptionQuery, aft
 	})
 }
 
-func (p *Parts) findClient(ctx context.Context, id string) (found *ClientDetail) {
+func (p *NodeComponents) findClient(ctx context.Context, id string) (found *ClientDetail) {
 	if p.Member == nil {
 		return p.clientHere(id)
 	}
 	for _, n := range p.Member.Nodes() {
-		a, err := p.askClients(ctx, &n, &clientsQuestion{Client: id})
+		a, err := p.askClients(ctx, &n, &clientsRPCRequest{Client: id})
 		// a session from before may be about to end elsewhere
 		if err == nil && a.Client != nil && (found == nil || a.Client.Connected) {
 			found = a.Client
@@ -136,12 +136,12 @@ func (p *Parts) findClient(ctx context.Context, id string) (found *ClientDetail)
 
 // disconnectClient ends the connection of a client, and its session if ends is set. It tells
 // whether there was one.
-func (p *Parts) disconnectClient(ctx context.Context, id string, ends bool) (found bool, err error) {
+func (p *NodeComponents) disconnectClient(ctx context.Context, id string, ends bool) (found bool, err error) {
 	if p.Member == nil {
 		return p.Broker.Disconnect(ctx, id, ends)
 	}
 	for _, n := range p.Member.Nodes() {
-		a, failed := p.askClients(ctx, &n, &clientsQuestion{Client: id, Disconnect: true, Ends: ends})
+		a, failed := p.askClients(ctx, &n, &clientsRPCRequest{Client: id, Disconnect: true, Ends: ends})
 		if failed != nil {
 			err = fmt.Errorf("%w: %s", errAway, n.Name)
 			continue

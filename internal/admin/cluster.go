@@ -88,7 +88,7 @@ func (a *api) moves(context.Context, *struct{}) (out replicas.PendingMoves, err 
 func (a *api) compare(ctx context.Context, in *struct {
 	After string   `query:"after" doc:"Where to go on: next of the page before."`
 	Since []string `query:"since" doc:"Places where earlier comparisons stopped, one for each log: compare what came later alone."`
-}) (page Page[replicas.Comparison], err error) {
+}) (page Page[replicas.ReplicaComparison], err error) {
 	if a.Member == nil {
 		return page, errAlone
 	}
@@ -98,6 +98,7 @@ func (a *api) compare(ctx context.Context, in *struct {
 
 func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Replicas.Rebalance(ctx) }
 
+// transfer is the body of a request to move leaderships.
 type transfer struct {
 	Queue     string `json:"queue,omitempty" doc:"With partition: what the node is to lead."`
 	Partition int    `json:"partition,omitempty"`
@@ -118,17 +119,19 @@ func (a *api) transfer(ctx context.Context, in *struct{ Body transfer }) error {
 	return a.Replicas.Transfer(ctx, t.Queue, t.Partition, t.Node)
 }
 
-// OfNode names a node.
-type OfNode struct {
+// NodeParams names a node.
+type NodeParams struct {
 	Node uint64 `path:"node" doc:"Its number."`
 }
 
-func (a *api) drain(ctx context.Context, in *OfNode) error { return a.Replicas.Drain(ctx, in.Node) }
+func (a *api) drain(ctx context.Context, in *NodeParams) error { return a.Replicas.Drain(ctx, in.Node) }
 
-func (a *api) undrain(ctx context.Context, in *OfNode) error { return a.Replicas.Undrain(ctx, in.Node) }
+func (a *api) undrain(ctx context.Context, in *NodeParams) error {
+	return a.Replicas.Undrain(ctx, in.Node)
+}
 
 func (a *api) removeNode(ctx context.Context, in *struct {
-	OfNode
+	NodeParams
 	Heir uint64 `query:"heir" doc:"The number of a node that gets what it keeps, before others."`
 }) error {
 	if a.Member == nil {

@@ -46,17 +46,17 @@ type ConnectorLink struct {
 	Retries   int    `json:"retries" doc:"Since then."`
 }
 
-// ofConnector is a request about one connector.
-type ofConnector struct {
+// connectorParams is a request about one connector.
+type connectorParams struct {
 	Connector string `path:"connector" doc:"Name of the connector."`
 }
 
-// Tried is the answer to who tries a connector.
+// Tried is the result of testing a connector.
 type Tried struct {
 	Answer string `json:"answer" doc:"What the other side says of itself."`
 }
 
-// Synced is the answer to who has retained messages sent.
+// Synced is the result of sending the retained messages through a connector.
 type Synced struct {
 	Messages int `json:"messages" doc:"That wait in the queue of the connector now, or are there already."`
 }
@@ -71,7 +71,7 @@ func (a *api) ofConnectors() {
 
 // connectorsByNode describes them as each node sees them, by the node's name. missing are nodes
 // that did not answer.
-func (p *Parts) connectorsByNode(ctx context.Context) (byNode map[string][]connect.ConnectorStatus, missing []string) {
+func (p *NodeComponents) connectorsByNode(ctx context.Context) (byNode map[string][]connect.ConnectorStatus, missing []string) {
 	byNode = map[string][]connect.ConnectorStatus{p.Name: p.Connectors.Status()}
 	if p.Member == nil {
 		return byNode, nil
@@ -93,7 +93,7 @@ func (p *Parts) connectorsByNode(ctx context.Context) (byNode map[string][]conne
 }
 
 // answerConnectors answers another node. One that starts has none yet.
-func (a *Answers) answerConnectors(context.Context, *struct{}) (*[]connect.ConnectorStatus, error) {
+func (a *PeerRPCHandlers) answerConnectors(context.Context, *struct{}) (*[]connect.ConnectorStatus, error) {
 	list := []connect.ConnectorStatus{}
 	if p := a.parts.Load(); p != nil {
 		list = p.Connectors.Status()
@@ -176,7 +176,7 @@ func (c *ConnectorState) add(node string, s *connect.ConnectorStatus) {
 	}
 }
 
-func (a *api) connectorDetail(ctx context.Context, in *ofConnector) (d ConnectorDetail, err error) {
+func (a *api) connectorDetail(ctx context.Context, in *connectorParams) (d ConnectorDetail, err error) {
 	byNode, _ := a.connectorsByNode(ctx)
 	known := false
 	d.Connections = []ConnectorLink{}
@@ -207,12 +207,12 @@ func (a *api) connectorDetail(ctx context.Context, in *ofConnector) (d Connector
 	return d, nil
 }
 
-func (a *api) tryConnector(ctx context.Context, in *ofConnector) (out Tried, err error) {
+func (a *api) tryConnector(ctx context.Context, in *connectorParams) (out Tried, err error) {
 	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
 	return out, err
 }
 
-func (a *api) syncConnector(ctx context.Context, in *ofConnector) (out Synced, err error) {
+func (a *api) syncConnector(ctx context.Context, in *connectorParams) (out Synced, err error) {
 	out.Messages, err = a.Connectors.Sync(ctx, in.Connector)
 	return out, err
 }

@@ -28,18 +28,18 @@ const (
 	lengthy  = 2 * time.Minute  // for one that opens many logs
 )
 
-// output is an answer with a body.
-type output[T any] struct{ Body T }
+// bodyResponse wraps the body of a response for huma.
+type bodyResponse[T any] struct{ Body T }
 
 // serve answers requests with what do gives. Its input is read from path, query and body as the
 // tags of I say.
 func serve[I, O any](a *api, e endpoint, do func(context.Context, *I) (O, error)) {
-	huma.Register(a.huma, a.operation(e), func(ctx context.Context, in *I) (*output[O], error) {
+	huma.Register(a.huma, a.operation(e), func(ctx context.Context, in *I) (*bodyResponse[O], error) {
 		out, err := do(ctx, in)
 		if err != nil {
 			return nil, a.failure(ctx, err)
 		}
-		return &output[O]{out}, nil
+		return &bodyResponse[O]{out}, nil
 	})
 }
 

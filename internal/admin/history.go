@@ -38,20 +38,21 @@ func describePast(m *history.PastMessage, at time.Time) PastMessage {
 func (a *api) ofHistory() {
 	serve(a, endpoint{request: "GET " + prefix + "history/messages", role: Viewer, about: "Messages that were published before, of topics that match a filter"}, a.past)
 	serve(a, endpoint{request: "GET " + prefix + "history/gaps", role: Viewer, about: "Times of which messages may be missing in the history, and why; all nodes store what they have first"}, a.gaps)
+	serve(a, endpoint{request: "GET " + prefix + "history/events", role: Viewer, about: "What bears on who got a message, from ten seconds before it: subscriptions that began and ended, clients that went and came, drops"}, a.pastEvents)
 	act(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, about: "Have nobody see any more what was published until now to topics that match a filter"}, a.forget)
 	serve(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, about: "What was retained at a time, by topic; what is older than the history has no time"}, a.retainedAt)
 }
 
 // Gap is a time of which messages may be missing in the history.
 type Gap struct {
-	Since  string        `json:"since" format:"date-time"`
-	Until  string        `json:"until" format:"date-time"`
-	Cause  history.Cause `json:"cause" doc:"As in docs/history.md."`
-	Detail string        `json:"detail" doc:"The cause in words."`
+	Since  string           `json:"since" format:"date-time"`
+	Until  string           `json:"until" format:"date-time"`
+	Cause  history.GapCause `json:"cause" doc:"As in docs/history.md."`
+	Detail string           `json:"detail" doc:"The cause in words."`
 }
 
 func (a *api) gaps(ctx context.Context, in *struct {
-	OfFilter
+	FilterParams
 	Since time.Time `query:"since" doc:"The oldest that is wanted."`
 	Until time.Time `query:"until" doc:"Only what came before."`
 }) (page Page[Gap], err error) {
@@ -74,7 +75,7 @@ func (a *api) gaps(ctx context.Context, in *struct {
 	return page, nil
 }
 
-func (a *api) forget(ctx context.Context, in *OfFilter) error {
+func (a *api) forget(ctx context.Context, in *FilterParams) error {
 	if err := in.check(); err != nil {
 		return err
 	}
@@ -86,7 +87,7 @@ func (a *api) forget(ctx context.Context, in *OfFilter) error {
 }
 
 func (a *api) retainedAt(ctx context.Context, in *struct {
-	OfFilter
+	FilterParams
 	At time.Time `query:"at" doc:"Missing: now."`
 }) (page Page[PastMessage], err error) {
 	if err := in.check(); err != nil {
@@ -97,7 +98,7 @@ func (a *api) retainedAt(ctx context.Context, in *struct {
 }
 
 func (a *api) past(ctx context.Context, in *struct {
-	OfFilter
+	FilterParams
 	Since    time.Time `query:"since" doc:"The oldest that is wanted."`
 	Until    time.Time `query:"until" doc:"Only what came before."`
 	Contains string    `query:"contains" maxLength:"1024" doc:"A part of the payload."`
@@ -115,24 +116,19 @@ func (a *api) past(ctx context.Context, in *struct {
 	}
 	q := a.pastQuery(in.Filter, in.Since, in.Until)
 	q.Contains, q.Newest, q.Limit = []byte(in.Contains), in.Order == "newest", in.Limit
-	if in.After != "" {
-		if q.After, err = parsePlace(in.After); err != nil {
-			return page, err
-		}
+	if q.After, err = parsePlace(in.After); err != nil {
+		return page, err
 	}
 	found, err := a.Past.Find(ctx, q)
 	if err != nil {
 		return page, err
 	}
-	page.Items = make([]PastMessage, len(found.List))
+	page.Items, page.Next = make([]PastMessage, len(found.List)), nextPlace(found)
 	for i := range found.List {
 		m := &found.List[i]
 		page.Items[i] = describePast(m, a.Clock.Date(m.Time))
 		if m.Receivers >= 0 {
 			page.Items[i].Receivers = &m.Receivers
-		}
-		if found.More {
-			page.Next = fmt.Sprintf("%d.%d.%d", m.Time, m.Block, m.Index)
 		}
 	}
 	a.decodeSparkplug(ctx, pointersTo(page.Items))
@@ -151,7 +147,20 @@ func (a *api) pastQuery(filter string, since, until time.Time) *history.Query {
 	return q
 }
 
-func parsePlace(text string) (at history.Place, err error) {
+// nextPlace says where the page behind one begins; "": there is none.
+func nextPlace(p *history.Page) string {
+	if !p.More || len(p.List) == 0 {
+		return ""
+	}
+	m := &p.List[len(p.List)-1]
+	return fmt.Sprintf("%d.%d.%d", m.Time, m.Block, m.Index)
+}
+
+// parsePlace reads what nextPlace gave; "" is the beginning.
+func parsePlace(text string) (at history.MessagePosition, err error) {
+	if text == "" {
+		return at, nil
+	}
 	var rest string
 	if n, _ := fmt.Sscanf(text+" ", "%d.%d.%d%s", &at.Time, &at.Block, &at.Index, &rest); n != 3 {
 		err = Invalid("parameter after: %q is not what a page had as next", text)

@@ -13,42 +13,42 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/internal/membership"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// logins are the users who have said who they are, here or at other nodes. They end with the
-// process.
-type logins struct {
+// loginSessions are the open logins to the admin API, made here or at other nodes. They end with
+// the process.
+type loginSessions struct {
 	mu  sync.Mutex
-	all shares[*login] // guarded by mu
+	all fairShareList[*loginSession] // guarded by mu
 }
 
-type login struct {
-	key   loginKey
+type loginSession struct {
+	key   loginTokenHash
 	user  string
-	proof []byte // see userProof
+	proof []byte // see passwordLoginProof
 	ends  time.Time
 }
 
-// loginKey is the digest of a token.
-type loginKey [sha256.Size]byte
+// loginTokenHash is the digest of a token.
+type loginTokenHash [sha256.Size]byte
 
-func keyOf(token string) loginKey { return sha256.Sum256([]byte(token)) }
+func keyOf(token string) loginTokenHash { return sha256.Sum256([]byte(token)) }
 
 const loginLasts = 12 * time.Hour
 
 // add remembers a login from somewhere.
-func (l *logins) add(role Role, from string, in *login) {
+func (l *loginSessions) add(role Role, from string, in *loginSession) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.all.remove(func(old *login) bool { return old.key == in.key || time.Now().After(old.ends) })
+	l.all.remove(func(old *loginSession) bool { return old.key == in.key || time.Now().After(old.ends) })
 	l.all.add(role, in.user+" "+from, in)
 }
 
 // find gives the login of a token, nil for none that counts.
-func (l *logins) find(key loginKey) *login {
+func (l *loginSessions) find(key loginTokenHash) *loginSession {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, e := range l.all.list {
@@ -59,54 +59,54 @@ func (l *logins) find(key loginKey) *login {
 	return nil
 }
 
-func (l *logins) end(key loginKey) (found bool) {
+func (l *loginSessions) end(key loginTokenHash) (found bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.all.remove(func(in *login) bool { return in.key == key })
+	return l.all.remove(func(in *loginSession) bool { return in.key == key })
 }
 
-// sharedLogin is a login as nodes of a cluster tell each other of it, so that one is enough for
+// clusterLogin is a login as nodes of a cluster tell each other of it, so that one is enough for
 // all.
-type sharedLogin struct {
+type clusterLogin struct {
 	User  string
 	Proof []byte
 	Left  time.Duration // until it ends
 }
 
-// loginQuestion asks another node about a login, or has it forget one. The key is no secret.
-type loginQuestion struct {
+// loginRPCRequest asks another node about a login, or has it forget one. The key is no secret.
+type loginRPCRequest struct {
 	Key  []byte
 	Ends bool
 }
 
-// loginAnswer has the login; nil: there is none.
-type loginAnswer struct{ Login *sharedLogin }
+// loginRPCResponse has the login; nil: there is none.
+type loginRPCResponse struct{ Login *clusterLogin }
 
 // answerLogin answers another node.
-func (a *Answers) answerLogin(_ context.Context, q *loginQuestion) (*loginAnswer, error) {
+func (a *PeerRPCHandlers) answerLogin(_ context.Context, q *loginRPCRequest) (*loginRPCResponse, error) {
 	switch {
-	case a.server == nil || len(q.Key) != len(loginKey{}):
+	case a.server == nil || len(q.Key) != len(loginTokenHash{}):
 	case q.Ends:
-		a.server.logins.end(loginKey(q.Key))
+		a.server.logins.end(loginTokenHash(q.Key))
 	default:
-		if in := a.server.logins.find(loginKey(q.Key)); in != nil {
-			return &loginAnswer{&sharedLogin{in.user, in.proof, time.Until(in.ends)}}, nil
+		if in := a.server.logins.find(loginTokenHash(q.Key)); in != nil {
+			return &loginRPCResponse{&clusterLogin{in.user, in.proof, time.Until(in.ends)}}, nil
 		}
 	}
-	return new(loginAnswer), nil
+	return new(loginRPCResponse), nil
 }
 
 // askLogin asks all other nodes at the same time, and gives the first login that one of them has.
-func (p *Parts) askLogin(ctx context.Context, q *loginQuestion) *sharedLogin {
+func (p *NodeComponents) askLogin(ctx context.Context, q *loginRPCRequest) *clusterLogin {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
 	nodes := p.Member.Nodes()
-	found := make(chan *sharedLogin, len(nodes))
+	found := make(chan *clusterLogin, len(nodes))
 	for _, n := range nodes {
 		go func() { // ends with ctx
-			a, err := membership.Ask(ctx, p.Member, &n, "Login", q, func() (*loginAnswer, error) { return new(loginAnswer), nil })
+			a, err := membership.Ask(ctx, p.Member, &n, "Login", q, func() (*loginRPCResponse, error) { return new(loginRPCResponse), nil })
 			if err != nil { // it is away, or of an earlier build
-				a = new(loginAnswer)
+				a = new(loginRPCResponse)
 			}
 			found <- a.Login
 		}()
@@ -121,27 +121,27 @@ func (p *Parts) askLogin(ctx context.Context, q *loginQuestion) *sharedLogin {
 
 // fetch gives the login of a token that was made at another node; nil: none knows it. Others are
 // asked once about each.
-func (o *Options) fetch(ctx context.Context, c *caller, token string) *login {
-	if o.Member == nil || len(token) != len(rand.Text()) || o.guesses.Failed(o.guesses.Attempt(fair.Origin(c.address()), "", []byte(token))) {
+func (o *Options) fetch(ctx context.Context, c *caller, token string) *loginSession {
+	if o.Member == nil || len(token) != len(rand.Text()) || o.guesses.Failed(o.guesses.Attempt(fairshare.Origin(c.address()), "", []byte(token))) {
 		return nil
 	}
 	key := keyOf(token)
-	told := o.askLogin(ctx, &loginQuestion{Key: key[:]})
+	told := o.askLogin(ctx, &loginRPCRequest{Key: key[:]})
 	if told == nil {
 		return nil
 	}
-	in := &login{key, told.User, told.Proof, time.Now().Add(told.Left)}
+	in := &loginSession{key, told.User, told.Proof, time.Now().Add(told.Left)}
 	o.logins.add(o.standing(in.proof), c.host(), in)
 	return in
 }
 
-// Credentials are a user's.
+// Credentials are the name and password in a request to log in.
 type Credentials struct {
 	User     string `json:"user"`
 	Password string `json:"password"`
 }
 
-// LoggedIn has the token for further requests.
+// LoggedIn is the response to a login, with the token for further requests.
 type LoggedIn struct {
 	Token   string `json:"token" doc:"For the header Authorization: Bearer TOKEN."`
 	Role    string `json:"role" enum:"viewer,operator,admin"`
@@ -173,14 +173,14 @@ func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out Lo
 	}
 	c.role, c.by = role, "login"
 	token, ends := rand.Text(), time.Now().Add(loginLasts)
-	a.logins.add(role, c.host(), &login{keyOf(token), in.Body.User, proof, ends})
+	a.logins.add(role, c.host(), &loginSession{keyOf(token), in.Body.User, proof, ends})
 	return LoggedIn{token, role.String(), Date(ends)}, nil
 }
 
 func (a *api) logout(ctx context.Context, _ *struct{}) error {
 	key := keyOf(callerOf(ctx).token)
 	if a.Member != nil {
-		a.askLogin(ctx, &loginQuestion{Key: key[:], Ends: true})
+		a.askLogin(ctx, &loginRPCRequest{Key: key[:], Ends: true})
 	}
 	if !a.logins.end(key) {
 		return NotFound("this is no login: a token of the configuration counts as long as it is there")
@@ -194,19 +194,19 @@ var groupsOfRoles = []struct {
 	role  Role
 }{{"millrace-admin", Admin}, {"millrace-operator", Operator}, {"millrace-viewer", Viewer}}
 
-// userProof is what let a user in. The users are the same as for clients.
-type userProof struct {
+// passwordLoginProof is what let a user in. The users are the same as for clients.
+type passwordLoginProof struct {
 	Peer   []byte
-	Secret string // see access.Logins.SecretOf
+	Secret string // see access.Authenticator.SecretOf
 }
 
 // proveUser finds out whether a password is a user's. The error is errNobody for a wrong one.
-func (p *Parts) proveUser(ctx context.Context, from net.Addr, user string, password []byte) (proof []byte, err error) {
+func (p *NodeComponents) proveUser(ctx context.Context, from net.Addr, user string, password []byte) (proof []byte, err error) {
 	if p.Users == nil || user == "" {
 		return nil, errNobody
 	}
 	secret := p.Users.SecretOf(user)
-	who := &broker.Peer{Listener: "admin", Remote: from, Version: mqtt.V5, ClientID: "admin", User: user}
+	who := &broker.ClientIdentity{Listener: "admin", Remote: from, Version: mqtt.V5, ClientID: "admin", User: user}
 	err = p.Users.Login(ctx, who, password)
 	if refused := new(mqtt.Error); errors.As(err, &refused) || err == nil && !who.Proven() {
 		return nil, errNobody
@@ -221,13 +221,13 @@ func (p *Parts) proveUser(ctx context.Context, from net.Addr, user string, passw
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(userProof{peer, secret})
+	return json.Marshal(passwordLoginProof{peer, secret})
 }
 
 // roleOfUser is the role that a user has now who has logged in with proof: Anyone if the user is
 // gone or has another password.
-func (p *Parts) roleOfUser(proof []byte) Role {
-	var in userProof
+func (p *NodeComponents) roleOfUser(proof []byte) Role {
+	var in passwordLoginProof
 	if err := json.Unmarshal(proof, &in); err != nil || p.Users == nil {
 		return Anyone
 	}

@@ -89,7 +89,7 @@ type History struct {
 	Series map[string][]Point `json:"series" doc:"The rates of the overview, and connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. null: not measured."`
 }
 
-// Point is a mean; NaN if there is none.
+// Point is one value of a History: a mean, or NaN if nothing was measured.
 type Point float32
 
 // MarshalJSON implements json.Marshaler.

@@ -31,7 +31,7 @@ type Queue struct {
 	// Oldest is when the oldest message was stored that is kept.
 	Oldest string `json:"oldest,omitempty"`
 	// Settings are those of one queue alone; nil in a list.
-	Settings *catalog.Settings `json:"settings,omitempty"`
+	Settings *catalog.QueueSettings `json:"settings,omitempty"`
 }
 
 // Partition is a partition of a queue.
@@ -67,7 +67,7 @@ func (s *settings) UnmarshalJSON(b []byte) error {
 }
 
 // over lays them over others.
-func (s *settings) over(all *catalog.Settings) error {
+func (s *settings) over(all *catalog.QueueSettings) error {
 	if s.given == nil {
 		return nil
 	}
@@ -92,8 +92,8 @@ func (settings) Schema(huma.Registry) *huma.Schema {
 	return s
 }
 
-// OfQueue is a request about one queue.
-type OfQueue struct {
+// QueueParams is a request about one queue.
+type QueueParams struct {
 	Queue string `path:"queue" doc:"Name of the queue."`
 }
 
@@ -168,7 +168,7 @@ func (a *api) detail(q *queues.Queue) Queue {
 	return s
 }
 
-func (a *api) show(_ context.Context, in *OfQueue) (out Queue, err error) {
+func (a *api) show(_ context.Context, in *QueueParams) (out Queue, err error) {
 	q, err := a.find(in.Queue)
 	if err != nil {
 		return out, err
@@ -195,15 +195,15 @@ func (a *api) create(ctx context.Context, in *struct{ Body newQueue }) (out Queu
 }
 
 func (a *api) alter(ctx context.Context, in *struct {
-	OfQueue
+	QueueParams
 	Body settings
 }) (Queue, error) {
 	return a.change(ctx, in.Queue, in.Body.over)
 }
 
-func (a *api) pause(paused bool) func(context.Context, *OfQueue) (Queue, error) {
-	return func(ctx context.Context, in *OfQueue) (Queue, error) {
-		return a.change(ctx, in.Queue, func(s *catalog.Settings) error {
+func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, error) {
+	return func(ctx context.Context, in *QueueParams) (Queue, error) {
+		return a.change(ctx, in.Queue, func(s *catalog.QueueSettings) error {
 			s.Paused = paused
 			return nil
 		})
@@ -211,14 +211,14 @@ func (a *api) pause(paused bool) func(context.Context, *OfQueue) (Queue, error) 
 }
 
 // change lays new settings over those of a queue.
-func (a *api) change(ctx context.Context, name string, lay func(*catalog.Settings) error) (out Queue, err error) {
+func (a *api) change(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	q, err := a.find(name)
 	if err != nil {
 		return out, err
 	}
-	s := catalog.Settings{Queue: q.Settings().Clone()}
+	s := catalog.QueueSettings{Queue: q.Settings().Clone()}
 	if err := lay(&s); err != nil {
 		return out, err
 	}
@@ -234,7 +234,7 @@ func (a *api) change(ctx context.Context, name string, lay func(*catalog.Setting
 	return a.detail(q), nil
 }
 
-func (a *api) remove(ctx context.Context, in *OfQueue) error {
+func (a *api) remove(ctx context.Context, in *QueueParams) error {
 	q, err := a.find(in.Queue)
 	if err != nil {
 		return err
@@ -257,7 +257,7 @@ type Purged struct {
 	Dropped uint64 `json:"dropped"`
 }
 
-func (a *api) purge(ctx context.Context, in *OfQueue) (out Purged, err error) {
+func (a *api) purge(ctx context.Context, in *QueueParams) (out Purged, err error) {
 	q, err := a.find(in.Queue)
 	if err != nil {
 		return out, err
@@ -278,9 +278,9 @@ func (a *api) purge(ctx context.Context, in *OfQueue) (out Purged, err error) {
 }
 
 func (a *api) partitions(_ context.Context, in *struct {
-	OfQueue
+	QueueParams
 	After int `query:"after" minimum:"-1" maximum:"2147483647" default:"-1" doc:"The last partition of the page before."`
-	Limited
+	LimitParam
 }) (page Page[Partition], err error) {
 	q, err := a.find(in.Queue)
 	if err != nil {

@@ -26,7 +26,7 @@ type RetainedTopic struct {
 	Expires string `json:"expires,omitempty" format:"date-time"`
 }
 
-// RetainedMessage is one with all that it says.
+// RetainedMessage is a retained message with its payload and properties.
 type RetainedMessage struct {
 	RetainedTopic
 	Payload       *string     `json:"payload,omitempty" doc:"Or in base64, when it is no UTF-8."`
@@ -34,7 +34,7 @@ type RetainedMessage struct {
 	Properties    *Properties `json:"properties,omitempty"`
 }
 
-// Cleared is the answer to who clears retained messages.
+// Cleared is the result of clearing retained messages.
 type Cleared struct {
 	Cleared int  `json:"cleared"`
 	Left    bool `json:"left" doc:"There are more: ask again."`
@@ -79,12 +79,12 @@ func (a *api) levels(_ context.Context, in *struct {
 	return page, nil
 }
 
-// OfFilter is a request about topics that match.
-type OfFilter struct {
+// FilterParams is a request about topics that match.
+type FilterParams struct {
 	Filter string `query:"filter" required:"true" doc:"Topic filter."`
 }
 
-func (f *OfFilter) check() error {
+func (f *FilterParams) check() error {
 	if err := topic.ValidateFilter([]byte(f.Filter), 0); err != nil {
 		return Invalid("parameter filter: %v", err)
 	}
@@ -92,7 +92,7 @@ func (f *OfFilter) check() error {
 }
 
 func (a *api) retained(_ context.Context, in *struct {
-	OfFilter
+	FilterParams
 	Paging
 }) (page Page[RetainedTopic], err error) {
 	if err := in.check(); err != nil {
@@ -105,7 +105,7 @@ func (a *api) retained(_ context.Context, in *struct {
 			return page, Invalid("parameter after: %q is not what a page had as next", in.After)
 		}
 	}
-	found := make([]retained.Found, in.Limit)
+	found := make([]retained.WalkResult, in.Limit)
 	n, done := c.Find(mostWalked, found)
 	page.Items = []RetainedTopic{}
 	for i := range n {
@@ -138,7 +138,7 @@ func (a *api) retainedMessage(_ context.Context, in *struct {
 	return out, nil
 }
 
-func (a *api) clear(ctx context.Context, in *OfFilter) (out Cleared, err error) {
+func (a *api) clear(ctx context.Context, in *FilterParams) (out Cleared, err error) {
 	if err := in.check(); err != nil {
 		return out, err
 	}

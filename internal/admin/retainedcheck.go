@@ -43,20 +43,20 @@ func (a *api) compareRetained(ctx context.Context, _ *struct{}) (out RetainedChe
 	return *c, nil
 }
 
-// retainedQuestion asks a node what it retains: with Buckets in these, else for digests of all.
-type retainedQuestion struct{ Buckets []int }
+// retainedRPCRequest asks a node what it retains: with Buckets in these, else for digests of all.
+type retainedRPCRequest struct{ Buckets []int }
 
-type retainedAnswer struct {
+type retainedRPCResponse struct {
 	Sums []uint64
-	Kept []routing.Kept
+	Kept []routing.RetainedVersion
 }
 
-func (p *Parts) answerRetained(_ context.Context, q *retainedQuestion) (*retainedAnswer, error) {
+func (p *NodeComponents) answerRetained(_ context.Context, q *retainedRPCRequest) (*retainedRPCResponse, error) {
 	n := p.Routing
 	if q.Buckets == nil {
-		return &retainedAnswer{Sums: n.Sums()}, nil
+		return &retainedRPCResponse{Sums: n.Sums()}, nil
 	}
-	a := new(retainedAnswer)
+	a := new(retainedRPCResponse)
 	for _, i := range q.Buckets {
 		a.Kept = append(a.Kept, n.Kept(i)...)
 	}
@@ -68,13 +68,13 @@ func (p *Parts) answerRetained(_ context.Context, q *retainedQuestion) (*retaine
 const restTime = 2 * time.Second
 
 // checkRetained compares what the nodes retain.
-func (p *Parts) checkRetained(ctx context.Context) (*RetainedCheck, error) {
+func (p *NodeComponents) checkRetained(ctx context.Context) (*RetainedCheck, error) {
 	c := &RetainedCheck{Differ: []RetainedDifference{}, Problems: []string{}}
-	sums := p.askRetained(ctx, c, &retainedQuestion{})
+	sums := p.askRetained(ctx, c, &retainedRPCRequest{})
 	var which []int
 	for _, a := range sums {
 		for i := range a.Sums {
-			if slices.ContainsFunc(slices.Collect(maps.Values(sums)), func(b *retainedAnswer) bool { return i >= len(b.Sums) || b.Sums[i] != a.Sums[i] }) {
+			if slices.ContainsFunc(slices.Collect(maps.Values(sums)), func(b *retainedRPCResponse) bool { return i >= len(b.Sums) || b.Sums[i] != a.Sums[i] }) {
 				which = append(which, i)
 			}
 		}
@@ -85,13 +85,13 @@ func (p *Parts) checkRetained(ctx context.Context) (*RetainedCheck, error) {
 	}
 	c.Parts = len(which)
 	which = which[:min(len(which), ComparedParts)]
-	before := differences(p.askRetained(ctx, nil, &retainedQuestion{which}))
+	before := differences(p.askRetained(ctx, nil, &retainedRPCRequest{which}))
 	select {
 	case <-time.After(restTime):
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	for topic, d := range differences(p.askRetained(ctx, nil, &retainedQuestion{which})) {
+	for topic, d := range differences(p.askRetained(ctx, nil, &retainedRPCRequest{which})) {
 		if maps.Equal(before[topic], d) {
 			c.Differ = append(c.Differ, describeDifference(topic, d))
 		}
@@ -104,8 +104,8 @@ func (p *Parts) checkRetained(ctx context.Context) (*RetainedCheck, error) {
 }
 
 // askRetained asks all nodes, and gives the answers by their numbers.
-func (p *Parts) askRetained(ctx context.Context, c *RetainedCheck, q *retainedQuestion) map[uint64]*retainedAnswer {
-	all := map[uint64]*retainedAnswer{}
+func (p *NodeComponents) askRetained(ctx context.Context, c *RetainedCheck, q *retainedRPCRequest) map[uint64]*retainedRPCResponse {
+	all := map[uint64]*retainedRPCResponse{}
 	for _, n := range p.Member.Nodes() {
 		a, err := p.askRetainedOf(ctx, &n, q)
 		if err == nil {
@@ -117,8 +117,8 @@ func (p *Parts) askRetained(ctx context.Context, c *RetainedCheck, q *retainedQu
 	return all
 }
 
-func (p *Parts) askRetainedOf(ctx context.Context, n *catalog.Node, q *retainedQuestion) (*retainedAnswer, error) {
-	a, err := membership.Ask(ctx, p.Member, n, "Retained", q, func() (*retainedAnswer, error) { return p.answerRetained(ctx, q) })
+func (p *NodeComponents) askRetainedOf(ctx context.Context, n *catalog.Node, q *retainedRPCRequest) (*retainedRPCResponse, error) {
+	a, err := membership.Ask(ctx, p.Member, n, "Retained", q, func() (*retainedRPCResponse, error) { return p.answerRetained(ctx, q) })
 	if err == nil && q.Buckets == nil && len(a.Sums) == 0 {
 		err = errors.New("it does not say what it retains")
 	}
@@ -126,12 +126,12 @@ func (p *Parts) askRetainedOf(ctx context.Context, n *catalog.Node, q *retainedQ
 }
 
 // differences gives, of the topics for which not all nodes retain the same, what each has.
-func differences(all map[uint64]*retainedAnswer) map[string]map[uint64]routing.Kept {
-	by := map[string]map[uint64]routing.Kept{}
+func differences(all map[uint64]*retainedRPCResponse) map[string]map[uint64]routing.RetainedVersion {
+	by := map[string]map[uint64]routing.RetainedVersion{}
 	for node, a := range all {
 		for _, e := range a.Kept {
 			if by[e.Topic] == nil {
-				by[e.Topic] = map[uint64]routing.Kept{}
+				by[e.Topic] = map[uint64]routing.RetainedVersion{}
 			}
 			by[e.Topic][node] = e
 		}
@@ -139,11 +139,11 @@ func differences(all map[uint64]*retainedAnswer) map[string]map[uint64]routing.K
 	for _, of := range by {
 		for node := range all {
 			if _, there := of[node]; !there {
-				of[node] = routing.Kept{} // it has nothing
+				of[node] = routing.RetainedVersion{} // it has nothing
 			}
 		}
 	}
-	maps.DeleteFunc(by, func(_ string, of map[uint64]routing.Kept) bool {
+	maps.DeleteFunc(by, func(_ string, of map[uint64]routing.RetainedVersion) bool {
 		sums := map[uint64]bool{}
 		for _, e := range of {
 			sums[e.Sum] = true
@@ -155,7 +155,7 @@ func differences(all map[uint64]*retainedAnswer) map[string]map[uint64]routing.K
 
 // describeDifference says which nodes have not got the newest message of a topic, or, where none is
 // newer, not that of the node with the lowest number.
-func describeDifference(topic string, of map[uint64]routing.Kept) RetainedDifference {
+func describeDifference(topic string, of map[uint64]routing.RetainedVersion) RetainedDifference {
 	d := RetainedDifference{Topic: topic}
 	numbers := slices.Sorted(maps.Keys(of))
 	newest := slices.MaxFunc(numbers, func(a, b uint64) int { return cmp.Or(cmp.Compare(of[a].Version, of[b].Version), cmp.Compare(b, a)) })

@@ -9,12 +9,12 @@ import (
 
 // A comparison names the nodes that have not got the newest message, or have one that was cleared.
 func TestRetainedDifferencesAreNamed(t *testing.T) {
-	kept := func(list ...routing.Kept) *retainedAnswer { return &retainedAnswer{Kept: list} }
+	kept := func(list ...routing.RetainedVersion) *retainedRPCResponse { return &retainedRPCResponse{Kept: list} }
 	got := map[string][]uint64{}
-	for topic, of := range differences(map[uint64]*retainedAnswer{
-		1: kept(routing.Kept{Topic: "same", Version: 5, Sum: 1}, routing.Kept{Topic: "changed", Version: 9, Sum: 2}, routing.Kept{Topic: "cleared", Version: 9}),
-		2: kept(routing.Kept{Topic: "same", Version: 6, Sum: 1}, routing.Kept{Topic: "changed", Version: 7, Sum: 1}, routing.Kept{Topic: "cleared", Version: 7, Sum: 3}),
-		3: kept(routing.Kept{Topic: "same", Version: 5, Sum: 1}, routing.Kept{Topic: "equal", Version: 1}),
+	for topic, of := range differences(map[uint64]*retainedRPCResponse{
+		1: kept(routing.RetainedVersion{Topic: "same", Version: 5, Sum: 1}, routing.RetainedVersion{Topic: "changed", Version: 9, Sum: 2}, routing.RetainedVersion{Topic: "cleared", Version: 9}),
+		2: kept(routing.RetainedVersion{Topic: "same", Version: 6, Sum: 1}, routing.RetainedVersion{Topic: "changed", Version: 7, Sum: 1}, routing.RetainedVersion{Topic: "cleared", Version: 7, Sum: 3}),
+		3: kept(routing.RetainedVersion{Topic: "same", Version: 5, Sum: 1}, routing.RetainedVersion{Topic: "equal", Version: 1}),
 	}) {
 		got[topic] = describeDifference(topic, of).Nodes
 	}

@@ -24,7 +24,7 @@ func (a *api) decodeSparkplug(ctx context.Context, all []*PastMessage) {
 	})
 	slices.SortFunc(all, func(x, y *PastMessage) int { return strings.Compare(y.Time, x.Time) })
 	var d sparkplug.Decoder
-	var births map[string]pastBirth
+	var births map[string]sparkplugBirth
 	queries := 0
 	for i, m := range all { // the newest first
 		topic, _ := sparkplug.BirthTopic(m.Topic)
@@ -45,14 +45,14 @@ func (m *PastMessage) bytes() []byte {
 	return m.PayloadBase64
 }
 
-// pastBirth is a birth certificate with its time, as messages have it: later ones sort behind.
-type pastBirth struct {
+// sparkplugBirth is a birth certificate with its time, as messages have it: later ones sort behind.
+type sparkplugBirth struct {
 	sparkplug.Birth
 	time string
 }
 
 // births gives by their topics the birth certificates for some messages, as of the first of them.
-func (a *api) births(ctx context.Context, list []*PastMessage, d *sparkplug.Decoder) map[string]pastBirth {
+func (a *api) births(ctx context.Context, list []*PastMessage, d *sparkplug.Decoder) map[string]sparkplugBirth {
 	at, err := time.Parse(time.RFC3339, list[0].Time)
 	if err != nil {
 		return nil
@@ -62,7 +62,7 @@ func (a *api) births(ctx context.Context, list []*PastMessage, d *sparkplug.Deco
 		topic, _ := sparkplug.BirthTopic(m.Topic)
 		wanted[topic] = true
 	}
-	q := &history.TreeQuery{Names: slices.Collect(maps.Keys(wanted)), Until: a.Queues.Clock().FromDate(at) + 1, Limit: len(wanted)}
+	q := &history.TopicTreeQuery{Names: slices.Collect(maps.Keys(wanted)), Until: a.Queues.Clock().FromDate(at) + 1, Limit: len(wanted)}
 	tree, err := a.findTree(ctx, q)
 	for err == nil && tree.Unread > 0 { // until the request has no more time
 		tree, err = a.findTree(ctx, q)
@@ -70,13 +70,13 @@ func (a *api) births(ctx context.Context, list []*PastMessage, d *sparkplug.Deco
 	if err != nil {
 		return nil // aliases without names are still worth an answer
 	}
-	births := map[string]pastBirth{}
+	births := map[string]sparkplugBirth{}
 	for _, b := range tree.Branches {
 		if b.Last == nil {
 			continue
 		}
 		if p, err := d.Decode(b.Last.Payload, sparkplug.Birth{}); err == nil {
-			births[b.Topic] = pastBirth{p.Birth(), a.dateOf(b.Last.Time)}
+			births[b.Topic] = sparkplugBirth{p.Birth(), a.dateOf(b.Last.Time)}
 		}
 	}
 	return births

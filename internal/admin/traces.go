@@ -57,8 +57,8 @@ type TraceRecords struct {
 	Ended bool          `json:"ended" doc:"There is nothing more to come."`
 }
 
-// OfTrace is a request about one trace.
-type OfTrace struct {
+// TraceParams is a request about one trace.
+type TraceParams struct {
 	Trace int `path:"trace"`
 }
 
@@ -89,7 +89,7 @@ func (a *api) startTrace(_ context.Context, in *struct{ Body NewTrace }) (out Tr
 			return out, Invalid("lasting: %v", err)
 		}
 	}
-	if lasting < time.Second || lasting > time.Hour {
+	if lasting < time.Second || lasting > broker.LongestTrace {
 		return out, Invalid("lasting: %s is not from 1s to 1h", q.Lasting)
 	}
 	var from netip.Prefix
@@ -111,9 +111,9 @@ func (a *api) startTrace(_ context.Context, in *struct{ Body NewTrace }) (out Tr
 }
 
 func (a *api) traceRecords(ctx context.Context, in *struct {
-	OfTrace
+	TraceParams
 	After uint64 `query:"after" doc:"Where to go on: next of the piece before."`
-	Limited
+	LimitParam
 	Wait int `query:"wait" minimum:"0" maximum:"15" default:"0" doc:"Seconds to wait for the first one."`
 }) (out TraceRecords, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(in.Wait)*time.Second)
@@ -139,7 +139,7 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 	return out, nil
 }
 
-func (a *api) endTrace(_ context.Context, in *OfTrace) error {
+func (a *api) endTrace(_ context.Context, in *TraceParams) error {
 	if !a.Broker.EndTrace(in.Trace) {
 		return errNoTrace(in.Trace)
 	}
@@ -157,7 +157,7 @@ func (a *api) describeTrace(x *broker.Trace) Trace {
 	return t
 }
 
-func (a *api) describeDecision(d *broker.Decision) TraceRecord {
+func (a *api) describeDecision(d *broker.TraceEvent) TraceRecord {
 	r := TraceRecord{
 		Seq: d.Seq, Time: a.date(d.Time), Event: d.What, Client: d.Client, Topic: d.Topic, QoS: int(d.QoS), PacketID: int(d.ID),
 		Code: int(d.Code), Detail: d.Detail,
@@ -171,7 +171,7 @@ func (a *api) describeDecision(d *broker.Decision) TraceRecord {
 	return r
 }
 
-// Busy is a client or a topic, with what passes per second.
+// Busy is a client or a topic with much traffic, and its rates per second.
 type Busy struct {
 	Name        string  `json:"name" doc:"The beginning of it, if it is long."`
 	MessagesIn  float64 `json:"messages_in" doc:"Published."`
@@ -183,7 +183,7 @@ type Busy struct {
 func (a *api) busiest(ctx context.Context, in *struct {
 	By      string `query:"by" enum:"clients,topics" required:"true"`
 	Seconds int    `query:"seconds" minimum:"1" maximum:"10" default:"2" doc:"How long to count. The answer comes then."`
-	Limited
+	LimitParam
 }) (page Page[Busy], err error) {
 	list, topics, counted, err := a.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second)
 	if err != nil {

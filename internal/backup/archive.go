@@ -30,20 +30,20 @@ const (
 
 // Manifest is the first file of an archive.
 type Manifest struct {
-	Format     int       `json:"format"`      // of the archive
-	DataFormat int       `json:"data_format"` // of the folder that is in it
-	Millrace   string    `json:"millrace"`    // version of the program that wrote it
-	Node       string    `json:"node"`        // name of the node that it is of
-	Time       time.Time `json:"time"`        // the moment that it is of
-	Files      []File    `json:"files"`
+	Format     int             `json:"format"`      // of the archive
+	DataFormat int             `json:"data_format"` // of the folder that is in it
+	Millrace   string          `json:"millrace"`    // version of the program that wrote it
+	Node       string          `json:"node"`        // name of the node that it is of
+	Time       time.Time       `json:"time"`        // the moment that it is of
+	Files      []ManifestEntry `json:"files"`
 	// Cluster is that of the node, whose logs have replicas elsewhere; none: it is alone. Lacks is
 	// how many logs it keeps no copy of.
 	Cluster string `json:"cluster,omitempty"`
 	Lacks   int    `json:"lacks,omitempty"`
 }
 
-// File is one file of the folder.
-type File struct {
+// ManifestEntry is one file of the folder.
+type ManifestEntry struct {
 	Name string `json:"name"` // with slashes, below the folder
 	Size int64  `json:"size"` // in bytes
 }
@@ -80,7 +80,7 @@ func (m *Manifest) check() error {
 
 // SourceFile is a file to be put into an archive.
 type SourceFile struct {
-	File
+	ManifestEntry
 	// Open gives its bytes, Size of them. It is called once, when its turn comes.
 	Open func() (io.ReadCloser, error)
 }

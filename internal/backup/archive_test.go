@@ -15,7 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// shelf is a Target in memory.
+// shelf is a RestoreTarget in memory.
 type shelf struct {
 	files map[string]*bytes.Buffer
 	full  error // what Create gives
@@ -30,7 +30,7 @@ func (s *shelf) Begin(*Manifest) error {
 	return nil
 }
 
-func (s *shelf) Create(f File) (io.WriteCloser, error) {
+func (s *shelf) Create(f ManifestEntry) (io.WriteCloser, error) {
 	b := &bytes.Buffer{}
 	s.files[f.Name] = b
 	return kept{b}, s.full
@@ -39,7 +39,7 @@ func (s *shelf) Create(f File) (io.WriteCloser, error) {
 func (s *shelf) String() string { return fmt.Sprintf("%q", s.files) }
 
 func source(name, text string) SourceFile {
-	return SourceFile{File{name, int64(len(text))}, func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(text)), nil }}
+	return SourceFile{ManifestEntry{name, int64(len(text))}, func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(text)), nil }}
 }
 
 // sample gives an archive, and what is in it.
@@ -137,7 +137,7 @@ func forge(t testing.TB, manifest any, entries ...entry) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := writer{tar: tar.NewWriter(z)}
+	w := archiveWriter{tar: tar.NewWriter(z)}
 	head, err := json.Marshal(manifest)
 	if err == nil {
 		err = w.add(manifestName, int64(len(head)), bytes.NewReader(head))
@@ -170,7 +170,7 @@ func TestForgedNames(t *testing.T) {
 	ok := func(names ...string) Manifest {
 		m := Manifest{Format: Format}
 		for _, n := range names {
-			m.Files = append(m.Files, File{n, 1})
+			m.Files = append(m.Files, ManifestEntry{n, 1})
 		}
 		return m
 	}
@@ -201,7 +201,7 @@ func TestForgedNames(t *testing.T) {
 		"one file too many":     forge(t, one, plain("log/1.seg", "x"), plain("log/2.seg", "x")),
 		"one too few":           forge(t, one),
 		"a name twice":          forge(t, ok("log/1.seg", "log/1.seg"), plain("log/1.seg", "x"), plain("log/1.seg", "x")),
-		"a negative length":     forge(t, Manifest{Format: Format, Files: []File{{"log/1.seg", -1}}}),
+		"a negative length":     forge(t, Manifest{Format: Format, Files: []ManifestEntry{{"log/1.seg", -1}}}),
 		"no object":             forge(t, []int{1}),
 		"another order of them": forge(t, ok("log/1.seg", "log/2.seg"), plain("log/2.seg", "x"), plain("log/1.seg", "x")),
 	} {

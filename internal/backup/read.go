@@ -12,23 +12,23 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Target takes what is in an archive.
-type Target interface {
+// RestoreTarget receives the files of an archive while it is read.
+type RestoreTarget interface {
 	// Begin is told what comes, before anything else; an error ends the reading.
 	Begin(m *Manifest) error
 	// Create gives where a file goes. Close is called when it has all its bytes, and must succeed.
-	Create(f File) (io.WriteCloser, error)
+	Create(f ManifestEntry) (io.WriteCloser, error)
 }
 
 // Read reads an archive to its end and gives its files to a target. Only if the error is nil, what
 // the target got is what was written. Errors: ErrDamaged, ErrFormat, those of the target and of r.
-func Read(r io.Reader, to Target) (*Manifest, error) {
+func Read(r io.Reader, to RestoreTarget) (*Manifest, error) {
 	z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderLowmem(true))
 	if err != nil {
 		return nil, damaged(err)
 	}
 	defer z.Close()
-	a := reader{tar: tar.NewReader(z)}
+	a := archiveReader{tar: tar.NewReader(z)}
 	m, err := a.manifest()
 	if err != nil {
 		return nil, err
@@ -69,12 +69,12 @@ func damaged(err error) error {
 	return fmt.Errorf("%w: %w", ErrDamaged, err)
 }
 
-type reader struct {
+type archiveReader struct {
 	tar  *tar.Reader
 	sums bytes.Buffer
 }
 
-func (a *reader) manifest() (*Manifest, error) {
+func (a *archiveReader) manifest() (*Manifest, error) {
 	b, err := a.small(manifestName)
 	if errors.Is(err, zstd.ErrMagicMismatch) || errors.Is(err, tar.ErrHeader) || errors.Is(err, errOther) {
 		return nil, fmt.Errorf("%w: %w", ErrFormat, err)
@@ -93,7 +93,7 @@ func (a *reader) manifest() (*Manifest, error) {
 var errOther = errors.New("another file is in its place")
 
 // next goes to the next file, which must be a plain one of this name.
-func (a *reader) next(name string) (size int64, err error) {
+func (a *archiveReader) next(name string) (size int64, err error) {
 	h, err := a.tar.Next()
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", name, damaged(err))
@@ -105,7 +105,7 @@ func (a *reader) next(name string) (size int64, err error) {
 }
 
 // small reads a file that is held in memory.
-func (a *reader) small(name string) ([]byte, error) {
+func (a *archiveReader) small(name string) ([]byte, error) {
 	size, err := a.next(name)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (a *reader) small(name string) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-func (a *reader) file(f File, to Target) error {
+func (a *archiveReader) file(f ManifestEntry, to RestoreTarget) error {
 	size, err := a.next(f.Name)
 	if err != nil {
 		return err
@@ -134,10 +134,10 @@ func (a *reader) file(f File, to Target) error {
 }
 
 // copy copies the present file, and notes its checksum.
-func (a *reader) copy(w io.Writer, name string, size int64) error {
+func (a *archiveReader) copy(w io.Writer, name string, size int64) error {
 	sum := sha256.New()
-	out := &failing{w: w}
-	n, err := io.CopyBuffer(io.MultiWriter(out, sum), onlyReader{a.tar}, make([]byte, copySize))
+	out := &errorTrackingWriter{w: w}
+	n, err := io.CopyBuffer(io.MultiWriter(out, sum), plainReader{a.tar}, make([]byte, copySize))
 	switch {
 	case out.err != nil:
 		return fmt.Errorf("%s: %w", name, out.err)
@@ -150,17 +150,18 @@ func (a *reader) copy(w io.Writer, name string, size int64) error {
 	return nil
 }
 
-// failing remembers the error of a writer, so that it is not taken for one of the archive.
-type failing struct {
+// errorTrackingWriter remembers the error of a writer, so that it is not mistaken for damage of the
+// archive.
+type errorTrackingWriter struct {
 	w   io.Writer
 	err error
 }
 
-func (f *failing) Write(b []byte) (int, error) {
+func (f *errorTrackingWriter) Write(b []byte) (int, error) {
 	n, err := f.w.Write(b)
 	f.err = err
 	return n, err
 }
 
-// onlyReader hides other methods, so that a copy goes through its buffer.
-type onlyReader struct{ io.Reader }
+// plainReader hides other methods, so that a copy goes through its buffer.
+type plainReader struct{ io.Reader }

@@ -19,10 +19,10 @@ func Write(w io.Writer, m Manifest, sources []SourceFile) error {
 	if err != nil {
 		return err
 	}
-	a := writer{tar: tar.NewWriter(z), time: m.Time}
-	m.Format, m.Files = Format, make([]File, len(sources))
+	a := archiveWriter{tar: tar.NewWriter(z), time: m.Time}
+	m.Format, m.Files = Format, make([]ManifestEntry, len(sources))
 	for i := range sources {
-		m.Files[i] = sources[i].File
+		m.Files[i] = sources[i].ManifestEntry
 	}
 	if err := m.check(); err != nil {
 		return errors.Join(err, z.Close())
@@ -45,13 +45,13 @@ func Write(w io.Writer, m Manifest, sources []SourceFile) error {
 	return errors.Join(a.tar.Close(), z.Close())
 }
 
-type writer struct {
+type archiveWriter struct {
 	tar  *tar.Writer
 	time time.Time
 	sums bytes.Buffer
 }
 
-func (a *writer) source(s *SourceFile) error {
+func (a *archiveWriter) source(s *SourceFile) error {
 	r, err := s.Open()
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.Name, err)
@@ -61,7 +61,7 @@ func (a *writer) source(s *SourceFile) error {
 }
 
 // add writes one file, and notes its checksum.
-func (a *writer) add(name string, size int64, r io.Reader) error {
+func (a *archiveWriter) add(name string, size int64, r io.Reader) error {
 	h := tar.Header{Typeflag: tar.TypeReg, Name: name, Size: size, Mode: 0o600, ModTime: a.time, Format: tar.FormatPAX}
 	if err := a.tar.WriteHeader(&h); err != nil {
 		return fmt.Errorf("%s: %w", name, err)

@@ -8,8 +8,8 @@ import (
 	"text/tabwriter"
 )
 
-// quantity is one number of a stage that two sets of results are compared by.
-type quantity struct {
+// comparedMetric is one number of a stage that two sets of results are compared by.
+type comparedMetric struct {
 	name   string
 	higher bool // is better
 	of     func(*StageResult) float64
@@ -18,7 +18,7 @@ type quantity struct {
 
 func nanos(v float64) string { return ms(int64(v)) }
 
-var quantities = []quantity{
+var quantities = []comparedMetric{
 	{"rate per s", true, func(s *StageResult) float64 { return s.Rate() }, si},
 	{"broker CPU-s/M", false, func(s *StageResult) float64 { return s.BrokerPerM }, si},
 	{"delivery p50", false, func(s *StageResult) float64 { return float64(s.Latency.P50) }, nanos},
@@ -93,7 +93,7 @@ func stagesOf(all []*Result) [][2]string {
 }
 
 // values of a quantity, one per round; those that were not measured (zero) are left out.
-func values(all []*Result, key [2]string, q quantity) []float64 {
+func values(all []*Result, key [2]string, q comparedMetric) []float64 {
 	var v []float64
 	for _, r := range all {
 		for i := range r.Stages {
@@ -107,7 +107,7 @@ func values(all []*Result, key [2]string, q quantity) []float64 {
 	return v
 }
 
-func compareOne(key [2]string, q quantity, x, y []float64) Comparison {
+func compareOne(key [2]string, q comparedMetric, x, y []float64) Comparison {
 	slices.Sort(x)
 	slices.Sort(y)
 	c := Comparison{

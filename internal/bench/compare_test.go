@@ -88,10 +88,10 @@ func TestResultFormats(t *testing.T) {
 		h.record(int64(i) * 1e6)
 	}
 	r := resultOf(1234)
-	r.Check = Check{Expected: 1234, Received: 1230, Lost: 4}
+	r.Check = DeliveryCheck{Expected: 1234, Received: 1230, Lost: 4}
 	r.Problems = []string{"4 of 1234 deliveries <lost>"}
 	r.Stages[0].Latency = summarize(h)
-	r.Stages[0].Series = []Point{{At: 0.5, Seconds: 1, Received: 10}, {At: 1.5, Seconds: 1, Received: 20, Measured: true}}
+	r.Stages[0].Series = []TimeSeriesPoint{{At: 0.5, Seconds: 1, Received: 10}, {At: 1.5, Seconds: 1, Received: 20, Measured: true}}
 	dir := t.TempDir()
 	if err := WriteReport(dir, r, r); err != nil {
 		t.Fatal(err)

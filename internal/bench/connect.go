@@ -9,7 +9,7 @@ import (
 )
 
 // open starts the connection of c, which was due at the given time.
-func (e *engine) open(c *client, due int64) {
+func (e *eventLoop) open(c *client, due int64) {
 	c.since, c.flags = due, 0
 	var local netip.Addr
 	if len(e.locals) > 0 {
@@ -37,7 +37,7 @@ func (e *engine) open(c *client, due int64) {
 }
 
 // established begins what comes above TCP.
-func (e *engine) established(c *client) {
+func (e *eventLoop) established(c *client) {
 	switch e.plan.Target.Transport {
 	case "tls", "wss":
 		c.state = stateSecuring
@@ -50,20 +50,20 @@ func (e *engine) established(c *client) {
 }
 
 // sayConnect sends CONNECT.
-func (e *engine) sayConnect(c *client) {
+func (e *eventLoop) sayConnect(c *client) {
 	c.state = stateConnecting
 	e.out = e.appendConnect(e.out[:0], c)
 	e.write(c, e.out)
 }
 
 // clientID of c, the same every time it connects.
-func (e *engine) clientID(c *client) string {
+func (e *eventLoop) clientID(c *client) string {
 	g := &e.groups[c.group]
 	return "bench-" + e.plan.Run + "-" + g.Name + "-" + strconv.Itoa(g.First+int(c.index))
 }
 
 // connected handles CONNACK.
-func (e *engine) connected(c *client, first byte, body []byte) {
+func (e *eventLoop) connected(c *client, first byte, body []byte) {
 	p := &e.packet.connack
 	if err := p.Decode(e.plan.Target.Version, first&15, body); err != nil || c.state != stateConnecting {
 		e.fail(c, "protocol: bad or unexpected CONNACK")
@@ -86,7 +86,7 @@ func (e *engine) connected(c *client, first byte, body []byte) {
 }
 
 // subscribed handles SUBACK.
-func (e *engine) subscribed(c *client, first byte, body []byte) {
+func (e *eventLoop) subscribed(c *client, first byte, body []byte) {
 	p := &e.packet.suback
 	if err := p.Decode(e.plan.Target.Version, first&15, body); err != nil || c.state != stateSubscribing {
 		e.fail(c, "protocol: bad or unexpected SUBACK")
@@ -104,7 +104,7 @@ func (e *engine) subscribed(c *client, first byte, body []byte) {
 	e.isUp(c)
 }
 
-func (e *engine) isUp(c *client) {
+func (e *eventLoop) isUp(c *client) {
 	c.state = stateUp
 	e.lastLife = e.now
 	e.up++
@@ -116,7 +116,7 @@ func (e *engine) isUp(c *client) {
 }
 
 // expire gives up connections that take too long.
-func (e *engine) expire(now int64) {
+func (e *eventLoop) expire(now int64) {
 	keep := e.pending[:0]
 	for _, i := range e.pending {
 		c := &e.clients[i]
@@ -132,7 +132,7 @@ func (e *engine) expire(now int64) {
 }
 
 // appendConnect appends the CONNECT of c.
-func (e *engine) appendConnect(dst []byte, c *client) []byte {
+func (e *eventLoop) appendConnect(dst []byte, c *client) []byte {
 	t, g := &e.plan.Target, &e.groups[c.group]
 	p := &e.packet.connect
 	p.CleanStart, p.KeepAlive = g.Clean || e.stage.Purge, t.KeepAlive
@@ -152,7 +152,7 @@ func (e *engine) appendConnect(dst []byte, c *client) []byte {
 }
 
 // appendSubscribe appends the SUBSCRIBE of c, if it has one.
-func (e *engine) appendSubscribe(dst []byte, c *client) []byte {
+func (e *eventLoop) appendSubscribe(dst []byte, c *client) []byte {
 	g, p := &e.groups[c.group], &e.packet.subscribe
 	p.PacketID, p.Subscriptions = 1, p.Subscriptions[:0]
 	if e.stage.Purge {
@@ -168,7 +168,7 @@ func (e *engine) appendSubscribe(dst []byte, c *client) []byte {
 }
 
 // filters of the group's client n.
-func (e *engine) filters(g *group, n int) []string {
+func (e *eventLoop) filters(g *clientGroupState, n int) []string {
 	n += g.First
 	share, owner := "", n
 	if g.Members > 0 {
@@ -195,6 +195,6 @@ func (e *engine) filters(g *group, n int) []string {
 }
 
 // topic n (modulo the number of topics).
-func (e *engine) topic(base string, n int) string {
+func (e *eventLoop) topic(base string, n int) string {
 	return base + "/" + strconv.Itoa(n%max(1, e.plan.Topics))
 }

@@ -4,6 +4,8 @@ package bench
 
 import (
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // BenchmarkEngine is one delivery of the engine against the floor, which runs in a process of its
@@ -15,7 +17,7 @@ func BenchmarkEngine(b *testing.B) {
 		"pairs-qos1": {Publishers: 50, Subscribers: 50, Window: 16, QoS: 1},
 	} {
 		b.Run(name, func(b *testing.B) {
-			addr := freeAddr(b)
+			addr := wire.FreeAddress(b)
 			pid := startBroker(b, addr, floorBinary, "-listen", addr)
 			s.Kind, s.Messages = KindFlow, b.N/s.Subscribers+1
 			r := mustRun(b, addr, s, func(o *Options) { o.PIDs = []int{pid} })

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 var floorBinary string
@@ -38,17 +40,6 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// freeAddr returns an address that nobody listens on.
-func freeAddr(t testing.TB) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
 // startBroker starts a program that listens on addr and ends it with the test.
 func startBroker(t testing.TB, addr, exe string, args ...string) int {
 	t.Helper()
@@ -73,7 +64,7 @@ func startBroker(t testing.TB, addr, exe string, args ...string) int {
 
 func startFloor(t *testing.T) (addr string, pid int) {
 	t.Helper()
-	addr = freeAddr(t)
+	addr = wire.FreeAddress(t)
 	return addr, startBroker(t, addr, floorBinary, "-listen", addr)
 }
 

@@ -34,13 +34,13 @@ func TestMemoryPerIdleClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := heap()
-	e, err := newEngine(p)
+	e, err := newEventLoop(p)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer e.close()
 	fixed := len(e.in) + int(unsafe.Sizeof(*e.poll)) + 4*e.timed.Ping.ByteSize()
-	e.run(0, e.clock.now(), func() bool { return false }, func(sample) {})
+	e.run(0, e.clock.now(), func() bool { return false }, func(intervalSample) {})
 	if e.up != clients {
 		t.Fatalf("%d clients are up, want %d: %v", e.up, clients, e.errors)
 	}
@@ -53,12 +53,12 @@ func TestMemoryPerIdleClient(t *testing.T) {
 
 // Receiving and acknowledging a message allocates nothing.
 func TestDeliveryAllocatesNothing(t *testing.T) {
-	e := &engine{groups: make([]group, 1), timed: newLatencies(), clients: make([]client, 1)}
+	e := &eventLoop{groups: make([]clientGroupState, 1), timed: newLatencies(), clients: make([]client, 1)}
 	e.plan.Target.Version = 4
 	g := &e.groups[0]
-	g.Group = Group{Count: 1, Subscribe: "all", Publisher: true, QoS: 1, Base: "b", Payload: 64}
+	g.ClientGroup = ClientGroup{Count: 1, Subscribe: "all", Publisher: true, QoS: 1, Base: "b", Payload: 64}
 	e.plan.Publishers = 1
-	g.checker = newChecker(&g.Group, 1, 1)
+	g.checker = newDeliveryChecker(&g.ClientGroup, 1, 1)
 	g.filler = filler(64)
 	e.populatePublishers(g)
 	e.stage = &Stage{}

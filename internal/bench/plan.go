@@ -18,9 +18,9 @@ type Plan struct {
 	Publishers int `json:"publishers"`
 	Topics     int `json:"topics"`
 	// the broker's processes; the first worker watches them
-	PIDs   []int   `json:"pids,omitempty"`
-	Groups []Group `json:"groups"`
-	Stages []Stage `json:"stages"`
+	PIDs   []int         `json:"pids,omitempty"`
+	Groups []ClientGroup `json:"groups"`
+	Stages []Stage       `json:"stages"`
 }
 
 // Target is the broker and how to speak to it.
@@ -46,8 +46,8 @@ type Target struct {
 	Timeout time.Duration `json:"timeout"`
 }
 
-// Group is a number of like clients of one worker.
-type Group struct {
+// ClientGroup is a number of like clients of one worker.
+type ClientGroup struct {
 	Name   string `json:"name"`
 	First  int    `json:"first"` // number of its first client among those of all workers
 	Count  int    `json:"count"`

@@ -12,28 +12,28 @@ import (
 type plot struct {
 	title  string
 	x, y   axis
-	series []series
-	bands  []band // shaded stretches of x
+	series []plotSeries
+	bands  []plotBand // shaded stretches of x
 }
 
 type axis struct {
 	label string
 	log   bool
-	ticks []tick // nil: chosen
+	ticks []axisTick // nil: chosen
 	show  func(float64) string
 }
 
-type tick struct {
+type axisTick struct {
 	at   float64
 	text string
 }
 
-type series struct {
+type plotSeries struct {
 	name   string
 	points [][2]float64
 }
 
-type band struct {
+type plotBand struct {
 	from, to float64
 	text     string
 }
@@ -48,13 +48,13 @@ const (
 	legendLine, legendCharacter = 16.0, 6.6
 )
 
-// scale maps values of an axis to 0..1.
-type scale struct {
+// axisScale maps values of an axis to 0..1.
+type axisScale struct {
 	low, high float64
 	log       bool
 }
 
-func (s scale) at(v float64) float64 {
+func (s axisScale) at(v float64) float64 {
 	if s.log {
 		return (math.Log10(math.Max(v, s.low)) - math.Log10(s.low)) / (math.Log10(s.high) - math.Log10(s.low))
 	}
@@ -110,9 +110,9 @@ func (p *plot) lines(b *strings.Builder, px, py func(float64) float64) {
 }
 
 // scales fit the data. A linear y axis begins at zero.
-func (p *plot) scales() (xs, ys scale) {
-	xs = scale{math.Inf(1), math.Inf(-1), p.x.log}
-	ys = scale{math.Inf(1), math.Inf(-1), p.y.log}
+func (p *plot) scales() (xs, ys axisScale) {
+	xs = axisScale{math.Inf(1), math.Inf(-1), p.x.log}
+	ys = axisScale{math.Inf(1), math.Inf(-1), p.y.log}
 	for _, s := range p.series {
 		for _, q := range s.points {
 			xs.low, xs.high = math.Min(xs.low, q[0]), math.Max(xs.high, q[0])
@@ -139,8 +139,8 @@ func (p *plot) scales() (xs, ys scale) {
 
 // chosen returns the ticks: those given that are in range, decades of a logarithmic axis, or round
 // numbers.
-func (a axis) chosen(s scale) []tick {
-	var all []tick
+func (a axis) chosen(s axisScale) []axisTick {
+	var all []axisTick
 	show := a.show
 	if show == nil {
 		show = si
@@ -154,7 +154,7 @@ func (a axis) chosen(s scale) []tick {
 		}
 	case a.log:
 		for v := s.low; v <= s.high*1.0001; v *= 10 {
-			all = append(all, tick{v, show(v)})
+			all = append(all, axisTick{v, show(v)})
 		}
 	default:
 		step := math.Pow(10, math.Floor(math.Log10((s.high-s.low)/4)))
@@ -165,7 +165,7 @@ func (a axis) chosen(s scale) []tick {
 			}
 		}
 		for v := math.Ceil(s.low/step) * step; v <= s.high; v += step {
-			all = append(all, tick{v, show(v)})
+			all = append(all, axisTick{v, show(v)})
 		}
 	}
 	return all

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // proxy stands between the tool and a broker and does to PUBLISH packets, on their way to
@@ -138,14 +140,14 @@ func TestBrokenBroker(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		fault func(int, []byte) [][]byte
-		want  Check
+		want  DeliveryCheck
 	}{
-		{"drops", every(100, func([]byte) [][]byte { return nil }), Check{Expected: 2000, Received: 1980, Lost: 20}},
-		{"drops the last", every(2000, func([]byte) [][]byte { return nil }), Check{Expected: 2000, Received: 1999, Lost: 1}},
-		{"duplicates", every(40, func(b []byte) [][]byte { return [][]byte{b, b} }), Check{Expected: 2000, Received: 2000, Duplicates: 50}},
-		{"reorders", swap, Check{Expected: 2000, Received: 2000, Reordered: 40}},
-		{"corrupts", every(500, corrupt), Check{Expected: 2000, Received: 1996, Lost: 4, Corrupt: 4}},
-		{"misnumbers", every(500, misnumber), Check{Expected: 2000, Received: 1996, Lost: 4, Corrupt: 4}},
+		{"drops", every(100, func([]byte) [][]byte { return nil }), DeliveryCheck{Expected: 2000, Received: 1980, Lost: 20}},
+		{"drops the last", every(2000, func([]byte) [][]byte { return nil }), DeliveryCheck{Expected: 2000, Received: 1999, Lost: 1}},
+		{"duplicates", every(40, func(b []byte) [][]byte { return [][]byte{b, b} }), DeliveryCheck{Expected: 2000, Received: 2000, Duplicates: 50}},
+		{"reorders", swap, DeliveryCheck{Expected: 2000, Received: 2000, Reordered: 40}},
+		{"corrupts", every(500, corrupt), DeliveryCheck{Expected: 2000, Received: 1996, Lost: 4, Corrupt: 4}},
+		{"misnumbers", every(500, misnumber), DeliveryCheck{Expected: 2000, Received: 1996, Lost: 4, Corrupt: 4}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			addr, _ := startFloor(t)
@@ -240,7 +242,7 @@ func TestBrokerDies(t *testing.T) {
 }
 
 func TestBrokerIsNotThere(t *testing.T) {
-	r := mustRun(t, freeAddr(t), faulty)
+	r := mustRun(t, wire.FreeAddress(t), faulty)
 	if r.Errors["connect: connection refused"] != 1 || len(r.Stages) != 0 || !slices.Contains(r.Problems, "nobody could connect") {
 		t.Errorf("errors %v, problems %q, %d stages: the run went on without anybody", r.Errors, r.Problems, len(r.Stages))
 	}

@@ -20,19 +20,19 @@ type publisher struct {
 	seq     uint32 // the next one to send
 	allowed uint32 // it may be sent when it is below this
 	done    uint32
-	limit   uint32 // how many may be unconfirmed; 0: any number, and nobody counts
-	confirm int32  // confirmations that a message needs
-	acks    int32  // of these, from the broker
-	slots   []slot // ring; its size is a power of two
-	maximum uint32 // Receive Maximum of the broker
-	seen    uint32 // done, when the stage looked last
-	cleared uint32 // seq when its messages began to be removed
-	topicAt int    // where in head the topic begins
+	limit   uint32         // how many may be unconfirmed; 0: any number, and nobody counts
+	confirm int32          // confirmations that a message needs
+	acks    int32          // of these, from the broker
+	slots   []inflightSlot // ring; its size is a power of two
+	maximum uint32         // Receive Maximum of the broker
+	seen    uint32         // done, when the stage looked last
+	cleared uint32         // seq when its messages began to be removed
+	topicAt int            // where in head the topic begins
 	queued  bool
 }
 
-// slot is one unconfirmed message.
-type slot struct {
+// inflightSlot is one unconfirmed message.
+type inflightSlot struct {
 	left int32
 	due  int64
 }
@@ -40,7 +40,7 @@ type slot struct {
 const perMessageDigits = 8
 
 // populatePublishers encodes what all messages of a publisher have in common.
-func (e *engine) populatePublishers(g *group) {
+func (e *eventLoop) populatePublishers(g *clientGroupState) {
 	g.pubs = make([]publisher, g.Count)
 	for i := range g.pubs {
 		p := &g.pubs[i]
@@ -61,7 +61,7 @@ func (e *engine) populatePublishers(g *group) {
 
 // receivers returns how many of this worker's subscribers (a shared group counts once) get a
 // message of publisher n.
-func (e *engine) receivers(n int) int32 {
+func (e *eventLoop) receivers(n int) int32 {
 	total := 0
 	for i := range e.groups {
 		g := &e.groups[i]
@@ -84,7 +84,7 @@ func (e *engine) receivers(n int) int32 {
 }
 
 // send writes what a publisher may send now.
-func (e *engine) send(c *client) {
+func (e *eventLoop) send(c *client) {
 	g := &e.groups[c.group]
 	if g.pubs == nil {
 		return
@@ -109,10 +109,10 @@ func (p *publisher) room() bool {
 }
 
 // append encodes the next message of p.
-func (e *engine) append(dst []byte, g *group, p *publisher, index int, now int64) []byte {
+func (e *eventLoop) append(dst []byte, g *clientGroupState, p *publisher, index int, now int64) []byte {
 	due := now
 	if e.stage.Interval > 0 {
-		due = e.driver.(*flow).due(g.First+index, p.seq)
+		due = e.driver.(*publishStage).due(g.First+index, p.seq)
 	}
 	if p.limit > 0 {
 		p.hold(due)
@@ -127,7 +127,7 @@ func (e *engine) append(dst []byte, g *group, p *publisher, index int, now int64
 
 // appendEmpty appends a message without payload, which removes a retained one. It carries no number
 // and is not counted as sent to anybody.
-func (e *engine) appendEmpty(dst []byte, g *group, p *publisher) []byte {
+func (e *eventLoop) appendEmpty(dst []byte, g *clientGroupState, p *publisher) []byte {
 	p.numberTopic(p.head, p.seq-1-p.cleared)
 	head := mqtt.PublishHead{QoS: g.QoS, Retain: g.Retain, PacketID: p.packetID(), Expiry: -1}
 	return mqtt.AppendPublish(dst, e.plan.Target.Version, head, p.head[p.topicAt:], nil, nil)
@@ -150,7 +150,7 @@ func (p *publisher) numberTopic(head []byte, n uint32) {
 	}
 }
 
-func (e *engine) appendMessage(dst []byte, g *group, p *publisher, index int, due int64) []byte {
+func (e *eventLoop) appendMessage(dst []byte, g *clientGroupState, p *publisher, index int, due int64) []byte {
 	dst = append(dst, p.head...)
 	switch {
 	case g.PerMessage:
@@ -173,17 +173,17 @@ func (e *engine) appendMessage(dst []byte, g *group, p *publisher, index int, du
 // hold gives the next message a slot.
 func (p *publisher) hold(due int64) {
 	if int(p.seq-p.done) == len(p.slots) {
-		bigger := make([]slot, max(16, 2*len(p.slots)))
+		bigger := make([]inflightSlot, max(16, 2*len(p.slots)))
 		for n := p.done; n != p.seq; n++ {
 			bigger[int(n)&(len(bigger)-1)] = p.slots[int(n)&(len(p.slots)-1)]
 		}
 		p.slots = bigger
 	}
-	p.slots[int(p.seq)&(len(p.slots)-1)] = slot{p.confirm, due}
+	p.slots[int(p.seq)&(len(p.slots)-1)] = inflightSlot{p.confirm, due}
 }
 
 // confirmed takes one confirmation of message n; the publisher is queued when its window opens.
-func (e *engine) confirmed(g *group, index int, n uint32) {
+func (e *eventLoop) confirmed(g *clientGroupState, index int, n uint32) {
 	p := &g.pubs[index]
 	if n-p.done >= p.seq-p.done || len(p.slots) == 0 {
 		return
@@ -199,7 +199,7 @@ func (e *engine) confirmed(g *group, index int, n uint32) {
 	e.queue(g, index)
 }
 
-func (e *engine) queue(g *group, index int) {
+func (e *eventLoop) queue(g *clientGroupState, index int) {
 	p := &g.pubs[index]
 	if !p.queued && p.room() {
 		p.queued = true
@@ -208,7 +208,7 @@ func (e *engine) queue(g *group, index int) {
 }
 
 // acknowledged handles the end of a QoS 1 or QoS 2 exchange of a publisher.
-func (e *engine) acknowledged(c *client, id uint16, code mqtt.ReasonCode) {
+func (e *eventLoop) acknowledged(c *client, id uint16, code mqtt.ReasonCode) {
 	g := &e.groups[c.group]
 	if g.pubs == nil {
 		return

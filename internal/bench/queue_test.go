@@ -168,7 +168,7 @@ func TestQueueForgets(t *testing.T) {
 // Messages of one key must keep their order, those of different keys need not.
 func TestOrderOfKeys(t *testing.T) {
 	for keys, want := range map[int]uint64{0: 2, 3: 1} {
-		k := newChecker(&Group{Count: 2, Members: 2, Keys: keys, Filter: "q"}, 1, 1)
+		k := newDeliveryChecker(&ClientGroup{Count: 2, Members: 2, Keys: keys, Filter: "q"}, 1, 1)
 		for _, seq := range []uint32{0, 4, 3, 1} { // with three keys: 0, 1, 0, and 1 late
 			k.see(0, 0, seq)
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // receive reads once and handles every whole packet.
-func (e *engine) receive(c *client) {
+func (e *eventLoop) receive(c *client) {
 	kept := 0
 	plain := c.wait == nil || c.wait.codec == nil
 	if plain && c.wait != nil {
@@ -51,7 +51,7 @@ func (e *engine) receive(c *client) {
 }
 
 // feed handles the packets in b, which begins with what was kept, and keeps what is incomplete.
-func (e *engine) feed(c *client, b []byte) {
+func (e *eventLoop) feed(c *client, b []byte) {
 	if c.state == stateUpgrading {
 		if !e.upgraded(c, b) {
 			c.keep(b)
@@ -82,13 +82,13 @@ func (e *engine) feed(c *client, b []byte) {
 // keep stores the beginning of something.
 func (c *client) keep(b []byte) {
 	if c.wait == nil {
-		c.wait = &pendingBytes{}
+		c.wait = &clientBuffers{}
 	}
 	c.wait.in = append(c.wait.in[:0], b...)
 }
 
 // packets handles whole packets and returns what is left. The client may be gone when it returns.
-func (e *engine) packets(c *client, b []byte) []byte {
+func (e *eventLoop) packets(c *client, b []byte) []byte {
 	g := &e.groups[c.group]
 	for {
 		size, remaining := header(b)
@@ -113,7 +113,7 @@ func (e *engine) packets(c *client, b []byte) []byte {
 }
 
 // delivered handles a PUBLISH.
-func (e *engine) delivered(c *client, g *group, first byte, body []byte) {
+func (e *eventLoop) delivered(c *client, g *clientGroupState, first byte, body []byte) {
 	id, payload, ok := publishParts(e.plan.Target.Version, first, body)
 	if !ok {
 		e.fail(c, "protocol: malformed PUBLISH")
@@ -164,7 +164,7 @@ func (e *engine) delivered(c *client, g *group, first byte, body []byte) {
 }
 
 // publisherHere finds a publisher among those of this worker; nil: it is another worker's.
-func (e *engine) publisherHere(publisher uint32) (*group, int) {
+func (e *eventLoop) publisherHere(publisher uint32) (*clientGroupState, int) {
 	for i := range e.groups {
 		g := &e.groups[i]
 		if n := int(publisher) - g.First; g.pubs != nil && n >= 0 && n < len(g.pubs) {
@@ -177,7 +177,7 @@ func (e *engine) publisherHere(publisher uint32) (*group, int) {
 var qosNames = [4]string{"QoS 0", "QoS 1", "QoS 2", "QoS 3"}
 
 // answer handles every other packet.
-func (e *engine) answer(c *client, first byte, body []byte) {
+func (e *eventLoop) answer(c *client, first byte, body []byte) {
 	switch mqtt.Type(first >> 4) {
 	case mqtt.CONNACK:
 		e.connected(c, first, body)
@@ -199,7 +199,7 @@ func (e *engine) answer(c *client, first byte, body []byte) {
 }
 
 // exchange handles the acknowledgements of QoS 1 and 2.
-func (e *engine) exchange(c *client, first byte, body []byte) {
+func (e *eventLoop) exchange(c *client, first byte, body []byte) {
 	t := mqtt.Type(first >> 4)
 	if len(body) < 2 || t < mqtt.PUBACK || t > mqtt.PUBCOMP {
 		e.fail(c, "protocol: unexpected "+t.String())

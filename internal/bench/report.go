@@ -44,16 +44,16 @@ func WriteReport(dir string, results ...*Result) error {
 	return data.Close()
 }
 
-// report is what the page shows.
-type report struct {
+// htmlReport is what the page shows.
+type htmlReport struct {
 	Title    string
 	About    string
-	Machine  Machine
-	Sections []section
+	Machine  MachineInfo
+	Sections []resultSection
 }
 
-// section is one result.
-type section struct {
+// resultSection is one result.
+type resultSection struct {
 	*Result
 	Name   string
 	Stages []stageSection
@@ -66,10 +66,10 @@ type stageSection struct {
 	Plots []template.HTML
 }
 
-func reportOf(results []*Result) report {
-	r := report{Title: results[0].Scenario.Name, About: results[0].Scenario.About, Machine: results[0].Machine}
+func reportOf(results []*Result) htmlReport {
+	r := htmlReport{Title: results[0].Scenario.Name, About: results[0].Scenario.About, Machine: results[0].Machine}
 	for i, one := range results {
-		s := section{Result: one, Name: one.title(), Clean: len(one.Problems) == 0}
+		s := resultSection{Result: one, Name: one.title(), Clean: len(one.Problems) == 0}
 		if len(results) > 1 {
 			s.Name = fmt.Sprintf("%s, run %d", s.Name, i+1)
 		}
@@ -83,7 +83,7 @@ func reportOf(results []*Result) report {
 }
 
 // percentileTicks are places on the axis of percentiles, which is the logarithm of what is above.
-var percentileTicks = []tick{{0, "0"}, {1, "90 %"}, {2, "99 %"}, {3, "99.9 %"}, {4, "99.99 %"}, {5, "99.999 %"}}
+var percentileTicks = []axisTick{{0, "0"}, {1, "90 %"}, {2, "99 %"}, {3, "99.9 %"}, {4, "99.99 %"}, {5, "99.999 %"}}
 
 // milliseconds on an axis.
 func milliseconds(v float64) string { return ms(int64(v * 1e6)) }
@@ -97,7 +97,7 @@ func (s *StageResult) plots() []template.HTML {
 		if l.Histogram.Histogram == nil {
 			continue
 		}
-		byPercentile.series = append(byPercentile.series, series{l.Name, percentiles(l.Histogram)})
+		byPercentile.series = append(byPercentile.series, plotSeries{l.Name, percentiles(l.Histogram)})
 	}
 	if len(byPercentile.series) > 0 {
 		all = append(all, byPercentile.svg())
@@ -105,10 +105,10 @@ func (s *StageResult) plots() []template.HTML {
 	if len(s.Series) < 2 {
 		return all
 	}
-	over := func(title string, y axis, of ...overTime) {
+	over := func(title string, y axis, of ...timeSeries) {
 		p := plot{title: title, x: axis{label: "seconds"}, y: y, bands: s.unmeasured()}
 		for _, o := range of {
-			line := series{name: o.name}
+			line := plotSeries{name: o.name}
 			some := false
 			for _, q := range s.Series {
 				v := o.of(q)
@@ -124,26 +124,26 @@ func (s *StageResult) plots() []template.HTML {
 		}
 	}
 	over("rate per second", axis{},
-		overTime{"received", func(q Point) float64 { return q.Received }}, overTime{"sent", func(q Point) float64 { return q.Sent }},
-		overTime{"acknowledged", func(q Point) float64 { return q.Acked }}, overTime{"connected", func(q Point) float64 { return q.Opened }})
+		timeSeries{"received", func(q TimeSeriesPoint) float64 { return q.Received }}, timeSeries{"sent", func(q TimeSeriesPoint) float64 { return q.Sent }},
+		timeSeries{"acknowledged", func(q TimeSeriesPoint) float64 { return q.Acked }}, timeSeries{"connected", func(q TimeSeriesPoint) float64 { return q.Opened }})
 	over("latency", axis{show: milliseconds},
-		overTime{"p50", func(q Point) float64 { return float64(q.P50) / 1e6 }}, overTime{"p99", func(q Point) float64 { return float64(q.P99) / 1e6 }},
-		overTime{"max", func(q Point) float64 { return float64(q.Max) / 1e6 }})
-	over("connections", axis{}, overTime{"open", func(q Point) float64 { return float64(q.Connected) }})
-	over("broker: processor cores", axis{show: func(v float64) string { return fmt.Sprintf("%.2g", v) }}, overTime{"cores", func(q Point) float64 { return q.Cores }})
-	over("broker: resident memory, MB", axis{}, overTime{"RSS", func(q Point) float64 { return float64(q.RSS) / 1e6 }})
+		timeSeries{"p50", func(q TimeSeriesPoint) float64 { return float64(q.P50) / 1e6 }}, timeSeries{"p99", func(q TimeSeriesPoint) float64 { return float64(q.P99) / 1e6 }},
+		timeSeries{"max", func(q TimeSeriesPoint) float64 { return float64(q.Max) / 1e6 }})
+	over("connections", axis{}, timeSeries{"open", func(q TimeSeriesPoint) float64 { return float64(q.Connected) }})
+	over("broker: processor cores", axis{show: func(v float64) string { return fmt.Sprintf("%.2g", v) }}, timeSeries{"cores", func(q TimeSeriesPoint) float64 { return q.Cores }})
+	over("broker: resident memory, MB", axis{}, timeSeries{"RSS", func(q TimeSeriesPoint) float64 { return float64(q.RSS) / 1e6 }})
 	return all
 }
 
-// overTime is one line of a plot over time.
-type overTime struct {
+// timeSeries is one line of a plot over time.
+type timeSeries struct {
 	name string
-	of   func(Point) float64
+	of   func(TimeSeriesPoint) float64
 }
 
 // unmeasured returns the warm-up and the drain, which the figures leave out.
-func (s *StageResult) unmeasured() []band {
-	var all []band
+func (s *StageResult) unmeasured() []plotBand {
+	var all []plotBand
 	for _, q := range s.Series {
 		if q.Measured {
 			continue
@@ -153,7 +153,7 @@ func (s *StageResult) unmeasured() []band {
 			all[n-1].to = to
 			continue
 		}
-		all = append(all, band{from, to, "not measured: warm-up or drain"})
+		all = append(all, plotBand{from, to, "not measured: warm-up or drain"})
 	}
 	first, last := s.Series[0].At, s.Series[len(s.Series)-1].At
 	for i := range all {

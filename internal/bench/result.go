@@ -19,22 +19,22 @@ type Result struct {
 	Workers int               `json:"workers"`
 	Began   time.Time         `json:"began"`
 	Seconds float64           `json:"seconds"`
-	Machine Machine           `json:"machine"`
+	Machine MachineInfo       `json:"machine"`
 	Command string            `json:"command,omitempty"`
-	Setup   Setup             `json:"setup,omitzero"`
+	Setup   SetupResult       `json:"setup,omitzero"`
 	Stages  []StageResult     `json:"stages"`
-	Check   Check             `json:"check"`
+	Check   DeliveryCheck     `json:"check"`
 	Errors  map[string]uint64 `json:"errors,omitempty"`
 	// Problems in words: what makes the figures doubtful or shows that the broker did not do the
 	// work. Empty: none.
 	Problems []string `json:"problems,omitempty"`
 }
 
-// Setup is what came of the connections that were there before what is measured began.
-type Setup struct {
-	Established uint64  `json:"established"`
-	Failed      uint64  `json:"failed"`
-	ConnectTime Summary `json:"connect_time,omitzero"`
+// SetupResult is what came of the connections that were there before what is measured began.
+type SetupResult struct {
+	Established uint64         `json:"established"`
+	Failed      uint64         `json:"failed"`
+	ConnectTime LatencySummary `json:"connect_time,omitzero"`
 }
 
 // StageResult is what one measured stage did, in the time that was measured: warm-up and drain are
@@ -56,14 +56,14 @@ type StageResult struct {
 	RSSBefore  int64 `json:"rss_before,omitempty"`
 	RSSAfter   int64 `json:"rss_after,omitempty"`
 	// bytes that the broker gave to the disk
-	BrokerWritten int64   `json:"broker_written,omitempty"`
-	Connected     int     `json:"connected"`
-	Latency       Summary `json:"latency,omitzero"` // of deliveries
-	AckLatency    Summary `json:"ack_latency,omitzero"`
-	ConnectTime   Summary `json:"connect_time,omitzero"`
-	PingLatency   Summary `json:"ping_latency,omitzero"`
-	Series        []Point `json:"series,omitempty"`
-	Interrupted   bool    `json:"interrupted,omitempty"`
+	BrokerWritten int64             `json:"broker_written,omitempty"`
+	Connected     int               `json:"connected"`
+	Latency       LatencySummary    `json:"latency,omitzero"` // of deliveries
+	AckLatency    LatencySummary    `json:"ack_latency,omitzero"`
+	ConnectTime   LatencySummary    `json:"connect_time,omitzero"`
+	PingLatency   LatencySummary    `json:"ping_latency,omitzero"`
+	Series        []TimeSeriesPoint `json:"series,omitempty"`
+	Interrupted   bool              `json:"interrupted,omitempty"`
 	// growth of RSS per connection that the stage opened
 	BytesPerOne   int64 `json:"rss_bytes_per_client,omitempty"`
 	BrokerThreads int   `json:"broker_threads,omitempty"`
@@ -77,9 +77,9 @@ func (s *StageResult) Rate() float64 {
 	return float64(s.Units) / s.Seconds
 }
 
-// Summary of a latency distribution, in nanoseconds. Histogram is the whole of it, as HdrHistogram
-// encodes it.
-type Summary struct {
+// LatencySummary of a latency distribution, in nanoseconds. Histogram is the whole of it, as
+// HdrHistogram encodes it.
+type LatencySummary struct {
 	Count     int64     `json:"count"`
 	Min       int64     `json:"min"`
 	Mean      float64   `json:"mean"`
@@ -92,16 +92,16 @@ type Summary struct {
 	Histogram histogram `json:"histogram"`
 }
 
-func summarize(h histogram) Summary {
+func summarize(h histogram) LatencySummary {
 	if h.Histogram == nil || h.TotalCount() == 0 {
-		return Summary{}
+		return LatencySummary{}
 	}
 	q := h.ValueAtPercentile
-	return Summary{h.TotalCount(), h.Min(), h.Mean(), q(50), q(90), q(95), q(99), q(99.9), h.Max(), h}
+	return LatencySummary{h.TotalCount(), h.Min(), h.Mean(), q(50), q(90), q(95), q(99), q(99.9), h.Max(), h}
 }
 
-// Point is one interval of the plots.
-type Point struct {
+// TimeSeriesPoint is one interval of the plots.
+type TimeSeriesPoint struct {
 	At        float64 `json:"at"` // seconds from the stage's beginning to the interval's middle
 	Seconds   float64 `json:"seconds"`
 	Sent      float64 `json:"sent"` // per second

@@ -41,7 +41,7 @@ type Progress struct {
 	Elapsed   time.Duration
 	Left      time.Duration // estimate for this stage; 0: unknown
 	Connected int
-	Point     Point
+	Point     TimeSeriesPoint
 	Errors    map[string]uint64 // so far
 }
 
@@ -241,7 +241,7 @@ func (c *coordinator) stage(ctx context.Context, i int) error {
 			return err
 		}
 	}
-	r := newRecorder(c, i, monotonic()-c.epoch+int64(stageLead))
+	r := newStageRecorder(c, i, monotonic()-c.epoch+int64(stageLead))
 	if err := c.all(workerCommand{Stage: &i, Start: r.start}); err != nil {
 		return err
 	}

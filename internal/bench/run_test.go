@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // Every shape of traffic arrives whole, whether one worker drives it or several, and is counted
@@ -115,7 +117,7 @@ func startMosquitto(t *testing.T) (addr string, pid int) {
 			t.Skip("mosquitto is not installed")
 		}
 	}
-	addr = freeAddr(t)
+	addr = wire.FreeAddress(t)
 	conf := filepath.Join(t.TempDir(), "conf")
 	text := "listener " + addr[len("127.0.0.1:"):] + " 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\nmax_inflight_messages 0\nlog_type none\n"
 	if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
@@ -172,11 +174,11 @@ func TestStores(t *testing.T) {
 // A worker that heard nothing for long while others still sent waits anew for what they sent last:
 // it may be under way.
 func TestTotalsComeLate(t *testing.T) {
-	e := &engine{groups: make([]group, 1), up: 1, stage: &Stage{Op: opFlow, Deliver: true, Drain: time.Second}}
+	e := &eventLoop{groups: make([]clientGroupState, 1), up: 1, stage: &Stage{Op: opFlow, Deliver: true, Drain: time.Second}}
 	e.plan.Publishers = 1
-	e.groups[0].Group = Group{Count: 1, Subscribe: "all"}
-	e.groups[0].checker = newChecker(&e.groups[0].Group, 1, 1)
-	f := &flow{e: e, stopped: true, told: true}
+	e.groups[0].ClientGroup = ClientGroup{Count: 1, Subscribe: "all"}
+	e.groups[0].checker = newDeliveryChecker(&e.groups[0].ClientGroup, 1, 1)
+	f := &publishStage{e: e, stopped: true, told: true}
 	if f.finished(int64(5 * time.Second)) {
 		t.Fatal("ended while others send")
 	}
@@ -195,13 +197,13 @@ func TestTotalsComeLate(t *testing.T) {
 // What was due before the end is sent, also when the tool comes to it late: else a busy machine
 // would lower the rate unseen.
 func TestRateIsOwed(t *testing.T) {
-	e := &engine{groups: make([]group, 1), clients: make([]client, 1), up: 1, to: int64(100 * time.Millisecond)}
+	e := &eventLoop{groups: make([]clientGroupState, 1), clients: make([]client, 1), up: 1, to: int64(100 * time.Millisecond)}
 	e.stage = &Stage{Op: opFlow, Groups: []int{0}, Interval: 10 * time.Millisecond, Duration: 100 * time.Millisecond}
 	e.plan.Publishers = 1
-	e.groups[0].Group = Group{Count: 1, Publisher: true}
+	e.groups[0].ClientGroup = ClientGroup{Count: 1, Publisher: true}
 	e.groups[0].pubs = make([]publisher, 1)
 	e.announce = func([]uint32) {}
-	f := newFlow(e, 0)
+	f := newPublishStage(e, 0)
 	f.step(int64(5 * time.Second))
 	if n := e.groups[0].pubs[0].allowed; n != 10 || !f.stopped {
 		t.Errorf("%d messages may leave, want 10; stopped %v", n, f.stopped)

@@ -25,8 +25,8 @@ const (
 
 type errno = unix.Errno
 
-// event is one ready client.
-type event struct {
+// pollEvent is one ready client.
+type pollEvent struct {
 	client uint32
 	in     bool
 	out    bool
@@ -102,9 +102,9 @@ func (p *poller) wait(timeout time.Duration) int {
 	return int(n)
 }
 
-func (p *poller) event(i int) event {
+func (p *poller) event(i int) pollEvent {
 	e := &p.events[i]
-	return event{uint32(e.Fd), e.Events&^unix.EPOLLOUT != 0, e.Events&unix.EPOLLOUT != 0}
+	return pollEvent{uint32(e.Fd), e.Events&^unix.EPOLLOUT != 0, e.Events&unix.EPOLLOUT != 0}
 }
 
 // dial starts a connection from local (any address when it is not valid) and returns inProgress

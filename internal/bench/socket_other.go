@@ -24,7 +24,7 @@ const (
 
 type errno = syscall.Errno
 
-type event struct {
+type pollEvent struct {
 	client uint32
 	in     bool
 	out    bool
@@ -40,7 +40,7 @@ func (*poller) close()                               {}
 func (*poller) add(int32, uint32, uint32) errno      { return syscall.ENOSYS }
 func (*poller) modify(int32, uint32, uint32) errno   { return syscall.ENOSYS }
 func (*poller) wait(time.Duration) int               { return 0 }
-func (*poller) event(int) event                      { return event{} }
+func (*poller) event(int) pollEvent                  { return pollEvent{} }
 func dial(netip.Addr, netip.AddrPort) (int32, errno) { return -1, syscall.ENOSYS }
 func dialled(int32) errno                            { return syscall.ENOSYS }
 func closeSocket(int32, bool)                        {}

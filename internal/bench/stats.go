@@ -135,8 +135,8 @@ func (l *latencies) merge(o latencies) {
 	l.Ping.merge(o.Ping)
 }
 
-// sample is what one worker did in one interval of a stage.
-type sample struct {
+// intervalSample is what one worker did in one interval of a stage.
+type intervalSample struct {
 	Stage     int               `json:"stage"`
 	From      int64             `json:"from"` // nanoseconds of the run
 	To        int64             `json:"to"`
@@ -147,6 +147,6 @@ type sample struct {
 	Errors    map[string]uint64 `json:"errors,omitempty"`
 	CPU       time.Duration     `json:"cpu"` // of the worker's process, in this interval
 	// bytes that the worker's process has for itself at To
-	Memory int64       `json:"memory"`
-	Broker *ProcessUse `json:"broker,omitempty"`
+	Memory int64         `json:"memory"`
+	Broker *ProcessUsage `json:"broker,omitempty"`
 }

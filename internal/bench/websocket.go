@@ -17,7 +17,7 @@ const (
 )
 
 // upgrade asks for WebSocket.
-func (e *engine) upgrade(c *client) {
+func (e *eventLoop) upgrade(c *client) {
 	c.state = stateUpgrading
 	var key [16]byte
 	_, _ = rand.Read(key[:]) // never fails
@@ -33,7 +33,7 @@ func (e *engine) upgrade(c *client) {
 }
 
 // upgraded reads the answer, and returns false while it is incomplete.
-func (e *engine) upgraded(c *client, b []byte) bool {
+func (e *eventLoop) upgraded(c *client, b []byte) bool {
 	end := bytes.Index(b, []byte("\r\n\r\n"))
 	if end < 0 {
 		return false
@@ -48,7 +48,7 @@ func (e *engine) upgraded(c *client, b []byte) bool {
 		return true
 	}
 	if c.wait == nil {
-		c.wait = &pendingBytes{}
+		c.wait = &clientBuffers{}
 	}
 	c.wait.in = nil
 	c.wait.codec = &wsCodec{inner: c.wait.codec}
@@ -58,7 +58,7 @@ func (e *engine) upgraded(c *client, b []byte) bool {
 
 // wsCodec speaks WebSocket frames above TCP or TLS.
 type wsCodec struct {
-	inner   codec
+	inner   transportCodec
 	head    []byte // an incomplete header
 	left    uint64 // bytes of the current frame that are still to come
 	opcode  byte

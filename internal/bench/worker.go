@@ -19,13 +19,13 @@ type workerCommand struct {
 
 // workerReport is what a worker sends to the coordinator.
 type workerReport struct {
-	Worker int      `json:"worker"`
-	Ready  bool     `json:"ready,omitempty"`
-	Sample *sample  `json:"sample,omitempty"`
-	Sent   []uint32 `json:"sent,omitzero"`
-	Done   *int     `json:"done,omitempty"` // the stage that ended
-	Check  *Check   `json:"check,omitempty"`
-	Error  string   `json:"error,omitempty"`
+	Worker int             `json:"worker"`
+	Ready  bool            `json:"ready,omitempty"`
+	Sample *intervalSample `json:"sample,omitempty"`
+	Sent   []uint32        `json:"sent,omitzero"`
+	Done   *int            `json:"done,omitempty"` // the stage that ended
+	Check  *DeliveryCheck  `json:"check,omitempty"`
+	Error  string          `json:"error,omitempty"`
 }
 
 // Work is a worker: it obeys the orders on r until they end, and reports to w. It is what the
@@ -49,7 +49,7 @@ func Work(r io.Reader, w io.Writer) error {
 		return errors.New("no plan")
 	}
 	k := &worker{orders: orders, out: json.NewEncoder(w), number: first.Plan.Worker}
-	e, err := newEngine(*first.Plan)
+	e, err := newEventLoop(*first.Plan)
 	if err != nil {
 		k.tell(workerReport{Error: err.Error()})
 		return err
@@ -70,7 +70,7 @@ func Work(r io.Reader, w io.Writer) error {
 type worker struct {
 	orders <-chan workerCommand
 	out    *json.Encoder
-	engine *engine
+	engine *eventLoop
 	number int
 	stop   bool
 	err    error // the coordinator is gone
@@ -87,7 +87,7 @@ func (k *worker) obey(o workerCommand) {
 	switch {
 	case o.Stage != nil:
 		k.stop = false
-		k.engine.run(*o.Stage, o.Start, k.interrupted, func(s sample) { k.tell(workerReport{Sample: &s}) })
+		k.engine.run(*o.Stage, o.Start, k.interrupted, func(s intervalSample) { k.tell(workerReport{Sample: &s}) })
 		k.tell(workerReport{Done: o.Stage, Sent: k.engine.sentHere()})
 	case o.Check:
 		k.engine.sent = o.Sent
@@ -121,8 +121,8 @@ func (k *worker) interrupted() bool {
 }
 
 // check is what the subscribers of this worker found.
-func (e *engine) check() Check {
-	var all Check
+func (e *eventLoop) check() DeliveryCheck {
+	var all DeliveryCheck
 	for i := range e.groups {
 		if k := e.groups[i].checker; k != nil {
 			all.add(k.settle(e.sent))

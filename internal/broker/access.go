@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/session"
 )
 
-// Peer is who is behind a connection.
-type Peer = access.Peer
+// ClientIdentity is who is behind a connection.
+type ClientIdentity = access.ClientIdentity
 
 // Access decides who may connect, and what they may do. It must be safe for concurrent use. Without
 // an Access everything is allowed.
@@ -22,7 +22,7 @@ type Access interface {
 	// a place for it. A *session.Redirect sends the client to another server. Any other error says
 	// that there is no answer now: the connection is closed without one, since many clients never
 	// come back after a refusal.
-	Connect(ctx context.Context, p *Peer, password []byte) (Rights, error)
+	Connect(ctx context.Context, p *ClientIdentity, password []byte) (Rights, error)
 }
 
 // Rights are what one client may do. The broker asks on its loops and under its locks, for each
@@ -43,39 +43,40 @@ type Rights interface {
 	Receive(topic []byte) bool
 }
 
-// PastRights are Rights that may let a client have what was published before it subscribed. With
-// other Rights no subscription begins in the past. They are asked as Rights are, and beside them.
-type PastRights interface {
+// HistoryRights are Rights that can allow a client to read messages that were published before it
+// subscribed. With other Rights no subscription begins in the past. They are asked as Rights are,
+// and beside them.
+type HistoryRights interface {
 	// Rewind checks the filter of a subscription that begins in the past.
 	Rewind(filter string) error
 	// ReceivePast tells whether the client may be given a message of the past, by its topic.
 	ReceivePast(topic []byte) bool
 }
 
-// AuthorAccess is an Access that can judge later who has published something: whoever subscribes is
+// RetainedAuthorCheck is an Access that can check the author of a message later: a subscriber is
 // given a retained message only if its author might still publish it.
-type AuthorAccess interface {
+type RetainedAuthorCheck interface {
 	// Author describes a client that was let in, as text that is kept with what it publishes.
-	Author(p *Peer) string
+	Author(p *ClientIdentity) string
 	// StillMay tells whether an author might publish a message now. It is asked as Rights are.
 	StillMay(author string, topic []byte, qos byte, retain bool) bool
 }
 
-// AccessCache is an Access that knows some answers of Connect by heart.
-type AccessCache interface {
+// CachingAccess is an Access that can answer some calls of Connect at once, from memory.
+type CachingAccess interface {
 	// Recall is Connect on the event loop: what it can answer from memory, within microseconds. If
 	// it cannot, it gives false and leaves p as it was. A client without a name or rights of its
 	// own leaves nothing to remember: then p is used again for another one, and Recall must not
 	// have kept it.
-	Recall(p *Peer, password []byte) (r Rights, known bool, err error)
+	Recall(p *ClientIdentity, password []byte) (r Rights, known bool, err error)
 }
 
-// EnhancedAccess is an Access to which clients may prove who they are by enhanced authentication
-// (MQTT 5.0, 4.12), in place of Connect.
-type EnhancedAccess interface {
+// EnhancedAuthAccess is an Access to which clients may prove who they are by enhanced
+// authentication (MQTT 5.0, 4.12), in place of Connect.
+type EnhancedAuthAccess interface {
 	// Prove begins a run of the method with a name, and gives an error where there is no such
 	// method. A run that succeeds completes p.
-	Prove(p *Peer, method string) (session.Mechanism, error)
+	Prove(p *ClientIdentity, method string) (session.Mechanism, error)
 	// Proven gives what a client may do after that, nil for everything.
-	Proven(p *Peer) Rights
+	Proven(p *ClientIdentity) Rights
 }

@@ -10,9 +10,9 @@ import (
 )
 
 // guard lets in whoever has the password, and keeps everyone out of what begins with "secret".
-type guard struct{ *Peer }
+type guard struct{ *ClientIdentity }
 
-func (guard) Connect(_ context.Context, p *Peer, password []byte) (Rights, error) {
+func (guard) Connect(_ context.Context, p *ClientIdentity, password []byte) (Rights, error) {
 	switch {
 	case p.User == "moved":
 		return nil, &session.Redirect{Reference: "other.example:1883"}

@@ -15,7 +15,7 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 	client := c.client
 	client.mu.Lock()
 	settled, err := c.settle(w, a)
-	lessor, _ := settled.Source.(LeaseSource)
+	lessor, _ := settled.Source.(QueueLeaseSource)
 	if lessor != nil && settled.Token != 0 {
 		lessor.Settling(settled.Oldest, w.turn.Awake())
 	}
@@ -27,7 +27,7 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 		w.MarkDirty()
 	}
 	if w.traced() && (settled.Done || a.Code.IsError()) {
-		w.note(c, Decision{What: "acknowledged", Client: client.id(), ID: a.PacketID, Code: a.Code})
+		w.note(c, TraceEvent{What: "acknowledged", Client: client.id(), ID: a.PacketID, Code: a.Code})
 	}
 	if settled.Done {
 		if lessor != nil {
@@ -39,7 +39,7 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 }
 
 // settle tells the session, and answers. The caller holds the client's mutex.
-func (c *Connection) settle(w *Worker, a *mqtt.Ack) (settled session.Settled, err error) {
+func (c *Connection) settle(w *Worker, a *mqtt.Ack) (settled session.SettledDelivery, err error) {
 	s := c.client.sess
 	switch a.Type {
 	case mqtt.PUBACK:
@@ -57,7 +57,7 @@ func (c *Connection) settle(w *Worker, a *mqtt.Ack) (settled session.Settled, er
 			d.free(a.PacketID)
 		}
 		c.sendSettled(w, mqtt.PUBCOMP, a.PacketID, code)
-		return session.Settled{}, nil
+		return session.SettledDelivery{}, nil
 	default:
 		return s.Pubcomp(a.PacketID, a.Code)
 	}

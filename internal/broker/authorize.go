@@ -10,9 +10,9 @@ import (
 
 // Whatever a client wants to do is asked here, and nowhere else.
 
-// Lenient is an error of Rights.Publish that may say that a client whose will is refused is let in
-// without it.
-type Lenient interface {
+// IgnorableWillError is an error of Rights.Publish that can say: let the client connect, but
+// without the will that was refused.
+type IgnorableWillError interface {
 	error
 	Lenient() bool
 }
@@ -27,7 +27,7 @@ func (c *Connection) screenWill(pending *pendingConnect) error {
 	if err == nil {
 		return nil
 	}
-	if e, ok := errors.AsType[Lenient](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) {
+	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) {
 		c.leaveOutWill(p, detail(err))
 		return nil
 	}
@@ -89,7 +89,7 @@ func (b *Broker) stillMay(author string, topic []byte, qos byte, retain bool) bo
 
 // reach checks a filter without $share and group, and tells how much of it the client may be given.
 // The caller holds c.mu.
-func (w *Worker) reach(c *Client, filter string, qos byte) (session.AllowedPart, error) {
+func (w *Worker) reach(c *Client, filter string, qos byte) (session.FilterPermission, error) {
 	granted := c.has().granted
 	if granted == nil {
 		return session.ReachAll, nil
@@ -118,7 +118,7 @@ func (c *Client) MayConsume(filter, group string) error {
 
 // mayHave tells whether a message may be given to a client because of a subscription that does not
 // reach everything. The caller holds c.mu.
-func (c *Client) mayHave(reach session.AllowedPart, topic []byte) bool {
+func (c *Client) mayHave(reach session.FilterPermission, topic []byte) bool {
 	granted := c.has().granted
 	return reach == session.ReachSome && (granted == nil || granted.Receive(topic))
 }
@@ -128,7 +128,7 @@ func (c *Client) mayRewind(filter string) error {
 	switch granted := c.has().granted.(type) {
 	case nil:
 		return nil
-	case PastRights:
+	case HistoryRights:
 		if err := granted.Rewind(filter); err != nil {
 			return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the past takes a right of its own (allow: history): " + detail(err)}
 		}
@@ -141,7 +141,7 @@ func (c *Client) mayRewind(filter string) error {
 // now, and the past too. The caller holds c.mu.
 func (c *Client) mayHavePast(s *subscription, topic []byte) bool {
 	granted := c.has().granted
-	past, ok := granted.(PastRights)
+	past, ok := granted.(HistoryRights)
 	return (granted == nil || ok && past.ReceivePast(topic)) && (s.Reach == session.ReachAll || c.mayHave(s.Reach, topic))
 }
 

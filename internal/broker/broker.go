@@ -1,9 +1,9 @@
 // Package broker is the core: the registry of clients, publish, subscribe, retained messages, wills
-// and shared groups. It joins the pure parts (session, topic) to the network (netpoll): a link
-// turns packets into calls on its client's session, and what the session decides into bytes on a
-// connection. It joins two more to clients: durable queues (package queues; queues.go lists its
-// files here), and what makes sessions outlive the process (package sessionstore; durable.go lists
-// them). Without either it serves MQTT all the same.
+// and shared groups. It joins the pure parts (session, topic) to the network (netpoll): a
+// Connection, called a link in comments, turns packets into calls on its client's session, and what
+// the session decides into bytes. It also connects clients to durable queues (queues.go) and to the
+// store that lets sessions outlive the process (durable.go). Without either it serves MQTT all the
+// same.
 //
 // A message on its way is a Publication, which goes from step to step: publish.go, publication.go,
 // publish_route.go. ARCHITECTURE.md follows it to the disk, into queues and back, and has the order
@@ -57,13 +57,13 @@ type Limits struct {
 	AckTimeout time.Duration
 }
 
-// Options are what a broker is told once, and the limits that it begins with.
+// Options are the fixed settings of a broker, and its initial limits.
 type Options struct {
 	Limits
 	Log            *slog.Logger
 	Version        string
 	Node           string // name of the node
-	SharedStrategy Strategy
+	SharedStrategy ShareStrategy
 	// MemoryLimit is the number of bytes that the process is to stay within, and MemoryInUse tells
 	// how much of its heap is in use, at the last garbage collection. When that is more than three
 	// quarters, the clients that hold most pay. 0: no limit.
@@ -94,30 +94,30 @@ type Broker struct {
 	limits   atomic.Pointer[Limits]
 	poller   *netpoll.Poller
 	loops    []*netpoll.Loop
-	clients  *registry
+	clients  *clientRegistry
 	router   *topic.Router[subscription]
 	retained *retained.Store
 	clock    *clock.Clock
 	expiry   *clock.Timer[*Client] // of sessions and wills, in time awake
 	seed     maphash.Seed
 	queues   Queues // nil: there are none
-	past     past
+	past     historyState
 	// historian is Access, if it is one.
-	historian  AuthorAccess
+	historian  RetainedAuthorCheck
 	peers      Peers // nil: the node is alone
-	refusals   *refusals
+	refusals   *refusalTracker
 	traces     traces
 	topTalkers topTalkers
-	logins     logins
-	sessions   *sessionstore.Set // nil: sessions and retained messages end with the process
+	logins     pendingLogins
+	sessions   *sessionstore.ShardSet // nil: sessions and retained messages end with the process
 	// retainedState has the retained messages: kept, or in a cluster shards that are this node's
 	// alone.
-	retainedState *sessionstore.Set
+	retainedState *sessionstore.ShardSet
 	owners        SessionOwners // nil: every session is here
 	serving       atomic.Pointer[servedShards]
-	delivered     sessionstore.Origins // see HasIt
-	identity      string               // see Identify
-	arrivals      arrivals             // see needlessEcho
+	delivered     sessionstore.QoS2DedupCache // see HasIt
+	identity      string                      // see Identify
+	arrivals      bridgedRetainedTable        // see needlessEcho
 
 	links     atomic.Int64 // connections, accepted by CONNECT or not
 	connected atomic.Int64
@@ -130,7 +130,7 @@ type Broker struct {
 	reviews atomic.Uint32
 	// there was a subscription that does not reach all that its filter matches
 	limited   atomic.Bool
-	dropNotes dropNotes
+	dropNotes dropLogTimes
 
 	// lanes[from][to] counts the deliveries that loop from has mailed to loop to and that were not
 	// delivered yet. While there are any, from delivers to clients of to by mail only. Behind the
@@ -153,13 +153,14 @@ type paddedCount struct {
 // New makes a broker on the loops of a poller. Start lets it work.
 func New(o Options, poller *netpoll.Poller) *Broker {
 	b := &Broker{
-		o: o, poller: poller, loops: poller.Loops(), clients: newRegistry(), router: topic.NewRouter[subscription](),
-		retained: retained.New(o.Retained), refusals: newRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
+		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
+		retained: retained.New(o.Retained), refusals: newRefusalTracker(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
-	b.historian, _ = o.Access.(AuthorAccess)
+	b.historian, _ = o.Access.(RetainedAuthorCheck)
 	b.past.ctx, b.past.end = context.WithCancel(context.Background())
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
+	o.Limits.Session.Observer = (*dropRecorder)(b)
 	b.limits.Store(&o.Limits)
 	b.serving.Store(&servedShards{allShards})
 	b.addLanes(len(b.loops))
@@ -183,6 +184,7 @@ func (b *Broker) awake() int64 {
 // it until it connects again; the others count at once. What is there already stays, though it be
 // more than l allows. l is not changed any more.
 func (b *Broker) SetLimits(l *Limits) {
+	l.Session.Observer = (*dropRecorder)(b)
 	b.limits.Store(l)
 	b.retained.SetLimits(l.Retained)
 }
@@ -199,13 +201,13 @@ func (b *Broker) Start() {
 	}
 }
 
-// Listener is what the broker knows of where a connection came in.
-type Listener struct {
+// ListenerInfo describes the listener that accepted a connection.
+type ListenerInfo struct {
 	Name string
 }
 
 // Accept is the handler of a new connection.
-func (b *Broker) Accept(c *netpoll.Conn, ln *Listener) netpoll.Handler {
+func (b *Broker) Accept(c *netpoll.Conn, ln *ListenerInfo) netpoll.Handler {
 	b.links.Add(1)
 	return &Connection{b: b, conn: c, listener: ln, version: mqtt.V311}
 }
@@ -240,21 +242,18 @@ func (b *Broker) Stop(ctx context.Context) error {
 func (b *Broker) Stopped() <-chan struct{} { return b.stop }
 
 func (b *Broker) dismiss(c *Client) {
-	c.mu.Lock()
-	l := c.link
-	c.mu.Unlock()
-	if l != nil {
+	if l := c.connection(); l != nil {
 		l.conn.Loop().Post((*disconnectAtStop)(l))
 	}
 }
 
-// disconnectAtStop ends a link because the server goes.
+// disconnectAtStop is mail that ends a connection because the node stops.
 type disconnectAtStop Connection
 
 func (d *disconnectAtStop) Mail(t *netpoll.Turn) {
 	l := (*Connection)(d)
 	if l.conn.Multiplexed() { // the server that the client sees goes on
-		(*dropSilently)(l).Mail(t)
+		(*disconnectAfterOwnerChange)(l).Mail(t)
 		return
 	}
 	l.dismiss(l.b.worker(t), l.b.o.ServerReference)

@@ -64,7 +64,7 @@ func logged(t *testing.T, change func(*Options)) (*rig, *book) {
 // Why a connection ended is told apart in the log and in what is counted.
 func TestCauses(t *testing.T) {
 	t.Parallel()
-	for want, end := range map[session.Cause]func(r *rig, p *peer){
+	for want, end := range map[session.DisconnectCause]func(r *rig, p *peer){
 		session.Goodbye:          func(_ *rig, p *peer) { p.write((&mqtt.Disconnect{}).Append(nil, mqtt.V5)) },
 		session.Lost:             func(_ *rig, p *peer) { p.c.Close() },
 		session.KeepAliveExpired: func(*rig, *peer) {},

@@ -28,12 +28,12 @@ type Client struct {
 	// node alone.
 	since uint64
 	// rare is nil for a client that never had any of them.
-	rare *rareFields
+	rare *rareClientFields
 	// durable is nil unless the session outlives the process.
 	durable *durableSession
 }
 
-// clientFlag is something that holds for a client or does not.
+// clientFlag is a bit in the flags of a Client.
 type clientFlag uint32
 
 const (
@@ -54,31 +54,32 @@ func (c *Client) mark(t clientFlag, holds bool) {
 	}
 }
 
-// rareFields is what most clients do not have, so that half a million idle ones pay for a word.
-type rareFields struct {
+// rareClientFields holds the fields that most clients never need, so that an idle client spends one
+// pointer on them.
+type rareClientFields struct {
 	// granted is what the client may do, as it was found when it connected last; nil: everything.
 	// The link reads it without the lock.
 	granted Rights
 	// spans are those of messages that have no answer yet; nil on a node without a Tracer.
 	spans []openSpan
 	// who is whom the client logged in as when it connected last; nil: nobody in particular.
-	who *Peer
-	// signature is who, as AuthorAccess has it; nil: nobody has asked.
+	who *ClientIdentity
+	// signature is who, as RetainedAuthorCheck has it; nil: nobody has asked.
 	signature atomic.Pointer[string]
 	// consuming is nil unless the client consumes from durable queues.
-	consuming Consumers
+	consuming QueueConsumers
 	// replay is nil unless a subscription is still to get retained messages.
-	replay *replay
+	replay *retainedReplay
 	// news is nil unless there is a replay.
-	news *sentMeanwhile
+	news *topicsSentDuringReplay
 	// rewinding are the subscriptions that have not caught up; it is the first one's turn.
-	rewinding []*rewind
+	rewinding []*historyRewind
 }
 
-var noRareFields rareFields
+var noRareFields rareClientFields
 
 // has gives the extras to read.
-func (c *Client) has() *rareFields {
+func (c *Client) has() *rareClientFields {
 	if c.rare == nil {
 		return &noRareFields
 	}
@@ -86,9 +87,9 @@ func (c *Client) has() *rareFields {
 }
 
 // gets gives the extras to write. The caller holds c.mu.
-func (c *Client) gets() *rareFields {
+func (c *Client) gets() *rareClientFields {
 	if c.rare == nil {
-		c.rare = new(rareFields)
+		c.rare = new(rareClientFields)
 	}
 	return c.rare
 }
@@ -122,10 +123,10 @@ func (c *Client) Session() *session.Session { return c.sess }
 func (c *Client) Connection() *Connection { return c.link }
 
 // Consumers is what the client has that consumes from queues, nil for nothing.
-func (c *Client) Consumers() Consumers { return c.has().consuming }
+func (c *Client) Consumers() QueueConsumers { return c.has().consuming }
 
 // SetConsumers changes it.
-func (c *Client) SetConsumers(g Consumers) {
+func (c *Client) SetConsumers(g QueueConsumers) {
 	if g != nil || c.rare != nil {
 		c.gets().consuming = g
 	}
@@ -135,4 +136,11 @@ func (c *Client) SetConsumers(g Consumers) {
 // client to read. The caller holds c.mu.
 func (c *Client) ready(limit int) bool {
 	return c.link != nil && c.link.conn.Backlog() < limit
+}
+
+// connection gives the client's present connection, or nil. The caller does not hold c.mu.
+func (c *Client) connection() *Connection {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.link
 }

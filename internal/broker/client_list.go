@@ -8,7 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -168,7 +169,7 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	}
 	info.Connected, info.Listener, info.KeepAlive, info.Since = true, l.listener.Name, l.keepAlive, l.since
 	info.Remote = l.conn.RemoteAddr()
-	return info, !q.Address.IsValid() || info.Remote != nil && q.Address.Contains(fair.AddressOf(info.Remote))
+	return info, !q.Address.IsValid() || info.Remote != nil && q.Address.Contains(fairshare.AddressOf(info.Remote))
 }
 
 // subscribes tells whether a session has a subscription that is looked for.
@@ -180,17 +181,11 @@ func subscribes(s *session.Session, q *ClientQuery) bool {
 		return true
 	}
 	for sub := range s.All() {
-		if reaches(sub.Filter, q.Topic) {
+		if history.Reaches(sub.Filter, q.Topic) {
 			return true
 		}
 	}
 	return false
-}
-
-// reaches tells whether a subscription with a filter is for messages of a topic.
-func reaches(filter, name string) bool {
-	_, rest, _, err := topic.ParseShared(routed(filter))
-	return err == nil && topic.Match([]byte(rest), []byte(name))
 }
 
 // SubscriptionInfo is what operators see of a subscription.
@@ -220,7 +215,7 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 		defer c.mu.Unlock()
 		n := 0
 		for s := range c.sess.All() {
-			if n++; n <= skip || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !reaches(s.Filter, q.Topic) {
+			if n++; n <= skip || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.Reaches(s.Filter, q.Topic) {
 				continue
 			}
 			if len(list) == limit {
@@ -236,7 +231,7 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 
 // walk visits clients that mayBe lets through, from a place on, until visit gives false: that
 // client is where to go on. It looks at some more than most, and gives 0 at the end.
-func (r *registry) walk(from uint64, most int, mayBe, visit func(*Client) bool) (next uint64) {
+func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) bool) (next uint64) {
 	var batch []*Client
 	for i := from >> rankBits; i < registryShards; i++ {
 		if most <= 0 {
@@ -261,7 +256,7 @@ func (r *registry) walk(from uint64, most int, mayBe, visit func(*Client) bool) 
 }
 
 // inOrder visits each of some clients as walk does.
-func (r *registry) inOrder(list []*Client, from uint64, visit func(*Client) bool) (next uint64) {
+func (r *clientRegistry) inOrder(list []*Client, from uint64, visit func(*Client) bool) (next uint64) {
 	type ranked struct {
 		c    *Client
 		rank uint64

@@ -145,10 +145,7 @@ func (b *Broker) shed(c *Client, bytes int) {
 
 // evict ends the connection of a client. Its session stays, unless it is for its subscriptions.
 func (b *Broker) evict(c *Client, why Counter) {
-	c.mu.Lock()
-	l := c.link
-	c.mu.Unlock()
-	if l != nil {
+	if l := c.connection(); l != nil {
 		l.do(func(t *netpoll.Turn) { l.evict(l.b.worker(t), why) })
 	}
 }

@@ -9,14 +9,14 @@ import (
 // does not meet on one lock. A power of two.
 const registryShards = 256
 
-// registry finds the client of a client identifier: everyone who is connected or
+// clientRegistry finds the client of a client identifier: everyone who is connected or
 // whose session has not ended.
-type registry struct {
+type clientRegistry struct {
 	seed   maphash.Seed
-	shards [registryShards]registryShard
+	shards [registryShards]clientRegistryShard
 }
 
-type registryShard struct {
+type clientRegistryShard struct {
 	mu struct {
 		sync.Mutex
 		// clients holds every client that is not dead; client.dead is set in the same
@@ -26,21 +26,23 @@ type registryShard struct {
 	_ [16]byte // a cache line of its own
 }
 
-func newRegistry() *registry {
-	return &registry{seed: maphash.MakeSeed()}
+func newClientRegistry() *clientRegistry {
+	return &clientRegistry{seed: maphash.MakeSeed()}
 }
 
 // shard gives the table that a client is in, and the client's hash.
-func (r *registry) shard(id string) (*registryShard, uint64) {
+func (r *clientRegistry) shard(id string) (*clientRegistryShard, uint64) {
 	h := maphash.String(r.seed, id)
 	return &r.shards[h%registryShards], h / registryShards
 }
 
 // hash is the hash by which a shard's table knows a client.
-func (r *registry) hash(c *Client) uint64 { return maphash.String(r.seed, c.id()) / registryShards }
+func (r *clientRegistry) hash(c *Client) uint64 {
+	return maphash.String(r.seed, c.id()) / registryShards
+}
 
 // claim gives the client of an identifier, made with create when there is none.
-func (r *registry) claim(id string, create func() *Client) (c *Client, existed bool) {
+func (r *clientRegistry) claim(id string, create func() *Client) (c *Client, existed bool) {
 	s, h := r.shard(id)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,7 +55,7 @@ func (r *registry) claim(id string, create func() *Client) (c *Client, existed b
 }
 
 // find gives the client of an identifier, nil when there is none.
-func (r *registry) find(id string) *Client {
+func (r *clientRegistry) find(id string) *Client {
 	s, h := r.shard(id)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -61,7 +63,7 @@ func (r *registry) find(id string) *Client {
 }
 
 // remove takes a client out, if still(c) holds under both locks.
-func (r *registry) remove(c *Client, still func(*Client) bool) bool {
+func (r *clientRegistry) remove(c *Client, still func(*Client) bool) bool {
 	s, h := r.shard(c.id())
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,7 +79,7 @@ func (r *registry) remove(c *Client, still func(*Client) bool) bool {
 
 // each visits every client, one shard's list at a time, so that nobody waits for
 // the whole walk. Clients that come or go meanwhile may be missed.
-func (r *registry) each(visit func(*Client)) {
+func (r *clientRegistry) each(visit func(*Client)) {
 	var batch []*Client
 	for i := range r.shards {
 		s := &r.shards[i]
@@ -96,7 +98,7 @@ func (r *registry) each(visit func(*Client)) {
 }
 
 // count is the number of clients, connected or not.
-func (r *registry) count() int {
+func (r *clientRegistry) count() int {
 	n := 0
 	for i := range r.shards {
 		s := &r.shards[i]

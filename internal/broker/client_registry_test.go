@@ -49,7 +49,7 @@ func TestClientTableAgainstMap(t *testing.T) {
 
 func TestRegistryRemovesOnlyWhatIsStillUnwanted(t *testing.T) {
 	limits := session.Limits{}
-	r := newRegistry()
+	r := newClientRegistry()
 	make := func(id string) func() *Client {
 		return func() *Client { return &Client{sess: session.New(&limits, id)} }
 	}

@@ -19,9 +19,9 @@ import (
 type Connection struct {
 	b        *Broker
 	conn     *netpoll.Conn
-	listener *Listener
+	listener *ListenerInfo
 	client   *Client // set when the CONNECT was accepted
-	rare     *rareConnection
+	rare     *rareConnectionFields
 	// seen is when the client last showed that it is there, in time awake: by a packet, or by a
 	// part of one, since it cannot send PINGREQ in the middle of a large packet. A part has
 	// partSize bytes; whoever sends fewer in all of the keep alive never finishes.
@@ -33,21 +33,22 @@ type Connection struct {
 	parts   uint16
 	version mqtt.Version
 	state   connectionState
-	stops   uint8         // why it is not read, bits
-	end     session.Cause // why it ends, once somebody has said so
+	stops   uint8                   // why it is not read, bits
+	end     session.DisconnectCause // why it ends, once somebody has said so
 }
 
-// rareConnection is what few links have, or only for a moment.
-type rareConnection struct {
+// rareConnectionFields holds the fields that few connections need, or only for a moment.
+type rareConnectionFields struct {
 	connect  *pendingConnect // between CONNECT and CONNACK
-	login    *login          // Access thinks about it
-	peer     *Peer           // nil without an Access
+	login    *pendingLogin   // Access thinks about it
+	peer     *ClientIdentity // nil without an Access
 	user     string
-	exchange *session.AuthExchange // enhanced authentication, nil without
-	last     []byte                // a packet that is held back, see part
-	share    *access.QuotaShare    // in the client's quota; nil: it has none
-	ahead    lookahead
-	acks     ackWait
+	exchange *session.AuthExchange   // enhanced authentication, nil without
+	last     []byte                  // a packet that is held back, see part
+	share    *access.ConnectionQuota // in the client's quota; nil: it has none
+	ahead    pingLookahead
+	acks     ackStall
+	resend   expectedResend
 }
 
 type connectionState uint8
@@ -83,7 +84,7 @@ func (c *Connection) do(f func(*netpoll.Turn)) { c.conn.Loop().Do(f) }
 func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w := c.b.worker(t)
 	w.reading = c
-	w.work = workMeter{}
+	w.work = connectionWorkMeter{}
 	used, err := c.readPackets(w, b)
 	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != c.parts {
 		c.seen, c.parts = t.Awake(), parts
@@ -251,7 +252,7 @@ func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, ser
 	w.Count(PacketsSent, 1)
 }
 
-func (c *Connection) disconnect(w *Worker, code mqtt.ReasonCode, reason, server string) netpoll.Segment {
+func (c *Connection) disconnect(w *Worker, code mqtt.ReasonCode, reason, server string) netpoll.ArenaSlice {
 	d := mqtt.Disconnect{Code: code}
 	if reason != "" {
 		d.Properties.ReasonString = []byte(reason)
@@ -296,26 +297,26 @@ func (c *Connection) putAcks(w *Worker) {
 const maxAck = 5
 
 // put hands encoded bytes to the connection, behind the acknowledgements of what came before.
-func (c *Connection) put(w *Worker, s netpoll.Segment) {
+func (c *Connection) put(w *Worker, s netpoll.ArenaSlice) {
 	c.putAcks(w)
 	c.putNow(w, s)
 }
 
 // putNow hands encoded bytes to the connection, before acknowledgements that are held.
-func (c *Connection) putNow(w *Worker, s netpoll.Segment) {
+func (c *Connection) putNow(w *Worker, s netpoll.ArenaSlice) {
 	w.Count(BytesSent, s.Len())
 	c.conn.Send(w.turn, s)
 }
 
-// packet is one that is encoded for one link alone.
-type packet interface {
+// encodablePacket is a packet that is encoded for a single connection.
+type encodablePacket interface {
 	Append(dst []byte, v mqtt.Version) []byte
 }
 
 // sendPacket sends a packet other than PUBLISH and its acknowledgements, which as a rule is small.
 // One that the client does not take, and that cannot be left out, ends the connection
 // ([MQTT-3.1.2-24]).
-func (c *Connection) sendPacket(w *Worker, p packet) {
+func (c *Connection) sendPacket(w *Worker, p encodablePacket) {
 	s := w.turn.End(p.Append(w.turn.Begin(smallPacket), c.version))
 	if !c.fits(s.Len()) {
 		c.Log(slog.LevelInfo, "packet too large for the client", "bytes", s.Len())
@@ -354,7 +355,7 @@ func consequence(err error) (mqtt.ReasonCode, string) {
 	if r, ok := errors.AsType[*session.Redirect](err); ok {
 		return r.Code(), r.Reference
 	}
-	if n, ok := errors.AsType[*noAnswer](err); ok {
+	if n, ok := errors.AsType[*authUnavailableError](err); ok {
 		return mqtt.ServerUnavailable, n.cause
 	}
 	return mqtt.UnspecifiedError, ""
@@ -458,9 +459,9 @@ func (c *Connection) Log(level slog.Level, msg string, args ...any) {
 	log.Log(context.Background(), level, msg, append(attrs, args...)...)
 }
 
-func (c *Connection) rest() *rareConnection {
+func (c *Connection) rest() *rareConnectionFields {
 	if c.rare == nil {
-		c.rare = new(rareConnection)
+		c.rare = new(rareConnectionFields)
 	}
 	return c.rare
 }
@@ -471,3 +472,14 @@ func (c *Connection) awaits(pending *pendingConnect) bool {
 }
 
 func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
+
+// suspend stops reading the connection while its CONNECT waits for something. It gives the CONNECT
+// with bytes of its own, for awaits and resumeWith.
+func (c *Connection) suspend(pending *pendingConnect) *pendingConnect {
+	own := pending.own()
+	own.paused = true
+	c.state = linkWaiting
+	c.rest().connect = own
+	c.conn.Pause()
+	return own
+}

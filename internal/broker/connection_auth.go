@@ -35,7 +35,7 @@ func (c *Connection) opener() session.MechanismOpener {
 	if o := c.b.o.Mechanisms; o != nil {
 		return o
 	}
-	if who, ok := c.b.o.Access.(EnhancedAccess); ok {
+	if who, ok := c.b.o.Access.(EnhancedAuthAccess); ok {
 		return func(method string) (session.Mechanism, error) { return who.Prove(c.rest().peer, method) }
 	}
 	return func(string) (session.Mechanism, error) {
@@ -46,7 +46,7 @@ func (c *Connection) opener() session.MechanismOpener {
 // proves tells whether a client says by enhanced authentication who it is, so that it has no
 // password to show.
 func (c *Connection) proves(p *mqtt.Connect) bool {
-	_, ok := c.b.o.Access.(EnhancedAccess)
+	_, ok := c.b.o.Access.(EnhancedAuthAccess)
 	return ok && c.b.o.Mechanisms == nil && p.Version == mqtt.V5 && p.Properties.Has.Contains(mqtt.PropAuthMethod)
 }
 
@@ -54,7 +54,7 @@ func (c *Connection) proves(p *mqtt.Connect) bool {
 func (c *Connection) proven(w *Worker, pending *pendingConnect) error {
 	if c.proves(pending.packet) {
 		c.rare.user = c.rare.peer.User
-		pending.rights = c.b.o.Access.(EnhancedAccess).Proven(c.rare.peer)
+		pending.rights = c.b.o.Access.(EnhancedAuthAccess).Proven(c.rare.peer)
 		if err := c.screenWill(pending); err != nil {
 			return err
 		}
@@ -76,7 +76,7 @@ func (c *Connection) onAuth(w *Worker, h mqtt.Header, body []byte) error {
 		x = c.rare.exchange
 	}
 	if c.state == linkLive && c.rest().peer == nil { // it proves anew who it is
-		c.rare.peer = &Peer{Listener: c.listener.Name, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: c.client.id()}
+		c.rare.peer = &ClientIdentity{Listener: c.listener.Name, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: c.client.id()}
 	}
 	step, err := x.Continue(p, c.opener())
 	switch {

@@ -5,6 +5,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/netpoll"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -84,23 +85,20 @@ func (c *Connection) claim(w *Worker, pending *pendingConnect) {
 		c.refuse(w, errContested, pending.packet)
 		return
 	}
-	c.state = linkWaiting
-	c.rest().connect = pending.own()
-	c.rare.connect.paused = true
-	c.conn.Pause()
-	w.b.loops[client.loop.Load()].Post(&handover{c: client, to: c, user: c.rare.user})
+	c.suspend(pending)
+	w.b.loops[client.loop.Load()].Post(&sessionTakeover{c: client, to: c, user: c.rare.user})
 }
 
-// handover is the trip: first to the loop that has the client, then back to the
-// loop of the new link.
-type handover struct {
+// sessionTakeover is mail that hands a known client to its new connection. It goes first to the
+// loop that has the client, then back to the loop of the new connection.
+type sessionTakeover struct {
 	c    *Client
 	to   *Connection
 	user string // of to
 	back bool
 }
 
-func (h *handover) Mail(t *netpoll.Turn) {
+func (h *sessionTakeover) Mail(t *netpoll.Turn) {
 	w := h.to.b.worker(t)
 	if !h.back {
 		h.c.mu.Lock()
@@ -192,11 +190,11 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, now)
 		return true
 	}
-	var left leftovers
+	var left disconnectLeftovers
 	if !resumed {
 		left = w.endSession(client)
 	}
-	var accept session.Accept
+	var accept session.ConnectResult
 	var err error = errScarce
 	if client.durable != nil || w.b.sessions == nil || expiry == 0 || w.b.sessions.Grow(len(p.ClientID)+len(p.Will.Topic)+len(p.Will.Payload)) {
 		accept, err = client.sess.Connect(now, p, resumed)
@@ -217,9 +215,9 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	}
 	left.moved = append(left.moved, w.grant(client, pending.rights)...)
 	client.sess.SignWill(client.author(w.b, c))
+	client.link = c
 	w.noteConnect(client, owned, accept.SessionExpiry)
 	c.answer(w, pending, &accept)
-	client.link = c
 	if w.peers != nil {
 		will := w.b.lossWill(client)
 		client.mark(willGuarded, will != nil)
@@ -227,6 +225,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.b.forgetHeldWill(client.id(), client.user(), client.since)
 	}
 	client.mark(online, true)
+	w.recordConnection(history.Resumed, client)
 	client.mu.Unlock()
 	if owned != nil && owned.Shared() && owned.Closed() {
 		go w.b.left(client, owned) // ends by itself
@@ -249,7 +248,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		if resumed {
 			how = "session resumed"
 		}
-		w.note(c, Decision{What: "connected", Client: client.id(), Detail: how})
+		w.note(c, TraceEvent{What: "connected", Client: client.id(), Detail: how})
 	}
 	c.tellConnected(w, client, resumed)
 	w.giveAwayLeftovers(client, left)
@@ -275,7 +274,7 @@ func (c *Connection) goOn(w *Worker, client *Client) {
 
 // answer sends CONNACK. The caller holds c.mu, so that nothing that is published meanwhile
 // overtakes it ([MQTT-3.2.0-1]).
-func (c *Connection) answer(w *Worker, pending *pendingConnect, accept *session.Accept) {
+func (c *Connection) answer(w *Worker, pending *pendingConnect, accept *session.ConnectResult) {
 	ack := &w.connack
 	accept.Fill(ack)
 	if pending.step.Done {
@@ -286,6 +285,7 @@ func (c *Connection) answer(w *Worker, pending *pendingConnect, accept *session.
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropResponseInfo)
 	}
 	if accept.Identity {
+		c.rest().resend.onRefusal = true
 		ack.Properties.User = ack.Properties.User.Append(session.IdentityProperty, w.b.identity)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropUser)
 	}

@@ -4,6 +4,7 @@ import (
 	"io"
 	"log/slog"
 
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -54,6 +55,7 @@ func (c *Connection) detach(w *Worker) {
 	}
 	client.mark(online, false)
 	w.endSpans(client)
+	w.recordConnection(history.Disconnected, client)
 	end := client.sess.Close(now, c.end)
 	end.Will = w.b.lastWish(client, end.Will)
 	guarded := uint64(0)
@@ -70,7 +72,7 @@ func (c *Connection) detach(w *Worker) {
 	if g := client.Consumers(); g != nil {
 		g.Detach(c.end)
 	}
-	var left leftovers
+	var left disconnectLeftovers
 	if end.Ends {
 		left = w.endSession(client)
 	} else {
@@ -83,7 +85,7 @@ func (c *Connection) detach(w *Worker) {
 	w.b.connected.Add(-1)
 	w.Count(Disconnects+Counter(c.end), 1)
 	if w.traced() {
-		w.note(c, Decision{What: "disconnected", Client: client.id(), Detail: c.end.String()})
+		w.note(c, TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
 	}
 	if c.debugs() {
 		c.Log(slog.LevelDebug, "disconnected", "client", client.id(), "cause", c.end.String())
@@ -99,21 +101,29 @@ func (c *Connection) detach(w *Worker) {
 
 // endSession makes the router forget the client's subscriptions and discards the session. It
 // gives what others may have of it. The caller holds c.mu.
-func (w *Worker) endSession(c *Client) (left leftovers) {
+func (w *Worker) endSession(c *Client) (left disconnectLeftovers) {
 	for s := range c.sess.All() {
 		w.b.removeRoute(s)
+		w.recordSubscription(history.Unsubscribed, s)
 	}
 	c.forgiveAll()
 	left.departure = c.beginCleanup(true)
 	left.moved = c.takeShared(true)
+	w.recordUnacknowledged(c)
 	left.will = w.b.lastWish(c, c.sess.End())
 	return left
 }
 
 // takeShared takes out of the session what others may have, and the client's consumers out of their
-// groups. The caller holds c.mu.
+// groups. In a cluster a durable member keeps what waits for it at QoS 2: leaving one session and
+// entering another are changes of two logs, and either may have another leader in between. The
+// caller holds c.mu.
 func (c *Client) takeShared(ends bool) []session.ReturnedMessage {
-	taken := c.sess.TakeShared(ends)
+	var stays func(any) bool
+	if !ends && c.durable != nil && c.durable.shard.Shared() {
+		stays = func(source any) bool { _, shared := source.(*sharedSubscriptionSource); return shared }
+	}
+	taken := c.sess.TakeShared(ends, stays)
 	if g := c.Consumers(); g != nil {
 		taken = g.Leave(taken, ends)
 	}

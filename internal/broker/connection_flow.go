@@ -96,14 +96,14 @@ func (w *Worker) acknowledged(c *Client) {
 	if loop := c.link.conn.Loop(); loop == w.turn.Loop() {
 		c.link.ResumeReading(stopQuota)
 	} else {
-		loop.Post((*resumeAfterQuantum)(c.link))
+		loop.Post((*resumeAfterAcks)(c.link))
 	}
 }
 
-// resumeAfterQuantum has a link read again by its own loop.
-type resumeAfterQuantum Connection
+// resumeAfterAcks is mail that resumes reading a connection which had used up our Receive Maximum.
+type resumeAfterAcks Connection
 
-func (m *resumeAfterQuantum) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(stopQuota) }
+func (m *resumeAfterAcks) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(stopQuota) }
 
 // What one connection sent at once may lead to any amount of work: a read brings hundreds of
 // messages, and each may have a hundred thousand receivers. So a link has a quantum of it, and then
@@ -119,8 +119,9 @@ const (
 	quantumMail = 256 << 10
 )
 
-// workMeter is what a worker has done for the link whose packets it takes.
-type workMeter struct {
+// connectionWorkMeter measures the work that a worker has done for the connection that it is
+// reading.
+type connectionWorkMeter struct {
 	packets int // that were taken
 	work    int // since the clock was looked at
 	total   int
@@ -128,7 +129,7 @@ type workMeter struct {
 }
 
 // spent tells whether the quantum is over. It reads the clock only after much work.
-func (e *workMeter) spent() bool {
+func (e *connectionWorkMeter) spent() bool {
 	if e.work < quantumStep {
 		return false
 	}
@@ -145,17 +146,17 @@ func (e *workMeter) spent() bool {
 // this one has looked after others.
 func (c *Connection) giveWay(w *Worker) {
 	c.PauseReading(stopQuantum)
-	w.turn.Loop().Post(&mailFence{l: c})
+	w.turn.Loop().Post(&crossLoopBarrier{l: c})
 }
 
-// mailFence goes from loop to loop, behind the mail that is under way, and then lets the link go
-// on.
-type mailFence struct {
+// crossLoopBarrier visits each loop behind the mail that is already under way, and then resumes the
+// connection.
+type crossLoopBarrier struct {
 	l    *Connection
 	next int // loop to visit
 }
 
-func (m *mailFence) Mail(t *netpoll.Turn) {
+func (m *crossLoopBarrier) Mail(t *netpoll.Turn) {
 	b, own := m.l.b, m.l.conn.Loop()
 	for m.next < len(b.loops) {
 		to := m.next

@@ -7,15 +7,15 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/internal/netpoll"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// logins are the CONNECTs that Access thinks about: each has a goroutine, and its connection is not
-// read meanwhile.
-type logins struct {
+// pendingLogins are the CONNECTs that Access is still deciding on. Each has a goroutine, and its
+// connection is not read meanwhile.
+type pendingLogins struct {
 	mu   sync.Mutex
 	all  int                // guarded by mu
 	from map[netip.Addr]int // guarded by mu; as refusals tell addresses apart
@@ -28,11 +28,11 @@ const (
 	loginTimeout     = 5 * time.Second
 )
 
-// login is one of them.
-type login struct {
+// pendingLogin is one CONNECT that Access is deciding on.
+type pendingLogin struct {
 	to       *Connection
 	from     netip.Addr
-	peer     *Peer
+	peer     *ClientIdentity
 	password []byte
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -40,13 +40,13 @@ type login struct {
 	err      error
 }
 
-// noAnswer is why Access could not say whether a client may connect. The client is told nothing, so
-// that it comes again: a code in CONNACK, whatever it means, is the end for many.
-type noAnswer struct{ cause string }
+// authUnavailableError is why Access could not say whether a client may connect. The client is told
+// nothing, so that it comes again: a code in CONNACK, whatever it means, is the end for many.
+type authUnavailableError struct{ cause string }
 
-func (e *noAnswer) Error() string { return e.cause }
+func (e *authUnavailableError) Error() string { return e.cause }
 
-var errCrowded = &noAnswer{"too many clients log in at the same time"}
+var errCrowded = &authUnavailableError{"too many clients log in at the same time"}
 
 // authenticate has Access say who connects, and goes on when it has.
 func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
@@ -66,7 +66,7 @@ func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 	if p.HasPassword {
 		password = append([]byte{}, p.Password...)
 	}
-	if r, ok := who.(AccessCache); ok {
+	if r, ok := who.(CachingAccess); ok {
 		if rights, known, err := r.Recall(peer, password); known {
 			pending.recalled = true
 			return c.identified(w, pending, rights, err)
@@ -75,37 +75,37 @@ func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 	return w.b.logins.begin(c, pending, password)
 }
 
-// introduce makes the Peer that Access is asked about. Most are forgotten when the client is
-// connected, and the next one has their room.
-func (c *Connection) introduce(w *Worker, clientID, user string) *Peer {
+// introduce makes the ClientIdentity that Access is asked about. Most are forgotten when the client
+// is connected, and the next one has their room.
+func (c *Connection) introduce(w *Worker, clientID, user string) *ClientIdentity {
 	if c.rare == nil {
 		c.rare, w.spare = w.spare, nil
 	}
 	m := c.rest()
 	if m.peer == nil {
-		m.peer = new(Peer)
+		m.peer = new(ClientIdentity)
 	}
 	c.describeAs(m.peer, clientID, user)
 	return m.peer
 }
 
-// describe makes the Peer of a connection.
-func (c *Connection) describe(clientID, user string) *Peer {
-	p := new(Peer)
+// describe makes the ClientIdentity of a connection.
+func (c *Connection) describe(clientID, user string) *ClientIdentity {
+	p := new(ClientIdentity)
 	c.describeAs(p, clientID, user)
 	return p
 }
 
-func (c *Connection) describeAs(p *Peer, clientID, user string) {
-	*p = Peer{Listener: c.listener.Name, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: clientID, User: user}
+func (c *Connection) describeAs(p *ClientIdentity, clientID, user string) {
+	*p = ClientIdentity{Listener: c.listener.Name, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: clientID, User: user}
 	if s := c.conn.TLS(); s != nil {
 		p.Certificates = s.PeerCertificates
 	}
 }
 
 // begin has Access think about a CONNECT while the connection rests.
-func (g *logins) begin(l *Connection, pending *pendingConnect, password []byte) error {
-	j := &login{to: l, from: fair.Origin(l.rare.peer.Remote), peer: l.rare.peer, password: password}
+func (g *pendingLogins) begin(l *Connection, pending *pendingConnect, password []byte) error {
+	j := &pendingLogin{to: l, from: fairshare.Origin(l.rare.peer.Remote), peer: l.rare.peer, password: password}
 	g.mu.Lock()
 	full := g.all >= maxLogins || g.from[j.from] >= maxLoginsFromOne
 	if !full {
@@ -117,16 +117,14 @@ func (g *logins) begin(l *Connection, pending *pendingConnect, password []byte) 
 		return errCrowded
 	}
 	j.ctx, j.cancel = context.WithTimeout(context.Background(), loginTimeout)
-	l.state = linkWaiting
-	l.rare.connect, l.rare.login = pending.own(), j
-	l.rare.connect.paused = true
-	l.conn.Pause()
+	l.rare.login = j
+	l.suspend(pending)
 	l.conn.SetAlarm(answerPatience) // for an Access that does not heed ctx
 	go j.run()                      // ends with the answer of Access, which ctx bounds
 	return nil
 }
 
-func (j *login) run() {
+func (j *pendingLogin) run() {
 	b := j.to.b
 	j.rights, j.err = b.o.Access.Connect(j.ctx, j.peer, j.password)
 	j.cancel()
@@ -141,7 +139,7 @@ func (j *login) run() {
 }
 
 // Mail is the answer of Access, back at the loop of the connection.
-func (j *login) Mail(t *netpoll.Turn) {
+func (j *pendingLogin) Mail(t *netpoll.Turn) {
 	l := j.to
 	if l.rare.login != j || l.state != linkWaiting {
 		return // the client went, or waited too long
@@ -178,7 +176,7 @@ func unanswered(err error) error {
 	if _, ok := errors.AsType[*session.Redirect](err); ok {
 		return err
 	}
-	return &noAnswer{err.Error()}
+	return &authUnavailableError{err.Error()}
 }
 
 // abandon ends the login of a client that has gone.

@@ -15,10 +15,10 @@ import (
 type thinker struct {
 	asked  chan context.Context // each Connect puts its context here
 	answer chan error           // and waits for this, or for its context
-	recall atomic.Pointer[func(*Peer) (bool, error)]
+	recall atomic.Pointer[func(*ClientIdentity) (bool, error)]
 }
 
-func (a *thinker) Connect(ctx context.Context, p *Peer, password []byte) (Rights, error) {
+func (a *thinker) Connect(ctx context.Context, p *ClientIdentity, password []byte) (Rights, error) {
 	a.asked <- ctx
 	select {
 	case err := <-a.answer:
@@ -29,7 +29,7 @@ func (a *thinker) Connect(ctx context.Context, p *Peer, password []byte) (Rights
 	}
 }
 
-func (a *thinker) Recall(p *Peer, _ []byte) (Rights, bool, error) {
+func (a *thinker) Recall(p *ClientIdentity, _ []byte) (Rights, bool, error) {
 	if a.recall.Load() == nil {
 		return nil, false, nil
 	}
@@ -38,7 +38,7 @@ func (a *thinker) Recall(p *Peer, _ []byte) (Rights, bool, error) {
 }
 
 // called may publish to the topic of its user's name.
-type called struct{ *Peer }
+type called struct{ *ClientIdentity }
 
 func (n called) Publish(topic []byte, _ byte, _ bool) error {
 	if string(topic) == "of/"+n.User {
@@ -53,7 +53,7 @@ func (called) Receive([]byte) bool { return true }
 
 func (called) Consume(string, string) error { return nil }
 
-func (a *thinker) knows(f func(*Peer) (bool, error)) { a.recall.Store(&f) }
+func (a *thinker) knows(f func(*ClientIdentity) (bool, error)) { a.recall.Store(&f) }
 
 func thinking(t *testing.T) (*rig, *thinker) {
 	a := &thinker{asked: make(chan context.Context, maxLogins), answer: make(chan error)}
@@ -76,7 +76,7 @@ func TestLoginTakesItsTime(t *testing.T) {
 	<-a.asked
 
 	// Others are served meanwhile, those that Access knows by heart even without a login.
-	a.knows(func(*Peer) (bool, error) { return true, nil })
+	a.knows(func(*ClientIdentity) (bool, error) { return true, nil })
 	other := r.dial(t, mqtt.V311, "other", nil)
 	other.quiet()
 
@@ -158,7 +158,7 @@ func TestLoginsAreBounded(t *testing.T) {
 func TestLoginExpires(t *testing.T) {
 	r, a := thinking(t)
 	for _, keepAlive := range []uint16{0, 1000} {
-		a.knows(func(p *Peer) (bool, error) {
+		a.knows(func(p *ClientIdentity) (bool, error) {
 			p.Expires = time.Now().Add(300 * time.Millisecond)
 			return true, nil
 		})
@@ -175,7 +175,7 @@ func TestLoginExpires(t *testing.T) {
 	}
 }
 
-func (a *thinker) Review(p *Peer) (Rights, error) {
+func (a *thinker) Review(p *ClientIdentity) (Rights, error) {
 	if p.User == "gone" {
 		return nil, &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "gone"}
 	}
@@ -184,7 +184,7 @@ func (a *thinker) Review(p *Peer) (Rights, error) {
 
 func TestReviewEndsWhoIsGone(t *testing.T) {
 	r, a := thinking(t)
-	a.knows(func(*Peer) (bool, error) { return true, nil })
+	a.knows(func(*ClientIdentity) (bool, error) { return true, nil })
 	clients := map[string]*peer{}
 	for _, user := range []string{"gone", "here", ""} {
 		clients[user] = r.dial(t, mqtt.V5, "c-"+user, as(user, ""))

@@ -17,10 +17,10 @@ import (
 
 // errDelayed has a client come again, without an answer: for many the code that there is for it is
 // the end.
-var errDelayed = &noAnswer{"too many connects per second: quotas"}
+var errDelayed = &authUnavailableError{"too many connects per second: quotas"}
 
 // quotaPeer is who the quotas are asked about.
-func (c *Connection) quotaPeer(id string) *Peer {
+func (c *Connection) quotaPeer(id string) *ClientIdentity {
 	if m := c.rare; m != nil && m.peer != nil {
 		return m.peer
 	}
@@ -44,11 +44,7 @@ func (c *Connection) takeTurn(w *Worker, pending *pendingConnect) error {
 		c.claim(w, pending)
 		return nil
 	}
-	own := pending.own()
-	own.paused = true
-	c.state = linkWaiting
-	c.rest().connect = own
-	c.conn.Pause()
+	own := c.suspend(pending)
 	c.conn.SetAlarm(wait + answerPatience)
 	time.AfterFunc(wait, func() {
 		c.do(func(t *netpoll.Turn) {
@@ -81,12 +77,12 @@ func (c *Connection) join(client *Client, now int64) error {
 
 // limitsOf gives the limits of a session that was restored, by what the disk says of its client:
 // the user and the identifier.
-func (b *Broker) limitsOf(who *Peer, id string) *session.Limits {
+func (b *Broker) limitsOf(who *ClientIdentity, id string) *session.Limits {
 	if b.o.Quotas.Empty() {
 		return &b.limits.Load().Session
 	}
 	if who == nil {
-		who = &Peer{ClientID: id}
+		who = &ClientIdentity{ClientID: id}
 	}
 	return b.o.Quotas.For(who).Limits(&b.limits.Load().Session)
 }
@@ -115,7 +111,7 @@ func (c *Connection) charge(w *Worker, qos byte, size int) error {
 	return nil
 }
 
-// resumeAfterQuota has a link read again by its own loop.
+// resumeAfterQuota is mail that resumes reading a connection which its quota had paused.
 type resumeAfterQuota Connection
 
 func (m *resumeAfterQuota) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(stopRate) }
@@ -124,31 +120,28 @@ func (m *resumeAfterQuota) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(
 func (b *Broker) QuotasMet() map[[2]string]uint64 { return b.o.Quotas.Met() }
 
 // QuotaUsage gives what is taken of the quotas, in no order.
-func (b *Broker) QuotaUsage() []access.Usage { return b.o.Quotas.Usage(b.awake()) }
+func (b *Broker) QuotaUsage() []access.QuotaUsage { return b.o.Quotas.Usage(b.awake()) }
 
 // SetQuotas changes the quotas. They count for clients that are connected too, but for the limits
 // of their sessions: those were told when they connected.
 func (b *Broker) SetQuotas(list []*access.Quota) {
 	b.o.Quotas.Set(list)
 	b.clients.each(func(c *Client) {
-		c.mu.Lock()
-		l := c.link
-		c.mu.Unlock()
-		if l != nil {
-			l.Post((*quotaChange)(l))
+		if l := c.connection(); l != nil {
+			l.Post((*quotaChangeMail)(l))
 		}
 	})
 }
 
-// quotaChange gives a link its part in other quotas.
-type quotaChange Connection
+// quotaChangeMail is mail that moves a connection to quotas that have changed.
+type quotaChangeMail Connection
 
-func (m *quotaChange) Mail(t *netpoll.Turn) {
+func (m *quotaChangeMail) Mail(t *netpoll.Turn) {
 	l := (*Connection)(m)
 	if l.state != linkLive {
 		return
 	}
-	var old *access.QuotaShare
+	var old *access.ConnectionQuota
 	if l.rare != nil {
 		old = l.rare.share
 	}
@@ -162,7 +155,7 @@ var errNoMaker = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "there is no such
 
 // Maker says in whose name a queue is made that the client uses. Without open that is nobody whose
 // user is not known, unless it is on the same machine.
-func (c *Connection) Maker(open bool) (by queues.Creator) {
+func (c *Connection) Maker(open bool) (by queues.AutoCreator) {
 	user := ""
 	if who := c.client.has().who; who != nil {
 		user = who.User

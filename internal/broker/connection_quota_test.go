@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/rules"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 

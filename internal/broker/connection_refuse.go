@@ -16,9 +16,9 @@ import (
 func (c *Connection) refused(w *Worker, what, clientID string, code mqtt.ReasonCode, ends bool, about ...any) (wait time.Duration) {
 	subject, why := gist(about)
 	if w.traced() {
-		w.note(c, Decision{What: word(what), Client: clientID, Topic: subject, Code: code, Detail: why})
+		w.note(c, TraceEvent{What: word(what), Client: clientID, Topic: subject, Code: code, Detail: why})
 	}
-	times, wait := c.b.refusals.note(c.conn.RemoteAddr(), refusalKey{clientID, what, code}, subject, why, ends, timestamp{w.turn.Now(), w.turn.Awake()})
+	times, wait := c.b.refusals.note(c.conn.RemoteAddr(), refusalKey{clientID, what, code}, subject, why, ends, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 	if !worthSaying(times) {
 		return wait
 	}
@@ -107,7 +107,7 @@ func (c *Connection) part(w *Worker, last []byte, wait time.Duration) {
 // not be read.
 func (c *Connection) refuse(w *Worker, err error, p *mqtt.Connect) {
 	code, reason := consequence(err)
-	_, later := errors.AsType[*noAnswer](err)
+	_, later := errors.AsType[*authUnavailableError](err)
 	w.Count(ConnectsRefused, 1)
 	w.Count(refusedBy(code, !later), 1)
 	var id string

@@ -12,11 +12,11 @@ import (
 
 // This file and its neighbours make sessions outlive the process (package sessionstore):
 //
-//	durable.go          what a client with a durable session has, and does once that is on disk
-//	durable_begin.go    when sessions begin to be durable, change and end
-//	publish_ack.go      acknowledgements that wait for the disk, or for queues
-//	durable_qos2.go     QoS 2 from a durable session: through the outbox, exactly once
-//	durable_restore.go  the start of a node
+//	durable.go            what a client with a durable session has, and does once that is on disk
+//	durable_lifecycle.go  when sessions begin to be durable, change and end
+//	publish_ack.go        acknowledgements that wait for the disk, or for queues
+//	durable_qos2.go       QoS 2 from a durable session: through the outbox, exactly once
+//	durable_restore.go    the start of a node
 //
 // What is decided under a client's lock is appended to the client's shard under the same lock, by
 // the session itself where it is about messages (session.Journal). The shard's lock is taken last
@@ -24,9 +24,9 @@ import (
 // what depends on it (PUBACK, PUBREL, a PUBLISH of QoS 2, ...) is done by mail when it is there, in
 // the order in which it was decided.
 
-// durableSession is what a client has whose session is durable. It is the session's journal, and a
-// sessionstore.Waiter for what its own shard stores. Guarded by the client's mutex but for what is
-// constant or atomic.
+// durableSession is the part of a client that stores its durable session. It is the session's
+// journal, and a sessionstore.CommitWaiter for what its own shard stores. Guarded by the client's
+// mutex but for what is constant or atomic.
 type durableSession struct {
 	// constant
 	b     *Broker
@@ -38,7 +38,7 @@ type durableSession struct {
 
 	last    uint64 // the number of the last message that was kept
 	gen     uint64 // the last generation that this waits for
-	after   []action
+	after   []afterCommitAction
 	refused uint64 // the last generation that was refused, and why
 	reason  error
 	ending  bool // the session's end has been stored; nothing else is
@@ -54,16 +54,16 @@ type durableSession struct {
 	routing atomic.Int32
 
 	// waiter and place concern what is being delivered to the session.
-	waiter sessionstore.Waiter
-	place  *sessionstore.Origin
-	blob   *sessionstore.Blob
+	waiter sessionstore.CommitWaiter
+	place  *sessionstore.OutboxOrigin
+	blob   *sessionstore.MessageBlob
 	// departure takes what is dropped while others are to have it; nil as a rule.
-	departure *pendingCleanup
+	departure *deferredSessionCleanup
 }
 
-// action is something to do when a generation of the shard's commands is on disk.
-type action struct {
-	kind   actionKind
+// afterCommitAction is something to do once a generation of the shard's commands is on disk.
+type afterCommitAction struct {
+	kind   afterCommitKind
 	packet mqtt.Type // of actAck
 	code   mqtt.ReasonCode
 	id     uint16
@@ -71,25 +71,26 @@ type action struct {
 	number uint64      // of the message of actRelease
 	link   *Connection // that it is for; it may be gone by then
 	err    error       // it was refused
-	reply  *reply
+	reply  *deferredSuback
 }
 
-type actionKind uint8
+type afterCommitKind uint8
 
 const (
-	actRelease actionKind = iota // send a PUBLISH of QoS 2
-	actAck                       // send an acknowledgement
-	actReply                     // send SUBACK or UNSUBACK
-	actConnect                   // let a connection have the client
+	actRelease afterCommitKind = iota // send a PUBLISH of QoS 2
+	actAck                            // send an acknowledgement
+	actReply                          // send SUBACK or UNSUBACK
+	actConnack                        // let CONNACK go, and what is behind it
+	actConnect                        // let a connection have the client
 )
 
 // refusable tells whether an action is off when the disk refuses what it waits for. What takes
 // away, and what lets a client come, is not refused.
-func (k actionKind) refusable() bool { return k == actRelease }
+func (k afterCommitKind) refusable() bool { return k == actRelease }
 
 // later has an action done when what has been stored so far is on disk, after those before it. The
 // caller holds c.mu.
-func (d *durableSession) later(a action) {
+func (d *durableSession) later(a afterCommitAction) {
 	a.gen, a.link = d.gen, d.c.link
 	if a.gen == d.refused && a.kind.refusable() {
 		a.err = d.reason
@@ -112,17 +113,17 @@ func (d *durableSession) post() {
 func (d *durableSession) settled() bool { return len(d.after) == 0 && d.shard.Passed(d.gen) }
 
 // Keep implements session.Journal, and is called under the client's lock, as its other methods are.
-func (d *durableSession) Keep(o *session.Outbound) uint64 {
+func (d *durableSession) Keep(o *session.SnapshotMessage) uint64 {
 	if d.ending {
 		return 0
 	}
 	source := ""
 	if o.More != nil {
-		if from, ok := o.More.Source.(*shareSource); ok {
+		if from, ok := o.More.Source.(*sharedSubscriptionSource); ok {
 			source = from.whole
 		}
 	}
-	w := sessionstore.Waiters{First: d.waiter}
+	w := sessionstore.CommitWaiters{First: d.waiter}
 	held := o.QoS == 2 && o.PacketID != 0
 	if held {
 		w.Second = d
@@ -138,14 +139,14 @@ func (d *durableSession) Keep(o *session.Outbound) uint64 {
 // Assign implements session.Journal.
 func (d *durableSession) Assign(number uint64, id uint16) {
 	if !d.ending {
-		d.gen = d.shard.Assign(sessionstore.Waiters{First: d}, d.sid, number, id)
+		d.gen = d.shard.Assign(sessionstore.CommitWaiters{First: d}, d.sid, number, id)
 	}
 }
 
 // Received implements session.Journal.
 func (d *durableSession) Received(number uint64, id uint16) {
 	if !d.ending {
-		d.gen = d.shard.Received(sessionstore.Waiters{First: d}, d.sid, number, id)
+		d.gen = d.shard.Received(sessionstore.CommitWaiters{First: d}, d.sid, number, id)
 	}
 }
 
@@ -154,14 +155,14 @@ func (d *durableSession) Drop(number uint64, id uint16, received bool) {
 	if d.departure != nil {
 		d.departure.dropped = append(d.departure.dropped, droppedMessage{number, id, received})
 	} else if !d.ending {
-		d.shard.Drop(sessionstore.Waiters{Rests: id == 0 || received}, d.sid, number, id != 0, received)
+		d.shard.Drop(sessionstore.CommitWaiters{Rests: id == 0 || received}, d.sid, number, id != 0, received)
 	}
 }
 
-// Expect implements sessionstore.Waiter.
+// Expect implements sessionstore.CommitWaiter.
 func (d *durableSession) Expect() {}
 
-// Done implements sessionstore.Waiter: some of what the actions wait for is on disk, or was
+// Done implements sessionstore.CommitWaiter: some of what the actions wait for is on disk, or was
 // refused.
 func (d *durableSession) Done(gen uint64, err error) (again bool) {
 	if err != nil {
@@ -190,7 +191,7 @@ func (d *durableSession) Mail(t *netpoll.Turn) {
 		if a.err == nil && !d.shard.Passed(a.gen) {
 			break
 		}
-		d.after[0] = action{}
+		d.after[0] = afterCommitAction{}
 		if d.after = d.after[1:]; len(d.after) == 0 {
 			d.after = nil
 		}
@@ -206,7 +207,7 @@ func (d *durableSession) Mail(t *netpoll.Turn) {
 }
 
 // short does an action that needs the client's lock, which the caller holds; false when it is none.
-func (d *durableSession) short(w *Worker, a *action) bool {
+func (d *durableSession) short(w *Worker, a *afterCommitAction) bool {
 	c := d.c
 	there := a.link != nil && a.link == c.link && a.link.state == linkLive
 	switch a.kind {
@@ -220,6 +221,8 @@ func (d *durableSession) short(w *Worker, a *action) bool {
 		if there {
 			a.link.sendAck(w, a.packet, a.id, a.code)
 		}
+	case actConnack:
+		a.link.conn.Uncork()
 	default:
 		return false
 	}
@@ -227,10 +230,10 @@ func (d *durableSession) short(w *Worker, a *action) bool {
 }
 
 // applyAction does one that takes locks itself.
-func (w *Worker) applyAction(d *durableSession, a *action) {
+func (w *Worker) applyAction(d *durableSession, a *afterCommitAction) {
 	switch a.kind {
 	case actConnect:
-		a.link.conn.Loop().Post(&handover{c: d.c, to: a.link, back: true})
+		a.link.conn.Loop().Post(&sessionTakeover{c: d.c, to: a.link, back: true})
 	case actReply:
 		if a.link != nil && a.link.client == d.c && a.link.state == linkLive {
 			a.reply.send(w, a.link, a.reply.packet)
@@ -241,7 +244,7 @@ func (w *Worker) applyAction(d *durableSession, a *action) {
 // free stores that the client has released a packet identifier of QoS 2. The caller holds c.mu.
 func (d *durableSession) free(id uint16) {
 	if !d.ending {
-		d.gen = d.shard.Free(sessionstore.Waiters{First: d}, d.sid, id)
+		d.gen = d.shard.Free(sessionstore.CommitWaiters{First: d}, d.sid, id)
 	}
 }
 
@@ -262,7 +265,7 @@ func (d *durableSession) ackLater(w *Worker, l *Connection, kind mqtt.Type, id u
 		l.sendAck(w, kind, id, code)
 		return
 	}
-	d.later(action{kind: actAck, packet: kind, id: id, code: code})
+	d.later(afterCommitAction{kind: actAck, packet: kind, id: id, code: code})
 }
 
 // setRetained is what sessionstore.Shard.Retain calls on a node that is alone.
@@ -283,7 +286,7 @@ func (w *Worker) scarce(c *Client, filter string) bool {
 // c.mu.
 func (c *Client) Subscribed(w *Worker, s *session.Subscription, group string) {
 	if w.traced() {
-		w.note(c.link, Decision{What: "subscribed", Client: c.id(), Topic: s.Filter, QoS: s.QoS})
+		w.note(c.link, TraceEvent{What: "subscribed", Client: c.id(), Topic: s.Filter, QoS: s.QoS})
 	}
 	d := c.durable
 	if d == nil || d.ending {
@@ -291,20 +294,20 @@ func (c *Client) Subscribed(w *Worker, s *session.Subscription, group string) {
 	}
 	o := s.SubOptions
 	o.Retained = c.owes(s.Filter)
-	d.gen, d.changed = d.shard.Subscribe(sessionstore.Waiters{First: d}, d.sid, s.Filter, &o, group), true
+	d.gen, d.changed = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, s.Filter, &o, group), true
 	w.MarkDirty()
 }
 
 // unsubscribed notes that a subscription was taken back. The caller holds c.mu.
 func (c *Client) unsubscribed(w *Worker, filter string) {
 	if d := c.durable; d != nil && !d.ending {
-		d.gen, d.changed = d.shard.Unsubscribe(sessionstore.Waiters{First: d}, d.sid, filter), true
+		d.gen, d.changed = d.shard.Unsubscribe(sessionstore.CommitWaiters{First: d}, d.sid, filter), true
 		w.MarkDirty()
 	}
 }
 
-// reply is the answer to a SUBSCRIBE or UNSUBSCRIBE that waits for the disk.
-type reply struct {
+// deferredSuback is the answer to a SUBSCRIBE or UNSUBSCRIBE that waits for the disk.
+type deferredSuback struct {
 	packet encodedPacket
 	then   func(w *Worker) // what goes on after it; nil for nothing
 }
@@ -315,7 +318,7 @@ type encodedPacket []byte
 func (e encodedPacket) Append(dst []byte, _ mqtt.Version) []byte { return append(dst, e...) }
 
 // answerSaved answers a SUBSCRIBE or UNSUBSCRIBE when what it changed is on disk, and calls then.
-func (c *Connection) answerSaved(w *Worker, p packet, then func(w *Worker)) {
+func (c *Connection) answerSaved(w *Worker, p encodablePacket, then func(w *Worker)) {
 	client := c.client
 	if client.is(isDurable) {
 		client.mu.Lock()
@@ -323,17 +326,17 @@ func (c *Connection) answerSaved(w *Worker, p packet, then func(w *Worker)) {
 		waits := d != nil && d.changed
 		if waits {
 			d.changed = false
-			d.later(action{kind: actReply, reply: &reply{p.Append(nil, c.version), then}})
+			d.later(afterCommitAction{kind: actReply, reply: &deferredSuback{p.Append(nil, c.version), then}})
 		}
 		client.mu.Unlock()
 		if waits {
 			return
 		}
 	}
-	(&reply{then: then}).send(w, c, p)
+	(&deferredSuback{then: then}).send(w, c, p)
 }
 
-func (r *reply) send(w *Worker, l *Connection, p packet) {
+func (r *deferredSuback) send(w *Worker, l *Connection, p encodablePacket) {
 	l.sendPacket(w, p)
 	if r.then != nil {
 		r.then(w)

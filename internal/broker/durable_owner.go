@@ -48,7 +48,7 @@ func (b *Broker) serves(c *Client) bool {
 
 // UseShards is UseState on a node of a cluster. None of the shards of kept is open, and local has
 // the retained messages of this node. It is called once, before Start.
-func (b *Broker) UseShards(ctx context.Context, kept, local *sessionstore.Set, owners SessionOwners) error {
+func (b *Broker) UseShards(ctx context.Context, kept, local *sessionstore.ShardSet, owners SessionOwners) error {
 	b.sessions, b.retainedState, b.owners = kept, local, owners
 	b.Serve(allShards, false)
 	r := b.restorer()
@@ -221,7 +221,7 @@ func (b *Broker) releaseClient(c *Client) {
 	link := c.link
 	for _, a := range c.durable.after {
 		if a.kind == actConnect { // it waits for the client, and looks for it anew
-			a.link.conn.Loop().Post(&handover{c: c, to: a.link, back: true})
+			a.link.conn.Loop().Post(&sessionTakeover{c: c, to: a.link, back: true})
 		}
 	}
 	c.mu.Unlock()
@@ -229,15 +229,15 @@ func (b *Broker) releaseClient(c *Client) {
 		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).moveShared(c, left, nil) })
 	}
 	if link != nil {
-		link.conn.Loop().Post((*dropSilently)(link))
+		link.conn.Loop().Post((*disconnectAfterOwnerChange)(link))
 	}
 }
 
-// dropSilently ends a connection whose session has another owner. It is closed without a word:
-// there are clients that take any DISCONNECT for the end, and would not come back.
-type dropSilently Connection
+// disconnectAfterOwnerChange ends a connection whose session has another owner. It is closed
+// without a word: there are clients that take any DISCONNECT for the end, and would not come back.
+type disconnectAfterOwnerChange Connection
 
-func (f *dropSilently) Mail(t *netpoll.Turn) {
+func (f *disconnectAfterOwnerChange) Mail(t *netpoll.Turn) {
 	l := (*Connection)(f)
 	if l.state != linkLive {
 		return
@@ -249,11 +249,14 @@ func (f *dropSilently) Mail(t *netpoll.Turn) {
 }
 
 // ownedShard gives the shard that is to keep a client's session; ok is false when this node does
-// not serve it. The caller holds c.mu.
+// not serve it, or stops: then it hands the logs over, and would accept a will that none of them
+// gets. The caller holds c.mu.
 func (b *Broker) ownedShard(c *Client, expiry uint32) (s *sessionstore.Shard, ok bool) {
 	switch {
 	case b.sessions == nil:
 		return nil, true
+	case b.sessions.Shared() && b.closing.Load() && (c.durable != nil || expiry > 0):
+		return nil, false
 	case c.durable != nil:
 		return c.durable.shard, !b.sessions.Shared() || !c.durable.shard.Closed()
 	case expiry == 0:

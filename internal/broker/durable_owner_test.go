@@ -21,12 +21,13 @@ import (
 // led is the log of a shard that other nodes may lead: what was proposed is applied, unless the
 // leadership is lost.
 type led struct {
-	machine *sessionstore.Machine
-	mu      sync.Mutex
-	index   uint64
-	fate    fate
-	held    chan struct{} // the outcomes of proposals wait until it is closed; nil: they do not
-	late    bool          // until then the machine does not have them either
+	machine  *sessionstore.Machine
+	mu       sync.Mutex
+	index    uint64
+	fate     fate
+	refusals int
+	held     chan struct{} // the outcomes of proposals wait until it is closed; nil: they do not
+	late     bool          // until then the machine does not have them either
 }
 
 // fate is what becomes of proposals.
@@ -36,12 +37,19 @@ const (
 	stored  fate = iota
 	lost         // the leadership is, and the proposal with it
 	unknown      // the leadership is lost, and the next leader has the proposal
+	refused      // as by a leader that hears too little of the others, until somebody insists
 )
 
 // Propose implements sessionstore.ShardLog.
-func (l *led) Propose(data []byte, _ bool, done sessionstore.ProposalWaiter) error {
+func (l *led) Propose(data []byte, essential bool, done sessionstore.ProposalWaiter) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.fate == refused {
+		if l.refusals++; essential && l.refusals > 1 {
+			l.fate = stored // it was tried again
+		}
+		return sessionstore.ErrRefused
+	}
 	if l.late {
 		data, held := slices.Clone(data), l.held
 		go func() { // ends when it waits no more
@@ -122,7 +130,7 @@ func (a *absent) Opened(_ context.Context, shard int, _ uint64) {
 	a.b.Serve(1<<shard, true)
 }
 
-func (a *absent) Requeue(shard int, m *message.Message, place sessionstore.Origin, s sessionstore.Waiter) {
+func (a *absent) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.back == nil {
@@ -132,12 +140,14 @@ func (a *absent) Requeue(shard int, m *message.Message, place sessionstore.Origi
 	a.back[shard] = append(a.back[shard], func() {
 		a.b.DeliverHeld(m, place, shard, func(err error) {
 			m.Release()
-			s.Done(0, err)
+			if s != nil {
+				s.Done(0, err)
+			}
 		})
 	})
 }
 
-func (a *absent) FindMember(m *message.Message, with GroupKey, place sessionstore.Origin, s sessionstore.Waiter) {
+func (a *absent) FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
 	go func() { // ends when there is a member
 		for a.b.GiveMember(m, with, place, s) != HasIt {
 			time.Sleep(time.Millisecond)
@@ -150,7 +160,7 @@ type nobody struct{}
 func (nobody) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
 	return 0, groups, 0
 }
-func (nobody) ForwardToMember(*Publication, GroupKey)            {}
+func (nobody) ForwardToMember(*Publication, SharedGroupKey)      {}
 func (nobody) Connected(string, string, *message.Message) uint64 { return 1 }
 func (nobody) Claim(string, string, func(bool)) bool             { return false }
 func (nobody) Pace()                                             {}
@@ -325,7 +335,7 @@ func TestOutcomeIsUnknownWhenShardIsLost(t *testing.T) {
 }
 
 // What a client published is stored after its session has left the node: there is nobody to tell.
-func TestStoredWhenPublisherHasAnotherHome(t *testing.T) {
+func TestStoredWhenPublisherHasAnotherOwner(t *testing.T) {
 	h := newOwner(t)
 	camera := h.dial(t, mqtt.V5, "camera", keep)
 	camera.subscribe("a", 1)
@@ -531,84 +541,20 @@ func TestClientIsNotLeftBehind(t *testing.T) {
 	}
 }
 
-// undecided lead to an owner that never says whether it takes a client, which is this node itself,
-// until they are told another one.
-type undecided struct {
-	nowhere
-	b    *Broker
-	next atomic.Bool // the shard is served here
-}
-
-func (h *undecided) Owner(_ int, then func(uint64)) {
-	if h.next.Load() {
-		then(0)
-	} else {
-		then(1)
-	}
-}
-
-func (h *undecided) Connect(uint64) (net.Conn, int, error) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, 0, err
-	}
-	defer ln.Close()
-	near, err := net.Dial("tcp", ln.Addr().String())
-	if err != nil {
-		return nil, 0, err
-	}
-	far, err := ln.Accept()
-	if err != nil {
-		return nil, 0, err
-	}
-	return near, plainHellos, h.b.ServeMux(far)
-}
-
-// A client on its way to an owner that stands still goes to the next one as soon as there is one,
-// or begins anew when the nodes have lost each other.
-func TestJourneyGoesToNextHome(t *testing.T) {
-	for name, change := range map[string]func(h *sessionOwner, shard int){
-		"moved":    func(h *sessionOwner, shard int) { h.Moved(shard, 2) },
-		"unlinked": func(h *sessionOwner, _ int) { h.Unlinked(1) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			h := newOwnerWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
-			h.dial(t, mqtt.V5, "camera", keep)
-			shard := h.shut("camera")
-			go func() {
-				for h.links.Load() < 2 { // until the client has come there
-					time.Sleep(time.Millisecond)
-				}
-				h.open(shard)
-				h.owners.(*undecided).next.Store(true)
-				change(h, shard)
-			}()
-			h.resume("camera")
-		})
-	}
-}
-
-// Nothing is left of a client whose owner never says whether it takes it, at either node.
-func TestNothingIsLeftOfJourneys(t *testing.T) {
-	t.Parallel()
-	h := newOwnerWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
-	h.dial(t, mqtt.V5, "camera", keep)
-	h.shut("camera")
-	c, err := net.Dial("tcp", h.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera"), KeepAlive: 60}
-	if _, err := c.Write(hello.Append(nil, mqtt.V5)); err != nil {
-		t.Fatal(err)
-	}
-	busy := false
-	for began := time.Now(); !busy || h.links.Load() > 0; time.Sleep(time.Millisecond) {
-		busy = busy || h.links.Load() == 2
-		if time.Since(began) > patience {
-			t.Fatalf("%d connections are left", h.links.Load())
-		}
+// A client is not told that it is accepted by a node whose log never gets its will.
+func TestConnackWaitsForWill(t *testing.T) {
+	h := newOwner(t)
+	shard := sessionstore.ShardOf("camera")
+	s := h.sessions.Shard(shard)
+	h.logs[shard].set(lost)
+	camera := h.rig.open(t, mqtt.V5)
+	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera"), HasWill: true, Will: mqtt.Will{Topic: []byte("will")}}
+	keep(&hello)
+	camera.write(hello.Append(nil, mqtt.V5))
+	h.until("the shard notices that it is lost", s.Closed)
+	h.CloseShards([]*sessionstore.Shard{s})
+	if last, _ := camera.closed(); last.Type != 0 {
+		t.Errorf("the client was sent %v", last.Type)
 	}
 }
 

@@ -12,14 +12,14 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// outboxEntry is a message of QoS 2, or a will, that is being put into the outbox. It is a
-// sessionstore.Waiter, and its mail goes to the loop that its lane is routed by. The shard decides
-// about the messages of a lane in the order of their places, and tells each of them by itself, so
-// that they are routed in that order whatever else their clients wait for.
-type outboxEntry struct {
+// qos2OutboxEntry is a message of QoS 2, or a will, that is being put into the outbox. It is a
+// sessionstore.CommitWaiter, and its mail goes to the loop that its lane is routed by. The shard
+// decides about the messages of a lane in the order of their places, and tells each of them by
+// itself, so that they are routed in that order whatever else their clients wait for.
+type qos2OutboxEntry struct {
 	d      *durableSession
 	m      *message.Message // kept, to be routed
-	origin sessionstore.Origin
+	origin sessionstore.OutboxOrigin
 	sid    uint64 // of the session that has its packet identifier
 	id     uint16
 	s      *pendingAck // whom to tell; nil for a will
@@ -46,7 +46,7 @@ func (c *Connection) publishOnce(p *Publication, id uint16) (receivers int, err 
 		client.mu.Unlock()
 		return p.publish()
 	}
-	d.gen = d.shard.Take(sessionstore.Waiters{First: d, Second: p.waiter()}, d.sid, id)
+	d.gen = d.shard.Take(sessionstore.CommitWaiters{First: d, Second: p.waiter()}, d.sid, id)
 	client.mu.Unlock()
 	p.w.MarkDirty()
 	p.waits = false // nobody else waits for the disk
@@ -55,7 +55,7 @@ func (c *Connection) publishOnce(p *Publication, id uint16) (receivers int, err 
 
 // Post has a message for a queue go through the outbox, where that is what makes it exactly once:
 // of QoS 2, from a durable session. Then to is told; false when it is another.
-func (p *Publication) Post(l *Connection, to Publisher) bool {
+func (p *Publication) Post(l *Connection, to AckTarget) bool {
 	if p.m.QoS < 2 || !to.client.is(isDurable) {
 		return false
 	}
@@ -67,7 +67,7 @@ func (p *Publication) Post(l *Connection, to Publisher) bool {
 	if !p.post(to.client, to.ticket.PacketID()) {
 		return false
 	}
-	l.ackWhenSaved(p, p.unsaved(), to, session.Answer{})
+	l.ackWhenSaved(p, p.unsaved(), to, session.PublishAck{})
 	return true
 }
 
@@ -83,7 +83,7 @@ func (p *Publication) post(c *Client, id uint16) bool {
 	p.waiter().Expect()
 	t := d.newEntry(p.m, p.w.index)
 	t.sid, t.id, t.s = d.sid, id, p.pending
-	t.origin.Seq, d.gen = d.shard.Post(sessionstore.Waiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m)
+	t.origin.Seq, d.gen = d.shard.Post(sessionstore.CommitWaiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m)
 	p.m.Return()
 	p.posted = true
 	p.w.MarkDirty()
@@ -95,30 +95,29 @@ func (p *Publication) post(c *Client, id uint16) bool {
 
 // newEntry begins to put a message into the outbox, in the lane of a loop. The caller holds the
 // client's mutex.
-func (d *durableSession) newEntry(m *message.Message, loop int) *outboxEntry {
+func (d *durableSession) newEntry(m *message.Message, loop int) *qos2OutboxEntry {
 	if d.routing.Load() == 0 { // else it would overtake those before it
 		d.lane = loop
 	}
 	d.routing.Add(1)
-	origin := sessionstore.Origin{Shard: d.shard.Index(), Lane: uint16(d.lane), Term: d.shard.Term}
-	return &outboxEntry{d: d, m: m.Keep(), origin: origin}
+	return &qos2OutboxEntry{d: d, m: m.Keep(), origin: d.shard.Origin(uint16(d.lane), 0)}
 }
 
-// Expect implements sessionstore.Waiter.
-func (*outboxEntry) Expect() {}
+// Expect implements sessionstore.CommitWaiter.
+func (*qos2OutboxEntry) Expect() {}
 
-// Done implements sessionstore.Waiter.
-func (t *outboxEntry) Done(_ uint64, err error) (again bool) {
+// Done implements sessionstore.CommitWaiter.
+func (t *qos2OutboxEntry) Done(_ uint64, err error) (again bool) {
 	t.err = err
 	t.d.b.loops[t.origin.Lane].Post(t)
 	return false
 }
 
 // Mail routes the message, which is on disk unless it was refused.
-func (t *outboxEntry) Mail(turn *netpoll.Turn) {
+func (t *qos2OutboxEntry) Mail(turn *netpoll.Turn) {
 	w, d := t.d.b.worker(turn), t.d
 	if t.err == nil {
-		w.relay(&outboxRelay{b: w.b, loop: turn.Loop(), shard: d.shard, m: t.m, origin: t.origin, sid: t.sid, id: t.id, s: t.s, from: d}, false)
+		w.relay(&qos2OutboxRouting{b: w.b, loop: turn.Loop(), shard: d.shard, m: t.m, origin: t.origin, sid: t.sid, id: t.id, s: t.s, from: d}, false)
 	} else {
 		defer d.routing.Add(-1)
 		d.shard.Vacate(t.origin.Lane, t.origin.Seq)
@@ -131,15 +130,15 @@ func (t *outboxEntry) Mail(turn *netpoll.Turn) {
 	}
 }
 
-// outboxRelay is a message of the outbox while it is routed. The publisher is told when all the
-// queues that are to have it have answered; the sessions that are to have it will, since it is in
-// the outbox.
-type outboxRelay struct {
+// qos2OutboxRouting is a message of the outbox while it is routed. The publisher is told when all
+// the queues that are to have it have answered; the sessions that are to have it will, since it is
+// in the outbox.
+type qos2OutboxRouting struct {
 	b      *Broker
 	loop   *netpoll.Loop       // that it is stored in queues by
 	shard  *sessionstore.Shard // whose outbox it is
 	m      *message.Message    // kept
-	origin sessionstore.Origin
+	origin sessionstore.OutboxOrigin
 	sid    uint64 // of the session that it is from
 	id     uint16
 	s      *pendingAck     // whom to tell; nil for a will, and when the node starts
@@ -153,7 +152,7 @@ type outboxRelay struct {
 // belongs. It is delivered by this loop alone, whatever the number of receivers, so that it is at
 // once in all the shards. One that finds no room to be retained is refused, and nobody gets it; but
 // one that was in the outbox before this node had it is delivered all the same.
-func (w *Worker) relay(o *outboxRelay, old bool) {
+func (w *Worker) relay(o *qos2OutboxRouting, old bool) {
 	var r PublishResult
 	o.arrival = newPendingAck(w.b, nil) // it ends in finish
 	o.arrival.then = o.arrived
@@ -185,7 +184,7 @@ func (w *Worker) relay(o *outboxRelay, old bool) {
 
 // begin puts the message on its way to sessions. In a cluster it may come to any of them again, and
 // waits for all.
-func (o *outboxRelay) begin(w *Worker) *Publication {
+func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	p := w.Begin(o.m)
 	if p.origin = &o.origin; w.b.sessions.Shared() {
 		o.origin.Floor = o.shard.Floor(o.origin.Lane)
@@ -197,7 +196,7 @@ func (o *outboxRelay) begin(w *Worker) *Publication {
 // arrived lets the outbox forget the message. It runs on any goroutine. An error only comes when
 // this node ends: then the next owner of the publisher's session routes it again. Or the log of
 // some session takes no message of that length, and never will.
-func (o *outboxRelay) arrived(err error) {
+func (o *qos2OutboxRouting) arrived(err error) {
 	if !o.b.sessions.Shared() {
 		o.shard.Sent(&o.origin)
 		return
@@ -209,25 +208,26 @@ func (o *outboxRelay) arrived(err error) {
 }
 
 // waiter gives who waits until the message is on disk in a shard of this node.
-func (o *outboxRelay) waiter(s *sessionstore.Shard) sessionstore.Waiter {
+func (o *qos2OutboxRouting) waiter(s *sessionstore.Shard) sessionstore.CommitWaiter {
 	if o.b.peers == nil || !s.Shared() {
 		return o.arrival
 	}
-	return &shardDelivery{o, s.Index()}
+	return &outboxShardDelivery{o, s.Index()}
 }
 
-// shardDelivery is a message of the outbox on its way into a shard that other nodes may lead. It is
-// a sessionstore.Waiter. When the shard is lost the message goes to its next owner, in its order.
-type shardDelivery struct {
-	*outboxRelay
+// outboxShardDelivery is a message of the outbox on its way into a shard that other nodes may lead.
+// It is a sessionstore.CommitWaiter. When the shard is lost the message goes to its next owner, in
+// its order.
+type outboxShardDelivery struct {
+	*qos2OutboxRouting
 	to int // the shard
 }
 
-// Expect implements sessionstore.Waiter.
-func (c *shardDelivery) Expect() { c.arrival.Expect() }
+// Expect implements sessionstore.CommitWaiter.
+func (c *outboxShardDelivery) Expect() { c.arrival.Expect() }
 
-// Done implements sessionstore.Waiter.
-func (c *shardDelivery) Done(generation uint64, err error) (again bool) {
+// Done implements sessionstore.CommitWaiter.
+func (c *outboxShardDelivery) Done(generation uint64, err error) (again bool) {
 	if !errors.Is(err, sessionstore.ErrLost) {
 		return c.arrival.Done(generation, err)
 	}
@@ -236,16 +236,16 @@ func (c *shardDelivery) Done(generation uint64, err error) (again bool) {
 }
 
 // Mail stores the message in its queues.
-func (o *outboxRelay) Mail(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
+func (o *qos2OutboxRouting) Mail(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
 
 // enqueue stores the message in the queue that it is published to, or in those that capture it. A
 // queue that has it by now knows it by its place in the outbox. r is the answer if there is none.
-func (o *outboxRelay) enqueue(w *Worker, r PublishResult) {
-	from := partition.Origin{
+func (o *qos2OutboxRouting) enqueue(w *Worker, r PublishResult) {
+	from := partition.DedupOrigin{
 		Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,
 		Floor: o.shard.Floor(o.origin.Lane),
 	}
-	if !w.queues.Relay(o.m, from, Publisher{relay: o}) {
+	if !w.queues.Relay(o.m, from, AckTarget{relay: o}) {
 		o.conclude(w, r)
 	}
 }
@@ -253,7 +253,7 @@ func (o *outboxRelay) enqueue(w *Worker, r PublishResult) {
 // conclude takes what became of the message: it is told, once the outbox is right. Of a message
 // that is refused, the client may use the packet identifier again, so that the disk must have that
 // before.
-func (o *outboxRelay) conclude(w *Worker, r PublishResult) {
+func (o *qos2OutboxRouting) conclude(w *Worker, r PublishResult) {
 	if !r.Answer.Code.IsError() {
 		o.finish(r)
 		w.MarkDirty()
@@ -262,12 +262,12 @@ func (o *outboxRelay) conclude(w *Worker, r PublishResult) {
 	if o.s == nil {
 		w.b.forgetReceived(o)
 	}
-	o.shard.Free(sessionstore.Waiters{First: &outboxAck{func() { o.finish(r) }}}, o.sid, o.id)
+	o.shard.Free(sessionstore.CommitWaiters{First: &removalWaiter{func() { o.finish(r) }}}, o.sid, o.id)
 	w.MarkDirty()
 }
 
 // finish lets the outbox forget the message, and tells. It runs on any goroutine.
-func (o *outboxRelay) finish(r PublishResult) {
+func (o *qos2OutboxRouting) finish(r PublishResult) {
 	if o.from != nil {
 		o.from.routing.Add(-1)
 	}
@@ -285,7 +285,7 @@ func (o *outboxRelay) finish(r PublishResult) {
 }
 
 // forgetReceived lets the session that a message was from use its packet identifier again.
-func (b *Broker) forgetReceived(o *outboxRelay) {
+func (b *Broker) forgetReceived(o *qos2OutboxRouting) {
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -295,14 +295,14 @@ func (b *Broker) forgetReceived(o *outboxRelay) {
 	})
 }
 
-// outboxAck is a sessionstore.Waiter for what takes away.
-type outboxAck struct{ then func() }
+// removalWaiter is a sessionstore.CommitWaiter for commands that remove something.
+type removalWaiter struct{ then func() }
 
-// Expect implements sessionstore.Waiter.
-func (*outboxAck) Expect() {}
+// Expect implements sessionstore.CommitWaiter.
+func (*removalWaiter) Expect() {}
 
-// Done implements sessionstore.Waiter.
-func (w *outboxAck) Done(_ uint64, err error) (again bool) {
+// Done implements sessionstore.CommitWaiter.
+func (w *removalWaiter) Done(_ uint64, err error) (again bool) {
 	if err == nil {
 		w.then()
 	}

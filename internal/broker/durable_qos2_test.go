@@ -64,7 +64,7 @@ func keptRig(t *testing.T) (*rig, *[sessionstore.Logs]slowLog) {
 	})
 	logs := new([sessionstore.Logs]slowLog)
 	return startRig(t, nil, func(b *Broker) {
-		if err := b.UseState(t.Context(), sessionstore.NewSet(store, log, func(i int) sessionstore.ShardLog { return &logs[i] }), nil); err != nil {
+		if err := b.UseState(t.Context(), sessionstore.NewShardSet(store, log, func(i int) sessionstore.ShardLog { return &logs[i] }), nil); err != nil {
 			t.Fatal(err)
 		}
 	}), logs

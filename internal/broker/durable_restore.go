@@ -22,7 +22,7 @@ import (
 // what is there. It is called once, before Start, and after UseQueues. It returns early when ctx is
 // done, and the broker is then of no use. left has the retained messages of a node that was in a
 // cluster, which are taken out of it; nil: it was in none.
-func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.Set) error {
+func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.ShardSet) error {
 	b.sessions, b.retainedState = kept, kept
 	r := b.restorer()
 	shards := kept.Shards()
@@ -49,8 +49,8 @@ func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.Set) err
 	return nil
 }
 
-func (b *Broker) restorer() *restorer {
-	return &restorer{b: b, now: b.clock.Now(), began: time.Now(), log: b.o.Log}
+func (b *Broker) restorer() *sessionRestorer {
+	return &sessionRestorer{b: b, now: b.clock.Now(), began: time.Now(), log: b.o.Log}
 }
 
 // sweepState has the state forget retained messages that have expired.
@@ -74,8 +74,8 @@ func (b *Broker) expired(topic []byte) (version uint64) {
 	return b.peers.Expired(topic)
 }
 
-// restorer loads shards: all when a node starts, and in a cluster those that it gains.
-type restorer struct {
+// sessionRestorer loads shards: all when a node starts, and in a cluster those that it gains.
+type sessionRestorer struct {
 	b     *Broker
 	now   int64 // node time
 	began time.Time
@@ -87,22 +87,23 @@ type restorer struct {
 
 	mu struct {
 		sync.Mutex
-		posted []unrouted
-		away   []misplacedRetained
+		posted []unroutedOutboxMessage
+		away   []retainedInWrongShard
 	}
 }
 
-// misplacedRetained is a retained message in another shard than its topic's.
-type misplacedRetained struct {
+// retainedInWrongShard is a retained message in another shard than its topic's.
+type retainedInWrongShard struct {
 	m    *message.Message
 	from *sessionstore.Shard
 }
 
-// unrouted is a message of an outbox that was on its way.
-type unrouted struct {
+// unroutedOutboxMessage is a message that was found in an outbox at a restore, and has to be routed
+// again.
+type unroutedOutboxMessage struct {
 	shard  *sessionstore.Shard
 	m      *message.Message
-	origin sessionstore.Origin
+	origin sessionstore.OutboxOrigin
 	sid    uint64
 	id     uint16
 }
@@ -111,7 +112,7 @@ type unrouted struct {
 const reportEvery = 2 * time.Second
 
 // load loads shards, several at a time.
-func (r *restorer) load(ctx context.Context, shards []*sessionstore.Shard) error {
+func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard) error {
 	r.of = len(shards)
 	var next atomic.Int64
 	var wg sync.WaitGroup
@@ -156,7 +157,7 @@ func (r *restorer) load(ctx context.Context, shards []*sessionstore.Shard) error
 	}
 }
 
-func (r *restorer) report(what string) {
+func (r *sessionRestorer) report(what string) {
 	if r.sessions.Load()+r.retained.Load() == 0 {
 		return
 	}
@@ -168,7 +169,7 @@ func (r *restorer) report(what string) {
 // resume does what was due while the node was away, and routes what had been on its way. It returns
 // when the queues that are to have some of that have answered: a client that sends it again is told
 // that it was stored.
-func (r *restorer) resume(ctx context.Context) error {
+func (r *sessionRestorer) resume(ctx context.Context) error {
 	answered := make(chan struct{}, len(r.mu.posted))
 	r.relayPosted(r.mu.posted, func() { answered <- struct{}{} })
 	for range r.mu.posted {
@@ -183,7 +184,7 @@ func (r *restorer) resume(ctx context.Context) error {
 }
 
 // postedIn gives what a shard had on its way.
-func (r *restorer) postedIn(s *sessionstore.Shard) (list []unrouted) {
+func (r *sessionRestorer) postedIn(s *sessionstore.Shard) (list []unroutedOutboxMessage) {
 	for _, p := range r.mu.posted {
 		if p.shard == s {
 			list = append(list, p)
@@ -194,23 +195,23 @@ func (r *restorer) postedIn(s *sessionstore.Shard) (list []unrouted) {
 
 // relayPosted routes what had been on its way, in the order in which each shard had taken it. ended
 // is called for each message that has been answered for; it may be nil.
-func (r *restorer) relayPosted(list []unrouted, ended func()) {
+func (r *sessionRestorer) relayPosted(list []unroutedOutboxMessage, ended func()) {
 	b := r.b
-	slices.SortFunc(list, func(x, y unrouted) int {
+	slices.SortFunc(list, func(x, y unroutedOutboxMessage) int {
 		return cmp.Or(x.origin.Shard-y.origin.Shard, cmp.Compare(x.origin.Seq, y.origin.Seq))
 	})
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
 		for i := range list {
 			p := &list[i]
-			w.relay(&outboxRelay{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, ended: ended}, true)
+			w.relay(&qos2OutboxRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, ended: ended}, true)
 		}
 	})
 }
 
-// shardRestorer is the state.Visitor of one shard.
+// shardRestorer is the sessionstore.LoadVisitor that restores one shard.
 type shardRestorer struct {
-	*restorer
+	*sessionRestorer
 	shard *sessionstore.Shard
 	seen  map[string]uint64 // client identifier -> number of the session
 }
@@ -219,36 +220,36 @@ type shardRestorer struct {
 func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	b, shard := r.b, r.shard
 	if n.Expiry == 0 {
-		shard.End(sessionstore.Waiters{}, sid, owed(n)) // it ended with its connection
+		shard.End(sessionstore.CommitWaiters{}, sid, owed(n)) // it ended with its connection
 		return nil
 	}
 	// Two sessions of one client: the older one had ended, which the disk has not heard.
 	if old, ok := r.seen[n.ClientID]; ok {
 		c := b.clients.find(n.ClientID)
 		if old > sid {
-			shard.End(sessionstore.Waiters{}, sid, owed(n))
+			shard.End(sessionstore.CommitWaiters{}, sid, owed(n))
 			return nil
 		}
-		shard.End(sessionstore.Waiters{}, old, c.numbers())
+		shard.End(sessionstore.CommitWaiters{}, old, c.numbers())
 		for s := range c.sess.All() {
 			b.removeRoute(s)
 		}
 		c.sess.End()
 		b.clients.remove(c, func(*Client) bool { return true })
 	} else if b.sessions.Shared() && !b.vacate(n.ClientID) {
-		shard.End(sessionstore.Waiters{}, sid, owed(n))
+		shard.End(sessionstore.CommitWaiters{}, sid, owed(n))
 		return nil
 	}
 	r.seen[n.ClientID] = sid
 	c := &Client{}
 	if n.User != "" {
-		c.gets().who = &Peer{ClientID: n.ClientID, User: n.User}
+		c.gets().who = &ClientIdentity{ClientID: n.ClientID, User: n.User}
 	}
 	r.adopt(c, n)
 	n.Shift(-b.clock.Lag())
 	c.sess = session.Restore(b.awake(), b.limitsOf(c.has().who, n.ClientID), n)
 	d := c.makeDurable(b, shard, sid)
-	for _, list := range [][]session.Outbound{n.Inflight, n.Waiting} {
+	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		r.messages.Add(int64(len(list)))
 		for i := range list {
 			d.last = max(d.last, list[i].Number)
@@ -280,7 +281,7 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 
 // owed are the numbers of messages that a session has not handed over.
 func owed(n *session.Snapshot) (list []uint64) {
-	for _, part := range [][]session.Outbound{n.Inflight, n.Waiting} {
+	for _, part := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		for i := range part {
 			if !part[i].Released {
 				list = append(list, part[i].Number)
@@ -293,7 +294,7 @@ func owed(n *session.Snapshot) (list []uint64) {
 // adopt makes subscriptions and messages refer to what they come from: the client, shared groups
 // and queues.
 func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
-	sources := map[string]*session.RareOptions{}
+	sources := map[string]*session.RareSubOptions{}
 	subs := n.Subscriptions[:0]
 	for _, s := range n.Subscriptions {
 		s.Owner = c
@@ -314,7 +315,7 @@ func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
 		subs = append(subs, s)
 	}
 	n.Subscriptions = subs
-	for _, list := range [][]session.Outbound{n.Inflight, n.Waiting} {
+	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		for i := range list {
 			o := &list[i]
 			name, ok := sourceName(o.More)
@@ -324,12 +325,12 @@ func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
 			if sources[name] == nil {
 				sources[name] = shareOf(name)
 			}
-			o.More = &session.RareOptions{IDs: o.More.IDs, Source: sources[name].Source}
+			o.More = &session.RareSubOptions{IDs: o.More.IDs, Source: sources[name].Source}
 		}
 	}
 }
 
-func sourceName(m *session.RareOptions) (string, bool) {
+func sourceName(m *session.RareSubOptions) (string, bool) {
 	if m == nil {
 		return "", false
 	}
@@ -338,9 +339,9 @@ func sourceName(m *session.RareOptions) (string, bool) {
 }
 
 // shareOf is what subscriptions to a shared filter have.
-func shareOf(filter string) *session.RareOptions {
+func shareOf(filter string) *session.RareSubOptions {
 	group, rest, _, _ := topic.ParseShared(filter)
-	return &session.RareOptions{Source: &shareSource{group: group, filter: rest, whole: filter}}
+	return &session.RareSubOptions{Source: &sharedSubscriptionSource{group: group, filter: rest, whole: filter}}
 }
 
 // Retained implements state.Visitor.
@@ -362,7 +363,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	if !belongs {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.mu.away = append(r.mu.away, misplacedRetained{m.Keep(), r.shard})
+		r.mu.away = append(r.mu.away, retainedInWrongShard{m.Keep(), r.shard})
 		m.Return()
 		return nil
 	}
@@ -378,7 +379,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 // moveRetained moves retained messages to the shard of their topic. Earlier versions had them in
 // all shards, and a node that is in no cluster in those of sessions. What a topic's own shard has
 // is newer.
-func (r *restorer) moveRetained(ctx context.Context) error {
+func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 	if len(r.mu.away) == 0 {
 		return nil
 	}
@@ -390,7 +391,7 @@ func (r *restorer) moveRetained(ctx context.Context) error {
 		return b.setRetained(m)
 	}
 	for _, p := range r.mu.away {
-		_, err := b.retainedState.Shard(sessionstore.TopicShard(p.m.Topic)).Retain(sessionstore.Waiters{}, p.m, nil, set)
+		_, err := b.retainedState.Shard(sessionstore.TopicShard(p.m.Topic)).Retain(sessionstore.CommitWaiters{}, p.m, nil, set)
 		if err != nil && err != ErrOlder {
 			return errTooManyRetained(err)
 		}
@@ -408,7 +409,7 @@ func (r *restorer) moveRetained(ctx context.Context) error {
 }
 
 // settled waits until a set has everything on disk.
-func settled(ctx context.Context, t *sessionstore.Set) error {
+func settled(ctx context.Context, t *sessionstore.ShardSet) error {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for t.FlushDirty(); !t.Idle(); t.FlushDirty() {
@@ -428,8 +429,8 @@ func errTooManyRetained(err error) error {
 }
 
 // Posted implements state.Visitor.
-func (r *shardRestorer) Posted(p sessionstore.Origin, sid uint64, id uint16, m *message.Message) {
+func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.posted = append(r.mu.posted, unrouted{r.shard, m, p, sid, id})
+	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id})
 }

@@ -21,7 +21,7 @@ func TestIdleClientBytes(t *testing.T) {
 		name  string
 		topic bool
 		limit uint64
-	}{{"idle", false, 500}, {"subscribed", true, 750}} {
+	}{{"idle", false, 440}, {"subscribed", true, 620}} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, nil)
 			conns := make([]net.Conn, 0, clients)

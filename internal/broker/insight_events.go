@@ -15,8 +15,8 @@ import (
 // Who connects and goes is told on $SYS/broker/clients/<client identifier>/connected and
 // /disconnected, to whoever may subscribe to that. Nothing is encoded unless somebody does.
 
-// event is what is told.
-type event struct {
+// clientEvent is the payload that announces a client's connect or disconnect.
+type clientEvent struct {
 	Client string `json:"client"`
 	User   string `json:"user,omitempty"`
 	// nobody knows that of a lost client without a user any more
@@ -35,14 +35,14 @@ var asLevel = strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23"
 // tellConnected tells that a client has connected.
 func (c *Connection) tellConnected(w *Worker, client *Client, resumed bool) {
 	if name := c.heard(w, client, "/connected"); name != nil {
-		c.tell(w, client, name, client.has().who, &event{Protocol: c.version.String(), Resumed: new(resumed)})
+		c.tell(w, client, name, client.has().who, &clientEvent{Protocol: c.version.String(), Resumed: new(resumed)})
 	}
 }
 
 // tellDisconnected tells that it has gone. who is whom it had logged in as.
-func (c *Connection) tellDisconnected(w *Worker, client *Client, who *Peer, why session.Cause) {
+func (c *Connection) tellDisconnected(w *Worker, client *Client, who *ClientIdentity, why session.DisconnectCause) {
 	if name := c.heard(w, client, "/disconnected"); name != nil {
-		c.tell(w, client, name, who, &event{Reason: why.String()})
+		c.tell(w, client, name, who, &clientEvent{Reason: why.String()})
 	}
 }
 
@@ -63,13 +63,13 @@ func (c *Connection) heard(w *Worker, client *Client, what string) []byte {
 	return bytes.Clone(e.name)
 }
 
-// events is room to find out who wants to hear of clients.
-type events struct {
+// eventSubscriberScratch is scratch space for finding the subscribers of client events.
+type eventSubscriberScratch struct {
 	name []byte
 	to   topic.Matches[subscription]
 }
 
-func (c *Connection) tell(w *Worker, client *Client, name []byte, who *Peer, e *event) {
+func (c *Connection) tell(w *Worker, client *Client, name []byte, who *ClientIdentity, e *clientEvent) {
 	e.Client, e.Listener, e.Node = client.id(), c.listener.Name, c.b.o.Node
 	at := c.conn.RemoteAddr()
 	if at == nil && who != nil {

@@ -9,15 +9,15 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// refusals remembers who was refused. Clients come back after it with the same packet, most of them
-// each second and some without any pause, for as long as they run: many do not heed the limits in
-// CONNACK, and 3.1.1 cannot even tell them why. So the log names each once and counts the rest, and
-// who comes too often waits for the answer.
-type refusals struct {
+// refusalTracker remembers who was refused. Clients come back after it with the same packet, most
+// of them each second and some without any pause, for as long as they run: many do not heed the
+// limits in CONNACK, and 3.1.1 cannot even tell them why. So the log names each once and counts the
+// rest, and who comes too often waits for the answer.
+type refusalTracker struct {
 	patience time.Duration // the longest wait; 0: nobody waits
 
 	mu struct {
@@ -29,7 +29,7 @@ type refusals struct {
 // refusedAddress is what an address counts for that clients were refused at.
 type refusedAddress struct {
 	last    int64 // time awake, in milliseconds
-	pace    rateMeter
+	pace    rateLimitState
 	clients map[refusalKey]*refusalCount
 }
 
@@ -42,7 +42,7 @@ type refusalKey struct {
 
 type refusalCount struct {
 	times       uint64
-	pace        rateMeter
+	pace        rateLimitState
 	first, last int64 // node time
 	about, why  string
 }
@@ -74,20 +74,20 @@ var (
 // rateLimit is one event each so many milliseconds, and a number of them at once.
 type rateLimit struct{ every, burst int64 }
 
-// rateMeter is the time at which all of an allowance is there again.
-type rateMeter int64
+// rateLimitState is the state of a rateLimit: the time at which the whole burst is available again.
+type rateLimitState int64
 
 // spend takes one event of the allowance, and gives the milliseconds until it was there.
-func (p *rateMeter) spend(now int64, a rateLimit, most int64) int64 {
-	*p = min(max(*p, rateMeter(now))+rateMeter(a.every), rateMeter(now+a.burst*a.every+most))
+func (p *rateLimitState) spend(now int64, a rateLimit, most int64) int64 {
+	*p = min(max(*p, rateLimitState(now))+rateLimitState(a.every), rateLimitState(now+a.burst*a.every+most))
 	return max(0, int64(*p)-now-a.burst*a.every)
 }
 
-// timestamp is one time in both counts of a clock.
-type timestamp struct{ node, awake int64 }
+// nodeAndAwakeTime is one moment, as node time and as time awake (see package clock).
+type nodeAndAwakeTime struct{ node, awake int64 }
 
-func newRefusals(patience time.Duration) *refusals {
-	r := &refusals{patience: patience}
+func newRefusalTracker(patience time.Duration) *refusalTracker {
+	r := &refusalTracker{patience: patience}
 	r.mu.from = make(map[netip.Addr]*refusedAddress)
 	return r
 }
@@ -95,14 +95,14 @@ func newRefusals(patience time.Duration) *refusals {
 // note counts a refusal, and gives how many there were of its kind. about is a topic or filter, why
 // says more than the code. wait is for how long the answer is to be held back, if it ends a
 // connection, or that of a client which has taken a session over again and again.
-func (r *refusals) note(peer net.Addr, who refusalKey, about, why string, ends bool, t timestamp) (times uint64, wait time.Duration) {
+func (r *refusalTracker) note(peer net.Addr, who refusalKey, about, why string, ends bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
 	now := t.awake
 	if strings.HasPrefix(who.client, assignedPrefix) {
 		who.client = assignedPrefix // a new one each time
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	o := r.address(fair.Origin(peer), now)
+	o := r.address(fairshare.Origin(peer), now)
 	c := o.clients[who]
 	if c == nil && len(o.clients) >= maxRefused {
 		who = refusalKey{}
@@ -135,7 +135,7 @@ func (r *refusals) note(peer net.Addr, who refusalKey, about, why string, ends b
 
 // address finds or makes the entry of an address, in place of the one that was quiet longest if
 // there are too many. The caller holds mu.
-func (r *refusals) address(at netip.Addr, now int64) *refusedAddress {
+func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 	o := r.mu.from[at]
 	if o == nil && len(r.mu.from) >= maxOrigins {
 		var oldest netip.Addr
@@ -187,11 +187,8 @@ type Refusal struct {
 
 // Rejected notes that a consumer did not take a message of a queue, and what becomes of that.
 func (w *Worker) Rejected(c *Client, topic string, code mqtt.ReasonCode, then string) {
-	c.mu.Lock()
-	l := c.link
-	c.mu.Unlock()
-	if l != nil {
-		w.b.refusals.note(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, then, false, timestamp{w.turn.Now(), w.turn.Awake()})
+	if l := c.connection(); l != nil {
+		w.b.refusals.note(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, then, false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 	}
 }
 

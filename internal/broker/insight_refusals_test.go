@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -71,7 +71,7 @@ func TestRefusedAgainAndAgain(t *testing.T) {
 		}
 	}
 	for range 2 * clientRate.burst { // as if it had gone on
-		r.refusals.note(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"camera", "connection refused", mqtt.PacketTooLarge}, "", "", true, timestamp{awake: r.awake()})
+		r.refusals.note(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"camera", "connection refused", mqtt.PacketTooLarge}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
 	}
 	watcher := r.dial(t, mqtt.V5, "watcher", nil)
 	watcher.subscribe("lost", 0)
@@ -94,7 +94,7 @@ func TestHeldAnswerComes(t *testing.T) {
 		o.RefusalDelay = 100 * time.Millisecond
 	})
 	for range 2 * clientRate.burst {
-		r.refusals.note(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"somebody", "connect refused", mqtt.BadUserNameOrPassword}, "", "", true, timestamp{awake: r.awake()})
+		r.refusals.note(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"somebody", "connect refused", mqtt.BadUserNameOrPassword}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
 	}
 	for _, v := range []mqtt.Version{mqtt.V31, mqtt.V311, mqtt.V5} {
 		begin := time.Now()
@@ -107,10 +107,10 @@ func TestHeldAnswerComes(t *testing.T) {
 }
 
 func TestRefusalsAreToldApart(t *testing.T) {
-	r := newRefusals(time.Second)
+	r := newRefusalTracker(time.Second)
 	here, there := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)}, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 2)}
 	note := func(at net.Addr, client string, code mqtt.ReasonCode, now int64) (uint64, time.Duration) {
-		return r.note(at, refusalKey{client, "refused", code}, "", "", true, timestamp{awake: now})
+		return r.note(at, refusalKey{client, "refused", code}, "", "", true, nodeAndAwakeTime{awake: now})
 	}
 	var times uint64
 	var wait time.Duration
@@ -141,21 +141,21 @@ func TestRefusalsAreToldApart(t *testing.T) {
 
 // Whoever invents identifiers and addresses takes no more memory than so much, and waits as well.
 func TestRefusalsAreBounded(t *testing.T) {
-	r := newRefusals(time.Second)
+	r := newRefusalTracker(time.Second)
 	var wait time.Duration
 	for i := range addressRate.burst + 2 {
-		_, wait = r.note(&net.TCPAddr{IP: net.ParseIP(fmt.Sprintf("2001:db8::%x", i+1))}, refusalKey{client: fmt.Sprint(i)}, "", "", true, timestamp{awake: 0})
+		_, wait = r.note(&net.TCPAddr{IP: net.ParseIP(fmt.Sprintf("2001:db8::%x", i+1))}, refusalKey{client: fmt.Sprint(i)}, "", "", true, nodeAndAwakeTime{awake: 0})
 	}
 	if wait == 0 {
 		t.Error("a network that is refused under many identifiers does not wait")
 	}
-	if o := r.mu.from[fair.Origin(&net.TCPAddr{IP: net.ParseIP("2001:db8::ffff")})]; o == nil || len(o.clients) > maxRefused+1 {
+	if o := r.mu.from[fairshare.Origin(&net.TCPAddr{IP: net.ParseIP("2001:db8::ffff")})]; o == nil || len(o.clients) > maxRefused+1 {
 		t.Errorf("its entry is %v", o)
 	}
 	for i := range 2 * maxOrigins {
-		r.note(&net.TCPAddr{IP: net.IPv4(10, 0, byte(i>>8), byte(i))}, refusalKey{}, "", "", true, timestamp{awake: int64(i)})
+		r.note(&net.TCPAddr{IP: net.IPv4(10, 0, byte(i>>8), byte(i))}, refusalKey{}, "", "", true, nodeAndAwakeTime{awake: int64(i)})
 	}
-	if len(r.mu.from) != maxOrigins || r.mu.from[fair.Origin(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 0)})] != nil {
+	if len(r.mu.from) != maxOrigins || r.mu.from[fairshare.Origin(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 0)})] != nil {
 		t.Errorf("%d addresses, the first one among them", len(r.mu.from))
 	}
 }

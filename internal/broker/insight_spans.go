@@ -14,7 +14,7 @@ import (
 // its answer, and one for each client that they are sent to, or are kept for. Nothing here is
 // called on a node without a Tracer.
 
-// openSpan is that of a message whose publisher has no answer yet.
+// openSpan is the telemetry span of a message that has not been acknowledged to its publisher yet.
 type openSpan struct {
 	ticket session.AckTicket
 	telemetry.Span
@@ -34,7 +34,7 @@ func (w *Worker) mayHaveSpan(p *mqtt.Publish) bool {
 
 // publishWithSpan publishes a message that mayHaveSpan picked, and has it carry its context. Its
 // span ends with the acknowledgement, or at once if there is none.
-func (c *Connection) publishWithSpan(w *Worker, p *mqtt.Publish, in session.Inbound) error {
+func (c *Connection) publishWithSpan(w *Worker, p *mqtt.Publish, in session.PublishVerdict) error {
 	tracer, props := w.b.o.Tracer, &p.Properties
 	its, ok := props.User.Get(telemetry.Property)
 	if !ok {
@@ -43,7 +43,7 @@ func (c *Connection) publishWithSpan(w *Worker, p *mqtt.Publish, in session.Inbo
 		props.User, props.Has = w.rooted, props.Has.With(mqtt.PropUser)
 		its = w.rooted[len(w.rooted)-telemetry.ContextSize:]
 	}
-	span, ok := tracer.Begin(its, !ok, telemetry.Subject{Client: c.clientID(), Topic: p.Topic, Size: len(p.Payload), QoS: p.QoS})
+	span, ok := tracer.Begin(its, !ok, telemetry.MessageAttributes{Client: c.clientID(), Topic: p.Topic, Size: len(p.Payload), QoS: p.QoS})
 	if !ok || in.Ticket == 0 {
 		err := c.publishOn(w, p, in)
 		tracer.End(&span, "")
@@ -60,7 +60,7 @@ func (c *Connection) publishWithSpan(w *Worker, p *mqtt.Publish, in session.Inbo
 var noContext [telemetry.ContextSize]byte
 
 // endSpan ends the span of a message whose publisher is answered. The caller holds c.mu.
-func (w *Worker) endSpan(c *Client, t session.AckTicket, v session.Answer) {
+func (w *Worker) endSpan(c *Client, t session.AckTicket, v session.PublishAck) {
 	if c.rare == nil || len(c.rare.spans) == 0 {
 		return
 	}
@@ -110,5 +110,5 @@ func (w *Worker) spanOfDelivery(c *Client, m *message.Message, d *session.Delive
 		return
 	}
 	its := m.Props[at+len(contextMark):][:telemetry.ContextSize]
-	w.b.o.Tracer.Delivered(its, what, why, telemetry.Subject{Client: c.id(), Topic: m.Topic, Size: len(m.Payload), QoS: d.QoS})
+	w.b.o.Tracer.Delivered(its, what, why, telemetry.MessageAttributes{Client: c.id(), Topic: m.Topic, Size: len(m.Payload), QoS: d.QoS})
 }

@@ -56,18 +56,18 @@ const (
 	QueueStored      // messages stored in durable queues, repeats of a dedup-id among them
 	QueueDelivered
 	QueueSettled // acknowledged by a consumer, with any code
-	Disconnects  // of clients, by session.Cause: the last, as it takes one place for each
+	Disconnects  // of clients, by session.DisconnectCause: the last, as it takes one place for each
 	counters     = Disconnects + Counter(session.Causes)
 )
 
 // Stats are the counts of one worker. Only the worker that owns them writes, so a
 // count costs a load and a store; anybody may read.
-type stats struct {
+type workerStats struct {
 	counts [counters]atomic.Uint64
 	_      [64]byte
 }
 
-func (s *stats) add(c Counter, n uint64) {
+func (s *workerStats) add(c Counter, n uint64) {
 	v := &s.counts[c]
 	v.Store(v.Load() + n)
 }
@@ -87,8 +87,8 @@ func refusedBy(code mqtt.ReasonCode, answered bool) Counter {
 	return RefusedOtherwise
 }
 
-// State is what the broker holds at a moment.
-type State struct {
+// Gauges are the broker's present numbers of connections, sessions and the like.
+type Gauges struct {
 	Connections      uint64 // whether they have sent CONNECT or not
 	Clients          uint64 // connected
 	Sessions         uint64 // of connected clients and of those that are away
@@ -99,8 +99,8 @@ type State struct {
 
 // State counts what there is. Each number is right by itself; together they may be of slightly
 // different moments.
-func (b *Broker) State() State {
-	return State{
+func (b *Broker) State() Gauges {
+	return Gauges{
 		Connections:      uint64(max(0, b.links.Load())),
 		Clients:          uint64(max(0, b.connected.Load())),
 		Sessions:         uint64(b.clients.count()),

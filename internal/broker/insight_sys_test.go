@@ -71,7 +71,7 @@ func TestComingAndGoingIsTold(t *testing.T) {
 	p := r.dial(t, mqtt.V5, "reader", nil)
 	p.subscribe("$SYS/broker/clients/+/connected", 0)
 	p.subscribe("$SYS/broker/clients/+/disconnected", 0)
-	told := func(topic string) (e event) {
+	told := func(topic string) (e clientEvent) {
 		t.Helper()
 		m := p.next()
 		if string(m.Topic) != topic {

@@ -11,37 +11,38 @@ import (
 	"github.com/millrace-mq/millrace/internal/message"
 )
 
-// Activity is what a client does, or what passes on a topic: messages and bytes of payload, to the
-// broker and from it.
-type Activity struct {
+// TrafficCount is what a client does, or what passes on a topic: messages and bytes of payload, to
+// the broker and from it.
+type TrafficCount struct {
 	Name              string
 	In, Out           uint64
 	BytesIn, BytesOut uint64
 }
 
-func (a *Activity) messages() uint64 { return a.In + a.Out }
+func (a *TrafficCount) messages() uint64 { return a.In + a.Out }
 
-// topTalkers counts who is busy, while somebody wants to know and at no other time.
+// topTalkers counts the traffic of clients and topics, but only while an operator asks for it.
 type topTalkers struct {
-	running atomic.Pointer[talkerCount] // nil: nobody asks; that is what each message looks at
-	mu      sync.Mutex                  // of whoever starts one
+	running atomic.Pointer[topTalkersRun] // nil: nobody asks; that is what each message looks at
+	mu      sync.Mutex                    // of whoever starts one
 }
 
-// talkerCount is one count. Whoever asks while it goes on gets its result.
-type talkerCount struct {
-	parts           []talkerShard // one for each of Broker.lanes, and the first for what is outside
+// topTalkersRun is one period of counting. Whoever asks while it goes on gets its result.
+type topTalkersRun struct {
+	// one for each of Broker.lanes, and the first for what is outside
+	parts           []topTalkersShard
 	lasting         time.Duration
-	done            chan struct{} // closed when there are results
-	clients, topics []Activity    // then, the busiest first
+	done            chan struct{}  // closed when there are results
+	clients, topics []TrafficCount // then, the busiest first
 }
 
-type talkerShard struct {
+type topTalkersShard struct {
 	mu              sync.Mutex
 	clients, topics trafficCounts // guarded by mu
 }
 
-// trafficCounts is by name.
-type trafficCounts map[string]*Activity
+// trafficCounts holds the traffic by client identifier or by topic.
+type trafficCounts map[string]*TrafficCount
 
 // maxTalkers bounds a tally. The idlest half goes when it is full: who is busy is there again at
 // once.
@@ -49,7 +50,7 @@ const maxTalkers = 10_000
 
 // Busiest counts for a time, and gives the clients and the topics with the most messages, and for
 // how long they were counted.
-func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, topics []Activity, counted time.Duration, err error) {
+func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
 	s := &b.topTalkers
 	s.mu.Lock()
 	c := s.running.Load()
@@ -67,15 +68,15 @@ func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, t
 	}
 }
 
-func (b *Broker) countTalkers(lasting time.Duration) *talkerCount {
-	c := &talkerCount{parts: make([]talkerShard, len(b.lanes)+1), lasting: lasting, done: make(chan struct{})}
+func (b *Broker) countTalkers(lasting time.Duration) *topTalkersRun {
+	c := &topTalkersRun{parts: make([]topTalkersShard, len(b.lanes)+1), lasting: lasting, done: make(chan struct{})}
 	for i := range c.parts {
 		c.parts[i].clients, c.parts[i].topics = trafficCounts{}, trafficCounts{}
 	}
 	return c
 }
 
-func (s *topTalkers) finish(c *talkerCount) {
+func (s *topTalkers) finish(c *topTalkersRun) {
 	s.running.Store(nil)
 	clients, topics := trafficCounts{}, trafficCounts{}
 	for i := range c.parts {
@@ -90,7 +91,7 @@ func (s *topTalkers) finish(c *talkerCount) {
 }
 
 // count counts a message of a client's: one that it has sent, or one that it is given.
-func (x *talkerCount) count(w *Worker, c *Client, m *message.Message, in bool) {
+func (x *topTalkersRun) count(w *Worker, c *Client, m *message.Message, in bool) {
 	p := &x.parts[w.index-outside]
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -98,7 +99,7 @@ func (x *talkerCount) count(w *Worker, c *Client, m *message.Message, in bool) {
 	p.topics.find(m.Topic).add(len(m.Payload), in)
 }
 
-func (a *Activity) add(bytes int, in bool) {
+func (a *TrafficCount) add(bytes int, in bool) {
 	if in {
 		a.In++
 		a.BytesIn += uint64(bytes)
@@ -109,7 +110,7 @@ func (a *Activity) add(bytes int, in bool) {
 }
 
 // find gives the entry of a name, of which the beginning counts.
-func (t trafficCounts) find(name []byte) *Activity {
+func (t trafficCounts) find(name []byte) *TrafficCount {
 	name = name[:min(len(name), longestNote)]
 	if a := t[string(name)]; a != nil {
 		return a
@@ -117,7 +118,7 @@ func (t trafficCounts) find(name []byte) *Activity {
 	if len(t) >= maxTalkers {
 		t.thin()
 	}
-	a := &Activity{Name: string(name)}
+	a := &TrafficCount{Name: string(name)}
 	t[a.Name] = a
 	return a
 }
@@ -144,12 +145,12 @@ func (t trafficCounts) merge(other trafficCounts) {
 	}
 }
 
-func (t trafficCounts) sorted() []Activity {
-	all := make([]Activity, 0, len(t))
+func (t trafficCounts) sorted() []TrafficCount {
+	all := make([]TrafficCount, 0, len(t))
 	for _, a := range t {
 		all = append(all, *a)
 	}
-	slices.SortFunc(all, func(a, b Activity) int {
+	slices.SortFunc(all, func(a, b TrafficCount) int {
 		return cmp.Or(cmp.Compare(b.messages(), a.messages()), cmp.Compare(a.Name, b.Name))
 	})
 	return all

@@ -34,11 +34,11 @@ func TestCensusCountsArrivals(t *testing.T) {
 	for node := range uint64(arrivalLanes) {
 		from := r.NewPeerReceiver(node)
 		from.Turn(func() {
-			from.Deliver(&message.Message{Topic: []byte("x"), Payload: []byte("1")}, &PeerDelivery{Clean: true}, nil)
+			from.Deliver(&message.Message{Topic: []byte("x"), Payload: []byte("1")}, &LocalRecipients{Clean: true}, nil)
 		})
 	}
 	r.topTalkers.finish(c)
-	if len(c.clients) != 1 || c.clients[0] != (Activity{Name: "a", Out: arrivalLanes, BytesOut: arrivalLanes}) {
+	if len(c.clients) != 1 || c.clients[0] != (TrafficCount{Name: "a", Out: arrivalLanes, BytesOut: arrivalLanes}) {
 		t.Errorf("counted %+v", c.clients)
 	}
 }

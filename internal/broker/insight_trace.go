@@ -11,15 +11,17 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fair"
+	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Decision is something that the broker decided about a client or a message.
-type Decision struct {
+// TraceEvent is one record of a trace: something that the broker decided about a client or a
+// message.
+type TraceEvent struct {
 	Seq    uint64 // of the trace, from 1
 	Time   int64  // node time
 	What   string // a word, such as publish, sent or dropped: see the hooks
@@ -63,22 +65,22 @@ type Trace struct {
 	timer  *time.Timer
 
 	mu      sync.Mutex
-	ring    []Decision    // guarded by mu, as what follows; the latest, in their order from at
+	ring    []TraceEvent  // guarded by mu, as what follows; the latest, in their order from at
 	at      int           // the oldest, once the ring is full
 	last    uint64        // number of the latest
 	changed chan struct{} // closed with the next decision, and at the end
 	ended   bool
-	open    map[packetKey]struct{} // messages of its topic that wait for their acknowledgement
+	open    map[tracedPacketKey]struct{} // messages of its topic that are not acknowledged yet
 }
 
-// packetKey is a packet identifier in use.
-type packetKey struct {
+// tracedPacketKey is a packet identifier in use.
+type tracedPacketKey struct {
 	client  string
 	id      uint16
 	inbound bool
 }
 
-// traces are those of a broker.
+// traces holds the running and the ended traces of a broker.
 type traces struct {
 	active atomic.Pointer[[]*Trace] // nil: nobody looks; that is what each decision asks
 	mu     sync.Mutex
@@ -99,7 +101,7 @@ func (b *Broker) StartTrace(q TraceQuery, lasting time.Duration) (*Trace, error)
 		s.all = slices.Delete(s.all, at, at+1)
 	}
 	s.number++
-	t := &Trace{Number: s.number, TraceQuery: q, Ends: b.clock.Now() + lasting.Milliseconds(), changed: make(chan struct{}), open: map[packetKey]struct{}{}}
+	t := &Trace{Number: s.number, TraceQuery: q, Ends: b.clock.Now() + lasting.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
 	if q.Client != "" {
 		t.sender = session.SenderOf(q.Client)
 	}
@@ -171,7 +173,7 @@ func (t *Trace) State() (decisions, forgotten uint64, ended bool) {
 
 // Decisions gives those after a number, as many as limit. changed is closed when there are more, or
 // when the trace has ended.
-func (t *Trace) Decisions(after uint64, limit int) (list []Decision, changed <-chan struct{}, ended bool) {
+func (t *Trace) Decisions(after uint64, limit int) (list []TraceEvent, changed <-chan struct{}, ended bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range t.ring {
@@ -188,7 +190,7 @@ func (w *Worker) traced() bool { return w.b.traces.active.Load() != nil }
 
 // note gives a decision to the traces that it fits. l is the connection that it is about, nil for
 // none.
-func (w *Worker) note(l *Connection, d Decision) {
+func (w *Worker) note(l *Connection, d TraceEvent) {
 	active := w.b.traces.active.Load()
 	if active == nil {
 		return
@@ -204,13 +206,13 @@ func (w *Worker) note(l *Connection, d Decision) {
 
 // noteMessage is note for what becomes of a message.
 func (w *Worker) noteMessage(l *Connection, what, client string, m *message.Message, detail string) {
-	w.note(l, Decision{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, sender: m.Sender})
+	w.note(l, TraceEvent{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, sender: m.Sender})
 }
 
 // noteDelivery notes what the session of a client decided about a message. The caller holds the
 // client's mutex.
 func (w *Worker) noteDelivery(c *Client, m *message.Message, d *session.Delivery) {
-	x := Decision{Client: c.id(), Topic: string(m.Topic), QoS: d.QoS, ID: d.PacketID, sender: m.Sender}
+	x := TraceEvent{Client: c.id(), Topic: string(m.Topic), QoS: d.QoS, ID: d.PacketID, sender: m.Sender}
 	switch d.Verdict {
 	case session.Send:
 		x.What = "sent"
@@ -223,13 +225,13 @@ func (w *Worker) noteDelivery(c *Client, m *message.Message, d *session.Delivery
 	}
 	w.note(c.link, x)
 	if n := d.Lapsed + d.Evicted; n > 0 {
-		w.note(c.link, Decision{What: "dropped", Client: c.id(), Detail: fmt.Sprint(n, " older messages, to make room")})
+		w.note(c.link, TraceEvent{What: "dropped", Client: c.id(), Detail: fmt.Sprint(n, " older messages, to make room")})
 	}
 }
 
 // noteAnswer notes what a publisher is told. The caller holds its mutex.
-func (w *Worker) noteAnswer(l *Connection, id uint16, v session.Answer) {
-	x := Decision{What: "answered", Client: w.emitFor.id(), ID: id, Code: v.Code, inbound: true}
+func (w *Worker) noteAnswer(l *Connection, id uint16, v session.PublishAck) {
+	x := TraceEvent{What: "answered", Client: w.emitFor.id(), ID: id, Code: v.Code, inbound: true}
 	switch {
 	case v.Code.IsError():
 		x.Detail = reasonOf(v)
@@ -239,7 +241,7 @@ func (w *Worker) noteAnswer(l *Connection, id uint16, v session.Answer) {
 	w.note(l, x)
 }
 
-func (t *Trace) take(d Decision) {
+func (t *Trace) take(d TraceEvent) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended || !t.wants(&d) {
@@ -260,23 +262,23 @@ func (t *Trace) take(d Decision) {
 
 // wants tells whether a decision fits. The acknowledgement of a message is about its topic, which
 // it does not say.
-func (t *Trace) wants(d *Decision) bool {
+func (t *Trace) wants(d *TraceEvent) bool {
 	if t.Client != "" && t.Client != d.Client && (d.sender == 0 || d.sender != t.sender) {
 		return false
 	}
-	if t.Address.IsValid() && !t.Address.Contains(fair.AddressOf(d.Remote)) {
+	if t.Address.IsValid() && !t.Address.Contains(fairshare.AddressOf(d.Remote)) {
 		return false
 	}
 	if t.Topic == "" {
 		return true
 	}
-	x := packetKey{d.Client, d.ID, d.inbound}
+	x := tracedPacketKey{d.Client, d.ID, d.inbound}
 	if d.Topic == "" {
 		_, ok := t.open[x]
 		delete(t.open, x)
 		return ok && d.ID != 0
 	}
-	if t.Topic != d.Topic && !topic.Match([]byte(t.Topic), []byte(d.Topic)) && !reaches(d.Topic, t.Topic) {
+	if t.Topic != d.Topic && !topic.Match([]byte(t.Topic), []byte(d.Topic)) && !history.Reaches(d.Topic, t.Topic) {
 		return false
 	}
 	if d.ID != 0 {

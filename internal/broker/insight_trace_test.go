@@ -10,10 +10,10 @@ import (
 
 // A trace keeps the latest decisions, in their order.
 func TestTraceForgetsTheOldest(t *testing.T) {
-	x := &Trace{changed: make(chan struct{}), open: map[packetKey]struct{}{}}
+	x := &Trace{changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
 	const more = 500
 	for range maxDecisions + more {
-		x.take(Decision{What: "sent", Topic: "a"})
+		x.take(TraceEvent{What: "sent", Topic: "a"})
 	}
 	if n, forgotten, _ := x.State(); n != maxDecisions+more || forgotten != more {
 		t.Errorf("%d decisions, %d forgotten", n, forgotten)
@@ -29,22 +29,22 @@ func TestTraceWants(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		query TraceQuery
-		d     Decision
+		d     TraceEvent
 		want  bool
 	}{
-		{"its own", TraceQuery{Client: "a"}, Decision{Client: "a"}, true},
-		{"of its message", TraceQuery{Client: "a"}, Decision{Client: "b", sender: session.SenderOf("a")}, true},
-		{"another's", TraceQuery{Client: "a"}, Decision{Client: "b"}, false},
-		{"topic", TraceQuery{Topic: "a/#"}, Decision{Topic: "a/b"}, true},
-		{"filter that reaches it", TraceQuery{Topic: "a/b"}, Decision{Topic: "a/+"}, true},
-		{"another topic", TraceQuery{Topic: "a/#"}, Decision{Topic: "b"}, false},
-		{"an answer to nothing", TraceQuery{Topic: "a"}, Decision{Client: "a", ID: 7}, false},
-		{"network", TraceQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, Decision{Remote: at("10.1.2.3")}, true},
-		{"another network", TraceQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, Decision{Remote: at("11.1.2.3")}, false},
-		{"nowhere", TraceQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, Decision{}, false},
-		{"both must fit", TraceQuery{Client: "a", Topic: "b"}, Decision{Client: "a", Topic: "c"}, false},
+		{"its own", TraceQuery{Client: "a"}, TraceEvent{Client: "a"}, true},
+		{"of its message", TraceQuery{Client: "a"}, TraceEvent{Client: "b", sender: session.SenderOf("a")}, true},
+		{"another's", TraceQuery{Client: "a"}, TraceEvent{Client: "b"}, false},
+		{"topic", TraceQuery{Topic: "a/#"}, TraceEvent{Topic: "a/b"}, true},
+		{"filter that reaches it", TraceQuery{Topic: "a/b"}, TraceEvent{Topic: "a/+"}, true},
+		{"another topic", TraceQuery{Topic: "a/#"}, TraceEvent{Topic: "b"}, false},
+		{"an answer to nothing", TraceQuery{Topic: "a"}, TraceEvent{Client: "a", ID: 7}, false},
+		{"network", TraceQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, TraceEvent{Remote: at("10.1.2.3")}, true},
+		{"another network", TraceQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, TraceEvent{Remote: at("11.1.2.3")}, false},
+		{"nowhere", TraceQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, TraceEvent{}, false},
+		{"both must fit", TraceQuery{Client: "a", Topic: "b"}, TraceEvent{Client: "a", Topic: "c"}, false},
 	} {
-		x := &Trace{TraceQuery: c.query, open: map[packetKey]struct{}{}}
+		x := &Trace{TraceQuery: c.query, open: map[tracedPacketKey]struct{}{}}
 		if c.query.Client != "" {
 			x.sender = session.SenderOf(c.query.Client)
 		}

@@ -33,12 +33,12 @@ type Peers interface {
 	Closing(shards uint64)
 	// Closed follows when everybody has heard what came of all that these shards were given here.
 	Closed(shards uint64)
-	// Requeue has a message of an outbox go to a shard's next owner, before all that follows: it
-	// may have been lost with the shard here. s is told when it is there.
-	Requeue(shard int, m *message.Message, place sessionstore.Origin, s sessionstore.Waiter)
-	// FindMember has a message of an outbox go to a member of a group, unless one has it by now
-	// whose session is durable. s is told when that is so, and the message released.
-	FindMember(m *message.Message, with GroupKey, place sessionstore.Origin, s sessionstore.Waiter)
+	// Requeue has a message go to a shard's next owner, before all that follows: it may have been
+	// lost with the shard here. s, unless nil, is told when it is there.
+	Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
+	// FindMember has a message go to a member of a group; one of an outbox unless a member has it
+	// by now. s, unless nil, is told when that is so, and the message released.
+	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// Disconnected tells that a client has gone that had such a will.
 	Disconnected(clientID string, number uint64)
 	// Retain has set keep a retained message, or clear its topic, unless a newer one of the topic
@@ -75,7 +75,7 @@ type WorkerPeers interface {
 	Forward(p *Publication, groups []*SharedGroup) (nodes int, here []*SharedGroup, moved uint64)
 	// ForwardToMember has the message, of QoS 1 or 2, go to a member of a group on another node, as
 	// there is none here at the moment, or to one that comes here.
-	ForwardToMember(p *Publication, with GroupKey)
+	ForwardToMember(p *Publication, with SharedGroupKey)
 	// Pace stops to read the publisher whose packets the worker takes, for as long as too much
 	// waits for owners of shards.
 	Pace()
@@ -178,11 +178,11 @@ func (b *Broker) ForgetCleared(topic []byte, gone func() bool) {
 func (b *Broker) Now() int64 { return b.clock.Now() }
 
 // SharedStrategy is how members of groups take turns.
-func (b *Broker) SharedStrategy() Strategy { return b.o.SharedStrategy }
+func (b *Broker) SharedStrategy() ShareStrategy { return b.o.SharedStrategy }
 
 // GiveMember gives a message to a member of a group here, if there is one: then s is told what has
 // become of it, and the message released. place is that in an outbox; Seq 0: it is in none.
-func (b *Broker) GiveMember(m *message.Message, with GroupKey, place sessionstore.Origin, s sessionstore.Waiter) (found MemberLookup) {
+func (b *Broker) GiveMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
 	a := b.moving(m, with, place, s)
 	b.poller.Turn(func(t *netpoll.Turn) {
 		p := b.worker(t).Begin(m)
@@ -209,7 +209,7 @@ func (b *Broker) Missed(name string) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if c.link != nil {
-				c.link.Post((*dropAfterLoss)(c.link))
+				c.link.Post((*disconnectAfterMessageLoss)(c.link))
 			}
 		}
 		return true
@@ -235,11 +235,11 @@ func (b *Broker) Missed(name string) {
 // AllTopics is no topic name.
 const AllTopics = "#"
 
-// dropAfterLoss is a connection whose client lacks a message. It ends without a word, as if the
-// network had broken: see dropSilently.
-type dropAfterLoss Connection
+// disconnectAfterMessageLoss is a connection whose client lacks a message. It ends without a word,
+// as if the network had broken: see disconnectAfterOwnerChange.
+type disconnectAfterMessageLoss Connection
 
-func (m *dropAfterLoss) Mail(t *netpoll.Turn) {
+func (m *disconnectAfterMessageLoss) Mail(t *netpoll.Turn) {
 	l := (*Connection)(m)
 	if l.state == linkLive {
 		l.state = linkEnding
@@ -250,11 +250,11 @@ func (m *dropAfterLoss) Mail(t *netpoll.Turn) {
 
 // moving gives who waits until a member of a group has a message, which is released then, for
 // somebody who expects that; nil for nobody. If nobody knows whether the member has it, one of an
-// outbox is searched for.
-func (b *Broker) moving(m *message.Message, with GroupKey, place sessionstore.Origin, to sessionstore.Waiter) *pendingAck {
+// outbox is searched for, and one of QoS 1 is given again.
+func (b *Broker) moving(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
 	a := newPendingAck(b, nil)
 	a.then = func(err error) {
-		if place.Seq != 0 && errors.Is(err, sessionstore.ErrLost) && !b.closing.Load() {
+		if (place.Seq != 0 || m.QoS == 1) && errors.Is(err, sessionstore.ErrLost) && !b.closing.Load() {
 			b.peers.FindMember(m, with, place, to)
 			return
 		}
@@ -310,29 +310,29 @@ func mailBarrier(l *netpoll.Loop) <-chan struct{} {
 // Now is the node time of the turn.
 func (a *PeerReceiver) Now() int64 { return a.turn.Now() }
 
-// PeerDelivery says for whom on this node a message is.
-type PeerDelivery struct {
-	Clean  bool       // for all whose session is not durable, and who do not share it
-	Shards uint64     // for the durable sessions of these, a bit each
-	Shares []GroupKey // and for a member of each of these
+// LocalRecipients says for whom on this node a message is.
+type LocalRecipients struct {
+	Clean  bool             // for all whose session is not durable, and who do not share it
+	Shards uint64           // for the durable sessions of these, a bit each
+	Shares []SharedGroupKey // and for a member of each of these
 	// Seeks: the node that it comes from looks for another member of these where there is none
 	// here, or where nobody knows whether one has it. Else this one does.
 	Seeks   bool
 	Version uint64 // it is to be retained, see Peers.Retain; 0: it is not
 	// Origin is where it is in an outbox, from which it may come again; Seq 0: in none.
-	Origin sessionstore.Origin
-	Stamp  message.Stamp // of the message
+	Origin sessionstore.OutboxOrigin
+	Stamp  message.NodeTimestamp // of the message
 }
 
-// PeerOutcome is what has become of a message of another node. The zero value: all have it.
-type PeerOutcome struct {
-	Elsewhere uint64     // the shards of these that are not served here
-	Missed    []NoMember // groups without a member here
-	Err       error      // it is unknown whether the others have it on disk
+// PeerDeliveryResult is what has become of a message of another node. The zero value: all have it.
+type PeerDeliveryResult struct {
+	Elsewhere uint64             // the shards of these that are not served here
+	Missed    []EmptySharedGroup // groups without a member here
+	Err       error              // it is unknown whether the others have it on disk
 }
 
-// NoMember is a group, by its place in PeerDelivery.Shares, that has no member here.
-type NoMember struct {
+// EmptySharedGroup is a group, by its place in LocalRecipients.Shares, that has no member here.
+type EmptySharedGroup struct {
 	Group int
 	Later bool // there may be one in a moment
 }
@@ -340,7 +340,7 @@ type NoMember struct {
 // Deliver gives a message, which may be borrowed, to those that it is for. then is called when
 // durable sessions have it on disk, or nobody knows whether they do, by any goroutine; waits is
 // false if there is nothing to wait for, and then it is not called.
-func (a *PeerReceiver) Deliver(m *message.Message, to *PeerDelivery, then func(PeerOutcome)) (o PeerOutcome, waits bool) {
+func (a *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := a.w.Begin(m)
 	p.waits, p.seeks, p.shards, p.durableOnly = m.QoS > 0, to.Seeks, to.Shards, !to.Clean
@@ -366,7 +366,7 @@ func (a *PeerReceiver) Deliver(m *message.Message, to *PeerDelivery, then func(P
 		switch found := p.share(with); {
 		case found == HasIt:
 		case to.Seeks:
-			o.Missed = append(o.Missed, NoMember{i, found == Later})
+			o.Missed = append(o.Missed, EmptySharedGroup{i, found == Later})
 		default:
 			a.w.peers.ForwardToMember(p, with)
 		}
@@ -391,7 +391,7 @@ func (a *PeerReceiver) Deliver(m *message.Message, to *PeerDelivery, then func(P
 // arrive writes down where the message has been, if it is one of an outbox.
 func (p *Publication) arrive() {
 	if p.origin != nil {
-		p.origin.Arrive(func(*sessionstore.Shard) sessionstore.Waiter { return p.waiter() })
+		p.origin.Arrive(func(*sessionstore.Shard) sessionstore.CommitWaiter { return p.waiter() })
 		p.w.MarkDirty()
 	}
 }
@@ -404,11 +404,11 @@ func (p *Publication) Elsewhere() uint64 { return p.shards &^ p.here }
 func (p *Publication) DurableOnly() bool { return p.durableOnly }
 
 // Origin is where the message is in an outbox; nil: in none.
-func (p *Publication) Origin() *sessionstore.Origin { return p.origin }
+func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
 
 // DeliverHeld gives a message that has waited for a shard to its sessions, before the node serves
 // them. then is called as by PeerReceiver.Deliver, in any case.
-func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.Origin, shard int, then func(error)) {
+func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, then func(error)) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
 		a := newPendingAck(b, nil)
@@ -430,7 +430,7 @@ func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.Origin, shar
 
 // DeliveredHere tells whether a client of this node whose session is not durable has had the
 // message of a place.
-func (b *Broker) DeliveredHere(place *sessionstore.Origin) bool { return b.delivered.Has(place) }
+func (b *Broker) DeliveredHere(place *sessionstore.OutboxOrigin) bool { return b.delivered.Has(place) }
 
 // ErrDelivered: a shard has had the message.
 var ErrDelivered = errors.New("broker: the shard has had the message")
@@ -438,7 +438,7 @@ var ErrDelivered = errors.New("broker: the shard has had the message")
 // Delivered finds out whether a shard that is served here, or just opening, has had the message of
 // a place, or a client of this node whose session is not durable. then is told, by any goroutine:
 // ErrDelivered, nil if it has not, and sessionstore.ErrLost if another node has to be asked.
-func (b *Broker) Delivered(place sessionstore.Origin, shard int, opening bool, then func(error)) {
+func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, opening bool, then func(error)) {
 	if b.DeliveredHere(&place) {
 		then(ErrDelivered)
 		return
@@ -459,7 +459,7 @@ func (b *Broker) Delivered(place sessionstore.Origin, shard int, opening bool, t
 		}
 		then(err)
 	}
-	place.Arrive(func(*sessionstore.Shard) sessionstore.Waiter { return a })
+	place.Arrive(func(*sessionstore.Shard) sessionstore.CommitWaiter { return a })
 	b.sessions.FlushDirty()
 	a.Done(0, nil)
 }
@@ -486,13 +486,14 @@ func (w *Worker) Throttle() *Connection {
 // it.
 func (c *Connection) ResumeReadingLater() { c.Post((*resumeReading)(c)) }
 
+// resumeReading is mail that resumes reading a connection.
 type resumeReading Connection
 
 func (m *resumeReading) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(StopPeers) }
 
 // answerKnown answers a SUBSCRIBE when the other nodes know of it, and it is on disk, and calls
 // then: what anybody publishes after the SUBACK comes.
-func (c *Connection) answerKnown(w *Worker, p packet, then func(w *Worker)) {
+func (c *Connection) answerKnown(w *Worker, p encodablePacket, then func(w *Worker)) {
 	if w.peers != nil {
 		m := &subackMail{l: c}
 		if w.peers.WhenKnown(func() { c.Post(m) }) {
@@ -504,7 +505,7 @@ func (c *Connection) answerKnown(w *Worker, p packet, then func(w *Worker)) {
 	c.answerSaved(w, p, then)
 }
 
-// subackMail is an answer that has waited for other nodes.
+// subackMail is mail with a SUBACK that has waited for other nodes.
 type subackMail struct {
 	l      *Connection
 	packet encodedPacket

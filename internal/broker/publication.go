@@ -17,6 +17,7 @@ type Publication struct {
 	m *message.Message // may be borrowed
 
 	answered bool        // the publisher is told how it ended, and may send it again
+	last     bool        // nobody will: it is a will, or a member has left it behind
 	waits    bool        // the publisher waits for the disk
 	pending  *pendingAck // who waits; nil until something has to be waited for
 	posted   bool        // it is in the outbox, and is routed later
@@ -24,28 +25,29 @@ type Publication struct {
 	// of a retained message, among those of its topic on all nodes; 0: it is not retained, or the
 	// node is alone
 	version uint64
-	seeks   bool // see PeerDelivery
+	seeks   bool // see LocalRecipients
 
-	origin *sessionstore.Origin // in the outbox that it comes from; nil for most
+	origin *sessionstore.OutboxOrigin // in the outbox that it comes from; nil for most
 	// it may have been routed before: shards know by its place what they have had
 	again bool
 	// it may have been, by the owner before: members of groups may have it
 	old bool
 	// the durable sessions that it is for, by their shards, a bit each; allShards for most
 	shards      uint64
-	durableOnly bool               // it is for these alone: all others have had it
-	blob        *sessionstore.Blob // it is stored for all sessions together; nil for most
-	avoid       *Client            // the member of a group that just went
-	delivered   deliveredHere      // see wasDelivered
+	durableOnly bool                      // it is for these alone: all others have had it
+	blob        *sessionstore.MessageBlob // it is stored for all sessions together; nil for most
+	avoid       *Client                   // the member of a group that just went
+	delivered   localDeliveryState        // see wasDelivered
+	retries     []*willShardDelivery      // see waiterIn
 
 	matched bool   // matches are of its topic
 	here    uint64 // the shards that this node served then
 	matches topic.Matches[subscription]
 	missing int // see mayReach
-	memory  *matchMemory
-	learns  *rememberedMatches // to be filled in; nil for most
-	merged  merger
-	plain   encodedCache
+	memory  *matchCache
+	learns  *matchCacheEntry // to be filled in; nil for most
+	merged  overlapMerger
+	plain   encodedPublishCache
 	buckets [][]*subscription // receivers that get it by mail, by loop
 
 	// functions bound once
@@ -66,7 +68,7 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 	p.m = m
 	p.answered, p.waits, p.pending, p.posted, p.captured, p.version, p.seeks = false, false, nil, false, false, 0, false
 	p.origin, p.again, p.old, p.shards, p.durableOnly, p.avoid, p.delivered, p.matched = nil, false, false, allShards, false, nil, unclear, false
-	p.learns = nil
+	p.learns, p.last, p.retries = nil, false, nil
 	p.plain.reset()
 	return p
 }
@@ -75,11 +77,14 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 // it.
 func (p *Publication) Old() bool { return p.old }
 
+// Last tells that nobody will send it again, whatever becomes of it.
+func (p *Publication) Last() bool { return p.last }
+
 // Message is the message itself.
 func (p *Publication) Message() *message.Message { return p.m }
 
 // Waiter is who has to be told when somebody else has the message too, nil for nobody.
-func (p *Publication) Waiter() sessionstore.Waiter {
+func (p *Publication) Waiter() sessionstore.CommitWaiter {
 	if p.m.QoS == 0 {
 		return nil
 	}

@@ -33,16 +33,16 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	w.Count(PublishReceived0+Counter(p.QoS), 1)
 	w.Count(PublishBytesReceived, len(p.Payload))
 	if w.traced() {
-		w.note(c, Decision{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), inbound: true})
+		w.note(c, TraceEvent{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), inbound: true})
 	}
 	return c.publish(w, p, in)
 }
 
 // publish takes a message that the session has let pass: to a queue by its name, or to subscribers
 // and to the queues that capture it.
-func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Inbound) error {
+func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
 	if in.Duplicate || in.Refuse != mqtt.Success {
-		return c.acknowledge(w, packet, in.Ticket, session.Answer{Code: in.Refuse})
+		return c.acknowledge(w, packet, in.Ticket, session.PublishAck{Code: in.Refuse})
 	}
 	if err := topic.ValidateName(packet.Topic, w.b.limits.Load().MaxTopicLevels); err != nil {
 		return &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: err.Error()}
@@ -57,23 +57,23 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Inbound
 }
 
 // publishOn takes on a message that its client may publish.
-func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.Inbound) error {
+func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
 	var err error
-	p, to := c.received(w, packet), Publisher{client: c.client, ticket: in.Ticket}
+	p, to := c.received(w, packet), AckTarget{client: c.client, ticket: in.Ticket}
 	if x := w.b.topTalkers.running.Load(); x != nil {
 		x.count(w, c.client, p.m, true)
 	}
 	if w.b.ofQueue(packet.Topic) {
 		p.m.Retain = false // a queue retains nothing
-		if err = w.queues.Publish(c, p, &packet.Properties, to); err != nil {
+		if err = w.queues.Publish(c, p, &packet.Properties, to.into(c)); err != nil {
 			return c.decline(w, packet, in.Ticket, err)
 		}
 		return nil
 	}
 	if p.m.Retain && w.b.needlessEcho(p.m) {
-		return c.acknowledge(w, packet, in.Ticket, session.Answer{})
+		return c.acknowledge(w, packet, in.Ticket, session.PublishAck{})
 	}
-	var capture Capture
+	var capture QueueCapture
 	if w.queues != nil {
 		if capture, err = w.queues.Capture(p.m, &packet.Properties); err != nil {
 			return c.decline(w, packet, in.Ticket, err)
@@ -87,7 +87,7 @@ func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.Inbou
 		if unsaved != nil { // durable sessions have it as well
 			to = to.Among(capture.Queues() + 1)
 		}
-		capture.Store(to)
+		capture.Store(to.into(c))
 		w.queues.Throttle(c)
 	}
 	if c.ackWhenSaved(p, unsaved, to, answer) || stored {
@@ -120,7 +120,7 @@ func (c *Connection) received(w *Worker, packet *mqtt.Publish) *Publication {
 }
 
 // accept publishes what the client may publish. A code of 0x80 and more refuses this message alone.
-func (c *Connection) accept(p *Publication, id uint16) session.Answer {
+func (c *Connection) accept(p *Publication, id uint16) session.PublishAck {
 	w, m := p.w, p.m
 	if p.full() {
 		w.Count(PublishRefused, 1)
@@ -135,13 +135,13 @@ func (c *Connection) accept(p *Publication, id uint16) session.Answer {
 	case err != nil:
 		c.Log(slog.LevelWarn, "message not retained", "topic", string(m.Topic), "error", err)
 		if m.QoS == 0 {
-			return session.Answer{} // it was delivered
+			return session.PublishAck{} // it was delivered
 		}
 		return RefusedWith(err).Answer
 	case n == 0:
-		return session.Answer{Code: mqtt.NoMatchingSubscribers}
+		return session.PublishAck{Code: mqtt.NoMatchingSubscribers}
 	}
-	return session.Answer{}
+	return session.PublishAck{}
 }
 
 // decline refuses a PUBLISH of which nothing came, and tells the client why where the protocol can.
@@ -157,7 +157,7 @@ func (c *Connection) decline(w *Worker, packet *mqtt.Publish, t session.AckTicke
 	}
 	c.refused(w, "publish refused", c.clientID(), answer.Code, false, "topic", string(packet.Topic), "detail", why)
 	if c.version != mqtt.V5 && (denied || !w.b.ofQueue(packet.Topic)) {
-		answer = session.Answer{}
+		answer = session.PublishAck{}
 	}
 	return c.acknowledge(w, packet, t, answer)
 }
@@ -168,7 +168,7 @@ func expires(now int64, seconds uint32) int64 { return now + int64(seconds)*1000
 
 // acknowledge answers a PUBLISH when all that came before it is answered. Of QoS 0 nobody is told
 // anything.
-func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckTicket, v session.Answer) error {
+func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckTicket, v session.PublishAck) error {
 	if packet.QoS == 0 {
 		return nil
 	}

@@ -16,38 +16,72 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Acknowledgements that wait: for the disk (pendingAck), for queues, or for both (jointAck). No
-// loop waits for them: who decides what became of a message tells its publisher, by
+// Acknowledgements that wait: for the disk (pendingAck), for queues, or for both (multiStoreAck).
+// No loop waits for them: who decides what became of a message tells its publisher, by
 // Worker.Acknowledge.
 
-// Publisher is who is told what became of one message. The zero value: nobody.
-type Publisher struct {
+// AckTarget says whom to tell what became of a published message. The zero value: nobody.
+type AckTarget struct {
 	client *Client
 	ticket session.AckTicket
-	relay  *outboxRelay // in place of a client: the message is from an outbox
-	joint  *jointAck    // the message goes to several places
+	relay  *qos2OutboxRouting // in place of a client: the message is from an outbox
+	joint  *multiStoreAck     // the message goes to several places
+	resend *expectedResend    // of the connection that it came by; nil: it is not sent again
 }
+
+// expectedResend says of a connection that its client is going to send a message again, by the next
+// one, and so all that it has sent behind that. Queues must not store those first.
+type expectedResend struct {
+	due atomic.Bool
+	// A refusal for the moment ends the connection too: 3.1.1 has no other way to say it, and
+	// connectors end it themselves. It is set before there is any AckTarget.
+	onRefusal bool
+}
+
+// into is the same publisher, of a message that has come by a connection and goes into queues.
+func (to AckTarget) into(c *Connection) AckTarget {
+	if to.ticket != 0 {
+		if to.resend = &c.rest().resend; c.version != mqtt.V5 && !to.resend.onRefusal {
+			to.resend.onRefusal = true
+		}
+	}
+	return to
+}
+
+// Failed notes a failure as soon as it is known, before the publisher is told. It may be called by
+// any goroutine, as may Overtakes.
+func (to AckTarget) Failed(r PublishResult) {
+	passing := r.Answer.Code == mqtt.QuotaExceeded || r.Answer.Code == mqtt.ImplementationSpecificError
+	if to.resend != nil && (r.Lost || passing && to.resend.onRefusal) {
+		to.resend.due.Store(true)
+	}
+}
+
+// Overtakes tells that the message is not to be stored: another one of its connection has failed,
+// and both come again.
+func (to AckTarget) Overtakes() bool { return to.resend != nil && to.resend.due.Load() }
 
 // Among is the same publisher, told when each of n places has answered, unless they are among
 // others that it waits for already.
-func (to Publisher) Among(n int) Publisher {
+func (to AckTarget) Among(n int) AckTarget {
 	if n > 1 && to.joint == nil {
-		to.joint = &jointAck{left: n}
+		to.joint = &multiStoreAck{left: n}
 	}
 	return to
 }
 
 // Absent tells that nobody waits for the answer: the message is a will, or was found in an outbox.
-func (to Publisher) Absent() bool { return to.relay != nil && to.relay.s == nil }
+func (to AckTarget) Absent() bool { return to.relay != nil && to.relay.s == nil }
 
-// jointAck is one PUBLISH that several places store. It belongs to the loop of the publisher.
-type jointAck struct {
+// multiStoreAck gathers the results for one PUBLISH that is stored in several places. It belongs to
+// the loop of the publisher.
+type multiStoreAck struct {
 	left   int
 	result PublishResult // the worst
 }
 
 // add notes one of the results, and gives true when it was the last.
-func (j *jointAck) add(r PublishResult) bool {
+func (j *multiStoreAck) add(r PublishResult) bool {
 	j.left--
 	j.result.Lost = j.result.Lost || r.Lost
 	if j.result.Answer.Note == 0 || r.Answer.Code > j.result.Answer.Code {
@@ -59,19 +93,19 @@ func (j *jointAck) add(r PublishResult) bool {
 // PublishResult is what became of one message. The zero value: it was stored, and there is nothing
 // to say of it.
 type PublishResult struct {
-	Answer session.Answer
+	Answer session.PublishAck
 	// Lost: the outcome is unknown. Nothing may be said of it, so the connection ends; the client
 	// sends the message again.
 	Lost bool
 }
 
-// A note of an answer (session.Answer) is, of a message that was stored, its partition plus one
+// A note of an answer (session.PublishAck) is, of a message that was stored, its partition plus one
 // above 48 bits of offset; of a refusal, the place of its reason in refusals.
 const offsetBits = 48
 
 // StoredAt is the result of a message that a queue has stored.
 func StoredAt(p *queues.Partition, offset uint64) PublishResult {
-	return PublishResult{Answer: session.Answer{Note: uint64(p.Number+1)<<offsetBits | offset&(1<<offsetBits-1)}}
+	return PublishResult{Answer: session.PublishAck{Note: uint64(p.Number+1)<<offsetBits | offset&(1<<offsetBits-1)}}
 }
 
 // publishRefusals are the errors for which a PUBLISH is refused, with what the client is told. The
@@ -111,18 +145,18 @@ var (
 // RefusedWith is the result of an error that says that nothing was stored.
 func RefusedWith(err error) PublishResult {
 	if e, ok := errors.AsType[*mqtt.Error](err); ok {
-		return PublishResult{Answer: session.Answer{Code: e.Code}}
+		return PublishResult{Answer: session.PublishAck{Code: e.Code}}
 	}
 	for i := 1; i < len(publishRefusals); i++ {
 		if r := &publishRefusals[i]; errors.Is(err, r.err) {
-			return PublishResult{Answer: session.Answer{Code: r.code, Note: uint64(i)}}
+			return PublishResult{Answer: session.PublishAck{Code: r.code, Note: uint64(i)}}
 		}
 	}
-	return PublishResult{Answer: session.Answer{Code: mqtt.UnspecifiedError}}
+	return PublishResult{Answer: session.PublishAck{Code: mqtt.UnspecifiedError}}
 }
 
 // reasonOf gives the reason string of a refusal.
-func reasonOf(v session.Answer) string {
+func reasonOf(v session.PublishAck) string {
 	if v.Code.IsError() && v.Note < uint64(len(publishRefusals)) {
 		return publishRefusals[v.Note].reason
 	}
@@ -130,13 +164,13 @@ func reasonOf(v session.Answer) string {
 }
 
 // pendingAck waits until everything that a message led to is on disk, and then tells the publisher,
-// or does something else. It is a sessionstore.Waiter; its mail goes to the loop that took the
-// message.
+// or does something else. It is a sessionstore.CommitWaiter; its mail goes to the loop that took
+// the message.
 type pendingAck struct {
 	b      *Broker
 	loop   *netpoll.Loop // nil when only then is to be done
-	to     Publisher
-	answer session.Answer
+	to     AckTarget
+	answer session.PublishAck
 	// then is called instead of telling anybody, by a goroutine of the log or of a loop; it must
 	// not block.
 	then func(err error)
@@ -151,10 +185,10 @@ func newPendingAck(b *Broker, loop *netpoll.Loop) *pendingAck {
 	return a
 }
 
-// Expect implements sessionstore.Waiter.
+// Expect implements sessionstore.CommitWaiter.
 func (a *pendingAck) Expect() { a.left.Add(1) }
 
-// Done implements sessionstore.Waiter.
+// Done implements sessionstore.CommitWaiter.
 func (a *pendingAck) Done(_ uint64, err error) bool {
 	if err != nil {
 		kept := err // on the heap, where err would be otherwise whatever it is
@@ -192,7 +226,7 @@ func (a *pendingAck) send(w *Worker) {
 }
 
 // waiter is who waits until what is stored of the message is on disk; nil when nobody does.
-func (p *Publication) waiter() sessionstore.Waiter {
+func (p *Publication) waiter() sessionstore.CommitWaiter {
 	if !p.waits {
 		return nil
 	}
@@ -212,7 +246,7 @@ func (p *Publication) unsaved() *pendingAck {
 }
 
 // ackWhenSaved answers a PUBLISH when a is on disk; false when there is nothing to wait for.
-func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to Publisher, answer session.Answer) bool {
+func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, answer session.PublishAck) bool {
 	if a == nil {
 		return false
 	}
@@ -229,13 +263,13 @@ func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to Publisher, a
 
 // Acknowledge tells the publisher of a message what became of it. The caller holds no client's
 // mutex.
-func (w *Worker) Acknowledge(to Publisher, r PublishResult) {
-	w.AcknowledgeAll([]Publisher{to}, func(int) PublishResult { return r }, "")
+func (w *Worker) Acknowledge(to AckTarget, r PublishResult) {
+	w.AcknowledgeAll([]AckTarget{to}, func(int) PublishResult { return r }, "")
 }
 
 // AcknowledgeAll tells the publishers of messages that were stored together, by the queue of a
 // name.
-func (w *Worker) AcknowledgeAll(to []Publisher, result func(i int) PublishResult, queue string) {
+func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult, queue string) {
 	var held *Client // whose mutex is held, since messages of one publisher stand together
 	release := func() {
 		if held != nil {
@@ -265,7 +299,7 @@ func (w *Worker) AcknowledgeAll(to []Publisher, result func(i int) PublishResult
 		}
 		if r.Answer.Code.IsError() && held.link != nil && queue != "" {
 			who := refusalKey{held.id(), "publish refused", r.Answer.Code}
-			w.b.refusals.note(held.link.conn.RemoteAddr(), who, "$queue/"+queue, reasonOf(r.Answer), false, timestamp{w.turn.Now(), w.turn.Awake()})
+			w.b.refusals.note(held.link.conn.RemoteAddr(), who, "$queue/"+queue, reasonOf(r.Answer), false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 		}
 		if err := w.answerPublisher(held, p.ticket, r); err != nil {
 			l := held.link
@@ -328,7 +362,7 @@ func (c *Connection) failSoon(err error) {
 
 // answerPublish sends a PUBACK or PUBREC to w.emitFor, whose mutex the caller holds, with what its
 // note says where the client wants to know (3.1.2.11.7).
-func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.Answer) {
+func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.PublishAck) {
 	s := w.emitFor.sess
 	if w.traced() {
 		w.noteAnswer(c, id, v)

@@ -16,8 +16,8 @@ var dropCounters = [session.Reasons]Counter{
 	session.TooLarge:  DroppedTooLarge,
 }
 
-// dropNotes is when the log last told of dropped messages, by session.Reason, in time awake.
-type dropNotes [session.Reasons]atomic.Int64
+// dropLogTimes is when the log last told of dropped messages, by session.DropReason, in time awake.
+type dropLogTimes [session.Reasons]atomic.Int64
 
 // dropNotePause is the least time between two lines of the log about the same reason, in
 // milliseconds. The metrics have the numbers.
@@ -26,7 +26,7 @@ const dropNotePause = 10_000
 // dropped counts n messages that a client does not get, and has the log name it now and then. m is
 // the last of them, or the one that took their place; nil if it had waited, and is gone. The caller
 // holds c.mu.
-func (w *Worker) dropped(c *Client, m *message.Message, why session.Reason, n int) {
+func (w *Worker) dropped(c *Client, m *message.Message, why session.DropReason, n int) {
 	counter := dropCounters[why]
 	if counter == 0 {
 		return

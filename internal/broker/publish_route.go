@@ -76,19 +76,19 @@ func (p *Publication) retain() error {
 	if p.wasHere(shard) {
 		return nil
 	}
-	var waiter sessionstore.Waiter
+	var waiter sessionstore.CommitWaiter
 	if m.QoS > 0 { // else nobody waits
 		waiter = p.waiter()
 	}
-	_, err := shard.Retain(sessionstore.Waiters{First: waiter}, m, p.origin, set)
+	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter}, m, p.origin, set)
 	p.w.MarkDirty()
 	return err
 }
 
 // A message for durable sessions is written down by each of their shards. It is written once for
-// all of them (sessionstore.Blob) where that spares blobGain bytes or more, and from blobSize bytes
-// on in any case, as blobs are written in pieces, and others need not wait for the whole. Below
-// blobLeast a reference spares nothing worth its own entry in the log.
+// all of them (sessionstore.MessageBlob) where that spares blobGain bytes or more, and from
+// blobSize bytes on in any case, as blobs are written in pieces, and others need not wait for the
+// whole. Below blobLeast a reference spares nothing worth its own entry in the log.
 const (
 	blobLeast = 1 << 10
 	blobGain  = 64 << 10
@@ -148,12 +148,12 @@ func (p *Publication) countDurable(s *subscription) bool {
 // wasHere tells whether a message of an outbox has been in a shard before.
 func (p *Publication) wasHere(s *sessionstore.Shard) bool { return p.again && s.Repeated(p.origin) }
 
-// deliveredHere says whether clients of this node whose sessions are not durable have had a
+// localDeliveryState says whether clients of this node whose sessions are not durable have had a
 // message.
-type deliveredHere uint8
+type localDeliveryState uint8
 
 const (
-	unclear deliveredHere = iota
+	unclear localDeliveryState = iota
 	anew
 	before
 )
@@ -282,8 +282,13 @@ func (p *Publication) spread() {
 func (p *Publication) deliverToMember(s *subscription) {
 	p.shards, p.here, p.durableOnly = allShards, allShards, false
 	from, ok := sharedSource(s)
-	if p.origin == nil || p.w.peers == nil || !ok {
+	if p.origin == nil && !p.last || p.w.peers == nil || !ok {
 		p.deliverTo(s)
+		return
+	}
+	with := SharedGroupKey{from.group, from.filter}
+	if p.origin == nil {
+		p.deliverOrMove(s, with, sessionstore.OutboxOrigin{})
 		return
 	}
 	place, again, had, of := p.origin, p.again, p.delivered, p.origin.OfGroup(from.whole)
@@ -292,15 +297,24 @@ func (p *Publication) deliverToMember(s *subscription) {
 		p.deliverTo(s)
 		p.arrive()
 	} else {
-		p.waiter().Expect()
-		pending := p.pending
-		p.pending = p.w.b.moving(p.m.Keep(), GroupKey{from.group, from.filter}, place.Copy(), pending)
-		p.deliverTo(s)
-		p.arrive()
-		p.pending.Done(0, nil)
-		p.pending = pending
+		p.deliverOrMove(s, with, place.Copy())
 	}
 	p.origin, p.again, p.delivered = place, again, had
+}
+
+// deliverOrMove gives the message to a member, and to another one if that one's shard is lost
+// before the message is in it.
+func (p *Publication) deliverOrMove(s *subscription, with SharedGroupKey, place sessionstore.OutboxOrigin) {
+	to := p.waiter()
+	if to != nil {
+		to.Expect()
+	}
+	pending, waits, last := p.pending, p.waits, p.last
+	p.pending, p.waits, p.last = p.w.b.moving(p.m.Keep(), with, place, to), true, false
+	p.deliverTo(s)
+	p.arrive()
+	p.pending.Done(0, nil)
+	p.pending, p.waits, p.last = pending, waits, last
 }
 
 // crossLoopDelivery is a message for several clients of one loop.
@@ -312,7 +326,8 @@ type crossLoopDelivery struct {
 	pending     *pendingAck // who waits for what is stored, nil for nobody
 	shards      uint64      // see Publication
 	durableOnly bool
-	blob        *sessionstore.Blob // nil unless it is stored
+	last        bool
+	blob        *sessionstore.MessageBlob // nil unless it is stored
 }
 
 var crossLoopDeliveries = sync.Pool{New: func() any { return new(crossLoopDelivery) }}
@@ -327,7 +342,7 @@ func (p *Publication) mail(to int) {
 		l.pending = p.pending
 	}
 	p.blob.Hold()
-	l.blob, l.shards, l.durableOnly = p.blob, p.shards&p.here, p.durableOnly
+	l.blob, l.shards, l.durableOnly, l.last = p.blob, p.shards&p.here, p.durableOnly, p.last
 	if w.index != outside {
 		w.b.lane(w.index, to).Add(1)
 	}
@@ -338,7 +353,7 @@ func (p *Publication) mail(to int) {
 func (l *crossLoopDelivery) Mail(t *netpoll.Turn) {
 	p := l.b.worker(t).Begin(l.m)
 	p.waits, p.pending, p.blob = l.pending != nil, l.pending, l.blob
-	p.shards, p.here, p.durableOnly = l.shards, l.shards, l.durableOnly
+	p.shards, p.here, p.durableOnly, p.last = l.shards, l.shards, l.durableOnly, l.last
 	for _, s := range l.receivers {
 		p.deliverToClient(s)
 	}
@@ -374,7 +389,7 @@ func (p *Publication) deliverToClient(s *subscription) {
 		if p.m.QoS > 0 && s.QoS > 0 {
 			// else Origin.Arrive says who waits
 			if kept.place, kept.blob = p.origin, p.blob; p.origin == nil {
-				kept.waiter = p.waiter()
+				kept.waiter = p.waiterIn(kept.shard)
 			}
 		}
 		w.MarkDirty()
@@ -411,7 +426,7 @@ func (w *Worker) Ready(c *Client) bool { return c.ready(w.b.limits.Load().MaxOut
 
 // apply does what a session decided about a message. same is what was encoded of it for others, nil
 // where nobody else gets it now. The caller holds c.mu.
-func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, same *encodedCache) {
+func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
 	if w.traced() && m != nil {
 		w.noteDelivery(c, m, d)
 	}
@@ -427,10 +442,11 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, same 
 	case session.SendPubrel:
 		c.link.sendAck(w, mqtt.PUBREL, d.PacketID, mqtt.Success)
 	case session.Held:
-		c.durable.later(action{kind: actRelease, id: d.PacketID, number: d.Number})
+		c.durable.later(afterCommitAction{kind: actRelease, id: d.PacketID, number: d.Number})
 		w.MarkDirty()
 	case session.Dropped:
 		w.dropped(c, m, d.Reason, 1)
+		w.recordDrop(c, m, d.Reason)
 	}
 	if d.Lapsed > 0 {
 		w.dropped(c, m, session.Expired, int(d.Lapsed))
@@ -441,7 +457,7 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, same 
 }
 
 // send encodes one delivery and hands it to the connection.
-func (w *Worker) send(l *Connection, m *message.Message, d *session.Delivery, same *encodedCache) {
+func (w *Worker) send(l *Connection, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
 	w.Count(PublishSent0+Counter(d.QoS), 1)
 	w.Count(PublishBytesSent, len(m.Payload))
 	w.Count(PacketsSent, 1)
@@ -452,7 +468,7 @@ func (w *Worker) send(l *Connection, m *message.Message, d *session.Delivery, sa
 	l.putNow(w, w.encode(l.version, m, d))
 }
 
-func (w *Worker) encode(v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.Segment {
+func (w *Worker) encode(v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
 	h := d.Head()
 	name := m.Topic
 	if d.OmitTopic {
@@ -462,16 +478,16 @@ func (w *Worker) encode(v mqtt.Version, m *message.Message, d *session.Delivery)
 	return w.turn.End(mqtt.AppendPublish(buf, v, h, name, m.Props, m.Payload))
 }
 
-// encodedCache holds a message as encoded for receivers that all get the
+// encodedPublishCache holds a message as encoded for receivers that all get the
 // same bytes: QoS 0, no subscription identifier, no alias. One per version and retain flag.
-type encodedCache struct {
+type encodedPublishCache struct {
 	set      [4]bool
-	segments [4]netpoll.Segment
+	segments [4]netpoll.ArenaSlice
 }
 
-func (p *encodedCache) reset() { p.set = [4]bool{} }
+func (p *encodedPublishCache) reset() { p.set = [4]bool{} }
 
-func (p *encodedCache) segment(w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.Segment {
+func (p *encodedPublishCache) segment(w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
 	i := 0
 	if v == mqtt.V5 {
 		i |= 1

@@ -9,14 +9,14 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Strategy says which member of a shared group gets the next message.
-type Strategy uint8
+// ShareStrategy says which member of a shared group gets the next message.
+type ShareStrategy uint8
 
 // The strategies of shared subscriptions.
 const (
 	// LeastInflight gives to the member with the fewest messages not yet
 	// acknowledged or written; members that are equal take turns.
-	LeastInflight Strategy = iota
+	LeastInflight ShareStrategy = iota
 	// RoundRobin gives to one after the other.
 	RoundRobin
 	// Sticky stays with one member until that one goes or can take no more.
@@ -29,13 +29,13 @@ const (
 	Random
 )
 
-var strategies = map[string]Strategy{
+var strategies = map[string]ShareStrategy{
 	"least_inflight": LeastInflight, "round_robin": RoundRobin, "sticky": Sticky,
 	"hash_client": HashClient, "hash_topic": HashTopic, "random": Random,
 }
 
 // ParseStrategy reads the name of a strategy as the configuration has it.
-func ParseStrategy(name string) (Strategy, error) {
+func ParseStrategy(name string) (ShareStrategy, error) {
 	s, ok := strategies[name]
 	if !ok {
 		return 0, fmt.Errorf("shared strategy %q is not one of least_inflight, round_robin, sticky, hash_client, hash_topic, random", name)
@@ -43,13 +43,11 @@ func ParseStrategy(name string) (Strategy, error) {
 	return s, nil
 }
 
-type group = topic.Group[subscription]
-
-// GroupKey names a group among those on a filter.
-type GroupKey struct{ Group, Filter string }
+// SharedGroupKey names a group among those on a filter.
+type SharedGroupKey struct{ Group, Filter string }
 
 // KeyOf names a group of a router.
-func KeyOf[S any](g *topic.Group[S]) GroupKey { return GroupKey{g.Name, g.Filter} }
+func KeyOf[S any](g *topic.Group[S]) SharedGroupKey { return SharedGroupKey{g.Name, g.Filter} }
 
 // sampled is how many members of a group are looked at for the one with the least to do: the best
 // of a few is nearly the best of all, and a group of thousands must not be walked for each message.
@@ -58,7 +56,7 @@ const sampled = 8
 // pick chooses the member that gets the message; nil when the group is empty or holds
 // nobody but p.avoid, the member that just went. Members that are connected come first
 // ([MQTT-4.8.2-4] leaves the choice to the server).
-func (p *Publication) pick(g *group) *subscription {
+func (p *Publication) pick(g *SharedGroup) *subscription {
 	if p.w.b.o.SharedStrategy == Sticky {
 		return p.pickSticky(g)
 	}
@@ -70,7 +68,7 @@ func (p *Publication) pick(g *group) *subscription {
 	return nil
 }
 
-func (p *Publication) pickFrom(g *group, accept func(*subscription) bool) *subscription {
+func (p *Publication) pickFrom(g *SharedGroup, accept func(*subscription) bool) *subscription {
 	switch p.w.b.o.SharedStrategy {
 	case RoundRobin:
 		return g.Members.Pick(g.State.Add(1), accept)
@@ -98,7 +96,7 @@ func (p *Publication) acceptsOnline(s *subscription) bool {
 
 // pickSticky stays with the member that had the message before, whoever joins or leaves, while it
 // can take more. When nobody can, it waits for that one.
-func (p *Publication) pickSticky(g *group) *subscription {
+func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 	last := g.Last.Load()
 	if last != nil {
 		member, free := p.standing(last)
@@ -142,7 +140,7 @@ func (p *Publication) standing(s *subscription) (member, free bool) {
 }
 
 // leastLoaded begins with another member each time, so that equals take turns.
-func leastLoaded(g *group, accept func(*subscription) bool) *subscription {
+func leastLoaded(g *SharedGroup, accept func(*subscription) bool) *subscription {
 	start := g.State.Add(1)
 	best := g.Members.Pick(start, accept)
 	if best == nil {
@@ -157,8 +155,9 @@ func leastLoaded(g *group, accept func(*subscription) bool) *subscription {
 	return best
 }
 
-// shareSource is the source of messages of a shared subscription (session.RareOptions.Source).
-type shareSource struct {
+// sharedSubscriptionSource is the source of messages of a shared subscription
+// (session.RareSubOptions.Source).
+type sharedSubscriptionSource struct {
 	group, filter, whole string
 	left                 bool // the subscription was taken back; guarded by client.mu
 }
@@ -168,12 +167,12 @@ type shareSource struct {
 func (w *Worker) moveShared(from *Client, left []session.ReturnedMessage, s *pendingAck) {
 	for _, t := range left {
 		switch source := t.Source.(type) {
-		case ReturnSource:
+		case RequeueTarget:
 			source.Return(w, &t)
-		case *shareSource:
+		case *sharedSubscriptionSource:
 			if t.Message != nil {
 				p := w.Begin(t.Message)
-				p.waits, p.pending, p.avoid = s != nil, s, from
+				p.waits, p.pending, p.avoid, p.last = s != nil, s, from, true
 				p.move(source)
 			}
 		}
@@ -184,8 +183,8 @@ func (w *Worker) moveShared(from *Client, left []session.ReturnedMessage, s *pen
 }
 
 // move gives the message to another member of the group that it was for.
-func (p *Publication) move(source *shareSource) {
-	with := GroupKey{source.group, source.filter}
+func (p *Publication) move(source *sharedSubscriptionSource) {
+	with := SharedGroupKey{source.group, source.filter}
 	if found := p.share(with); found == HasIt {
 		p.w.Count(SharedMoved, 1)
 	} else if p.w.peers != nil {
@@ -194,17 +193,17 @@ func (p *Publication) move(source *shareSource) {
 	p.end()
 }
 
-// MemberLookup is whether a group has a member here for a message.
-type MemberLookup uint8
+// SharedMemberLookup is whether a group has a member here for a message.
+type SharedMemberLookup uint8
 
 const (
-	Nobody MemberLookup = iota
-	Later               // not now, but maybe in a moment: sessions are coming, or going
-	HasIt               // it has the message
+	Nobody SharedMemberLookup = iota
+	Later                     // not now, but maybe in a moment: sessions are coming, or going
+	HasIt                     // it has the message
 )
 
 // share gives the message to a member of a group here.
-func (p *Publication) share(with GroupKey) MemberLookup {
+func (p *Publication) share(with SharedGroupKey) SharedMemberLookup {
 	p.match()
 	for _, g := range p.matches.Groups {
 		if KeyOf(g) != with {

@@ -9,7 +9,7 @@ import (
 
 // sharedRig has a group of three members on jobs/#, and gives how many of the messages to each
 // topic went to each member.
-func sharedRig(t *testing.T, strategy Strategy, publish func(p *peer, n int)) (counts [3]int, byTopic map[string]map[int]bool) {
+func sharedRig(t *testing.T, strategy ShareStrategy, publish func(p *peer, n int)) (counts [3]int, byTopic map[string]map[int]bool) {
 	t.Helper()
 	r := newRig(t, func(o *Options) { o.SharedStrategy = strategy })
 	var members [3]*peer
@@ -57,7 +57,7 @@ func job(p *peer, n int) {
 }
 
 func TestSharedTakesTurns(t *testing.T) {
-	for _, s := range []Strategy{RoundRobin, LeastInflight} {
+	for _, s := range []ShareStrategy{RoundRobin, LeastInflight} {
 		counts, _ := sharedRig(t, s, job)
 		for i, n := range counts {
 			if n != 100 {
@@ -68,7 +68,7 @@ func TestSharedTakesTurns(t *testing.T) {
 }
 
 func TestSharedStickyAndHashClientStayWithOneMember(t *testing.T) {
-	for _, s := range []Strategy{Sticky, HashClient} {
+	for _, s := range []ShareStrategy{Sticky, HashClient} {
 		counts, _ := sharedRig(t, s, job)
 		if max(counts[0], counts[1], counts[2]) != 300 {
 			t.Errorf("strategy %d: one publisher's messages went to %v", s, counts)

@@ -28,14 +28,14 @@ type Queues interface {
 type WorkerQueues interface {
 	// Publish takes a message to a queue that its topic names. wishes are the properties of its
 	// PUBLISH. The error refuses it; else to is told.
-	Publish(l *Connection, p *Publication, wishes *mqtt.Properties, to Publisher) error
+	Publish(l *Connection, p *Publication, wishes *mqtt.Properties, to AckTarget) error
 	// Capture gives the message as the queues store it that capture its topic, nil when none do,
 	// until the next one comes. wishes are the properties in which its publisher says what they are
 	// to do with it, nil for none; the error is what is wrong with them.
-	Capture(m *message.Message, wishes *mqtt.Properties) (Capture, error)
+	Capture(m *message.Message, wishes *mqtt.Properties) (QueueCapture, error)
 	// Relay stores a message of an outbox in the queues that it is for; false when there are none.
 	// A queue that has it by now knows it by from. m stays until to is told.
-	Relay(m *message.Message, from partition.Origin, to Publisher) bool
+	Relay(m *message.Message, from partition.DedupOrigin, to AckTarget) bool
 	// Throttle stops to read a publisher while too much is on its way into queues.
 	Throttle(l *Connection)
 	// Subscribe answers a SUBSCRIBE when its filters at these places, which are those of queues,
@@ -45,16 +45,16 @@ type WorkerQueues interface {
 	EndTurn()
 }
 
-// Capture is a message on its way into the queues that capture its topic.
-type Capture interface {
+// QueueCapture is a message on its way into the queues that capture its topic.
+type QueueCapture interface {
 	// Queues is how many they are.
 	Queues() int
 	// Store stores it, and tells the publisher.
-	Store(to Publisher)
+	Store(to AckTarget)
 }
 
-// Consumers are what a client has that consumes from queues.
-type Consumers interface {
+// QueueConsumers are the subscriptions of one client to queues.
+type QueueConsumers interface {
 	// Attach lets messages come to a session that goes on. The caller does not hold the client's
 	// mutex.
 	Attach(w *Worker)
@@ -62,22 +62,22 @@ type Consumers interface {
 	// following.
 	Room(w *Worker)
 	// Detach tells why the client's connection ended.
-	Detach(end session.Cause)
+	Detach(end session.DisconnectCause)
 	// Leave takes the consumers out of their groups, for the time being or, if the session ends,
 	// for good: returned is what the session gives back, and so are they, to be carried out after
 	// the client's mutex.
 	Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage
 }
 
-// LeaseSource is the source (session.RareOptions.Source) of messages that a queue has leased to a
-// client.
-type LeaseSource interface {
-	ReturnSource
+// QueueLeaseSource is the source (session.RareSubOptions.Source) of messages that a queue has
+// leased to a client.
+type QueueLeaseSource interface {
+	RequeueTarget
 	// Settling tells that the client has settled one; oldest: that it had begun with before the
 	// others. The caller holds the client's mutex.
 	Settling(oldest bool, now int64)
 	// Settled tells what the client said of it. The caller does not hold the client's mutex.
-	Settled(w *Worker, s session.Settled)
+	Settled(w *Worker, s session.SettledDelivery)
 	// Review looks whether the client may still consume. If not, the consumer leaves its queue, by
 	// what is to be returned after the client's mutex, which the caller holds; the subscription
 	// stays, and is served again when the right comes back.
@@ -87,9 +87,9 @@ type LeaseSource interface {
 	Unsubscribe() session.ReturnedMessage
 }
 
-// ReturnSource is the source of what a session gives back that a queue has to know of. The caller
+// RequeueTarget is the source of what a session gives back that a queue has to know of. The caller
 // holds no client's mutex.
-type ReturnSource interface {
+type RequeueTarget interface {
 	Return(w *Worker, t *session.ReturnedMessage)
 }
 

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -85,7 +86,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserPrope
 		return c.RefuseFilter(w, s, err), nil
 	}
 	if group != "" {
-		s.More = &session.RareOptions{Source: &shareSource{group: group, filter: rest, whole: s.Filter}}
+		s.More = &session.RareSubOptions{Source: &sharedSubscriptionSource{group: group, filter: rest, whole: s.Filter}}
 	}
 	client := c.client
 	client.mu.Lock()
@@ -126,6 +127,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserPrope
 func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	if old == nil {
 		w.b.addRoute(s)
+		w.recordSubscription(history.Subscribed, s)
 	} else { // it keeps its place in the router, with new options
 		w.b.router.Touch(routed(old.Filter))
 		c.endRewind(old)
@@ -229,19 +231,19 @@ func (b *Broker) removeRoute(s *subscription) {
 }
 
 // lessorOf gives the consumer of a subscription to a queue, nil when it is an ordinary one.
-func lessorOf(s *subscription) LeaseSource {
+func lessorOf(s *subscription) QueueLeaseSource {
 	if s.More == nil {
 		return nil
 	}
-	lessor, _ := s.More.Source.(LeaseSource)
+	lessor, _ := s.More.Source.(QueueLeaseSource)
 	return lessor
 }
 
-func sharedSource(s *subscription) (*shareSource, bool) {
+func sharedSource(s *subscription) (*sharedSubscriptionSource, bool) {
 	if s.More == nil {
 		return nil, false
 	}
-	from, ok := s.More.Source.(*shareSource)
+	from, ok := s.More.Source.(*sharedSubscriptionSource)
 	return from, ok
 }
 
@@ -275,6 +277,7 @@ func (c *Connection) unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
 		return mqtt.NoSubscriptionExisted
 	}
 	client.unsubscribed(w, filter)
+	w.recordSubscription(history.Unsubscribed, s)
 	var left session.ReturnedMessage
 	lessor := lessorOf(s)
 	if lessor != nil {
@@ -284,7 +287,7 @@ func (c *Connection) unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
 	}
 	client.mu.Unlock()
 	if lessor != nil {
-		left.Source.(ReturnSource).Return(w, &left)
+		left.Source.(RequeueTarget).Return(w, &left)
 	}
 	w.Count(Unsubscribes, 1)
 	return mqtt.Success

@@ -1,8 +1,10 @@
 package broker
 
 import (
+	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/netpoll"
@@ -14,7 +16,7 @@ import (
 // durable session that goes on, d, goes by the outbox, which it enters as it leaves the session:
 // else whoever serves the session next could publish it again. The client waits for that when it
 // comes back: what it publishes then is newer. Without d, s waits until the will is on disk.
-func (w *Worker) publishWill(c *Client, left *leftovers, s *pendingAck) {
+func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.kept()
 	w.countWill(c.id(), m)
 	if d == nil {
@@ -26,7 +28,7 @@ func (w *Worker) publishWill(c *Client, left *leftovers, s *pendingAck) {
 	t := d.newEntry(m, int(c.loop.Load()))
 	t.id = sessionstore.WillID
 	head := d.head()
-	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.Waiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m)
+	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.CommitWaiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m)
 	m.Return()
 	w.MarkDirty()
 }
@@ -52,7 +54,7 @@ func (w *Worker) countWill(client string, m *message.Message) {
 // publishLast publishes a will at once. s waits until it is on disk; nil: nobody does.
 func (w *Worker) publishLast(clientID string, m *message.Message, s *pendingAck) {
 	p := w.Begin(m)
-	p.waits, p.pending = s != nil, s
+	p.waits, p.pending, p.last = s != nil, s, true
 	if _, err := p.publish(); err != nil {
 		w.b.o.Log.Warn("will not retained", "client", clientID, "error", err)
 	}
@@ -60,8 +62,53 @@ func (w *Worker) publishLast(clientID string, m *message.Message, s *pendingAck)
 		return
 	}
 	if capture, _ := w.queues.Capture(m, nil); capture != nil {
-		capture.Store(Publisher{})
+		capture.Store(AckTarget{})
 	}
+}
+
+// waiterIn gives who waits until the message is in a shard.
+func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter {
+	if !p.last || !s.Shared() {
+		return p.waiter()
+	}
+	i := slices.IndexFunc(p.retries, func(r *willShardDelivery) bool { return r.shard == s })
+	if i < 0 {
+		i, p.retries = len(p.retries), append(p.retries, &willShardDelivery{b: p.w.b, shard: s, from: p.m, to: p.waiter()})
+	}
+	return p.retries[i]
+}
+
+// willShardDelivery is a will on its way into a shard that other nodes may lead. It is a
+// sessionstore.CommitWaiter. When the shard is lost the will goes to its next owner, who may have
+// it already: nobody else would send it again.
+type willShardDelivery struct {
+	b     *Broker
+	shard *sessionstore.Shard
+	from  *message.Message          // may be borrowed, and is there whenever Expect is called
+	m     *message.Message          // the same, kept once for each Expect
+	to    sessionstore.CommitWaiter // nil: nobody
+	sent  atomic.Bool               // to the next owner, who gives it to all sessions of the shard
+}
+
+// Expect implements sessionstore.CommitWaiter.
+func (r *willShardDelivery) Expect() {
+	if m := r.from.Keep(); r.m == nil {
+		r.m = m
+	}
+	if r.to != nil {
+		r.to.Expect()
+	}
+}
+
+// Done implements sessionstore.CommitWaiter.
+func (r *willShardDelivery) Done(generation uint64, err error) (again bool) {
+	defer r.m.Release()
+	if errors.Is(err, sessionstore.ErrLost) && !r.sent.Swap(true) {
+		r.b.peers.Requeue(r.shard.Index(), r.m, sessionstore.OutboxOrigin{}, r.to)
+	} else if r.to != nil {
+		r.to.Done(generation, err)
+	}
+	return false
 }
 
 // heldWills are those of clients that were lost here while this node was not sure whether the
@@ -157,7 +204,7 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 			w := b.worker(t)
 			if will != nil {
 				c.mu.Lock()
-				left := leftovers{will: will, departure: c.beginCleanup(false)}
+				left := disconnectLeftovers{will: will, departure: c.beginCleanup(false)}
 				c.mu.Unlock()
 				w.giveAwayLeftovers(c, left)
 			}
@@ -182,17 +229,17 @@ func (w *Worker) expire(c *Client, now int64) bool {
 	return true
 }
 
-// leftovers are what a client leaves to others when its connection or its session ends.
-type leftovers struct {
+// disconnectLeftovers are what a client leaves to others when its connection or its session ends.
+type disconnectLeftovers struct {
 	will    *session.Will
 	guarded uint64 // see willOf
 	// messages of shared subscriptions, and what it had of queues
 	moved     []session.ReturnedMessage
-	departure *pendingCleanup // what the state is told then; nil for nothing
+	departure *deferredSessionCleanup // what the state is told then; nil for nothing
 }
 
 // giveAwayLeftovers publishes and gives away what a client has left.
-func (w *Worker) giveAwayLeftovers(c *Client, left leftovers) {
+func (w *Worker) giveAwayLeftovers(c *Client, left disconnectLeftovers) {
 	s := left.departure.begin()
 	if left.will != nil {
 		w.publishWill(c, &left, s)

@@ -10,16 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Worker is what one turn needs beside the turn: decoded packets, matches and lists that
-// are used again and again, so that the hot path makes no garbage. It belongs to a loop (or
-// is borrowed from a pool for a turn outside the loops), and nobody else touches it but
-// to read stats.
+// Worker is the broker's scratch state for a turn: decoded packets, matches and lists that are used
+// again and again, so that the hot path makes no garbage. It belongs to a loop (or is borrowed from
+// a pool for a turn outside the loops), and nobody else touches it but to read stats.
 type Worker struct {
 	b      *Broker
 	turn   *netpoll.Turn
 	index  int // of the loop; outside when the turn belongs to none
-	stats  stats
-	losses losses
+	stats  workerStats
+	losses droppedMessageStats
 	// retaining is odd while a message is on its way from the store of retained ones to its
 	// subscribers.
 	retaining atomic.Uint64
@@ -37,18 +36,18 @@ type Worker struct {
 	suback      mqtt.Suback
 	unsuback    mqtt.Unsuback
 
-	found  []retained.Found // of a step of a replay
-	stored message.Message  // the retained message that it sends
+	found  []retained.WalkResult // of a step of a replay
+	stored message.Message       // the retained message that it sends
 
 	reading *Connection // whose packets are taken
 	acks    []byte      // acknowledgements to it that are held, see sendAck
-	work    workMeter
+	work    connectionWorkMeter
 
 	current *Publication
 	inbound message.Message // one just received
 	props   []byte
 
-	emit    session.SendAck
+	emit    session.SendAckFunc
 	emitTo  *Connection // whom emit sends to
 	emitFor *Client     // whose link that is
 
@@ -65,8 +64,8 @@ type Worker struct {
 	rooted    []byte // its user properties, with the context
 
 	noted  mqtt.Ack
-	events events
-	spare  *rareConnection // for the next CONNECT, with its peer; nil: there is none
+	events eventSubscriberScratch
+	spare  *rareConnectionFields // for the next CONNECT, with its peer; nil: there is none
 }
 
 // outside is the index of a worker whose turn belongs to no loop.
@@ -84,7 +83,7 @@ func (b *Broker) newWorker(index int) *Worker {
 		w.unsampled = b.o.Tracer.Pause()
 	}
 	w.current = newPublication(w)
-	w.emit = func(kind mqtt.Type, id uint16, v session.Answer) { w.emitTo.answerPublish(w, kind, id, v) }
+	w.emit = func(kind mqtt.Type, id uint16, v session.PublishAck) { w.emitTo.answerPublish(w, kind, id, v) }
 	b.keepWorker(w)
 	return w
 }
@@ -107,7 +106,7 @@ func (b *Broker) worker(t *netpoll.Turn) *Worker {
 // over when the turn ends.
 func (w *Worker) MarkDirty() { w.dirty = true }
 
-// EndTurn implements netpoll.TurnState. What is handed over may lead to more.
+// EndTurn implements netpoll.EndOfTurnHook. What is handed over may lead to more.
 func (w *Worker) EndTurn() {
 	for w.dirty {
 		w.dirty = false

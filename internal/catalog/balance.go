@@ -5,8 +5,8 @@ import "slices"
 // Who leads, and who keeps what, evenly.
 //
 // The catalog says of each partition which of its nodes is to lead it, and whoever leads sees to it
-// (handover.go). A node that dies changes nothing about that: another one leads meanwhile, and
-// gives the leadership back.
+// (replicas/leaderhandover.go). A node that dies changes nothing about that: another one leads
+// meanwhile, and gives the leadership back.
 
 // DrainNode has a node lead nothing, and take replicas only where there are too few other nodes, or
 // ends that.
@@ -40,8 +40,8 @@ func (s *Table) rebalance() {
 	s.lead(true)
 }
 
-// Transfer has a node lead a partition, or what another node led, until that is evened out.
-type Transfer struct {
+// TransferLeader has a node lead a partition, or what another node led, until that is evened out.
+type TransferLeader struct {
 	Queue     string `json:"queue,omitempty"`
 	Partition int    `json:"partition,omitempty"`
 	// From is the node whose leaderships go; 0: that of the partition goes.
@@ -50,7 +50,7 @@ type Transfer struct {
 	Node uint64 `json:"node,omitempty"`
 }
 
-func (s *Table) transfer(c *Transfer) (uint64, error) {
+func (s *Table) transfer(c *TransferLeader) (uint64, error) {
 	switch {
 	case c.From != 0 && !s.has(c.From), c.Node != 0 && !s.has(c.Node):
 		return 0, ErrNoNode

@@ -1,7 +1,7 @@
 // Package catalog is the table that all nodes of a cluster agree on: which queues and nodes there
-// are, where the replicas of each log are to be and who leads it, and documents that the nodes have
-// in common. What a change makes of it follows from the table and the change alone, so that each
-// node comes to the same; the log of changes is whoever uses the package's.
+// are, where the replicas of each log are to be and who leads it, and configuration that the nodes
+// share. What a change makes of it follows from the table and the change alone, so that each node
+// comes to the same; the log of changes is whoever uses the package's.
 package catalog
 
 import (
@@ -34,18 +34,19 @@ var (
 	ErrCommand     = errors.New("queue: command of a newer version, or malformed")
 )
 
-// Record is what the catalog holds of a queue.
-type Record struct {
-	ID       uint64      `json:"id"` // never used again
-	Name     string      `json:"name"`
-	Settings Settings    `json:"settings"`
-	Groups   []uint64    `json:"groups"`           // of the log of each partition; never used again
-	Places   []Placement `json:"places,omitempty"` // of each partition; none: on node 1 alone
-	Maker    string      `json:"maker,omitempty"`  // Maker.Name of who made it by using it
+// QueueRecord is the catalog's entry for a queue.
+type QueueRecord struct {
+	ID       uint64        `json:"id"` // never used again
+	Name     string        `json:"name"`
+	Settings QueueSettings `json:"settings"`
+	// of the log of each partition; never used again
+	Groups []uint64    `json:"groups"`
+	Places []Placement `json:"places,omitempty"` // of each partition; none: on node 1 alone
+	Maker  string      `json:"maker,omitempty"`  // Maker.Name of who made it by using it
 }
 
 // Place says where a partition is kept.
-func (r *Record) Place(partition int) *Placement {
+func (r *QueueRecord) Place(partition int) *Placement {
 	if r.Places == nil {
 		return new(Placement)
 	}
@@ -61,16 +62,17 @@ type Change struct {
 	Join   *JoinNode    `json:"join,omitempty"`
 	Leave  *LeaveNode   `json:"leave,omitempty"`
 
-	Drain     *DrainNode `json:"drain,omitempty"`
-	Transfer  *Transfer  `json:"transfer,omitempty"`
-	Rebalance *Rebalance `json:"rebalance,omitempty"`
+	Drain     *DrainNode      `json:"drain,omitempty"`
+	Transfer  *TransferLeader `json:"transfer,omitempty"`
+	Rebalance *Rebalance      `json:"rebalance,omitempty"`
 
-	Write *WriteDocument `json:"write,omitempty"`
+	Write *WriteConfigDocument `json:"write,omitempty"`
 }
 
+// CreateQueue is the change that adds a queue.
 type CreateQueue struct {
-	Name     string   `json:"name"`
-	Settings Settings `json:"settings"`
+	Name     string        `json:"name"`
+	Settings QueueSettings `json:"settings"`
 	// MaxQueues and MaxPartitions are the proposer's bounds; 0: none.
 	MaxQueues     int `json:"max_queues,omitempty"`
 	MaxPartitions int `json:"max_partitions,omitempty"`
@@ -79,11 +81,13 @@ type CreateQueue struct {
 	MaxMade int    `json:"max_made,omitempty"`
 }
 
+// AlterQueue is the change that replaces the settings of a queue.
 type AlterQueue struct {
-	Name     string   `json:"name"`
-	Settings Settings `json:"settings"`
+	Name     string        `json:"name"`
+	Settings QueueSettings `json:"settings"`
 }
 
+// DeleteQueue is the change that removes a queue.
 type DeleteQueue struct {
 	Name string `json:"name"`
 }
@@ -100,9 +104,9 @@ func (c *Change) Encode() []byte {
 
 // Table is what all agree on at one moment. Nobody changes one that others may have: see Next.
 type Table struct {
-	NextID    uint64    `json:"next_id"`
-	NextGroup uint64    `json:"next_group"`
-	Queues    []*Record `json:"queues"` // by name
+	NextID    uint64         `json:"next_id"`
+	NextGroup uint64         `json:"next_group"`
+	Queues    []*QueueRecord `json:"queues"` // by name
 	// Nodes are those of the cluster, by number, and NextNode the number of the next one, 0 for 1.
 	// Without a cluster there are none.
 	Nodes    []Node `json:"nodes,omitempty"`
@@ -111,11 +115,11 @@ type Table struct {
 	Voters  []uint64 `json:"voters,omitempty"`
 	Leaving []uint64 `json:"leaving,omitempty"`
 	// Sessions has the logs of sessions, like those of a queue; nil where there are no nodes.
-	Sessions *Record `json:"sessions,omitempty"`
+	Sessions *QueueRecord `json:"sessions,omitempty"`
 	// Drained are nodes that are to lead nothing.
 	Drained []uint64 `json:"drained,omitempty"`
 	// Documents are those of the nodes together, by name.
-	Documents map[string]Document `json:"documents,omitempty"`
+	Documents map[string]ConfigDocument `json:"documents,omitempty"`
 }
 
 // Empty gives a table with nothing in it.
@@ -154,7 +158,7 @@ func Restore(data []byte) (*Table, error) {
 func (s *Table) Alone() *Table {
 	alone := &Table{NextID: s.NextID, NextGroup: s.NextGroup}
 	if d, ok := s.Documents[Forgotten]; ok {
-		alone.Documents = map[string]Document{Forgotten: d}
+		alone.Documents = map[string]ConfigDocument{Forgotten: d}
 	}
 	for _, r := range s.Queues {
 		here := *r
@@ -195,7 +199,7 @@ func (s *Table) Apply(data []byte) (uint64, error) {
 }
 
 func (s *Table) find(name string) (int, bool) {
-	return slices.BinarySearchFunc(s.Queues, name, func(r *Record, name string) int { return bytes.Compare([]byte(r.Name), []byte(name)) })
+	return slices.BinarySearchFunc(s.Queues, name, func(r *QueueRecord, name string) int { return bytes.Compare([]byte(r.Name), []byte(name)) })
 }
 
 func (s *Table) create(c *CreateQueue) (uint64, error) {
@@ -219,7 +223,7 @@ func (s *Table) create(c *CreateQueue) (uint64, error) {
 	if c.MaxMade > 0 && made >= c.MaxMade {
 		return 0, ErrTooManyMade
 	}
-	r := &Record{ID: s.NextID, Name: c.Name, Maker: c.Maker, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Places: s.places(&c.Settings)}
+	r := &QueueRecord{ID: s.NextID, Name: c.Name, Maker: c.Maker, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Places: s.places(&c.Settings)}
 	s.NextID++
 	for p := range r.Groups {
 		r.Groups[p] = s.NextGroup
@@ -261,9 +265,9 @@ func (s *Table) remove(c *DeleteQueue) (uint64, error) {
 	return r.ID, nil
 }
 
-// Document is a text that all nodes of a cluster have: who may connect and do what. The catalog
-// keeps it, and does not look into it.
-type Document struct {
+// ConfigDocument is a text that all nodes of a cluster share, such as the users or the rules. The
+// catalog keeps it, and does not look into it.
+type ConfigDocument struct {
 	Form    string `json:"form,omitempty"` // which of the forms that the text may have
 	Text    string `json:"text"`
 	Version uint64 `json:"version"` // 0: there is none; each change has one more
@@ -272,19 +276,20 @@ type Document struct {
 // ErrOutdated: the document was changed meanwhile.
 var ErrOutdated = errors.New("another node has changed it meanwhile")
 
-// WriteDocument is taken if the document has the version before that which it would have.
-type WriteDocument struct {
+// WriteConfigDocument replaces a ConfigDocument, but only if nobody has changed it meanwhile: its
+// version must be the next one.
+type WriteConfigDocument struct {
 	Name string `json:"name"`
-	Document
+	ConfigDocument
 }
 
-func (s *Table) write(w *WriteDocument) (uint64, error) {
+func (s *Table) write(w *WriteConfigDocument) (uint64, error) {
 	if s.Documents[w.Name].Version+1 != w.Version {
 		return 0, ErrOutdated
 	}
 	if s.Documents == nil {
-		s.Documents = map[string]Document{}
+		s.Documents = map[string]ConfigDocument{}
 	}
-	s.Documents[w.Name] = w.Document
+	s.Documents[w.Name] = w.ConfigDocument
 	return w.Version, nil
 }

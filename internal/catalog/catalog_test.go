@@ -53,8 +53,8 @@ func TestTablesDoNotChange(t *testing.T) {
 		{Alter: &AlterQueue{Name: "q", Settings: two}},
 		{Create: &CreateQueue{Name: "a", Settings: DefaultSettings()}}, {Join: &JoinNode{Folder: "g"}}, {Join: &JoinNode{Folder: "h"}},
 		{Alter: &AlterQueue{Name: "a", Settings: DefaultSettings()}}, {Drain: &DrainNode{Node: 3}}, {Rebalance: &Rebalance{}},
-		{Transfer: &Transfer{From: 3}}, {Leave: &LeaveNode{Node: 3}}, {Delete: &DeleteQueue{Name: "q"}},
-		{Write: &WriteDocument{"users", Document{Text: "ben", Version: 8}}},
+		{Transfer: &TransferLeader{From: 3}}, {Leave: &LeaveNode{Node: 3}}, {Delete: &DeleteQueue{Name: "q"}},
+		{Write: &WriteConfigDocument{"users", ConfigDocument{Text: "ben", Version: 8}}},
 	} {
 		if _, err := next.Apply(c.Encode()); err != nil {
 			t.Errorf("%s: %v", c.Encode(), err)

@@ -29,7 +29,7 @@ type Placement struct {
 // next gives the number of the next replica.
 func (p *Placement) next() uint64 { return max(p.Next, uint64(len(p.Founders()))+1) }
 
-// Replica is one of the logs of a group.
+// Replica is one copy of the log of a raft group.
 type Replica struct {
 	ID   uint64 `json:"id"`
 	Node uint64 `json:"node"`
@@ -80,7 +80,7 @@ func odd(n, most int) int {
 }
 
 // replicas is how many a partition has on so many nodes.
-func (s *Settings) replicas(nodes int) int {
+func (s *QueueSettings) replicas(nodes int) int {
 	if s.ReplicationFactor > 0 {
 		return min(s.ReplicationFactor, max(1, nodes))
 	}
@@ -181,7 +181,7 @@ func (s *Table) leave(c *LeaveNode) (uint64, error) {
 	return c.Node, nil
 }
 
-// replicaCounts is how many replicas nodes have, by number.
+// replicaCounts is the number of replicas on each node, by the node's number.
 type replicaCounts map[uint64]int
 
 func (s *Table) load() replicaCounts {
@@ -232,7 +232,7 @@ func (s *Table) taking(successor uint64) replicaCounts {
 
 // places gives a new queue its places. The first leader of a group follows from its number (see
 // replog), so its replicas are numbered to suit.
-func (s *Table) places(q *Settings) []Placement {
+func (s *Table) places(q *QueueSettings) []Placement {
 	nodes := s.staying()
 	if len(nodes) == 0 {
 		return nil
@@ -270,7 +270,7 @@ func (s *Table) spread(successor uint64) {
 // adjust gives a group as many replicas as its queue wants: those that it has stay, as far as their
 // nodes do. Unless the queue says how many there are to be, a copy is not given up because a node
 // has left.
-func (l replicaCounts) adjust(p *Placement, nodes []Node, q *Settings) bool {
+func (l replicaCounts) adjust(p *Placement, nodes []Node, q *QueueSettings) bool {
 	n := q.replicas(len(nodes))
 	old := p.Replicas()
 	list := slices.DeleteFunc(slices.Clone(old), func(r Replica) bool {
@@ -298,7 +298,7 @@ func (s *Table) addSessions() {
 	if s.Sessions != nil {
 		return
 	}
-	s.Sessions = &Record{Settings: DefaultSettings(), Groups: make([]uint64, SessionShards)}
+	s.Sessions = &QueueRecord{Settings: DefaultSettings(), Groups: make([]uint64, SessionShards)}
 	for i := range s.Sessions.Groups {
 		s.Sessions.Groups[i] = FirstShard + uint64(i)
 	}
@@ -309,7 +309,7 @@ func (s *Table) sessionsToo(do func(*Table)) {
 	if s.Sessions == nil {
 		return
 	}
-	o := Table{Queues: []*Record{s.Sessions}, Nodes: s.Nodes, Leaving: s.Leaving, Drained: s.Drained}
+	o := Table{Queues: []*QueueRecord{s.Sessions}, Nodes: s.Nodes, Leaving: s.Leaving, Drained: s.Drained}
 	do(&o)
 	s.Sessions = o.Queues[0]
 }

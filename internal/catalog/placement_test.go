@@ -42,7 +42,7 @@ func TestPlacement(t *testing.T) {
 			}
 		}
 	}
-	create := func(name string, q Settings) func() {
+	create := func(name string, q QueueSettings) func() {
 		return func() {
 			if _, err := s.create(&CreateQueue{Name: name, Settings: q}); err != nil {
 				t.Fatal(err)
@@ -78,7 +78,7 @@ func TestPlacement(t *testing.T) {
 		{"a queue meanwhile", create("late", auto), "145: 415>4 415>1 54>4 14>4 415>1 145>4 415>1 154>4"},
 		{"and back", drain(5, true), "145: 415>5 415>1 54>5 14>4 415>1 145>4 415>5 154>1"},
 		{"it leads one more", func() {
-			if _, err := s.transfer(&Transfer{Queue: "old", Partition: 1, Node: 5}); err != nil {
+			if _, err := s.transfer(&TransferLeader{Queue: "old", Partition: 1, Node: 5}); err != nil {
 				t.Fatal(err)
 			}
 		}, "145: 415>5 415>5 54>5 14>4 415>1 145>4 415>5 154>1"},

@@ -16,7 +16,7 @@ import (
 type Bridge struct {
 	Near, Far *Cluster
 	Out, In   *Load
-	link      *Links // between them
+	link      *FaultyLinks // between them
 	dice      *rand.Rand
 }
 
@@ -41,7 +41,7 @@ func StartBridge(ctx context.Context, program string, rate int, seed uint64) (b 
 		return b, err
 	}
 	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[0]))
-	if b.link, err = newLinks([]string{address}, []string{b.Far.Nodes[0].Addr}); err != nil {
+	if b.link, err = newFaultyLinks([]string{address}, []string{b.Far.Nodes[0].Addr}); err != nil {
 		return b, err
 	}
 	settings := []string{room, "connectors.once.exactly_once=true"}
@@ -116,7 +116,7 @@ var BridgeFaults = []BridgeFault{
 		return nil
 	}},
 	{"stall", "nothing passes between them for a while, and the connections stay", func(b *Bridge, ctx context.Context) error {
-		b.link.Cut(Direction{stranger, 0}, Direction{0, stranger})
+		b.link.Cut(LinkDirection{stranger, 0}, LinkDirection{0, stranger})
 		rest(ctx, b.upTo(2*cutTime))
 		b.link.Mend()
 		return nil

@@ -20,22 +20,22 @@ type ClusterOptions struct {
 	Program  string   // path of the millrace binary
 	Nodes    int      // how many
 	Settings []string // of every node, as section.key=value
-	Links    bool     // there are Links between them
+	Links    bool     // there are FaultyLinks between them
 }
 
 // Cluster is nodes on this machine, each a process of its own, with a temporary folder for their
 // data and logs. They end with Close, and also when this process does, however that comes.
 type Cluster struct {
 	Nodes []*Node
-	Links *Links // nil unless ClusterOptions.Links
+	Links *FaultyLinks // nil unless ClusterOptions.Links
 
 	o          ClusterOptions
-	supervisor *supervisor
+	supervisor *cleanupProcess
 }
 
 // StartCluster starts nodes that find each other, and waits until all are ready.
 func StartCluster(ctx context.Context, o ClusterOptions) (*Cluster, error) {
-	k, err := startSupervisor(o.Program)
+	k, err := startCleanupProcess(o.Program)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (c *Cluster) plan() error {
 		}
 	}
 	if c.o.Links {
-		if c.Links, err = newLinks(join, own); err != nil {
+		if c.Links, err = newFaultyLinks(join, own); err != nil {
 			return err
 		}
 	} else {

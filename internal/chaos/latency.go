@@ -21,7 +21,7 @@ func (l *latencies) add(d time.Duration) {
 
 // Latency tells how long the last thousand messages took from being sent to being acknowledged:
 // half of them, and all but one in a hundred, took no longer.
-func (r *Record) Latency() (p50, p99 time.Duration) {
+func (r *Ledger) Latency() (p50, p99 time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	all := r.recent.ring[:r.recent.next]
@@ -41,7 +41,7 @@ const overdue = 30 * time.Second
 
 // Missing counts, while the load goes on, the messages that were acknowledged and did not come
 // though later ones of their lane have, half a minute ago.
-func (r *Record) Missing() (n int) {
+func (r *Ledger) Missing() (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old := time.Since(r.began) - overdue

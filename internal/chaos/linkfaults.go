@@ -18,7 +18,7 @@ func cutPair(s *Run, ctx context.Context) error {
 // deafen has one node not hear another one, which hears it.
 func deafen(s *Run, ctx context.Context) error {
 	a, b := s.pair()
-	return s.hold(ctx, "deafen", cut, Direction{a, b})
+	return s.hold(ctx, "deafen", cut, LinkDirection{a, b})
 }
 
 // isolate has a node hear nothing of all others, nor they of it. Its clients stay.
@@ -46,7 +46,7 @@ func flap(s *Run, ctx context.Context) error {
 }
 
 // hold does something to wires for a while.
-func (s *Run) hold(ctx context.Context, cause string, d time.Duration, ways ...Direction) error {
+func (s *Run) hold(ctx context.Context, cause string, d time.Duration, ways ...LinkDirection) error {
 	o := s.Load.Outage(cause)
 	s.Cluster.Links.Hold(d, ways...)
 	rest(ctx, s.upTo(cutTime))

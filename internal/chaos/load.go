@@ -53,16 +53,16 @@ type LoadOptions struct {
 // what comes of it. A message without an answer is sent again with the same dedup-id, as clients
 // do.
 type Load struct {
-	*Record     // of the queue
+	*Ledger     // of the queue
 	o           LoadOptions
 	kinds       int             // of messages, each with its part of the rate
-	others      []loadKind      // beside the queue
+	others      []workload      // beside the queue
 	publishing  context.Context // ends with Drain: no new messages
 	consuming   context.Context
 	stop, end   context.CancelFunc
 	publishers  sync.WaitGroup
-	connections []*connection // that belong to a node
-	keeping     []string      // identifiers of clients whose sessions are durable
+	connections []*reconnectingClient // that belong to a node
+	keeping     []string              // identifiers of clients whose sessions are durable
 	consumers   sync.WaitGroup
 	rate        atomic.Int64
 }
@@ -70,7 +70,7 @@ type Load struct {
 // StartLoad begins. It goes on until Drain or until ctx ends, and Close has to be called in any
 // case.
 func StartLoad(ctx context.Context, o LoadOptions) *Load {
-	l := &Load{Record: NewRecord(o.Partitions), o: o}
+	l := &Load{Ledger: NewLedger(o.Partitions), o: o}
 	if o.Publishers > 0 {
 		l.kinds++
 	}
@@ -90,7 +90,7 @@ func StartLoad(ctx context.Context, o LoadOptions) *Load {
 	l.consuming, l.end = context.WithCancel(ctx)
 	l.publishing, l.stop = context.WithCancel(l.consuming)
 	for i := range o.Publishers {
-		own := make([]*connection, o.Partitions)
+		own := make([]*reconnectingClient, o.Partitions)
 		for partition := range own {
 			own[partition] = l.settler(i, client.Options{CleanStart: true})
 		}
@@ -100,7 +100,7 @@ func StartLoad(ctx context.Context, o LoadOptions) *Load {
 		l.consumers.Go(func() { l.consume(i) })
 	}
 	for qos := byte(1); o.Topics && qos <= 2; qos++ {
-		l.others = append(l.others, startSessionLoad(l, "kept", qos, [...]guarantee{1: atLeast, 2: exactly}[qos], 2, (*sessionLoad).read))
+		l.others = append(l.others, startSessionLoad(l, "kept", qos, [...]deliveryGuarantee{1: atLeast, 2: exactly}[qos], 2, (*sessionLoad).read))
 	}
 	if o.Topics {
 		l.others = append(l.others, startRetainedLoad(l))
@@ -112,20 +112,20 @@ func StartLoad(ctx context.Context, o LoadOptions) *Load {
 		l.others = append(l.others, startPresenceLoad(l))
 	}
 	for qos := byte(1); o.Shared && qos <= 2; qos++ {
-		l.others = append(l.others, startSessionLoad(l, "shared", qos, [...]guarantee{1: anyone, 2: oneAlone}[qos], 3, (*sessionLoad).read))
+		l.others = append(l.others, startSessionLoad(l, "shared", qos, [...]deliveryGuarantee{1: anyone, 2: oneAlone}[qos], 3, (*sessionLoad).read))
 	}
 	for qos := byte(1); o.Bridged != "" && qos <= 2; qos++ {
-		l.others = append(l.others, startSessionLoad(l, o.Bridged, qos, [...]guarantee{1: atLeast, 2: exactly}[qos], 1, (*sessionLoad).read))
+		l.others = append(l.others, startSessionLoad(l, o.Bridged, qos, [...]deliveryGuarantee{1: atLeast, 2: exactly}[qos], 1, (*sessionLoad).read))
 	}
 	return l
 }
 
-// loadKind is messages of one kind, with those who send and get them.
-type loadKind interface {
+// workload is messages of one kind, with those who send and get them.
+type workload interface {
 	Outage(cause string) *Outage
 	latest() *Outage
 	quiet()
-	Counts() Counts
+	Counts() MessageCounts
 	// finish waits, when no more are sent, until what is owed has come or nothing does any more.
 	// Judge comes after it.
 	finish(ctx context.Context)
@@ -133,8 +133,8 @@ type loadKind interface {
 }
 
 // settler makes a connection that Spread brings back. It is for StartLoad.
-func (l *Load) settler(node int, as client.Options) *connection {
-	c := &connection{load: l, node: node, as: as}
+func (l *Load) settler(node int, as client.Options) *reconnectingClient {
+	c := &reconnectingClient{load: l, node: node, as: as}
 	l.connections = append(l.connections, c)
 	return c
 }
@@ -145,7 +145,7 @@ func (l *Load) Outage(cause string) *Outage {
 	for _, r := range l.others {
 		r.Outage(cause)
 	}
-	return l.Record.Outage(cause)
+	return l.Ledger.Outage(cause)
 }
 
 // Recovered waits until everything that is not of the queue is taken again too.
@@ -221,7 +221,7 @@ func (l *Load) Drain(ctx context.Context) *Result {
 
 // rest waits until everything that was acknowledged has been delivered, or nothing comes any more:
 // what is missing then is the verdict.
-func (r *Record) rest(ctx context.Context) {
+func (r *Ledger) rest(ctx context.Context) {
 	for last := -1; ctx.Err() == nil; {
 		c := r.Counts()
 		if c.Delivered >= c.Acknowledged || c.Delivered == last {
@@ -229,7 +229,7 @@ func (r *Record) rest(ctx context.Context) {
 		}
 		last = c.Delivered
 		more, cancel := context.WithTimeout(ctx, overdue)
-		_ = r.Until(more, func(c Counts) bool { return c.Delivered >= c.Acknowledged })
+		_ = r.Until(more, func(c MessageCounts) bool { return c.Delivered >= c.Acknowledged })
 		cancel()
 	}
 }
@@ -246,8 +246,8 @@ const (
 	lateSend = 50 * time.Millisecond
 )
 
-// connection is one to the cluster, which its users make again when it is lost.
-type connection struct {
+// reconnectingClient is one to the cluster, which its users make again when it is lost.
+type reconnectingClient struct {
 	load *Load
 	node int  // where it connects first
 	far  bool // to LoadOptions.Far
@@ -261,7 +261,7 @@ type connection struct {
 
 // get gives the connection that there is, or makes one, to the next node if the first does not
 // answer.
-func (c *connection) get(ctx context.Context) (*client.Client, error) {
+func (c *reconnectingClient) get(ctx context.Context) (*client.Client, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn != nil && c.conn.Err() == nil {
@@ -287,7 +287,7 @@ func (c *connection) get(ctx context.Context) (*client.Client, error) {
 }
 
 // drop is called with mu held.
-func (c *connection) drop() {
+func (c *reconnectingClient) drop() {
 	if c.conn != nil {
 		_ = c.conn.Close() // it is of no use any more
 		c.conn = nil
@@ -295,7 +295,7 @@ func (c *connection) drop() {
 }
 
 // comeHome closes a connection to another node than the first: the next one is to that.
-func (c *connection) comeHome() {
+func (c *reconnectingClient) comeHome() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.at != c.node%c.load.o.Nodes {
@@ -304,7 +304,7 @@ func (c *connection) comeHome() {
 }
 
 // lost closes a connection that did not answer, unless there is another one already.
-func (c *connection) lost(conn *client.Client) {
+func (c *reconnectingClient) lost(conn *client.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn == conn {
@@ -315,7 +315,7 @@ func (c *connection) lost(conn *client.Client) {
 // publish finds a key for each partition, and sends messages with each of them, by a connection of
 // its own: acknowledgements come in the order of the messages, so one partition that takes none
 // would hold up the others.
-func (l *Load) publish(own []*connection) {
+func (l *Load) publish(own []*reconnectingClient) {
 	defer func() {
 		for _, c := range own {
 			c.lost(c.conn)
@@ -336,7 +336,7 @@ func (l *Load) publish(own []*connection) {
 }
 
 // row sends the messages of a lane, each when the one before it was acknowledged.
-func (l *Load) row(c *connection, lane int) {
+func (l *Load) row(c *reconnectingClient, lane int) {
 	for due := time.Now(); l.wait(&due, l.o.Publishers*l.o.Partitions); {
 		if _, ok := l.send(c, lane); !ok {
 			return
@@ -362,7 +362,7 @@ func (l *Load) wait(due *time.Time, senders int) bool {
 }
 
 // send sends a lane's next message until it was acknowledged; false: the load has ended before.
-func (l *Load) send(c *connection, lane int) (partition int, ok bool) {
+func (l *Load) send(c *reconnectingClient, lane int) (partition int, ok bool) {
 	number := l.next(lane)
 	name := nameOf(lane, number)
 	payload := append(make([]byte, 0, max(len(name)+1, l.o.Payload)), name...)
@@ -379,7 +379,7 @@ func (l *Load) send(c *connection, lane int) (partition int, ok bool) {
 				l.acknowledged(lane, number, partition, offset, sent)
 				return partition, true
 			}
-			l.failed(l.Record, c, conn, err)
+			l.failed(l.Ledger, c, conn, err)
 		}
 		l.pause(retryTime)
 	}
@@ -387,8 +387,8 @@ func (l *Load) send(c *connection, lane int) (partition int, ok bool) {
 }
 
 // failed notes a publish that was refused, and ends a connection that gave no answer.
-func (l *Load) failed(r *Record, c *connection, conn *client.Client, err error) {
-	if failed := new(client.Failed); errors.As(err, &failed) {
+func (l *Load) failed(r *Ledger, c *reconnectingClient, conn *client.Client, err error) {
+	if failed := new(client.PublishError); errors.As(err, &failed) {
 		r.refused(failed.Error())
 	} else {
 		c.lost(conn)
@@ -434,7 +434,7 @@ func placeOf(p *mqtt.Properties) (partition int, offset uint64, err error) {
 
 // consume takes messages through a node, or the next one that answers, until the load ends.
 func (l *Load) consume(node int) {
-	c := &connection{load: l, node: node, as: client.Options{CleanStart: true}}
+	c := &reconnectingClient{load: l, node: node, as: client.Options{CleanStart: true}}
 	for l.consuming.Err() == nil {
 		conn, err := c.get(l.consuming)
 		if err == nil {

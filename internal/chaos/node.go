@@ -11,15 +11,15 @@ import (
 	"sync"
 )
 
-// State is how a node is.
-type State string
+// NodeState is how a node is.
+type NodeState string
 
 // The states.
 const (
-	Down     State = "down"     // there is no process
-	Starting State = "starting" // it takes no clients yet
-	Up       State = "up"
-	Paused   State = "paused" // the process stands still, with its connections open
+	Down     NodeState = "down"     // there is no process
+	Starting NodeState = "starting" // it takes no clients yet
+	Up       NodeState = "up"
+	Paused   NodeState = "paused" // the process stands still, with its connections open
 )
 
 // Node is a node of a Cluster. Any goroutine may use it.
@@ -39,13 +39,13 @@ type Node struct {
 	settings []string
 
 	mu    sync.Mutex
-	state State         // guarded by mu, as what follows
+	state NodeState     // guarded by mu, as what follows
 	cmd   *exec.Cmd     // the latest process
 	gone  chan struct{} // closed when that has ended
 }
 
 // State is how the node is now.
-func (n *Node) State() State {
+func (n *Node) State() NodeState {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.state
@@ -91,7 +91,7 @@ func (n *Node) spawn() (ready, gone chan struct{}, err error) {
 	ready, gone = make(chan struct{}), make(chan struct{})
 	cmd := exec.Command(n.Program, args...)
 	cmd.Env = ownSettings(os.Environ())
-	cmd.Stderr = &logFollower{log: log, ready: ready}
+	cmd.Stderr = &readyLineWatcher{log: log, ready: ready}
 	detach(cmd)
 	if err := cmd.Start(); err != nil {
 		return nil, nil, errors.Join(err, log.Close())
@@ -149,7 +149,7 @@ func (n *Node) Pause() error { return n.hold(Up, Paused, pause) }
 // Resume lets it go on.
 func (n *Node) Resume() error { return n.hold(Paused, Up, resume) }
 
-func (n *Node) hold(from, to State, how func(*os.Process) error) error {
+func (n *Node) hold(from, to NodeState, how func(*os.Process) error) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.state != from {
@@ -178,14 +178,14 @@ func (n *Node) said() string {
 	return "  " + strings.Join(lines[from:min(len(lines), from+20)], "\n  ")
 }
 
-// logFollower writes to a node's log, and closes ready at the line that says so.
-type logFollower struct {
+// readyLineWatcher writes to a node's log, and closes ready at the line that says so.
+type readyLineWatcher struct {
 	log   *os.File
 	ready chan struct{} // nil once it is closed
 	line  []byte        // what came of the last line
 }
 
-func (f *logFollower) Write(b []byte) (int, error) {
+func (f *readyLineWatcher) Write(b []byte) (int, error) {
 	if f.ready != nil {
 		f.line = append(f.line, b...)
 		if bytes.Contains(f.line, []byte("msg=ready")) {

@@ -100,7 +100,7 @@ func judged(t *testing.T, b bug) error {
 	})
 	defer load.Close()
 	retained := load.others[2].(*retainedLoad)
-	if err := retained.Until(t.Context(), func(Counts) bool {
+	if err := retained.Until(t.Context(), func(MessageCounts) bool {
 		retained.mu.Lock()
 		defer retained.mu.Unlock()
 		return retained.last[7] >= 3

@@ -3,7 +3,9 @@ package chaos
 import (
 	"context"
 	"fmt"
+	"math/bits"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/client"
@@ -14,7 +16,7 @@ import (
 // where he has retained that he is on as soon as he is connected, and his will that he is off. Some
 // stay, others leave without a word, or in order. Watchers at each node hear of all of it.
 type presenceLoad struct {
-	*Record
+	*Ledger
 	load    *Load
 	clients []*presenceClient // constant; what is in them is guarded by mu
 	doom    time.Duration     // guarded by mu: when all nodes were killed last, since the beginning
@@ -23,7 +25,7 @@ type presenceLoad struct {
 // presenceClient is one of them. Each of his connections is a life, and has the next number, also
 // one that got no answer.
 type presenceClient struct {
-	c     *connection
+	c     *reconnectingClient
 	lives []connectionRecord
 }
 
@@ -48,6 +50,9 @@ const (
 	// the same, and he was back before anybody had to notice, or all nodes died with him
 	excused
 	left // he went in order
+	// the same, when something was done to the nodes: DISCONNECT has no answer, and may not have
+	// got through
+	unheard
 )
 
 const (
@@ -57,7 +62,7 @@ const (
 )
 
 func startPresenceLoad(l *Load) *presenceLoad {
-	p := &presenceLoad{Record: newRecord(statuses, 0, min(l.o.Nodes, 8)), load: l}
+	p := &presenceLoad{Ledger: newLedger(statuses, 0, min(l.o.Nodes, 8)), load: l}
 	p.name = "presence"
 	for i := range peoplePerNode * l.o.Nodes {
 		as := client.Options{ClientID: fmt.Sprintf("%s-person-%d", l.o.Queue, i), CleanStart: true}
@@ -66,12 +71,17 @@ func startPresenceLoad(l *Load) *presenceLoad {
 		}
 		p.clients = append(p.clients, &presenceClient{c: l.settler(i, as)})
 	}
+	var watching sync.WaitGroup // a will that came before would be owed to nobody
 	for node := range p.receivers {
-		c := &connection{load: l, node: node, as: l.keeps(fmt.Sprintf("%s-watcher-%d", l.o.Queue, node))}
-		l.consumers.Go(func() { p.watch(c, node) })
+		watching.Add(1)
+		c := &reconnectingClient{load: l, node: node, as: l.keeps(fmt.Sprintf("%s-watcher-%d", l.o.Queue, node))}
+		l.consumers.Go(func() { p.watch(c, node, sync.OnceFunc(watching.Done)) })
 	}
 	for i := range p.clients {
-		l.consumers.Go(func() { p.live(i) })
+		l.consumers.Go(func() {
+			watching.Wait()
+			p.live(i)
+		})
 	}
 	return p
 }
@@ -149,15 +159,15 @@ func (p *presenceLoad) stay(conn *client.Client, i, number int) {
 func (p *presenceLoad) say(conn *client.Client, i, number int, what string) error {
 	limit, cancel := context.WithTimeout(p.load.consuming, answerTime)
 	defer cancel()
-	p.count(func(c *Counts) { c.Sent++ })
+	p.count(func(c *MessageCounts) { c.Sent++ })
 	err := conn.Publish(limit, &mqtt.Publish{Topic: []byte(p.topic(i)), Payload: status(what, i, number), QoS: 1, Retain: true})
 	if err == nil {
-		p.count(func(c *Counts) { c.Acknowledged++ })
+		p.count(func(c *MessageCounts) { c.Acknowledged++ })
 	}
 	return err
 }
 
-func (p *presenceLoad) count(f func(c *Counts)) {
+func (p *presenceLoad) count(f func(c *MessageCounts)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(&p.counts)
@@ -181,7 +191,9 @@ func (p *presenceLoad) become(one *presenceClient, number int, state presenceSta
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := &one.lives[number]
-	l.state, l.died = state, time.Since(p.began)
+	if l.state, l.died = state, time.Since(p.began); state == left && p.troubled {
+		l.state = unheard
+	}
 	p.excuse(l)
 }
 
@@ -194,28 +206,38 @@ func (p *presenceLoad) excuse(l *connectionRecord) {
 
 // Outage implements kind.
 func (p *presenceLoad) Outage(cause string) *Outage {
-	o := p.Record.Outage(cause)
+	o := p.Ledger.Outage(cause)
 	close(o.over) // statuses are too rare to wait for
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Since(p.began)
 	if cause == "kill all" {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.doom = time.Since(p.began)
-		for _, one := range p.clients {
-			for i := range one.lives {
-				p.excuse(&one.lives[i])
+		p.doom = now
+	}
+	for _, one := range p.clients {
+		for i := range one.lives {
+			l := &one.lives[i]
+			if p.excuse(l); l.state == left && now-l.died < noticeTime {
+				l.state = unheard
 			}
 		}
 	}
 	return o
 }
 
-// watch takes what is said of people, by a durable session.
-func (p *presenceLoad) watch(c *connection, node int) {
-	l := p.load
+// watch takes what is said of people, by a durable session. It calls ready when it has subscribed,
+// or never will.
+func (p *presenceLoad) watch(c *reconnectingClient, node int, ready func()) {
+	defer ready()
+	l, subscribed := p.load, false
 	for l.consuming.Err() == nil {
 		conn, err := c.get(l.consuming)
-		if err == nil && !conn.Connack().SessionPresent {
+		if err == nil && !(subscribed && conn.Connack().SessionPresent) {
 			err = conn.SubscribeTo(l.consuming, 2, l.o.Queue+"/presence/+")
+		}
+		if err == nil {
+			subscribed = true
+			ready()
 		}
 		for err == nil {
 			var m *mqtt.Publish
@@ -307,12 +329,12 @@ func (p *presenceLoad) Judge() *Result {
 		for number, l := range one.lives {
 			switch {
 			case l.state == dead && l.wills != 1<<p.receivers-1:
-				p.wrong.note(&p.wrong.Lost, "person %d lost connection %d at %.1f s, and his will did not come to all watchers", i, number, l.died.Seconds())
+				p.wrong.note(&p.wrong.Lost, "person %d lost connection %d at %.1f s, and his will came to %d of %d watchers", i, number, l.died.Seconds(), bits.OnesCount8(l.wills), p.receivers)
 			case (l.state == living || l.state == left) && l.wills > 0:
-				p.wrong.note(&p.wrong.Unsent, "the will of person %d came for connection %d, which he has still or ended in order", i, number)
+				p.wrong.note(&p.wrong.Unsent, "the will of person %d came for connection %d, which he has still or ended in order, as of %.1f s", i, number, l.died.Seconds())
 			}
 		}
 	}
 	p.mu.Unlock()
-	return p.Record.Judge()
+	return p.Ledger.Judge()
 }

@@ -50,7 +50,7 @@ func TestJudgePresence(t *testing.T) {
 		}, ""},
 	} {
 		one := new(presenceClient)
-		p := &presenceLoad{Record: newRecord(statuses, 0, 2), clients: []*presenceClient{one}}
+		p := &presenceLoad{Ledger: newLedger(statuses, 0, 2), clients: []*presenceClient{one}}
 		c.play(p, one)
 		err := p.Judge().Err()
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.HasPrefix(err.Error(), c.want)) {
@@ -67,8 +67,8 @@ func TestWillOfEachAttempt(t *testing.T) {
 		wills = append(wills, string(as.Will.Payload))
 		return nil, context.DeadlineExceeded
 	}}}
-	one := &presenceClient{c: &connection{load: l}}
-	p := &presenceLoad{Record: newRecord(statuses, 0, 1), load: l, clients: []*presenceClient{one}}
+	one := &presenceClient{c: &reconnectingClient{load: l}}
+	p := &presenceLoad{Ledger: newLedger(statuses, 0, 1), load: l, clients: []*presenceClient{one}}
 	one.c.each = func() { p.begin(0) }
 	if _, err := one.c.get(t.Context()); err == nil || !slices.Equal(wills, []string{"off 0 0", "off 0 1", "off 0 2"}) {
 		t.Errorf("%v: %q", err, wills)
@@ -77,8 +77,8 @@ func TestWillOfEachAttempt(t *testing.T) {
 
 // Of a group one member has to get each message; at QoS 2 he alone, and once.
 func TestJudgeShared(t *testing.T) {
-	for i, owed := range []guarantee{anyone, oneAlone} {
-		r := newRecord(owed, 1, 3)
+	for i, owed := range []deliveryGuarantee{anyone, oneAlone} {
+		r := newLedger(owed, 1, 3)
 		lane := r.newLane()
 		for range 4 {
 			r.acknowledged(lane, r.next(lane), 0, 0, time.Now())

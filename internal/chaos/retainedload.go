@@ -16,7 +16,7 @@ import (
 // retainedLoad is retained messages: on some topics one replaces the other or clears the topic, and
 // who subscribes at any node is to find the last that was acknowledged, or a later one.
 type retainedLoad struct {
-	*Record
+	*Ledger
 	load *Load
 
 	mu sync.Mutex
@@ -36,7 +36,7 @@ const (
 )
 
 func startRetainedLoad(l *Load) *retainedLoad {
-	b := &retainedLoad{load: l, Record: newRecord(newest, 1, 1), last: make([]int, boardTopics), gone: map[string]bool{}}
+	b := &retainedLoad{load: l, Ledger: newLedger(newest, 1, 1), last: make([]int, boardTopics), gone: map[string]bool{}}
 	b.name = "retained"
 	for i := range b.last {
 		b.newLane()
@@ -55,7 +55,7 @@ func (b *retainedLoad) topic(i int) string { return fmt.Sprintf("%s/retained/%d"
 // write replaces one message after the other, on the topics of its node: always on some of them for
 // a while, so that the others rest, and it is seen if one of their messages comes back that was
 // replaced.
-func (b *retainedLoad) write(c *connection, node int) {
+func (b *retainedLoad) write(c *reconnectingClient, node int) {
 	const parts = 10
 	l := b.load
 	own := boardTopics / l.o.Nodes
@@ -73,7 +73,7 @@ func (b *retainedLoad) write(c *connection, node int) {
 
 // put sends the next message of a topic until it was acknowledged; false: the load has ended
 // before.
-func (b *retainedLoad) put(c *connection, topic int) bool {
+func (b *retainedLoad) put(c *reconnectingClient, topic int) bool {
 	l, number := b.load, b.next(topic)
 	p := mqtt.Publish{Topic: []byte(b.topic(topic)), Payload: []byte(nameOf(topic, number)), QoS: 1, Retain: true}
 	if clears(number) {
@@ -93,7 +93,7 @@ func (b *retainedLoad) put(c *connection, topic int) bool {
 				b.mu.Unlock()
 				return true
 			}
-			l.failed(b.Record, c, conn, err)
+			l.failed(b.Ledger, c, conn, err)
 		}
 		l.pause(retryTime)
 	}
@@ -119,15 +119,23 @@ func (b *retainedLoad) look(ctx context.Context, node int) {
 	b.mu.Lock()
 	want := slices.Clone(b.last)
 	b.mu.Unlock()
-	for limit := time.Now().Add(cmp.Or(b.load.o.patience, lookTime)); ; {
+	limit := time.Now().Add(cmp.Or(b.load.o.patience, lookTime))
+	for looks := 1; ; looks++ {
 		old, err := b.compare(ctx, node, want)
 		if err != nil || len(old) == 0 {
 			return
 		}
+		// What it had once it has: a topic that is replaced during a look is left out of it.
+		for topic := range want {
+			if _, wrong := old[topic]; !wrong {
+				want[topic] = -1
+			}
+		}
 		if !b.load.pause(retryTime) {
 			return
 		}
-		if time.Now().After(limit) {
+		// One look ends early if the machine stands still for quietTime.
+		if looks > 1 && time.Now().After(limit) {
 			for topic, has := range old {
 				b.miss(nameOf(topic, want[topic]), node, has)
 			}
@@ -143,8 +151,8 @@ func (b *retainedLoad) miss(name string, node, has int) {
 	b.gone[name] = true
 	b.mu.Unlock()
 	if !known {
-		b.Record.mu.Lock()
-		defer b.Record.mu.Unlock()
+		b.Ledger.mu.Lock()
+		defer b.Ledger.mu.Unlock()
 		b.wrong.note(&b.wrong.Lost, "message %s, acknowledged, does not count for node %d, which has number %d of that topic (-1: none; each fourth, from 3 on, clears it)", name, node+1, has)
 	}
 }
@@ -175,8 +183,8 @@ func clears(number int) bool { return number%4 == 3 }
 
 // cleared tells whether a topic may have no message, where one was acknowledged last.
 func (b *retainedLoad) cleared(topic, last int) bool {
-	b.Record.mu.Lock()
-	defer b.Record.mu.Unlock()
+	b.Ledger.mu.Lock()
+	defer b.Ledger.mu.Unlock()
 	for ; last < len(b.lanes[topic].messages); last++ {
 		if clears(last) {
 			return true

@@ -17,7 +17,7 @@ import (
 // readers, and a writer at each node, whose session is durable, so that a message of QoS 2 is never
 // taken for another one.
 type sessionLoad struct {
-	*Record
+	*Ledger
 	load *Load
 	path string // begins topics and identifiers
 	qos  byte
@@ -38,18 +38,18 @@ const (
 	stayTime, awayTime = 20 * time.Second, 5 * time.Second
 )
 
-// reader takes what comes to a box until the load ends, and says when he has subscribed.
-type reader func(m *sessionLoad, c *connection, box, reader int, subscribed func())
+// subscriberFunc takes what comes to a box until the load ends, and says when he has subscribed.
+type subscriberFunc func(m *sessionLoad, c *reconnectingClient, box, reader int, subscribed func())
 
 // startSessionLoad begins to publish as soon as all readers have subscribed.
-func startSessionLoad(l *Load, name string, qos byte, owed guarantee, readers int, read reader) *sessionLoad {
-	m := &sessionLoad{load: l, path: fmt.Sprintf("%s/%s/%d", l.o.Queue, name, qos), qos: qos, Record: newRecord(owed, boxes, readers)}
+func startSessionLoad(l *Load, name string, qos byte, owed deliveryGuarantee, readers int, read subscriberFunc) *sessionLoad {
+	m := &sessionLoad{load: l, path: fmt.Sprintf("%s/%s/%d", l.o.Queue, name, qos), qos: qos, Ledger: newLedger(owed, boxes, readers)}
 	m.name = fmt.Sprintf("%s QoS %d", name, qos)
 	var subscribed sync.WaitGroup
 	for box := range boxes {
 		for reader := range readers {
 			subscribed.Add(1)
-			c := &connection{load: l, node: box + reader, as: l.keeps(m.client("reader", box, reader)), far: l.o.Far != nil}
+			c := &reconnectingClient{load: l, node: box + reader, as: l.keeps(m.client("reader", box, reader)), far: l.o.Far != nil}
 			if owed == connected {
 				c = l.settler(box, client.Options{CleanStart: true})
 			}
@@ -88,8 +88,8 @@ func (m *sessionLoad) finish(ctx context.Context) {
 }
 
 // write sends the messages of a lane, each burst when the one before it was acknowledged.
-func (m *sessionLoad) write(c *connection, box int) {
-	w := &writer{load: m, c: c, lane: m.newLane(), box: box}
+func (m *sessionLoad) write(c *reconnectingClient, box int) {
+	w := &publisher{load: m, c: c, lane: m.newLane(), box: box}
 	m.mu.Lock()
 	m.boxes[box].lanes = append(m.boxes[box].lanes, w.lane)
 	m.mu.Unlock()
@@ -102,10 +102,10 @@ func (m *sessionLoad) write(c *connection, box int) {
 	c.lost(w.conn)
 }
 
-// writer is a client that publishes to a box.
-type writer struct {
+// publisher is a client that publishes to a box.
+type publisher struct {
 	load *sessionLoad
-	c    *connection
+	c    *reconnectingClient
 	conn *client.Client // the latest
 	via  uint8          // counts the connections
 	lane int
@@ -113,8 +113,8 @@ type writer struct {
 	last int // the number of its newest message
 }
 
-// exchange is a message that has no answer yet.
-type exchange struct {
+// unackedPublish is a message that has no answer yet.
+type unackedPublish struct {
 	number   int
 	packet   mqtt.Publish
 	released bool
@@ -122,12 +122,12 @@ type exchange struct {
 }
 
 // send sends the next messages until they were acknowledged; false: the load has ended before.
-func (w *writer) send(burst int) bool {
+func (w *publisher) send(burst int) bool {
 	m, l := w.load, w.load.load
-	open := make([]*exchange, burst)
+	open := make([]*unackedPublish, burst)
 	for i := range open {
 		w.last = m.next(w.lane)
-		open[i] = &exchange{number: w.last, packet: mqtt.Publish{Topic: []byte(m.topic(w.box)), Payload: []byte(nameOf(w.lane, w.last)), QoS: m.qos}}
+		open[i] = &unackedPublish{number: w.last, packet: mqtt.Publish{Topic: []byte(m.topic(w.box)), Payload: []byte(nameOf(w.lane, w.last)), QoS: m.qos}}
 	}
 	for l.consuming.Err() == nil {
 		if conn, err := w.c.get(l.consuming); err == nil {
@@ -155,7 +155,7 @@ func (m *sessionLoad) publishedBy(lane, number int, via uint8) {
 
 // try sends messages once, or goes on where the connection before left them, and gives those that
 // are to be sent again.
-func (w *writer) try(open []*exchange) (left []*exchange) {
+func (w *publisher) try(open []*unackedPublish) (left []*unackedPublish) {
 	m, sent := w.load, time.Now()
 	limit, cancel := context.WithTimeout(m.load.consuming, answerTime)
 	defer cancel()
@@ -175,7 +175,7 @@ func (w *writer) try(open []*exchange) (left []*exchange) {
 		switch err := w.answer(limit, x); {
 		case err == nil:
 			m.acknowledged(w.lane, x.number, w.box, 0, sent)
-		case !errors.As(err, new(*client.Failed)):
+		case !errors.As(err, new(*client.PublishError)):
 			left = append(left, x)
 		default:
 			m.refused(err.Error())
@@ -189,12 +189,12 @@ func (w *writer) try(open []*exchange) (left []*exchange) {
 }
 
 // answer waits for that to a message, and ends a connection that gives none.
-func (w *writer) answer(ctx context.Context, x *exchange) error {
+func (w *publisher) answer(ctx context.Context, x *unackedPublish) error {
 	err := errors.New("it was not sent")
 	if x.token != nil {
 		err = x.token.Wait(ctx)
 	}
-	if err != nil && !errors.As(err, new(*client.Failed)) {
+	if err != nil && !errors.As(err, new(*client.PublishError)) {
 		w.c.lost(w.conn)
 		if x.token != nil {
 			<-x.token.Done() // the connection is closed
@@ -215,7 +215,7 @@ func (m *sessionLoad) recognized(c *client.Client, first bool) {
 
 // read is a reader whose session is durable. He is away now and then, and finds what has come in
 // his session.
-func (m *sessionLoad) read(c *connection, box, reader int, subscribed func()) {
+func (m *sessionLoad) read(c *reconnectingClient, box, reader int, subscribed func()) {
 	defer subscribed()
 	l := m.load
 	for first := true; l.consuming.Err() == nil; {

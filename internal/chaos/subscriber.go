@@ -30,7 +30,7 @@ type subscriberConnection struct {
 }
 
 // listen takes what comes to a box, and stays connected for as long as it is let.
-func (m *sessionLoad) listen(c *connection, box, _ int, subscribed func()) {
+func (m *sessionLoad) listen(c *reconnectingClient, box, _ int, subscribed func()) {
 	defer subscribed()
 	l := m.load
 	for l.consuming.Err() == nil {
@@ -205,5 +205,5 @@ func (m *sessionLoad) Judge() *Result {
 		}
 	}
 	m.mu.Unlock()
-	return m.Record.Judge()
+	return m.Ledger.Judge()
 }

@@ -26,7 +26,7 @@ func TestJudgeConnected(t *testing.T) {
 		{"what was sent before the subscription comes too", "0123|45", [2]string{}},
 	} {
 		for i, want := range c.want {
-			m := &sessionLoad{Record: newRecord(connected, boxes, 1), qos: byte(i + 1)}
+			m := &sessionLoad{Ledger: newLedger(connected, boxes, 1), qos: byte(i + 1)}
 			lane := m.newLane()
 			m.boxes[0].lanes = []int{lane}
 			v := m.enter(0)
@@ -52,7 +52,7 @@ func TestJudgeConnected(t *testing.T) {
 // Order is that of each connection of a publisher.
 func TestOrderIsThatOfAConnection(t *testing.T) {
 	for come, want := range map[string]int{"230145": 0, "231045": 1, "234501": 0, "012354": 1} {
-		m := &sessionLoad{Record: newRecord(connected, boxes, 1), qos: 1}
+		m := &sessionLoad{Ledger: newLedger(connected, boxes, 1), qos: 1}
 		lane := m.newLane()
 		m.boxes[0].lanes = []int{lane}
 		v := m.enter(0)
@@ -71,7 +71,7 @@ func TestOrderIsThatOfAConnection(t *testing.T) {
 
 // Who subscribes while something is done to the cluster is owed what is sent after it.
 func TestSubscribedInTrouble(t *testing.T) {
-	m := &sessionLoad{Record: newRecord(connected, boxes, 1), qos: 1}
+	m := &sessionLoad{Ledger: newLedger(connected, boxes, 1), qos: 1}
 	lane := m.newLane()
 	m.boxes[0].lanes = []int{lane}
 	m.Outage("cut")

@@ -112,9 +112,9 @@ func (c *Client) LocalAddr() net.Addr { return c.conn.LocalAddr() }
 // Done is closed when the connection is over; Err says why.
 func (c *Client) Done() <-chan struct{} { return c.ended }
 
-// Err returns why the connection is over: ErrClosed after Close and Disconnect, a *Disconnected, an
-// error that is io.EOF when the broker closed without a word, or what the network said. nil while
-// it lasts.
+// Err returns why the connection is over: ErrClosed after Close and Disconnect, a *DisconnectError,
+// an error that is io.EOF when the broker closed without a word, or what the network said. nil
+// while it lasts.
 func (c *Client) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -231,7 +231,7 @@ func (c *Client) read() {
 		}
 		if err != nil {
 			if errors.Is(err, net.ErrClosed) || err == io.EOF {
-				err = ended{c.o.Version}
+				err = closedError{c.o.Version}
 			}
 			c.fail(err)
 			c.conn.Close()
@@ -296,7 +296,7 @@ func (c *Client) packet(head mqtt.Header, body []byte) error {
 		}
 		return nil
 	case mqtt.DISCONNECT:
-		d := new(Disconnected)
+		d := new(DisconnectError)
 		if err := d.Disconnect.Decode(v, head.Flags, body); err != nil {
 			return err
 		}

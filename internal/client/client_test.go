@@ -194,22 +194,22 @@ func TestRefusalsAreErrors(t *testing.T) {
 		p.send(&mqtt.Disconnect{Code: mqtt.ServerShuttingDown})
 	})
 	_, err := Dial(t.Context(), Options{URL: url, ClientID: "bad"})
-	if refused := new(Refused); !errors.As(err, &refused) || refused.Connack.Code != mqtt.NotAuthorized {
+	if refused := new(ConnectRefusedError); !errors.As(err, &refused) || refused.Connack.Code != mqtt.NotAuthorized {
 		t.Errorf("Dial: %v", err)
 	}
 	c := dial(t, Options{URL: url})
 	for qos, want := range map[byte]mqtt.ReasonCode{1: mqtt.QuotaExceeded} {
 		err := c.Publish(t.Context(), &mqtt.Publish{QoS: qos, Topic: []byte("t")})
-		if failed := new(Failed); !errors.As(err, &failed) || failed.Code != want {
+		if failed := new(PublishError); !errors.As(err, &failed) || failed.Code != want {
 			t.Errorf("QoS %d: %v", qos, err)
 		}
 	}
 	err = c.Publish(t.Context(), &mqtt.Publish{QoS: 2, Topic: []byte("t")})
-	if failed := new(Failed); !errors.As(err, &failed) || failed.Code != mqtt.NotAuthorized {
+	if failed := new(PublishError); !errors.As(err, &failed) || failed.Code != mqtt.NotAuthorized {
 		t.Errorf("QoS 2: %v", err)
 	}
 	_, err = c.Receive(t.Context())
-	if gone := new(Disconnected); !errors.As(err, &gone) || gone.Disconnect.Code != mqtt.ServerShuttingDown {
+	if gone := new(DisconnectError); !errors.As(err, &gone) || gone.Disconnect.Code != mqtt.ServerShuttingDown {
 		t.Errorf("Receive: %v", err)
 	}
 	if _, err = c.Start(t.Context(), &mqtt.Publish{QoS: 1, Topic: []byte("t")}); err == nil {
@@ -385,7 +385,7 @@ func TestSubscribeReturnsTheCodes(t *testing.T) {
 	if err != nil || len(codes) != 2 || codes[1] != mqtt.NotAuthorized {
 		t.Errorf("%v %v", codes, err)
 	}
-	var refused *NotGranted
+	var refused *SubscribeError
 	if err := c.SubscribeTo(t.Context(), 1, "a", "b"); !errors.As(err, &refused) || refused.Filter != "b" || !strings.Contains(err.Error(), "b is closed") {
 		t.Errorf("a refused filter gives %v", err)
 	}
@@ -425,7 +425,7 @@ func TestPongs(t *testing.T) {
 	})
 	c := dial(t, Options{URL: url, KeepAlive: 1e9})
 	<-c.Done()
-	if gone := new(Disconnected); !errors.As(c.Err(), &gone) {
+	if gone := new(DisconnectError); !errors.As(c.Err(), &gone) {
 		t.Error(c.Err())
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// An address is what a URL says.
-type address struct {
+// brokerURL is a broker's URL, taken apart.
+type brokerURL struct {
 	scheme     string // mqtt, mqtts, ws, wss, unix
 	network    string // tcp or unix
 	dial       string // HOST:PORT or a path
@@ -28,15 +28,15 @@ type address struct {
 var ports = map[string]string{"mqtt": "1883", "mqtts": "8883", "ws": "8083", "wss": "8084"}
 
 // parseURL reads a broker's URL; see Options.URL.
-func parseURL(s string) (address, error) {
+func parseURL(s string) (brokerURL, error) {
 	if !strings.Contains(s, "://") {
 		s = "mqtt://" + s
 	}
 	u, err := url.Parse(s)
 	if err != nil {
-		return address{}, err
+		return brokerURL{}, err
 	}
-	a := address{scheme: u.Scheme, url: u}
+	a := brokerURL{scheme: u.Scheme, url: u}
 	switch u.Scheme {
 	case "tcp":
 		a.scheme = "mqtt"
@@ -45,13 +45,13 @@ func parseURL(s string) (address, error) {
 	case "unix":
 		a.network, a.dial = "unix", u.Host+u.Path
 		if a.dial == "" {
-			return address{}, fmt.Errorf("broker %q: the path of a socket is missing", s)
+			return brokerURL{}, fmt.Errorf("broker %q: the path of a socket is missing", s)
 		}
 		return a, nil
 	}
 	port, ok := ports[a.scheme]
 	if !ok {
-		return address{}, fmt.Errorf("broker %q: the scheme is none of mqtt, mqtts, ws, wss, unix", s)
+		return brokerURL{}, fmt.Errorf("broker %q: the scheme is none of mqtt, mqtts, ws, wss, unix", s)
 	}
 	if u.Port() != "" {
 		port = u.Port()
@@ -71,7 +71,7 @@ func parseURL(s string) (address, error) {
 			u.Path = "/mqtt"
 		}
 	} else if u.Path != "" && u.Path != "/" {
-		return address{}, fmt.Errorf("broker %q: a path has a meaning for ws and wss only", s)
+		return brokerURL{}, fmt.Errorf("broker %q: a path has a meaning for ws and wss only", s)
 	}
 	return a, nil
 }
@@ -82,8 +82,8 @@ func CheckURL(s string) error {
 	return err
 }
 
-// Dial connects, sends CONNECT and waits for a CONNACK that accepts it; a refusal is a *Refused.
-// The context bounds this alone, not what the Client does later.
+// Dial connects, sends CONNECT and waits for a CONNACK that accepts it; a refusal is a
+// *ConnectRefusedError. The context bounds this alone, not what the Client does later.
 func Dial(ctx context.Context, o Options) (*Client, error) {
 	c, err := connect(ctx, o)
 	if err == nil {
@@ -145,7 +145,7 @@ func DialSystem(ctx context.Context, network, address string) (net.Conn, error) 
 }
 
 // dialTransport connects up to where MQTT's bytes begin.
-func dialTransport(ctx context.Context, a address, o *Options) (net.Conn, error) {
+func dialTransport(ctx context.Context, a brokerURL, o *Options) (net.Conn, error) {
 	dial := o.Dial
 	if dial == nil {
 		dial = DialSystem
@@ -213,7 +213,7 @@ func handshake(conn net.Conn, o Options) (*Client, error) {
 		return nil, fmt.Errorf("CONNACK: %w", err)
 	}
 	if c.connack.Code.IsError() {
-		return nil, &Refused{c.connack}
+		return nil, &ConnectRefusedError{c.connack}
 	}
 	c.negotiate()
 	return c, nil

@@ -20,48 +20,48 @@ var (
 	errNoPong        = errors.New("no answer to a ping within the keep alive")
 )
 
-// ended is io.EOF in words that tell a user what happened.
-type ended struct{ version mqtt.Version }
+// closedError is io.EOF in words that tell a user what happened.
+type closedError struct{ version mqtt.Version }
 
-func (e ended) Error() string {
+func (e closedError) Error() string {
 	if e.version == mqtt.V311 {
 		return "the broker closed the connection without a word (MQTT 3.1.1 has no reason codes; the broker's log may tell why)"
 	}
 	return "the broker closed the connection without a word"
 }
 
-func (ended) Unwrap() error { return io.EOF }
+func (closedError) Unwrap() error { return io.EOF }
 
-// Refused is a CONNACK that says no.
-type Refused struct{ Connack mqtt.Connack }
+// ConnectRefusedError is a CONNACK that says no.
+type ConnectRefusedError struct{ Connack mqtt.Connack }
 
-func (r *Refused) Error() string {
+func (r *ConnectRefusedError) Error() string {
 	return "connection refused: " + worded(r.Connack.Code, &r.Connack.Properties)
 }
 
-// Disconnected is a DISCONNECT from the broker.
-type Disconnected struct{ Disconnect mqtt.Disconnect }
+// DisconnectError is a DISCONNECT from the broker.
+type DisconnectError struct{ Disconnect mqtt.Disconnect }
 
-func (d *Disconnected) Error() string {
+func (d *DisconnectError) Error() string {
 	return "disconnected by the broker: " + worded(d.Disconnect.Code, &d.Disconnect.Properties)
 }
 
-// Failed is a reason code of 0x80 or more in answer to a publish.
-type Failed struct {
+// PublishError is a reason code of 0x80 or more in answer to a publish.
+type PublishError struct {
 	Code       mqtt.ReasonCode
 	Properties mqtt.Properties
 }
 
-func (f *Failed) Error() string { return "publish refused: " + worded(f.Code, &f.Properties) }
+func (f *PublishError) Error() string { return "publish refused: " + worded(f.Code, &f.Properties) }
 
-// NotGranted is a filter that the broker does not let this client subscribe to.
-type NotGranted struct {
+// SubscribeError is a filter that the broker does not let this client subscribe to.
+type SubscribeError struct {
 	Filter     string
 	Code       mqtt.ReasonCode
 	Properties mqtt.Properties // of the SUBACK, for all its filters
 }
 
-func (n *NotGranted) Error() string {
+func (n *SubscribeError) Error() string {
 	return fmt.Sprintf("subscribe to %q refused: %s", n.Filter, worded(n.Code, &n.Properties))
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Token is a request that waits for its answer.
+// Token tracks a request until the broker has answered it.
 type Token struct {
 	// constant
 	id   uint16
@@ -32,7 +32,7 @@ func (t *Token) finish(err error) {
 // Done is closed when the answer is there or cannot come any more.
 func (t *Token) Done() <-chan struct{} { return t.done }
 
-// Wait returns how it ended: nil, a *Failed, or why the connection is over.
+// Wait returns how it ended: nil, a *PublishError, or why the connection is over.
 func (t *Token) Wait(ctx context.Context) error {
 	select {
 	case <-t.done:
@@ -165,7 +165,7 @@ func (c *Client) begin(t *Token, packet []byte) (*Token, error) {
 }
 
 // Publish sends a publish and waits until the broker has taken it: PUBACK for QoS 1, PUBCOMP for
-// QoS 2, written to the network for QoS 0. A reason code of 0x80 or more is a *Failed.
+// QoS 2, written to the network for QoS 0. A reason code of 0x80 or more is a *PublishError.
 func (c *Client) Publish(ctx context.Context, p *mqtt.Publish) error {
 	t, err := c.Start(ctx, p)
 	if err != nil {
@@ -205,7 +205,7 @@ func (c *Client) acknowledged(a *mqtt.Ack) error {
 	<-c.window
 	// of that one the broker had PUBREL before (3.7.2.1)
 	if a.Code.IsError() && !(t.late && a.Code == mqtt.PacketIdentifierNotFound) {
-		t.finish(&Failed{a.Code, a.Properties})
+		t.finish(&PublishError{a.Code, a.Properties})
 	} else {
 		t.finish(nil)
 	}

@@ -17,7 +17,7 @@ func (c *Client) Subscribe(ctx context.Context, s *mqtt.Subscribe) ([]mqtt.Reaso
 	return t.codes, nil
 }
 
-// SubscribeAll sends s, with a packet identifier filled in. The error is a *NotGranted when the
+// SubscribeAll sends s, with a packet identifier filled in. The error is a *SubscribeError when the
 // broker refuses a filter; others may have been granted.
 func (c *Client) SubscribeAll(ctx context.Context, s *mqtt.Subscribe) error {
 	t, err := c.subscribe(ctx, s)
@@ -26,7 +26,7 @@ func (c *Client) SubscribeAll(ctx context.Context, s *mqtt.Subscribe) error {
 	}
 	for i, code := range t.codes {
 		if code.IsError() {
-			return &NotGranted{string(s.Subscriptions[i].Filter), code, *t.props}
+			return &SubscribeError{string(s.Subscriptions[i].Filter), code, *t.props}
 		}
 	}
 	return nil

@@ -13,9 +13,9 @@ import (
 	"github.com/gobwas/ws/wsutil"
 )
 
-// webConn carries a stream of bytes in binary WebSocket frames (6). Packets may span frames and
-// frames packets [MQTT-6.0.0-2].
-type webConn struct {
+// webSocketConn carries a stream of bytes in binary WebSocket frames (6). Packets may span frames
+// and frames packets [MQTT-6.0.0-2].
+type webSocketConn struct {
 	net.Conn
 	frames  *wsutil.Reader
 	pending bool // a frame is being read
@@ -35,7 +35,7 @@ func upgrade(ctx context.Context, conn net.Conn, u *url.URL, header http.Header)
 	if hand.Protocol != "mqtt" { // [MQTT-6.0.0-4]
 		return nil, errNoSubprotocol
 	}
-	w := &webConn{Conn: conn}
+	w := &webSocketConn{Conn: conn}
 	var source io.Reader = conn
 	if rest != nil { // bytes that came behind the handshake
 		source = io.MultiReader(io.LimitReader(rest, int64(rest.Buffered())), conn)
@@ -48,7 +48,7 @@ func upgrade(ctx context.Context, conn net.Conn, u *url.URL, header http.Header)
 }
 
 // Read returns bytes of binary frames and answers the control frames between them.
-func (w *webConn) Read(b []byte) (int, error) {
+func (w *webSocketConn) Read(b []byte) (int, error) {
 	for {
 		if !w.pending {
 			head, err := w.frames.NextFrame()
@@ -78,7 +78,7 @@ func (w *webConn) Read(b []byte) (int, error) {
 }
 
 // control answers a ping, and a close with a close, after which the stream has ended.
-func (w *webConn) control(head ws.Header, payload io.Reader) error {
+func (w *webSocketConn) control(head ws.Header, payload io.Reader) error {
 	text := make([]byte, head.Length) // 125 at most, which the reader has checked
 	if _, err := io.ReadFull(payload, text); err != nil {
 		return err
@@ -94,7 +94,7 @@ func (w *webConn) control(head ws.Header, payload io.Reader) error {
 	return nil
 }
 
-func (w *webConn) frame(f ws.Frame) error {
+func (w *webSocketConn) frame(f ws.Frame) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	bytes, err := ws.CompileFrame(ws.MaskFrameInPlace(f))
@@ -106,7 +106,7 @@ func (w *webConn) frame(f ws.Frame) error {
 }
 
 // Write sends b as one binary frame.
-func (w *webConn) Write(b []byte) (int, error) {
+func (w *webSocketConn) Write(b []byte) (int, error) {
 	text := append([]byte(nil), b...) // masking changes it
 	if err := w.frame(ws.NewBinaryFrame(text)); err != nil {
 		return 0, err
@@ -115,6 +115,6 @@ func (w *webConn) Write(b []byte) (int, error) {
 }
 
 // CloseWrite says that this side has sent everything.
-func (w *webConn) CloseWrite() error {
+func (w *webSocketConn) CloseWrite() error {
 	return w.frame(ws.NewCloseFrame(ws.NewCloseFrameBody(ws.StatusNormalClosure, "")))
 }

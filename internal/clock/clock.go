@@ -10,7 +10,7 @@ import (
 type Clock struct {
 	source TimeSource
 	start  time.Time // with the monotonic reading that everything is counted from
-	counts atomic.Pointer[timeCounts]
+	counts atomic.Pointer[clockOffsets]
 	// running is when the process was last seen to run, in milliseconds since start; 0 while nobody
 	// watches (Run).
 	running atomic.Int64
@@ -18,15 +18,15 @@ type Clock struct {
 	mu      sync.Mutex   // held to replace counts
 }
 
-// timeCounts gives both times of a moment that is so many milliseconds after start.
-type timeCounts struct {
+// clockOffsets converts the milliseconds since the start into node time and time awake.
+type clockOffsets struct {
 	node  int64 // added to it
 	awake int64 // added to it
 	since int64 // when awake was set: a moment before that counts as this one
 	up    int64 // what the time since the machine started was ahead of it, in milliseconds
 }
 
-// TimeSource is what a clock reads.
+// TimeSource is where a Clock reads the system's time.
 type TimeSource struct {
 	// Wall is the date. What it carries of a monotonic reading is not used.
 	Wall func() time.Time
@@ -56,7 +56,7 @@ const (
 func New(s TimeSource) *Clock {
 	c := &Clock{source: s, start: time.Now()}
 	now := s.Wall().UnixMilli()
-	c.counts.Store(&timeCounts{node: now, awake: now, up: s.Up().Milliseconds()})
+	c.counts.Store(&clockOffsets{node: now, awake: now, up: s.Up().Milliseconds()})
 	return c
 }
 
@@ -88,13 +88,13 @@ func (c *Clock) resumed(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if missed := ms - c.running.Load() - watching.Milliseconds(); missed > 0 {
-		c.replace(ms, func(n *timeCounts) { n.awake -= missed + min(missed, grace) })
+		c.replace(ms, func(n *clockOffsets) { n.awake -= missed + min(missed, grace) })
 		c.running.Store(ms)
 	}
 }
 
 // replace changes the counts at a moment. The caller holds mu.
-func (c *Clock) replace(ms int64, change func(*timeCounts)) {
+func (c *Clock) replace(ms int64, change func(*clockOffsets)) {
 	n := *c.counts.Load()
 	n.since = ms
 	change(&n)
@@ -132,7 +132,7 @@ func (c *Clock) look() (set time.Duration) {
 	if up := c.source.Up().Milliseconds(); up != 0 {
 		c.mu.Lock()
 		if slept := up - ms - c.counts.Load().up; slept >= pause {
-			c.replace(ms, func(n *timeCounts) {
+			c.replace(ms, func(n *clockOffsets) {
 				n.node, n.up = n.node+slept, n.up+slept
 				n.awake -= min(slept, grace)
 			})

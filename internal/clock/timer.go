@@ -14,7 +14,7 @@ type Timer[T any] struct {
 	wake chan struct{}
 	mu   struct {
 		sync.Mutex
-		due entries[T]
+		due timerHeap[T]
 	}
 }
 
@@ -28,7 +28,7 @@ func NewTimer[T any](now func() int64, do func(at int64, what T)) *Timer[T] {
 // finds out whether it is still wanted.
 func (t *Timer[T]) At(ms int64, what T) {
 	t.mu.Lock()
-	heap.Push(&t.mu.due, entry[T]{ms, what})
+	heap.Push(&t.mu.due, timerEntry[T]{ms, what})
 	first := t.mu.due[0].at == ms
 	t.mu.Unlock()
 	if first {
@@ -71,28 +71,28 @@ func (t *Timer[T]) work() time.Duration {
 			t.mu.Unlock()
 			return time.Duration(min(wait, longest.Milliseconds())) * time.Millisecond
 		}
-		e := heap.Pop(&t.mu.due).(entry[T])
+		e := heap.Pop(&t.mu.due).(timerEntry[T])
 		t.mu.Unlock()
 		t.do(e.at, e.what)
 	}
 }
 
-type entry[T any] struct {
+type timerEntry[T any] struct {
 	at   int64
 	what T
 }
 
-type entries[T any] []entry[T]
+type timerHeap[T any] []timerEntry[T]
 
-func (h entries[T]) Len() int           { return len(h) }
-func (h entries[T]) Less(i, j int) bool { return h[i].at < h[j].at }
-func (h entries[T]) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-func (h *entries[T]) Push(x any)        { *h = append(*h, x.(entry[T])) }
-func (h *entries[T]) Pop() any {
+func (h timerHeap[T]) Len() int           { return len(h) }
+func (h timerHeap[T]) Less(i, j int) bool { return h[i].at < h[j].at }
+func (h timerHeap[T]) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *timerHeap[T]) Push(x any)        { *h = append(*h, x.(timerEntry[T])) }
+func (h *timerHeap[T]) Pop() any {
 	old := *h
 	last := len(old) - 1
 	e := old[last]
-	old[last] = entry[T]{}
+	old[last] = timerEntry[T]{}
 	*h = old[:last]
 	return e
 }

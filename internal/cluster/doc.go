@@ -1,11 +1,11 @@
 // Package cluster joins the nodes of a cluster: who they are, whether they live, and the links on
 // which their replicated logs talk.
 //
-//	               Send, Post         frames         Groups.Receive, MessageHandler.Message
+//	               Send, Post         frames         RaftGroups.Receive, MessageHandler.Message
 //	logs, queues -------------> link ========> link ------------------------> logs, queues
 //	                                                                                ^
 //	           a beat every 25 ms ===========> heartbeat ---- NodeDown, NodeUp -----+
-//	Ask ================== gRPC =============> Method    (who are you, may I join)
+//	Ask ================== gRPC =============> RPCMethod (who are you, may I join)
 //
 // # Links
 //
@@ -19,13 +19,14 @@
 // without holding up logs.
 //
 // Where the direct way does not work the connections of a link, and all others, go over a third
-// node, which copies bytes (detour.go). A node that misses another one tells all that it can find
-// where it is now (contact.go).
+// node, which copies bytes (relayvianode.go). A node that misses another one tells all that it can
+// find where it is now (rediscover.go).
 //
 // A link lives as a whole. It ends when one of its connections does, when what was sent on one does
-// not arrive for two seconds (handshake.go), or after 150 ms of silence, counted while this node
-// itself could run; more if beats came late lately, or the other node says that its own did. Its
-// end is told as NodeDown, also when the next link is there at once: a message may have been lost.
+// not arrive for two seconds (stalldetector.go), or after 150 ms of silence, counted while this
+// node itself could run; more if beats came late lately, or the other node says that its own did.
+// Its end is told as NodeDown, also when the next link is there at once: a message may have been
+// lost.
 //
 // # Who may connect
 //

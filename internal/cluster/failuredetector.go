@@ -16,10 +16,10 @@ const (
 	forgetTime = time.Minute
 )
 
-// failureDetector is how regularly a node is heard. Where machines are overloaded its beats come
-// late, and it lives all the same: then more patience is needed, since each false alarm is an
-// election. A node that was silent for longer than mostSilence was rightly taken for dead, whether
-// it comes back or not.
+// failureDetector adapts the timeout for a node to how regularly its heartbeats come. Where
+// machines are overloaded its beats come late, and it lives all the same: then more patience is
+// needed, since each false alarm is an election. A node that was silent for longer than mostSilence
+// was rightly taken for dead, whether it comes back or not.
 type failureDetector struct {
 	mu   sync.Mutex
 	late int32 // the longest gap lately, in beats

@@ -14,7 +14,7 @@ const (
 	readSize    = 16 << 10
 )
 
-// frameReader reads them from a connection.
+// frameReader reads frames from a connection.
 type frameReader struct {
 	r       *bufio.Reader
 	longest int    // in bytes

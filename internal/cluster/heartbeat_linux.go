@@ -44,7 +44,7 @@ func exitSyscall()
 // that does not read is slow, not away. (TCP_USER_TIMEOUT makes no such difference.)
 func progressOf(c net.Conn) (arrived uint64, more bool) {
 	s := socketOf(c)
-	if w, ok := s.Conn.(Witness); ok {
+	if w, ok := s.Conn.(TCPProgressReporter); ok {
 		return w.Progress()
 	}
 	if r, err := rawOf(s); err == nil {
@@ -61,7 +61,7 @@ func progressOf(c net.Conn) (arrived uint64, more bool) {
 // side is there, has no answer for so long.
 func giveUpAfter(c net.Conn, d time.Duration) {
 	s := socketOf(c)
-	if w, ok := s.Conn.(Witness); ok {
+	if w, ok := s.Conn.(TCPProgressReporter); ok {
 		w.GiveUpAfter(d)
 		return
 	}

@@ -41,22 +41,22 @@ const helloTime = 2 * time.Second
 // maxHello is the length of the longest hello, in bytes.
 const maxHello = 4 << 10
 
-// purpose is what a connection is for.
-type purpose string
+// connectionPurpose is what a connection is for.
+type connectionPurpose string
 
 const (
-	forFrames   purpose = "frames"
-	forBeats    purpose = "beats"
-	forSnapshot purpose = "snapshot"
-	forClient   purpose = "client"
-	forDetour   purpose = "via"   // see Mesh.carry
-	forContact  purpose = "knock" // see Mesh.contact
+	forFrames   connectionPurpose = "frames"
+	forBeats    connectionPurpose = "beats"
+	forSnapshot connectionPurpose = "snapshot"
+	forClient   connectionPurpose = "client"
+	forDetour   connectionPurpose = "via"   // see Mesh.carry
+	forContact  connectionPurpose = "knock" // see Mesh.contact
 )
 
-// connectRequest is what somebody wants who connects.
+// connectRequest says what the dialling node wants the connection for.
 type connectRequest struct {
-	For  purpose `json:"for,omitempty"`
-	Link uint64  `json:"link,omitempty"` // which the connection belongs to
+	For  connectionPurpose `json:"for,omitempty"`
+	Link uint64            `json:"link,omitempty"` // which the connection belongs to
 	// the third node that the connection goes over; 0: none
 	Over   uint64 `json:"over,omitempty"`
 	Onward uint64 `json:"onward,omitempty"` // forDetour: the node to be carried to
@@ -87,7 +87,7 @@ var filling = strings.Repeat(".", 1500)
 var (
 	// errRefused: one side does not want to talk to the other.
 	errRefused = errors.New("refused")
-	// errOutdated: see HighWater.
+	// errOutdated: see RollbackDetector.
 	errOutdated = errors.New("the data folder of this node is an old copy")
 )
 
@@ -131,24 +131,24 @@ func readHello(r io.Reader) (*hello, error) {
 	return h, nil
 }
 
-// Introduction is what the first words of a connection between nodes say of who talks to whom. It
-// is for those who stand between nodes to lose what they say.
-type Introduction struct {
+// HelloInfo says which two nodes a connection is between, as read from its hello. It is for those
+// who stand between nodes to lose what they say.
+type HelloInfo struct {
 	Address string // of the node that speaks; "": there is no such word
 	To      uint64 // number of the one that it has dialled; 0: it only looks who is there
 	Over    uint64 // number of a third one, which has dialled for it; 0: none
 }
 
 // Introduced reads them, and no byte more.
-func Introduced(r io.Reader) Introduction {
+func Introduced(r io.Reader) HelloInfo {
 	h, err := readHello(r)
 	if err != nil {
-		return Introduction{}
+		return HelloInfo{}
 	}
 	if h.For == forContact {
 		h.To = 0
 	}
-	return Introduction{h.Address, h.To, h.Over}
+	return HelloInfo{h.Address, h.To, h.Over}
 }
 
 // greet says hello on a connection that this node dialled, and hears whether the other side agrees.
@@ -233,7 +233,7 @@ func (m *Mesh) judge(h *hello) (p *peer, why string) {
 }
 
 // outdated tells whether another node of the cluster knows, or has known, this one to have had more
-// than it started with: see HighWater. Then no link stays.
+// than it started with: see RollbackDetector. Then no link stays.
 func (m *Mesh) outdated(theirs *hello) bool {
 	if theirs.Cluster != m.o.Cluster || !m.o.HighWater.outdated(theirs) {
 		return false

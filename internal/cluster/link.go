@@ -19,30 +19,30 @@ const (
 	maxFrame = 64 << 20
 )
 
-// link is what two nodes talk on.
+// link is the set of connections between two nodes.
 type link struct {
 	id      uint64
 	peer    *peer
-	over    uint64               // the node that it makes a detour over; 0: none
-	conns   map[purpose]net.Conn // constant once there is one for each purpose
-	frames  *writeQueue          // of forFrames
-	heard   atomic.Uint32        // reads that brought beats
-	silence linkSilence          // of the heartbeat
-	beats   *beatQueue           // of beats; nil: each is sent when it is made
-	told    LogEnd               // that the other side knows; of who writes frames
-	ended   chan struct{}        // closed by end
+	over    uint64                         // the node that it makes a detour over; 0: none
+	conns   map[connectionPurpose]net.Conn // constant once there is one for each purpose
+	frames  *writeQueue                    // of forFrames
+	heard   atomic.Uint32                  // reads that brought beats
+	silence linkSilence                    // of the heartbeat
+	beats   *heartbeatQueue                // of beats; nil: each is sent when it is made
+	told    LogEnd                         // that the other side knows; of who writes frames
+	ended   chan struct{}                  // closed by end
 	once    sync.Once
 	why     string // it ended; read after ended
 }
 
 func newLink(p *peer, id, over uint64) *link {
-	l := &link{id: id, peer: p, over: over, conns: map[purpose]net.Conn{}, frames: newWriteQueue(), ended: make(chan struct{})}
+	l := &link{id: id, peer: p, over: over, conns: map[connectionPurpose]net.Conn{}, frames: newWriteQueue(), ended: make(chan struct{})}
 	l.frames.ahead = l.logEnd
 	return l
 }
 
 // logEnd gives a frame that says how far this node's log has come, nil if the other side knows. It
-// goes ahead of whatever may promise what is there: see HighWater.
+// goes ahead of whatever may promise what is there: see RollbackDetector.
 func (l *link) logEnd() []byte {
 	now := l.peer.mesh.o.HighWater.now()
 	if now == l.told || l.peer.newest.Load() < logEndProtocol {
@@ -175,7 +175,7 @@ func (l *link) take(f *frameReader, kind byte, body []byte) error {
 	}
 	switch kind {
 	case frameMessage:
-		group, m, err := parseMessage(f.keep(body))
+		group, m, err := parseMessage(body, f.keep)
 		if err != nil {
 			return err
 		}

@@ -22,8 +22,8 @@ type Node struct {
 	Folder  string `json:"folder"`  // see datadir.Identity
 }
 
-// Groups are the replicated logs of a node. Their methods do not block for long.
-type Groups interface {
+// RaftGroups are the replicated logs of a node. Their methods do not block for long.
+type RaftGroups interface {
 	Receive(node, group uint64, m *raftpb.Message)
 	ReportUnreachable(group, replica uint64)
 	ReportSnapshot(group, replica uint64, ok bool)
@@ -36,7 +36,7 @@ type Groups interface {
 	NodeUp(node uint64)
 }
 
-// MessageHandler takes what its like on another node posted.
+// MessageHandler receives the messages that other nodes post.
 type MessageHandler interface {
 	// Message takes one, in the order in which they were posted. It must not keep the bytes, nor
 	// block for long.
@@ -55,8 +55,8 @@ type Options struct {
 	TLS       *tls.Config // nil: none
 	Network   Network     // nil: TCP
 	Log       *slog.Logger
-	HighWater *HighWater // nil: nobody looks whether folders are old copies
-	Contacts  []string   // HOST:PORT where nodes may be, beside their addresses
+	HighWater *RollbackDetector // nil: nobody looks whether folders are old copies
+	Contacts  []string          // HOST:PORT where nodes may be, beside their addresses
 	// Where gives where other nodes connect now; nil: Self.Address, for good.
 	Where func() string
 	// Visit serves a connection that another node has made with Connect, and returns when it is
@@ -70,14 +70,14 @@ type Options struct {
 type Mesh struct {
 	o        Options
 	owned    bool // see byOwner
-	groups   Groups
+	groups   RaftGroups
 	messages MessageHandler
 	streams  []*streamSet // constant after Start
 	closing  context.Context
 	close    context.CancelFunc
 	running  sync.WaitGroup
 	pauses   pauseDetector
-	beats    beatThread
+	beats    heartbeatThread
 	mu       sync.Mutex
 	peers    map[uint64]*peer // guarded by mu
 }
@@ -88,7 +88,7 @@ func New(o Options) *Mesh {
 		o.Budget = 64 << 20
 	}
 	if o.HighWater == nil {
-		o.HighWater = &HighWater{}
+		o.HighWater = &RollbackDetector{}
 	}
 	if o.Where == nil {
 		o.Where = func() string { return o.Self.Address }
@@ -100,7 +100,7 @@ func New(o Options) *Mesh {
 
 // Start begins to talk to nodes, of which this one may be one. Those with higher numbers connect to
 // port.
-func (m *Mesh) Start(port *Port, nodes []Node, groups Groups, letters MessageHandler) {
+func (m *Mesh) Start(port *PeerListener, nodes []Node, groups RaftGroups, letters MessageHandler) {
 	m.groups, m.messages = groups, letters
 	m.SetNodes(nodes)
 	m.spawn(m.heartbeat)

@@ -97,7 +97,7 @@ func (h *heard) await(t *testing.T, what string) {
 // testNode is one node of a mesh.
 type testNode struct {
 	*heard
-	port *Port
+	port *PeerListener
 	mesh *Mesh
 	o    Options
 	stop func() // may be called again
@@ -178,7 +178,7 @@ func TestLink(t *testing.T) {
 func TestReachComesFirst(t *testing.T) {
 	var end atomic.Int64
 	a, b := two(t, func(o *Options) {
-		o.HighWater = NewHighWater(LogEnd{})
+		o.HighWater = NewRollbackDetector(LogEnd{})
 		o.HighWater.Reached = func() LogEnd { return LogEnd{Offset: end.Load()} }
 	})
 	a.start(b)
@@ -394,7 +394,7 @@ func TestSilentConnections(t *testing.T) {
 	a.start(b)
 	b.start(a)
 	a.await(t, "up 2")
-	if n, err := Ask[int](t.Context(), &Caller{}, a.o.Self.Address, "Double", new(21)); err != nil || *n != 42 {
+	if n, err := Ask[int](t.Context(), &RPCClient{}, a.o.Self.Address, "Double", new(21)); err != nil || *n != 42 {
 		t.Error(err)
 	}
 	a.port.mu.Lock()
@@ -407,11 +407,11 @@ func TestSilentConnections(t *testing.T) {
 // With certificates only those talk who have one of the cluster.
 func TestCertificates(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
-	files := func(dir string) *Files {
+	files := func(dir string) *TLSFiles {
 		if err := MakeCertificates(dir, time.Now()); err != nil {
 			t.Fatal(err)
 		}
-		return &Files{Cert: dir + "/" + FileCert, Key: dir + "/" + FileKey, CA: dir + "/" + FileCA}
+		return &TLSFiles{Cert: dir + "/" + FileCert, Key: dir + "/" + FileKey, CA: dir + "/" + FileCA}
 	}
 	first := files(dir)
 	conf, err := first.TLS()
@@ -423,7 +423,7 @@ func TestCertificates(t *testing.T) {
 	a.start(b)
 	b.start(a)
 	a.await(t, "up 2")
-	ask := func(c *Caller) (int, error) {
+	ask := func(c *RPCClient) (int, error) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		n, err := Ask[int](ctx, c, a.o.Self.Address, "Double", new(21))
@@ -432,10 +432,10 @@ func TestCertificates(t *testing.T) {
 		}
 		return *n, nil
 	}
-	if n, err := ask(&Caller{Token: "secret", TLS: conf}); n != 42 || err != nil {
+	if n, err := ask(&RPCClient{Token: "secret", TLS: conf}); n != 42 || err != nil {
 		t.Errorf("%d, %v", n, err)
 	}
-	if _, err := ask(&Caller{TLS: conf}); err == nil || !strings.Contains(err.Error(), "cluster.token") {
+	if _, err := ask(&RPCClient{TLS: conf}); err == nil || !strings.Contains(err.Error(), "cluster.token") {
 		t.Errorf("without a token: %v", err)
 	}
 	strange, err := files(other).TLS()
@@ -444,7 +444,7 @@ func TestCertificates(t *testing.T) {
 	}
 	bare := conf.Clone()
 	bare.GetClientCertificate = nil
-	for who, c := range map[string]*Caller{"of another authority": {Token: "secret", TLS: strange}, "without a certificate": {Token: "secret", TLS: bare}, "without TLS": {Token: "secret"}} {
+	for who, c := range map[string]*RPCClient{"of another authority": {Token: "secret", TLS: strange}, "without a certificate": {Token: "secret", TLS: bare}, "without TLS": {Token: "secret"}} {
 		if _, err := ask(c); err == nil {
 			t.Errorf("somebody %s was answered", who)
 		}

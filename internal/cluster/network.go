@@ -15,30 +15,30 @@ type Network interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Witness is a connection of such a network that says itself what the kernel does of TCP: see
-// progressOf and giveUpAfter.
-type Witness interface {
+// TCPProgressReporter is a connection of a simulated network that reports what the kernel would
+// report of TCP: see progressOf and giveUpAfter.
+type TCPProgressReporter interface {
 	Progress() (arrived uint64, more bool)
 	GiveUpAfter(d time.Duration)
 }
 
-// tcp is the network of the system.
-type tcp struct{ net.Dialer }
+// tcpNetwork is the network of the system.
+type tcpNetwork struct{ net.Dialer }
 
-func (*tcp) Listen(network, address string) (net.Listener, error) {
+func (*tcpNetwork) Listen(network, address string) (net.Listener, error) {
 	return net.Listen(network, address)
 }
 
 // networkOf gives the one that is meant: nil is that of the system.
 func networkOf(n Network) Network {
 	if n == nil {
-		return new(tcp)
+		return new(tcpNetwork)
 	}
 	return n
 }
 
 // rawOf gives the descriptor of a connection, if it has one.
-func rawOf(s *socket) (syscall.RawConn, error) {
+func rawOf(s *rawSocket) (syscall.RawConn, error) {
 	if c, ok := s.Conn.(syscall.Conn); ok {
 		return c.SyscallConn()
 	}

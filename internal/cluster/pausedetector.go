@@ -8,7 +8,7 @@ import (
 // stopTime is how long a node may stand still before others take it for dead, at the earliest.
 const stopTime = (leastSilence - 1) * beatTime
 
-// pauseDetector tells whether this node runs. Each heartbeat tells it.
+// pauseDetector notices that this process has stood still. Each heartbeat tells it.
 type pauseDetector struct {
 	began time.Time
 	last  atomic.Int64 // beat, in nanoseconds since it began; 0: there was none

@@ -27,7 +27,7 @@ type peer struct {
 	newest   atomic.Int32 // version of the protocol that it speaks
 	old      atomic.Bool  // the log says that its folder is an old copy
 
-	traffic traffic
+	traffic trafficCounters
 	telling sync.Mutex // held while groups and letters are told of a link; before mu
 	told    bool       // guarded by telling: they were told something
 	taking  sync.Mutex // held while they take what came on a link
@@ -128,7 +128,7 @@ func (p *peer) connect(ctx context.Context, over *peer) (*link, error) {
 }
 
 // open connects to the node for a purpose, by whichever way there is.
-func (p *peer) open(what purpose) (net.Conn, error) {
+func (p *peer) open(what connectionPurpose) (net.Conn, error) {
 	return anyWay(p, func(ctx context.Context, over *peer) (net.Conn, error) {
 		return p.openBy(ctx, over, connectRequest{For: what, Over: over.id()})
 	})
@@ -188,7 +188,7 @@ func dial(ctx context.Context, n Network, address string, conf *tls.Config, owne
 			return nil, err
 		}
 	}
-	return secure(ctx, &socket{Conn: c}, conf)
+	return secure(ctx, &rawSocket{Conn: c}, conf)
 }
 
 // secure begins TLS on a connection, unless conf is nil.

@@ -151,7 +151,7 @@ func (p *peer) readSnapshot(c net.Conn, r io.Reader) error {
 	if _, err := io.ReadFull(r, b); err != nil {
 		return err
 	}
-	group, m, err := parseMessage(b)
+	group, m, err := parseMessage(b, func(b []byte) []byte { return b })
 	if err != nil {
 		return err
 	}

@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// StreamHandler is what a package says to its like on other nodes, on a connection of its own for
-// each node: what it sends holds up neither logs nor beats. Its methods are called in order for
-// each link of a node, by one goroutine: Linked, then Frames for what comes, then Lost.
+// StreamHandler exchanges frames with the same package on other nodes. It has a connection of its
+// own to each node, so that what it sends holds up neither logs nor heartbeats. Its methods are
+// called in order for each link of a node, by one goroutine: Linked, then Frames for what comes,
+// then Lost.
 type StreamHandler interface {
 	// Linked says that there is a link to a node. What is sent on s comes to its like there, in
 	// order, unless the link is lost.
@@ -22,9 +23,9 @@ type StreamHandler interface {
 // maxStreamFrame bounds a frame of a stream, in bytes: it is more than the longest packet of MQTT.
 const maxStreamFrame = 272 << 20
 
-// streamSet is a stream with all nodes.
+// streamSet holds the streams of one StreamHandler to all nodes.
 type streamSet struct {
-	name purpose
+	name connectionPurpose
 	with StreamHandler
 	mu   sync.Mutex
 	busy map[uint64]*sync.Mutex // guarded by mu: held while a link of the node is served
@@ -33,12 +34,12 @@ type streamSet struct {
 // HandleStreams has every link carry a stream, by a name of its own. It is called before Start, and
 // alike on all nodes.
 func (m *Mesh) HandleStreams(name string, with StreamHandler) {
-	m.streams = append(m.streams, &streamSet{name: purpose(name), with: with, busy: map[uint64]*sync.Mutex{}})
+	m.streams = append(m.streams, &streamSet{name: connectionPurpose(name), with: with, busy: map[uint64]*sync.Mutex{}})
 }
 
 // purposes are those of the connections that a link has.
-func (m *Mesh) purposes() []purpose {
-	list := []purpose{forFrames, forBeats}
+func (m *Mesh) purposes() []connectionPurpose {
+	list := []connectionPurpose{forFrames, forBeats}
 	for _, c := range m.streams {
 		list = append(list, c.name)
 	}

@@ -12,13 +12,12 @@ import (
 // so that one that moves keeps it.
 const PeerName = "node.millrace"
 
-// Files are the PEM files with which a node proves to others that it is one of them, and finds out
-// whether they are.
-type Files struct{ Cert, Key, CA string }
+// TLSFiles are the PEM files with which the nodes of a cluster authenticate each other.
+type TLSFiles struct{ Cert, Key, CA string }
 
 // TLS reads the files. The certificate is read again for each connection, so that a new one can be
 // put in its place at any time.
-func (f *Files) TLS() (*tls.Config, error) {
+func (f *TLSFiles) TLS() (*tls.Config, error) {
 	cert := func() (*tls.Certificate, error) {
 		c, err := tls.LoadX509KeyPair(f.Cert, f.Key)
 		if err != nil {

@@ -17,12 +17,12 @@ func (m *Mesh) Traffic() map[uint64]Traffic {
 	return all
 }
 
-type traffic struct{ sent, received atomic.Uint64 }
+type trafficCounters struct{ sent, received atomic.Uint64 }
 
-// countedConn is a connection whose bytes are.
+// countedConn is a connection whose bytes are counted.
 type countedConn struct {
 	net.Conn
-	t *traffic
+	t *trafficCounters
 }
 
 func (c countedConn) Read(b []byte) (int, error) {
@@ -38,7 +38,7 @@ func (c countedConn) Write(b []byte) (int, error) {
 }
 
 // count counts what goes over a connection, unless it is for heartbeats.
-func (p *peer) count(what purpose, c net.Conn) net.Conn {
+func (p *peer) count(what connectionPurpose, c net.Conn) net.Conn {
 	if what == forBeats {
 		return c
 	}

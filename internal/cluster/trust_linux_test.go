@@ -53,14 +53,14 @@ func TestOtherUsersAreNoNodes(t *testing.T) {
 	onlyRoot(t)
 	a, b := two(t, func(*Options) {})
 	a.start(b)
-	ask := func(c *Caller) error {
+	ask := func(c *RPCClient) error {
 		_, err := Ask[int](t.Context(), c, a.o.Self.Address, "Double", new(21))
 		return err
 	}
-	if err := ask(&Caller{}); err != nil {
+	if err := ask(&RPCClient{}); err != nil {
 		t.Errorf("the node's own user: %v", err)
 	}
-	if err := ask(&Caller{Network: nobodys{t}}); err == nil || !strings.Contains(err.Error(), "another user's") || !strings.Contains(err.Error(), "cluster.token") {
+	if err := ask(&RPCClient{Network: nobodys{t}}); err == nil || !strings.Contains(err.Error(), "another user's") || !strings.Contains(err.Error(), "cluster.token") {
 		t.Errorf("a question of another user: %v", err)
 	}
 	o := b.o
@@ -103,7 +103,7 @@ func TestOtherUsersDoNotStandInForNodes(t *testing.T) {
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := Ask[int](ctx, &Caller{}, l.Addr().String(), "Double", new(21)); err == nil || !strings.Contains(err.Error(), "another user's") {
+	if _, err := Ask[int](ctx, &RPCClient{}, l.Addr().String(), "Double", new(21)); err == nil || !strings.Contains(err.Error(), "another user's") {
 		t.Errorf("%v", err)
 	}
 	_ = unix.Shutdown(socket, unix.SHUT_RDWR)

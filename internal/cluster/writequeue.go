@@ -121,7 +121,7 @@ func (o *writeQueue) flush() {
 }
 
 // write writes what waits, all of it at once, until the link ends.
-func (l *link) write(what purpose, o *writeQueue) error {
+func (l *link) write(what connectionPurpose, o *writeQueue) error {
 	var out writeChunks
 	for {
 		select {

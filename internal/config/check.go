@@ -15,13 +15,13 @@ import (
 // Validate checks settings that a program made or changed by itself, as Load does. The error joins
 // all that is wrong, each an *Error.
 func (c *Config) Validate() error {
-	ps := &problems{places: map[string]place{}}
+	ps := &errorCollector{places: map[string]settingOrigin{}}
 	c.Completed().check(ps)
 	return ps.err()
 }
 
 // check finds values out of bounds, and settings that contradict each other.
-func (c *Config) check(ps *problems) {
+func (c *Config) check(ps *errorCollector) {
 	checkBounds(ps, "", reflect.ValueOf(c).Elem())
 	names := c.ListenerNames()
 	for _, name := range names {
@@ -37,6 +37,7 @@ func (c *Config) check(ps *problems) {
 	c.checkQuotas(ps)
 	c.Queues.check(ps, c.Cluster.Address == "")
 	c.checkConnectors(ps)
+	c.History.check(ps)
 	c.Cluster.check(ps)
 	if len(names) == 0 {
 		ps.with("listeners", "there is none: clients could not connect")
@@ -61,8 +62,25 @@ func isURL(text string) bool {
 	return err == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http")
 }
 
+// check finds entries of topics that would bound nothing.
+func (h *PublishHistory) check(ps *errorCollector) {
+	for _, name := range entryNames(reflect.ValueOf(h.Topics)) {
+		t, key := h.Topics[name], "history.topics."+name
+		checkBounds(ps, key, reflect.ValueOf(t))
+		if len(t.Filters) == 0 {
+			ps.with(key+".filters", "no value: filters of topics are wanted, such as [cameras/#]")
+		}
+		if t.MaxAge == 0 && t.MaxBytes == 0 {
+			ps.with(key, "it bounds nothing: give it max_age or max_bytes")
+		}
+		if t.MaxAge > h.MaxAge {
+			ps.with(key+".max_age", "it is more than history.max_age: raise that, and give the other topics less")
+		}
+	}
+}
+
 // checkQuotas finds values out of bounds, and quotas that nobody would have.
-func (c *Config) checkQuotas(ps *problems) {
+func (c *Config) checkQuotas(ps *errorCollector) {
 	general := ""
 	for _, name := range entryNames(reflect.ValueOf(c.Quotas)) {
 		q, key := c.Quotas[name], "quotas."+name
@@ -99,7 +117,7 @@ func (c *Config) ListenerNames() []string {
 	return names
 }
 
-func checkBounds(ps *problems, path string, section reflect.Value) {
+func checkBounds(ps *errorCollector, path string, section reflect.Value) {
 	for _, f := range fields(section) {
 		switch f.value.Kind() {
 		case reflect.Struct:
@@ -114,7 +132,7 @@ func checkBounds(ps *problems, path string, section reflect.Value) {
 }
 
 // check finds settings that do not fit the listener's type.
-func (l *Listener) check(ps *problems, key string) {
+func (l *Listener) check(ps *errorCollector, key string) {
 	switch l.Type {
 	case TypeMQTT, TypeMQTTS, TypeWS, TypeWSS:
 		if reason := badAddress(l.Address); reason != "" {
@@ -163,7 +181,7 @@ func Networks(list []string) (all []netip.Prefix, err error) {
 	return all, nil
 }
 
-func (l *Listener) checkTLS(ps *problems, key string) {
+func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	t := l.TLS
 	if !l.Type.Secure() {
 		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize {
@@ -186,7 +204,7 @@ func (l *Listener) checkTLS(ps *problems, key string) {
 }
 
 // check finds what is wrong with where the node is looked after.
-func (a *Admin) check(ps *problems) {
+func (a *Admin) check(ps *errorCollector) {
 	if a.Address != "" {
 		if reason := badAddress(a.Address); reason != "" {
 			ps.with("admin.address", reason)
@@ -210,7 +228,7 @@ func (a *Admin) check(ps *problems) {
 }
 
 // check finds what is missing for a node that talks to others.
-func (c *Cluster) check(ps *problems) {
+func (c *Cluster) check(ps *errorCollector) {
 	t := &c.TLS
 	if c.Address == "" {
 		if len(c.Join) > 0 || c.Advertise != "" || *t != (ClusterTLS{}) || c.Token != "" {
@@ -236,7 +254,7 @@ func (c *Cluster) check(ps *problems) {
 }
 
 // checkAddresses finds two uses of one address.
-func (c *Config) checkAddresses(ps *problems, names []string) {
+func (c *Config) checkAddresses(ps *errorCollector, names []string) {
 	type use struct{ by, address string }
 	var taken []use
 	if c.Admin.Address != "" {

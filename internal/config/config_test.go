@@ -119,6 +119,8 @@ func TestRefusals(t *testing.T) {
 	for _, c := range []struct{ name, yaml, env, flag, want string }{
 		{"unknown key", "limits:\n  max_packt_size: 1MiB\n", "", "",
 			"millrace.yaml:2: limits.max_packt_size: no such setting; nearest: max_packet_size"},
+		{"history beyond its age", "history:\n  topics:\n    a:\n      filters: [a]\n      max_age: 2d\n", "", "",
+			"millrace.yaml:5: history.topics.a.max_age: it is more than history.max_age: raise that, and give the other topics less"},
 		{"unknown section", "limitz: {}\n", "", "", "millrace.yaml:1: limitz: no such setting; nearest: limits"},
 		{"key of another section", "max_packet_size: 1MiB\n", "", "",
 			"millrace.yaml:1: max_packet_size: no such setting; nearest: limits.max_packet_size"},
@@ -402,7 +404,7 @@ func FuzzFile(f *testing.F) {
 	f.Add("listeners: {x: off, y: [1]}\n? [a]\n: b\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		c := Default()
-		ps := &problems{places: map[string]place{}}
+		ps := &errorCollector{places: map[string]settingOrigin{}}
 		decode(c, "f", []byte(text), ps)
 		c.complete()
 		c.check(ps)

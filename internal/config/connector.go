@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// A Route is an item of Connector.Out or In: what fits the filter is published at the other side as
-// the topic says.
-type Route struct {
+// A ConnectorRoute is an item of Connector.Out or In: what fits the filter is published at the
+// other side as the topic says.
+type ConnectorRoute struct {
 	Filter string
 	Topic  string // with the same wildcards in the same order, or one of Kafka's
 }
@@ -21,7 +21,7 @@ type Route struct {
 const queuePrefix = "$queue/"
 
 // Queue is the name of the durable queue whose messages the route is for; "": for ordinary topics.
-func (r *Route) Queue() string {
+func (r *ConnectorRoute) Queue() string {
 	rest, named := strings.CutPrefix(r.Filter, queuePrefix)
 	if !named {
 		return ""
@@ -31,7 +31,7 @@ func (r *Route) Queue() string {
 }
 
 // whole has a route for $queue/NAME be for all that the queue has, whatever stands behind its name.
-func (r *Route) whole() {
+func (r *ConnectorRoute) whole() {
 	if strings.HasPrefix(r.Filter, queuePrefix) && !strings.Contains(r.Filter[len(queuePrefix):], "/") {
 		if r.Topic == r.Filter {
 			r.Topic += "/#"
@@ -41,25 +41,25 @@ func (r *Route) whole() {
 }
 
 // Routes reads a Connector.Out.
-func Routes(out []string, kafka bool) ([]Route, error) {
+func Routes(out []string, kafka bool) ([]ConnectorRoute, error) {
 	if kafka {
-		return routes(out, (*Route).intoKafka)
+		return routes(out, (*ConnectorRoute).intoKafka)
 	}
-	return routes(out, (*Route).out)
+	return routes(out, (*ConnectorRoute).out)
 }
 
 // Sources reads a Connector.In.
-func Sources(in []string, kafka bool) ([]Route, error) {
+func Sources(in []string, kafka bool) ([]ConnectorRoute, error) {
 	if kafka {
-		return routes(in, (*Route).fromKafka)
+		return routes(in, (*ConnectorRoute).fromKafka)
 	}
-	return routes(in, (*Route).in)
+	return routes(in, (*ConnectorRoute).in)
 }
 
-func routes(list []string, check func(*Route) error) (all []Route, err error) {
+func routes(list []string, check func(*ConnectorRoute) error) (all []ConnectorRoute, err error) {
 	for _, text := range list {
 		filter, name, mapped := strings.Cut(text, "->")
-		r := Route{strings.TrimSpace(filter), strings.TrimSpace(name)}
+		r := ConnectorRoute{strings.TrimSpace(filter), strings.TrimSpace(name)}
 		if !mapped {
 			r.Topic = r.Filter
 		}
@@ -71,7 +71,7 @@ func routes(list []string, check func(*Route) error) (all []Route, err error) {
 	return all, nil
 }
 
-func (r *Route) intoKafka() error {
+func (r *ConnectorRoute) intoKafka() error {
 	r.whole()
 	if _, err := wildcards(r.Filter); err != nil {
 		return err
@@ -83,7 +83,7 @@ func (r *Route) intoKafka() error {
 }
 
 // fromKafka checks TOPIC -> TOPIC, of which the second one may have %{key} in it.
-func (r *Route) fromKafka() error {
+func (r *ConnectorRoute) fromKafka() error {
 	switch {
 	case badQueueName(r.Filter) != "":
 		return errors.New("a topic of Kafka is missing: write KAFKAS-TOPIC -> TOPIC")
@@ -93,7 +93,7 @@ func (r *Route) fromKafka() error {
 	return nil
 }
 
-func (r *Route) out() error {
+func (r *ConnectorRoute) out() error {
 	r.whole()
 	err := r.between()
 	switch {
@@ -110,7 +110,7 @@ func (r *Route) out() error {
 	return err
 }
 
-func (r *Route) in() error {
+func (r *ConnectorRoute) in() error {
 	err := r.between()
 	switch {
 	case err != nil:
@@ -123,7 +123,7 @@ func (r *Route) in() error {
 }
 
 // between checks the two sides against each other.
-func (r *Route) between() error {
+func (r *ConnectorRoute) between() error {
 	from, err := wildcards(r.Filter)
 	if err != nil {
 		return err
@@ -162,7 +162,7 @@ func (c *Connector) GoesRound() string {
 	in, _ := Sources(c.In, c.Kafka())
 	for _, i := range in {
 		for at, o := range out {
-			again := func(next Route) bool { return meet(i.Topic, next.Filter) }
+			again := func(next ConnectorRoute) bool { return meet(i.Topic, next.Filter) }
 			if meet(o.Topic, i.Filter) && slices.ContainsFunc(out, again) {
 				return c.Out[at]
 			}
@@ -176,7 +176,7 @@ func (c *Connector) returns() string {
 	out, _ := Routes(c.Out, true)
 	in, _ := Sources(c.In, true)
 	for at, i := range in {
-		if c.Kafka() && slices.ContainsFunc(out, func(o Route) bool { return o.Topic == i.Filter }) {
+		if c.Kafka() && slices.ContainsFunc(out, func(o ConnectorRoute) bool { return o.Topic == i.Filter }) {
 			return c.In[at]
 		}
 	}
@@ -236,7 +236,7 @@ func (c *Connector) Seeds() (list []string) {
 var schemes = []string{"mqtt", "mqtts", "ws", "wss", "http", "https", "kafka", "kafkas", "exec"}
 
 // checkConnectors finds settings that do not fit the kind of a connector.
-func (c *Config) checkConnectors(ps *problems) {
+func (c *Config) checkConnectors(ps *errorCollector) {
 	for _, name := range entryNames(reflect.ValueOf(c.Connectors)) {
 		k, key := c.Connectors[name], "connectors."+name
 		if reason := badName("a connector", name); reason != "" {
@@ -247,7 +247,7 @@ func (c *Config) checkConnectors(ps *problems) {
 	}
 }
 
-func (c *Connector) check(ps *problems, key string) {
+func (c *Connector) check(ps *errorCollector, key string) {
 	if _, err := Routes(c.Out, c.Kafka()); err != nil {
 		ps.with(key+".out", err.Error())
 	} else if len(c.Out)+len(c.In) == 0 {
@@ -310,8 +310,10 @@ func (c *Connector) check(ps *problems, key string) {
 	}
 	if c.ExactlyOnce && c.Webhook() {
 		ps.with(key+".exactly_once", "a webhook cannot: its receiver tells repeats by the header webhook-id")
-	} else if c.ExactlyOnce && !c.broker() {
-		ps.with(key+".exactly_once", "only for other brokers of MQTT: others tell repeats by the identifier that a message has")
+	} else if c.ExactlyOnce && c.Program() != "" {
+		ps.with(key+".exactly_once", "a program cannot: it tells repeats by the identifier that a message has")
+	} else if c.ExactlyOnce && c.Kafka() && len(c.In) > 0 {
+		ps.with(key+".exactly_once", "what comes in from Kafka may come twice: give in a connector of its own, without exactly_once")
 	}
 	if c.SecretFile != "" && !c.Webhook() {
 		ps.with(key+".secret_file", "only for webhooks: a broker has password_file")

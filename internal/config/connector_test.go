@@ -21,6 +21,7 @@ func TestConnectorRefusals(t *testing.T) {
 		"url: mqtt://me:secret@b\n    out: ['#']":                          "it has a user or a password: those belong into username and password_file",
 		"url: kafka://b\n    out: ['#']":                                   "a topic of Kafka is missing: write FILTER -> TOPIC",
 		"url: https://b\n    in: [a]":                                      "connectors.cloud.in: only for other brokers and Kafka",
+		"url: kafka://b\n    in: [a]\n    exactly_once: true":              "millrace.yaml:5: connectors.cloud.exactly_once: what comes in from Kafka may come twice: give in a connector of its own",
 		"url: kafka://b\n    in: [a/b]":                                    "a topic of Kafka is missing: write KAFKAS-TOPIC -> TOPIC",
 		"url: kafka://b\n    out: ['# -> a']\n    in: [a -> b]":            "would come in and go out for ever: take another topic of Kafka",
 		"url: mqtt://b\n    out: ['#']\n    tls: {ca: x}":                  "millrace.yaml:5: connectors.cloud.tls: only for mqtts, wss, https and kafkas, not for mqtt",

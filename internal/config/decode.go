@@ -16,11 +16,11 @@ import (
 type decoder struct {
 	root   *Config
 	source string
-	*problems
+	*errorCollector
 }
 
 // decode lays the text of a file over c.
-func decode(c *Config, source string, text []byte, ps *problems) {
+func decode(c *Config, source string, text []byte, ps *errorCollector) {
 	d := &decoder{c, source, ps}
 	reader := yaml.NewDecoder(bytes.NewReader(text))
 	var document yaml.Node
@@ -55,10 +55,10 @@ func (d *decoder) syntax(err error) {
 			}
 		}
 	}
-	d.at(place{d.source, line}, "", "not YAML: "+reason)
+	d.at(settingOrigin{d.source, line}, "", "not YAML: "+reason)
 }
 
-func (d *decoder) place(n *yaml.Node) place { return place{d.source, n.Line} }
+func (d *decoder) place(n *yaml.Node) settingOrigin { return settingOrigin{d.source, n.Line} }
 
 func join(above, key string) string {
 	if above == "" {
@@ -118,7 +118,7 @@ func (d *decoder) section(n *yaml.Node, v reflect.Value, path string) {
 	}
 }
 
-func (d *decoder) field(n *yaml.Node, f field, path string) {
+func (d *decoder) field(n *yaml.Node, f schemaField, path string) {
 	switch {
 	case f.value.Kind() == reflect.Struct:
 		d.section(n, f.value, path)
@@ -138,7 +138,7 @@ func (d *decoder) field(n *yaml.Node, f field, path string) {
 	}
 }
 
-func (d *decoder) scalar(n *yaml.Node, f field, path string) {
+func (d *decoder) scalar(n *yaml.Node, f schemaField, path string) {
 	n = target(n)
 	quoted := n.Style&(yaml.DoubleQuotedStyle|yaml.SingleQuotedStyle) != 0
 	wantsPlain := f.value.Kind() == reflect.Bool || f.value.Kind() == reflect.Int

@@ -14,7 +14,7 @@ func Default() *Config {
 		Access: Access{
 			Anonymous: "auto", CertificateUser: "none", Order: []string{"certificate", "jwt", "users", "http"},
 			JWT:  JWT{UserClaim: "sub", GroupsClaim: "groups"},
-			HTTP: Callout{Method: "POST", Fields: []string{"username=${username}", "password=${password}", "clientid=${clientid}", "peerhost=${peerhost}"}, Timeout: 4 * time.Second},
+			HTTP: HTTPAuth{Method: "POST", Fields: []string{"username=${username}", "password=${password}", "clientid=${clientid}", "peerhost=${peerhost}"}, Timeout: 4 * time.Second},
 		},
 		Limits: Limits{
 			ConnectTimeout:       10 * time.Second,
@@ -60,7 +60,7 @@ func Default() *Config {
 			},
 			Declared: map[string]Queue{},
 		},
-		History: PublishHistory{Enabled: true, MaxAge: 24 * time.Hour, MaxRate: 64 * KiB, Exclude: []string{}},
+		History: PublishHistory{Enabled: true, MaxAge: 24 * time.Hour, MaxRate: 64 * KiB, Exclude: []string{}, Topics: map[string]HistoryTopics{}},
 		Sys:     Sys{Enabled: true, Interval: 10 * time.Second},
 		Log:     Logging{Level: "info", Format: "text"},
 		Admin: Admin{Address: "127.0.0.1:18083", OIDC: OIDC{

@@ -1,6 +1,6 @@
 // Package config holds every setting of a node in one struct, Config, whose field comments are the
 // documentation: the reference page and the commented print-out are generated from them
-// (reference.go, print.go), and a test fails when they are not current.
+// (referencedoc.go, print.go), and a test fails when they are not current.
 //
 // Settings come, each above the one before, from the defaults, a YAML file, the environment
 // (MILLRACE_SECTION__KEY, or MILLRACE_SECTION__KEY_FILE for a secret), and flags. Everything is

@@ -32,29 +32,30 @@ func (e *Error) Error() string {
 	return b.String()
 }
 
-// A place is where a setting got its value.
-type place struct {
+// A settingOrigin is where a setting got its value.
+type settingOrigin struct {
 	source string
 	line   int
 }
 
-// problems gathers errors, and remembers where each setting came from to say so.
-type problems struct {
+// errorCollector collects errors, and remembers where each setting came from so that an error can
+// say so.
+type errorCollector struct {
 	all    []*Error
-	places map[string]place
+	places map[string]settingOrigin
 }
 
 // came notes that the value of key, or of what is below it, stands at p.
-func (ps *problems) came(key string, p place) { ps.places[key] = p }
+func (ps *errorCollector) came(key string, p settingOrigin) { ps.places[key] = p }
 
 // at notes an error at a known place.
-func (ps *problems) at(p place, key, reason string) {
+func (ps *errorCollector) at(p settingOrigin, key, reason string) {
 	ps.all = append(ps.all, &Error{p.source, p.line, key, reason})
 }
 
 // with notes an error in the value of key, whose place is that of the nearest key above that has
 // one.
-func (ps *problems) with(key, reason string) {
+func (ps *errorCollector) with(key, reason string) {
 	for above := key; ; {
 		if p, ok := ps.places[above]; ok {
 			ps.at(p, key, reason)
@@ -66,11 +67,11 @@ func (ps *problems) with(key, reason string) {
 		}
 		above = above[:i]
 	}
-	ps.at(place{}, key, reason)
+	ps.at(settingOrigin{}, key, reason)
 }
 
 // err joins what was found, in the order of source and line.
-func (ps *problems) err() error {
+func (ps *errorCollector) err() error {
 	slices.SortStableFunc(ps.all, func(a, b *Error) int {
 		return cmp.Or(cmp.Compare(a.Source, b.Source), cmp.Compare(a.Line, b.Line))
 	})

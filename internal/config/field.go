@@ -48,8 +48,8 @@ func readDocs(file *ast.File, docs map[string]string) {
 	})
 }
 
-// A field is one setting, or one section, of a struct of the schema.
-type field struct {
+// A schemaField is one setting, or one section, of a struct of the schema.
+type schemaField struct {
 	key   string
 	value reflect.Value
 	tag   reflect.StructTag
@@ -57,19 +57,19 @@ type field struct {
 }
 
 // fields lists what a struct of the schema has, in the order of the source.
-func fields(v reflect.Value) []field {
+func fields(v reflect.Value) []schemaField {
 	t := v.Type()
-	all := make([]field, t.NumField())
+	all := make([]schemaField, t.NumField())
 	for i := range all {
 		f := t.Field(i)
-		all[i] = field{f.Tag.Get("yaml"), v.Field(i), f.Tag, schemaDocs()[t.Name()+"."+f.Name]}
+		all[i] = schemaField{f.Tag.Get("yaml"), v.Field(i), f.Tag, schemaDocs()[t.Name()+"."+f.Name]}
 	}
 	return all
 }
 
 // everySetting calls f with each setting of a node that was told nothing. Where the user chooses
 // the name of a section, the key has a *.
-func everySetting(f func(key string, s field)) {
+func everySetting(f func(key string, s schemaField)) {
 	c := Default()
 	var walk func(path string, v reflect.Value)
 	walk = func(path string, v reflect.Value) {
@@ -101,7 +101,7 @@ var (
 )
 
 // kind is what a setting takes, in a word.
-func (f field) kind() string {
+func (f schemaField) kind() string {
 	switch {
 	case f.value.Type() == typeDuration:
 		return "duration"
@@ -118,7 +118,7 @@ func (f field) kind() string {
 }
 
 // accepted says in words what a setting takes.
-func (f field) accepted() string {
+func (f schemaField) accepted() string {
 	if one := f.tag.Get("one"); one != "" {
 		return strings.Join(strings.Split(one, "|"), ", ")
 	}
@@ -201,7 +201,7 @@ func format(v reflect.Value) string {
 }
 
 // bound reads a limit, which may be more than a setting can hold on a machine of 32 bits.
-func (f field) bound(tag string) int64 {
+func (f schemaField) bound(tag string) int64 {
 	text := f.tag.Get(tag)
 	if f.value.Kind() == reflect.Int {
 		n, err := parseInt(text)
@@ -218,7 +218,7 @@ func (f field) bound(tag string) int64 {
 }
 
 // outOfBounds says what is wrong with a setting's value, or nothing.
-func (f field) outOfBounds() string {
+func (f schemaField) outOfBounds() string {
 	if one := f.tag.Get("one"); one != "" {
 		for word := range strings.SplitSeq(one, "|") {
 			if word == f.value.String() {

@@ -29,7 +29,7 @@ type Flag struct {
 // *Error.
 func Load(src Source) (*Config, error) {
 	c := Default()
-	ps := &problems{places: map[string]place{}}
+	ps := &errorCollector{places: map[string]settingOrigin{}}
 	if src.File != "" {
 		text, err := os.ReadFile(src.File)
 		if err != nil {
@@ -39,7 +39,7 @@ func Load(src Source) (*Config, error) {
 	}
 	c.environment(src.Env, ps)
 	for _, f := range src.Flags {
-		c.set(f.Key, f.Value, place{source: f.Name}, ps)
+		c.set(f.Key, f.Value, settingOrigin{source: f.Name}, ps)
 	}
 	c.complete()
 	c.check(ps)
@@ -74,7 +74,7 @@ func (c *Config) complete() {
 const envPrefix = "MILLRACE_"
 
 // environment lays MILLRACE_SECTION__KEY variables over c, in the order of their names.
-func (c *Config) environment(env []string, ps *problems) {
+func (c *Config) environment(env []string, ps *errorCollector) {
 	env = slices.Clone(env)
 	slices.Sort(env)
 	for _, assignment := range env {
@@ -85,12 +85,12 @@ func (c *Config) environment(env []string, ps *problems) {
 		}
 		if !strings.Contains(rest, "__") {
 			if key := meant(rest); key != "" {
-				ps.at(place{source: name}, "", "no such setting; nearest: "+variable(key)+", with two underscores for each dot of "+key)
+				ps.at(settingOrigin{source: name}, "", "no such setting; nearest: "+variable(key)+", with two underscores for each dot of "+key)
 			}
 			continue
 		}
 		key := strings.ToLower(strings.ReplaceAll(rest, "__", "."))
-		at := place{source: name}
+		at := settingOrigin{source: name}
 		if secret, ok := strings.CutSuffix(key, "_file"); ok {
 			if f, _, found := c.find(secret); found && f.tag.Get("secret") != "" {
 				text, err := os.ReadFile(filepath.Clean(value))
@@ -106,7 +106,7 @@ func (c *Config) environment(env []string, ps *problems) {
 }
 
 // set gives one setting, named by its path, a value.
-func (c *Config) set(key, value string, at place, ps *problems) {
+func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 	if name, ok := strings.CutPrefix(key, "listeners."); ok && !strings.Contains(name, ".") && value == off {
 		delete(c.Listeners, name)
 		return
@@ -127,14 +127,14 @@ func (c *Config) set(key, value string, at place, ps *problems) {
 
 // find returns the setting that a path names, and a function that puts it back where that is
 // needed: entries of a map are changed in a copy.
-func (c *Config) find(key string) (f field, store func(), ok bool) {
+func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 	parts := strings.Split(key, ".")
 	v, store := reflect.ValueOf(c).Elem(), func() {}
 	for i, part := range parts {
 		if v.Kind() == reflect.Map {
 			t := v.Type().Elem()
 			if badEntry(t, part) != "" {
-				return field{}, nil, false
+				return schemaField{}, nil, false
 			}
 			entry := c.newEntry(t)
 			if there := v.MapIndex(reflect.ValueOf(part)); there.IsValid() {
@@ -147,16 +147,16 @@ func (c *Config) find(key string) (f field, store func(), ok bool) {
 				}
 				all.SetMapIndex(reflect.ValueOf(part), entry)
 			}
-			f, v = field{value: entry}, entry
+			f, v = schemaField{value: entry}, entry
 			continue
 		}
 		if v.Kind() != reflect.Struct {
-			return field{}, nil, false
+			return schemaField{}, nil, false
 		}
 		all := fields(v)
-		at := slices.IndexFunc(all, func(f field) bool { return f.key == part })
+		at := slices.IndexFunc(all, func(f schemaField) bool { return f.key == part })
 		if at < 0 {
-			return field{}, nil, false
+			return schemaField{}, nil, false
 		}
 		f = all[at]
 		v = f.value

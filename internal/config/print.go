@@ -16,17 +16,17 @@ const hidden = "<hidden>"
 // WriteYAML writes every setting as a file that Load reads, each with its documentation where
 // comments is set. Secrets are not shown.
 func (c *Config) WriteYAML(w io.Writer, comments bool) error {
-	p := &printer{bufio.NewWriter(w), comments}
+	p := &yamlPrinter{bufio.NewWriter(w), comments}
 	p.section(reflect.ValueOf(c).Elem(), 0)
 	return p.w.Flush()
 }
 
-type printer struct {
+type yamlPrinter struct {
 	w        *bufio.Writer // keeps the first error for Flush
 	comments bool
 }
 
-func (p *printer) section(v reflect.Value, depth int) {
+func (p *yamlPrinter) section(v reflect.Value, depth int) {
 	indent := strings.Repeat("  ", depth)
 	for i, f := range fields(v) {
 		if p.comments && (i > 0 || depth > 0) {
@@ -48,14 +48,14 @@ func (p *printer) section(v reflect.Value, depth int) {
 	}
 }
 
-func (p *printer) entries(all reflect.Value, depth int) {
+func (p *yamlPrinter) entries(all reflect.Value, depth int) {
 	for _, name := range entryNames(all) {
 		fmt.Fprintf(p.w, "%s%s:\n", strings.Repeat("  ", depth), name)
 		p.section(all.MapIndex(reflect.ValueOf(name)), depth+1)
 	}
 }
 
-func (p *printer) comment(f field, indent string) {
+func (p *yamlPrinter) comment(f schemaField, indent string) {
 	for _, line := range wrap(f.doc, 100-len(indent)) {
 		fmt.Fprintf(p.w, "%s# %s\n", indent, line)
 	}
@@ -65,7 +65,7 @@ func (p *printer) comment(f field, indent string) {
 }
 
 // scalar writes a value so that YAML reads the same one back.
-func scalar(f field) string {
+func scalar(f schemaField) string {
 	var value any = format(f.value)
 	switch {
 	case f.tag.Get("secret") != "" && f.value.String() != "":

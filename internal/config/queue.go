@@ -13,7 +13,7 @@ import (
 // API, what a node stores of its queues and the flags of millrace queue all go by its fields, their
 // comments and their tags.
 
-// QueueSetting is one of them, for people.
+// QueueSetting describes one setting of a queue, for help texts and flags.
 type QueueSetting struct {
 	Key  string // as in a file and in JSON
 	Flag string // of millrace queue; empty: it has a command of its own
@@ -35,7 +35,7 @@ func QueueSettings() []QueueSetting {
 }
 
 // help is the first sentence of the comment, with the accepted words or what 0 means.
-func (f field) help() string {
+func (f schemaField) help() string {
 	sentences := strings.Split(strings.TrimSuffix(f.doc, "."), ". ")
 	help := strings.ToLower(sentences[0][:1]) + sentences[0][1:]
 	if f.tag.Get("one") != "" {
@@ -106,7 +106,7 @@ func (q *Queue) Clone() Queue {
 
 // Check tells what is out of bounds and what contradicts itself, each with the name of the setting.
 func (q *Queue) Check() error {
-	ps := &problems{places: map[string]place{}}
+	ps := &errorCollector{places: map[string]settingOrigin{}}
 	checkBounds(ps, "", reflect.ValueOf(*q))
 	q.check(ps, "")
 	return ps.err()
@@ -163,7 +163,7 @@ func (q *Queue) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-func (f field) fromJSON(raw json.RawMessage) error {
+func (f schemaField) fromJSON(raw json.RawMessage) error {
 	var text string
 	if t := f.value.Type(); (t == typeDuration || t == typeSize) && json.Unmarshal(raw, &text) == nil {
 		return assign(f.value, text)

@@ -40,7 +40,7 @@ type Config struct {
 	// Other brokers and webhooks that are sent what is published here, by a name of your choice
 	// that appears in logs and metrics. What waits for them is in the durable queue
 	// connector.<name>. docs/connectors.md has examples.
-	Connectors map[string]Connector `yaml:"connectors"`
+	Connectors map[string]Connector `yaml:"connectors" reload:"yes"`
 
 	// The other nodes, with which this one keeps queues. docs/clustering.md tells how.
 	Cluster Cluster `yaml:"cluster"`
@@ -189,7 +189,7 @@ type Access struct {
 	JWT JWT `yaml:"jwt"`
 
 	// A server that is asked about clients, in the way of EMQX.
-	HTTP Callout `yaml:"http"`
+	HTTP HTTPAuth `yaml:"http"`
 
 	// Order in which the ways to log in are tried, those that are set up: each lets a client in,
 	// refuses it, or leaves it to the next.
@@ -223,8 +223,8 @@ type JWT struct {
 	GroupsClaim string `yaml:"groups_claim" reload:"yes"`
 }
 
-// Callout is the section access.http.
-type Callout struct {
+// HTTPAuth is the section access.http.
+type HTTPAuth struct {
 	// URL that is asked about each client that connects. It answers 204, or 200 with a JSON object:
 	// result (allow, deny or ignore), is_superuser, client_attrs, acl, expire_at. Any other status
 	// below 500 is ignore; without an answer the client is to come again. Empty: nobody is asked.
@@ -554,9 +554,10 @@ type PublishHistory struct {
 	// Age at which they are forgotten.
 	MaxAge time.Duration `yaml:"max_age" min:"1m" max:"876000h"`
 
-	// Bytes that they may take of the disk, compressed. Beyond, the oldest are forgotten. The nodes
-	// of a cluster have one bound, that of the node which started last. 0: a hundredth of the disk,
-	// 1 GiB at most; 16 MiB on a node that has memory in place of a disk.
+	// Bytes that the files of the node's log may take for them; half or more of that are
+	// messages, compressed. Beyond, the oldest are forgotten. The files may take 16 MiB in any
+	// case. The nodes of a cluster have one bound, that of the node which started last. 0: a
+	// hundredth of the disk, 1 GiB at most; 16 MiB on a node that has memory in place of a disk.
 	MaxBytes Size `yaml:"max_bytes" min:"0" max:"1024TiB"`
 
 	// Bytes per second that are remembered of one client, on average; 256 KiB may come at once.
@@ -566,6 +567,24 @@ type PublishHistory struct {
 
 	// Filters of topics that are not remembered.
 	Exclude []string `yaml:"exclude"`
+
+	// Narrower bounds for some topics, by a name of your choice. All that match a topic hold.
+	Topics map[string]HistoryTopics `yaml:"topics"`
+}
+
+// HistoryTopics is an entry of history.topics.
+type HistoryTopics struct {
+	// Filters of the topics.
+	Filters []string `yaml:"filters"`
+
+	// Age from which nobody sees their messages any more, no more than history.max_age. They leave
+	// the disk at that one. 0: the same.
+	MaxAge time.Duration `yaml:"max_age" min:"0s" max:"876000h"`
+
+	// Bytes of their messages, together and before compression, that one node remembers within
+	// history.max_age; an eighth may come at once. What goes beyond is left out, and counted, so
+	// that they do not push out the past of others. 0: no limit.
+	MaxBytes Size `yaml:"max_bytes" min:"0" max:"1024TiB"`
 }
 
 // Queues is the section queues.
@@ -710,7 +729,7 @@ type Logging struct {
 type Network struct {
 	// epoll: event loops (Linux). portable: a goroutine for each connection, on every system, at
 	// several times the memory. auto: epoll where there is one.
-	Backend Backend `yaml:"backend" one:"auto|epoll|portable"`
+	Backend NetworkBackend `yaml:"backend" one:"auto|epoll|portable"`
 
 	// How often clients by WebSocket are sent a ping, so that no proxy on the way takes an idle
 	// page for one that is gone: most wait for a minute. 0: never.

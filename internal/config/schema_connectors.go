@@ -39,7 +39,8 @@ type Connector struct {
 
 	// Whether another broker gets and gives each message once, by QoS 2, while it keeps the
 	// session. Otherwise messages may come twice after a lost connection. Where that broker knows
-	// QoS 1 alone the log says so.
+	// QoS 1 alone the log says so. Kafka gets each message once by transactions, for those who read
+	// committed records.
 	ExactlyOnce bool `yaml:"exactly_once"`
 
 	// Certificates, for mqtts, wss, https and kafkas. The other side's is always checked.

@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/url"
 	"os"
 	"os/exec"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -54,14 +56,16 @@ type Options struct {
 
 // Connectors are the connectors of a node. Its methods may be called by any goroutine.
 type Connectors struct {
-	o       Options
-	self    string // identity of this broker, brief
-	all     []*connector
-	began   time.Time
-	stopped context.Context
-	stop    context.CancelFunc
-	running sync.WaitGroup
+	o     Options
+	self  string // identity of this broker, brief
+	began time.Time
+	all   atomic.Pointer[[]*connector] // by name
+
+	changing sync.Mutex // held while connectors are started or stopped
+	stopped  bool       // guarded by changing
 }
+
+func (s *Connectors) list() []*connector { return *s.all.Load() }
 
 // brief is what of an identity goes with each message: enough to tell brokers apart.
 func brief(identity string) string { return identity[:min(len(identity), 12)] }
@@ -69,30 +73,71 @@ func brief(identity string) string { return identity[:min(len(identity), 12)] }
 // Start begins to send and to receive. Stop ends it.
 func Start(o Options, all map[string]config.Connector) *Connectors {
 	s := &Connectors{o: o, self: brief(o.Identity), began: time.Now()}
-	s.stopped, s.stop = context.WithCancel(context.Background())
-	for name, k := range all {
-		out, _ := config.Routes(k.Out, k.Kafka()) // the settings were checked
-		in, _ := config.Sources(k.In, k.Kafka())
-		c := &connector{Name: name, o: k, set: s, in: in}
-		if !k.Kafka() {
-			c.receives = newRoutes(in, false)
-		}
-		c.key, _ = config.ParsePartitionKey(k.PartitionKey)
-		c.sources = newSources(c, out)
-		s.all = append(s.all, c)
-		for _, from := range c.sources {
-			s.running.Go(from.run)
+	s.all.Store(new([]*connector))
+	s.Set(all)
+	return s
+}
+
+// Set has these connectors run, whose queues exist. Those that have the settings of before go on
+// undisturbed; the others end their connections, and begin with what has no answer yet.
+func (s *Connectors) Set(all map[string]config.Connector) {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	if s.stopped {
+		return
+	}
+	going := map[string]*connector{}
+	for _, c := range s.list() {
+		if k, ok := all[c.Name]; ok && reflect.DeepEqual(k, c.o) {
+			going[c.Name] = c
+		} else {
+			c.stop()
 		}
 	}
-	slices.SortFunc(s.all, func(a, b *connector) int { return strings.Compare(a.Name, b.Name) })
-	return s
+	for _, c := range s.list() {
+		if going[c.Name] == nil {
+			c.running.Wait()
+		}
+	}
+	var next []*connector
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if going[name] == nil {
+			going[name] = s.start(name, all[name])
+		}
+		next = append(next, going[name])
+	}
+	s.all.Store(&next)
+}
+
+func (s *Connectors) start(name string, k config.Connector) *connector {
+	out, _ := config.Routes(k.Out, k.Kafka()) // the settings were checked
+	in, _ := config.Sources(k.In, k.Kafka())
+	c := &connector{Name: name, o: k, set: s, in: in}
+	c.stopped, c.stop = context.WithCancel(context.Background())
+	if !k.Kafka() {
+		c.receives = newTopicMappings(in, false)
+	}
+	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
+	c.sources = newSources(c, out)
+	for _, from := range c.sources {
+		c.running.Go(from.run)
+	}
+	return c
 }
 
 // Stop ends all connections. What has no answer yet is sent again by whoever is next.
 func (s *Connectors) Stop() {
-	if s != nil {
-		s.stop()
-		s.running.Wait()
+	if s == nil {
+		return
+	}
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	s.stopped = true
+	for _, c := range s.list() {
+		c.stop()
+	}
+	for _, c := range s.list() {
+		c.running.Wait()
 	}
 }
 
@@ -100,7 +145,7 @@ func (s *Connectors) Stop() {
 func (s *Connectors) Status() []ConnectorStatus {
 	all := []ConnectorStatus{}
 	if s != nil {
-		for _, c := range s.all {
+		for _, c := range s.list() {
 			all = append(all, c.status())
 		}
 	}
@@ -112,7 +157,7 @@ var ErrNone = errors.New("no such connector")
 
 // Try connects to the other side of a connector, beside what runs, and says what that announces.
 func (s *Connectors) Try(ctx context.Context, name string) (string, error) {
-	for _, c := range s.all {
+	for _, c := range s.list() {
 		if c.Name == name {
 			ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
 			defer cancel()
@@ -127,12 +172,16 @@ type connector struct {
 	Name     string
 	o        config.Connector
 	set      *Connectors
-	sources  []*source // what it sends; its own queue is the first
-	in       []config.Route
-	receives []route // the same, of another broker
+	sources  []*sourceQueue // what it sends; its own queue is the first
+	in       []config.ConnectorRoute
+	receives []topicMapping // the same, of another broker
 	key      config.PartitionKey
 
-	receiver atomic.Pointer[keeper] // nil: the queue is not open yet, or nothing is to come in
+	stopped context.Context
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	receiver atomic.Pointer[connectionKeeper] // nil: the queue is not open yet, or nothing comes in
 
 	lowered                  atomic.Bool // the other broker does not know QoS 2
 	sent, received, setAside atomic.Int64
@@ -186,15 +235,15 @@ func (c *connector) address() string {
 // ConnectorStatus is how a connector stands, as this node sees it.
 type ConnectorStatus struct {
 	Name, Address string
-	Partitions    []State
-	Receives      State // what messages come in by; zero: none do
-	Sent          int64 // messages that the other side has, by this node
-	Received      int64 // and that came from there
-	SetAside      int64 // that one of the two refused for good
+	Partitions    []ConnectionState
+	Receives      ConnectionState // what messages come in by; zero: none do
+	Sent          int64           // messages that the other side has, by this node
+	Received      int64           // and that came from there
+	SetAside      int64           // that one of the two refused for good
 }
 
 // Connections are all that the connector has.
-func (s *ConnectorStatus) Connections() []State {
+func (s *ConnectorStatus) Connections() []ConnectionState {
 	if s.Receives.Since.IsZero() {
 		return s.Partitions
 	}
@@ -250,7 +299,7 @@ func (c *connector) tls() (*tls.Config, error) {
 }
 
 // open connects to the other side.
-func (c *connector) open(ctx context.Context, w *worker) (sink, error) {
+func (c *connector) open(ctx context.Context, w *partitionSender) (sink, error) {
 	switch {
 	case c.o.Program() != "":
 		return c.openProgram(w)

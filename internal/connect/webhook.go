@@ -17,20 +17,20 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// webhook posts one message after the other, so that they keep their order. The headers are those
-// of Standard Webhooks (standardwebhooks.com): repeats have the same webhook-id.
-type webhook struct {
-	w      *worker
+// webhookSink posts one message after the other, so that they keep their order. The headers are
+// those of Standard Webhooks (standardwebhooks.com): repeats have the same webhook-id.
+type webhookSink struct {
+	w      *partitionSender
 	client http.Client
 	key    []byte // to sign with; nil: requests are not signed
 }
 
-func (c *connector) openWebhook(w *worker) (sink, error) {
+func (c *connector) openWebhook(w *partitionSender) (sink, error) {
 	t, err := c.tls()
 	if err != nil {
 		return nil, err
 	}
-	h := &webhook{w: w}
+	h := &webhookSink{w: w}
 	h.client = http.Client{
 		Transport: &http.Transport{TLSClientConfig: t, Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, IdleConnTimeout: time.Minute},
 		Timeout:   c.o.Timeout,
@@ -49,19 +49,19 @@ func (c *connector) openWebhook(w *worker) (sink, error) {
 	return h, nil
 }
 
-func (h *webhook) window() int            { return 1 }
-func (h *webhook) ended() <-chan struct{} { return nil }
-func (h *webhook) err() error             { return nil }
-func (h *webhook) close()                 { h.client.CloseIdleConnections() }
+func (h *webhookSink) window() int            { return 1 }
+func (h *webhookSink) ended() <-chan struct{} { return nil }
+func (h *webhookSink) err() error             { return nil }
+func (h *webhookSink) close()                 { h.client.CloseIdleConnections() }
 
 // send implements sink.
-func (h *webhook) send(list []*outgoing) error {
+func (h *webhookSink) send(list []*outgoingMessage) error {
 	for _, m := range list {
 		never, err := h.post(m)
 		if err != nil {
 			return err
 		}
-		if err := h.w.answered([]answer{{m.at, never}}, nil); err != nil {
+		if err := h.w.answered([]sendResult{{m.at, never}}, nil); err != nil {
 			return err
 		}
 	}
@@ -70,8 +70,8 @@ func (h *webhook) send(list []*outgoing) error {
 
 // post sends one request. never says that the other side will not take the message, err that it may
 // later.
-func (h *webhook) post(m *outgoing) (never, err error) {
-	r, err := http.NewRequestWithContext(h.w.c.set.stopped, http.MethodPost, h.w.c.o.URL, bytes.NewReader(m.payload))
+func (h *webhookSink) post(m *outgoingMessage) (never, err error) {
+	r, err := http.NewRequestWithContext(h.w.c.stopped, http.MethodPost, h.w.c.o.URL, bytes.NewReader(m.payload))
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func (h *webhook) post(m *outgoing) (never, err error) {
 		if e, ok := errors.AsType[*url.Error](err); ok {
 			err = e.Err // the address may hold a secret
 		}
-		return nil, &pauseError{err, 0}
+		return nil, &retryAfterError{err, 0}
 	}
 	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10) // so that the connection can be used again
 	_ = answer.Body.Close()
@@ -106,12 +106,12 @@ func judge(status int, retryAfter string) (never, err error) {
 	} else if at, bad := http.ParseTime(retryAfter); bad == nil {
 		pause = time.Until(at)
 	}
-	return nil, &pauseError{why, min(max(pause, 0), time.Hour)}
+	return nil, &retryAfterError{why, min(max(pause, 0), time.Hour)}
 }
 
 // describe sets the headers: what Standard Webhooks want, and what the message has beside its
 // payload.
-func (h *webhook) describe(to http.Header, m *outgoing) {
+func (h *webhookSink) describe(to http.Header, m *outgoingMessage) {
 	id := h.w.idOf(m)
 	now := h.w.c.set.o.Queues.Clock()
 	at := strconv.FormatInt(now.Date(now.Now()).Unix(), 10)

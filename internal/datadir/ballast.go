@@ -11,9 +11,8 @@ import (
 // BallastFile has nothing in it but room.
 const BallastFile = "BALLAST"
 
-// Ballast is room that a node has taken on its disk while there was some, to give it up when the
-// disk is full: to those who must write something before anything can be deleted. Its methods may
-// be called by any goroutine.
+// Ballast is disk space that a node reserves while there is some, and frees when the disk is full,
+// because even deleting needs to write something first. Its methods may be called by any goroutine.
 type Ballast struct {
 	dir  *Dir
 	size int64

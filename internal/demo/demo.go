@@ -64,15 +64,15 @@ func (d *Demo) Close() error {
 	return d.cluster.Close()
 }
 
-// A ReplicaPlace is who keeps a partition.
-type ReplicaPlace struct {
+// PartitionReplicas says which nodes keep a partition.
+type PartitionReplicas struct {
 	Leader string   `json:"leader"`  // name of a node; "": there is none
 	InSync []string `json:"in_sync"` // names of nodes
 }
 
 // places asks the nodes that are up who keeps the partitions; nil if none of them says.
-func (d *Demo) places(ctx context.Context) []ReplicaPlace {
-	answers := make([][]ReplicaPlace, nodes)
+func (d *Demo) places(ctx context.Context) []PartitionReplicas {
+	answers := make([][]PartitionReplicas, nodes)
 	var asking sync.WaitGroup
 	for i, n := range d.cluster.Nodes {
 		if n.State() == chaos.Up {
@@ -80,7 +80,7 @@ func (d *Demo) places(ctx context.Context) []ReplicaPlace {
 		}
 	}
 	asking.Wait()
-	var best []ReplicaPlace
+	var best []PartitionReplicas
 	for _, a := range answers {
 		if led(a) > led(best) || best == nil {
 			best = a
@@ -90,7 +90,7 @@ func (d *Demo) places(ctx context.Context) []ReplicaPlace {
 }
 
 // led counts partitions that have a leader.
-func led(places []ReplicaPlace) (n int) {
+func led(places []PartitionReplicas) (n int) {
 	for _, p := range places {
 		if p.Leader != "" {
 			n++
@@ -99,7 +99,7 @@ func led(places []ReplicaPlace) (n int) {
 	return n
 }
 
-func (d *Demo) placesOf(ctx context.Context, address string) []ReplicaPlace {
+func (d *Demo) placesOf(ctx context.Context, address string) []PartitionReplicas {
 	var c admin.Cluster
 	var page admin.Page[admin.Partition]
 	if d.o.Ask(ctx, address, "/api/v1/cluster", &c) != nil || d.o.Ask(ctx, address, "/api/v1/queues/"+queue+"/partitions", &page) != nil {
@@ -109,7 +109,7 @@ func (d *Demo) placesOf(ctx context.Context, address string) []ReplicaPlace {
 	for _, n := range c.Nodes {
 		names[n.Number] = n.Name
 	}
-	places := make([]ReplicaPlace, len(page.Items))
+	places := make([]PartitionReplicas, len(page.Items))
 	for i, p := range page.Items {
 		places[i].Leader = names[p.Leader]
 		for _, r := range p.Replicas {
@@ -122,7 +122,7 @@ func (d *Demo) placesOf(ctx context.Context, address string) []ReplicaPlace {
 }
 
 // leads counts the partitions that a node leads.
-func leads(places []ReplicaPlace, name string) (n int) {
+func leads(places []PartitionReplicas, name string) (n int) {
 	for _, p := range places {
 		if p.Leader == name {
 			n++
@@ -132,7 +132,7 @@ func leads(places []ReplicaPlace, name string) (n int) {
 }
 
 // busiest is the node that leads most partitions.
-func (d *Demo) busiest(places []ReplicaPlace) *chaos.Node {
+func (d *Demo) busiest(places []PartitionReplicas) *chaos.Node {
 	best := d.cluster.Nodes[0]
 	for _, n := range d.cluster.Nodes {
 		if leads(places, n.Name) > leads(places, best.Name) {

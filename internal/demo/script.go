@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/chaos"
 )
 
-// Report is what came of a Script.
-type Report struct {
+// ScriptReport is what came of a Script.
+type ScriptReport struct {
 	Nodes      int     `json:"nodes"`
 	Partitions int     `json:"partitions"`
 	Seconds    float64 `json:"seconds"` // under load
@@ -22,7 +22,7 @@ const drainTime = 30 * time.Second
 
 // Script has the cluster work for a while, in which it kills the node that leads most, and starts
 // it again. It says on w what it does.
-func (d *Demo) Script(ctx context.Context, lasting time.Duration, w io.Writer) (*Report, error) {
+func (d *Demo) Script(ctx context.Context, lasting time.Duration, w io.Writer) (*ScriptReport, error) {
 	began := d.began
 	say := func(format string, args ...any) {
 		fmt.Fprintf(w, "%5.1f s  "+format+"\n", append([]any{time.Since(began).Seconds()}, args...)...)
@@ -60,10 +60,10 @@ func (d *Demo) Script(ctx context.Context, lasting time.Duration, w io.Writer) (
 
 // Count ends the load, and holds what was acknowledged against what was delivered. Nodes that are
 // away are started for it.
-func (d *Demo) Count(ctx context.Context) (*Report, error) {
+func (d *Demo) Count(ctx context.Context) (*ScriptReport, error) {
 	limit, cancel := context.WithTimeout(ctx, drainTime)
 	defer cancel()
-	r := &Report{Nodes: nodes, Partitions: partitions, Seconds: time.Since(d.began).Seconds()}
+	r := &ScriptReport{Nodes: nodes, Partitions: partitions, Seconds: time.Since(d.began).Seconds()}
 	if err := d.cluster.Revive(limit); err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func pause(ctx context.Context, d time.Duration) error {
 }
 
 // Write prints the report for people.
-func (r *Report) Write(w io.Writer) error {
+func (r *ScriptReport) Write(w io.Writer) error {
 	_, err := fmt.Fprintf(w, `
 acknowledged  %9d messages
 delivered     %9d, %d of them again, as happens when a node dies

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -32,18 +33,19 @@ type StoredBlock struct {
 // Query says which messages are wanted.
 type Query struct {
 	Filter       string
-	Since, Until int64    // in node time, the second one not included
-	Retained     bool     // only those that were to be retained
-	Fleeting     bool     // it will do to look where some have cleared what was retained, or expire
-	Names        []string // only these topics, unless there is none
-	Contains     []byte   // only those whose payload has it
-	Newest       bool     // these first
-	Limit        int      // messages at most; 0: none, but the gaps
-	After        Place    // the last one of the page before; zero: this is the first page
-	Forgotten    []Forgotten
-	Exclude      []string // as Options have it
+	Since, Until int64           // in node time, the second one not included
+	Retained     bool            // only those that were to be retained
+	Fleeting     bool            // look only where some have cleared what was retained, or expire
+	Names        []string        // only these topics, unless there is none
+	Contains     []byte          // only those whose payload has it
+	Newest       bool            // these first
+	Limit        int             // messages at most; 0: none, but the gaps
+	After        MessagePosition // the last one of the page before; zero: this is the first page
+	Forgotten    []DeletionMark
+	Exclude      []string          // as Options have it
+	Events       *ClientEventQuery // in place of messages; Filter is EventTopic then
 	// Cut asks for the gaps too, and that the log has all that the nodes had then.
-	Cut *Cut
+	Cut *LiveCutover
 }
 
 // Page is the answer to a Query.
@@ -53,16 +55,17 @@ type Page struct {
 	Gaps []Gap
 }
 
-// Forgotten are messages that nobody is to see any more: those of topics that match, from before a
-// time. They leave the disk with their blocks.
-type Forgotten struct {
+// DeletionMark hides messages from all readers: those of topics that match, from before a time.
+// They leave the disk with their blocks.
+type DeletionMark struct {
 	Filter string `json:"filter"`
 	Until  int64  `json:"until"`
+	Aged   bool   `json:"-"` // nobody has asked for that: they are too old, which readers are told
 }
 
 // forgets tells whether a message is one of them.
 func (q *Query) forgets(time int64, name []byte) bool {
-	return slices.ContainsFunc(q.Forgotten, func(f Forgotten) bool { return time < f.Until && topic.Match([]byte(f.Filter), name) })
+	return slices.ContainsFunc(q.Forgotten, func(f DeletionMark) bool { return time < f.Until && topic.Match([]byte(f.Filter), name) })
 }
 
 // maxPage is the size of messages, in bytes, beyond which a page is full.
@@ -80,7 +83,7 @@ type Archive struct {
 	log BlockLog
 	mu  struct {
 		sync.Mutex
-		heads map[uint64]*indexed // by offset; nil: there is none
+		heads map[uint64]*indexedBlock // by offset; nil: there is none
 		bytes int
 		// strides, by their first offset, in which no block is headFleeting
 		lasting map[uint64]bool
@@ -90,9 +93,9 @@ type Archive struct {
 // maxIndex bounds the heads in memory, in bytes. Beyond, they are read again.
 const maxIndex = 32 << 20
 
-// indexed is a block that is known.
-type indexed struct {
-	head
+// indexedBlock is a block that is known.
+type indexedBlock struct {
+	blockHeader
 	offset uint64
 	stored int64
 }
@@ -100,7 +103,7 @@ type indexed struct {
 // NewArchive reads from a log.
 func NewArchive(log BlockLog) *Archive {
 	a := &Archive{log: log}
-	a.mu.heads, a.mu.lasting = map[uint64]*indexed{}, map[uint64]bool{}
+	a.mu.heads, a.mu.lasting = map[uint64]*indexedBlock{}, map[uint64]bool{}
 	return a
 }
 
@@ -112,20 +115,20 @@ func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 	if q.Cut != nil && a.log.From(math.MaxInt64) < q.Cut.End {
 		return nil, errBehind
 	}
-	p := page{q: q, since: q.Since, until: q.Until}
+	p := pageBuilder{q: q, since: q.Since, until: q.Until}
 	if len(q.Names) > 0 {
 		p.names = map[string]bool{}
 		for _, name := range q.Names {
 			p.names[name] = true
 		}
 	}
-	if q.After != (Place{}) && q.Newest {
+	if q.After != (MessagePosition{}) && q.Newest {
 		p.until = min(p.until, q.After.Time+1)
-	} else if q.After != (Place{}) {
+	} else if q.After != (MessagePosition{}) {
 		p.since = max(p.since, q.After.Time)
 	}
 	visit := func(b *block) (bool, error) {
-		if q.Limit == 0 || p.ends(b.indexed) {
+		if q.Limit == 0 || p.ends(b.indexedBlock) {
 			return false, nil
 		}
 		return true, a.search(&p, b)
@@ -179,6 +182,11 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 // is remembered apart: it is asked of the whole log, whose heads may be more than are kept.
 func (a *Archive) scanFleeting(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
 	for at, more := lo-lo%stride, true; at < hi && more && err == nil; at += stride {
+		if at%runLength == 0 || at <= lo {
+			if err := a.learnLasting(at); err != nil {
+				return err
+			}
+		}
 		a.mu.Lock()
 		known := a.mu.lasting[at]
 		a.mu.Unlock()
@@ -192,18 +200,43 @@ func (a *Archive) scanFleeting(ctx context.Context, lo, hi uint64, visit func(*b
 			return more, err
 		})
 		a.mu.Lock()
-		if len(a.mu.lasting) > maxIndex>>9 {
-			clear(a.mu.lasting)
-		}
-		a.mu.lasting[at] = lasting && more && err == nil && at+stride <= hi
+		a.setLasting(at, lasting && more && err == nil && at+stride <= hi)
 		a.mu.Unlock()
 	}
 	return err
 }
 
+// learnLasting takes from the summary of a run which of its strides have no block with
+// headFleeting, unless the stride at an offset was looked at before.
+func (a *Archive) learnLasting(at uint64) error {
+	a.mu.Lock()
+	_, seen := a.mu.lasting[at]
+	a.mu.Unlock()
+	if seen {
+		return nil
+	}
+	s, err := findSummary(a.log, at/runLength)
+	if s != nil {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		for i := range uint64(runLength / stride) {
+			a.setLasting(s.run*runLength+i*stride, s.fleeting>>i&1 == 0)
+		}
+	}
+	return err
+}
+
+// setLasting is for who holds mu.
+func (a *Archive) setLasting(at uint64, lasting bool) {
+	if len(a.mu.lasting) > maxIndex>>9 {
+		clear(a.mu.lasting)
+	}
+	a.mu.lasting[at] = lasting
+}
+
 // block is one with its bytes, if they were read just now.
 type block struct {
-	*indexed
+	*indexedBlock
 	data []byte
 	next *block // in the stride that it is visited with
 }
@@ -218,7 +251,7 @@ func (a *Archive) known(from, to uint64) (list []block, ok bool) {
 			return nil, false
 		}
 		if x != nil {
-			list = append(list, block{indexed: x})
+			list = append(list, block{indexedBlock: x})
 		}
 	}
 	return list, true
@@ -249,22 +282,22 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%w: block %d", err, s.Offset)
 		}
-		x := &indexed{h, s.Offset, s.Time}
+		x := &indexedBlock{h, s.Offset, s.Time}
 		a.mu.heads[s.Offset] = x
 		a.mu.bytes += len(h.keys) + 128*(1+len(h.losses))
-		list = append(list, block{indexed: x, data: s.Data})
+		list = append(list, block{indexedBlock: x, data: s.Data})
 	}
 	return list, nil
 }
 
 // load reads a block, with those right behind it that are wanted too: they may have been stored
 // together, and then each of them costs as much as all.
-func (a *Archive) load(p *page, b *block) error {
+func (a *Archive) load(p *pageBuilder, b *block) error {
 	if b.data != nil {
 		return nil
 	}
 	last := b
-	for last.next != nil && p.wants(last.next.indexed) {
+	for last.next != nil && p.wants(last.next.indexedBlock) {
 		last = last.next
 	}
 	read, err := a.log.Read(min(b.offset, last.offset), max(b.offset, last.offset)+1)
@@ -277,8 +310,8 @@ func (a *Archive) load(p *page, b *block) error {
 }
 
 // search adds what a page wants of a block.
-func (a *Archive) search(p *page, b *block) error {
-	if !p.wants(b.indexed) {
+func (a *Archive) search(p *pageBuilder, b *block) error {
+	if !p.wants(b.indexedBlock) {
 		return nil
 	}
 	if err := a.load(p, b); err != nil || b.data == nil { // it is gone
@@ -289,11 +322,11 @@ func (a *Archive) search(p *page, b *block) error {
 		return fmt.Errorf("%w: block %d", err, b.offset)
 	}
 	filter, had := []byte(p.q.Filter), len(p.list)
-	err = b.each(messages, func(i int, time int64, e *entry) {
-		at := Place{time, b.offset, i}
+	err = b.each(messages, func(i int, time int64, e *blockEntry) {
+		at := MessagePosition{time, b.offset, i}
 		if p.takes(at) && p.fits(filter, e) && !p.q.forgets(time, e.topic) {
 			p.list = append(p.list, PastMessage{
-				Place: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
+				MessagePosition: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
 				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Node: b.node, Receivers: e.receivers(),
 			})
 		}
@@ -304,18 +337,19 @@ func (a *Archive) search(p *page, b *block) error {
 	return err
 }
 
-// page is what was found so far: the first ones in the order that is asked for.
-type page struct {
+// pageBuilder holds what a search has found so far: the first messages in the order that is asked
+// for.
+type pageBuilder struct {
 	q            *Query
 	since, until int64           // what is left of its times behind the pages before
 	names        map[string]bool // of the query; nil: all
 	list         []PastMessage
-	full         bool  // there are more than fit
-	edge         Place // of the last one then
+	full         bool            // there are more than fit
+	edge         MessagePosition // of the last one then
 }
 
 // order compares places as the page has them.
-func (p *page) order(x, y Place) int {
+func (p *pageBuilder) order(x, y MessagePosition) int {
 	c := cmp.Or(cmp.Compare(x.Time, y.Time), cmp.Compare(x.Block, y.Block), cmp.Compare(x.Index, y.Index))
 	if p.q.Newest {
 		return -c
@@ -324,19 +358,22 @@ func (p *page) order(x, y Place) int {
 }
 
 // takes tells whether a message of a place belongs on the page, as far as is known.
-func (p *page) takes(at Place) bool {
-	return at.Time >= p.q.Since && at.Time < p.q.Until && (p.q.After == Place{} || p.order(at, p.q.After) > 0) &&
+func (p *pageBuilder) takes(at MessagePosition) bool {
+	return at.Time >= p.q.Since && at.Time < p.q.Until && (p.q.After == MessagePosition{} || p.order(at, p.q.After) > 0) &&
 		(!p.full || p.order(at, p.edge) < 0)
 }
 
 // fits tells whether a message is one of those that are asked for, its time apart.
-func (p *page) fits(filter []byte, e *entry) bool {
-	return (!p.q.Retained || e.flags&flagRetain != 0) && (p.names == nil || p.names[string(e.topic)]) &&
+func (p *pageBuilder) fits(filter []byte, e *blockEntry) bool {
+	if p.q.Events != nil {
+		return p.q.wantsEvent(e)
+	}
+	return !message.Reserved(e.topic) && (!p.q.Retained || e.flags&flagRetain != 0) && (p.names == nil || p.names[string(e.topic)]) &&
 		topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains)
 }
 
 // wants tells whether a block may have such a message.
-func (p *page) wants(b *indexed) bool {
+func (p *pageBuilder) wants(b *indexedBlock) bool {
 	if b.first >= p.until || b.last < p.since || p.q.Retained && b.flags&headRetained == 0 || !b.keys.mayMatch(p.q.Filter) {
 		return false
 	}
@@ -350,7 +387,7 @@ func (p *page) wants(b *indexed) bool {
 }
 
 // ends tells whether neither a block nor those behind it have anything for the page.
-func (p *page) ends(b *indexed) bool {
+func (p *pageBuilder) ends(b *indexedBlock) bool {
 	if p.q.Newest {
 		return p.full && b.stored < p.edge.Time
 	}
@@ -358,13 +395,13 @@ func (p *page) ends(b *indexed) bool {
 }
 
 // cut puts the list in order, and leaves out what goes beyond the page.
-func (p *page) cut() {
-	slices.SortFunc(p.list, func(x, y PastMessage) int { return p.order(x.Place, y.Place) })
+func (p *pageBuilder) cut() {
+	slices.SortFunc(p.list, func(x, y PastMessage) int { return p.order(x.MessagePosition, y.MessagePosition) })
 	for i, size := 0, 0; i < len(p.list); i++ {
 		m := &p.list[i]
 		if size += len(m.Topic) + len(m.Props) + len(m.Payload); i == p.q.Limit || i > 0 && size > maxPage {
 			clear(p.list[i:])
-			p.list, p.full, p.edge = p.list[:i], true, p.list[i-1].Place
+			p.list, p.full, p.edge = p.list[:i], true, p.list[i-1].MessagePosition
 			return
 		}
 	}

@@ -37,9 +37,8 @@ func (l *memoryLog) Read(from, to uint64) (list []StoredBlock, err error) {
 }
 
 // store makes a block of messages that were published at times, one each.
-func (l *memoryLog) store(now int64, d *draft) {
-	var x encoder
-	l.blocks = append(l.blocks, StoredBlock{Offset: uint64(len(l.blocks)), Time: now, Data: slices.Clone(x.encodeAll(0, []*draft{d})[0])})
+func (l *memoryLog) store(now int64, d *blockDraft) {
+	l.blocks = append(l.blocks, StoredBlock{Offset: uint64(len(l.blocks)), Time: now, Data: d.encode(0)})
 }
 
 // Whatever is asked, page by page, is what a look at each message gives, in order, although the
@@ -52,13 +51,13 @@ func TestFindAgreesWithLookingAtAll(t *testing.T) {
 	var all []PastMessage
 	now := int64(1000)
 	for range 300 {
-		var d draft
+		var d blockDraft
 		first := now
 		for i := range 1 + r.IntN(20) {
 			first += r.Int64N(200)
 			m := &message.Message{Topic: []byte(names[r.IntN(len(names))]), Payload: []byte(fmt.Sprint(len(all))), QoS: uint8(r.IntN(3)), Retain: r.IntN(4) == 0}
 			d.add(first, "c", m, -1)
-			all = append(all, PastMessage{Place: Place{first, uint64(len(log.blocks)), i}, Client: "c", Topic: string(m.Topic), Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Receivers: -1})
+			all = append(all, PastMessage{MessagePosition: MessagePosition{first, uint64(len(log.blocks)), i}, Client: "c", Topic: string(m.Topic), Payload: m.Payload, QoS: m.QoS, Retain: m.Retain, Receivers: -1})
 		}
 		log.store(max(first+r.Int64N(5000), log.stored()), &d)
 		now += r.Int64N(3000)
@@ -69,26 +68,26 @@ func TestFindAgreesWithLookingAtAll(t *testing.T) {
 	for range 150 {
 		q := Query{Filter: filters[r.IntN(len(filters))], Since: r.Int64N(now), Newest: r.IntN(2) == 0, Retained: r.IntN(3) == 0, Limit: 1 + r.IntN(300)}
 		q.Until = q.Since + r.Int64N(now)
-		order := (&page{q: &q}).order
+		order := (&pageBuilder{q: &q}).order
 		var want, got []PastMessage
 		for _, m := range all {
 			if m.Time >= q.Since && m.Time < q.Until && (m.Retain || !q.Retained) && topic.Match([]byte(q.Filter), []byte(m.Topic)) {
 				want = append(want, m)
 			}
 		}
-		slices.SortFunc(want, func(x, y PastMessage) int { return order(x.Place, y.Place) })
+		slices.SortFunc(want, func(x, y PastMessage) int { return order(x.MessagePosition, y.MessagePosition) })
 		for more := true; more; {
 			found, err := archive.Find(t.Context(), &q)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if got, more = append(got, found.List...), found.More; more {
-				q.After = got[len(got)-1].Place
+				q.After = got[len(got)-1].MessagePosition
 			}
 		}
 		if fmt.Sprint(got) != fmt.Sprint(want) {
 			i := 0
-			for i < min(len(got), len(want)) && got[i].Place == want[i].Place {
+			for i < min(len(got), len(want)) && got[i].MessagePosition == want[i].MessagePosition {
 				i++
 			}
 			t.Fatalf("%+v: %d messages, want %d; they differ from the %dth on, %v, %v", q, len(got), len(want), i, got[i:min(i+2, len(got))], want[i:min(i+2, len(want))])
@@ -108,7 +107,7 @@ func (l *memoryLog) stored() int64 {
 func TestFindReadsLittle(t *testing.T) {
 	var log memoryLog
 	for i := range 1000 {
-		var d draft
+		var d blockDraft
 		for k := range 50 {
 			d.add(int64(1000*i), "c", &message.Message{Topic: fmt.Appendf(nil, "site/%d/temperature", (50*i+k)%1000), Payload: []byte("21.5")}, -1)
 		}
@@ -132,17 +131,16 @@ func TestFindReadsLittle(t *testing.T) {
 
 // Bytes that are none of a block are an error, and nothing worse.
 func FuzzBlock(f *testing.F) {
-	var x encoder
-	var d draft
+	var d blockDraft
 	d.add(5, "c", &message.Message{Topic: []byte("a/b"), Payload: []byte(strings.Repeat("x", 100)), Retain: true}, -1)
-	f.Add(x.encodeAll(0, []*draft{&d})[0])
+	f.Add(d.encode(0))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, messages, err := decodeHead(b)
 		if err != nil {
 			return
 		}
 		h.keys.mayMatch("a/b")
-		if n := 0; h.each(messages, func(i int, _ int64, _ *entry) { n = cmp.Or(i, n) }) == nil && n > len(b)*1000 {
+		if n := 0; h.each(messages, func(i int, _ int64, _ *blockEntry) { n = cmp.Or(i, n) }) == nil && n > len(b)*1000 {
 			t.Error("more messages than there can be")
 		}
 	})

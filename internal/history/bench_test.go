@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message"
 )
 
-// What a message costs its publisher's loop, and then whoever makes the blocks.
+// What a message costs its publisher's loop, and which part of that is the making of blocks.
 func BenchmarkAdd(b *testing.B) {
 	r := NewRecorder(Options{Loops: 1, Now: now, Store: func(context.Context, uint64, [][]byte) (uint64, error) { return 0, nil }})
 	defer r.Stop()
@@ -20,13 +20,12 @@ func BenchmarkAdd(b *testing.B) {
 }
 
 func BenchmarkEncode(b *testing.B) {
-	var d draft
+	var d blockDraft
 	for i := 0; len(d.data) < blockSize; i++ {
 		d.add(int64(i/100), "bench-client-17", &message.Message{Topic: fmt.Appendf(nil, "bench/pairs/%d", i/16%50), Payload: make([]byte, 64)}, -1)
 	}
-	var x encoder
 	for b.Loop() {
-		x.encodeAll(0, []*draft{&d})
+		d.encode(0)
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*d.count), "ns/message")
 }

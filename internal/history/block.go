@@ -9,14 +9,15 @@
 // A block is
 //
 //	version (2)
-//	head, behind its length: first time, time to the last, flags, node, losses, topicKeys
+//	head, behind its length: first time, time to the last, flags, node, losses, topicBloomFilter
 //	  losses, behind their number, each: time, how long, flags, what the topics begin with
 //	messages, compressed by S2, each
 //	  flags (two bits of QoS, retain, new, four bits of receivers), time since the one before
 //	  client and topic, if they are new, else as in the message before; properties, payload
 //
 // with numbers as uvarints, times in milliseconds, and bytes behind their length. Version 1 has
-// neither node nor losses.
+// neither node nor losses. Messages below $history/ are the package's own: see ClientEvent and
+// summaryTopic.
 package history
 
 import (
@@ -54,46 +55,52 @@ const (
 
 // PastMessage is a message as it was published.
 type PastMessage struct {
-	Place
+	MessagePosition
 	Client  string // who published it; "" for the broker itself
 	Topic   string
 	Props   []byte // as message.Message has them
 	Payload []byte
 	QoS     uint8
 	Retain  bool
-	Node    uint16 // where it was published, as message.Stamp has it
+	Node    uint16 // where it was published, as message.NodeTimestamp has it
 	// Receivers counts the subscriptions and groups on that node that it matched, and the other
 	// nodes that it went to, up to ManyReceivers; -1: that is not known.
 	Receivers int
 }
 
-// Place is where a message stands: by time, and among those of one moment by the block and the
-// place within.
-type Place struct {
+// MessagePosition is where a message stands: by time, and among those of one moment by the block
+// and the place within.
+type MessagePosition struct {
 	Time  int64 // in node time
 	Block uint64
 	Index int
 }
 
-// draft is a block to be.
-type draft struct {
+// blockDraft is a block that is still being filled.
+type blockDraft struct {
 	first, last int64
 	count, left int // messages that it has, and that were left out
+	own         int // of those that it has, events and summaries
 	flags       byte
-	losses      []loss
+	losses      []lossRecord
 	data        []byte
 	client      string
-	topic       []byte // of the last message, in data
-	topics      []span // of all that are new, there
+	topic       []byte          // of the last message, in data
+	keys        map[uint32]bool // of the topics, and of what they begin with
+	head, block []byte          // memory for encode
 }
 
-type span struct{ from, to uint32 }
-
-// size is what it counts for while it waits, in bytes: a short one has its memory too.
-func (d *draft) size() int { return max(cap(d.data), 1<<10) }
+// reset makes it empty, and keeps its memory unless a long message has made that large.
+func (d *blockDraft) reset() {
+	if cap(d.data) > 2*blockSize {
+		d.data, d.block = nil, nil
+	}
+	clear(d.keys)
+	*d = blockDraft{data: d.data[:0], keys: d.keys, head: d.head, block: d.block}
+}
 
 // add appends a message, which is not older than the one before.
-func (d *draft) add(now int64, client string, m *message.Message, receivers int) {
+func (d *blockDraft) add(now int64, client string, m *message.Message, receivers int) {
 	if d.count == 0 {
 		d.first, d.last = now, now
 	}
@@ -104,7 +111,11 @@ func (d *draft) add(now int64, client string, m *message.Message, receivers int)
 			d.flags |= headFleeting
 		}
 	}
-	old := d.count > 0 && client == d.client && bytes.Equal(m.Topic, d.topic)
+	sameTopic := d.count > 0 && bytes.Equal(m.Topic, d.topic)
+	if !sameTopic {
+		d.note(m.Topic)
+	}
+	old := sameTopic && client == d.client
 	if !old {
 		flags |= flagNew
 	}
@@ -112,24 +123,23 @@ func (d *draft) add(now int64, client string, m *message.Message, receivers int)
 	if !old {
 		b = wire.AppendBytes(wire.AppendBytes(b, client), m.Topic)
 		d.client, d.topic = client, b[len(b)-len(m.Topic):]
-		d.topics = append(d.topics, span{uint32(len(b) - len(m.Topic)), uint32(len(b))})
 	}
 	d.data = wire.AppendBytes(wire.AppendBytes(b, m.Props), m.Payload)
 	d.last = now
 	d.count++
 }
 
-// entry is a message of a block, whose bytes lie there.
-type entry struct {
+// blockEntry is a message of a block, whose bytes lie there.
+type blockEntry struct {
 	flags                         byte
 	time                          uint64 // since the one before
 	client, topic, props, payload []byte
 }
 
-func (e *entry) receivers() int { return int(e.flags>>receiversShift) - 1 }
+func (e *blockEntry) receivers() int { return int(e.flags>>receiversShift) - 1 }
 
 // decode reads the message behind the one that e is.
-func (e *entry) decode(d *wire.Decoder) {
+func (e *blockEntry) decode(d *wire.Decoder) {
 	e.flags, e.time = d.Byte(), d.Uvarint()
 	if e.flags&flagNew != 0 {
 		e.client, e.topic = d.Bytes(), d.Bytes()
@@ -137,61 +147,39 @@ func (e *entry) decode(d *wire.Decoder) {
 	e.props, e.payload = d.Bytes(), d.Bytes()
 }
 
-// head is what is known of a block without reading its messages.
-type head struct {
+// blockHeader is what is known of a block without reading its messages.
+type blockHeader struct {
 	first, last int64
 	flags       byte
 	node        uint16
-	losses      []loss
-	keys        topicKeys
+	losses      []lossRecord
+	keys        topicBloomFilter
 }
 
-// encoder makes blocks of drafts, in memory that it uses again.
-type encoder struct {
-	blocks, head []byte
-	seen         map[uint32]bool // keys of the topics, and of what they begin with
-}
-
-// encodeAll gives the blocks of a node's drafts, which are good until the next ones.
-func (x *encoder) encodeAll(node uint16, drafts []*draft) [][]byte {
-	list := make([][]byte, len(drafts))
-	x.blocks = x.blocks[:0]
-	for i, d := range drafts {
-		from := len(x.blocks)
-		x.blocks = x.append(x.blocks, node, d)
-		list[i] = x.blocks[from:]
-	}
-	return list
-}
-
-// append appends the block of a draft.
-func (x *encoder) append(b []byte, node uint16, d *draft) []byte {
-	if x.seen == nil {
-		x.seen = map[uint32]bool{}
-	}
-	clear(x.seen)
-	for _, t := range d.topics {
-		x.note(d.data[t.from:t.to])
-	}
-	h := binary.AppendUvarint(x.head[:0], uint64(d.first))
+// encode gives the block of a node's draft.
+func (d *blockDraft) encode(node uint16) []byte {
+	h := binary.AppendUvarint(d.head[:0], uint64(d.first))
 	h = append(binary.AppendUvarint(h, uint64(d.last-d.first)), d.flags)
 	h = appendLosses(binary.AppendUvarint(h, uint64(node)), d.losses)
-	x.head = append(h, makeKeys(x.seen)...)
-	b = wire.AppendBytes(append(b, blockVersion), x.head)
-	b = slices.Grow(b, s2.MaxEncodedLen(len(d.data)))
-	return b[:len(b)+len(s2.Encode(b[len(b):], d.data))]
+	d.head = append(h, makeKeys(d.keys)...)
+	b := wire.AppendBytes(append(d.block[:0], blockVersion), d.head)
+	d.block = slices.Grow(b, s2.MaxEncodedLen(len(d.data)))
+	return bytes.Clone(d.block[:len(b)+len(s2.Encode(d.block[len(b):], d.data))])
 }
 
 // note adds the keys of a topic: of itself, and of the levels that it begins with.
-func (x *encoder) note(topic []byte) {
+func (d *blockDraft) note(topic []byte) {
 	key := keyOf(topic)
-	if x.seen[key] {
+	if d.keys[key] {
 		return
 	}
-	x.seen[key] = true
+	if d.keys == nil {
+		d.keys = map[uint32]bool{}
+	}
+	d.keys[key] = true
 	for i, c := range topic {
 		if c == '/' {
-			x.seen[keyOf(topic[:i])] = true
+			d.keys[keyOf(topic[:i])] = true
 		}
 	}
 }
@@ -200,7 +188,7 @@ func (x *encoder) note(topic []byte) {
 var errBlock = errors.New("history: a block cannot be read")
 
 // decodeHead reads the head, whose keys are its own, and gives the messages as they are stored.
-func decodeHead(block []byte) (h head, messages []byte, err error) {
+func decodeHead(block []byte) (h blockHeader, messages []byte, err error) {
 	d := wire.Decoder{Rest: block}
 	version := d.Byte()
 	d.Check(version == 1 || version == blockVersion)
@@ -212,7 +200,7 @@ func decodeHead(block []byte) (h head, messages []byte, err error) {
 	} else if h.flags&headRetained != 0 {
 		h.flags |= headFleeting // it does not say
 	}
-	h.keys = topicKeys(strings.Clone(string(r.Rest)))
+	h.keys = topicBloomFilter(strings.Clone(string(r.Rest)))
 	if d.Bad || r.Bad {
 		return h, nil, errBlock
 	}
@@ -220,14 +208,14 @@ func decodeHead(block []byte) (h head, messages []byte, err error) {
 }
 
 // each calls visit with every message of a block, as decodeHead gives them.
-func (h *head) each(messages []byte, visit func(index int, time int64, e *entry)) error {
+func (h *blockHeader) each(messages []byte, visit func(index int, time int64, e *blockEntry)) error {
 	b, err := s2.Decode(nil, messages)
 	if err != nil {
 		return errBlock
 	}
 	now := h.first
 	d := wire.Decoder{Rest: b}
-	var e entry
+	var e blockEntry
 	for i := 0; len(d.Rest) > 0; i++ {
 		e.decode(&d)
 		if now += int64(e.time); d.Bad {
@@ -238,9 +226,9 @@ func (h *head) each(messages []byte, visit func(index int, time int64, e *entry)
 	return nil
 }
 
-// topicKeys is a Bloom filter of the topics of a block and of the levels that they begin with, a
-// byte for each: three of a hundred blocks are read in vain.
-type topicKeys string
+// topicBloomFilter is a Bloom filter of the topics of a block and of the levels that they begin
+// with, a byte for each: three of a hundred blocks are read in vain.
+type topicBloomFilter string
 
 const probes = 4
 
@@ -271,7 +259,7 @@ func eachProbe(key uint32, size int, visit func(at int, bit byte) bool) bool {
 }
 
 // mayMatch tells whether a topic of the block may match a filter.
-func (k topicKeys) mayMatch(filter string) bool {
+func (k topicBloomFilter) mayMatch(filter string) bool {
 	if i := strings.IndexAny(filter, "+#"); i == 0 {
 		return true
 	} else if i > 0 {

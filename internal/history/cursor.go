@@ -11,27 +11,27 @@ import (
 	"github.com/millrace-mq/millrace/internal/message"
 )
 
-// Cut parts the past from what is live. Each node names a time of its own clock, after it has
-// learned of all subscriptions of the node that asks: the log has what it took before, and what it
-// takes from then on goes to these subscriptions. So clocks need not agree, and nobody stands
-// still.
-type Cut struct {
-	Times  Times
+// LiveCutover separates the history from live messages. Each node names a time of its own clock,
+// after it has learned of all subscriptions of the node that asks: the log has what it took before,
+// and what it takes from then on goes to these subscriptions. So clocks need not agree, and nobody
+// stands still.
+type LiveCutover struct {
+	Times  NodeTimes
 	Silent []uint16 // nodes that have named none
 	Asked  int64    // when, by the clock of the node that asks
 	End    uint64   // the log has all of it before this offset
 }
 
-// Times has a time for each of some nodes, by its own clock.
-type Times map[uint16]int64
+// NodeTimes has a time for each of some nodes, by its own clock.
+type NodeTimes map[uint16]int64
 
 // Covers tells whether a message is from before the time of its node.
-func (t Times) Covers(s message.Stamp) bool { return s != 0 && s.Time() < t[s.Node()] }
+func (t NodeTimes) Covers(s message.NodeTimestamp) bool { return s != 0 && s.Time() < t[s.Node()] }
 
 // Source is the history of all nodes. Its methods block, and may be called by any goroutine.
 type Source interface {
 	// Cut has the nodes make one.
-	Cut(ctx context.Context) *Cut
+	Cut(ctx context.Context) *LiveCutover
 	// Find asks the archive of the node that leads the log.
 	Find(ctx context.Context, q *Query) (*Page, error)
 }
@@ -39,9 +39,9 @@ type Source interface {
 // Cursor reads what matches a filter in rounds, each up to a new cut: each message once, by time.
 // It is for one goroutine at a time.
 type Cursor struct {
-	q     Query // of the round; without a Cut between two
-	had   Times // all before was given in earlier rounds
-	given Times // behind the last message of each node that was given
+	q     Query     // of the round; without a LiveCutover between two
+	had   NodeTimes // all before was given in earlier rounds
+	given NodeTimes // behind the last message of each node that was given
 }
 
 const (
@@ -53,7 +53,7 @@ const (
 
 // NewCursor begins at a node time.
 func NewCursor(filter string, since int64) *Cursor {
-	return &Cursor{q: Query{Filter: filter, Since: since, Limit: pageSize}, had: Times{}, given: Times{}}
+	return &Cursor{q: Query{Filter: filter, Since: since, Limit: pageSize}, had: NodeTimes{}, given: NodeTimes{}}
 }
 
 // Next gives the next page; one without More ends the round. What cannot be read is a gap.
@@ -68,7 +68,7 @@ func (c *Cursor) Next(ctx context.Context, from Source) *Page {
 	}
 	page.Gaps = append(page.Gaps, gaps...)
 	if n := len(page.List); n > 0 {
-		c.q.After = page.List[n-1].Place
+		c.q.After = page.List[n-1].MessagePosition
 	}
 	page.List = slices.DeleteFunc(page.List, func(m PastMessage) bool { return !c.takes(&m) })
 	if !page.More {
@@ -81,9 +81,9 @@ func (c *Cursor) Next(ctx context.Context, from Source) *Page {
 func (c *Cursor) Position() int64 { return max(c.q.Since, c.q.After.Time) }
 
 // Had says, between two rounds, what was given or is missing for good. It does not change.
-func (c *Cursor) Had() Times { return c.had }
+func (c *Cursor) Had() NodeTimes { return c.had }
 
-func (c *Cursor) beginRound(cut *Cut) (gaps []Gap) {
+func (c *Cursor) beginRound(cut *LiveCutover) (gaps []Gap) {
 	first, last := cut.span()
 	c.q.Cut, c.q.Until = cut, last
 	if last-first > late/2 {
@@ -93,7 +93,7 @@ func (c *Cursor) beginRound(cut *Cut) (gaps []Gap) {
 }
 
 // span gives the earliest and the latest of its times.
-func (c *Cut) span() (first, last int64) {
+func (c *LiveCutover) span() (first, last int64) {
 	if len(c.Times) == 0 {
 		return c.Asked, c.Asked
 	}
@@ -118,7 +118,7 @@ func (c *Cursor) endRound() {
 	maps.Copy(c.given, c.q.Cut.Times)
 	c.had = maps.Clone(c.given)
 	first, _ := c.q.Cut.span()
-	c.q.Since, c.q.Cut, c.q.After = max(c.q.Since, first), nil, Place{}
+	c.q.Since, c.q.Cut, c.q.After = max(c.q.Since, first), nil, MessagePosition{}
 }
 
 // find asks until there is an answer: the log may be between two leaders.

@@ -15,29 +15,29 @@ import (
 // Gap is a time of which messages may be missing.
 type Gap struct {
 	Since, Until int64 // in node time, the second one not included
-	Why          Cause
+	Why          GapCause
 }
 
-// Cause is why, in a word that programs may rely on.
-type Cause string
+// GapCause is why, in a word that programs may rely on.
+type GapCause string
 
 // The causes.
 const (
-	TooOld     Cause = "too_old"
-	Excluded   Cause = "excluded"
-	LeftOut    Cause = "left_out"
-	NotStored  Cause = "not_stored"
-	NodeLost   Cause = "node_lost"
-	Unreadable Cause = "unreadable"
-	Skewed     Cause = "clock_skew"
+	TooOld     GapCause = "too_old"
+	Excluded   GapCause = "excluded"
+	LeftOut    GapCause = "left_out"
+	NotStored  GapCause = "not_stored"
+	NodeLost   GapCause = "node_lost"
+	Unreadable GapCause = "unreadable"
+	Skewed     GapCause = "clock_skew"
 )
 
 // Explain says it for people.
-func (c Cause) Explain() string {
-	return map[Cause]string{
-		TooOld:     "the history does not go back so far (history.max_age, history.max_bytes)",
+func (c GapCause) Explain() string {
+	return map[GapCause]string{
+		TooOld:     "the history does not go back so far (history.max_age, history.max_bytes, history.topics)",
 		Excluded:   "some of the topics are not remembered (history.exclude)",
-		LeftOut:    "a client published more than is remembered of one (history.max_rate), or a message of more than 1 MiB",
+		LeftOut:    "a client published more than is remembered of one (history.max_rate) or of such topics (history.topics), or a message was too large",
 		NotStored:  "the log did not take them in time",
 		NodeLost:   "a node died before it had stored what came last, or does not answer",
 		Unreadable: "the history cannot be read",
@@ -59,8 +59,8 @@ func (q *Query) widen(list []Gap, g Gap) []Gap {
 	return list
 }
 
-// loss is what a block says of messages that are not in the log.
-type loss struct {
+// lossRecord is what a block says of messages that are not in the log.
+type lossRecord struct {
 	since, until int64
 	prefix       []byte // their topics begin with it
 	flags        byte
@@ -76,9 +76,9 @@ const (
 
 // leaveOut notes that a message of a sender is not remembered. at is what it gave the last time for
 // this sender: most messages of a flood end here, and nothing is searched for them.
-func (d *draft) leaveOut(now int64, name []byte, sender, at int) int {
+func (d *blockDraft) leaveOut(now int64, name []byte, sender, at int) int {
 	if d.left++; at >= len(d.losses) || d.losses[at].sender != sender {
-		l := loss{since: now, until: now + 1, prefix: bytes.Clone(name[:min(len(name), maxPrefix)]), sender: sender}
+		l := lossRecord{since: now, until: now + 1, prefix: bytes.Clone(name[:min(len(name), maxPrefix)]), sender: sender}
 		if len(name) <= maxPrefix {
 			l.flags = lossOfTopic
 		}
@@ -94,7 +94,7 @@ func (d *draft) leaveOut(now int64, name []byte, sender, at int) int {
 	return at
 }
 
-func appendLosses(b []byte, list []loss) []byte {
+func appendLosses(b []byte, list []lossRecord) []byte {
 	b = binary.AppendUvarint(b, uint64(len(list)))
 	for _, l := range list {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(l.since)), uint64(l.until-l.since))
@@ -103,16 +103,16 @@ func appendLosses(b []byte, list []loss) []byte {
 	return b
 }
 
-func decodeLosses(r *wire.Decoder) (list []loss) {
+func decodeLosses(r *wire.Decoder) (list []lossRecord) {
 	for range r.Count(4) {
 		since := r.Number()
-		list = append(list, loss{since: since, until: since + r.Number(), flags: r.Byte(), prefix: bytes.Clone(r.Bytes())})
+		list = append(list, lossRecord{since: since, until: since + r.Number(), flags: r.Byte(), prefix: bytes.Clone(r.Bytes())})
 	}
 	return list
 }
 
 // concerns tells whether a filter may match one of the messages.
-func (l *loss) concerns(filter string) bool {
+func (l *lossRecord) concerns(filter string) bool {
 	if l.flags&lossOfTopic != 0 {
 		return topic.Match([]byte(filter), l.prefix)
 	}
@@ -146,13 +146,18 @@ func (a *Archive) gaps(ctx context.Context, q *Query, since int64) (list []Gap, 
 		err = a.scan(ctx, from, end, false, func(b *block) (bool, error) { g.Until = b.stored + 1; return false, nil })
 		list = q.widen(list, g)
 	}
-	if err != nil || q.After != (Place{}) {
+	if err != nil || q.After != (MessagePosition{}) {
 		return list, err
 	}
 	if slices.ContainsFunc(q.Exclude, func(f string) bool { return overlap(f, q.Filter) }) {
 		list = q.widen(list, Gap{q.Since, q.Until, Excluded})
 	}
-	s := gapSearch{q: q, list: list, last: map[uint16]*indexed{}}
+	for _, f := range q.Forgotten {
+		if f.Aged && overlap(f.Filter, q.Filter) {
+			list = q.widen(list, Gap{q.Since, f.Until, TooOld})
+		}
+	}
+	s := gapSearch{q: q, list: list, last: map[uint16]*indexedBlock{}}
 	if err := a.scan(ctx, from, end, false, s.visit); err != nil {
 		return nil, err
 	}
@@ -167,8 +172,8 @@ func (a *Archive) gaps(ctx context.Context, q *Query, since int64) (list []Gap, 
 type gapSearch struct {
 	q      *Query
 	list   []Gap
-	last   map[uint16]*indexed // of each node, so far
-	opened []*indexed          // first blocks of runs: how the run before ended is not known yet
+	last   map[uint16]*indexedBlock // of each node, so far
+	opened []*indexedBlock          // first blocks of runs whose predecessor's end is unknown
 }
 
 func (s *gapSearch) visit(b *block) (bool, error) {
@@ -180,18 +185,18 @@ func (s *gapSearch) visit(b *block) (bool, error) {
 		}
 	}
 	if before := s.last[b.node]; b.flags&headOpens != 0 && before == nil {
-		s.opened = append(s.opened, b.indexed)
+		s.opened = append(s.opened, b.indexedBlock)
 	} else if b.flags&headOpens != 0 {
 		s.ended(before, b.first)
 	}
-	s.last[b.node] = b.indexed
+	s.last[b.node] = b.indexedBlock
 	return true, nil
 }
 
 // visitEarlier goes back to the runs before those that have begun.
 func (s *gapSearch) visitEarlier(b *block) (bool, error) {
-	if i := slices.IndexFunc(s.opened, func(x *indexed) bool { return x.node == b.node }); i >= 0 {
-		s.ended(b.indexed, s.opened[i].first)
+	if i := slices.IndexFunc(s.opened, func(x *indexedBlock) bool { return x.node == b.node }); i >= 0 {
+		s.ended(b.indexedBlock, s.opened[i].first)
 		s.opened = slices.Delete(s.opened, i, i+1)
 	}
 	return len(s.opened) > 0, nil
@@ -199,7 +204,7 @@ func (s *gapSearch) visitEarlier(b *block) (bool, error) {
 
 // ended notes what is missing behind the last block of a run. Another loop may have had messages
 // that were older.
-func (s *gapSearch) ended(last *indexed, until int64) {
+func (s *gapSearch) ended(last *indexedBlock, until int64) {
 	if last.flags&headCloses == 0 {
 		s.list = s.q.widen(s.list, Gap{last.first - flushPause.Milliseconds(), until, NodeLost})
 	}

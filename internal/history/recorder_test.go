@@ -2,6 +2,7 @@ package history
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -80,8 +81,8 @@ func (g *rig) add(node uint16, name, payload string) {
 	time.Sleep(time.Millisecond)
 }
 
-func (g *rig) Cut(ctx context.Context) *Cut {
-	cut := &Cut{Times: Times{}, Asked: now()}
+func (g *rig) Cut(ctx context.Context) *LiveCutover {
+	cut := &LiveCutover{Times: NodeTimes{}, Asked: now()}
 	for _, node := range slices.Sorted(maps.Keys(g.nodes)) {
 		cut.Times[node] = now()
 		cut.End, _ = g.nodes[node].Flush(ctx)
@@ -175,12 +176,56 @@ func TestFloodIsLeftOut(t *testing.T) {
 	})
 }
 
+// Each message of a flood is counted, and told of with its topic and its time, also those that come
+// in the same millisecond as one that was left out.
+func TestFloodWithinAMillisecond(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{MaxRate: 1})
+		g.add(1, "first", strings.Repeat("x", burst+100))
+		send := func(name string) { r.Add(0, now(), "c", &message.Message{Topic: []byte(name)}, 0) }
+		for _, name := range []string{"a", "a", "b", "b"} {
+			send(name)
+		}
+		time.Sleep(time.Millisecond)
+		g.want("b", 0, "left_out")
+		later := now()
+		send("b")
+		send("b")
+		time.Sleep(time.Millisecond)
+		if g.want("b", later, "left_out"); r.Counts() != [2]uint64{1, 6} {
+			t.Errorf("stored and dropped: %d", r.Counts())
+		}
+	})
+}
+
+// blockOfNoise is a payload that takes a block of its own, and cannot be compressed.
+func blockOfNoise() []byte {
+	b := make([]byte, blockSize-50)
+	rand.Read(b)
+	return b
+}
+
+// What counts is what the disk gets: messages that are alike, as those of devices are, wait for
+// their second however many they are, and take little memory meanwhile.
+func TestBlocksWaitCompressed(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r, m := g.start(1, Options{}), &message.Message{Topic: []byte("a"), Payload: make([]byte, 1000)}
+		const n = 2 * maxWaiting / 1000
+		for range n {
+			r.Add(0, now(), "c", m, 0)
+		}
+		time.Sleep(2 * flushPause)
+		if got := r.Counts(); got != [2]uint64{n, 0} || g.stores != 2 {
+			t.Errorf("stored and dropped: %d, in %d steps", got, g.stores)
+		}
+	})
+}
+
 // The disk is asked once for many blocks, not for each, unless there are too many to wait.
 func TestBlocksWaitForEachOther(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{})
-		// a block each
-		m := &message.Message{Topic: []byte("a"), Payload: make([]byte, blockSize-100)}
+		m := &message.Message{Topic: []byte("a"), Payload: blockOfNoise()}
 		for _, want := range []struct{ added, stores int }{{storeFrom / blockSize, 1}, {1, 2}, {1, 2}} {
 			for range want.added {
 				r.Add(0, now(), "c", m, 0)
@@ -211,7 +256,7 @@ func TestLogThatFails(t *testing.T) {
 		g.want("a", 0, "1 2")
 		g.refuse(errors.New("full"), false)
 		for range 2 * maxWaiting / blockSize {
-			g.add(1, "b", strings.Repeat("x", blockSize-100))
+			g.add(1, "b", string(blockOfNoise()))
 		}
 		if r.Counts()[dropped] < maxWaiting/blockSize/2 {
 			t.Errorf("too much waits: %d", r.Counts())
@@ -283,4 +328,25 @@ func TestBlockOfVersion1(t *testing.T) {
 	if err != nil || len(page.List) != 1 || string(page.List[0].Payload) != "x" || page.List[0].Receivers != -1 {
 		t.Errorf("%+v, %v", page, err)
 	}
+}
+
+// The log is given no more at a time than it can take, and no message that is larger.
+func TestBatchesAreBounded(t *testing.T) {
+	const most = 2 * blockSize
+	r := NewRecorder(Options{Now: now, MaxBatch: most, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
+		if size := len(slices.Concat(blocks...)); size > most {
+			t.Errorf("%d bytes at a time", size)
+		}
+		return 0, nil
+	}})
+	payload := make([]byte, most/2+1)
+	rand.Read(payload)
+	for range 20 {
+		r.Add(0, 0, "c", &message.Message{Payload: payload[:blockSize-100]}, 0)
+	}
+	r.Add(0, 0, "c", &message.Message{Payload: payload}, 0)
+	if _, err := r.Flush(t.Context()); err != nil || r.Counts() != [2]uint64{20, 1} {
+		t.Error(r.Counts(), err)
+	}
+	r.Stop()
 }

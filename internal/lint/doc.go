@@ -3,5 +3,5 @@
 // names who stops it, and that the repository speaks of the project alone.
 //
 // A rule that is broken names the file and what to do. The tables in laws.go are meant to be
-// edited: a new package gets a layer, a new sideways import gets a line with its reason.
+// edited: a new package gets its place in the order, an exception a line with its reason.
 package lint

@@ -35,12 +35,12 @@ var order = []string{
 	"internal/datadir",
 	"internal/vfs",
 	"internal/memory",
-	"internal/fair",
+	"internal/fairshare",
 	"internal/clock",
 	"internal/catalog",
 	"internal/config",
 	"internal/partition",
-	"internal/rules",
+	"internal/access/rules",
 	"internal/retained",
 	"internal/session",
 	"internal/message",
@@ -59,7 +59,7 @@ var beside = []string{
 
 // pure packages do no I/O, start no goroutine and read no clock.
 var pure = []string{
-	"internal/catalog", "internal/partition", "internal/rules", "internal/retained", "internal/session", "internal/message", "internal/wire", "topic", "mqtt",
+	"internal/catalog", "internal/partition", "internal/access/rules", "internal/retained", "internal/session", "internal/message", "internal/wire", "topic", "mqtt",
 }
 
 // onlyImports restricts what packages that other programs embed or that only look at the wire may
@@ -119,18 +119,18 @@ var answersThatCount = map[string]string{
 var sharedNames = map[string]int{
 	"Client":       4,
 	"Group":        3,
-	"Listener":     5,
+	"Listener":     4,
 	"Message":      3,
 	"Node":         4,
 	"Queue":        3,
 	"Queues":       3,
-	"Set":          5,
+	"Set":          4,
 	"Subscription": 3,
 }
 
 // oneImplementation are interfaces with one implementation, which stands no higher than they do,
 // with the reason.
 var oneImplementation = map[string]string{
-	"internal/broker.Lenient":  "errors of programs that embed a node may be so too",
-	"internal/cluster.Network": "a simulation has the other one",
+	"internal/broker.IgnorableWillError": "errors of programs that embed a node may be so too",
+	"internal/cluster.Network":           "a simulation has the other one",
 }

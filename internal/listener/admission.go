@@ -5,33 +5,33 @@ import (
 	"time"
 )
 
-// admission enforces Limits. All loops ask it, so it takes no lock.
-type admission struct {
+// connectionAdmission enforces Limits. All loops ask it, so it takes no lock.
+type connectionAdmission struct {
 	conns atomic.Int64
 
-	limits atomic.Pointer[pacing]
+	limits atomic.Pointer[acceptRate]
 	start  time.Time
 	// when a bucket of AcceptBurst tokens would be full again, in nanoseconds since start
 	full atomic.Int64
 }
 
-// pacing is Limits with the accept rate in the form that is compared: each connection moves
-// admission.full by interval.
-type pacing struct {
+// acceptRate is Limits with the rate of accepts as an interval: each connection moves
+// connectionAdmission.full by interval.
+type acceptRate struct {
 	Limits
 	interval int64 // nanoseconds from token to token; 0: no bound
 	depth    int64 // nanoseconds in which the bucket fills
 }
 
-func newAdmission(limits Limits) *admission {
-	a := &admission{start: time.Now()}
+func newConnectionAdmission(limits Limits) *connectionAdmission {
+	a := &connectionAdmission{start: time.Now()}
 	a.set(limits)
 	return a
 }
 
 // set changes the limits.
-func (a *admission) set(limits Limits) {
-	p := &pacing{Limits: limits}
+func (a *connectionAdmission) set(limits Limits) {
+	p := &acceptRate{Limits: limits}
 	if limits.AcceptRate > 0 {
 		p.interval = max(1, int64(float64(time.Second)/limits.AcceptRate))
 		burst := int64(limits.AcceptBurst)
@@ -44,7 +44,7 @@ func (a *admission) set(limits Limits) {
 }
 
 // pace returns how long to wait until there is a token.
-func (a *admission) pace(now time.Time) time.Duration {
+func (a *connectionAdmission) pace(now time.Time) time.Duration {
 	p := a.limits.Load()
 	if p.interval == 0 {
 		return 0
@@ -54,7 +54,7 @@ func (a *admission) pace(now time.Time) time.Duration {
 
 // admit counts a connection and takes a token, or refuses. Loops that asked at the same time may
 // take one token each too many; they are missing afterwards.
-func (a *admission) admit() bool {
+func (a *connectionAdmission) admit() bool {
 	p := a.limits.Load()
 	if n := a.conns.Add(1); p.MaxConnections > 0 && n > int64(p.MaxConnections) {
 		a.conns.Add(-1)
@@ -73,4 +73,4 @@ func (a *admission) admit() bool {
 }
 
 // release uncounts a connection.
-func (a *admission) release() { a.conns.Add(-1) }
+func (a *connectionAdmission) release() { a.conns.Add(-1) }

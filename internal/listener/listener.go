@@ -71,9 +71,9 @@ type Limits struct {
 	AcceptBurst int
 }
 
-// Accept gives a new connection its handler, nil if it is not wanted. It is called by the
+// AcceptFunc gives a new connection its handler, nil if it is not wanted. It is called by the
 // connection's loop when the connection is ready for MQTT.
-type Accept func(c *netpoll.Conn, l *Listener) netpoll.Handler
+type AcceptFunc func(c *netpoll.Conn, l *Listener) netpoll.Handler
 
 // Listener is one open address.
 type Listener struct {
@@ -92,7 +92,7 @@ func (l *Listener) Addr() net.Addr { return l.net.Addr() }
 func (l *Listener) Connections() int { return l.net.Connections() }
 
 // Refused returns how many connections were closed before they could be served.
-func (l *Listener) Refused() netpoll.Refusals { return l.net.Refused() }
+func (l *Listener) Refused() netpoll.RefusalCounts { return l.net.Refused() }
 
 // CertificateEnds returns when the certificate that clients are shown is not valid any more; the
 // zero time without one.
@@ -114,15 +114,15 @@ func (l *Listener) Type() Type { return l.options.Type }
 // Set is all listeners of a node.
 type Set struct {
 	all  []*Listener
-	door *admission
+	door *connectionAdmission
 }
 
 // Open opens all listeners, or none: an error names the one that failed.
-func Open(p *netpoll.Poller, options []Options, limits Limits, accept Accept, log *slog.Logger) (*Set, error) {
+func Open(p *netpoll.Poller, options []Options, limits Limits, accept AcceptFunc, log *slog.Logger) (*Set, error) {
 	if log == nil {
 		log = slog.Default()
 	}
-	s := &Set{door: newAdmission(limits)}
+	s := &Set{door: newConnectionAdmission(limits)}
 	names := make(map[string]bool)
 	for _, o := range options {
 		if o.Name == "" {
@@ -171,7 +171,7 @@ func (o Options) Check() error {
 	return nil
 }
 
-func open(p *netpoll.Poller, o Options, door *admission, accept Accept) (*Listener, error) {
+func open(p *netpoll.Poller, o Options, door *connectionAdmission, accept AcceptFunc) (*Listener, error) {
 	if err := o.Check(); err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func open(p *netpoll.Poller, o Options, door *admission, accept Accept) (*Listen
 		cfg.Network = "unix"
 	}
 	if o.Type == WS || o.Type == WSS {
-		cfg.WebSocket = &netpoll.WebSocket{Path: o.Path, Origins: o.Origins, Proxies: o.Proxies, PingInterval: o.PingInterval}
+		cfg.WebSocket = &netpoll.WebSocketOptions{Path: o.Path, Origins: o.Origins, Proxies: o.Proxies, PingInterval: o.PingInterval}
 	}
 	if o.TLS != nil {
 		secure, err := NewCertificates(*o.TLS)

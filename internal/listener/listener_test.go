@@ -9,19 +9,19 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"errors"
 	"io"
 	"math/big"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/listener"
 	"github.com/millrace-mq/millrace/internal/netpoll"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // greeter says hello to whoever says something, with the name of the listener.
@@ -300,31 +300,13 @@ func TestOpenAllOrNone(t *testing.T) {
 		"no port":         {Type: listener.MQTT, Address: "127.0.0.1", Name: "x"},
 		"address missing": {Type: listener.MQTT, Name: "x"},
 	} {
-		var addr string
-		var got error
-		for range 10 {
-			addr = freeAddress(t) // which another process may take before it is listened on
-			_, got = listener.Open(p, []listener.Options{{Name: "good", Type: listener.MQTT, Address: addr}, bad}, listener.Limits{}, greeting, nil)
-			if !errors.Is(got, syscall.EADDRINUSE) || !strings.Contains(got.Error(), "listener good:") {
-				break
-			}
-		}
+		addr := wire.FreeAddress(t)
+		_, got := listener.Open(p, []listener.Options{{Name: "good", Type: listener.MQTT, Address: addr}, bad}, listener.Limits{}, greeting, nil)
 		if got == nil || !strings.Contains(got.Error(), bad.Name) {
 			t.Errorf("%s: error %v", name, got)
 		}
 		waitClosed(t, addr)
 	}
-}
-
-// freeAddress is an address that nobody listened on a moment ago.
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
 
 // waitClosed waits until nobody listens on addr.

@@ -43,7 +43,7 @@ func (h *handler) Handle(_ context.Context, r slog.Record) error {
 		short.AddAttrs(a)
 		return true
 	})
-	h.log.put(entry{func() error { return h.next.Handle(context.Background(), short) }, size})
+	h.log.put(queuedRecord{func() error { return h.next.Handle(context.Background(), short) }, size})
 	if r.Level >= Fatal {
 		h.log.Flush(FlushTime)
 	}

@@ -14,27 +14,27 @@ const (
 	maxMessages = 1000             // that are told apart; the others count as one
 )
 
-// limiter counts how often each message comes.
-type limiter struct {
-	seen  map[repeated]*bucket
+// repeatLimiter counts how often each message comes.
+type repeatLimiter struct {
+	seen  map[repeatKey]*tokenBucket
 	timer bool // reportRepeated is going to be called
 }
 
-// repeated is what records have in common that say the same, of different clients, queues and so
-// on.
-type repeated struct {
+// repeatKey identifies records that say the same thing, though about different clients, queues and
+// so on.
+type repeatKey struct {
 	level   slog.Level
 	message string
 }
 
-// bucket is a token bucket: it holds Burst tokens, and gains one each second.
-type bucket struct {
+// tokenBucket is a token bucket: it holds Burst tokens, and gains one each second.
+type tokenBucket struct {
 	tokens  float64
 	last    time.Time
 	dropped uint64 // since the log said so
 }
 
-func (b *bucket) fill(now time.Time) {
+func (b *tokenBucket) fill(now time.Time) {
 	b.tokens = min(Burst, b.tokens+now.Sub(b.last).Seconds())
 	b.last = now
 }
@@ -45,7 +45,7 @@ func (l *Log) pass(level slog.Level, message string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	m := &l.limiter
-	key := repeated{level, cut(message, MaxValue)}
+	key := repeatKey{level, cut(message, MaxValue)}
 	b := m.seen[key]
 	if b == nil && len(m.seen) >= maxMessages {
 		key.message = "(others)"
@@ -53,9 +53,9 @@ func (l *Log) pass(level slog.Level, message string) bool {
 	}
 	if b == nil {
 		if m.seen == nil {
-			m.seen = make(map[repeated]*bucket)
+			m.seen = make(map[repeatKey]*tokenBucket)
 		}
-		b = &bucket{tokens: Burst, last: now}
+		b = &tokenBucket{tokens: Burst, last: now}
 		m.seen[key] = b
 	}
 	b.fill(now)
@@ -92,6 +92,6 @@ func (l *Log) reportRepeated() {
 	}
 	l.mu.Unlock()
 	for _, r := range reports {
-		l.put(entry{func() error { return l.next.Handle(context.Background(), r) }, 512})
+		l.put(queuedRecord{func() error { return l.next.Handle(context.Background(), r) }, 512})
 	}
 }

@@ -33,23 +33,23 @@ type Log struct {
 	level slog.LevelVar
 
 	mu      sync.Mutex
-	limiter limiter
-	waiting []entry
+	limiter repeatLimiter
+	waiting []queuedRecord
 	size    int           // of waiting, and of what is being written
 	idle    chan struct{} // closed when nothing waits any more; nil while nobody writes
 	written uint64        // entries
 	stuck   uint64        // written when a Flush gave up, plus one
 	missing uint64        // records that were lost since a line said how many
-	dropped Dropped
+	dropped DroppedCounts
 }
 
-// Dropped counts the records that a Log left out since it was made.
-type Dropped struct {
+// DroppedCounts counts the records that a Log left out since it was made.
+type DroppedCounts struct {
 	Repeated  uint64 // the same message came too often
 	Unwritten uint64 // nobody read the log, or it could not be written
 }
 
-type entry struct {
+type queuedRecord struct {
 	write func() error
 	size  int
 }
@@ -57,7 +57,7 @@ type entry struct {
 // New returns a log that writes records of a level and above (debug, info, warn, error) to w, as
 // text or json.
 func New(w io.Writer, level, format string) (*Log, error) {
-	w = printable{w}
+	w = escapingWriter{w}
 	// the level is judged before
 	o := &slog.HandlerOptions{Level: slog.Level(math.MinInt), ReplaceAttr: nameFatal}
 	l := &Log{out: w}
@@ -97,11 +97,11 @@ func (l *Log) SetLevel(level string) error {
 
 // Print writes text that is no record, in its turn.
 func (l *Log) Print(text string) {
-	l.put(entry{func() error { _, err := io.WriteString(l.out, text); return err }, len(text)})
+	l.put(queuedRecord{func() error { _, err := io.WriteString(l.out, text); return err }, len(text)})
 }
 
 // Dropped says what was left out so far.
-func (l *Log) Dropped() Dropped {
+func (l *Log) Dropped() DroppedCounts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.dropped
@@ -129,7 +129,7 @@ func (l *Log) Flush(limit time.Duration) {
 }
 
 // put adds an entry for the goroutine that writes, if there is room.
-func (l *Log) put(e entry) {
+func (l *Log) put(e queuedRecord) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.size+e.size > MaxWaiting {
@@ -151,7 +151,7 @@ func (l *Log) write() {
 	defer l.mu.Unlock()
 	for len(l.waiting) > 0 {
 		e := l.waiting[0]
-		l.waiting[0] = entry{}
+		l.waiting[0] = queuedRecord{}
 		l.waiting = l.waiting[1:]
 		if !l.unlocked(e.write) {
 			l.missing++

@@ -144,7 +144,7 @@ func TestRepeatedMessagesAreLimited(t *testing.T) {
 				}
 			}
 		}
-		if info != Burst+seconds-1 || warn != seconds || info+int(left) != each*seconds || l.Dropped() != (Dropped{Repeated: left}) {
+		if info != Burst+seconds-1 || warn != seconds || info+int(left) != each*seconds || l.Dropped() != (DroppedCounts{Repeated: left}) {
 			t.Errorf("%d lines and %d warnings written, %d said to be left out, %+v", info, warn, left, l.Dropped())
 		}
 		if last := out.lines(); !strings.Contains(strings.Join(last[len(last)-3:], "\n"), "something else") {

@@ -1,6 +1,6 @@
-// Package membership is a node's place in a cluster: how a new folder begins one or joins one, the
-// links to the other nodes, the questions that it asks them, and when a node that has started is
-// one that the others can rely on. A node without cluster.address is the only member of its own.
+// Package membership manages a node's place in a cluster: how a new folder founds or joins one, the
+// links to the other nodes, calls to them, and when a node that has started is ready for the others
+// to rely on. A node without cluster.address is the only member of its own.
 //
 // Which nodes there are is for the catalog to say. What a node has to know before it can read that
 // is in its folder: its identity, the nodes as they were, and how far each had come.

@@ -12,15 +12,15 @@ import (
 
 // Questions of nodes to each other.
 type (
-	whoQuestion struct{}
-	whoAnswer   struct {
+	identityRequest  struct{}
+	identityResponse struct {
 		Cluster string `json:"cluster,omitempty"` // none: the node is new
 		Folder  string `json:"folder"`
 	}
-	joinQuestion struct {
+	joinRequest struct {
 		Node catalog.Node `json:"node"`
 	}
-	joinAnswer struct {
+	joinResponse struct {
 		Cluster string         `json:"cluster"`
 		Number  uint64         `json:"number"`
 		Nodes   []catalog.Node `json:"nodes"`
@@ -29,7 +29,7 @@ type (
 )
 
 // add answers a node that wants to join.
-func (m *Self) add(ctx context.Context, q *joinQuestion) (*joinAnswer, error) {
+func (m *LocalMember) add(ctx context.Context, q *joinRequest) (*joinResponse, error) {
 	all := m.replicas.Load()
 	if all == nil {
 		return nil, ErrStarting
@@ -38,7 +38,7 @@ func (m *Self) add(ctx context.Context, q *joinQuestion) (*joinAnswer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &joinAnswer{Cluster: m.shown.Load().Cluster, Number: number, Nodes: all.Nodes(), Now: m.clock.Now()}, nil
+	return &joinResponse{Cluster: m.shown.Load().Cluster, Number: number, Nodes: all.Nodes(), Now: m.clock.Now()}, nil
 }
 
 // joinPause is the time between two rounds in which a new node asks those of cluster.join.
@@ -47,7 +47,7 @@ const joinPause = 200 * time.Millisecond
 // join has a new node join the cluster of the nodes that it was told, or begin one with them if
 // they are all new and it is the first of them in the order of tsuccessor folders' names, which are
 // random.
-func (m *Self) join(ctx context.Context) error {
+func (m *LocalMember) join(ctx context.Context) error {
 	said := ""
 	for {
 		joined, err := m.ask(ctx)
@@ -66,18 +66,18 @@ func (m *Self) join(ctx context.Context) error {
 }
 
 // ask does a round. The error says what is missing.
-func (m *Self) ask(ctx context.Context) (joined bool, err error) {
+func (m *LocalMember) ask(ctx context.Context) (joined bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	first := true
 	var missing []error
 	for _, address := range m.cfg.Join {
-		who, err := cluster.Ask[whoAnswer](ctx, &m.caller, address, "Who", &whoQuestion{})
+		who, err := cluster.Ask[identityResponse](ctx, &m.caller, address, "Who", &identityRequest{})
 		switch {
 		case err != nil:
 			missing = append(missing, err)
 		case who.Cluster != "":
-			a, err := cluster.Ask[joinAnswer](ctx, &m.caller, address, "Join", &joinQuestion{m.self})
+			a, err := cluster.Ask[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self})
 			if err == nil {
 				return true, m.joined(a)
 			}
@@ -93,7 +93,7 @@ func (m *Self) ask(ctx context.Context) (joined bool, err error) {
 }
 
 // joined takes over what a cluster says to a new node.
-func (m *Self) joined(a *joinAnswer) error {
+func (m *LocalMember) joined(a *joinResponse) error {
 	// times in queues are of all nodes
 	m.clock.Continue(clock.SavedTime{Node: a.Now, Date: m.clock.Date(m.clock.Now()).UnixMilli()})
 	m.id.Cluster, m.id.Node, m.nodes, m.joins = a.Cluster, a.Number, a.Nodes, true

@@ -31,15 +31,15 @@ type Options struct {
 	Clock   *clock.Clock
 	Network cluster.Network // nil: TCP
 	// Answers are the questions of other nodes that this one answers, beside those about joining.
-	Answers []cluster.Method
+	Answers []cluster.RPCMethod
 	// Step hears what the start is at, and Halt why the node will not be ready unless somebody does
 	// something.
 	Step, Halt func(text string)
 }
 
-// Self is this node in its cluster. Once Serve has returned its methods may be called by any
-// goroutine.
-type Self struct {
+// LocalMember is this node as a member of its cluster. Once Serve has returned its methods may be
+// called by any goroutine.
+type LocalMember struct {
 	cfg      *config.Cluster
 	log      *slog.Logger
 	dir      *datadir.Dir
@@ -48,11 +48,11 @@ type Self struct {
 	self     catalog.Node
 	nodes    []catalog.Node // as known at the start
 	joins    bool           // it is new in the cluster since this start
-	caller   cluster.Caller
+	caller   cluster.RPCClient
 	network  cluster.Network // nil: TCP
 	clock    *clock.Clock
-	past     *highWater // nil: there is no cluster
-	port     *cluster.Port
+	past     *savedLogEnds // nil: there is no cluster
+	port     *cluster.PeerListener
 	mesh     *cluster.Mesh
 	visit    func(node uint64, c net.Conn)       // nil: the node keeps no sessions
 	replicas atomic.Pointer[replicas.Controller] // nil while the node starts
@@ -66,9 +66,9 @@ var errAlone = errors.New("the folder is that of a node with others: cluster.add
 
 // Enter has a node whose folder is new begin or join a cluster, and returns when it has a number.
 // ctx bounds the wait. Close ends what Enter began, also after an error.
-func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*Self, error) {
+func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*LocalMember, error) {
 	cfg := o.Config
-	m := &Self{cfg: &cfg.Cluster, log: o.Log, dir: dir, id: id, clock: o.Clock, network: o.Network}
+	m := &LocalMember{cfg: &cfg.Cluster, log: o.Log, dir: dir, id: id, clock: o.Clock, network: o.Network}
 	err := m.readNodes()
 	if err != nil {
 		return m, err
@@ -94,11 +94,11 @@ func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identit
 		return m, err
 	}
 	m.self.Number = m.id.Node
-	if m.past, err = openHighWater(o, dir, w); err != nil {
+	if m.past, err = openSavedLogEnds(o, dir, w); err != nil {
 		return m, err
 	}
 	m.mesh = cluster.New(cluster.Options{
-		Cluster: m.id.Cluster, Self: cluster.Node(m.self), Token: m.cfg.Token, TLS: m.caller.TLS, Network: m.network, Log: m.log, HighWater: m.past.HighWater, Contacts: m.cfg.Join, Where: m.where,
+		Cluster: m.id.Cluster, Self: cluster.Node(m.self), Token: m.cfg.Token, TLS: m.caller.TLS, Network: m.network, Log: m.log, HighWater: m.past.RollbackDetector, Contacts: m.cfg.Join, Where: m.where,
 		Visit: func(node uint64, c net.Conn) {
 			if m.visit != nil {
 				m.visit(node, c)
@@ -109,20 +109,20 @@ func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identit
 }
 
 // ID gives the cluster and the number of this node in it.
-func (m *Self) ID() datadir.Identity { return m.id }
+func (m *LocalMember) ID() datadir.Identity { return m.id }
 
 // Mesh gives the links to the other nodes; nil: the node has no cluster.address.
-func (m *Self) Mesh() *cluster.Mesh { return m.mesh }
+func (m *LocalMember) Mesh() *cluster.Mesh { return m.mesh }
 
 // Nodes gives those of the cluster, in the order of their numbers.
-func (m *Self) Nodes() []catalog.Node {
+func (m *LocalMember) Nodes() []catalog.Node {
 	list := slices.Clone(m.replicas.Load().Nodes())
 	slices.SortFunc(list, func(a, b catalog.Node) int { return cmp.Compare(a.Number, b.Number) })
 	return list
 }
 
 // found makes a new folder that of the first node of a cluster.
-func (m *Self) found() error {
+func (m *LocalMember) found() error {
 	if m.id.Member() {
 		return nil
 	}
@@ -130,28 +130,28 @@ func (m *Self) found() error {
 	return m.identify()
 }
 
-func (m *Self) identify() error {
+func (m *LocalMember) identify() error {
 	id := m.id
 	m.shown.Store(&id)
 	return m.dir.SetIdentity(id)
 }
 
 // listen opens the port for other nodes.
-func (m *Self) listen(name string, answers []cluster.Method) (err error) {
+func (m *LocalMember) listen(name string, answers []cluster.RPCMethod) (err error) {
 	var conf *tls.Config
 	if t := &m.cfg.TLS; t.Cert != "" {
-		if conf, err = (&cluster.Files{Cert: t.Cert, Key: t.Key, CA: t.CA}).TLS(); err != nil {
+		if conf, err = (&cluster.TLSFiles{Cert: t.Cert, Key: t.Key, CA: t.CA}).TLS(); err != nil {
 			return err
 		}
 	}
 	id := m.id
 	m.shown.Store(&id)
-	m.caller = cluster.Caller{Token: m.cfg.Token, TLS: conf, Network: m.network}
-	who := cluster.Answer("Who", func(context.Context, *whoQuestion) (*whoAnswer, error) {
+	m.caller = cluster.RPCClient{Token: m.cfg.Token, TLS: conf, Network: m.network}
+	who := cluster.Answer("Who", func(context.Context, *identityRequest) (*identityResponse, error) {
 		id := m.shown.Load()
-		return &whoAnswer{id.Cluster, id.Folder}, nil
+		return &identityResponse{id.Cluster, id.Folder}, nil
 	})
-	answers = append([]cluster.Method{who, cluster.Answer("Join", m.add)}, answers...)
+	answers = append([]cluster.RPCMethod{who, cluster.Answer("Join", m.add)}, answers...)
 	m.port, err = cluster.Listen(m.network, m.cfg.Address, conf, m.cfg.Token, m.log, answers...)
 	if err != nil {
 		return err
@@ -163,7 +163,7 @@ func (m *Self) listen(name string, answers []cluster.Method) (err error) {
 
 // where gives where other nodes connect now: the addresses of a machine may change while the node
 // runs.
-func (m *Self) where() string {
+func (m *LocalMember) where() string {
 	if m.cfg.Advertise != "" {
 		return m.cfg.Advertise
 	}
@@ -190,7 +190,7 @@ func reachable(a net.Addr, before string) string {
 	return append(now, net.JoinHostPort("localhost", port))[0]
 }
 
-func (m *Self) readNodes() error {
+func (m *LocalMember) readNodes() error {
 	text, err := m.dir.Read(datadir.NodesFile)
 	if errors.Is(err, vfs.ErrNotExist) {
 		return nil
@@ -204,7 +204,7 @@ func (m *Self) readNodes() error {
 	return nil
 }
 
-func (m *Self) writeNodes(list []catalog.Node) error {
+func (m *LocalMember) writeNodes(list []catalog.Node) error {
 	b, err := json.Marshal(list)
 	if err != nil {
 		return err
@@ -213,7 +213,7 @@ func (m *Self) writeNodes(list []catalog.Node) error {
 }
 
 // follow hears which nodes there are.
-func (m *Self) follow(list []catalog.Node) {
+func (m *LocalMember) follow(list []catalog.Node) {
 	all := make([]cluster.Node, len(list))
 	for i, n := range list {
 		all[i] = cluster.Node(n)
@@ -225,7 +225,7 @@ func (m *Self) follow(list []catalog.Node) {
 }
 
 // Transport gives what carries messages of logs; nil: there are no other nodes.
-func (m *Self) Transport() replog.Transport {
+func (m *LocalMember) Transport() replog.Transport {
 	if m.mesh == nil {
 		return nil
 	}
@@ -234,7 +234,7 @@ func (m *Self) Transport() replog.Transport {
 
 // Connect begins to talk to the other nodes, and lays into o what the logs need for that. visit
 // takes the connections that others make for their clients; nil: the node keeps no sessions.
-func (m *Self) Connect(host *replog.Host, nodes *routing.Nodes, visit func(uint64, net.Conn), o *replicas.Options) {
+func (m *LocalMember) Connect(host *replog.Host, nodes *routing.PeerNodes, visit func(uint64, net.Conn), o *replicas.Options) {
 	if m.mesh == nil {
 		o.Logs = replicas.OnHost(host, m.id.Node)
 		return
@@ -254,10 +254,10 @@ func (m *Self) Connect(host *replog.Host, nodes *routing.Nodes, visit func(uint6
 }
 
 // Serve has the node let others join from now on, by the catalog that it has read.
-func (m *Self) Serve(all *replicas.Controller) { m.replicas.Store(all) }
+func (m *LocalMember) Serve(all *replicas.Controller) { m.replicas.Store(all) }
 
 // Close ends all links. m may be nil.
-func (m *Self) Close() error {
+func (m *LocalMember) Close() error {
 	if m == nil || m.port == nil {
 		return nil
 	}
@@ -273,7 +273,7 @@ var errSelf = fmt.Errorf("%w: it is the node that was asked; ask another one", r
 
 // Remove takes a node out of the cluster. successor gets what it keeps; 0: all
 // others.
-func (m *Self) Remove(ctx context.Context, number, successor uint64) error {
+func (m *LocalMember) Remove(ctx context.Context, number, successor uint64) error {
 	if number == m.id.Node {
 		return errSelf
 	}
@@ -283,7 +283,7 @@ func (m *Self) Remove(ctx context.Context, number, successor uint64) error {
 var errDown = errors.New("there is no link to the node")
 
 // Ask asks a node of the cluster, by whichever way there is. This one gives its own answer.
-func Ask[A, Q any](ctx context.Context, m *Self, n *catalog.Node, method string, q *Q, own func() (*A, error)) (*A, error) {
+func Ask[A, Q any](ctx context.Context, m *LocalMember, n *catalog.Node, method string, q *Q, own func() (*A, error)) (*A, error) {
 	switch {
 	case n.Number == m.id.Node:
 		return own()

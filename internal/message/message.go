@@ -40,7 +40,7 @@ type Message struct {
 	// subscriptions; 0 for the broker itself. The same client always has the same.
 	Sender uint64
 	// Stamp says where and when it was published, as the history has it; 0: that is not known.
-	Stamp Stamp
+	Stamp NodeTimestamp
 	// Author describes who published a message that others may get later, for Access to judge him
 	// then; "" where nothing limits him.
 	Author string
@@ -62,17 +62,19 @@ type Message struct {
 	buf  []byte
 }
 
-// Stamp is a node, by the low bits of its number, and a time of its clock.
-type Stamp uint64
+// NodeTimestamp is a node, by the low bits of its number, and a time of its clock.
+type NodeTimestamp uint64
 
 // StampOf gives that of a node at a time, in milliseconds.
-func StampOf(node uint16, time int64) Stamp { return Stamp(time)<<16 | Stamp(node) }
+func StampOf(node uint16, time int64) NodeTimestamp {
+	return NodeTimestamp(time)<<16 | NodeTimestamp(node)
+}
 
 // Node is where the message was published.
-func (s Stamp) Node() uint16 { return uint16(s) }
+func (s NodeTimestamp) Node() uint16 { return uint16(s) }
 
 // Time is when, in the time of that node.
-func (s Stamp) Time() int64 { return int64(s >> 16) }
+func (s NodeTimestamp) Time() int64 { return int64(s >> 16) }
 
 // SenderBits is the number of bits that Sender has at most.
 const SenderBits = 48

@@ -71,7 +71,7 @@ type Sample struct {
 	GroupMembers        map[[2]string]uint64 `metric:"queue_group_members" label:"queue,group" help:"Connected consumers of a group."`
 	GroupDeadLetters    map[[2]string]uint64 `metric:"queue_group_dead_letters_total" label:"queue,group" help:"Messages that a consumer group failed at, since it was made or moved."`
 
-	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published here that are remembered (history), and those that are not, since the disk did not take them in time, their client published more than history.max_rate, or they were larger than 1 MiB."`
+	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published here that are remembered (history), and those that are not, since the disk did not take them in time, they were more than history.max_rate or history.topics allow, or they were too large."`
 
 	QueueStored    uint64 `metric:"queue_stored_total" help:"Messages stored in durable queues, repeats of a dedup-id among them."`
 	QueueDelivered uint64 `metric:"queue_delivered_total" help:"Messages of durable queues sent to consumers, repeats among them."`

@@ -15,14 +15,14 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// alarms are what somebody should look at.
+// alarms holds the active alarms, and what is needed to raise the next ones.
 type alarms struct {
 	now    []Alarm
 	depths map[string][]uint64 // of queues that grow, minute by minute, the last one last
 	minute int64               // of the last depths
 }
 
-// Alarm is something that somebody should look at.
+// Alarm is a condition that an operator should look at.
 type Alarm struct {
 	Code     string // for programs
 	Severity string // critical or warning
@@ -46,7 +46,7 @@ const (
 )
 
 // update finds out what is wrong now. What was wrong before stays so since then.
-func (a *alarms) update(p *Parts, s *metrics.Sample, now int64) {
+func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	before := a.now
 	a.now = nil
 	a.ofDisk(p, s)
@@ -80,7 +80,7 @@ func (a *alarms) add(code, severity, subject, format string, args ...any) {
 	a.now = append(a.now, Alarm{Code: code, Severity: severity, Subject: subject, Text: fmt.Sprintf(format, args...)})
 }
 
-func (a *alarms) ofDisk(p *Parts, s *metrics.Sample) {
+func (a *alarms) ofDisk(p *Sources, s *metrics.Sample) {
 	switch {
 	case p.Store.Err() != nil:
 		a.add("disk_failed", "critical", "", "the disk failed: nothing is stored any more; the log says where")
@@ -97,7 +97,7 @@ func (a *alarms) ofDisk(p *Parts, s *metrics.Sample) {
 	}
 }
 
-func (a *alarms) ofQueues(p *Parts, s *metrics.Sample, now int64, troubles []broker.Refusal) {
+func (a *alarms) ofQueues(p *Sources, s *metrics.Sample, now int64, troubles []broker.Refusal) {
 	a.follow(s.OneQueueDepth, now/60_000)
 	for name, depth := range s.OneQueueDepth {
 		q := p.Store.Queues.Find([]byte(name))
@@ -179,7 +179,7 @@ func (a *alarms) follow(depths map[string]uint64, minute int64) {
 	a.depths = next
 }
 
-func (a *alarms) ofListeners(p *Parts, today time.Time) {
+func (a *alarms) ofListeners(p *Sources, today time.Time) {
 	for _, l := range p.Listeners.Listeners() {
 		ends := l.CertificateEnds()
 		if left := ends.Sub(today); !ends.IsZero() && left < endsSoon {

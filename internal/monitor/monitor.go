@@ -18,16 +18,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/storage"
 )
 
-// Parts are what is followed.
-type Parts struct {
+// Sources are the parts of the node that a Monitor reads.
+type Sources struct {
 	Poller     *netpoll.Poller
 	Broker     *broker.Broker
 	Listeners  *listener.Set
 	Store      *storage.Storage
 	Connectors *connect.Connectors
 	Log        *logging.Log
-	Routing    *routing.Nodes    // nil: the node is alone
-	Recorder   *history.Recorder // nil: nothing is remembered
+	Routing    *routing.PeerNodes // nil: the node is alone
+	Recorder   *history.Recorder  // nil: nothing is remembered
 	// MemoryLimit is that of the process, in bytes; 0: none.
 	MemoryLimit int64
 }
@@ -35,10 +35,10 @@ type Parts struct {
 // Monitor follows a node. The figures of its history cost a few loads each 10 seconds; queues are
 // looked at each minute, and when somebody asks. Its methods may be called by any goroutine.
 type Monitor struct {
-	parts    Parts
+	parts    Sources
 	clock    *clock.Clock
 	started  int64 // node time, like all of them
-	history  *metrics.History
+	history  *metrics.TimeSeries
 	loopWait atomic.Uint64 // microseconds, as they were measured last
 
 	mu struct {
@@ -67,9 +67,9 @@ const (
 )
 
 // New makes the monitor of a node that serves.
-func New(p Parts) *Monitor {
+func New(p Sources) *Monitor {
 	c := p.Poller.Clock()
-	m := &Monitor{parts: p, clock: c, started: c.Now(), history: metrics.NewHistory(len(figures))}
+	m := &Monitor{parts: p, clock: c, started: c.Now(), history: metrics.NewTimeSeries(len(figures))}
 	m.mu.measured = m.started
 	return m
 }
@@ -154,7 +154,7 @@ func (m *Monitor) Series(last time.Duration, points int) (start, step int64, ser
 	return start * 1000, step, series
 }
 
-// Report is how a node stands.
+// Report is a summary of the node's present state.
 type Report struct {
 	Started int64              // node time
 	Rates   map[string]float64 // per second in the last 10 seconds, by the name of the figure

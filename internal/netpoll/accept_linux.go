@@ -250,7 +250,7 @@ func (l *Loop) welcome(ln *Listener, fd int32) {
 		return
 	}
 	least.conns.Add(1)
-	if !least.Post(&handOver{ln, fd, nil}) {
+	if !least.Post(&connHandover{ln, fd, nil}) {
 		least.conns.Add(-1)
 		ln.released()
 		sysClose(fd)
@@ -271,14 +271,14 @@ func lowest(fd int32) int32 {
 // many it evens out.
 const imbalance = 4
 
-// handOver gives a connection to another loop, which has counted it already.
-type handOver struct {
+// connHandover gives a connection to another loop, which has counted it already.
+type connHandover struct {
 	ln      *Listener
 	fd      int32
 	adopted *AdoptedConn // nil: it was accepted here
 }
 
-func (m *handOver) Mail(t *Turn) {
+func (m *connHandover) Mail(t *Turn) {
 	t.loop.conns.Add(-1)
 	t.loop.adopt(m.ln, m.fd, m.adopted)
 }

@@ -28,7 +28,7 @@ func (l *Loop) Adopt(a *AdoptedConn) error {
 		return err
 	}
 	ln.conns.Add(1)
-	if !l.Post(&newConnection{ln: ln, conn: a.Conn, adopted: a}) {
+	if !l.Post(&newConnMail{ln: ln, conn: a.Conn, adopted: a}) {
 		ln.released()
 		a.Conn.Close()
 		return ErrStopped

@@ -39,7 +39,7 @@ func (l *Loop) sysAdopt(ln *Listener, a *AdoptedConn) (taken bool, err error) {
 		return false, errCrowded
 	}
 	l.conns.Add(1)
-	if !l.Post(&handOver{ln, int32(fd), a}) {
+	if !l.Post(&connHandover{ln, int32(fd), a}) {
 		l.conns.Add(-1)
 		ln.released()
 		sysClose(int32(fd))

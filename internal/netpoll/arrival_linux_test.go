@@ -50,8 +50,12 @@ func TestGuestsTakeTheirTurn(t *testing.T) {
 	until(t, guest, true)
 	// No window ends any more, so that the guest stays hosted through long passes.
 	host.Post(mailFunc(func(*Turn) { host.sharing.since = time.Now().Add(time.Hour) }))
-	answered(t, host)
 	for round := range 20 {
+		// The system keeps the guest's place in line until the host has looked and found nothing.
+		// It looks between two passes, and a pass reads its mail three times at most.
+		for range 4 {
+			answered(t, host)
+		}
 		holds, release := make(chan struct{}), make(chan struct{})
 		host.Post(mailFunc(func(*Turn) { close(holds); <-release }))
 		<-holds

@@ -1,6 +1,7 @@
 package netpoll_test
 
 import (
+	"bytes"
 	"crypto/tls"
 	"io"
 	"net"
@@ -135,6 +136,45 @@ func BenchmarkConnect(b *testing.B) {
 			b.Fatal(err)
 		}
 		conn.Close()
+	}
+}
+
+// Short packets that lie between those for others leave in one write, however many they are.
+func TestFragmentsLeaveInOneWrite(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the portable back end writes by itself")
+	}
+	opened := make(chan *netpoll.Conn, 1)
+	tr := transports()[0]
+	s := serve(t, netpoll.BackendAuto, tr.cfg(t), func(c *netpoll.Conn) netpoll.Handler {
+		opened <- c
+		return &echoer{c}
+	})
+	conn := tr.dial(t, s.ln.Addr())
+	defer conn.Close()
+	if _, err := conn.Write([]byte{0}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	for s.poller.Calls().Writes == 0 { // the turn of the echo has not ended
+		runtime.Gosched()
+	}
+	c, want := <-opened, []byte(nil)
+	s.poller.Turn(func(turn *netpoll.Turn) {
+		for i := range byte(200) {
+			c.Send(turn, turn.End(append(turn.Begin(2), i, i)))
+			turn.End(append(turn.Begin(1), 0)) // for somebody else
+			want = append(want, i, i)
+		}
+	})
+	got := make([]byte, len(want))
+	if _, err := io.ReadFull(conn, got); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%v, %v", got, err)
+	}
+	if n := s.poller.Calls().Writes - 1; n != 1 {
+		t.Errorf("%d writes", n)
 	}
 }
 

@@ -68,10 +68,10 @@ func transports() []transport {
 			return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", TLS: secure}
 		}, tlsDial},
 		{"ws", func(*testing.T) netpoll.ListenConfig {
-			return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", WebSocket: &netpoll.WebSocket{}}
+			return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", WebSocket: &netpoll.WebSocketOptions{}}
 		}, wsDial(plainDial)},
 		{"wss", func(*testing.T) netpoll.ListenConfig {
-			return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", TLS: secure, WebSocket: &netpoll.WebSocket{}}
+			return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", TLS: secure, WebSocket: &netpoll.WebSocketOptions{}}
 		}, wsDial(tlsDial)},
 	}
 }

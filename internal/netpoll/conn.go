@@ -16,12 +16,12 @@ import (
 // on pointers.
 type Conn struct {
 	loop *Loop
-	ext  *rareFields // TLS, WebSocket, portable back end; nil for a plain connection
+	ext  *rareConnFields // TLS, WebSocket, portable back end; nil for a plain connection
 
 	// Owned by the loop.
-	handler Handler               // nil before the connection is ready and after Closed
-	in      atomic.Pointer[input] // what the handler did not use yet; nil if there is none
-	next    *Conn                 // in the slot of the timing wheel
+	handler Handler                     // nil before the connection is ready and after Closed
+	in      atomic.Pointer[unreadInput] // what the handler did not use yet; nil if there is none
+	next    *Conn                       // in the slot of the timing wheel
 	prev    *Conn
 	due     uint32 // tick of the alarm; 0: none
 	slot    uint32 // tick whose slot the connection is in; 0: in none
@@ -31,9 +31,9 @@ type Conn struct {
 	waits atomic.Int32 // bytes that the kernel would not take
 
 	mu  sync.Mutex
-	out *output // guarded by mu; nil if nothing is pending
-	fd  int32   // guarded by mu; -1: closed, or not driven by epoll
-	gen uint32  // constant
+	out *outputBuffer // guarded by mu; nil if nothing is pending
+	fd  int32         // guarded by mu; -1: closed, or not driven by epoll
+	gen uint32        // constant
 }
 
 // Bits of Conn.flags. The upper half holds the number of the listener.
@@ -55,27 +55,30 @@ const (
 	flagBroken    // a write failed
 	flagHears     // the handler looks ahead: see Hear
 	flagSilent    // see Heard
+	flagCorked    // see Cork
 	listenerShift = 16
 
 	flagsOver = flagClosing | flagAborting | flagClosed // nothing is read any more
 	flagsMute = flagsOver | flagBroken                  // nothing is sent any more
+	// nothing is written just now
+	flagsPostponed = flagBusy | flagFull | flagCorked | flagPortable | flagBroken | flagClosed
 )
 
-// input is what was read and not used. It is its own allocation since few connections have any at a
-// given time. It belongs to the loop; others read its size.
-type input struct {
+// unreadInput is what was read and not used. It is its own allocation since few connections have
+// any at a given time. It belongs to the loop; others read its size.
+type unreadInput struct {
 	buf  []byte // from package buffer
 	used int    // bytes of buf that the handler has used since
 	size atomic.Int64
 }
 
 // hold makes buf, of which nothing is used, the buffer.
-func (in *input) hold(buf []byte) {
+func (in *unreadInput) hold(buf []byte) {
 	in.buf, in.used = buf, 0
 	in.size.Store(int64(cap(buf)))
 }
 
-func (in *input) rest() []byte { return in.buf[in.used:] }
+func (in *unreadInput) rest() []byte { return in.buf[in.used:] }
 
 // Loop returns the loop that owns the connection.
 func (c *Conn) Loop() *Loop { return c.loop }
@@ -83,7 +86,7 @@ func (c *Conn) Loop() *Loop { return c.loop }
 // Send queues the bytes of s. They are written in the order of the calls of Send, when the turn
 // ends or earlier; after Close they are dropped. Send never blocks: what the kernel does not take
 // waits in memory, see Backlog.
-func (c *Conn) Send(t *Turn, s Segment) {
+func (c *Conn) Send(t *Turn, s ArenaSlice) {
 	if s.from == s.to {
 		return
 	}
@@ -94,7 +97,7 @@ func (c *Conn) Send(t *Turn, s Segment) {
 }
 
 // queue is Send, also while the turn is flushed.
-func (c *Conn) queue(t *Turn, s Segment) {
+func (c *Conn) queue(t *Turn, s ArenaSlice) {
 	c.mu.Lock()
 	if c.flags.Load()&flagsMute != 0 {
 		c.mu.Unlock()
@@ -120,6 +123,17 @@ func (c *Conn) queue(t *Turn, s Segment) {
 		t.dirty = append(t.dirty, c)
 	}
 }
+
+// Cork keeps what is not written yet in memory, as a backlog, until Uncork. A connection that is
+// closed before that ends without a word.
+func (c *Conn) Cork() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.flags.Or(flagCorked)
+}
+
+// Uncork has the loop write what Cork has kept.
+func (c *Conn) Uncork() { c.loop.Do(c.uncork) }
 
 // Backlog returns how many bytes wait because the kernel would not take them. Handler.Drained is
 // called when it falls to zero.

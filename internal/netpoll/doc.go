@@ -7,12 +7,13 @@
 // # Output
 //
 // A Turn is one pass of a loop. What is sent during a turn is encoded once, in place, into the
-// arena of the turn (Turn.Begin, Turn.End), which gives a Segment, and a Segment may be sent to any
-// number of connections. A connection only remembers which runs of the arena it is to get: segments
-// that follow each other are merged, so a batch of messages that a thousand subscribers get is one
-// contiguous write for each of them, without a copy. At the end of the turn each connection that
-// was sent something is written once. What the kernel does not take is copied to buffers of the
-// connection and goes out when the kernel reports room (EPOLLOUT, which is armed only then).
+// arena of the turn (Turn.Begin, Turn.End), which gives an ArenaSlice, and an ArenaSlice may be
+// sent to any number of connections. A connection only remembers which runs of the arena it is to
+// get: segments that follow each other are merged, so a batch of messages that a thousand
+// subscribers get is one contiguous write for each of them, without a copy. At the end of the turn
+// each connection that was sent something is written once. What the kernel does not take is copied
+// to buffers of the connection and goes out when the kernel reports room (EPOLLOUT, which is armed
+// only then).
 //
 // Any turn may send to any connection, whichever loop owns it: a publisher's loop writes to its
 // subscribers itself instead of waking others. Sends to one connection are written in the order in
@@ -31,7 +32,7 @@
 //
 // A loop that has nothing to do parks in the poller of the Go runtime, in which the descriptor of
 // its epoll set is registered, so it costs neither a thread nor a processor. Loops with little to
-// do are driven by the goroutine of the first one, see sharing. ARCHITECTURE.md has the
+// do are driven by the goroutine of the first one, see loopSharing. ARCHITECTURE.md has the
 // measurements behind both.
 //
 // # Layers

@@ -22,7 +22,7 @@ const (
 	guestEvents    = 3 << 62 // plus the index of the loop
 )
 
-// epoll is the waiter of the epoll back end.
+// epoll is the pollBackend of Linux.
 type epoll struct {
 	fd     int32
 	event  int32 // eventfd
@@ -40,9 +40,9 @@ type epoll struct {
 	spare int32
 }
 
-func newWaiter(b Backend) (waiter, error) {
+func newPollBackend(b Backend) (pollBackend, error) {
 	if b == BackendPortable {
-		return newSleeper(), nil
+		return newPortableBackend(), nil
 	}
 	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
@@ -113,11 +113,11 @@ func (e *epoll) wait(now time.Time, timeout int64) bool {
 // busyEvents is the number of events at once from which on a loop is likely to find more soon.
 const busyEvents = 4
 
-func (e *epoll) invite(guest waiter, index int) error {
+func (e *epoll) invite(guest pollBackend, index int) error {
 	return e.control(unix.EPOLL_CTL_ADD, guest.(*epoll).fd, unix.EPOLLIN, guestEvents|uint64(index))
 }
 
-func (e *epoll) dismiss(guest waiter) {
+func (e *epoll) dismiss(guest pollBackend) {
 	// It is there, so this cannot fail.
 	_ = e.control(unix.EPOLL_CTL_DEL, guest.(*epoll).fd, 0, 0)
 }

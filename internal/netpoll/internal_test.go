@@ -13,7 +13,7 @@ func TestConnIsSmall(t *testing.T) {
 	if size := unsafe.Sizeof(Conn{}); size > 96 {
 		t.Errorf("a Conn has %d bytes, which is beyond the allocator's class of 96", size)
 	}
-	if size := unsafe.Sizeof(rareFields{}) + unsafe.Sizeof(wsLayer{}); size > 160 {
+	if size := unsafe.Sizeof(rareConnFields{}) + unsafe.Sizeof(wsLayer{}); size > 160 {
 		t.Errorf("WebSocket adds %d bytes", size)
 	}
 }
@@ -41,7 +41,7 @@ func TestRejoinKeepsTheOrder(t *testing.T) {
 // The wheel against a sorted list, over several turns of it.
 func TestWheelAgainstModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	var w wheel
+	var w timingWheel
 	conns := make([]*Conn, 300)
 	due := map[*Conn]int64{} // in milliseconds: not before
 	for i := range conns {

@@ -29,7 +29,7 @@ type ListenConfig struct {
 	// over; 0: what TLS allows, 16 KiB.
 	MaxRecord int
 	// WebSocket, if not nil, has connections speak WebSocket (inside TLS, if there is).
-	WebSocket *WebSocket
+	WebSocket *WebSocketOptions
 	// ProxyProtocol has every connection start with a header of the PROXY protocol, which names the
 	// client. Those without one are closed.
 	ProxyProtocol bool

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// waiter is what a loop sleeps in. There is one per back end.
-type waiter interface {
+// pollBackend is what a loop sleeps in until there are events. There is one per back end.
+type pollBackend interface {
 	// wait returns when something happened, or timeout milliseconds after now, a time not long ago
 	// (negative: no limit; 0: at once), and tells whether it slept.
 	wait(now time.Time, timeout int64) bool
@@ -19,8 +19,8 @@ type waiter interface {
 	wake()
 	// invite lets wait return, and dispatch say guestReady, when another waiter has something;
 	// dismiss undoes it.
-	invite(guest waiter, index int) error
-	dismiss(guest waiter)
+	invite(guest pollBackend, index int) error
+	dismiss(guest pollBackend)
 	close()
 }
 
@@ -31,11 +31,11 @@ type Loop struct {
 	conns  atomic.Int64 // connections that it owns
 	calls  syscallCounter
 	box    mailbox
-	poll   waiter
+	poll   pollBackend
 
 	// Owned by the loop's goroutine.
 	turn    Turn
-	wheel   wheel
+	wheel   timingWheel
 	buf     []byte             // what was read
 	raw     []byte             // what was read and is encrypted; nil until needed
 	records []byte             // lent to crypto/tls while it reads; nil until needed
@@ -48,8 +48,8 @@ type Loop struct {
 	ended   bool
 
 	// see makeRoom
-	yield      []yielding         // silent connections that make room next
-	silentFrom map[netip.Addr]int // how many there were from each address when they were chosen
+	yield      []evictionCandidate // silent connections that make room next
+	silentFrom map[netip.Addr]int  // how many there were from each address when they were chosen
 
 	sharing loopSharing
 }
@@ -181,7 +181,7 @@ func (l *Loop) handleFlags(c *Conn) {
 		return
 	}
 	switch {
-	case flags&flagAborting != 0:
+	case flags&flagAborting != 0, flags&(flagClosing|flagCorked) == flagClosing|flagCorked:
 		l.abort(c, ErrClosed)
 	case flags&flagBroken != 0:
 		l.broken(c, flags)
@@ -395,7 +395,7 @@ func (l *Loop) present(c *Conn, b []byte) {
 func (c *Conn) keepInput(rest []byte) {
 	in := c.in.Load()
 	if in == nil {
-		in = new(input)
+		in = new(unreadInput)
 		c.in.Store(in)
 	}
 	old := in.buf

@@ -95,7 +95,7 @@ func (b *mailbox) close(yes bool) {
 }
 
 // end closes the waiter, so that nobody wakes it any more.
-func (b *mailbox) end(poll waiter) {
+func (b *mailbox) end(poll pollBackend) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed, b.ended = true, true

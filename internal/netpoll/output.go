@@ -1,7 +1,9 @@
 package netpoll
 
-// output is what waits to be written to one connection. A connection has one only while something
-// does.
+import "slices"
+
+// outputBuffer is what waits to be written to one connection. A connection has one only while
+// something does.
 //
 // There are two stages, and bytes in left always go before those in segs:
 //
@@ -15,13 +17,13 @@ package netpoll
 //
 // One goroutine at a time writes, and holds flagBusy instead of the mutex meanwhile: a loop that
 // wants to send to a connection which another loop is writing to never waits for a system call.
-type output struct {
-	segs  []Segment
-	first [2]Segment // where segs starts: most connections need no more
+type outputBuffer struct {
+	segs  []ArenaSlice
+	first [2]ArenaSlice // where segs starts: most connections need no more
 	left  []outputPiece
-	head  int     // bytes of left[0] that are written
-	size  int     // bytes in left that are not
-	next  *output // in the free list of a turn
+	head  int           // bytes of left[0] that are written
+	size  int           // bytes in left that are not
+	next  *outputBuffer // in the free list of a turn
 }
 
 // outputPiece is a part of what is left of an output.
@@ -32,7 +34,7 @@ type outputPiece struct {
 }
 
 // keep copies b behind what is left.
-func (o *output) keep(b []byte) {
+func (o *outputBuffer) keep(b []byte) {
 	o.size += len(b)
 	ahead := 0 // more follows what filled a buffer
 	if n := len(o.left); n > 0 && !o.left[n-1].shared {
@@ -49,7 +51,7 @@ func (o *output) keep(b []byte) {
 }
 
 // keepRest keeps what is left of pieces, as Conn.pieces gave them, after their first n bytes.
-func (o *output) keepRest(t *Turn, pieces [][]byte, n int) {
+func (o *outputBuffer) keepRest(t *Turn, pieces [][]byte, n int) {
 	headers := len(pieces) - len(o.segs)
 	for i, b := range pieces {
 		if n >= len(b) {
@@ -67,7 +69,7 @@ func (o *output) keepRest(t *Turn, pieces [][]byte, n int) {
 
 // keepSegment keeps a segment but for its first n bytes. Connections that are left the same share
 // it.
-func (o *output) keepSegment(t *Turn, s Segment, n int) {
+func (o *outputBuffer) keepSegment(t *Turn, s ArenaSlice, n int) {
 	if s.Len()-n >= shareFrom {
 		if b := t.share(s); b != nil {
 			o.left = append(o.left, outputPiece{b[n:], true})
@@ -79,13 +81,13 @@ func (o *output) keepSegment(t *Turn, s Segment, n int) {
 }
 
 // dropSegments forgets the segments.
-func (o *output) dropSegments() {
+func (o *outputBuffer) dropSegments() {
 	clear(o.segs)
 	o.segs = o.segs[:0]
 }
 
 // foreign reports whether another turn than t has added segments.
-func (o *output) foreign(t *Turn) bool {
+func (o *outputBuffer) foreign(t *Turn) bool {
 	for i := range o.segs {
 		if o.segs[i].chunk.turn != t {
 			return true
@@ -94,8 +96,16 @@ func (o *output) foreign(t *Turn) bool {
 	return false
 }
 
+// fragmented reports whether the segments are many and all short, as those of a member of a shared
+// group, whose messages lie between those of the others. Copying them is cheaper than having the
+// kernel gather them, which takes a second call beyond maxGather.
+func (o *outputBuffer) fragmented() bool {
+	const many = 16
+	return len(o.segs) > many && !slices.ContainsFunc(o.segs, func(s ArenaSlice) bool { return s.Len() >= shareFrom })
+}
+
 // wrote drops the first n bytes of left.
-func (o *output) wrote(n int) {
+func (o *outputBuffer) wrote(n int) {
 	o.size -= n
 	o.head += n
 	done := 0
@@ -115,7 +125,7 @@ func (o *output) wrote(n int) {
 }
 
 // gather appends up to maxGather pieces of left to bufs.
-func (o *output) gather(bufs [][]byte) [][]byte {
+func (o *outputBuffer) gather(bufs [][]byte) [][]byte {
 	for i, p := range o.left {
 		b := p.b
 		if i == 0 {
@@ -130,17 +140,17 @@ func (o *output) gather(bufs [][]byte) [][]byte {
 }
 
 // drop gives everything back.
-func (o *output) drop() {
+func (o *outputBuffer) drop() {
 	o.wrote(o.size)
 	o.dropSegments()
 }
 
 // empty reports whether nothing waits.
-func (o *output) empty() bool { return o.size == 0 && len(o.segs) == 0 }
+func (o *outputBuffer) empty() bool { return o.size == 0 && len(o.segs) == 0 }
 
 // pieces returns the segments as they go to the network: over WebSocket they are one frame. The
 // result is in t.bufs.
-func (c *Conn) pieces(t *Turn, o *output) [][]byte {
+func (c *Conn) pieces(t *Turn, o *outputBuffer) [][]byte {
 	bufs := t.bufs[:0]
 	if c.ext != nil && c.ext.ws != nil {
 		n := 0
@@ -157,7 +167,7 @@ func (c *Conn) pieces(t *Turn, o *output) [][]byte {
 }
 
 // keepSegments moves all segments to left. The caller holds mu.
-func (c *Conn) keepSegments(t *Turn, o *output) {
+func (c *Conn) keepSegments(t *Turn, o *outputBuffer) {
 	bufs := c.pieces(t, o)
 	o.keepRest(t, bufs, 0)
 	clear(bufs)
@@ -181,14 +191,14 @@ func (c *Conn) flush(t *Turn) {
 		return
 	}
 	flags := c.flags.Load()
-	if flags&(flagBusy|flagFull|flagPortable|flagBroken|flagClosed) != 0 {
+	if flags&flagsPostponed != 0 {
 		c.keepSegments(t, o)
 		c.postpone(o, flags)
 		c.mu.Unlock()
 		return
 	}
 	c.flags.Or(flagBusy)
-	if o.foreign(t) {
+	if o.foreign(t) || o.fragmented() {
 		c.keepSegments(t, o)
 		c.wrote(t, nil)
 		return
@@ -218,7 +228,7 @@ func (c *Conn) flush(t *Turn) {
 func (c *Conn) push(t *Turn, b []byte) {
 	c.mu.Lock()
 	flags := c.flags.Load()
-	if flags&(flagBusy|flagFull|flagPortable|flagBroken|flagClosed) != 0 {
+	if flags&flagsPostponed != 0 {
 		if c.out == nil {
 			c.out = t.takeOutput()
 		}
@@ -241,17 +251,36 @@ func (c *Conn) push(t *Turn, b []byte) {
 }
 
 // postpone sees to it that somebody writes what was just added to left. The caller holds mu.
-func (c *Conn) postpone(o *output, flags uint32) {
+func (c *Conn) postpone(o *outputBuffer, flags uint32) {
 	switch {
 	case flags&(flagBroken|flagClosed) != 0:
 		if flags&flagBusy == 0 { // else its buffers are in use
 			o.drop()
 		}
+	case flags&flagCorked != 0:
+		c.waits.Store(clampSize(o.size))
 	case flags&flagPortable != 0:
 		c.ext.std.wake()
 	case flags&flagFull != 0:
 		c.waits.Store(clampSize(o.size))
 	} // flagBusy: the one who writes goes on
+}
+
+// uncork goes on as if the peer took bytes again.
+func (c *Conn) uncork(t *Turn) {
+	c.mu.Lock()
+	flags := c.flags.And(^flagCorked)
+	switch {
+	case flags&flagClosed != 0 || c.out == nil || c.out.size == 0:
+	case c.Multiplexed():
+		defer c.ext.stream.proceed(t, 0)
+	case flags&flagPortable != 0:
+		c.ext.std.wake()
+	case flags&(flagBusy|flagFull) == 0:
+		c.flags.Or(flagFull)
+		c.watch()
+	}
+	c.mu.Unlock()
 }
 
 // writev writes as many of bufs as go in one call. A short write is errAgain: the kernel takes less
@@ -279,7 +308,7 @@ func full(err error) error {
 
 // rejoin puts what a write left over, in o, before what others added meanwhile, and goes on. The
 // caller holds flagBusy and not mu.
-func (c *Conn) rejoin(t *Turn, o *output, err error) {
+func (c *Conn) rejoin(t *Turn, o *outputBuffer, err error) {
 	o.dropSegments()
 	c.mu.Lock()
 	if o.size > 0 {
@@ -304,7 +333,7 @@ func (c *Conn) rejoin(t *Turn, o *output, err error) {
 // wrote goes on after a write: with what is left, until the kernel takes no more. It takes the
 // connection with mu locked and flagBusy set, and leaves it with both undone.
 func (c *Conn) wrote(t *Turn, err error) {
-	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&flagAborting == 0 {
+	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&(flagAborting|flagCorked) == 0 {
 		o, fd := c.out, c.fd
 		// Others may append to left meanwhile, which moves neither the buffers nor what is in them.
 		bufs := o.gather(t.bufs[:0])
@@ -335,7 +364,7 @@ func (c *Conn) drain(t *Turn) {
 	}
 	c.flags.Or(flagBusy)
 	c.wrote(t, nil)
-	if c.handler != nil && c.flags.Load()&(flagFull|flagClosing|flagAborting|flagBroken) == 0 {
+	if c.handler != nil && c.flags.Load()&(flagFull|flagCorked|flagsMute) == 0 {
 		c.handler.Drained(t)
 	}
 }
@@ -351,8 +380,12 @@ func (c *Conn) settle(t *Turn, err error) {
 		c.flags.Or(flagBroken)
 	case c.out != nil && c.out.size > 0:
 		c.waits.Store(clampSize(c.out.size))
-		if flags&flagFull == 0 {
+		switch flags & (flagFull | flagCorked) {
+		case 0:
 			c.flags.Or(flagFull)
+			c.watch()
+		case flagFull | flagCorked: // room in the kernel is no news
+			c.flags.And(^flagFull)
 			c.watch()
 		}
 		return

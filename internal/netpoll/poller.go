@@ -16,7 +16,7 @@ import (
 type Poller struct {
 	options Options
 	start   int64 // time awake
-	table   table
+	table   fdTable
 	turns   sync.Pool // of *Turn, for Turn
 
 	loops struct {
@@ -33,7 +33,7 @@ type Poller struct {
 	stopping atomic.Bool
 	sharing  sync.Mutex // guards the changes of who drives which loop, see loopSharing
 
-	contention contention
+	contention cpuContention
 }
 
 // New starts the loops. Stop ends them.
@@ -57,7 +57,7 @@ func New(o Options) (*Poller, error) {
 	_, p.start = o.Clock.At(time.Now())
 	p.listeners.all.Store(new([]*Listener))
 	for i := range o.Loops {
-		poll, err := newWaiter(o.Backend)
+		poll, err := newPollBackend(o.Backend)
 		if err != nil {
 			for _, l := range p.loops.all {
 				l.poll.close()
@@ -74,7 +74,7 @@ func New(o Options) (*Poller, error) {
 	return p, nil
 }
 
-func newLoop(p *Poller, index int, poll waiter) *Loop {
+func newLoop(p *Poller, index int, poll pollBackend) *Loop {
 	l := &Loop{poller: p, index: index, poll: poll, buf: make([]byte, maxMoved+readSize)}
 	l.turn.loop = l
 	l.sharing.released = make(chan struct{}, 1)

@@ -7,12 +7,11 @@ import (
 	"time"
 )
 
-// portable is the part of a connection of the portable back end that drives it. Its loop is the
-// same as that of the epoll back end but for what it sleeps in: a goroutine reads and hands each
-// piece to the loop, and waits until the loop has used it; another one exists while there is
-// something to write. So handlers, turns, mail and alarms behave alike, and no loop ever waits for
-// a connection.
-type portable struct {
+// portableConn drives one connection of the portable back end. Its loop is the same as that of the
+// epoll back end but for what it sleeps in: a goroutine reads and hands each piece to the loop, and
+// waits until the loop has used it; another one exists while there is something to write. So
+// handlers, turns, mail and alarms behave alike, and no loop ever waits for a connection.
+type portableConn struct {
 	c    *Conn
 	conn net.Conn
 	next chan struct{} // the loop is done with what was read
@@ -26,7 +25,7 @@ type portable struct {
 }
 
 // read is the connection's reading goroutine. Closing conn ends it.
-func (s *portable) read() {
+func (s *portableConn) read() {
 	s.buf = getBuffer(largestBuffer / 16)
 	for s.err == nil {
 		s.n, s.err = s.conn.Read(s.buf[:cap(s.buf)])
@@ -45,7 +44,7 @@ func (s *portable) read() {
 }
 
 // Mail takes what was read.
-func (s *portable) Mail(t *Turn) {
+func (s *portableConn) Mail(t *Turn) {
 	c, l := s.c, t.loop
 	switch flags := c.flags.Load(); {
 	case flags&flagClosed != 0:
@@ -64,7 +63,7 @@ func (s *portable) Mail(t *Turn) {
 }
 
 // ingest presents what was read.
-func (s *portable) ingest(l *Loop) {
+func (s *portableConn) ingest(l *Loop) {
 	c := s.c
 	if s.n > 0 {
 		l.received(c, s.buf[:s.n])
@@ -75,7 +74,7 @@ func (s *portable) ingest(l *Loop) {
 }
 
 // resume goes on with what was held.
-func (s *portable) resume(t *Turn) {
+func (s *portableConn) resume(t *Turn) {
 	if s.held {
 		s.held = false
 		s.Mail(t)
@@ -83,7 +82,7 @@ func (s *portable) resume(t *Turn) {
 }
 
 // wake sees to it that what is left gets written. The caller holds Conn.mu.
-func (s *portable) wake() {
+func (s *portableConn) wake() {
 	c := s.c
 	c.waits.Store(clampSize(c.out.size))
 	if c.flags.Load()&flagBusy == 0 {
@@ -94,12 +93,12 @@ func (s *portable) wake() {
 
 // write is the connection's writing goroutine. It ends when nothing is left, or when closing conn
 // breaks its write.
-func (s *portable) write() {
+func (s *portableConn) write() {
 	c := s.c
 	var err error
 	bufs := make([][]byte, 0, maxGather)
 	c.mu.Lock()
-	for err == nil && c.out != nil && c.out.size > 0 {
+	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&flagCorked == 0 {
 		o := c.out
 		pieces := net.Buffers(o.gather(bufs[:0]))
 		c.mu.Unlock()
@@ -117,34 +116,36 @@ func (s *portable) write() {
 	if c.out != nil && c.out.empty() {
 		c.out = nil
 	}
-	c.waits.Store(0)
+	if c.out == nil || c.out.size == 0 {
+		c.waits.Store(0)
+	}
 	c.flags.And(^flagBusy)
 	attend := c.flags.Load()&(flagClosing|flagAborting|flagBroken) != 0 && c.set(flagAttend)
 	c.mu.Unlock()
 	if attend {
 		c.loop.attend(c)
 	}
-	c.loop.Post((*drained)(s))
+	c.loop.Post((*drainedMail)(s))
 }
 
-// drained tells the handler that its backlog fell to zero.
-type drained portable
+// drainedMail is mail that tells the handler that its backlog fell to zero.
+type drainedMail portableConn
 
-func (s *drained) Mail(t *Turn) {
+func (s *drainedMail) Mail(t *Turn) {
 	if c := s.c; c.handler != nil && c.flags.Load()&flagsMute == 0 && c.waits.Load() == 0 {
 		c.handler.Drained(t)
 	}
 }
 
 // shut shuts down the writing side.
-func (s *portable) shut() {
+func (s *portableConn) shut() {
 	if half, ok := s.conn.(interface{ CloseWrite() error }); ok {
 		_ = half.CloseWrite() // a connection that is broken is noticed by the reader
 	}
 }
 
 // close ends both goroutines. By the loop, which holds Conn.mu.
-func (s *portable) close() {
+func (s *portableConn) close() {
 	s.conn.Close()
 	delete(s.c.loop.std, s.c)
 	if s.held {
@@ -154,31 +155,31 @@ func (s *portable) close() {
 	}
 }
 
-func (s *portable) address(remote bool) net.Addr {
+func (s *portableConn) address(remote bool) net.Addr {
 	if remote {
 		return s.conn.RemoteAddr()
 	}
 	return s.conn.LocalAddr()
 }
 
-// sleeper is the waiter of the portable back end.
-type sleeper struct {
+// portableBackend is the pollBackend of systems without epoll.
+type portableBackend struct {
 	signal chan struct{}
 	timer  *time.Timer
 }
 
-func newSleeper() *sleeper {
-	s := &sleeper{signal: make(chan struct{}, 1), timer: time.NewTimer(time.Hour)}
+func newPortableBackend() *portableBackend {
+	s := &portableBackend{signal: make(chan struct{}, 1), timer: time.NewTimer(time.Hour)}
 	s.timer.Stop()
 	return s
 }
 
 // invite refuses: loops that sleep in a channel do not share it.
-func (s *sleeper) invite(waiter, int) error { return errors.ErrUnsupported }
+func (s *portableBackend) invite(pollBackend, int) error { return errors.ErrUnsupported }
 
-func (s *sleeper) dismiss(waiter) {}
+func (s *portableBackend) dismiss(pollBackend) {}
 
-func (s *sleeper) wait(_ time.Time, timeout int64) bool {
+func (s *portableBackend) wait(_ time.Time, timeout int64) bool {
 	switch {
 	case timeout == 0:
 		select {
@@ -198,16 +199,16 @@ func (s *sleeper) wait(_ time.Time, timeout int64) bool {
 	return timeout != 0
 }
 
-func (s *sleeper) dispatch(*Loop) {}
+func (s *portableBackend) dispatch(*Loop) {}
 
-func (s *sleeper) wake() {
+func (s *portableBackend) wake() {
 	select {
 	case s.signal <- struct{}{}:
 	default:
 	}
 }
 
-func (s *sleeper) close() {}
+func (s *portableBackend) close() {}
 
 // listenPortable starts to accept connections for the portable back end.
 func (p *Poller) listenPortable(ln *Listener) error {
@@ -247,15 +248,16 @@ func (ln *Listener) acceptPortable() {
 			continue
 		}
 		loops := ln.poller.loops.all
-		if why, ok := ln.admit(descriptorOf(conn)); !ok {
-			// so that whoever comes next finds a place
-			from := conn.RemoteAddr()
-			loops[turn%len(loops)].Do(func(t *Turn) { t.loop.makeRoom(from) })
+		why, ok := ln.admit(descriptorOf(conn))
+		if !ok && loops[turn%len(loops)].awaitRoom(conn.RemoteAddr()) {
+			why, ok = ln.admit(descriptorOf(conn))
+		}
+		if !ok {
 			ln.turnAway(why)
 			conn.Close()
 			continue
 		}
-		if !loops[turn%len(loops)].Post(&newConnection{ln: ln, conn: conn}) {
+		if !loops[turn%len(loops)].Post(&newConnMail{ln: ln, conn: conn}) {
 			conn.Close()
 			ln.released()
 		}
@@ -273,19 +275,19 @@ func descriptorOf(conn net.Conn) int {
 	return number
 }
 
-// newConnection gives a connection to a loop.
-type newConnection struct {
+// newConnMail is mail that gives a connection to a loop.
+type newConnMail struct {
 	ln      *Listener
 	conn    net.Conn
 	adopted *AdoptedConn // nil: it was accepted here
 }
 
-func (a *newConnection) Mail(t *Turn) {
+func (a *newConnMail) Mail(t *Turn) {
 	l := t.loop
 	c := &Conn{loop: l, fd: -1}
 	c.flags.Store(flagPortable | uint32(a.ln.index)<<listenerShift)
-	s := &portable{c: c, conn: a.conn, next: make(chan struct{}, 1)}
-	c.ext = &rareFields{std: s}
+	s := &portableConn{c: c, conn: a.conn, next: make(chan struct{}, 1)}
+	c.ext = &rareConnFields{std: s}
 	l.conns.Add(1)
 	l.std[c] = struct{}{}
 	l.wheel.set(c, a.ln.connectTimeout())

@@ -22,8 +22,8 @@ const (
 	refusalsCount // the number of them
 )
 
-// Refusals are numbers of connections, by RefusalCause.
-type Refusals [refusalsCount]uint64
+// RefusalCounts are numbers of connections, by RefusalCause.
+type RefusalCounts [refusalsCount]uint64
 
 var refusalTexts = [refusalsCount]string{
 	OverLimit: "connection refused: limit of connections",
@@ -53,7 +53,7 @@ func (ln *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
 }
 
 // Refused returns how many connections were closed before they could be served.
-func (ln *Listener) Refused() (n Refusals) {
+func (ln *Listener) Refused() (n RefusalCounts) {
 	for why := range ln.refused {
 		n[why] = ln.refused[why].Load()
 	}
@@ -61,7 +61,7 @@ func (ln *Listener) Refused() (n Refusals) {
 }
 
 // Total is the number for whatever reason.
-func (n Refusals) Total() (sum uint64) {
+func (n RefusalCounts) Total() (sum uint64) {
 	for _, of := range n {
 		sum += of
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // There is only the portable back end here: no connection has a descriptor, so of the functions
-// below only newWaiter and controlMode are ever called.
+// below only newPollBackend and controlMode are ever called.
 
 const (
 	defaultBackend = BackendPortable
@@ -19,11 +19,11 @@ const (
 
 var errAgain = errors.New("netpoll: would block")
 
-func newWaiter(b Backend) (waiter, error) {
+func newPollBackend(b Backend) (pollBackend, error) {
 	if b != BackendPortable {
 		return nil, errors.ErrUnsupported
 	}
-	return newSleeper(), nil
+	return newPortableBackend(), nil
 }
 
 func (p *Poller) listenEpoll(*Listener) error { return errors.ErrUnsupported }

@@ -29,14 +29,14 @@ type tlsLayer struct {
 	// guarded by mu; what came and was not decrypted: in kept, or during decrypt in a buffer of the
 	// loop
 	src    []byte
-	kept   []byte          // guarded by mu; from package buffer
-	whole  int             // guarded by mu; bytes of src that are known to be whole records
-	dst    []byte          // guarded by mu; records on their way out
-	shaken *handshakeState // guarded by mu; nil once the handshake is over
+	kept   []byte             // guarded by mu; from package buffer
+	whole  int                // guarded by mu; bytes of src that are known to be whole records
+	dst    []byte             // guarded by mu; records on their way out
+	shaken *tlsHandshakeState // guarded by mu; nil once the handshake is over
 }
 
-// handshakeState is what only a handshake needs.
-type handshakeState struct {
+// tlsHandshakeState is what only a handshake needs.
+type tlsHandshakeState struct {
 	some  sync.Cond // src is not empty, or ended
 	ended bool
 }
@@ -46,29 +46,30 @@ type handshakeState struct {
 const maxHandshake = 64 << 10
 
 // errWouldBlock is temporary in the sense of net.Error: crypto/tls does not remember it.
-var errWouldBlock net.Error = wouldBlock{}
+var errWouldBlock net.Error = wouldBlockError{}
 
-type wouldBlock struct{}
+type wouldBlockError struct{}
 
-func (wouldBlock) Error() string   { return "netpoll: would block" }
-func (wouldBlock) Timeout() bool   { return true }
-func (wouldBlock) Temporary() bool { return true }
+func (wouldBlockError) Error() string   { return "netpoll: would block" }
+func (wouldBlockError) Timeout() bool   { return true }
+func (wouldBlockError) Temporary() bool { return true }
 
 // startTLS begins the handshake.
 func startTLS(c *Conn, cfg *ListenConfig) Handler {
-	x := &tlsLayer{c: c, record: int32(cfg.MaxRecord), shaken: new(handshakeState)}
+	x := &tlsLayer{c: c, record: int32(cfg.MaxRecord), shaken: new(tlsHandshakeState)}
 	x.shaken.some.L = &x.mu
 	x.conn = tls.Server((*tlsSocket)(x), cfg.TLS)
 	c.extend().tls = x
 	// ends with the handshake, or when the loop releases the connection: see end
 	go x.handshake(c.RemoteAddr())
-	return &handshaking{stepHandler{c, BadHandshake}}
+	return &tlsHandshakeHandler{setupStepHandler{c, BadHandshake}}
 }
 
-// handshaking hands what comes to the goroutine of the handshake.
-type handshaking struct{ stepHandler }
+// tlsHandshakeHandler is the setup step that passes incoming bytes to the goroutine of the TLS
+// handshake.
+type tlsHandshakeHandler struct{ setupStepHandler }
 
-func (h *handshaking) Data(_ *Turn, b []byte) (int, error) {
+func (h *tlsHandshakeHandler) Data(_ *Turn, b []byte) (int, error) {
 	x := h.c.ext.tls
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -83,7 +84,7 @@ func (h *handshaking) Data(_ *Turn, b []byte) (int, error) {
 }
 
 // Closed leaves it to handshaken to tell why: a peer that does not trust us says so and goes.
-func (*handshaking) Closed(*Turn, error) {}
+func (*tlsHandshakeHandler) Closed(*Turn, error) {}
 
 func (x *tlsLayer) handshake(peer net.Addr) {
 	err := x.conn.HandshakeContext(context.Background())
@@ -93,17 +94,17 @@ func (x *tlsLayer) handshake(peer net.Addr) {
 	}
 	x.shaken = nil
 	x.mu.Unlock()
-	x.c.loop.Post(&handshaken{x, peer, err})
+	x.c.loop.Post(&tlsHandshakeResult{x, peer, err})
 }
 
-// handshaken brings the result of a handshake to the loop.
-type handshaken struct {
+// tlsHandshakeResult is mail that brings the result of a TLS handshake to the loop.
+type tlsHandshakeResult struct {
 	x    *tlsLayer
 	peer net.Addr
 	err  error
 }
 
-func (m *handshaken) Mail(t *Turn) {
+func (m *tlsHandshakeResult) Mail(t *Turn) {
 	c, l := m.x.c, t.loop
 	if m.err != nil && !errors.Is(m.err, net.ErrClosed) {
 		l.poller.listener(c).refuse(BadHandshake, m.peer, m.err)

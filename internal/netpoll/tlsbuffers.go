@@ -19,19 +19,20 @@ import (
 // memory is lost, which TestIdleBytes tells.
 var tlsBuffers = findTLSBuffers()
 
-type tlsOffsets struct {
+// tlsFieldOffsets locates the two buffers inside a tls.Conn.
+type tlsFieldOffsets struct {
 	found     bool
 	raw, hand uintptr // in tls.Conn
 }
 
-func findTLSBuffers() tlsOffsets {
+func findTLSBuffers() tlsFieldOffsets {
 	conn, buffer := reflect.TypeFor[tls.Conn](), reflect.TypeFor[bytes.Buffer]()
 	raw, ok1 := conn.FieldByName("rawInput")
 	hand, ok2 := conn.FieldByName("hand")
 	if !ok1 || !ok2 || raw.Type != buffer || hand.Type != buffer {
-		return tlsOffsets{}
+		return tlsFieldOffsets{}
 	}
-	return tlsOffsets{true, raw.Offset, hand.Offset}
+	return tlsFieldOffsets{true, raw.Offset, hand.Offset}
 }
 
 const (

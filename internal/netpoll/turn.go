@@ -11,31 +11,31 @@ import (
 type Turn struct {
 	// State is the owner's: what it wants to find again in every turn of the same loop, nil for
 	// nothing. Turns outside loops are pooled with theirs.
-	State TurnState
+	State EndOfTurnHook
 
 	loop  *Loop // nil outside loops
 	now   int64 // node time
 	awake int64 // time awake
-	cur   *chunk
-	full  []*chunk      // chunks before cur
+	cur   *arenaChunk
+	full  []*arenaChunk // chunks before cur
 	calls SyscallCounts // made in this turn
-	spare []*chunk      // empty ones
+	spare []*arenaChunk // empty ones
 	used  int           // bytes in full and cur
 	dirty []*Conn       // connections to flush; may name one twice
 
-	kept  [4]unwrittenRun // runs of the arena that were left over last
+	kept  [4]unwrittenArenaRange // runs of the arena that were left over last
 	keeps int
 
-	free    *output // outputs for reuse
+	free    *outputBuffer // outputs for reuse
 	nfree   int
 	bufs    [][]byte // scratch of a gathered write
 	header  [maxFrameHeader]byte
 	scratch []byte // scratch of a write that needs its bytes in one piece
 }
 
-// TurnState is told when its turn ends, after all events and mail, to hand over what was gathered
-// meanwhile. What it sends still belongs to the turn.
-type TurnState interface{ EndTurn() }
+// EndOfTurnHook is called when its turn ends, after all events and mail, to hand over what was
+// gathered meanwhile. What it sends still belongs to the turn.
+type EndOfTurnHook interface{ EndTurn() }
 
 // end is the end of a turn.
 func (t *Turn) end(c *syscallCounter) {
@@ -46,22 +46,22 @@ func (t *Turn) end(c *syscallCounter) {
 	c.take(t)
 }
 
-// chunk is a piece of a turn's arena.
-type chunk struct {
+// arenaChunk is a piece of a turn's arena.
+type arenaChunk struct {
 	turn *Turn
 	mem  []byte // constant; chunkSize, or more for one large packet
 	used int    // owned by turn: others read no further than the segments that they were given
 }
 
-// Segment is a run of encoded bytes in a turn's arena. It may be sent to any number of connections,
-// until the call of the handler (or mail, or function) in which it was made returns.
-type Segment struct {
-	chunk    *chunk
+// ArenaSlice is a run of encoded bytes in a turn's arena. It may be sent to any number of
+// connections, until the call of the handler (or mail, or function) in which it was made returns.
+type ArenaSlice struct {
+	chunk    *arenaChunk
 	from, to uint32
 }
 
 // Bytes returns the bytes of s, to be read only.
-func (s Segment) Bytes() []byte {
+func (s ArenaSlice) Bytes() []byte {
 	if s.chunk == nil {
 		return nil
 	}
@@ -69,7 +69,7 @@ func (s Segment) Bytes() []byte {
 }
 
 // Len returns the number of bytes in s.
-func (s Segment) Len() int { return int(s.to - s.from) }
+func (s ArenaSlice) Len() int { return int(s.to - s.from) }
 
 // Now returns the node time at which the turn began, in milliseconds: what messages go by.
 func (t *Turn) Now() int64 { return t.now }
@@ -94,9 +94,9 @@ func (t *Turn) Begin(n int) []byte {
 
 // End takes what was appended to the slice that Begin returned. More than was asked for is allowed,
 // but costs a copy.
-func (t *Turn) End(b []byte) Segment {
+func (t *Turn) End(b []byte) ArenaSlice {
 	if len(b) == 0 {
-		return Segment{}
+		return ArenaSlice{}
 	}
 	c := t.cur
 	if unsafe.SliceData(b) != unsafe.SliceData(c.mem[c.used:]) { // it outgrew its room and moved
@@ -108,7 +108,7 @@ func (t *Turn) End(b []byte) Segment {
 	from := c.used
 	c.used += len(b)
 	t.used += len(b)
-	return Segment{c, uint32(from), uint32(c.used)}
+	return ArenaSlice{c, uint32(from), uint32(c.used)}
 }
 
 // Flush writes what is pending now rather than at the end of the turn. Segments stay valid.
@@ -124,7 +124,7 @@ func (t *Turn) Flush() {
 }
 
 // extend starts a chunk with room for n bytes.
-func (t *Turn) extend(n int) *chunk {
+func (t *Turn) extend(n int) *arenaChunk {
 	if t.cur != nil {
 		t.full = append(t.full, t.cur)
 	}
@@ -132,7 +132,7 @@ func (t *Turn) extend(n int) *chunk {
 		t.cur, t.spare = t.spare[last], t.spare[:last]
 		return t.cur
 	}
-	t.cur = &chunk{turn: t, mem: make([]byte, max(n, chunkSize))}
+	t.cur = &arenaChunk{turn: t, mem: make([]byte, max(n, chunkSize))}
 	return t.cur
 }
 
@@ -150,7 +150,7 @@ func (t *Turn) Cycle() {
 func (t *Turn) finish() {
 	t.Flush()
 	if t.keeps > 0 {
-		t.kept, t.keeps = [len(t.kept)]unwrittenRun{}, 0
+		t.kept, t.keeps = [len(t.kept)]unwrittenArenaRange{}, 0
 	}
 	for i, c := range t.full {
 		t.retire(c)
@@ -168,9 +168,9 @@ func (t *Turn) finish() {
 	}
 }
 
-// unwrittenRun is a run of the arena that a connection could not write.
-type unwrittenRun struct {
-	Segment
+// unwrittenArenaRange is a run of the arena that a connection could not write.
+type unwrittenArenaRange struct {
+	ArenaSlice
 	copied []byte // nil until a second connection cannot write it
 }
 
@@ -180,25 +180,25 @@ const shareFrom = 512
 // share returns a copy of s that all connections have which cannot write it, or nil to the first
 // one, since most are alone. It is left to the garbage collector. Only the turn whose arena s is in
 // may share it: others do not know when it changes.
-func (t *Turn) share(s Segment) []byte {
+func (t *Turn) share(s ArenaSlice) []byte {
 	if s.chunk.turn != t {
 		return nil
 	}
 	for i := range t.kept {
-		if k := &t.kept[i]; k.Segment == s {
+		if k := &t.kept[i]; k.ArenaSlice == s {
 			if k.copied == nil {
 				k.copied = bytes.Clone(s.Bytes())
 			}
 			return k.copied
 		}
 	}
-	t.kept[t.keeps%len(t.kept)] = unwrittenRun{Segment: s}
+	t.kept[t.keeps%len(t.kept)] = unwrittenArenaRange{ArenaSlice: s}
 	t.keeps++
 	return nil
 }
 
 // retire keeps a chunk for reuse if it is of the usual size and few are kept.
-func (t *Turn) retire(c *chunk) {
+func (t *Turn) retire(c *arenaChunk) {
 	if len(c.mem) != chunkSize || len(t.spare) >= maxSpare {
 		return
 	}
@@ -207,10 +207,10 @@ func (t *Turn) retire(c *chunk) {
 }
 
 // takeOutput returns an empty output.
-func (t *Turn) takeOutput() *output {
+func (t *Turn) takeOutput() *outputBuffer {
 	o := t.free
 	if o == nil {
-		o = new(output)
+		o = new(outputBuffer)
 		o.segs = o.first[:0]
 		return o
 	}
@@ -220,7 +220,7 @@ func (t *Turn) takeOutput() *output {
 }
 
 // giveOutput keeps an empty output for reuse.
-func (t *Turn) giveOutput(o *output) {
+func (t *Turn) giveOutput(o *outputBuffer) {
 	if t.nfree >= dirtyLimit {
 		return
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 func webSocketConfig(*testing.T) netpoll.ListenConfig {
-	return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", WebSocket: &netpoll.WebSocket{MaxFrame: 1 << 20}}
+	return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0", WebSocket: &netpoll.WebSocketOptions{MaxFrame: 1 << 20}}
 }
 
 // everyBackend runs f for each back end.
@@ -228,7 +228,7 @@ func TestWebSocketUpgradeIsRefused(t *testing.T) {
 			everyBackend(t, func(t *testing.T, b netpoll.Backend) {
 				s, _ := accepted(t, b, transport{cfg: func(*testing.T) netpoll.ListenConfig {
 					return netpoll.ListenConfig{Network: "tcp", Address: "127.0.0.1:0",
-						WebSocket: &netpoll.WebSocket{Path: "/m", Origins: []string{"https://app.example"}}}
+						WebSocket: &netpoll.WebSocketOptions{Path: "/m", Origins: []string{"https://app.example"}}}
 				}}, silent)
 				conn := plainDial(t, s.ln.Addr())
 				defer conn.Close()

@@ -10,12 +10,12 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/accessfiles"
 	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/rules"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/internal/storage"
 )
@@ -25,12 +25,12 @@ import (
 func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 	a, t, c := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP
 	o := access.LoginOptions{
-		Anonymous: access.Anonymous(a.Anonymous), Users: a.Users, Revoked: a.CRL, Order: a.Order,
-		Token: access.TokenOptions{
+		Anonymous: access.AnonymousPolicy(a.Anonymous), Users: a.Users, Revoked: a.CRL, Order: a.Order,
+		Token: access.JWTOptions{
 			Secret: t.Secret, Keys: t.Keys, Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
 		},
-		Callout: access.CalloutOptions{URL: c.URL, Method: c.Method, Fields: c.Fields, Authorization: c.Authorization, Timeout: c.Timeout, CA: c.CA},
+		Callout: access.HTTPAuthOptions{URL: c.URL, Method: c.Method, Fields: c.Fields, Authorization: c.Authorization, Timeout: c.Timeout, CA: c.CA},
 	}
 	if a.CertificateUser != "none" {
 		o.CertificateUser = a.CertificateUser
@@ -46,7 +46,7 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 func (n *Node) accessFiles() (files admin.AccessInfo) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	if n.access.Logins == nil {
+	if n.access.Authenticator == nil {
 		return files
 	}
 	files.Users = absolute(accessfiles.Users(n.config, n.keeps))
@@ -77,29 +77,29 @@ const usersElsewhere = "# The node that this was saved of had no users of its ow
 
 // savedAccess gives the users and the rules for a backup, wherever they are. What let nobody in
 // without a name does not when it is restored.
-func (n *Node) savedAccess() ([]storage.SavedFile, error) {
+func (n *Node) savedAccess() ([]storage.BackupTextFile, error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	if n.access.Logins == nil {
+	if n.access.Authenticator == nil {
 		return nil, nil
 	}
-	var users, rules storage.SavedFile
+	var users, rules storage.BackupTextFile
 	var err, wrong error
 	users.Name, users.Text, err = n.shared.Saved(datadir.Users, accessfiles.Users(n.config, n.keeps))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	if users.Name == "" && (n.access.Knows() || n.config.Access.Anonymous == "false") {
-		users = storage.SavedFile{Name: datadir.Users, Text: usersElsewhere}
+		users = storage.BackupTextFile{Name: datadir.Users, Text: usersElsewhere}
 	}
 	rules.Name, rules.Text, wrong = n.shared.Saved(datadir.Rules, accessfiles.Rules(n.config, n.keeps))
-	all := slices.DeleteFunc([]storage.SavedFile{users, rules}, func(f storage.SavedFile) bool { return f.Name == "" })
+	all := slices.DeleteFunc([]storage.BackupTextFile{users, rules}, func(f storage.BackupTextFile) bool { return f.Name == "" })
 	return all, errors.Join(err, wrong)
 }
 
 // Admits says in a few words who may connect; "" if WithAccess decides.
 func (n *Node) Admits() string {
-	if n.access.Logins == nil {
+	if n.access.Authenticator == nil {
 		return ""
 	}
 	return n.access.Admits()
@@ -118,8 +118,8 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if err != nil {
 		return defaultAccess{}, err
 	}
-	c := defaultAccess{Logins: l, rules: new(access.Rules), listeners: loginsOf(cfg)}
-	c.authors = access.NewAuthors(l, c.rules)
+	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: loginsOf(cfg)}
+	c.authors = access.NewRetainedAuthorChecker(l, c.rules)
 	c.rules.Set(set)
 	o.access = c
 	return c, nil
@@ -127,7 +127,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 
 // readRules reads the rules of the cluster or, without one, those of the node; nil if there are
 // none.
-func readRules(cfg *config.Config, keeps bool, shared *accessfiles.Shared) (*rules.Set, error) {
+func readRules(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) (*rules.Set, error) {
 	if text, path := shared.Text(datadir.Rules); text != nil {
 		return access.ParseRules([]byte(*text), path)
 	}
@@ -142,15 +142,15 @@ func readRules(cfg *config.Config, keeps bool, shared *accessfiles.Shared) (*rul
 	return s, nil
 }
 
-// defaultAccess is the broker's Access of a node that was given no other.
+// defaultAccess is the broker.Access of a node unless the program that embeds it gives another.
 type defaultAccess struct {
-	*access.Logins
+	*access.Authenticator
 	rules     *access.Rules
-	authors   *access.AuthorRights
+	authors   *access.RetainedAuthorChecker
 	listeners listenerLogins
 }
 
-func (c defaultAccess) Connect(ctx context.Context, p *broker.Peer, password []byte) (broker.Rights, error) {
+func (c defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, password []byte) (broker.Rights, error) {
 	if c.listeners.unasked(p) {
 		return c.rights(p), nil
 	}
@@ -160,38 +160,40 @@ func (c defaultAccess) Connect(ctx context.Context, p *broker.Peer, password []b
 	return c.rights(p), c.listeners.check(p)
 }
 
-func (c defaultAccess) Recall(p *broker.Peer, password []byte) (rights broker.Rights, known bool, err error) {
+func (c defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights broker.Rights, known bool, err error) {
 	if c.listeners.unasked(p) {
 		return c.rights(p), true, nil
 	}
-	if known, err = c.Logins.Recall(p, password); !known || err != nil {
+	if known, err = c.Authenticator.Recall(p, password); !known || err != nil {
 		return nil, known, err
 	}
 	return c.rights(p), true, c.listeners.check(p)
 }
 
-// Encode implements broker.PeerCodec.
-func (c defaultAccess) Encode(p *broker.Peer, plain bool) ([]byte, error) { return p.Encode(plain) }
+// Encode implements broker.IdentityCodec.
+func (c defaultAccess) Encode(p *broker.ClientIdentity, plain bool) ([]byte, error) {
+	return p.Encode(plain)
+}
 
-// Decode implements broker.PeerCodec.
-func (c defaultAccess) Decode(peer []byte) (*broker.Peer, broker.Rights, error) {
-	p, err := c.Logins.DecodePeer(peer)
+// Decode implements broker.IdentityCodec.
+func (c defaultAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rights, error) {
+	p, err := c.Authenticator.DecodePeer(peer)
 	if err != nil {
 		return nil, nil, err
 	}
 	return p, c.rights(p), nil
 }
 
-// Author implements broker.AuthorAccess.
-func (c defaultAccess) Author(p *broker.Peer) string { return p.Author() }
+// Author implements broker.RetainedAuthorCheck.
+func (c defaultAccess) Author(p *broker.ClientIdentity) string { return p.Author() }
 
-// StillMay implements broker.AuthorAccess.
+// StillMay implements broker.RetainedAuthorCheck.
 func (c defaultAccess) StillMay(author string, topic []byte, qos byte, retain bool) bool {
 	return c.authors.StillMay(author, topic, qos, retain)
 }
 
 // reload takes over other settings, and reads the files again. After an error all is as it was.
-func (c defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.Shared) error {
+func (c defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) error {
 	set, err := readRules(cfg, keeps, shared)
 	if err != nil {
 		return err
@@ -214,23 +216,23 @@ func (c defaultAccess) warn(log *slog.Logger) {
 	}
 }
 
-// Review implements broker.RightsReviewer.
-func (c defaultAccess) Review(p *broker.Peer) (broker.Rights, error) {
+// Review implements broker.RightsRechecker.
+func (c defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
 	if err := c.Stands(p); err != nil {
 		return nil, err
 	}
 	return c.rights(c.Today(p)), nil
 }
 
-func (c defaultAccess) rights(p *broker.Peer) broker.Rights {
+func (c defaultAccess) rights(p *broker.ClientIdentity) broker.Rights {
 	if r := c.rules.For(p); r != nil {
 		return r
 	}
 	return nil
 }
 
-func (c defaultAccess) Prove(p *broker.Peer, method string) (session.Mechanism, error) {
+func (c defaultAccess) Prove(p *broker.ClientIdentity, method string) (session.Mechanism, error) {
 	return c.Begin(p, method)
 }
 
-func (c defaultAccess) Proven(p *broker.Peer) broker.Rights { return c.rights(p) }
+func (c defaultAccess) Proven(p *broker.ClientIdentity) broker.Rights { return c.rights(p) }

@@ -19,7 +19,7 @@ func (n *Node) openAdmin(cfg *config.Config) (err error) {
 	if cfg.Admin.Address != "" {
 		n.admin, err = admin.Start(n.adminOptions(cfg))
 	}
-	n.answers = admin.NewAnswers(n.admin)
+	n.answers = admin.NewPeerRPCHandlers(n.admin)
 	return err
 }
 
@@ -41,9 +41,9 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 // serveAdmin has the admin API serve the node, which is whole now: at its own listener, if it has
 // one, and at those of other nodes.
 func (n *Node) serveAdmin(cfg *config.Config) {
-	parts := admin.Parts{
+	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
-		Replicas: n.store.Replicas, Connectors: n.connectors, Past: n.past.Load(), Users: n.access.Logins, Routing: n.routing,
+		Replicas: n.store.Replicas, Connectors: n.connectors, Past: n.past.Load(), Users: n.access.Authenticator, Routing: n.routing,
 	}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
@@ -53,7 +53,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 		return
 	}
 	o := n.adminOptions(cfg)
-	o.Parts = parts
+	o.NodeComponents = parts
 	o.Monitor = n.startMonitor()
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
 	o.Backup, o.Reload, o.Access = n.Backup, n.ReloadFiles, n.accessFiles
@@ -63,7 +63,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 
 // startMonitor has the node followed, until it stops.
 func (n *Node) startMonitor() *monitor.Monitor {
-	parts := monitor.Parts{
+	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
 		Routing: n.routing, MemoryLimit: n.memory,
 	}

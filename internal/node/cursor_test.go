@@ -79,7 +79,7 @@ func leaveCursors(t *testing.T, cfg *config.Config) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, g := range []partition.NewGroup{
+		for _, g := range []partition.GroupSpec{
 			{Name: "group"}, {Name: "$stream/5/clean/", Stream: true}, {Name: "$stream/5/alive/", Stream: true}, {Name: "$stream/5/ended/", Stream: true},
 		} {
 			answers := make(chan error, 1)
@@ -93,9 +93,9 @@ func leaveCursors(t *testing.T, cfg *config.Config) {
 		for id, ends := range map[string]int64{"alive": 1<<63 - 1, "ended": time.Now().UnixMilli() - 1000} {
 			shard := s.Sessions.Set.Shard(sessionstore.ShardOf(id))
 			sid := shard.NewSession()
-			shard.Head(sessionstore.Waiters{}, sid, &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: 60, EndsAt: ends})
+			shard.Head(sessionstore.CommitWaiters{}, sid, &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: 60, EndsAt: ends})
 			for _, name := range []string{"a", "b"} {
-				shard.Subscribe(sessionstore.Waiters{}, sid, "$stream/"+name, &session.SubOptions{QoS: 1}, "$stream/5/"+id+"/")
+				shard.Subscribe(sessionstore.CommitWaiters{}, sid, "$stream/"+name, &session.SubOptions{QoS: 1}, "$stream/5/"+id+"/")
 			}
 		}
 		for s.Sessions.Set.FlushDirty(); !s.Sessions.Set.Idle(); s.Sessions.Set.FlushDirty() {

@@ -83,7 +83,7 @@ func TestFullDisk(t *testing.T) {
 	n.must(n.publish(c, "$queue/q", 1, false))
 	log.SetCapacity(1) // somebody else took all the room: no file can grow
 	stored := 1
-	var failed *client.Failed
+	var failed *client.PublishError
 	for body := bytes.Repeat([]byte("x"), 32<<10); ; stored++ {
 		err := c.Publish(t.Context(), &mqtt.Publish{Topic: []byte("$queue/q"), Payload: body, QoS: 1})
 		if errors.As(err, &failed) && failed.Code == mqtt.QuotaExceeded {
@@ -154,7 +154,7 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 	}
 	n.must(n.publish(c, "lamp", 1, true))
 	n.must(n.publish(c, "$queue/other", 1, false))
-	var failed *client.Failed
+	var failed *client.PublishError
 	for i, body := 0, bytes.Repeat([]byte("x"), 32<<10); ; i++ {
 		if i == 60 { // segments have grown
 			log.SetCapacity(1)
@@ -241,7 +241,7 @@ func TestLogTakesTheLongestPacket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	var s sessionstore.Set
+	var s sessionstore.ShardSet
 	if s.LimitProposals(l.MaxEntry()); !s.Takes(int(config.Default().Limits.MaxPacketSize)) {
 		t.Errorf("the log takes %d bytes at once", l.MaxEntry())
 	}

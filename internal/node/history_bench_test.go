@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/history/replicated"
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/replog"
@@ -40,7 +41,9 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 			}
 		}
 	}
-	r := history.NewRecorder(history.Options{Loops: 2, Now: from.UnixMilli, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
+	var end uint64   // of the log
+	var due []uint64 // runs that are to be summarized; Flush orders the access
+	r := history.NewRecorder(history.Options{Loops: 2, Now: now.Load, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
 		var batch partition.Batch
 		p.Begin(&batch, nil, now.Load())
 		for _, block := range blocks {
@@ -48,6 +51,11 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 		}
 		await(500)
 		underWay++
+		end += uint64(len(blocks))
+		if run, ok := history.Completes(end, len(blocks)); ok {
+			defer await(0)
+			due = append(due, run)
+		}
 		return 0, p.Propose(batch.Command(), stored)
 	}})
 	for i := range 86_400 * 100 {
@@ -55,6 +63,11 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 		m := message.Message{Topic: []byte("plant/" + id + "/temperature"), Payload: fmt.Appendf(nil, `{"value":%.2f,"unit":"C"}`, 15+10*rand.Float64()), Retain: true}
 		if r.Add(i%2, now.Add(10), id, &m, 0); i%100 == 99 {
 			_, _ = r.Flush(b.Context()) // await tells
+			for ; len(due) > 0; due = due[1:] {
+				if err := r.Summarize(b.Context(), replicated.Blocks(p), due[0]); err != nil {
+					b.Fatal(err)
+				}
+			}
 		}
 	}
 	r.Stop()

@@ -23,7 +23,7 @@ import (
 
 // guarded is a node with users u0 to u9, whose passwords are hashed by hash, and carl, whose
 // password costs as much as people's do. Without hash it has no users.
-func guarded(b *testing.B, hash func([]byte) access.Hash) string {
+func guarded(b *testing.B, hash func([]byte) access.PasswordHash) string {
 	b.Helper()
 	if hash == nil {
 		return guardedBy(b, nil)
@@ -80,7 +80,7 @@ func knockFrom(from byte, address string, i int, user, password string) (net.Con
 func BenchmarkLogin(b *testing.B) {
 	for _, c := range []struct {
 		name string
-		hash func([]byte) access.Hash
+		hash func([]byte) access.PasswordHash
 	}{{"nobody", nil}, {"drawn password", access.HashSecret}, {"known Argon2id", access.HashPassword}} {
 		b.Run(c.name, func(b *testing.B) {
 			address := guarded(b, c.hash)
@@ -138,13 +138,14 @@ func BenchmarkBesideAFlood(b *testing.B) {
 // password of its own that costs work to check, beside one that stays and pings. Node and clients
 // share the process.
 func BenchmarkStorm(b *testing.B) {
-	const clients, dialers = 9_000, 64           // two descriptors each, of 20,000
-	cheap := func(password []byte) access.Hash { // to make; to the node it is as dear as any
+	const clients, dialers = 9_000, 64 // two descriptors each, of 20,000
+	// Cheap to make; to the node it is as dear as any.
+	cheap := func(password []byte) access.PasswordHash {
 		sum, err := pbkdf2.Key(sha512.New, string(password), []byte("salt of a storm"), 1, sha512.Size)
 		if err != nil {
 			b.Fatal(err)
 		}
-		return access.Hash("$7$1$" + base64.StdEncoding.EncodeToString([]byte("salt of a storm")) + "$" + base64.StdEncoding.EncodeToString(sum))
+		return access.PasswordHash("$7$1$" + base64.StdEncoding.EncodeToString([]byte("salt of a storm")) + "$" + base64.StdEncoding.EncodeToString(sum))
 	}
 	for _, flood := range []bool{false, true} {
 		b.Run(fmt.Sprintf("guesses beside it: %t", flood), func(b *testing.B) {

@@ -96,12 +96,12 @@ type Node struct {
 	poller     *netpoll.Poller
 	broker     *broker.Broker
 	queueing   *queueing.Queues
-	routing    *routing.Nodes // nil: the node is alone
+	routing    *routing.PeerNodes // nil: the node is alone
 	listeners  *listener.Set
 	starting   *startProgress
 	store      *storage.Storage
 	connectors *connect.Connectors // nil until there are listeners
-	answers    *admin.Answers
+	answers    *admin.PeerRPCHandlers
 	admin      *admin.Server // nil: none
 	name       string
 	access     defaultAccess                  // without Logins: WithAccess took its place
@@ -110,15 +110,15 @@ type Node struct {
 	source     func() (*config.Config, error) // of settings that are read again; nil: none
 	reload     sync.Mutex                     // guards config and shared
 	config     *config.Config                 // what counts now
-	shared     *accessfiles.Shared            // nil: the node is alone, or WithAccess decides
+	shared     *accessfiles.ClusterSync       // nil: the node is alone, or WithAccess decides
 	leaving    atomic.Bool
 	unsettled  atomic.Pointer[string] // what it waits for since its start; nil or "": nothing
 
 	watchers sync.WaitGroup
 	watching context.Context // ends by unwatch, when nobody is to follow the node any more
 	unwatch  context.CancelFunc
-	past     atomic.Pointer[replicated.Past] // nil: nothing is remembered
-	tracer   *telemetry.Tracer               // nil: no message has spans
+	past     atomic.Pointer[replicated.History] // nil: nothing is remembered
+	tracer   *telemetry.Tracer                  // nil: no message has spans
 	stop     sync.Once
 	stopped  error
 }
@@ -187,7 +187,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.broker.Identify(n.store.Member.ID().Cluster)
 	n.past.Store(replicated.Open(replicated.Options{
 		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,
-		Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
+		Log: n.store.WAL, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
 	}))
 	n.broker.Start()
 	if n.routing != nil {
@@ -205,7 +205,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if n.store.Member.Mesh() != nil {
 		n.settle()
 	}
-	if n.access.Logins != nil {
+	if n.access.Authenticator != nil {
 		n.access.warn(n.log)
 	}
 	if n.shared != nil {
@@ -254,11 +254,11 @@ func (n *Node) restore(ctx context.Context) error {
 func (n *Node) listen(cfg *config.Config) (*listener.Set, error) {
 	names := cfg.ListenerNames()
 	all := make([]listener.Options, 0, len(names))
-	doors := make(map[string]*broker.Listener, len(names))
+	doors := make(map[string]*broker.ListenerInfo, len(names))
 	for _, name := range names {
 		l := cfg.Listeners[name]
 		all = append(all, listenerOptions(name, &l, &cfg.Network))
-		doors[name] = &broker.Listener{Name: name}
+		doors[name] = &broker.ListenerInfo{Name: name}
 	}
 	return listener.Open(n.poller, all, listenerLimits(cfg), func(c *netpoll.Conn, l *listener.Listener) netpoll.Handler {
 		return n.broker.Accept(c, doors[l.Name()])
@@ -325,7 +325,7 @@ func (n *Node) enterAsConnector(name string) (net.Conn, error) {
 
 // enter gives a connection to this node that seems to come by a listener of that name.
 func (n *Node) enter(listener string) (net.Conn, error) {
-	door := &broker.Listener{Name: listener}
+	door := &broker.ListenerInfo{Name: listener}
 	loops := n.poller.Loops()
 	return loops[rand.IntN(len(loops))].Connect(&net.UnixAddr{Name: door.Name, Net: "unix"}, func(c *netpoll.Conn) netpoll.Handler {
 		return n.broker.Accept(c, door)

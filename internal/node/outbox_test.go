@@ -67,7 +67,7 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 	}
 	made := map[string]*queues.Queue{}
 	for _, name := range []string{"direct", "captures", "full"} {
-		settings := catalog.Settings{Queue: cfg.Queues.Defaults.Clone()}
+		settings := catalog.QueueSettings{Queue: cfg.Queues.Defaults.Clone()}
 		switch name {
 		case "captures":
 			settings.Capture = []string{"c/#"}
@@ -80,18 +80,18 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 	}
 	store := func(name string, m *partition.Message) {
 		answers := make(chan error, 1)
-		made[name].Partition(m.PartitionKey()).Store(m, time.Now().UnixMilli(), func(_ partition.Outcome, err error) { answers <- err })
+		made[name].Partition(m.PartitionKey()).Store(m, time.Now().UnixMilli(), func(_ partition.AppendOutcome, err error) { answers <- err })
 		if err := <-answers; err != nil {
 			t.Fatal(err)
 		}
 	}
 	shard := s.Sessions.Set.Shard(sessionstore.ShardOf("publisher"))
 	sid := shard.NewSession()
-	shard.Head(sessionstore.Waiters{}, sid, &session.Snapshot{ClientID: "publisher", Version: mqtt.V5, Expiry: 60, EndsAt: 1<<63 - 1})
-	post := func(id uint16, topic string) partition.Origin {
+	shard.Head(sessionstore.CommitWaiters{}, sid, &session.Snapshot{ClientID: "publisher", Version: mqtt.V5, Expiry: 60, EndsAt: 1<<63 - 1})
+	post := func(id uint16, topic string) partition.DedupOrigin {
 		m := &message.Message{Topic: []byte(topic), Payload: []byte("x"), QoS: 2}
-		seq, _ := shard.Post(sessionstore.Waiters{}, sid, id, 1, m.Keep())
-		return partition.Origin{Lane: uint32(shard.Index())<<16 | 1, Seq: seq, Floor: 1}
+		seq, _ := shard.Post(sessionstore.CommitWaiters{}, sid, id, 1, m.Keep())
+		return partition.DedupOrigin{Lane: uint32(shard.Index())<<16 | 1, Seq: seq, Floor: 1}
 	}
 	store("direct", &partition.Message{Payload: []byte("x"), QoS: 2, Origin: post(1, "$queue/direct")})
 	post(2, "$queue/direct")

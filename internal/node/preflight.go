@@ -110,7 +110,7 @@ func checkSettings(cfg *config.Config) error {
 		errs = append(errs, err)
 	}
 	queue := func(key string, q *config.Queue) {
-		s := catalog.Settings{Queue: *q}
+		s := catalog.QueueSettings{Queue: *q}
 		if err := s.Check(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
 		}

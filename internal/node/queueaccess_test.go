@@ -17,7 +17,7 @@ import (
 // wildcards has to: a filter that could match a secret topic is refused as well.
 type gate struct{ clientID string }
 
-func (gate) Connect(_ context.Context, p *broker.Peer, _ []byte) (broker.Rights, error) {
+func (gate) Connect(_ context.Context, p *broker.ClientIdentity, _ []byte) (broker.Rights, error) {
 	return gate{p.ClientID}, nil
 }
 

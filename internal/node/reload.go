@@ -3,10 +3,15 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
+	"reflect"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/accessfiles"
+	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connect"
 )
 
 // ReloadFiles reads again what the node reads from files: certificates, users, and the settings if
@@ -48,11 +53,12 @@ func each(err error) []error {
 	return nil
 }
 
-// Reload has the node take over what it can of cfg, which it does not change: access, the limits
-// and the log level. They hold from now on; what a client was told when it connected holds for it
-// until it connects again. What else has changed needs a restart, and is named in the log. The
-// files of section access are read again even if nothing has changed. An error says what is wrong
-// with cfg or these files, of which nothing is taken then.
+// Reload has the node take over what it can of cfg, which it does not change: access, the limits,
+// connectors and the log level. They hold from now on; what a client was told when it connected
+// holds for it until it connects again. What else has changed needs a restart, and is named in the
+// log. The files of section access are read again even if nothing has changed. An error says what
+// is wrong with cfg or these files, of which nothing is taken then; or that the queue of a
+// connector could not be made or changed, and all connectors stay as they were.
 func (n *Node) Reload(cfg *config.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -63,6 +69,12 @@ func (n *Node) Reload(cfg *config.Config) error {
 	untold, err := n.readAccess(now)
 	if err != nil {
 		return err
+	}
+	if slices.Contains(taken, "connectors") {
+		if err := n.setConnectors(now); err != nil {
+			now.Connectors, untold = n.config.Connectors, errors.Join(untold, err)
+			taken = slices.DeleteFunc(taken, func(key string) bool { return key == "connectors" })
+		}
 	}
 	n.config = now
 	if slices.Contains(taken, "log.level") {
@@ -88,11 +100,36 @@ func (n *Node) Reload(cfg *config.Config) error {
 	return untold
 }
 
+// declareTime is how long a reload waits for the queues of connectors.
+const declareTime = 20 * time.Second
+
+// setConnectors has the connectors of cfg run. The caller holds n.reload.
+func (n *Node) setConnectors(cfg *config.Config) error {
+	ctx, cancel := context.WithTimeout(context.Background(), declareTime)
+	defer cancel()
+	for name, k := range cfg.Connectors {
+		if reflect.DeepEqual(k, n.config.Connectors[name]) {
+			continue // it may have been paused since
+		}
+		s := catalog.QueueSettings{Queue: connect.Queue(&k, cfg.Queues.Defaults)}
+		if err := n.store.Queues.Declare(ctx, connect.QueueOf(name), s); err != nil {
+			return fmt.Errorf("connectors.%s: queue %s: %w", name, connect.QueueOf(name), err)
+		}
+	}
+	for name := range n.config.Connectors {
+		if _, stays := cfg.Connectors[name]; !stays {
+			n.log.Warn("a connector is gone, and its queue goes on taking messages: delete it unless the connector comes back", "queue", connect.QueueOf(name))
+		}
+	}
+	n.connectors.Set(cfg.Connectors)
+	return nil
+}
+
 // readAccess reads users and rules again, tells the other nodes of a cluster what has changed in
 // them, and has everybody feel it. After an error all is as it was; untold says what does not count
 // because the others do not know it. The caller holds n.reload.
 func (n *Node) readAccess(cfg *config.Config) (untold, err error) {
-	if n.access.Logins == nil {
+	if n.access.Authenticator == nil {
 		return nil, nil
 	}
 	if n.shared != nil {
@@ -127,7 +164,7 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 
 // joinAccess has a node of a cluster that starts go by what the others have.
 func (n *Node) joinAccess(ctx context.Context, cfg *config.Config) (err error) {
-	if n.store.Member.Mesh() == nil || n.access.Logins == nil || !n.keeps {
+	if n.store.Member.Mesh() == nil || n.access.Authenticator == nil || !n.keeps {
 		return nil
 	}
 	c, err := accessfiles.Open(n.store.Replicas, n.store.Dir, cfg.Node.DataDir, n.log)

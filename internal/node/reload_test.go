@@ -2,12 +2,18 @@ package node
 
 import (
 	"bytes"
+	"context"
+	"errors"
+	"io"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"reflect"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -113,5 +119,60 @@ func TestReload(t *testing.T) {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("no %s in the log\n%s", want, log.String())
 		}
+	}
+}
+
+// Connectors come and change with a reload, and lose nothing by it. What cannot be done is said.
+func TestConnectorsAreReloaded(t *testing.T) {
+	calls := make(chan string, 100)
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if r.URL.Path == "/down" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			return
+		}
+		calls <- r.URL.Path + " " + string(body)
+	}))
+	defer hook.Close()
+	cfg := testConfig(t.TempDir())
+	n, err := Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = n.Stop(context.Background()) }()
+	reload := func(path string, partitions int) error {
+		next := *cfg
+		next.Connectors = map[string]config.Connector{"hook": {
+			URL: hook.URL + path, Out: []string{"a"}, Version: "5", Partitions: partitions, MaxBytes: config.GiB, Overflow: "drop_oldest", Timeout: time.Minute,
+		}}
+		return n.Reload(&next)
+	}
+	if err := reload("/down", 1); err != nil {
+		t.Fatal(err)
+	}
+	c, err := client.Dial(t.Context(), client.Options{URL: "mqtt://" + n.Addr("mqtt").String(), CleanStart: true, Timeout: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.Publish(t.Context(), &mqtt.Publish{Topic: []byte("a"), Payload: []byte("waits"), QoS: 1}); err != nil {
+		t.Fatal(err)
+	}
+	if err := reload("/other", 2); !errors.Is(err, catalog.ErrPartitions) {
+		t.Errorf("with another number of partitions: %v", err)
+	}
+	if err := reload("/up", 1); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case got := <-calls:
+		if got != "/up waits" {
+			t.Errorf("%q came", got)
+		}
+	case <-time.After(time.Minute):
+		t.Error("nothing has come")
+	}
+	if err := n.Reload(cfg); err != nil || len(n.connectors.Status()) > 0 {
+		t.Errorf("without the connector: %v, and %v run", err, n.connectors.Status())
 	}
 }

@@ -30,7 +30,7 @@ const (
 	benchFlight = 1024
 )
 
-// flight is a sessionstore.Waiter that lets a bounded number wait.
+// flight is a sessionstore.CommitWaiter that lets a bounded number wait.
 type flight struct {
 	b    *testing.B
 	room chan struct{}
@@ -39,13 +39,13 @@ type flight struct {
 
 func newFlight(b *testing.B) *flight { return &flight{b: b, room: make(chan struct{}, benchFlight)} }
 
-// Expect implements sessionstore.Waiter.
+// Expect implements sessionstore.CommitWaiter.
 func (f *flight) Expect() {}
 
 // single is one who waits.
 type single struct{ *flight }
 
-// Done implements sessionstore.Waiter.
+// Done implements sessionstore.CommitWaiter.
 func (s *single) Done(_ uint64, err error) bool {
 	if err != nil {
 		s.b.Error(err)
@@ -56,7 +56,7 @@ func (s *single) Done(_ uint64, err error) bool {
 }
 
 // next waits for room, and gives a waiter. flush has what was appended proposed.
-func (f *flight) next(n int, set *sessionstore.Set) *single {
+func (f *flight) next(n int, set *sessionstore.ShardSet) *single {
 	if n%benchTurn == 0 {
 		set.FlushDirty()
 	}
@@ -128,7 +128,7 @@ func BenchmarkKeptRetained(b *testing.B) {
 						i = n % c.topics
 					}
 					m.Topic = fmt.Appendf(m.Topic[:0], "site/7/device/%d/state", i)
-					if _, err := set.Shard(sessionstore.TopicShard(m.Topic)).Retain(sessionstore.Waiters{First: w}, m, nil, func(*message.Message) (uint64, error) { return 0, nil }); err != nil {
+					if _, err := set.Shard(sessionstore.TopicShard(m.Topic)).Retain(sessionstore.CommitWaiters{First: w}, m, nil, func(*message.Message) (uint64, error) { return 0, nil }); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -154,7 +154,7 @@ func BenchmarkKeptOffline(b *testing.B) {
 				id := fmt.Sprint("device-", i)
 				shards[i] = set.Shard(sessionstore.ShardOf(id))
 				ids[i] = shards[i].NewSession()
-				shards[i].Head(sessionstore.Waiters{}, ids[i], &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: session.Never})
+				shards[i].Head(sessionstore.CommitWaiters{}, ids[i], &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: session.Never})
 			}
 			measured(b, s, func(fl *flight) {
 				payload := make([]byte, 64)
@@ -162,10 +162,10 @@ func BenchmarkKeptOffline(b *testing.B) {
 				for n := range b.N {
 					w, i := fl.next(n, set), n%sessions
 					m := (&message.Message{Topic: []byte("to/device"), Payload: payload, QoS: 1}).Keep()
-					last[i], _ = shards[i].Keep(sessionstore.Waiters{First: w}, ids[i], last[i], &session.Outbound{QoS: 1, Message: m}, "", nil, nil)
+					last[i], _ = shards[i].Keep(sessionstore.CommitWaiters{First: w}, ids[i], last[i], &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
 					m.Release()
 					if owed[i] = append(owed[i], last[i]); drained && len(owed[i]) > 20 {
-						shards[i].Drop(sessionstore.Waiters{}, ids[i], owed[i][0], false, false)
+						shards[i].Drop(sessionstore.CommitWaiters{}, ids[i], owed[i][0], false, false)
 						owed[i] = owed[i][1:]
 					}
 				}

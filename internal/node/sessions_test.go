@@ -71,8 +71,8 @@ func fill(t testing.TB, cfg *config.Config, many int) {
 			id := fmt.Sprint("device-", i)
 			shard := set.Shard(sessionstore.ShardOf(id))
 			sid := shard.NewSession()
-			shard.Head(sessionstore.Waiters{}, sid, &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: session.Never, EndsAt: 1<<63 - 1})
-			shard.Subscribe(sessionstore.Waiters{}, sid, "to/"+id, &session.SubOptions{QoS: 1}, "")
+			shard.Head(sessionstore.CommitWaiters{}, sid, &session.Snapshot{ClientID: id, Version: mqtt.V5, Expiry: session.Never, EndsAt: 1<<63 - 1})
+			shard.Subscribe(sessionstore.CommitWaiters{}, sid, "to/"+id, &session.SubOptions{QoS: 1}, "")
 			if i%1000 == 0 {
 				set.FlushDirty()
 			}
@@ -104,7 +104,7 @@ func TestUnknownEntryRefusesTheStart(t *testing.T) {
 				t.Fatal(err)
 			}
 			of := wal.Entry{Index: info.Last + 1, Term: info.State.Term, Data: []byte{99}}
-			if err := s.WAL.Append(&wal.Update{Group: group, Entries: []wal.Entry{of}}, nil); err != nil {
+			if err := s.WAL.Append(&wal.GroupUpdate{Group: group, Entries: []wal.Entry{of}}, nil); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -121,9 +121,9 @@ func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Sys.Enabled = false
 	cfg = cfg.Completed()
-	retain := func(set *sessionstore.Set, shard int, topic, payload string) {
+	retain := func(set *sessionstore.ShardSet, shard int, topic, payload string) {
 		m := &message.Message{Topic: []byte(topic), Payload: []byte(payload), Retain: true}
-		if _, err := set.Shard(shard).Retain(sessionstore.Waiters{}, m, nil, func(*message.Message) (uint64, error) { return 0, nil }); err != nil {
+		if _, err := set.Shard(shard).Retain(sessionstore.CommitWaiters{}, m, nil, func(*message.Message) (uint64, error) { return 0, nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -174,9 +174,11 @@ func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 // visitor looks at retained messages alone.
 type visitor func(m *message.Message)
 
-func (v visitor) Session(uint64, *session.Snapshot) error                              { return nil }
-func (v visitor) Retained(m *message.Message, _ uint64) error                          { v(m); return nil }
-func (v visitor) Posted(_ sessionstore.Origin, _ uint64, _ uint16, m *message.Message) { m.Release() }
+func (v visitor) Session(uint64, *session.Snapshot) error     { return nil }
+func (v visitor) Retained(m *message.Message, _ uint64) error { v(m); return nil }
+func (v visitor) Posted(_ sessionstore.OutboxOrigin, _ uint64, _ uint16, m *message.Message) {
+	m.Release()
+}
 
 // withStore opens what a node keeps, without the node, and has everything on disk when it closes
 // it.

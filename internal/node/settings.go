@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/listener"
 	"github.com/millrace-mq/millrace/internal/memory"
 	"github.com/millrace-mq/millrace/internal/netpoll"
 	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/rules"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/internal/telemetry"
 )

@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/rules"
 )
 
 // What is changed by hand on one node while another one changes the same is not lost: users go
@@ -20,7 +20,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	n := ruled(t, "rules: [{allow: all}]", func(c *config.Config) { c.Cluster.Address = "127.0.0.1:0" })
 	elsewhere := func(name string, change func(string) string) {
 		t.Helper()
-		_, err := n.store.Replicas.Rewrite(t.Context(), name, func(now catalog.Document) (catalog.Document, error) {
+		_, err := n.store.Replicas.Rewrite(t.Context(), name, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 			now.Text = change(now.Text)
 			return now, nil
 		})
@@ -73,8 +73,8 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	}
 
 	// A file of another form than the one that is named here stands in the data folder.
-	_, err = n.store.Replicas.Rewrite(t.Context(), datadir.Rules, func(catalog.Document) (catalog.Document, error) {
-		return catalog.Document{Text: "topic read x\n"}, nil
+	_, err = n.store.Replicas.Rewrite(t.Context(), datadir.Rules, func(catalog.ConfigDocument) (catalog.ConfigDocument, error) {
+		return catalog.ConfigDocument{Text: "topic read x\n"}, nil
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	if err := n.ReloadFiles(); err != nil {
 		t.Fatal(err)
 	}
-	asked := access.Question{Client: rules.Client{Address: netip.MustParseAddr("127.0.0.1")}, Publish: "x"}
+	asked := access.PermissionQuery{Client: rules.Client{Address: netip.MustParseAddr("127.0.0.1")}, Publish: "x"}
 	verdict, err := asked.Ask(n.accessFiles().Rules)
 	if file := n.accessFiles().Rules; err != nil || verdict.Allowed || file != filepath.Join(n.config.Node.DataDir, "rules") {
 		t.Errorf("%s: %+v, %v", file, verdict, err)

@@ -130,7 +130,7 @@ func (n *tight) refused(topic string, qos byte, retain bool) {
 	n.Helper()
 	c := n.connect("", mqtt.V5, true)
 	defer c.Close()
-	var failed *client.Failed
+	var failed *client.PublishError
 	if err := n.publish(c, topic, qos, retain); !errors.As(err, &failed) || failed.Code != mqtt.QuotaExceeded {
 		n.Errorf("5.0, %s at QoS %d: %v", topic, qos, err)
 	}

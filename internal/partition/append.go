@@ -31,7 +31,7 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 }
 
 // wellFormed walks over the messages of a batch, and gives the origins of those that have one.
-func wellFormed(b []byte, info batchInfo) (origins []batchOrigin, ok bool) {
+func wellFormed(b []byte, info decodedBatchHeader) (origins []batchDedupOrigin, ok bool) {
 	for range info.count {
 		flags, body, n, ok := frame(b)
 		if !ok {
@@ -76,7 +76,7 @@ func (m *Machine) Refuses(batch []byte) bool {
 		return false
 	}
 	for i := range origins {
-		if _, known := m.origins.find(&origins[i].Origin); known {
+		if _, known := m.origins.find(&origins[i].DedupOrigin); known {
 			return false
 		}
 	}
@@ -134,7 +134,7 @@ func (m *Machine) depth() uint64 {
 func (m *Machine) Depth() uint64 { return m.depth() }
 
 // appendEach stores a batch message by message.
-func (m *Machine) appendEach(index uint64, command uint32, info batchInfo, b []byte, origins []batchOrigin) CommandResult {
+func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHeader, b []byte, origins []batchDedupOrigin) CommandResult {
 	s := &m.settings
 	result := CommandResult{Value: m.end}
 	r := offsetRun{index: index, command: command, time: m.now}
@@ -157,9 +157,9 @@ func (m *Machine) appendEach(index uint64, command uint32, info batchInfo, b []b
 		if flags&messageDedup != 0 && s.DedupWindow > 0 {
 			id, _ = dedupOf(flags, body)
 		}
-		origin := &Origin{}
+		origin := &DedupOrigin{}
 		if len(origins) > 0 && origins[0].at == pos {
-			origin, origins = &origins[0].Origin, origins[1:]
+			origin, origins = &origins[0].DedupOrigin, origins[1:]
 		}
 		out := m.admit(id, origin, depth+stored, uint64(n)+r.bytes)
 		if out.Status == Stored {
@@ -180,9 +180,9 @@ func (m *Machine) appendEach(index uint64, command uint32, info batchInfo, b []b
 			m.origins.add(origin, out.Offset)
 		}
 		if out.Status != Stored && result.Outcomes == nil {
-			result.Outcomes = make([]Outcome, pos, info.count)
+			result.Outcomes = make([]AppendOutcome, pos, info.count)
 			for i := range result.Outcomes {
-				result.Outcomes[i] = Outcome{Stored, result.Value + uint64(i)}
+				result.Outcomes[i] = AppendOutcome{Stored, result.Value + uint64(i)}
 			}
 		}
 		if result.Outcomes != nil {
@@ -196,26 +196,26 @@ func (m *Machine) appendEach(index uint64, command uint32, info batchInfo, b []b
 
 // admit decides about one message. depth is how many there are, bytes the size
 // of those not yet stored, this one included.
-func (m *Machine) admit(id DedupID, origin *Origin, depth, bytes uint64) Outcome {
+func (m *Machine) admit(id DedupID, origin *DedupOrigin, depth, bytes uint64) AppendOutcome {
 	s := &m.settings
 	if origin.Seq != 0 {
 		if first, ok := m.origins.find(origin); ok {
-			return Outcome{Duplicate, first}
+			return AppendOutcome{Duplicate, first}
 		}
 	}
 	if id != (DedupID{}) {
 		if first, ok := m.dedup.find(id); ok {
-			return Outcome{Duplicate, first}
+			return AppendOutcome{Duplicate, first}
 		}
 		if m.dedup.len() >= s.dedupLimit() {
-			return Outcome{Status: Full}
+			return AppendOutcome{Status: Full}
 		}
 	}
 	if s.Retention == RetainWork && s.Overflow == Reject &&
 		(s.MaxDepth > 0 && depth >= uint64(s.MaxDepth) || s.MaxBytes > 0 && m.bytes+bytes > uint64(s.MaxBytes)) {
-		return Outcome{Status: Full}
+		return AppendOutcome{Status: Full}
 	}
-	return Outcome{}
+	return AppendOutcome{}
 }
 
 // store adds a run at the end.
@@ -231,11 +231,11 @@ func (m *Machine) store(r *offsetRun) {
 // sift settles the messages of a run that was stored just now for the groups that they are not for,
 // or whose filter leaves them out: a group that is slow, or away, holds back nothing that it never
 // gets. b begins with them.
-func (m *Machine) sift(r *offsetRun, b []byte, info *batchInfo) {
+func (m *Machine) sift(r *offsetRun, b []byte, info *decodedBatchHeader) {
 	if info.group != nil {
 		for _, g := range m.groups {
 			if !g.stream && g.name != string(info.group) {
-				g.done[causeSettled] += g.set(offsetSpan{r.first, r.end()}, &m.pool)
+				g.done[causeSettled] += g.set(offsetRange{r.first, r.end()}, &m.pool)
 			}
 		}
 	}
@@ -251,7 +251,7 @@ func (m *Machine) sift(r *offsetRun, b []byte, info *batchInfo) {
 		b = b[n:]
 		for _, g := range m.groups {
 			if !g.stream && !g.matches(msg.Topic) {
-				g.done[causeSettled] += g.set(offsetSpan{offset, offset + 1}, &m.pool)
+				g.done[causeSettled] += g.set(offsetRange{offset, offset + 1}, &m.pool)
 			}
 		}
 	}

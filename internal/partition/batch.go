@@ -22,11 +22,11 @@ type Message struct {
 	Expires   int64
 	NotBefore int64
 	// Key is the partition key. When it is that of the topic, it costs no room.
-	Key Key
+	Key KeyHash
 	// Dedup keeps another message with the same one out.
 	Dedup DedupID
 	// Origin keeps it out when it comes a second time. It is not passed on.
-	Origin Origin
+	Origin DedupOrigin
 	// Group is the only one that gets it; empty: all. It is that of the batch: see Batch.For.
 	Group []byte
 	// QoS is the quality of service of the publish.
@@ -45,7 +45,7 @@ const batchHeader = 16
 // Flags of a batch.
 const (
 	batchDedup   = 1 << 0 // some message has a DedupID
-	batchOrigins = 1 << 1 // some message has an Origin: they follow the messages
+	batchOrigins = 1 << 1 // some message has a DedupOrigin: they follow the messages
 	batchGroup   = 1 << 2 // the messages are for one group
 )
 
@@ -72,7 +72,7 @@ type Batch struct {
 	n       uint32
 	time    int64
 	largest int64
-	origins []batchOrigin
+	origins []batchDedupOrigin
 }
 
 // Begin starts a batch in the memory of buf, which may be nil, at the time now.
@@ -134,7 +134,7 @@ func (b *Batch) Add(m *Message) (int, error) {
 	b.b = append(append(b.b, h...), l...)
 	b.b = append(append(append(b.b, m.Topic...), m.Props...), m.Payload...)
 	if m.Origin.Seq != 0 {
-		b.origins = append(b.origins, batchOrigin{b.n, m.Origin})
+		b.origins = append(b.origins, batchDedupOrigin{b.n, m.Origin})
 	}
 	b.n++
 	return int(b.n) - 1, nil
@@ -156,8 +156,30 @@ func (b *Batch) Command() []byte {
 	return b.b
 }
 
-// batchInfo is the decoded header of a batch.
-type batchInfo struct {
+// Without gives a copy of a batch that lacks the messages at some positions, which ascend; nil if
+// none is left. The batch is one that Command gave, and has no origins.
+func Without(batch []byte, positions []int) []byte {
+	info, _ := parseBatch(batch)
+	left := int(info.count) - len(positions)
+	if left <= 0 {
+		return nil
+	}
+	out := append(make([]byte, 0, len(batch)), batch[:info.begin]...)
+	binary.LittleEndian.PutUint32(out[4:], uint32(left))
+	for i, b := 0, batch[info.begin:]; i < int(info.count); i++ {
+		_, _, n, _ := frame(b)
+		if len(positions) > 0 && positions[0] == i {
+			positions = positions[1:]
+		} else {
+			out = append(out, b[:n]...)
+		}
+		b = b[n:]
+	}
+	return out
+}
+
+// decodedBatchHeader is the decoded header of a batch.
+type decodedBatchHeader struct {
 	flags byte
 	count uint32
 	time  int64
@@ -166,7 +188,7 @@ type batchInfo struct {
 }
 
 // parseBatch reads the header.
-func parseBatch(b []byte) (i batchInfo, ok bool) {
+func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {
 	if len(b) < batchHeader || b[0] != commandVersion || b[1] != kindAppend || b[2]&^(batchDedup|batchOrigins|batchGroup) != 0 || b[3] != 0 {
 		return i, false
 	}
@@ -216,7 +238,7 @@ func (m *Message) decode(b []byte, time int64) (int, bool) {
 		if len(d) < 8 {
 			return 0, false
 		}
-		m.Key, d = Key(binary.LittleEndian.Uint64(d)), d[8:]
+		m.Key, d = KeyHash(binary.LittleEndian.Uint64(d)), d[8:]
 	}
 	if flags&messageNotBefore != 0 {
 		if m.NotBefore, d, ok = later(d, time); !ok || m.NotBefore == time {

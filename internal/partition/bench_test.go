@@ -19,7 +19,7 @@ type lane struct {
 	m     *Machine
 	d     *Dispatcher
 	index uint64
-	sent  []Token
+	sent  []LeaseToken
 	buf   []byte
 }
 
@@ -53,7 +53,7 @@ func newYard(b testing.TB, partitions, size int, s Settings, groups int, keys bo
 		l := &lane{y: y, m: New()}
 		l.apply(AppendConfigure(nil, &s))
 		for g := range groups {
-			l.apply(AppendCreateGroup(nil, &NewGroup{Name: fmt.Sprint("group", g)}))
+			l.apply(AppendCreateGroup(nil, &GroupSpec{Name: fmt.Sprint("group", g)}))
 		}
 		l.d = NewDispatcher(l.m, l, l)
 		for g := range groups {

@@ -45,7 +45,7 @@ type StartPosition struct {
 	Value uint64
 }
 
-// StartKind is the kind of a From.
+// StartKind is the kind of a StartPosition.
 type StartKind uint8
 
 // The kinds.
@@ -67,8 +67,8 @@ func (f *StartPosition) decode(d *wire.Decoder) {
 	}
 }
 
-// NewGroup describes a group to be made.
-type NewGroup struct {
+// GroupSpec describes a group to be made.
+type GroupSpec struct {
 	Name string
 	// Filter is relative to the queue, as Message.Topic is. "" and "#" mean
 	// every message.
@@ -89,7 +89,7 @@ const (
 // AppendCreateGroup encodes the making of a group. CommandResult.Value is the number of
 // the group, which may have existed: then From is of no account. CommandResult.Err is
 // ErrFilter or ErrTooManyGroups.
-func AppendCreateGroup(dst []byte, g *NewGroup) []byte {
+func AppendCreateGroup(dst []byte, g *GroupSpec) []byte {
 	dst = append(dst, commandVersion, kindCreateGroup)
 	if g.Stream {
 		dst = append(dst, 1)
@@ -135,18 +135,18 @@ func AppendConfigure(dst []byte, s *Settings) []byte {
 	return s.appendMore(s.append(append(dst, commandVersion, kindConfigure)))
 }
 
-// removalCause says why a group is done with messages.
-type removalCause uint8
+// settleCause says why a group is done with messages.
+type settleCause uint8
 
 const (
-	causeSettled removalCause = iota // a member has settled them, or the filter leaves them out
+	causeSettled settleCause = iota // a member has settled them, or the filter leaves them out
 	causeExpired
 	causeDeadLetter // they became dead letters, and those are stored
 	causes
 )
 
-// offsetSpan is the offsets lo <= n < hi.
-type offsetSpan struct{ lo, hi uint64 }
+// offsetRange is the offsets lo <= n < hi.
+type offsetRange struct{ lo, hi uint64 }
 
 // A settle command is
 //
@@ -160,7 +160,7 @@ func appendSettleHead(dst []byte, now int64, sections int) []byte {
 	return binary.AppendUvarint(dst, uint64(sections))
 }
 
-func appendSettleSection(dst []byte, group uint64, c removalCause, spans []offsetSpan) []byte {
+func appendSettleSection(dst []byte, group uint64, c settleCause, spans []offsetRange) []byte {
 	dst = append(binary.AppendUvarint(dst, group), byte(c))
 	dst = binary.AppendUvarint(dst, uint64(len(spans)))
 	end := uint64(0)
@@ -180,7 +180,7 @@ func checkSettle(d wire.Decoder) bool {
 	}
 	for n := d.Count(3); n > 0; n-- {
 		d.Uvarint()
-		if removalCause(d.Byte()) >= causes {
+		if settleCause(d.Byte()) >= causes {
 			return false
 		}
 		end := uint64(0)

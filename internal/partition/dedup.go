@@ -1,7 +1,7 @@
 package partition
 
-// dedup remembers which identifiers were stored, oldest first.
-type dedup struct {
+// dedupWindow remembers which identifiers were stored, oldest first.
+type dedupWindow struct {
 	ring  []dedupEntry
 	head  int // of the oldest
 	n     int
@@ -9,18 +9,19 @@ type dedup struct {
 	by    map[DedupID]uint64 // running number
 }
 
+// dedupEntry is an identifier that was stored, with the offset and time of its message.
 type dedupEntry struct {
 	id     DedupID
 	offset uint64
 	time   int64
 }
 
-func (d *dedup) len() int { return d.n }
+func (d *dedupWindow) len() int { return d.n }
 
 // at gives the i-th oldest.
-func (d *dedup) at(i int) *dedupEntry { return &d.ring[(d.head+i)&(len(d.ring)-1)] }
+func (d *dedupWindow) at(i int) *dedupEntry { return &d.ring[(d.head+i)&(len(d.ring)-1)] }
 
-func (d *dedup) find(id DedupID) (offset uint64, ok bool) {
+func (d *dedupWindow) find(id DedupID) (offset uint64, ok bool) {
 	number, ok := d.by[id]
 	if !ok {
 		return 0, false
@@ -30,7 +31,7 @@ func (d *dedup) find(id DedupID) (offset uint64, ok bool) {
 
 // add remembers an identifier that find does not know. time is not before that
 // of the one added last.
-func (d *dedup) add(id DedupID, offset uint64, time int64) {
+func (d *dedupWindow) add(id DedupID, offset uint64, time int64) {
 	if d.n == len(d.ring) {
 		ring := make([]dedupEntry, max(16, 2*d.n))
 		for i := range d.n {
@@ -48,7 +49,7 @@ func (d *dedup) add(id DedupID, offset uint64, time int64) {
 
 // expire forgets what was stored at the time before or earlier. When all are
 // gone it gives its memory back.
-func (d *dedup) expire(before int64) {
+func (d *dedupWindow) expire(before int64) {
 	for d.n > 0 && d.at(0).time <= before {
 		delete(d.by, d.at(0).id)
 		d.head = (d.head + 1) & (len(d.ring) - 1)
@@ -56,6 +57,6 @@ func (d *dedup) expire(before int64) {
 		d.n--
 	}
 	if d.n == 0 && len(d.ring) > 1024 {
-		*d = dedup{}
+		*d = dedupWindow{}
 	}
 }

@@ -162,7 +162,7 @@ func TestDeadLetters(t *testing.T) {
 // however many members were sent the others with it, and whether they were lost or let their leases
 // run out.
 func TestPoisonBeforeGoodMessages(t *testing.T) {
-	for _, dispatch := range []Dispatch{Shared, KeyOrdered} {
+	for _, dispatch := range []DispatchMode{Shared, KeyOrdered} {
 		for _, how := range []string{"lost", "overdue"} {
 			r := newRig(t, Settings{Lease: 100, MaxDeliveries: 5, DeadLetters: true, Dispatch: dispatch})
 			r.group("g")
@@ -284,7 +284,7 @@ func TestKeysStayWithTheirMember(t *testing.T) {
 	for id := uint64(1); id <= 3; id++ {
 		r.join("g", id, 100)
 	}
-	home := map[Key]uint64{}
+	home := map[KeyHash]uint64{}
 	for round := range 5 {
 		for i := range 30 {
 			r.publish(keyed(fmt.Sprint("key", i), fmt.Sprint(round)))
@@ -365,7 +365,7 @@ func TestMaxAge(t *testing.T) {
 
 func TestFilter(t *testing.T) {
 	r := newRig(t, Settings{})
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "g", Filter: "eu/+"}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "g", Filter: "eu/+"}))
 	r.join("g", 1, 10)
 	for _, topic := range []string{"eu/a", "us/a", "", "eu/a/b", "eu/b"} {
 		r.publish(Message{Topic: []byte(topic), Payload: []byte(topic)})
@@ -378,7 +378,7 @@ func TestFilter(t *testing.T) {
 	start, end := r.m.Offsets()
 	want(t, "the others are done with", start, end)
 	for filter, err := range map[string]error{"eu/+": nil, "eu/#": ErrFilter, "": ErrFilter, "a#": ErrMalformed} {
-		want(t, "filter "+filter, r.apply(AppendCreateGroup(nil, &NewGroup{Name: "g", Filter: filter})).Err, err)
+		want(t, "filter "+filter, r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "g", Filter: filter})).Err, err)
 	}
 }
 
@@ -386,8 +386,8 @@ func TestFilter(t *testing.T) {
 // is not kept.
 func TestSlowGroupHoldsBackItsOwnAlone(t *testing.T) {
 	r := newRig(t, Settings{MaxDepth: 2})
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "eu", Filter: "eu/#"}))
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "us", Filter: "us/#"}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "eu", Filter: "eu/#"}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "us", Filter: "us/#"}))
 	r.join("us", 1, 10)
 	publish := func(topic string) {
 		t.Helper()
@@ -430,7 +430,7 @@ func TestMessagesForOneGroup(t *testing.T) {
 	want(t, "a group that is not there", send("g"), ErrNoGroup)
 	r.group("g")
 	r.group("h")
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "s", Stream: true}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "s", Stream: true}))
 	want(t, "a stream", send("s"), ErrNoGroup)
 	want(t, "a group", send("g"), error(nil))
 	r.texts(0, 1)
@@ -463,7 +463,7 @@ func TestRemove(t *testing.T) {
 func TestStream(t *testing.T) {
 	r := newRig(t, Settings{Lease: 10, MaxDeliveries: 1, DeadLetters: true})
 	r.group("g")
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "s", Stream: true}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "s", Stream: true}))
 	r.join("g", 1, 10)
 	s := r.join("s", 2, 3)
 	r.texts(0, 5)
@@ -567,7 +567,7 @@ func TestMuchAtOnce(t *testing.T) {
 	r.join("g", 1, n)
 	more, err := r.d.Pump(r.now)
 	want(t, "one Pump", []any{len(r.got), more, err}, []any{pumpBudget, true, nil})
-	tokens := make([]Token, 0, n)
+	tokens := make([]LeaseToken, 0, n)
 	for _, d := range append(slices.Clone(r.got), r.pump()...) {
 		tokens = append(tokens, d.Token)
 	}

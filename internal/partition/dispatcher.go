@@ -22,7 +22,7 @@ const (
 type Delivery struct {
 	// Member is what Join was told.
 	Member uint64
-	Token  Token
+	Token  LeaseToken
 	Offset uint64
 	// Time is when the message was stored, Unix milliseconds.
 	Time int64
@@ -31,18 +31,18 @@ type Delivery struct {
 	Message Message
 }
 
-// Reason says why a message became a dead letter.
-type Reason uint8
+// DeadLetterReason says why a message became a dead letter.
+type DeadLetterReason uint8
 
 // The reasons.
 const (
-	MaxDeliveries Reason = iota
+	MaxDeliveries DeadLetterReason = iota
 	Rejected
 	TooLarge
 )
 
 // String gives what stands in dlq-reason.
-func (r Reason) String() string {
+func (r DeadLetterReason) String() string {
 	switch r {
 	case Rejected:
 		return "rejected"
@@ -54,20 +54,20 @@ func (r Reason) String() string {
 
 // DeadLetter is a message to be published to the dead-letter queue.
 type DeadLetter struct {
-	Token  Token
+	Token  LeaseToken
 	Group  string
 	Offset uint64
 	Time   int64
 	// Count is how often it was delivered to the group.
 	Count   uint32
-	Reason  Reason
+	Reason  DeadLetterReason
 	Message Message
 }
 
 // ExpiringLease is a message whose lease runs out.
 type ExpiringLease struct {
 	Member uint64
-	Token  Token
+	Token  LeaseToken
 	Offset uint64
 	// Lease is the setting, in milliseconds. Last says that the message becomes a
 	// dead letter if this delivery counts.
@@ -75,10 +75,10 @@ type ExpiringLease struct {
 	Last  bool
 }
 
-// Sink takes what a Dispatcher gives out. It is called from within Pump and must
+// DispatchSink takes what a Dispatcher gives out. It is called from within Pump and must
 // not call the Dispatcher. What it is given, and the bytes of the message, are
 // valid during the call only.
-type Sink interface {
+type DispatchSink interface {
 	Deliver(d *Delivery) OfferResult
 	// Overdue tells until when a member keeps a message whose lease runs out now,
 	// since it was busy with others before it; or else, with a time that is not
@@ -107,16 +107,16 @@ const (
 type Dispatcher struct {
 	m      *Machine
 	log    BatchSource
-	sink   Sink
+	sink   DispatchSink
 	shape  uint64
-	groups []*groupMembers // as in the machine
+	groups []*groupDispatchState // as in the machine
 	leases leaseTable
 	ahead  int // readAhead, less in tests
 	budget int // pumpBudget, less in tests
 	first  int // the group that Pump begins with
 
 	gone       []uint64 // see Gone
-	batch      openBatch
+	batch      lastReadBatch
 	delivery   Delivery
 	deadLetter DeadLetter
 	lag        int64 // see Lag
@@ -125,7 +125,7 @@ type Dispatcher struct {
 }
 
 // NewDispatcher begins to dispatch what the machine holds. Nothing is out.
-func NewDispatcher(m *Machine, log BatchSource, sink Sink) *Dispatcher {
+func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
 	d := &Dispatcher{m: m, log: log, sink: sink, ahead: readAhead, budget: pumpBudget}
 	d.sync()
 	return d
@@ -142,7 +142,7 @@ func (d *Dispatcher) Hold(on bool) { d.held = on }
 // Idle tells whether no message is with a member, and nothing is settled that was not proposed.
 func (d *Dispatcher) Idle() bool {
 	for _, c := range d.groups {
-		if c.dying.leased > 0 || slices.ContainsFunc(c.members, func(m *Member) bool { return m.leased > 0 }) {
+		if c.dying.leased > 0 || slices.ContainsFunc(c.members, func(m *GroupMember) bool { return m.leased > 0 }) {
 			return false
 		}
 		for why := range c.done {
@@ -157,17 +157,17 @@ func (d *Dispatcher) Idle() bool {
 // Join adds a consumer to a group, with room for window messages at a time. The
 // group must have been made: the error is ErrNoGroup. id is for the owner, who
 // sees to it that a consumer joins once.
-func (d *Dispatcher) Join(group string, id uint64, window int) (*Member, error) {
+func (d *Dispatcher) Join(group string, id uint64, window int) (*GroupMember, error) {
 	c := d.named(group)
 	if c == nil {
 		return nil, ErrNoGroup
 	}
-	m := &Member{id: id, window: window}
+	m := &GroupMember{id: id, window: window}
 	c.enter(m)
 	return m, nil
 }
 
-func (c *groupMembers) enter(m *Member) {
+func (c *groupDispatchState) enter(m *GroupMember) {
 	m.of, m.place = c, -1
 	c.members = append(c.members, m)
 	c.update(m)
@@ -178,7 +178,7 @@ func (c *groupMembers) enter(m *Member) {
 
 // Leave takes a member out. What it had is released at once, and was no delivery:
 // if it was lost while it was at one of them, tell Fail of that before.
-func (d *Dispatcher) Leave(m *Member) {
+func (d *Dispatcher) Leave(m *GroupMember) {
 	d.sync()
 	c := m.of
 	if c == nil {
@@ -202,7 +202,7 @@ func (d *Dispatcher) Leave(m *Member) {
 }
 
 // Room says that a member may have room again, after a verdict of NoRoom.
-func (d *Dispatcher) Room(m *Member) {
+func (d *Dispatcher) Room(m *GroupMember) {
 	m.blocked = false
 	if m.of != nil {
 		m.of.update(m)
@@ -211,7 +211,7 @@ func (d *Dispatcher) Room(m *Member) {
 
 // Resize changes how many messages a member may have at a time. With 0 it gets
 // nothing and keeps what it has.
-func (d *Dispatcher) Resize(m *Member, window int) {
+func (d *Dispatcher) Resize(m *GroupMember, window int) {
 	m.window = window
 	if m.of != nil {
 		m.of.update(m)
@@ -225,13 +225,13 @@ func (d *Dispatcher) sync() {
 	}
 	d.shape = d.m.shape
 	old := d.groups
-	d.groups = make([]*groupMembers, 0, len(d.m.groups))
+	d.groups = make([]*groupDispatchState, 0, len(d.m.groups))
 	hint := 0
 	for _, g := range d.m.groups {
-		var c *groupMembers
+		var c *groupDispatchState
 		// Most stand in the order of before.
 		for n := range old {
-			if i := (hint + n) % len(old); old[i] != nil && old[i].group == g {
+			if i := (hint + n) % len(old); old[i] != nil && old[i].consumerGroup == g {
 				c, old[i], hint = old[i], nil, i+1
 				break
 			}
@@ -270,7 +270,7 @@ func (d *Dispatcher) Gone(dst []uint64) []uint64 {
 }
 
 // named gives the consumers of a group, nil if there is none.
-func (d *Dispatcher) named(group string) *groupMembers {
+func (d *Dispatcher) named(group string) *groupDispatchState {
 	d.sync()
 	for _, c := range d.groups {
 		if c.name == group {
@@ -280,19 +280,21 @@ func (d *Dispatcher) named(group string) *groupMembers {
 	return nil
 }
 
-func (d *Dispatcher) begin(g *group) *groupMembers {
-	c := &groupMembers{group: g, number: g.id, next: g.floor}
+func (d *Dispatcher) begin(g *consumerGroup) *groupDispatchState {
+	c := &groupDispatchState{consumerGroup: g, number: g.id, next: g.floor}
 	if d.keyed(g) {
 		c.keys = newKeys()
 	}
 	return c
 }
 
-func (d *Dispatcher) keyed(g *group) bool { return d.m.settings.Dispatch == KeyOrdered && !g.stream }
+func (d *Dispatcher) keyed(g *consumerGroup) bool {
+	return d.m.settings.Dispatch == KeyOrdered && !g.stream
+}
 
 // rekey changes the dispatch of a group. What is out stays out, in no order from
 // now on.
-func (d *Dispatcher) rekey(c *groupMembers) {
+func (d *Dispatcher) rekey(c *groupDispatchState) {
 	if c.keys == nil {
 		c.keys = newKeys()
 		for i, m := range c.members {
@@ -322,7 +324,7 @@ func (d *Dispatcher) rekey(c *groupMembers) {
 }
 
 // end forgets what is out. Tokens name nothing any more.
-func (d *Dispatcher) end(c *groupMembers) {
+func (d *Dispatcher) end(c *groupDispatchState) {
 	for _, m := range append(c.members[:len(c.members):len(c.members)], &c.dying) {
 		for m.first != 0 {
 			n := m.first
@@ -330,7 +332,7 @@ func (d *Dispatcher) end(c *groupMembers) {
 			d.leases.withdraw(n)
 			d.leases.put(n)
 		}
-		*m = Member{id: m.id, window: m.window, place: -1}
+		*m = GroupMember{id: m.id, window: m.window, place: -1}
 	}
 }
 
@@ -360,4 +362,4 @@ func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
 }
 
 // Gone tells that the member's group was deleted, or that it has left.
-func (m *Member) Gone() bool { return m.of == nil }
+func (m *GroupMember) Gone() bool { return m.of == nil }

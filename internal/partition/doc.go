@@ -8,7 +8,7 @@
 //
 //	              commands                    Apply
 //	Batch ------------------------+   log   +-------+ reads  +------------+  Deliver, DeadLetter
-//	AppendCreateGroup, ... -------+-------->|Machine|<-------| Dispatcher |-----------------> Sink
+//	AppendCreateGroup, ... -------+-------->|Machine|<-------| Dispatcher |---------> DispatchSink
 //	Dispatcher.Proposal ----------+         +-------+        +------------+
 //	                                                            ^  Join, Leave, Room, Ack, Nack,
 //	                                                               Reject, Release, Fail
@@ -41,7 +41,7 @@
 //
 //	SUBSCRIBE                AppendCreateGroup; its CommandResult: ErrFilter, ErrTooManyGroups,
 //	                         or the group is there; Join; Pump
-//	Sink.Deliver             session.Lease, under its own mutex; map the verdict:
+//	DispatchSink.Deliver     session.Lease, under its own mutex; map the verdict:
 //	                           Send at QoS 1 or 2: Leased; Send at QoS 0: Done; NoRoom: NoRoom;
 //	                           TooLarge: Unfit; Expired: Leased, and Ack after Pump
 //	the client has room      Room(member), Pump
@@ -52,8 +52,8 @@
 //	                         and Leave when the session has ended
 //	connection lost          the same, but Fail for the oldest message that the client had: the
 //	                         one that it was at
-//	Sink.Overdue             the client may have been busy with others, or had not begun with it
-//	Sink.DeadLetter          publish to <name>.dlq, with a DedupID made of queue, partition,
+//	DispatchSink.Overdue     the client may have been busy with others, or had not begun with it
+//	DispatchSink.DeadLetter  publish to <name>.dlq, with a DedupID made of queue, partition,
 //	                         offset and group; stored: DeadLetterStored(token); refused or
 //	                         unknown: DeadLetterFailed(token, now)
 //	after any of these       Pump(now), again while it says more; then Proposal
@@ -81,8 +81,8 @@
 //   - Messages that a group's filter leaves out count as settled when they are stored, so that a
 //     slow group holds back nothing that it never gets; those that were there before the group,
 //     when their turn comes. So do those that have expired.
-//   - A stream (NewGroup.Stream) holds back no retention and no log. Its leases do not run out, and
-//     any acknowledgement settles.
+//   - A stream (GroupSpec.Stream) holds back no retention and no log. Its leases do not run out,
+//     and any acknowledgement settles.
 //   - Settling touches the offsets it names and nothing else; a seek gives a group a new number, so
 //     that settles from before it are void.
 //

@@ -13,12 +13,12 @@ func seedMachine(t testing.TB) (*rig, [][]byte) {
 	r := newRig(t, Settings{MaxDepth: 40, MaxBytes: 4000, MaxAge: 1000, Lease: 50, MaxDeliveries: 2, Backoff: 10, BackoffMax: 40,
 		DedupWindow: 500, DeadLetters: true})
 	r.group("g")
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "h", Filter: "a/#", From: StartPosition{AtOffset, 2}}))
-	r.apply(AppendCreateGroup(nil, &NewGroup{Name: "s", Stream: true, From: StartPosition{Kind: Latest}}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "h", Filter: "a/#", From: StartPosition{AtOffset, 2}}))
+	r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "s", Stream: true, From: StartPosition{Kind: Latest}}))
 	r.join("g", 1, 8)
 	r.publish(text("0"), Message{Topic: []byte("a/b"), Key: KeyOf([]byte("a/b")), Payload: []byte("1"), Props: []byte("p"), Captured: true})
 	r.publish(Message{Key: 7, Dedup: DedupOf([]byte("x"))}, Message{Dedup: DedupOf([]byte("x"))}, Message{NotBefore: r.now + 5, Expires: r.now + 9})
-	r.publish(Message{Origin: Origin{5, 3, 2}}, Message{}, Message{Origin: Origin{6, 1, 1}, Dedup: DedupOf([]byte("y"))})
+	r.publish(Message{Origin: DedupOrigin{5, 3, 2}}, Message{}, Message{Origin: DedupOrigin{6, 1, 1}, Dedup: DedupOf([]byte("y"))})
 	for i, d := range r.pump() {
 		if i%2 == 1 {
 			r.d.Ack(d.Token)

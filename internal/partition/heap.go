@@ -2,9 +2,9 @@ package partition
 
 // heapOf is a binary heap, what is before all others on top. container/heap would allocate for each
 // element, as it passes them as interfaces.
-type heapOf[T ordered[T]] []T
+type heapOf[T heapElement[T]] []T
 
-type ordered[T any] interface {
+type heapElement[T any] interface {
 	before(o *T) bool
 }
 
@@ -65,28 +65,29 @@ type pendingDelivery struct {
 
 func (it pendingDelivery) before(o *pendingDelivery) bool { return it.offset < o.offset }
 
-// byOffset is a heap of messages that may be delivered at once, the lowest offset on top.
-type byOffset = heapOf[pendingDelivery]
+// offsetHeap is a heap of messages that may be delivered at once, the lowest offset on top.
+type offsetHeap = heapOf[pendingDelivery]
 
-// waitKind is what waits for its time.
-type waitKind uint8
+// dispatchTimerKind says what a dispatchTimer is.
+type dispatchTimerKind uint8
 
 const (
-	waitMessage    waitKind = iota // becomes ready
-	waitKey                        // ref is a key, whose first message waits
-	waitDeadLetter                 // ref is a lease: the dead letter is given out again
+	waitMessage    dispatchTimerKind = iota // becomes ready
+	waitKey                                 // ref is a key, whose first message waits
+	waitDeadLetter                          // ref is a lease: the dead letter is given out again
 )
 
-type wait struct {
+// dispatchTimer is something that the dispatcher has to do at a certain time.
+type dispatchTimer struct {
 	due  int64
 	item pendingDelivery
 	ref  uint32
-	kind waitKind
+	kind dispatchTimerKind
 }
 
-func (w wait) before(o *wait) bool {
+func (w dispatchTimer) before(o *dispatchTimer) bool {
 	return w.due < o.due || w.due == o.due && w.item.offset < o.item.offset
 }
 
-// byTime is a heap of what waits, the earliest on top.
-type byTime = heapOf[wait]
+// timerHeap is a heap of what waits, the earliest on top.
+type timerHeap = heapOf[dispatchTimer]

@@ -2,13 +2,13 @@ package partition
 
 import "crypto/sha256"
 
-// Key is the hash of a partition key, the same on every node and in every
+// KeyHash is the hash of a partition key, the same on every node and in every
 // version. 0 means that a message has no key. Two keys with one hash are kept in
 // order together, which is more than they ask for.
-type Key uint64
+type KeyHash uint64
 
 // KeyOf hashes a partition key. An empty one is no key.
-func KeyOf(b []byte) Key {
+func KeyOf(b []byte) KeyHash {
 	if len(b) == 0 {
 		return 0
 	}
@@ -23,12 +23,12 @@ func KeyOf(b []byte) Key {
 	h ^= h >> 33
 	h *= 0xc4ceb9fe1a85ec53
 	h ^= h >> 33
-	return Key(max(h, 1))
+	return KeyHash(max(h, 1))
 }
 
 // Partition is the partition of n that messages of the key go to. k must not be
 // 0: where messages without a key go is the caller's choice.
-func (k Key) Partition(n int) int { return int((uint64(k) >> 32) * uint64(n) >> 32) }
+func (k KeyHash) Partition(n int) int { return int((uint64(k) >> 32) * uint64(n) >> 32) }
 
 // DedupID is what a partition remembers of a message's dedup-id. The zero value
 // means that there is none.

@@ -2,12 +2,12 @@ package partition
 
 import "slices"
 
-// Token names a delivery until it is settled or its lease ends; afterwards it
+// LeaseToken names a delivery until it is settled or its lease ends; afterwards it
 // names nothing. It is never 0 and fits in TokenBits: whoever has many partitions
 // keeps the number of the partition above.
-type Token uint64
+type LeaseToken uint64
 
-// TokenBits is the length of a Token.
+// TokenBits is the length of a LeaseToken.
 const TokenBits = slotBits + genBits
 
 const (
@@ -32,17 +32,17 @@ const (
 type lease struct {
 	pendingDelivery
 	deadline int64 // 0: none
-	member   *Member
+	member   *GroupMember
 	gen      uint32
 	key      uint32 // of keys, 0 for none
-	turn     uint32 // when the deadline was given, see leaseDeadline
+	turn     uint32 // when the deadline was given, see leaseExpiryHeapEntry
 	next     uint32 // links free slots
 	up, down uint32 // of the member
 	state    leaseState
-	reason   Reason
+	reason   DeadLetterReason
 }
 
-// leaseTable are numbered from 1; 0 is none.
+// leaseTable holds the leases of a partition. They are numbered from 1; 0 is none.
 type leaseTable struct {
 	slots []lease // lease n at n-1
 	free  uint32
@@ -50,19 +50,20 @@ type leaseTable struct {
 
 	// due are the deadlines. One that its lease has no more stays until it comes to the top, or
 	// until there are too many.
-	due  heapOf[leaseDeadline]
+	due  heapOf[leaseExpiryHeapEntry]
 	gone int    // of due
 	turn uint32 // of the last one
 }
 
-// leaseDeadline is a deadline, and which of those that were given one after the other.
-type leaseDeadline struct {
+// leaseExpiryHeapEntry is the deadline of a lease in leaseTable.due, with a sequence number among
+// the deadlines that were set.
+type leaseExpiryHeapEntry struct {
 	deadline int64
 	n        uint32
 	turn     uint32
 }
 
-func (d leaseDeadline) before(o *leaseDeadline) bool {
+func (d leaseExpiryHeapEntry) before(o *leaseExpiryHeapEntry) bool {
 	return d.deadline < o.deadline || d.deadline == o.deadline && int32(d.turn-o.turn) < 0
 }
 
@@ -93,15 +94,17 @@ func (l *leaseTable) put(n uint32) {
 	l.used--
 }
 
-func (l *leaseTable) token(n uint32) Token { return Token(l.at(n).gen)<<slotBits | Token(n) }
+func (l *leaseTable) token(n uint32) LeaseToken {
+	return LeaseToken(l.at(n).gen)<<slotBits | LeaseToken(n)
+}
 
 // lookup gives the slot of a token in a state, 0 if there is none.
-func (l *leaseTable) lookup(t Token, state leaseState) uint32 {
+func (l *leaseTable) lookup(t LeaseToken, state leaseState) uint32 {
 	n := uint32(t & (1<<slotBits - 1))
 	if n == 0 || int(n) > len(l.slots) {
 		return 0
 	}
-	if s := l.at(n); s.state != state || Token(s.gen) != t>>slotBits {
+	if s := l.at(n); s.state != state || LeaseToken(s.gen) != t>>slotBits {
 		return 0
 	}
 	return n
@@ -112,7 +115,7 @@ func (l *leaseTable) limit(n uint32, deadline int64) {
 	l.turn++
 	s := l.at(n)
 	s.deadline, s.turn = deadline, l.turn
-	l.due.push(leaseDeadline{deadline, n, l.turn})
+	l.due.push(leaseExpiryHeapEntry{deadline, n, l.turn})
 }
 
 // unlimit takes its deadline from a lease, if it has one.
@@ -123,14 +126,14 @@ func (l *leaseTable) unlimit(n uint32) {
 	}
 	s.deadline, s.turn = 0, 0
 	if l.gone++; l.gone > 64 && l.gone > len(l.due)/2 {
-		l.due = slices.DeleteFunc(l.due, func(d leaseDeadline) bool { return !l.has(&d) })
+		l.due = slices.DeleteFunc(l.due, func(d leaseExpiryHeapEntry) bool { return !l.has(&d) })
 		l.due.order()
 		l.gone = 0
 	}
 }
 
 // has tells whether a deadline is still that of its lease.
-func (l *leaseTable) has(d *leaseDeadline) bool {
+func (l *leaseTable) has(d *leaseExpiryHeapEntry) bool {
 	s := l.at(d.n)
 	return s.deadline != 0 && s.turn == d.turn
 }
@@ -148,7 +151,7 @@ func (l *leaseTable) first() uint32 {
 }
 
 // give puts a lease into a member's list.
-func (l *leaseTable) give(n uint32, m *Member) {
+func (l *leaseTable) give(n uint32, m *GroupMember) {
 	s := l.at(n)
 	s.member, s.up, s.down = m, 0, m.first
 	if m.first != 0 {

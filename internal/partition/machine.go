@@ -17,19 +17,19 @@ type Machine struct {
 	// Messages are kept from start on; the next one gets the offset end. head is
 	// the run of start while start < end, bytes the size of the runs from head.
 	start, end uint64
-	head       cursor
-	index      index
+	head       indexCursor
+	index      offsetIndex
 	bytes      uint64
 	// groups are in ascending order of their ids.
-	groups []*group
-	names  map[string]*group
+	groups []*consumerGroup
+	names  map[string]*consumerGroup
 	// removed are the messages that were dropped one by one; its floor is start. Every group has
 	// settled them.
 	removed settledOffsets
 	nextID  uint64
-	dedup   dedup
+	dedup   dedupWindow
 	// origins are not forgotten by time.
-	origins origins
+	origins dedupOriginTable
 	// dropped counts messages that retention or an overflow took, or a purge.
 	dropped uint64
 
@@ -37,11 +37,13 @@ type Machine struct {
 	applied uint64 // index of the latest entry
 	filters int    // groups, cursors of streams aside, that leave something out
 	shape   uint64 // changes with every group that comes, goes or moves, and with the settings
-	pool    blockPool
+	pool    bitmapBlockPool
 }
 
 // New gives the machine of an empty partition with no limits.
-func New() *Machine { return &Machine{nextID: 1, names: map[string]*group{}, origins: origins{}} }
+func New() *Machine {
+	return &Machine{nextID: 1, names: map[string]*consumerGroup{}, origins: dedupOriginTable{}}
+}
 
 // CommandResult is the answer to one command.
 type CommandResult struct {
@@ -53,31 +55,31 @@ type CommandResult struct {
 	Err error
 	// Outcomes is nil when the messages of a batch were all stored, at the
 	// offsets Value, Value+1 and so on. Else there is one per message.
-	Outcomes []Outcome
+	Outcomes []AppendOutcome
 }
 
-// Outcome is what became of one message of a batch.
-type Outcome struct {
-	Status Status
+// AppendOutcome is what became of one message of a batch.
+type AppendOutcome struct {
+	Status AppendStatus
 	// Offset is that of the message, or of the first one with its DedupID.
 	Offset uint64
 }
 
-// Status is the kind of an Outcome.
-type Status uint8
+// AppendStatus is the kind of an AppendOutcome.
+type AppendStatus uint8
 
 // The kinds.
 const (
-	Stored Status = iota
+	Stored AppendStatus = iota
 	Duplicate
 	Full
 )
 
 // Outcome tells what became of the message at a position of a batch that was
 // applied without an error.
-func (r *CommandResult) Outcome(position int) Outcome {
+func (r *CommandResult) Outcome(position int) AppendOutcome {
 	if r.Outcomes == nil {
-		return Outcome{Stored, r.Value + uint64(position)}
+		return AppendOutcome{Stored, r.Value + uint64(position)}
 	}
 	return r.Outcomes[position]
 }
@@ -161,8 +163,8 @@ func (m *Machine) Group(name string) (GroupInfo, bool) {
 	return GroupInfo{}, false
 }
 
-// Position is where a message stands in the log.
-type Position struct {
+// LogPosition is where a message stands in the log.
+type LogPosition struct {
 	Index   uint64 // of the entry
 	Command int    // within the entry
 	Message int    // within the batch
@@ -174,16 +176,16 @@ type Position struct {
 func (m *Machine) Next(from uint64) uint64 { return min(m.removed.next(from, m.end, false), m.end) }
 
 // Locate gives the position of a message that is kept.
-func (m *Machine) Locate(offset uint64) (Position, bool) {
+func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
 	if offset >= m.end || m.removed.has(offset) {
-		return Position{}, false
+		return LogPosition{}, false
 	}
 	r := &m.head.run
 	if offset >= r.end() {
 		c := m.index.find(offset)
 		r = &c.run
 	}
-	return Position{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
+	return LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
 }
 
 // Resolve gives the offset that a group made now would start at.
@@ -204,11 +206,11 @@ func (m *Machine) Resolve(f StartPosition) uint64 {
 
 // place gives the index of a group, or where it would be.
 func (m *Machine) place(id uint64) (int, bool) {
-	return slices.BinarySearchFunc(m.groups, id, func(g *group, id uint64) int { return cmp.Compare(g.id, id) })
+	return slices.BinarySearchFunc(m.groups, id, func(g *consumerGroup, id uint64) int { return cmp.Compare(g.id, id) })
 }
 
 // byID finds a group, nil if it is gone.
-func (m *Machine) byID(id uint64) *group {
+func (m *Machine) byID(id uint64) *consumerGroup {
 	if i, ok := m.place(id); ok {
 		return m.groups[i]
 	}
@@ -228,13 +230,13 @@ func (m *Machine) settle(d wire.Decoder) CommandResult {
 		if g != nil {
 			g.active = m.now
 		}
-		c := removalCause(d.Byte())
+		c := settleCause(d.Byte())
 		end := uint64(0)
 		for spans := d.Uvarint(); spans > 0; spans-- {
-			s := offsetSpan{lo: end + d.Uvarint()}
+			s := offsetRange{lo: end + d.Uvarint()}
 			s.hi = s.lo + d.Uvarint()
 			if end = s.hi; g != nil && s.lo < m.end {
-				fresh := g.set(offsetSpan{s.lo, min(s.hi, m.end)}, &m.pool)
+				fresh := g.set(offsetRange{s.lo, min(s.hi, m.end)}, &m.pool)
 				g.done[c] += fresh
 				done += fresh
 			}
@@ -246,7 +248,7 @@ func (m *Machine) settle(d wire.Decoder) CommandResult {
 }
 
 func (m *Machine) createGroup(d *wire.Decoder) CommandResult {
-	g := &group{}
+	g := &consumerGroup{}
 	stream := d.Byte()
 	g.stream, g.name, g.filter = stream == 1, d.Text(), []byte(d.Text())
 	var from StartPosition
@@ -271,10 +273,10 @@ func (m *Machine) createGroup(d *wire.Decoder) CommandResult {
 }
 
 // enter gives a group a new number and puts it behind the others.
-func (m *Machine) enter(g *group) {
+func (m *Machine) enter(g *consumerGroup) {
 	for at := m.removed.next(g.floor, m.end, true); at < m.end; {
 		to := m.removed.next(at, m.end, false)
-		g.set(offsetSpan{at, to}, &m.pool)
+		g.set(offsetRange{at, to}, &m.pool)
 		at = m.removed.next(to, m.end, true)
 	}
 	g.id, g.active = m.nextID, m.now
@@ -282,7 +284,7 @@ func (m *Machine) enter(g *group) {
 	m.add(g)
 }
 
-func (m *Machine) add(g *group) {
+func (m *Machine) add(g *consumerGroup) {
 	m.groups = append(m.groups, g)
 	m.names[g.name] = g
 	if g.sifts() {
@@ -292,7 +294,7 @@ func (m *Machine) add(g *group) {
 }
 
 // leave takes a group out.
-func (m *Machine) leave(g *group) {
+func (m *Machine) leave(g *consumerGroup) {
 	i, _ := m.place(g.id)
 	m.groups = slices.Delete(m.groups, i, i+1)
 	delete(m.names, g.name)
@@ -361,9 +363,9 @@ func (m *Machine) remove(d wire.Decoder) CommandResult {
 		if at >= m.end {
 			break
 		}
-		m.dropped += m.removed.set(offsetSpan{at, at + 1}, &m.pool)
+		m.dropped += m.removed.set(offsetRange{at, at + 1}, &m.pool)
 		for _, g := range m.groups {
-			g.set(offsetSpan{at, at + 1}, &m.pool)
+			g.set(offsetRange{at, at + 1}, &m.pool)
 		}
 		at++
 	}

@@ -71,7 +71,7 @@ func TestOverflow(t *testing.T) {
 	r := newRig(t, Settings{MaxDepth: 5})
 	r.texts(0, 3)
 	res := r.texts(3, 4)
-	want(t, "as many as fit", res.Outcomes, []Outcome{{Stored, 3}, {Stored, 4}, {Full, 0}, {Full, 0}})
+	want(t, "as many as fit", res.Outcomes, []AppendOutcome{{Stored, 3}, {Stored, 4}, {Full, 0}, {Full, 0}})
 	r.group("g")
 	r.join("g", 1, 2)
 	for _, d := range r.pump() {
@@ -79,7 +79,7 @@ func TestOverflow(t *testing.T) {
 	}
 	r.commit()
 	res = r.texts(7, 3)
-	want(t, "what was settled makes room", res.Outcomes, []Outcome{{Stored, 5}, {Stored, 6}, {Full, 0}})
+	want(t, "what was settled makes room", res.Outcomes, []AppendOutcome{{Stored, 5}, {Stored, 6}, {Full, 0}})
 	want(t, "full", r.refuses(text("x")), true)
 	want(t, "state", r.state(), []uint64{2, 7, 5, 0})
 
@@ -94,7 +94,7 @@ func TestOverflow(t *testing.T) {
 	r = newRig(t, Settings{MaxBytes: 100})
 	m := Message{Payload: make([]byte, 40)}
 	res = r.publish(m, m, m)
-	want(t, "bytes", res.Outcomes, []Outcome{{Stored, 0}, {Stored, 1}, {Full, 0}})
+	want(t, "bytes", res.Outcomes, []AppendOutcome{{Stored, 0}, {Stored, 1}, {Full, 0}})
 	want(t, "room for a short one", []bool{r.refuses(m), r.refuses(text("x")), r.refuses(m, text("x"))}, []bool{true, false, false})
 
 	var b Batch
@@ -140,16 +140,16 @@ func TestDedup(t *testing.T) {
 	r := newRig(t, Settings{DedupWindow: 100, DedupLimit: 3})
 	id := func(s string) Message { return Message{Dedup: DedupOf([]byte(s))} }
 	res := r.publish(id("a"), text("0"), id("b"), id("a"))
-	want(t, "within a batch", res.Outcomes, []Outcome{{Stored, 0}, {Stored, 1}, {Stored, 2}, {Duplicate, 0}})
+	want(t, "within a batch", res.Outcomes, []AppendOutcome{{Stored, 0}, {Stored, 1}, {Stored, 2}, {Duplicate, 0}})
 	r.now += 99
-	want(t, "within the window", r.publish(id("b"), id("c")).Outcomes, []Outcome{{Duplicate, 2}, {Stored, 3}})
-	want(t, "no room to remember", r.publish(id("d"), text("1")).Outcomes, []Outcome{{Full, 0}, {Stored, 4}})
+	want(t, "within the window", r.publish(id("b"), id("c")).Outcomes, []AppendOutcome{{Duplicate, 2}, {Stored, 3}})
+	want(t, "no room to remember", r.publish(id("d"), text("1")).Outcomes, []AppendOutcome{{Full, 0}, {Stored, 4}})
 	r.apply(AppendPurge(nil, math.MaxUint64))
-	want(t, "dropped, and known", r.publish(id("b")).Outcomes, []Outcome{{Duplicate, 2}})
+	want(t, "dropped, and known", r.publish(id("b")).Outcomes, []AppendOutcome{{Duplicate, 2}})
 	r.now++
 	res = r.publish(id("b"))
 	want(t, "after the window", []any{res.Outcomes == nil, res.Value}, []any{true, 5})
-	want(t, "a window of its own", r.publish(id("c")).Outcomes, []Outcome{{Duplicate, 3}})
+	want(t, "a window of its own", r.publish(id("c")).Outcomes, []AppendOutcome{{Duplicate, 3}})
 	r.apply(AppendConfigure(nil, &Settings{}))
 	res = r.publish(id("c"))
 	want(t, "turned off", []any{res.Outcomes == nil, res.Value}, []any{true, 6})
@@ -160,16 +160,16 @@ func TestDedup(t *testing.T) {
 func TestOrigins(t *testing.T) {
 	r := newRig(t, Settings{MaxDepth: 4, DedupWindow: 10})
 	from := func(lane uint32, seq, floor uint64) Message {
-		return Message{Payload: []byte("x"), Origin: Origin{lane, seq, floor}}
+		return Message{Payload: []byte("x"), Origin: DedupOrigin{lane, seq, floor}}
 	}
 	res := r.publish(text("0"), from(1, 7, 7), from(1, 9, 7), from(2, 7, 1))
 	want(t, "stored", []any{res.Err, res.Outcomes == nil, res.Value}, []any{nil, true, 0})
-	want(t, "again, and one that was on its way", r.publish(from(1, 9, 7), from(1, 8, 7)).Outcomes, []Outcome{{Duplicate, 2}, {Full, 0}})
+	want(t, "again, and one that was on its way", r.publish(from(1, 9, 7), from(1, 8, 7)).Outcomes, []AppendOutcome{{Duplicate, 2}, {Full, 0}})
 	r.now += 1 << 40
 	r.apply(AppendPurge(nil, math.MaxUint64))
-	want(t, "long after, and gone", r.publish(from(1, 7, 7), from(2, 7, 7)).Outcomes, []Outcome{{Duplicate, 1}, {Duplicate, 3}})
+	want(t, "long after, and gone", r.publish(from(1, 7, 7), from(2, 7, 7)).Outcomes, []AppendOutcome{{Duplicate, 1}, {Duplicate, 3}})
 	res = r.publish(from(1, 8, 7))
-	want(t, "what was refused is stored when it comes again", res.Outcome(0), Outcome{Stored, 4})
+	want(t, "what was refused is stored when it comes again", res.Outcome(0), AppendOutcome{Stored, 4})
 	s := r.m.Snapshot(nil)
 	m := New()
 	want(t, "restored", m.Restore(9, s), nil)
@@ -177,20 +177,20 @@ func TestOrigins(t *testing.T) {
 		t.Error("the restored machine is another")
 	}
 	r.m = m
-	want(t, "known after a restart", r.publish(from(1, 8, 8)).Outcomes, []Outcome{{Duplicate, 4}})
+	want(t, "known after a restart", r.publish(from(1, 8, 8)).Outcomes, []AppendOutcome{{Duplicate, 4}})
 	r.publish(from(1, 10, 10))
-	want(t, "what does not come again is forgotten", m.origins, origins{1: {{10, 5}}, 2: {{7, 3}}})
+	want(t, "what does not come again is forgotten", m.origins, dedupOriginTable{1: {{10, 5}}, 2: {{7, 3}}})
 	id := Message{Dedup: DedupOf([]byte("a"))}
 	r.publish(id)
-	id.Origin = Origin{3, 1, 1}
-	want(t, "a repeat of another", r.publish(id).Outcomes, []Outcome{{Duplicate, 6}})
+	id.Origin = DedupOrigin{3, 1, 1}
+	want(t, "a repeat of another", r.publish(id).Outcomes, []AppendOutcome{{Duplicate, 6}})
 	r.now += 1 << 40
-	want(t, "is one when it comes again", r.publish(id).Outcomes, []Outcome{{Duplicate, 6}})
+	want(t, "is one when it comes again", r.publish(id).Outcomes, []AppendOutcome{{Duplicate, 6}})
 	want(t, "partitions", []bool{r.key(from(1, 2, 1)) != r.key(from(1, 3, 1)), r.key(from(1, 2, 1)) == r.key(from(1, 2, 2)), r.key(text("")) == 0},
 		[]bool{true, true, true})
 }
 
-func (r *rig) key(m Message) Key { return m.PartitionKey() }
+func (r *rig) key(m Message) KeyHash { return m.PartitionKey() }
 
 func TestStartPoints(t *testing.T) {
 	r := newRig(t, Settings{})
@@ -212,10 +212,10 @@ func TestGroupLimit(t *testing.T) {
 	r := newRig(t, Settings{MaxGroups: 2})
 	r.group("a")
 	r.group("b")
-	want(t, "a third", r.apply(AppendCreateGroup(nil, &NewGroup{Name: "c"})).Err, ErrTooManyGroups)
+	want(t, "a third", r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "c"})).Err, ErrTooManyGroups)
 	want(t, "one that is there", r.group("a"), 1)
-	want(t, "no name", r.apply(AppendCreateGroup(nil, &NewGroup{})).Err, ErrMalformed)
-	want(t, "a stream of that name", r.apply(AppendCreateGroup(nil, &NewGroup{Name: "a", Stream: true})).Err, ErrFilter)
+	want(t, "no name", r.apply(AppendCreateGroup(nil, &GroupSpec{})).Err, ErrMalformed)
+	want(t, "a stream of that name", r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "a", Stream: true})).Err, ErrFilter)
 	want(t, "nobody", []error{r.apply(AppendDeleteGroup(nil, "x")).Err, r.apply(AppendSeek(nil, "x", StartPosition{})).Err}, []error{ErrNoGroup, ErrNoGroup})
 }
 
@@ -318,7 +318,7 @@ func TestSnapshotOfALongBacklog(t *testing.T) {
 
 // Nothing is allocated per message once the tables have grown, and little per batch.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
-	for _, dispatch := range []Dispatch{Shared, KeyOrdered} {
+	for _, dispatch := range []DispatchMode{Shared, KeyOrdered} {
 		y := newYard(t, 1, 64, Settings{Lease: 1000, MaxDepth: 1 << 20, Dispatch: dispatch}, 3, true)
 		l := y.parts[0]
 		turn := func() {
@@ -337,9 +337,9 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 }
 
 func TestKeys(t *testing.T) {
-	want(t, "no key", []any{KeyOf(nil), DedupOf(nil)}, []any{Key(0), DedupID{}})
+	want(t, "no key", []any{KeyOf(nil), DedupOf(nil)}, []any{KeyHash(0), DedupID{}})
 	// These values are in the logs of running queues.
-	want(t, "hash", KeyOf([]byte("customer-7")), Key(11451578943781138446))
+	want(t, "hash", KeyOf([]byte("customer-7")), KeyHash(11451578943781138446))
 	per := make([]int, 10)
 	for i := range 10_000 {
 		per[KeyOf(fmt.Append(nil, i)).Partition(10)]++
@@ -348,5 +348,26 @@ func TestKeys(t *testing.T) {
 		if n < 800 || n > 1200 {
 			t.Errorf("partition %d gets %d of 10,000 keys", p, n)
 		}
+	}
+}
+
+// A batch without some messages is the batch of the others.
+func TestWithout(t *testing.T) {
+	batch := func(payloads ...string) []byte {
+		var b Batch
+		b.Begin(nil, &Settings{}, 5)
+		for _, p := range payloads {
+			if _, err := b.Add(&Message{Payload: []byte(p)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return b.Command()
+	}
+	whole := batch("a", "bb", "ccc", "dddd")
+	if got, want := Without(whole, []int{0, 2}), batch("bb", "dddd"); string(got) != string(want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got := Without(whole, []int{0, 1, 2, 3}); got != nil {
+		t.Errorf("%q is left of nothing", got)
 	}
 }

@@ -51,7 +51,7 @@ func (s *simulation) lookAround() {
 		s.agree("located", ok, o >= s.n.start && o < s.n.end() && !s.n.removed[o])
 		if ok {
 			m := &s.n.messages[o]
-			s.agree("position", p, Position{m.index, p.Command, m.pos, m.time})
+			s.agree("position", p, LogPosition{m.index, p.Command, m.pos, m.time})
 		}
 	}
 	f := s.from()

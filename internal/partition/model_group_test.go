@@ -25,7 +25,7 @@ func (s *simulation) name() string {
 }
 
 func (s *simulation) create() {
-	g := NewGroup{Name: s.name(), From: s.from()}
+	g := GroupSpec{Name: s.name(), From: s.from()}
 	g.Filter = rapid.SampledFrom([]string{"", "#", "a/#", "+/b"}).Draw(s.t, "filter")
 	g.Stream = (g.Name == "stream") != s.chance(5, "of the other kind")
 	r := s.apply(AppendCreateGroup(nil, &g))
@@ -136,7 +136,7 @@ func (s *simulation) configure() {
 		Dispatch: s.usual, Retention: Retention(s.upTo(1, "retention")),
 	}
 	if set.Retention == RetainWork {
-		set.Overflow = Overflow(s.upTo(1, "overflow"))
+		set.Overflow = OverflowPolicy(s.upTo(1, "overflow"))
 	}
 	if s.chance(20, "another dispatch") {
 		set.Dispatch = 1 - s.usual

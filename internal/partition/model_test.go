@@ -37,9 +37,9 @@ type simulation struct {
 	snapshotAt int
 	inflight   [][]byte // settles proposed and not committed
 	batches    []*batch // the same of publishes
-	stale      []Token
+	stale      []LeaseToken
 	nextSeat   uint64
-	usual      Dispatch
+	usual      DispatchMode
 	number     int
 	lanes      [2]struct{ number, last, floor uint64 } // of origins
 
@@ -99,8 +99,8 @@ func TestModel(t *testing.T) {
 			wheel = append(wheel, i)
 		}
 	}
-	play := func(t *rapid.T, usual Dispatch) {
-		s := &simulation{t: t, m: New(), n: &naive{arrived: map[Origin]uint64{}, removed: map[uint64]bool{}}, log: map[where][]byte{}, now: 1000, last: where{index: 1}, usual: usual}
+	play := func(t *rapid.T, usual DispatchMode) {
+		s := &simulation{t: t, m: New(), n: &naive{arrived: map[DedupOrigin]uint64{}, removed: map[uint64]bool{}}, log: map[where][]byte{}, now: 1000, last: where{index: 1}, usual: usual}
 		s.lanes[1].number = 1 << 20
 		s.lead()
 		s.configure()
@@ -117,7 +117,7 @@ func TestModel(t *testing.T) {
 			s.compare()
 		}
 	}
-	for name, usual := range map[string]Dispatch{"shared": Shared, "key ordered": KeyOrdered} {
+	for name, usual := range map[string]DispatchMode{"shared": Shared, "key ordered": KeyOrdered} {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) { play(t, usual) })
 		})
@@ -162,7 +162,7 @@ func (s *simulation) spoil() {
 }
 
 func (s *simulation) lead() {
-	s.f = &referee{n: s.n, ahead: rapid.SampledFrom([]int{2, 50}).Draw(s.t, "ahead"), groups: map[string]*court{}, outs: map[Token]*flight{}, used: map[Token]bool{}}
+	s.f = &referee{n: s.n, ahead: rapid.SampledFrom([]int{2, 50}).Draw(s.t, "ahead"), groups: map[string]*court{}, outs: map[LeaseToken]*flight{}, used: map[LeaseToken]bool{}}
 	s.f.decide = func() OfferResult {
 		return rapid.SampledFrom([]OfferResult{Leased, Leased, Leased, Leased, Done, NoRoom, Unfit}).Draw(s.t, "verdict")
 	}
@@ -224,14 +224,14 @@ func (s *simulation) message() Message {
 
 // origin gives that of a new message, or of one that a sender does not know the outcome of. A
 // lane's floor moves up now and then.
-func (s *simulation) origin() Origin {
+func (s *simulation) origin() DedupOrigin {
 	l := &s.lanes[s.upTo(1, "lane")]
 	if s.chance(20, "floor moves") {
 		l.floor = uint64(s.upTo(int(l.last-l.floor), "by")) + l.floor
 	}
 	seq := l.floor + uint64(s.upTo(int(l.last-l.floor)+2, "seq")) + 1
 	l.last = max(l.last, seq)
-	return Origin{Lane: uint32(l.number), Seq: seq, Floor: l.floor + 1}
+	return DedupOrigin{Lane: uint32(l.number), Seq: seq, Floor: l.floor + 1}
 }
 
 // publish proposes messages. Most are committed at once; the others when "land" comes, after
@@ -303,7 +303,7 @@ func (s *simulation) land() {
 	if refuses && !full {
 		s.t.Fatalf("what was to be refused was stored: %v", want)
 	}
-	if succeeds && slices.ContainsFunc(want[:len(p.ms)], func(o Outcome) bool { return o.Status != Stored }) {
+	if succeeds && slices.ContainsFunc(want[:len(p.ms)], func(o AppendOutcome) bool { return o.Status != Stored }) {
 		s.t.Fatalf("what was to succeed was not stored: %v", want)
 	}
 	s.f.sync()
@@ -336,7 +336,7 @@ func (s *simulation) join() {
 	}
 	s.agree("join", err, nil)
 	c.seats = append(c.seats, &seat{id: s.nextSeat, m: m, group: name, window: window})
-	c.home = map[Key]*seat{}
+	c.home = map[KeyHash]*seat{}
 }
 
 func (s *simulation) aSeat() *seat {
@@ -359,7 +359,7 @@ func (s *simulation) leave() {
 		}
 	}
 	c.seats = slices.DeleteFunc(c.seats, func(o *seat) bool { return o == x })
-	c.home = map[Key]*seat{}
+	c.home = map[KeyHash]*seat{}
 	s.agree("left", x.m.Gone(), true)
 }
 
@@ -395,13 +395,13 @@ func (s *simulation) pump() {
 		status, _ := s.d.Status(group)
 		return status.Parked
 	}
-	s.f.after(parked, func(group string, key Key) *Member { return s.d.named(group).keys.memberOf(key) })
+	s.f.after(parked, func(group string, key KeyHash) *GroupMember { return s.d.named(group).keys.memberOf(key) })
 }
 
 // token gives one that is out, or one that is not.
-func (s *simulation) token() (Token, *flight) {
+func (s *simulation) token() (LeaseToken, *flight) {
 	tokens := slices.Sorted(maps.Keys(s.f.outs))
-	tokens = slices.DeleteFunc(tokens, func(t Token) bool { return s.f.outs[t].stage != out })
+	tokens = slices.DeleteFunc(tokens, func(t LeaseToken) bool { return s.f.outs[t].stage != out })
 	switch {
 	case len(tokens) > 0 && s.chance(90, "a good token"):
 		t := tokens[s.upTo(len(tokens)-1, "token")]
@@ -414,7 +414,7 @@ func (s *simulation) token() (Token, *flight) {
 		}
 		return t, nil
 	}
-	return Token(s.upTo(100, "wild token")) << slotBits, nil
+	return LeaseToken(s.upTo(100, "wild token")) << slotBits, nil
 }
 
 func (s *simulation) end() {
@@ -474,7 +474,7 @@ func (s *simulation) funeral() {
 // section is one of a settle command.
 type section struct {
 	group   uint64
-	why     removalCause
+	why     settleCause
 	offsets []uint64
 }
 
@@ -485,7 +485,7 @@ func parseSettle(t *rapid.T, data []byte) (now int64, list []section) {
 	}
 	now = d.Number()
 	for n := d.Uvarint(); n > 0; n-- {
-		x := section{group: d.Uvarint(), why: removalCause(d.Byte())}
+		x := section{group: d.Uvarint(), why: settleCause(d.Byte())}
 		at := uint64(0)
 		for k := d.Uvarint(); k > 0; k-- {
 			at += d.Uvarint()

@@ -17,7 +17,7 @@ type naive struct {
 	groups   []*naiveGroup
 	nextID   uint64
 	known    []dedupEntry
-	arrived  map[Origin]uint64 // without floors
+	arrived  map[DedupOrigin]uint64 // without floors
 	removed  map[uint64]bool
 	dropped  uint64
 	applied  uint64
@@ -189,35 +189,35 @@ func (n *naive) makeRoom() {
 	}
 }
 
-func (n *naive) append(index uint64, now int64, ms []Message, sizes []int) (outcomes []Outcome) {
+func (n *naive) append(index uint64, now int64, ms []Message, sizes []int) (outcomes []AppendOutcome) {
 	n.now = max(n.now, now)
 	n.expire()
 	before := n.depth()
 	stored, hole := uint64(0), true
 	for i, m := range ms {
-		out := Outcome{}
+		out := AppendOutcome{}
 		id := m.Dedup
 		if n.s.DedupWindow == 0 {
 			id = DedupID{}
 		}
-		origin := Origin{Lane: m.Origin.Lane, Seq: m.Origin.Seq}
+		origin := DedupOrigin{Lane: m.Origin.Lane, Seq: m.Origin.Seq}
 		first, again := n.arrived[origin]
 		if again {
-			out = Outcome{Duplicate, first}
+			out = AppendOutcome{Duplicate, first}
 		}
 		if id != (DedupID{}) && !again {
 			for _, k := range n.known {
 				if k.id == id {
-					out = Outcome{Duplicate, k.offset}
+					out = AppendOutcome{Duplicate, k.offset}
 				}
 			}
 			if out.Status == Stored && len(n.known) >= n.s.dedupLimit() {
-				out = Outcome{Status: Full}
+				out = AppendOutcome{Status: Full}
 			}
 		}
 		if out.Status == Stored && n.s.Retention == RetainWork && n.s.Overflow == Reject &&
 			(n.s.MaxDepth > 0 && before+stored >= uint64(n.s.MaxDepth) || n.s.MaxBytes > 0 && n.bytes()+uint64(sizes[i]) > uint64(n.s.MaxBytes)) {
-			out = Outcome{Status: Full}
+			out = AppendOutcome{Status: Full}
 		}
 		if out.Status == Stored {
 			if hole {
@@ -255,7 +255,7 @@ func (n *naive) leaveOut(offset uint64) {
 	}
 }
 
-func (n *naive) settle(now int64, id uint64, c removalCause, offsets []uint64) {
+func (n *naive) settle(now int64, id uint64, c settleCause, offsets []uint64) {
 	n.now = max(n.now, now)
 	for _, g := range n.groups {
 		if g.id != id {

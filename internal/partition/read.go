@@ -17,9 +17,9 @@ type BatchSource interface {
 // ErrLater: what was asked for is not in memory yet.
 var ErrLater = errors.New("queue: not in memory yet")
 
-// messagePlace remembers where in its batch a message stands, and where in the index.
-type messagePlace struct {
-	cursor cursor
+// messageLocation remembers where in its batch a message stands, and where in the index.
+type messageLocation struct {
+	cursor indexCursor
 	known  bool // cursor is of use
 	index  uint64
 	run    uint32 // command
@@ -27,18 +27,18 @@ type messagePlace struct {
 	at     int    // where it begins
 }
 
-// openBatch is the one that was read last.
-type openBatch struct {
+// lastReadBatch caches the batch that was read last.
+type lastReadBatch struct {
 	data  []byte // nil: none
 	index uint64
 	run   uint32
-	info  batchInfo
+	info  decodedBatchHeader
 	pos   uint32
 	at    int
 }
 
 // locate finds the run of an offset that is kept, beginning where p was.
-func (m *Machine) locate(p *messagePlace, offset uint64) *offsetRun {
+func (m *Machine) locate(p *messageLocation, offset uint64) *offsetRun {
 	c := &p.cursor
 	if p.known && m.index.kept(c) && offset >= c.run.first {
 		for steps := 0; offset >= c.run.end() && steps < 8; steps++ {
@@ -56,7 +56,7 @@ func (m *Machine) locate(p *messagePlace, offset uint64) *offsetRun {
 
 // read decodes a message that is kept and gives the time when it was stored. p is
 // where the reader left off.
-func (d *Dispatcher) read(p *messagePlace, offset uint64, msg *Message) (time int64, err error) {
+func (d *Dispatcher) read(p *messageLocation, offset uint64, msg *Message) (time int64, err error) {
 	r := d.m.locate(p, offset)
 	b := &d.batch
 	if b.data == nil || b.index != r.index || b.run != r.command {
@@ -69,7 +69,7 @@ func (d *Dispatcher) read(p *messagePlace, offset uint64, msg *Message) (time in
 		if !ok {
 			return 0, unreadable(offset, r)
 		}
-		*b = openBatch{data: data, index: r.index, run: r.command, info: info, at: info.begin}
+		*b = lastReadBatch{data: data, index: r.index, run: r.command, info: info, at: info.begin}
 	}
 	pos := r.pos + uint32(offset-r.first)
 	if b.pos > pos {

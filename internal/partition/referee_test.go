@@ -13,11 +13,11 @@ type referee struct {
 	now     int64
 	ahead   int
 	groups  map[string]*court
-	outs    map[Token]*flight
-	used    map[Token]bool
+	outs    map[LeaseToken]*flight
+	used    map[LeaseToken]bool
 	decide  func() OfferResult
 	linger  func() (longer int64, begun bool) // what becomes of a lease that runs out
-	overdue map[Token]bool                    // leases that a Pump has to ask about
+	overdue map[LeaseToken]bool               // leases that a Pump has to ask about
 	trouble string
 }
 
@@ -39,15 +39,15 @@ type flight struct {
 	stage  stage
 	count  uint32
 	due    int64
-	token  Token
+	token  LeaseToken
 	member *seat
-	reason Reason
+	reason DeadLetterReason
 	loose  bool // under way when the dispatch changed
 }
 
 type seat struct {
 	id      uint64
-	m       *Member
+	m       *GroupMember
 	group   string
 	window  int
 	leased  int
@@ -62,8 +62,8 @@ type court struct {
 	stream  bool
 	flights map[uint64]*flight
 	seats   []*seat
-	home    map[Key]*seat           // since members came or went
-	done    map[uint64]removalCause // to be proposed
+	home    map[KeyHash]*seat      // since members came or went
+	done    map[uint64]settleCause // to be proposed
 	// were over when somebody had room: that counts, even if they may get older by now
 	late map[uint64]bool
 }
@@ -102,7 +102,7 @@ func (f *referee) sync() {
 			f.groups[g.name] = c
 		}
 		if keyed := f.n.s.Dispatch == KeyOrdered && !g.stream; keyed != c.keyed {
-			c.keyed, c.home = keyed, map[Key]*seat{}
+			c.keyed, c.home = keyed, map[KeyHash]*seat{}
 			for _, fl := range c.flights {
 				fl.loose = fl.loose || keyed && fl.stage != idle
 			}
@@ -118,7 +118,7 @@ func (f *referee) sync() {
 }
 
 func (c *court) clear() {
-	c.flights, c.home, c.done, c.late = map[uint64]*flight{}, map[Key]*seat{}, map[uint64]removalCause{}, map[uint64]bool{}
+	c.flights, c.home, c.done, c.late = map[uint64]*flight{}, map[KeyHash]*seat{}, map[uint64]settleCause{}, map[uint64]bool{}
 }
 
 func (f *referee) seat(group string, id uint64) *seat {
@@ -148,7 +148,7 @@ func (f *referee) over(m *naiveMessage) bool {
 }
 
 // taken tells whether something of a key is under way.
-func (f *referee) taken(c *court, key Key) bool {
+func (f *referee) taken(c *court, key KeyHash) bool {
 	for o, fl := range c.flights {
 		if f.n.messages[o].Key != key || fl.loose {
 			continue
@@ -259,7 +259,7 @@ func (f *referee) same(m *naiveMessage, got *Message, time int64) {
 }
 
 // close settles a flight.
-func (f *referee) close(fl *flight, why removalCause) {
+func (f *referee) close(fl *flight, why settleCause) {
 	f.leave(fl)
 	fl.stage = over
 	f.groups[fl.group].done[fl.offset] = why
@@ -273,7 +273,7 @@ func (f *referee) leave(fl *flight) {
 	}
 }
 
-func (f *referee) die(fl *flight, why Reason) {
+func (f *referee) die(fl *flight, why DeadLetterReason) {
 	switch {
 	case f.groups[fl.group].stream:
 		f.close(fl, causeSettled)
@@ -355,7 +355,7 @@ func (f *referee) DeadLetter(l *DeadLetter) {
 func (f *referee) before(now int64) {
 	f.now = now
 	f.sync()
-	f.overdue = map[Token]bool{}
+	f.overdue = map[LeaseToken]bool{}
 	for t, fl := range f.outs {
 		if fl.stage == out && fl.due != 0 && fl.due <= now {
 			f.overdue[t] = true
@@ -377,7 +377,7 @@ func (f *referee) before(now int64) {
 // after is the end of a Pump that left nothing undone. parked tells how many messages of a group
 // wait for their keys: at the limit nothing more is looked at. home tells with which member a key
 // is.
-func (f *referee) after(parked func(group string) int, home func(group string, key Key) *Member) {
+func (f *referee) after(parked func(group string) int, home func(group string, key KeyHash) *GroupMember) {
 	if len(f.overdue) > 0 {
 		f.fault("leases that ran out, and nobody was asked: %v", f.overdue)
 	}
@@ -422,7 +422,7 @@ func (f *referee) after(parked func(group string) int, home func(group string, k
 }
 
 // of gives the seat of a member.
-func (c *court) of(m *Member) *seat {
+func (c *court) of(m *GroupMember) *seat {
 	for _, s := range c.seats {
 		if s.m == m {
 			return s
@@ -432,7 +432,7 @@ func (c *court) of(m *Member) *seat {
 }
 
 // proposed checks a settle command, section by section.
-func (f *referee) proposed(id uint64, why removalCause, offsets []uint64) {
+func (f *referee) proposed(id uint64, why settleCause, offsets []uint64) {
 	for _, g := range f.n.groups {
 		if g.id != id {
 			continue

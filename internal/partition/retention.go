@@ -83,7 +83,7 @@ func (m *Machine) retentionDue() (due int64, ok bool) {
 }
 
 // tidy forgets and drops what need not be kept now that messages were stored.
-func (m *Machine) tidy(info *batchInfo) {
+func (m *Machine) tidy(info *decodedBatchHeader) {
 	if m.filters > 0 || info.group != nil {
 		m.collect()
 	}

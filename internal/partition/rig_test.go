@@ -89,14 +89,14 @@ func (r *rig) texts(from, n int) CommandResult {
 
 func (r *rig) group(name string) uint64 {
 	r.t.Helper()
-	res := r.apply(AppendCreateGroup(nil, &NewGroup{Name: name}))
+	res := r.apply(AppendCreateGroup(nil, &GroupSpec{Name: name}))
 	if res.Err != nil {
 		r.t.Fatal(res.Err)
 	}
 	return res.Value
 }
 
-func (r *rig) join(group string, id uint64, window int) *Member {
+func (r *rig) join(group string, id uint64, window int) *GroupMember {
 	r.t.Helper()
 	m, err := r.d.Join(group, id, window)
 	if err != nil {

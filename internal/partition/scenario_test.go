@@ -42,7 +42,7 @@ type scenario struct {
 
 // consumer is a member with what it holds, in the order of delivery.
 type consumer struct {
-	*Member
+	*GroupMember
 	name, group string
 	holds       []Delivery
 }
@@ -63,7 +63,7 @@ func (s *scenario) run(t *testing.T, d *datadriven.TestData) string {
 	case "publish":
 		s.store(t, d, words)
 	case "group":
-		g := NewGroup{Name: words[0]}
+		g := GroupSpec{Name: words[0]}
 		d.MaybeScanArgs(t, "filter", &g.Filter)
 		if d.HasArg("from") {
 			g.From.Kind = Latest
@@ -73,7 +73,7 @@ func (s *scenario) run(t *testing.T, d *datadriven.TestData) string {
 		window := 10
 		d.MaybeScanArgs(t, "window", &window)
 		c := &consumer{name: words[1], group: words[0]}
-		c.Member = s.join(c.group, uint64(len(s.consumers)+1), window)
+		c.GroupMember = s.join(c.group, uint64(len(s.consumers)+1), window)
 		s.consumers[c.name] = c
 	case "ack", "nack", "reject":
 		for _, text := range words[1:] {
@@ -112,7 +112,7 @@ func settingsOf(t *testing.T, d *datadriven.TestData) Settings {
 	return s
 }
 
-func (s *scenario) group(g *NewGroup) {
+func (s *scenario) group(g *GroupSpec) {
 	if err := s.apply(AppendCreateGroup(nil, g)).Err; err != nil {
 		fmt.Fprintln(&s.out, err)
 	}
@@ -179,7 +179,7 @@ func (s *scenario) part(c *consumer, broken bool) {
 			s.d.Release(held.Token)
 		}
 	}
-	s.d.Leave(c.Member)
+	s.d.Leave(c.GroupMember)
 	delete(s.consumers, c.name)
 }
 
@@ -188,7 +188,7 @@ func (s *scenario) lead() {
 	s.d = NewDispatcher(s.m, s, s)
 	for _, name := range slices.Sorted(maps.Keys(s.consumers)) {
 		c := s.consumers[name]
-		c.Member, c.holds = s.join(c.group, c.ID(), c.window), nil
+		c.GroupMember, c.holds = s.join(c.group, c.ID(), c.window), nil
 	}
 }
 
@@ -216,4 +216,4 @@ func (s *scenario) show() {
 }
 
 // ID is what Join was told.
-func (m *Member) ID() uint64 { return m.id }
+func (m *GroupMember) ID() uint64 { return m.id }

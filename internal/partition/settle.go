@@ -5,7 +5,7 @@ import "slices"
 // Ack settles a message for its group. Like the others below it gives false, and
 // does nothing, when the token names nothing (any more). The member's room is free
 // at once, but nothing is delivered before Pump.
-func (d *Dispatcher) Ack(t Token) bool {
+func (d *Dispatcher) Ack(t LeaseToken) bool {
 	n := d.lookup(t, leaseOut)
 	if n == 0 {
 		return false
@@ -15,7 +15,7 @@ func (d *Dispatcher) Ack(t Token) bool {
 }
 
 // Nack gives a message back, to be delivered again after the backoff.
-func (d *Dispatcher) Nack(t Token, now int64) bool {
+func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
 	n := d.lookup(t, leaseOut)
 	if n == 0 {
 		return false
@@ -28,7 +28,7 @@ func (d *Dispatcher) Nack(t Token, now int64) bool {
 	case d.exhausted(s.count):
 		d.makeDeadLetter(c, n, MaxDeliveries)
 	default:
-		w := wait{due: now + d.m.settings.backoff(s.count), item: s.pendingDelivery}
+		w := dispatchTimer{due: now + d.m.settings.backoff(s.count), item: s.pendingDelivery}
 		if s.key != 0 {
 			c.keys.parkFirst(s.key, s.pendingDelivery)
 			c.keys.at(s.key).mode = keyWaiting
@@ -41,7 +41,7 @@ func (d *Dispatcher) Nack(t Token, now int64) bool {
 }
 
 // Reject makes a message a dead letter at once.
-func (d *Dispatcher) Reject(t Token) bool {
+func (d *Dispatcher) Reject(t LeaseToken) bool {
 	n := d.lookup(t, leaseOut)
 	if n == 0 {
 		return false
@@ -52,7 +52,7 @@ func (d *Dispatcher) Reject(t Token) bool {
 
 // Release gives back a message that a member was sent and had not begun with, as
 // Leave does with all of them. It was no delivery.
-func (d *Dispatcher) Release(t Token) bool {
+func (d *Dispatcher) Release(t LeaseToken) bool {
 	n := d.lookup(t, leaseOut)
 	if n == 0 {
 		return false
@@ -63,7 +63,7 @@ func (d *Dispatcher) Release(t Token) bool {
 
 // Fail gives back a message that a member was at when it was lost. It was a
 // delivery, and is available again at once.
-func (d *Dispatcher) Fail(t Token) bool {
+func (d *Dispatcher) Fail(t LeaseToken) bool {
 	n := d.lookup(t, leaseOut)
 	if n == 0 {
 		return false
@@ -73,7 +73,7 @@ func (d *Dispatcher) Fail(t Token) bool {
 }
 
 // lookup gives the lease of a token in a state, 0 if there is none.
-func (d *Dispatcher) lookup(t Token, state leaseState) uint32 {
+func (d *Dispatcher) lookup(t LeaseToken, state leaseState) uint32 {
 	d.sync()
 	return d.leases.lookup(t, state)
 }
@@ -85,7 +85,7 @@ func (d *Dispatcher) exhausted(deliveries uint32) bool {
 }
 
 // close settles a message.
-func (d *Dispatcher) close(c *groupMembers, n uint32, why removalCause) {
+func (d *Dispatcher) close(c *groupDispatchState, n uint32, why settleCause) {
 	s := d.leases.at(n)
 	c.finish(s.offset, why)
 	if s.key != 0 {
@@ -95,7 +95,7 @@ func (d *Dispatcher) close(c *groupMembers, n uint32, why removalCause) {
 }
 
 // free ends a lease.
-func (d *Dispatcher) free(c *groupMembers, n uint32) {
+func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 	m := d.leases.at(n).member
 	d.leases.unlimit(n)
 	d.leases.withdraw(n)
@@ -106,7 +106,7 @@ func (d *Dispatcher) free(c *groupMembers, n uint32) {
 }
 
 // release ends a delivery that came to nothing. begun says that it counts.
-func (d *Dispatcher) release(c *groupMembers, n uint32, begun bool) {
+func (d *Dispatcher) release(c *groupDispatchState, n uint32, begun bool) {
 	switch s := d.leases.at(n); {
 	case !begun:
 		s.count--
@@ -118,7 +118,7 @@ func (d *Dispatcher) release(c *groupMembers, n uint32, begun bool) {
 }
 
 // back makes a message that is out ready again.
-func (d *Dispatcher) back(c *groupMembers, n uint32) {
+func (d *Dispatcher) back(c *groupDispatchState, n uint32) {
 	s := d.leases.at(n)
 	if s.key != 0 {
 		c.keys.parkFirst(s.key, s.pendingDelivery)
@@ -155,7 +155,7 @@ const deadLetterPause = 1000
 
 // makeDeadLetter makes a dead letter of a message. Its key stays taken until that is stored,
 // so that nothing overtakes it.
-func (d *Dispatcher) makeDeadLetter(c *groupMembers, n uint32, why Reason) {
+func (d *Dispatcher) makeDeadLetter(c *groupDispatchState, n uint32, why DeadLetterReason) {
 	switch {
 	case c.stream:
 		d.close(c, n, causeSettled)
@@ -176,7 +176,7 @@ func (d *Dispatcher) makeDeadLetter(c *groupMembers, n uint32, why Reason) {
 }
 
 // sendDeadLetters gives out the dead letters of a group.
-func (d *Dispatcher) sendDeadLetters(c *groupMembers) error {
+func (d *Dispatcher) sendDeadLetters(c *groupDispatchState) error {
 	for i, n := range c.deadLetters {
 		s := d.leases.at(n)
 		s.state = leaseDying
@@ -198,7 +198,7 @@ func (d *Dispatcher) sendDeadLetters(c *groupMembers) error {
 }
 
 // DeadLetterStored says that a dead letter is stored: the message is settled.
-func (d *Dispatcher) DeadLetterStored(t Token) bool {
+func (d *Dispatcher) DeadLetterStored(t LeaseToken) bool {
 	n := d.lookup(t, leaseDying)
 	if n == 0 {
 		return false
@@ -209,7 +209,7 @@ func (d *Dispatcher) DeadLetterStored(t Token) bool {
 
 // DeadLetterFailed says that a dead letter could not be stored. It is given out again
 // after the backoff, a second at least.
-func (d *Dispatcher) DeadLetterFailed(t Token, now int64) bool {
+func (d *Dispatcher) DeadLetterFailed(t LeaseToken, now int64) bool {
 	n := d.lookup(t, leaseDying)
 	if n == 0 {
 		return false
@@ -217,7 +217,7 @@ func (d *Dispatcher) DeadLetterFailed(t Token, now int64) bool {
 	s := d.leases.at(n)
 	s.state = leaseStalled
 	due := now + max(deadLetterPause, d.m.settings.backoff(s.count))
-	s.member.of.waiting.push(wait{due: due, item: s.pendingDelivery, ref: n, kind: waitDeadLetter})
+	s.member.of.waiting.push(dispatchTimer{due: due, item: s.pendingDelivery, ref: n, kind: waitDeadLetter})
 	return true
 }
 
@@ -261,7 +261,7 @@ func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool)
 				return dst, true
 			}
 			n := min(room, len(spans))
-			dst = appendSettleSection(dst, c.number, removalCause(why), spans[:n])
+			dst = appendSettleSection(dst, c.number, settleCause(why), spans[:n])
 			room -= n
 			c.done[why] = spans[:copy(spans, spans[n:])]
 			more = more || n < len(spans)
@@ -271,11 +271,11 @@ func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool)
 }
 
 // mergeSpans sorts spans and joins those that touch.
-func mergeSpans(spans []offsetSpan) []offsetSpan {
+func mergeSpans(spans []offsetRange) []offsetRange {
 	if len(spans) < 2 {
 		return spans
 	}
-	slices.SortFunc(spans, func(a, b offsetSpan) int {
+	slices.SortFunc(spans, func(a, b offsetRange) int {
 		switch {
 		case a.lo < b.lo:
 			return -1

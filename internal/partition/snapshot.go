@@ -69,7 +69,7 @@ func (m *Machine) appendRuns(dst []byte) []byte {
 	}
 }
 
-func (g *group) append(dst []byte, end uint64) []byte {
+func (g *consumerGroup) append(dst []byte, end uint64) []byte {
 	stream := byte(0)
 	if g.stream {
 		stream = 1
@@ -149,7 +149,7 @@ func (m *Machine) decode(d *wire.Decoder) {
 	}
 	m.decodeRuns(d, messages)
 	for n := d.Count(8 + int(causes)); n > 0 && !d.Bad; n-- {
-		g := &group{}
+		g := &consumerGroup{}
 		g.decode(d, m)
 		if len(m.groups) > 0 && m.groups[len(m.groups)-1].id >= g.id || m.names[g.name] != nil {
 			d.Fail()
@@ -231,7 +231,7 @@ func (r *offsetRun) read(d *wire.Decoder, prev *offsetRun) bool {
 	return true
 }
 
-func (g *group) decode(d *wire.Decoder, m *Machine) {
+func (g *consumerGroup) decode(d *wire.Decoder, m *Machine) {
 	g.id = d.Uvarint()
 	stream := d.Byte()
 	g.stream = stream == 1
@@ -258,7 +258,7 @@ func (s *settledOffsets) decode(d *wire.Decoder, m *Machine) {
 		}
 		lo := at + gap
 		at = lo + size
-		s.set(offsetSpan{lo, at}, &m.pool)
+		s.set(offsetRange{lo, at}, &m.pool)
 		left -= size
 	}
 }

@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"sort"
+	"sync"
 
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/replicas"
@@ -13,13 +16,16 @@ import (
 // Append stores payloads as messages, and gives the offset behind the last. They have
 // the places in a lane from first on: those that the partition has by now are not stored again. It
 // blocks; after an error nobody knows whether they are stored.
-func (p *Partition) Append(ctx context.Context, first partition.Origin, payloads [][]byte) (end uint64, err error) {
+func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, payloads [][]byte) (end uint64, err error) {
 	size := 0
 	for _, payload := range payloads {
 		size += len(payload) + 64
 	}
 	var b partition.Batch
-	p.Begin(&b, make([]byte, 0, size), p.set.clock.Now())
+	buf := appendBuffers.Get().(*[]byte)
+	defer appendBuffers.Put(buf) // the log has made its copy
+	*buf = slices.Grow((*buf)[:0], size)
+	p.Begin(&b, *buf, p.set.clock.Now())
 	for i, payload := range payloads {
 		m := partition.Message{Payload: payload, Origin: first}
 		m.Origin.Seq += uint64(i)
@@ -46,26 +52,48 @@ func (p *Partition) Append(ctx context.Context, first partition.Origin, payloads
 	}
 }
 
+var appendBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// DropBefore drops the messages that stand before an index of the log, as this node has them, and
+// returns when that is committed. It goes on when the disk is full.
+func (p *Partition) DropBefore(ctx context.Context, index uint64) error {
+	p.mu.Lock()
+	start, end := p.mu.machine.Offsets()
+	n := sort.Search(int(end-start), func(i int) bool {
+		at, _ := p.mu.machine.Locate(start + uint64(i))
+		return at.Index >= index
+	})
+	p.mu.Unlock()
+	if n == 0 {
+		return nil
+	}
+	ended := make(replicas.OutcomeChannel, 1)
+	if err := p.log.Propose(partition.AppendPurge(nil, start+uint64(n)), true, ended); err != nil {
+		return err
+	}
+	return ended.Wait(ctx)
+}
+
 var errFull = errors.New("queue: it is full")
 
 // Store stores one message and tells done, at once or later, on any goroutine. The message must not
 // change meanwhile.
-func (p *Partition) Store(m *partition.Message, now int64, done func(partition.Outcome, error)) {
+func (p *Partition) Store(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
 	var b partition.Batch
 	p.Begin(&b, nil, now)
 	if _, err := b.Add(m); err != nil {
-		done(partition.Outcome{}, err)
+		done(partition.AppendOutcome{}, err)
 		return
 	}
 	stored := replog.ProposerFunc(func(o replog.Outcome) {
 		r := replicas.ResultOf(&o)
 		if err := cmp.Or(o.Err, r.Err); err != nil {
-			done(partition.Outcome{}, err)
+			done(partition.AppendOutcome{}, err)
 		} else {
 			done(r.Outcome(0), nil)
 		}
 	})
 	if err := p.Propose(b.Command(), stored); err != nil {
-		done(partition.Outcome{}, err)
+		done(partition.AppendOutcome{}, err)
 	}
 }

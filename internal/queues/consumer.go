@@ -16,7 +16,7 @@ type Consumer struct {
 	// window is how many messages it takes at a time; own says that it chose so itself.
 	window  atomic.Int32
 	own     atomic.Bool
-	follows atomic.Bool  // see groupSubscribers
+	follows atomic.Bool  // see groupSubscriberCounts
 	settled atomic.Int64 // see Settled
 	// slots are the numbers of its places, by partition. Owned by whoever calls Attach and Detach,
 	// one at a time.
@@ -106,11 +106,11 @@ func (p *Partition) attach(c *Consumer, i int) (slotOf int, ok bool) {
 	case n > 0:
 		i = p.mu.free[n-1]
 		p.mu.free = p.mu.free[:n-1]
-		p.mu.slots[i] = slot{consumer: c}
+		p.mu.slots[i] = consumerSlot{consumer: c}
 		p.slotUsed()
 	default:
 		i = len(p.mu.slots)
-		p.mu.slots = append(p.mu.slots, slot{consumer: c})
+		p.mu.slots = append(p.mu.slots, consumerSlot{consumer: c})
 		p.slotUsed()
 	}
 	ok = p.join(i)
@@ -150,7 +150,7 @@ func (p *Partition) detach(i int, keep bool) bool {
 
 // free gives a slot back. The caller holds the lock.
 func (p *Partition) free(i int) {
-	p.mu.slots[i] = slot{}
+	p.mu.slots[i] = consumerSlot{}
 	p.mu.free = append(p.mu.free, i)
 	if p.mu.used--; p.mu.used == 0 {
 		p.dropCaches()
@@ -164,20 +164,22 @@ const epochBits = 6
 const stampedBits = partition.TokenBits + epochBits
 
 // stamp gives a token of now as consumers know it. The caller holds the lock, as for those below.
-func (p *Partition) stamp(t partition.Token) partition.Token {
-	return t | partition.Token(p.mu.epoch%(1<<epochBits))<<partition.TokenBits
+func (p *Partition) stamp(t partition.LeaseToken) partition.LeaseToken {
+	return t | partition.LeaseToken(p.mu.epoch%(1<<epochBits))<<partition.TokenBits
 }
 
 // current gives the token that was stamped; ok is false for one of an earlier time.
-func (p *Partition) current(t partition.Token) (raw partition.Token, ok bool) {
+func (p *Partition) current(t partition.LeaseToken) (raw partition.LeaseToken, ok bool) {
 	return t & (1<<partition.TokenBits - 1), uint64(t>>partition.TokenBits) == p.mu.epoch%(1<<epochBits)
 }
 
 // Pack makes one number of a delivery's token and the partition, for session.Lease; Unpack takes it
 // apart.
-func Pack(p *Partition, t partition.Token) uint64 { return uint64(p.Number)<<stampedBits | uint64(t) }
+func Pack(p *Partition, t partition.LeaseToken) uint64 {
+	return uint64(p.Number)<<stampedBits | uint64(t)
+}
 
 // Unpack gives what Pack was given: the number of the partition within its queue, and the token.
-func Unpack(n uint64) (number int, t partition.Token) {
-	return int(n >> stampedBits), partition.Token(n & (1<<stampedBits - 1))
+func Unpack(n uint64) (number int, t partition.LeaseToken) {
+	return int(n >> stampedBits), partition.LeaseToken(n & (1<<stampedBits - 1))
 }

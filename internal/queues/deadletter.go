@@ -20,7 +20,7 @@ const (
 // deadLetter is a message on its way to the dead-letter queue, with its own bytes.
 type deadLetter struct {
 	p       *Partition
-	token   partition.Token
+	token   partition.LeaseToken
 	message partition.Message
 	about   []any // for the log
 }
@@ -59,7 +59,7 @@ func (d *Set) storeDeadLetter(l *deadLetter) {
 			l.ended(err)
 			return
 		}
-		q.Partition(l.message.Key).Store(&l.message, d.clock.Now(), func(o partition.Outcome, err error) {
+		q.Partition(l.message.Key).Store(&l.message, d.clock.Now(), func(o partition.AppendOutcome, err error) {
 			if err == nil && o.Status == partition.Full {
 				err = partition.ErrFull
 			}
@@ -71,7 +71,7 @@ func (d *Set) storeDeadLetter(l *deadLetter) {
 		return
 	}
 	s := l.p.queue.Settings().ForDeadLetters()
-	d.create(name, s, Creator{}, true, store)
+	d.create(name, s, AutoCreator{}, true, store)
 }
 
 // ended tells the partition how it went.

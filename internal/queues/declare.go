@@ -11,7 +11,7 @@ import (
 // of the history, which nobody has asked for, rather than not at all.
 func (d *Set) declare(ctx context.Context) error {
 	for name, s := range d.o.Declared {
-		err := d.declareOne(ctx, name, s)
+		err := d.Declare(ctx, name, s)
 		if err != nil && name == catalog.History && ctx.Err() == nil {
 			d.log.Warn("the history cannot be begun or changed; the next start tries again", "error", err)
 		} else if err != nil {
@@ -21,12 +21,14 @@ func (d *Set) declare(ctx context.Context) error {
 	return nil
 }
 
-func (d *Set) declareOne(ctx context.Context, name string, s catalog.Settings) error {
+// Declare makes a queue that is to exist, or gives it its settings. The error is
+// catalog.ErrPartitions if it has another number of them.
+func (d *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings) error {
 	switch q := d.find(name); {
 	case q == nil:
 		// Nodes that its replicas want may join later.
 		_, err := d.await(ctx, func(done func(*Queue, error)) {
-			d.create(name, s, Creator{}, d.peers != nil, done) // another node may just declare it
+			d.create(name, s, AutoCreator{}, d.peers != nil, done) // others may declare it too
 		})
 		return err
 	case s.Partitions != len(q.Partitions):
@@ -47,4 +49,11 @@ func (d *Set) bound(name string, most int) int {
 		return most + 1
 	}
 	return most
+}
+
+// setQuota tells the node's log what the history may take, if the record is that of its queue.
+func (d *Set) setQuota(r *catalog.QueueRecord) {
+	if r.Name == catalog.History && d.o.SetQuota != nil {
+		d.o.SetQuota(r.Groups[0], int64(r.Settings.MaxBytes))
+	}
 }

@@ -1,7 +1,7 @@
-// Package queues is the queues of a node: those that the catalog has, the partitions of each, who
-// consumes from them, and where their messages are read from. It joins package partition, which
-// decides, to the logs of package replicas, which keep. It knows no network: the broker gives
-// it messages to store, and takes messages out.
+// Package queues runs the durable queues of a node: those in the catalog, their partitions, their
+// consumers, and the reading of their messages. It joins package partition, which decides, to the
+// logs of package replicas, which keep. It knows no network: the broker gives it messages to store,
+// and takes messages out.
 //
 //	              Create, Find                Propose                Outcome
 //	broker ------------------------> Set      -------------> log ----------------+

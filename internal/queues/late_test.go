@@ -22,7 +22,7 @@ type late struct {
 	tell []func()
 }
 
-func (l *late) Open(group uint64, m replog.StateMachine, r replicas.Replication, at *catalog.Placement) (replicas.ReplicatedLog, error) {
+func (l *late) Open(group uint64, m replog.StateMachine, r replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
 	return l.ReplicatedLogs.Open(group, lateMachine{m, l}, r, at)
 }
 
@@ -69,6 +69,6 @@ func TestLateLeader(t *testing.T) {
 	r.until("the queue can be used", func() bool { return r.Find([]byte("orders")) != nil })
 	q := r.use("orders")
 	r.store(q, "k", "m")
-	r.consume(q, partition.NewGroup{Name: "g"}, 10)
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
 	r.want("delivery", "m#1")
 }

@@ -33,7 +33,7 @@ type Partition struct {
 		leads      replog.Leadership
 		began      bool // ready is closed
 		closed     bool // the queue was deleted
-		slots      []slot
+		slots      []consumerSlot
 		free       []int // slots that nobody has
 		used       int   // slots that somebody has
 		tail       tailCache
@@ -54,7 +54,7 @@ type Partition struct {
 
 		// During Pump.
 		out         DeliverySink
-		lapsed      []partition.Token
+		lapsed      []partition.LeaseToken
 		deadLetters []*deadLetter
 
 		// promised is what was foretold, and may not be applied.
@@ -64,12 +64,13 @@ type Partition struct {
 	}
 }
 
-// slot is a consumer's place; its index is the number that the dispatcher knows it by.
-type slot struct {
+// consumerSlot is a consumer's entry in a partition; its index is the number that the dispatcher
+// knows it by.
+type consumerSlot struct {
 	consumer *Consumer // nil: free
-	member   *partition.Member
+	member   *partition.GroupMember
 	leaving  bool // it keeps what it has, and gets nothing more
-	remote   remoteWindow
+	remote   remoteFlowControl
 }
 
 func newPartition(d *Set, q *Queue, number int, group uint64) *Partition {
@@ -108,7 +109,7 @@ func (p *Partition) Apply(entries []replog.Entry) {
 			r := m.Apply(e.Index, n, c.Data)
 			c.Result.Value = r.Value
 			if r.Err != nil || r.Outcomes != nil {
-				c.Result.Detail = &r
+				c.Result.Detail = new(r) // a copy, or each result would be on the heap
 			}
 			if _, end := m.Offsets(); end != had {
 				had = end
@@ -128,7 +129,7 @@ func (p *Partition) Apply(entries []replog.Entry) {
 	}
 }
 
-// Succeeds implements replog.EarlyResult.
+// Succeeds implements replog.SuccessPredictor.
 func (p *Partition) Succeeds(e *replog.Entry) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -196,7 +197,7 @@ func (p *Partition) Lead(l replog.Leadership) {
 		p.remoteElected(&l)
 	case p.mu.dispatcher == nil && !p.mu.closed:
 		p.remoteElected(&l)
-		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*source)(p), (*sink)(p))
+		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*partitionBatchSource)(p), (*partitionDispatchSink)(p))
 		p.tenure.Store(p.mu.epoch + 1)
 		for i := range p.mu.slots {
 			if !p.mu.slots[i].leaving && !p.join(i) {
@@ -474,7 +475,7 @@ func (p *Partition) settle(command []byte) {
 	}
 }
 
-// pendingSettle is a command that settles, under way.
+// pendingSettle is a command that settles messages and is not committed yet.
 type pendingSettle struct {
 	p       *Partition
 	command []byte
@@ -513,7 +514,7 @@ func (s *pendingSettle) ended(err error) {
 	}
 }
 
-// Settlement is what a consumer says of a message.
+// Settlement is how a consumer ends the delivery of a message.
 type Settlement uint8
 
 // The settlements.
@@ -528,7 +529,7 @@ const (
 
 // Settle ends a delivery. A token that names nothing any more does nothing. Nothing is delivered
 // before Pump.
-func (p *Partition) Settle(t partition.Token, s Settlement, now int64) {
+func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t, ok := p.current(t)
@@ -545,7 +546,7 @@ func (p *Partition) Settle(t partition.Token, s Settlement, now int64) {
 // SettleAll ends deliveries to a DeliveryHandler that ended alike, and has the partition go on.
 // then is called when that is committed, on any goroutine, but not if the leadership ends before;
 // nil: nobody waits for it.
-func (p *Partition) SettleAll(list []partition.Token, s Settlement, now int64, then func()) {
+func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, then func()) {
 	p.mu.Lock()
 	if then != nil {
 		p.mu.waiting = append(p.mu.waiting, then)
@@ -560,7 +561,7 @@ func (p *Partition) SettleAll(list []partition.Token, s Settlement, now int64, t
 }
 
 // settleHere ends a delivery while this replica leads. The caller holds the lock.
-func (p *Partition) settleHere(t partition.Token, s Settlement, now int64) {
+func (p *Partition) settleHere(t partition.LeaseToken, s Settlement, now int64) {
 	d := p.mu.dispatcher
 	switch s {
 	case Done:
@@ -576,11 +577,11 @@ func (p *Partition) settleHere(t partition.Token, s Settlement, now int64) {
 	}
 }
 
-// sink is the partition as its dispatcher sees it, under the lock, within Pump.
-type sink Partition
+// partitionDispatchSink is the partition as its dispatcher sees it, under the lock, within Pump.
+type partitionDispatchSink Partition
 
-// Deliver implements partition.Sink.
-func (s *sink) Deliver(d *partition.Delivery) partition.OfferResult {
+// Deliver implements partition.DispatchSink.
+func (s *partitionDispatchSink) Deliver(d *partition.Delivery) partition.OfferResult {
 	p := (*Partition)(s)
 	c, raw := p.mu.slots[d.Member].consumer, d.Token
 	if g, ok := c.Owner.(*remoteConsumer); ok {
@@ -598,8 +599,8 @@ func (s *sink) Deliver(d *partition.Delivery) partition.OfferResult {
 	return v
 }
 
-// Overdue implements partition.Sink.
-func (s *sink) Overdue(o *partition.ExpiringLease, now int64) (until int64, begun bool) {
+// Overdue implements partition.DispatchSink.
+func (s *partitionDispatchSink) Overdue(o *partition.ExpiringLease, now int64) (until int64, begun bool) {
 	p := (*Partition)(s)
 	c := p.mu.slots[o.Member].consumer
 	if g, ok := c.Owner.(*remoteConsumer); ok {
@@ -612,8 +613,8 @@ func (s *sink) Overdue(o *partition.ExpiringLease, now int64) (until int64, begu
 	return p.mu.out.Overdue(p, c, o, now)
 }
 
-// DeadLetter implements partition.Sink.
-func (s *sink) DeadLetter(l *partition.DeadLetter) {
+// DeadLetter implements partition.DispatchSink.
+func (s *partitionDispatchSink) DeadLetter(l *partition.DeadLetter) {
 	p := (*Partition)(s)
 	p.mu.deadLetters = append(p.mu.deadLetters, newDeadLetter(p, l))
 }

@@ -22,7 +22,7 @@ type StoredMessage struct {
 // are dropped meanwhile are left out. It reads the disk and blocks. The leader is asked for them,
 // if that is another node.
 func (p *Partition) Peek(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
-	var a peeked
+	var a peekResponse
 	if far, err := p.query(&a, askPeek, from, uint64(most), uint64(maxBytes)); far {
 		if err == nil && a.Error != "" {
 			err = errors.New(a.Error)
@@ -50,7 +50,7 @@ func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMess
 		}
 		i, found := slices.BinarySearchFunc(entries, pos.Index, func(e replog.Entry, index uint64) int { return int(int64(e.Index - index)) })
 		if !found {
-			if entries, err = p.log.Read(new(replog.Reader), pos.Index, peekPiece(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
+			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekPiece(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
 				if now, _, _ := p.locate(k.Offset); now.Offset != k.Offset {
 					continue // it was dropped before it was read
 				}
@@ -72,8 +72,14 @@ func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMess
 	return list, from, nil
 }
 
-// peekPiece is how much of the log is read at a time for so many messages, in bytes.
-func peekPiece(messages int) int { return min(messages, mostPiece>>12) << 12 }
+// peekPiece is how much of the log is read at a time for so many messages, in bytes: a little more
+// than they take if they are like the others. What is read beyond them is read in vain.
+func (p *Partition) peekPiece(messages int) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	mean := p.mu.machine.Bytes() / max(1, p.mu.machine.Messages())
+	return int(min(uint64(min(messages, mostPiece))*(mean+mean/8+64), mostPiece))
+}
 
 func errOr(err error) error {
 	if err == nil {
@@ -84,7 +90,7 @@ func errOr(err error) error {
 
 // locate finds the message at an offset or, where that is not kept any more, the first one after
 // it. Without any, ok is false and the offset is that of the next one to come.
-func (p *Partition) locate(from uint64) (k StoredMessage, pos partition.Position, ok bool) {
+func (p *Partition) locate(from uint64) (k StoredMessage, pos partition.LogPosition, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m := p.mu.machine

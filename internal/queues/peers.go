@@ -33,11 +33,11 @@ const (
 const (
 	askStatus    = 1 // PartitionStatus
 	askPeek      = 2 // offset, messages, bytes: uvarints; peeked
-	askFollowers = 4 // name of a group of consumers; subscriberInfo
+	askFollowers = 4 // name of a group of consumers; groupExpiryInfo
 )
 
-// peeked is what Peek gives.
-type peeked struct {
+// peekResponse is what Peek gives.
+type peekResponse struct {
 	List  []StoredMessage `json:"list"`
 	Next  uint64          `json:"next"`
 	Error string          `json:"error,omitempty"`
@@ -73,7 +73,7 @@ func (p *Partition) Answer(what byte, about []byte) (answer any, ok bool) {
 			return nil, false
 		}
 		list, next, err := p.peekHere(offset, int(most), int(maxBytes))
-		a := peeked{List: list, Next: next}
+		a := peekResponse{List: list, Next: next}
 		if err != nil {
 			a.Error = err.Error()
 		}
@@ -101,7 +101,7 @@ func (p *Partition) Linked(node uint64) {
 }
 
 // Unlinked implements replicas.PartitionMachine: the consumers on that node are gone.
-func (p *Partition) Unlinked(node uint64) { p.leaveRemote(remoteSlot{node: node}) }
+func (p *Partition) Unlinked(node uint64) { p.leaveRemote(remoteConsumerID{node: node}) }
 
 // Name implements replicas.PartitionMachine.
 func (p *Partition) Name() (queue string, number int) { return p.queue.Name, p.Number }
@@ -184,7 +184,7 @@ const confirmPause = 20 * time.Millisecond
 
 // makeSure asks whether the leader is still the one that this node knows.
 func (p *Partition) makeSure(stops, leader uint64) {
-	err := p.log.(*replicas.SharedLog).ConfirmLeader(leader)
+	err := p.log.(*replicas.ClusterLog).ConfirmLeader(leader)
 	p.mu.Lock()
 	p.mu.asks = false
 	if err == nil {

@@ -18,8 +18,8 @@ type Queue struct {
 	ID         uint64
 	Partitions []*Partition
 
-	record   *catalog.Record // the newest that was followed; owned by whoever follows the catalog
-	settings atomic.Pointer[catalog.Settings]
+	record   *catalog.QueueRecord // the newest one; owned by whoever follows the catalog
+	settings atomic.Pointer[catalog.QueueSettings]
 	limits   atomic.Pointer[partition.Settings] // of one partition
 	turn     atomic.Uint64                      // of Spread
 	gone     atomic.Bool                        // it was deleted
@@ -30,12 +30,12 @@ type Queue struct {
 	// why a partition did not take its settings, for another reason; nil: all did
 	settingsError atomic.Pointer[error]
 	redriving     atomic.Bool // Redrive runs, of which there is one at a time
-	followers     groupSubscribers
+	followers     groupSubscriberCounts
 	key           atomic.Pointer[config.PartitionKey]
 }
 
 // set takes new settings. No message may be longer than a log takes, whatever they say.
-func (q *Queue) set(s *catalog.Settings, maxCommand int) {
+func (q *Queue) set(s *catalog.QueueSettings, maxCommand int) {
 	q.settings.Store(s)
 	key, _ := config.ParsePartitionKey(s.PartitionKey) // they were checked
 	q.key.Store(&key)
@@ -78,7 +78,7 @@ var RetainedProperty = mqtt.UserProperties(nil).Append("retain", "1")
 func (q *Queue) MaxMessage() int64 { return q.limits.Load().MaxMessageSize }
 
 // Settings gives those in force. They must not be changed.
-func (q *Queue) Settings() *catalog.Settings { return q.settings.Load() }
+func (q *Queue) Settings() *catalog.QueueSettings { return q.settings.Load() }
 
 // Gone tells that the queue was deleted.
 func (q *Queue) Gone() bool { return q.gone.Load() }
@@ -98,12 +98,12 @@ const (
 )
 
 // KeyOf gives the key of a message whose publisher has named none.
-func (q *Queue) KeyOf(m *partition.Message) partition.Key {
+func (q *Queue) KeyOf(m *partition.Message) partition.KeyHash {
 	return partition.KeyOf(PartitionKey(q.key.Load(), m.Topic, m.Props))
 }
 
 // Partition gives the partition for a message with a key, or, with key 0, the next one in turn.
-func (q *Queue) Partition(key partition.Key) *Partition {
+func (q *Queue) Partition(key partition.KeyHash) *Partition {
 	n := len(q.Partitions)
 	switch {
 	case n == 1:
@@ -118,9 +118,9 @@ func (q *Queue) Partition(key partition.Key) *Partition {
 // Publish stores one message and waits until it is stored as the queue's settings want it. The
 // error is partition.ErrFull, partition.ErrTooLarge or that of the log; after one of ctx, or
 // replog.ErrUnknown, the message may be stored or not.
-func (q *Queue) Publish(ctx context.Context, m *partition.Message) (number int, o partition.Outcome, err error) {
+func (q *Queue) Publish(ctx context.Context, m *partition.Message) (number int, o partition.AppendOutcome, err error) {
 	type answer struct {
-		o   partition.Outcome
+		o   partition.AppendOutcome
 		err error
 	}
 	answers := make(chan answer, 1)
@@ -128,7 +128,7 @@ func (q *Queue) Publish(ctx context.Context, m *partition.Message) (number int, 
 		m.Key = q.KeyOf(m)
 	}
 	p := q.Partition(m.PartitionKey())
-	p.Store(m, p.set.clock.Now(), func(o partition.Outcome, err error) { answers <- answer{o, err} })
+	p.Store(m, p.set.clock.Now(), func(o partition.AppendOutcome, err error) { answers <- answer{o, err} })
 	select {
 	case a := <-answers:
 		if a.err == nil && a.o.Status == partition.Full {

@@ -31,8 +31,8 @@ type MessageID struct {
 	Offset    uint64 `json:"offset"`
 }
 
-// Redrive says which dead letters are sent back.
-type Redrive struct {
+// RedriveRequest says which dead letters are sent back.
+type RedriveRequest struct {
 	// Letters are the chosen ones; nil: all that are there when it begins, the oldest of each
 	// partition first.
 	Letters []MessageID
@@ -40,8 +40,8 @@ type Redrive struct {
 	Lasting time.Duration // it begins nothing new afterwards
 }
 
-// Redriven is what Redrive did.
-type Redriven struct {
+// RedriveResult is what Redrive did.
+type RedriveResult struct {
 	Moved   int    // letters that are back in their queue
 	Dropped int    // letters that every group of the dead-letter queue had settled
 	Stuck   int    // letters that stay, since the group that failed at them is gone
@@ -64,7 +64,7 @@ const (
 // stored in its queue before it is dropped here. What ends in between, a crash among it, leaves it
 // in both, and the next Redrive stores it again: a dedup-id keeps that out within the dedup_window
 // of the queue.
-func (d *Set) Redrive(ctx context.Context, name string, o Redrive) (r Redriven, err error) {
+func (d *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r RedriveResult, err error) {
 	if !catalog.IsDeadLetterQueue(name) {
 		return r, ErrNoLetters
 	}
@@ -135,7 +135,7 @@ func (q *Queue) letters(chosen []MessageID) (list []offsetRange, err error) {
 
 // giveBack stores dead letters in the queue that they came from, and drops them here. The error is
 // that of the first one which was not stored.
-func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessage, r *Redriven) (err error) {
+func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
 	type target struct {
 		p     *Partition
 		group string

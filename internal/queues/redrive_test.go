@@ -20,7 +20,7 @@ import (
 // makeDeadLetters makes dead letters of n messages of a queue with a group.
 func (r *rig) makeDeadLetters(q *queues.Queue, n int) {
 	r.t.Helper()
-	c := r.consume(q, partition.NewGroup{Name: "g"}, n)
+	c := r.consume(q, partition.GroupSpec{Name: "g"}, n)
 	var want []string
 	for i := range n {
 		m := &partition.Message{Topic: []byte("k"), Key: partition.KeyOf([]byte("k")), Payload: fmt.Append(nil, "m", i), QoS: 1}
@@ -37,9 +37,9 @@ func (r *rig) makeDeadLetters(q *queues.Queue, n int) {
 	c.Detach(false)
 }
 
-func (r *rig) redrive(name string, limit int) queues.Redriven {
+func (r *rig) redrive(name string, limit int) queues.RedriveResult {
 	r.t.Helper()
-	done, err := r.Redrive(r.t.Context(), name, queues.Redrive{Limit: limit, Lasting: time.Minute})
+	done, err := r.Redrive(r.t.Context(), name, queues.RedriveRequest{Limit: limit, Lasting: time.Minute})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -73,13 +73,13 @@ func TestRedriveBringsLettersBackAsTheyWere(t *testing.T) {
 	if n := len(r.kept(letters)); n != 10 {
 		t.Fatalf("%d letters", n)
 	}
-	if done := r.redrive("orders.dlq", 4); done != (queues.Redriven{Moved: 4, Left: 6}) {
+	if done := r.redrive("orders.dlq", 4); done != (queues.RedriveResult{Moved: 4, Left: 6}) {
 		t.Errorf("the first four: %+v", done)
 	}
-	if done := r.redrive("orders.dlq", 100); done != (queues.Redriven{Moved: 6}) {
+	if done := r.redrive("orders.dlq", 100); done != (queues.RedriveResult{Moved: 6}) {
 		t.Errorf("the others: %+v", done)
 	}
-	c := r.consume(q, partition.NewGroup{Name: "g"}, 100)
+	c := r.consume(q, partition.GroupSpec{Name: "g"}, 100)
 	var want []string
 	for i := range 10 {
 		want = append(want, fmt.Sprintf("m%d#1", i))
@@ -105,17 +105,17 @@ func TestRedriveThatFailsHalfWay(t *testing.T) {
 	r.makeDeadLetters(q, 10)
 	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return noRemove{l} }
 	r.restart()
-	done, err := r.Redrive(t.Context(), "orders.dlq", queues.Redrive{Limit: 100, Lasting: time.Minute})
-	if !errors.Is(err, errNoRemove) || done != (queues.Redriven{Left: 10}) {
+	done, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 100, Lasting: time.Minute})
+	if !errors.Is(err, errNoRemove) || done != (queues.RedriveResult{Left: 10}) {
 		t.Fatalf("redrive when letters stay: %+v %v", done, err)
 	}
 	r.wrap = nil
 	r.restart()
-	if done := r.redrive("orders.dlq", 100); done != (queues.Redriven{Moved: 10}) {
+	if done := r.redrive("orders.dlq", 100); done != (queues.RedriveResult{Moved: 10}) {
 		t.Errorf("the second time: %+v", done)
 	}
 	q = r.use("orders")
-	r.consume(q, partition.NewGroup{Name: "g"}, 100)
+	r.consume(q, partition.GroupSpec{Name: "g"}, 100)
 	var want []string
 	for i := range 10 {
 		want = append(want, fmt.Sprintf("m%d#1", i))
@@ -129,7 +129,7 @@ var errNoRemove = errors.New("nothing is removed")
 // noRemove gives logs that refuse to drop messages.
 type noRemove struct{ replicas.ReplicatedLogs }
 
-func (n noRemove) Open(group uint64, m replog.StateMachine, rep replicas.Replication, at *catalog.Placement) (replicas.ReplicatedLog, error) {
+func (n noRemove) Open(group uint64, m replog.StateMachine, rep replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
 	l, err := n.ReplicatedLogs.Open(group, m, rep, at)
 	return noRemoveLog{l}, err
 }
@@ -151,7 +151,7 @@ func TestRedriveToTheGroupThatFailed(t *testing.T) {
 	groups := map[*queues.Consumer]string{}
 	members := map[string]*queues.Consumer{}
 	join := func(group string) {
-		members[group] = r.consume(q, partition.NewGroup{Name: group}, 100)
+		members[group] = r.consume(q, partition.GroupSpec{Name: group}, 100)
 		groups[members[group]] = group
 	}
 	// come gives what comes to which group.
@@ -191,7 +191,7 @@ func TestRedriveToTheGroupThatFailed(t *testing.T) {
 	if err := wait(t, "the end of a group", errs); err != nil {
 		t.Fatal(err)
 	}
-	if done := r.redrive("orders.dlq", 100); done != (queues.Redriven{Moved: 3, Stuck: 1, Left: 1}) {
+	if done := r.redrive("orders.dlq", 100); done != (queues.RedriveResult{Moved: 3, Stuck: 1, Left: 1}) {
 		t.Errorf("%+v", done)
 	}
 	if list, _ := come(3); fmt.Sprint(list) != "[a m0 a m1 a m2]" {
@@ -206,8 +206,8 @@ func TestRedriveToTheGroupThatFailed(t *testing.T) {
 			places = append(places, queues.MessageID{Partition: p.Number, Offset: list[0].Offset})
 		}
 	}
-	chosen := queues.Redrive{Letters: places, Limit: 10, Lasting: time.Minute}
-	if done, err := r.Redrive(t.Context(), "orders.dlq", chosen); err != nil || done != (queues.Redriven{Moved: 1}) {
+	chosen := queues.RedriveRequest{Letters: places, Limit: 10, Lasting: time.Minute}
+	if done, err := r.Redrive(t.Context(), "orders.dlq", chosen); err != nil || done != (queues.RedriveResult{Moved: 1}) {
 		t.Errorf("a chosen letter: %+v %v", done, err)
 	}
 	if list, _ := come(1); fmt.Sprint(list) != "[b m1]" {
@@ -230,8 +230,8 @@ func TestRedriveToAFullQueue(t *testing.T) {
 	if err := r.Alter(ctx, "orders", s); err != nil {
 		t.Fatal(err)
 	}
-	done, err := r.Redrive(ctx, "orders.dlq", queues.Redrive{Limit: 100, Lasting: time.Minute})
-	if !errors.Is(err, partition.ErrFull) || done != (queues.Redriven{Moved: 3, Left: 7}) {
+	done, err := r.Redrive(ctx, "orders.dlq", queues.RedriveRequest{Limit: 100, Lasting: time.Minute})
+	if !errors.Is(err, partition.ErrFull) || done != (queues.RedriveResult{Moved: 3, Left: 7}) {
 		t.Errorf("%+v %v", done, err)
 	}
 	if n := len(r.kept(r.Find([]byte("orders.dlq")))); n != 7 {
@@ -253,11 +253,11 @@ func TestRedriveLeavesSettledLettersAndForeignQueuesAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := r.consume(dlq, partition.NewGroup{Name: "person"}, 10)
+	c := r.consume(dlq, partition.GroupSpec{Name: "person"}, 10)
 	r.settle(r.want("letters", "m0#1", "m1#1", "m2#1")[1], queues.Done)
 	r.unsettled(dlq, "person", 2)
 	c.Detach(false)
-	if done := r.redrive("orders.dlq", 100); done != (queues.Redriven{Moved: 2, Dropped: 1}) {
+	if done := r.redrive("orders.dlq", 100); done != (queues.RedriveResult{Moved: 2, Dropped: 1}) {
 		t.Errorf("%+v", done)
 	}
 	var list []string
@@ -274,7 +274,7 @@ func TestRefusedRedrives(t *testing.T) {
 	r.use("orders")
 	r.use("alone.dlq")
 	for name, want := range map[string]error{"orders": queues.ErrNoLetters, "orders.dlq": catalog.ErrNotFound, "alone.dlq": queues.ErrNoSource} {
-		if _, err := r.Redrive(t.Context(), name, queues.Redrive{Limit: 1, Lasting: time.Minute}); !errors.Is(err, want) {
+		if _, err := r.Redrive(t.Context(), name, queues.RedriveRequest{Limit: 1, Lasting: time.Minute}); !errors.Is(err, want) {
 			t.Errorf("%s: %v, want %v", name, err, want)
 		}
 	}

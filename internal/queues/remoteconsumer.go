@@ -10,19 +10,19 @@ import (
 // remoteConsumers are the consumers on other nodes of a partition that leads here; see
 // remoteleader.go.
 type remoteConsumers struct {
-	slots   map[remoteSlot]int // the slots that they have here
-	stalled bool               // something could not be sent to one of them
+	slots   map[remoteConsumerID]int // the slots that they have here
+	stalled bool                     // something could not be sent to one of them
 }
 
-// remoteSlot is a slot as the other node numbers it.
-type remoteSlot struct{ node, number uint64 }
+// remoteConsumerID identifies a consumer of another node: the node, and its number there.
+type remoteConsumerID struct{ node, number uint64 }
 
 // remoteConsumer owns the consumer that stands for one on another node.
 type remoteConsumer struct {
-	remoteSlot
+	remoteConsumerID
 	p     *Partition
-	out   []partition.Token // what it has, the oldest first
-	since int64             // when it last settled something, in the time that leases go by
+	out   []partition.LeaseToken // what it has, the oldest first
+	since int64                  // when it last settled something, in the time that leases go by
 	// the offset above which it has settled nothing since it was at that message; 0: none
 	stuck  uint64
 	window int
@@ -32,14 +32,14 @@ type remoteConsumer struct {
 
 // isRemote tells whether the consumer of a slot is on another node, which says itself how much it
 // takes.
-func (s *slot) isRemote() bool {
+func (s *consumerSlot) isRemote() bool {
 	_, ok := s.consumer.Owner.(*remoteConsumer)
 	return ok
 }
 
 // fromConsumer takes a message of a node with consumers.
 func (p *Partition) fromConsumer(node uint64, kind byte, r *wire.Decoder) {
-	at := remoteSlot{node, r.Uvarint()}
+	at := remoteConsumerID{node, r.Uvarint()}
 	switch kind {
 	case msgJoin:
 		if window := int(r.Uvarint()); !r.Bad {
@@ -58,7 +58,7 @@ func (p *Partition) fromConsumer(node uint64, kind byte, r *wire.Decoder) {
 }
 
 // joinRemote gives a remote consumer a slot, or a new window.
-func (p *Partition) joinRemote(at remoteSlot, window int, group string) {
+func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	p.mu.Lock()
 	if i, ok := p.mu.remotes.slots[at]; ok {
 		c := p.mu.slots[i].consumer
@@ -73,7 +73,7 @@ func (p *Partition) joinRemote(at remoteSlot, window int, group string) {
 		return
 	}
 	p.mu.Unlock()
-	g := &remoteConsumer{remoteSlot: at, p: p, window: window}
+	g := &remoteConsumer{remoteConsumerID: at, p: p, window: window}
 	c := NewConsumer(p.queue, group, g)
 	c.SetWindow(window, true)
 	p.mu.Lock()
@@ -82,7 +82,7 @@ func (p *Partition) joinRemote(at remoteSlot, window int, group string) {
 	i, ok := p.attach(c, -1)
 	p.mu.Lock()
 	if p.mu.remotes.slots == nil {
-		p.mu.remotes.slots = map[remoteSlot]int{}
+		p.mu.remotes.slots = map[remoteConsumerID]int{}
 	}
 	p.mu.remotes.slots[at] = i
 	p.mu.Unlock()
@@ -92,7 +92,7 @@ func (p *Partition) joinRemote(at remoteSlot, window int, group string) {
 }
 
 // leaveRemote takes a remote consumer out or, with number 0, all of its node.
-func (p *Partition) leaveRemote(at remoteSlot) {
+func (p *Partition) leaveRemote(at remoteConsumerID) {
 	p.mu.Lock()
 	var list []int
 	for s, i := range p.mu.remotes.slots {
@@ -133,7 +133,7 @@ func (p *Partition) answered(i int, kind byte, r *wire.Decoder) {
 		}
 		return
 	}
-	term, t, how := r.Uvarint(), partition.Token(r.Uvarint()), Settlement(r.Uvarint())
+	term, t, how := r.Uvarint(), partition.LeaseToken(r.Uvarint()), Settlement(r.Uvarint())
 	if r.Bad || term != p.mu.leads.Term {
 		return
 	}
@@ -155,7 +155,7 @@ func (p *Partition) answered(i int, kind byte, r *wire.Decoder) {
 	p.settleHere(t, how, now)
 }
 
-func (g *remoteConsumer) drop(t partition.Token) (oldest bool) {
+func (g *remoteConsumer) drop(t partition.LeaseToken) (oldest bool) {
 	i := slices.Index(g.out, t)
 	if i >= 0 {
 		g.out = slices.Delete(g.out, i, i+1)

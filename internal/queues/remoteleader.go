@@ -23,22 +23,22 @@ type remoteLeader struct {
 	leader uint64 // its node, which was told of the slots; 0: there is none
 	term   uint64
 	serial uint64 // of the numbers of slots
-	out    map[partition.Token]leased
-	inbox  []leaderMessage
+	out    map[partition.LeaseToken]remoteLease
+	inbox  []messageFromLeader
 	gone   []*Consumer // those whose group the leader does not have
 }
 
-// leased is a message that a client has.
-type leased struct {
+// remoteLease is a message from a leader on another node that a client of this node has.
+type remoteLease struct {
 	slot int
 	term uint64 // in which the leader sent it
 }
 
-// remoteWindow is how a slot stands with the leader on another node. What its consumer has no room
-// for stays a moment, and then goes back, for others. So does all that was sent before the leader
-// heard of that: if it were delivered as soon as there is room, it would overtake the first that
-// was not.
-type remoteWindow struct {
+// remoteFlowControl is the flow control between a consumer of this node and the leader on another
+// node. What its consumer has no room for stays a moment, and then goes back, for others. So does
+// all that was sent before the leader heard of that: if it were delivered as soon as there is room,
+// it would overtake the first that was not.
+type remoteFlowControl struct {
 	number  uint64 // by which the leader knows the slot; 0: it does not
 	tells   bool   // the leader sends msgHeard: older ones do not
 	stays   bool   // there is no room for the next message
@@ -48,8 +48,8 @@ type remoteWindow struct {
 	hasRoom bool   // there is room again, and the leader is to know once it has heard
 }
 
-// leaderMessage is something that the leader sent to a slot.
-type leaderMessage struct {
+// messageFromLeader is a message from the leader on another node to a consumer of this node.
+type messageFromLeader struct {
 	kind   byte // msgMessage, msgLapsed or msgHeard
 	number uint64
 	term   uint64
@@ -109,7 +109,7 @@ func (p *Partition) remoteBegin(leader, term uint64) {
 	f.leader, f.term, f.out, f.inbox = leader, term, nil, nil
 	for i := range p.mu.slots {
 		s := &p.mu.slots[i]
-		s.remote = remoteWindow{}
+		s.remote = remoteFlowControl{}
 		if !s.leaving { // else what it had is void
 			p.remoteJoin(i)
 		}
@@ -166,7 +166,7 @@ func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 }
 
 // remoteSettle tells the leader what became of a message.
-func (p *Partition) remoteSettle(t partition.Token, how Settlement) {
+func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement) {
 	f := &p.mu.remote
 	l, ok := f.out[t]
 	if !ok {
@@ -176,7 +176,7 @@ func (p *Partition) remoteSettle(t partition.Token, how Settlement) {
 	p.remoteAnswer(p.mu.slots[l.slot].remote.number, l.term, t, how)
 }
 
-func (p *Partition) remoteAnswer(number, term uint64, t partition.Token, how Settlement) {
+func (p *Partition) remoteAnswer(number, term uint64, t partition.LeaseToken, how Settlement) {
 	p.peers().Post(p.mu.remote.leader, p.header(msgSettle, number, term, uint64(t), uint64(how)))
 }
 
@@ -184,7 +184,7 @@ func (p *Partition) remoteAnswer(number, term uint64, t partition.Token, how Set
 // group.
 func (p *Partition) remotePump(now int64, out DeliverySink) (lost []*Consumer) {
 	f := &p.mu.remote
-	f.inbox = slices.DeleteFunc(f.inbox, func(a leaderMessage) bool {
+	f.inbox = slices.DeleteFunc(f.inbox, func(a messageFromLeader) bool {
 		at, ok := p.numbered(a.number)
 		// ok is false if it has left, and the leader knows
 		return !ok || !p.remoteTake(at, &a, now, out)
@@ -201,7 +201,7 @@ func (p *Partition) numbered(number uint64) (i int, ok bool) {
 
 // remoteTake does what an arrival asks for. It gives true for a message that stays until there is
 // room.
-func (p *Partition) remoteTake(at int, a *leaderMessage, now int64, out DeliverySink) (stays bool) {
+func (p *Partition) remoteTake(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
 	s, f := &p.mu.slots[at], &p.mu.remote
 	turn := &s.remote
 	switch {
@@ -228,7 +228,7 @@ func (p *Partition) remoteTake(at int, a *leaderMessage, now int64, out Delivery
 }
 
 // until says when what stays goes back.
-func (t *remoteWindow) until(c *Consumer) int64 {
+func (t *remoteFlowControl) until(c *Consumer) int64 {
 	most := int64(turnPause)
 	if s := c.Queue.Settings(); s != nil && s.Lease > 0 {
 		most = min(most, s.Lease.Milliseconds()/2)
@@ -236,7 +236,7 @@ func (t *remoteWindow) until(c *Consumer) int64 {
 	return min(t.since+most, max(t.since, c.settled.Load())+roomPause)
 }
 
-func (p *Partition) remoteDeliver(at int, a *leaderMessage, now int64, out DeliverySink) (stays bool) {
+func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
 	s, f := &p.mu.slots[at], &p.mu.remote
 	d := a.Delivery
 	d.Token = p.stamp(a.Token)
@@ -252,9 +252,9 @@ func (p *Partition) remoteDeliver(at int, a *leaderMessage, now int64, out Deliv
 	switch verdict {
 	case partition.Leased:
 		if f.out == nil {
-			f.out = map[partition.Token]leased{}
+			f.out = map[partition.LeaseToken]remoteLease{}
 		}
-		f.out[a.Token] = leased{at, a.term}
+		f.out[a.Token] = remoteLease{at, a.term}
 	case partition.Unfit:
 		p.remoteAnswer(a.number, a.term, a.Token, Rejected)
 	default: // done, or expired on its way
@@ -271,10 +271,10 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 	if f.leader != node {
 		return
 	}
-	a := leaderMessage{kind: kind, number: r.Uvarint()}
+	a := messageFromLeader{kind: kind, number: r.Uvarint()}
 	switch kind {
 	case msgMessage, msgLapsed:
-		a.term, a.Token, a.Offset = r.Uvarint(), partition.Token(r.Uvarint()), r.Uvarint()
+		a.term, a.Token, a.Offset = r.Uvarint(), partition.LeaseToken(r.Uvarint()), r.Uvarint()
 		if kind == msgLapsed {
 			a.last = r.Byte() != 0
 		} else {
@@ -285,9 +285,11 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 		}
 		// What lapses while it waits for room here is somebody else's.
 		here := len(f.inbox)
-		f.inbox = slices.DeleteFunc(f.inbox, func(o leaderMessage) bool {
-			return kind == msgLapsed && o.kind == msgMessage && o.Token == a.Token && o.term == a.term
-		})
+		if kind == msgLapsed {
+			f.inbox = slices.DeleteFunc(f.inbox, func(o messageFromLeader) bool {
+				return o.kind == msgMessage && o.Token == a.Token && o.term == a.term
+			})
+		}
 		if len(f.inbox) == here {
 			f.inbox = append(f.inbox, a)
 		}

@@ -39,7 +39,7 @@ func (w *wire) address(t *testing.T, p *queues.Partition) {
 	defer log.Close()
 	host := replog.New(replog.Options{Log: log, Node: 1})
 	defer host.Close()
-	if _, err := replicas.OnCluster(host, w.to).Open(p.RaftGroup(), p, replicas.Replication{}, &catalog.Placement{Born: []uint64{2}}); err != nil {
+	if _, err := replicas.OnCluster(host, w.to).Open(p.RaftGroup(), p, replicas.ReplicationSettings{}, &catalog.Placement{Born: []uint64{2}}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -63,7 +63,7 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 		wires[i].to = x
 		rigs[i] = newRigOf(t, replicas.Options{Peers: x, Self: &catalog.Node{Number: 1, Name: "n", Folder: "f"}, Nodes: func([]catalog.Node) {}}, nil)
 		q[i] = rigs[i].use("orders")
-		rigs[i].consume(q[i], partition.NewGroup{Name: "g"}, 0) // it leads its log by then
+		rigs[i].consume(q[i], partition.GroupSpec{Name: "g"}, 0) // it leads its log by then
 	}
 	for _, w := range wires {
 		go w.run() // ends with the process: messages come until the last consumer has left
@@ -147,7 +147,7 @@ func TestRoomOfWhoLeaves(t *testing.T) {
 	p.Wake()
 	other.settle(other.want("delivery", "a#1")[0], queues.Done)
 	leader.unsettled(q[0], "g", 1)
-	leader.consume(q[0], partition.NewGroup{Name: "g"}, 10)
+	leader.consume(q[0], partition.GroupSpec{Name: "g"}, 10)
 	leader.want("delivery to somebody else", "b#1")
 }
 
@@ -163,7 +163,7 @@ func TestSettingsWithoutRoom(t *testing.T) {
 		t.Fatal(err)
 	}
 	q[0].Partitions[0].Pump(time.Now().UnixMilli(), leader)
-	leader.consume(q[0], partition.NewGroup{Name: "g"}, 10)
+	leader.consume(q[0], partition.GroupSpec{Name: "g"}, 10)
 	leader.want("delivery to somebody else", "b#1")
 	if n := answers.Load(); n != 2 {
 		t.Errorf("a message came back %d times", n-1)
@@ -180,7 +180,7 @@ func TestGroupMissingAtLeader(t *testing.T) {
 		c.Attach()
 		other.until("the consumer is told", func() bool { return len(other.mu.lost) == i+1 })
 	}
-	leader.consume(q[0], partition.NewGroup{Name: "new"}, 0)
+	leader.consume(q[0], partition.GroupSpec{Name: "new"}, 0)
 	c.Attach()
 	leader.store(q[0], "k", "a")
 	other.want("delivery", "a#1")
@@ -223,9 +223,9 @@ func TestLapsesWhileItWaits(t *testing.T) {
 	if err := leader.Alter(t.Context(), "orders", s); err != nil {
 		t.Fatal(err)
 	}
-	room := false
+	offered, room := false, false
 	other.mu.verdict = func(_ *queues.Consumer, d *partition.Delivery) partition.OfferResult {
-		if room {
+		if offered = true; room {
 			return partition.Leased
 		}
 		return partition.NoRoom
@@ -235,14 +235,15 @@ func TestLapsesWhileItWaits(t *testing.T) {
 	c.Settled(time.Now().Add(time.Hour).UnixMilli())
 	c.Attach()
 	leader.store(q[0], "k", "a")
-	leader.consume(q[0], partition.NewGroup{Name: "g"}, 10)
+	other.until("it waits there", func() bool { return offered })
+	leader.consume(q[0], partition.GroupSpec{Name: "g"}, 10)
 	leader.until("somebody else has it", func() bool { return len(leader.mu.got) > 0 })
+	other.store(q[1], "k", "b") // the answer comes behind the news that the lease has run out
 	other.mu.Lock()
 	room = true
 	other.mu.Unlock()
 	c.Room(q[1].Partitions[0])
 	q[1].Partitions[0].Wake()
-	leader.store(q[0], "k", "b")
 	other.until("it has the next one", func() bool { return len(other.mu.got) > 0 })
 	if m := other.mu.got[0]; m.payload == "a" && m.count == 1 {
 		t.Error("it has what had lapsed")

@@ -51,7 +51,7 @@ type rig struct {
 type got struct {
 	p       *queues.Partition
 	to      *queues.Consumer
-	token   partition.Token
+	token   partition.LeaseToken
 	offset  uint64
 	count   uint32
 	topic   string
@@ -182,7 +182,7 @@ func (r *rig) use(name string) *queues.Queue {
 		err error
 	}
 	answers := make(chan answer, 1)
-	r.Use(name, queues.Creator{}, func(q *queues.Queue, err error) { answers <- answer{q, err} })
+	r.Use(name, queues.AutoCreator{}, func(q *queues.Queue, err error) { answers <- answer{q, err} })
 	a := wait(r.t, "a queue", answers)
 	if a.err != nil {
 		r.t.Fatal(a.err)
@@ -201,15 +201,15 @@ func wait[T any](t testing.TB, what string, c <-chan T) (v T) {
 }
 
 // store stores a message and gives its offset.
-func (r *rig) store(q *queues.Queue, key, payload string) partition.Outcome {
+func (r *rig) store(q *queues.Queue, key, payload string) partition.AppendOutcome {
 	r.t.Helper()
 	m := &partition.Message{Topic: []byte(key), Key: partition.KeyOf([]byte(key)), Payload: []byte(payload), QoS: 1}
 	type answer struct {
-		o   partition.Outcome
+		o   partition.AppendOutcome
 		err error
 	}
 	answers := make(chan answer, 1)
-	q.Partition(m.Key).Store(m, time.Now().UnixMilli(), func(o partition.Outcome, err error) { answers <- answer{o, err} })
+	q.Partition(m.Key).Store(m, time.Now().UnixMilli(), func(o partition.AppendOutcome, err error) { answers <- answer{o, err} })
 	a := wait(r.t, "an outcome", answers)
 	if a.err != nil {
 		r.t.Fatal(a.err)
@@ -218,7 +218,7 @@ func (r *rig) store(q *queues.Queue, key, payload string) partition.Outcome {
 }
 
 // consume joins a group, which is made.
-func (r *rig) consume(q *queues.Queue, g partition.NewGroup, window int) *queues.Consumer {
+func (r *rig) consume(q *queues.Queue, g partition.GroupSpec, window int) *queues.Consumer {
 	r.t.Helper()
 	errs := make(chan error, 1)
 	q.Group(&g, func(err error) { errs <- err })

@@ -20,13 +20,13 @@ const (
 
 var (
 	retentions = map[string]partition.Retention{"work": partition.RetainWork, "log": partition.RetainLog}
-	overflows  = map[string]partition.Overflow{"reject": partition.Reject, "drop_oldest": partition.DropOldest}
-	dispatches = map[string]partition.Dispatch{"shared": partition.Shared, "key_ordered": partition.KeyOrdered}
-	modes      = map[string]replog.Mode{"quorum": replog.ModeQuorum, "all": replog.ModeAll, "leader": replog.ModeLeader}
+	overflows  = map[string]partition.OverflowPolicy{"reject": partition.Reject, "drop_oldest": partition.DropOldest}
+	dispatches = map[string]partition.DispatchMode{"shared": partition.Shared, "key_ordered": partition.KeyOrdered}
+	modes      = map[string]replog.AckMode{"quorum": replog.ModeQuorum, "all": replog.ModeAll, "leader": replog.ModeLeader}
 )
 
 // partitionSettings gives the settings of one partition of the queue with the name.
-func partitionSettings(s *catalog.Settings, name string) partition.Settings {
+func partitionSettings(s *catalog.QueueSettings, name string) partition.Settings {
 	p := partition.Settings{
 		Retention: retentions[s.Retention], Overflow: overflows[s.Overflow], Dispatch: dispatches[s.Dispatch],
 		MaxAge: s.MaxAge.Milliseconds(), MaxBytes: share(int64(s.MaxBytes), s.Partitions), MaxDepth: share(int64(s.MaxDepth), s.Partitions),
@@ -47,6 +47,6 @@ func partitionSettings(s *catalog.Settings, name string) partition.Settings {
 // share is what each of n partitions may have of a limit.
 func share(limit int64, n int) int64 { return (limit + int64(n) - 1) / int64(n) }
 
-func replicationOf(s *catalog.Settings) replicas.Replication {
-	return replicas.Replication{MinInSync: s.MinISR, Mode: modes[s.ReplicaSync]}
+func replicationOf(s *catalog.QueueSettings) replicas.ReplicationSettings {
+	return replicas.ReplicationSettings{MinInSync: s.MinISR, Mode: modes[s.ReplicaSync]}
 }

@@ -54,7 +54,7 @@ func (p *Partition) Status() PartitionStatus {
 // statusAsLeader is StatusHere with the replicas, if this node leads. It waits for the log.
 func (p *Partition) statusAsLeader() PartitionStatus {
 	s := p.StatusHere()
-	if l, ok := p.log.(*replicas.SharedLog); ok && s.Leads {
+	if l, ok := p.log.(*replicas.ClusterLog); ok && s.Leads {
 		log := l.StatusAsLeader()
 		s.Leader, s.Replicas = log.Leader, log.Replicas
 	}
@@ -86,7 +86,9 @@ func (p *Partition) StatusHere() PartitionStatus {
 }
 
 // Defaults gives the settings of queues that are made by use. They are the caller's.
-func (d *Set) Defaults() catalog.Settings { return catalog.Settings{Queue: d.o.Defaults.Clone()} }
+func (d *Set) Defaults() catalog.QueueSettings {
+	return catalog.QueueSettings{Queue: d.o.Defaults.Clone()}
+}
 
 // Leader gives the number of the node that leads the partition, as far as this one knows; 0: nobody
 // does, or there is no cluster.
@@ -97,11 +99,7 @@ func (p *Partition) Leader() uint64 {
 }
 
 // Leads tells whether this node leads the partition.
-func (p *Partition) Leads() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.dispatcher != nil
-}
+func (p *Partition) Leads() bool { return p.Tenure() != 0 }
 
 // Tenure numbers the times that this node leads the partition, from 1; 0: it does not. What was
 // delivered in an earlier one may have been settled by another leader since. It takes no lock, so
@@ -111,7 +109,7 @@ func (p *Partition) Tenure() uint64 { return p.tenure.Load() }
 // Confirm returns when this replica knows all that a majority had decided when the call began, such
 // as that another one leads. It waits for a few seconds at most.
 func (p *Partition) Confirm() error {
-	if l, ok := p.log.(*replicas.SharedLog); ok {
+	if l, ok := p.log.(*replicas.ClusterLog); ok {
 		return l.ConfirmLeader(0)
 	}
 	return nil

@@ -14,9 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/wal"
 )
 
-// Comparison says whether the replicas of a log hold the same, byte by byte: in the stretch that
-// all of them keep and have applied.
-type Comparison struct {
+// ReplicaComparison says whether the replicas of a log hold the same bytes, in the range that all
+// of them keep and have applied.
+type ReplicaComparison struct {
 	Log     string `json:"log" doc:"A partition as QUEUE/NUMBER, \"sessions NUMBER\", or \"catalog\"."`
 	Entries uint64 `json:"entries" doc:"How many were compared."`
 	Bytes   int64  `json:"bytes"`
@@ -36,7 +36,7 @@ type ComparedReplica struct {
 }
 
 // Same tells whether no replica differs, and all were compared.
-func (c *Comparison) Same() bool {
+func (c *ReplicaComparison) Same() bool {
 	return c.Problem == "" && !slices.ContainsFunc(c.Replicas, func(r ComparedReplica) bool { return r.Differs > 0 })
 }
 
@@ -51,12 +51,12 @@ const (
 	wholePiece   = 1 << 62
 )
 
-// logPlace is an entry of a log, GROUP.ENTRY for those who ask.
-type logPlace struct{ group, entry uint64 }
+// logPosition is an entry of a log, GROUP.ENTRY for those who ask.
+type logPosition struct{ group, entry uint64 }
 
-func (p logPlace) String() string { return fmt.Sprintf("%d.%d", p.group, p.entry) }
+func (p logPosition) String() string { return fmt.Sprintf("%d.%d", p.group, p.entry) }
 
-func parsePlace(s string) (p logPlace, err error) {
+func parsePlace(s string) (p logPosition, err error) {
 	if _, err = fmt.Sscanf(s, "%d.%d", &p.group, &p.entry); err != nil {
 		return p, fmt.Errorf("%w: %s", ErrPlace, s)
 	}
@@ -66,7 +66,7 @@ func parsePlace(s string) (p logPlace, err error) {
 // Compare compares the replicas of logs, one log after the other, from a place on: "" for the
 // first, and then what it gave as next, until that is "". Since has places where earlier
 // comparisons stopped: of those logs the entries from there on are compared alone.
-func (d *Controller) Compare(ctx context.Context, after string, since []string) (list []Comparison, next string, err error) {
+func (d *Controller) Compare(ctx context.Context, after string, since []string) (list []ReplicaComparison, next string, err error) {
 	x := d.o.Peers
 	if x == nil {
 		return nil, "", ErrNoCluster
@@ -79,7 +79,7 @@ func (d *Controller) Compare(ctx context.Context, after string, since []string) 
 		}
 		from[p.group] = p.entry
 	}
-	var first logPlace
+	var first logPosition
 	if after != "" {
 		if first, err = parsePlace(after); err != nil {
 			return nil, "", err
@@ -87,14 +87,14 @@ func (d *Controller) Compare(ctx context.Context, after string, since []string) 
 		from[first.group] = max(from[first.group], first.entry)
 	}
 	logs := x.all()
-	slices.SortFunc(logs, func(a, b *SharedLog) int { return cmp.Compare(a.group, b.group) })
+	slices.SortFunc(logs, func(a, b *ClusterLog) int { return cmp.Compare(a.group, b.group) })
 	for began := time.Now(); len(logs) > 0; logs = logs[1:] {
 		l := logs[0]
 		if l.group < first.group {
 			continue
 		}
 		if len(list) > 0 && time.Since(began) > compareTime {
-			return list, logPlace{group: l.group}.String(), nil
+			return list, logPosition{group: l.group}.String(), nil
 		}
 		c := l.compare(from[l.group], began.Add(compareTime))
 		list = append(list, c)
@@ -109,7 +109,7 @@ func (d *Controller) Compare(ctx context.Context, after string, since []string) 
 }
 
 // name is what people call the log.
-func (l *SharedLog) name() string {
+func (l *ClusterLog) name() string {
 	switch p, ok := l.machine.(PartitionMachine); {
 	case ok:
 		queue, number := p.Name()
@@ -132,7 +132,7 @@ type replicaDigest struct {
 }
 
 // holds reads a stretch of the replica here, or with hi 0 says which there is.
-func (l *SharedLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
+func (l *ClusterLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
 	local := l.replica()
 	if local == nil {
 		return replicaDigest{Error: "it has no replica"}
@@ -141,7 +141,7 @@ func (l *SharedLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
 	if hi == 0 {
 		h.From, h.End, err = local.Span()
 	} else {
-		var d replog.Digest
+		var d replog.LogDigest
 		d, err = local.Digest(lo, hi, maxBytes)
 		h = replicaDigest{From: d.From, End: d.End, Bytes: d.Bytes, Sum: d.Sum[:]}
 	}
@@ -152,7 +152,7 @@ func (l *SharedLog) holds(lo, hi uint64, maxBytes int64) (h replicaDigest) {
 }
 
 // ask has a node say what its replica holds.
-func (l *SharedLog) ask(node, lo, hi uint64, maxBytes int64) (h replicaDigest) {
+func (l *ClusterLog) ask(node, lo, hi uint64, maxBytes int64) (h replicaDigest) {
 	if node == l.x.node {
 		return l.holds(lo, hi, maxBytes)
 	}
@@ -167,7 +167,7 @@ func (l *SharedLog) ask(node, lo, hi uint64, maxBytes int64) (h replicaDigest) {
 var errGone = errors.New("the log was shortened meanwhile")
 
 // compare compares the replicas from an entry on, until a time.
-func (l *SharedLog) compare(from uint64, until time.Time) (c Comparison) {
+func (l *ClusterLog) compare(from uint64, until time.Time) (c ReplicaComparison) {
 	const attempts = 5
 	for range attempts {
 		var err error
@@ -181,8 +181,8 @@ func (l *SharedLog) compare(from uint64, until time.Time) (c Comparison) {
 	return c
 }
 
-func (l *SharedLog) compareOnce(lo uint64, until time.Time) (c Comparison, err error) {
-	c = Comparison{Log: l.name(), Replicas: []ComparedReplica{}}
+func (l *ClusterLog) compareOnce(lo uint64, until time.Time) (c ReplicaComparison, err error) {
+	c = ReplicaComparison{Log: l.name(), Replicas: []ComparedReplica{}}
 	s, err := l.x.logStatus(l.group)
 	if err != nil {
 		return c, errors.New("it has no leader, or changes its replicas just now")
@@ -218,13 +218,13 @@ func (l *SharedLog) compareOnce(lo uint64, until time.Time) (c Comparison, err e
 			break
 		}
 	}
-	c.Place = logPlace{l.group, lo}.String()
+	c.Place = logPosition{l.group, lo}.String()
 	return c, nil
 }
 
 // comparePiece compares what the leader, the first replica, has in its next few megabytes, and
 // gives where they end.
-func (l *SharedLog) comparePiece(c *Comparison, lo, hi uint64) (end uint64, err error) {
+func (l *ClusterLog) comparePiece(c *ReplicaComparison, lo, hi uint64) (end uint64, err error) {
 	led := l.ask(c.Replicas[0].Node, lo, hi, comparePiece)
 	if err := led.err(c.Replicas[0].Node); err != nil {
 		return 0, err
@@ -262,7 +262,7 @@ func (h *replicaDigest) err(node uint64) error {
 }
 
 // difference finds the first entry that two nodes have otherwise, in a stretch where there is one.
-func (l *SharedLog) difference(a, b, lo, hi uint64) (uint64, error) {
+func (l *ClusterLog) difference(a, b, lo, hi uint64) (uint64, error) {
 	for hi-lo > 1 {
 		middle := lo + (hi-lo)/2
 		x, y := l.ask(a, lo, middle, wholePiece), l.ask(b, lo, middle, wholePiece)

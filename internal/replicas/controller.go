@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/replog"
 )
 
-// Options are what a Controller is told once.
+// Options are the fixed settings of a Controller.
 type Options struct {
 	Logs ReplicatedLogs
 	Log  *slog.Logger
@@ -27,13 +27,13 @@ type Options struct {
 	Sessions []SessionShard
 	// Successor is what this node does about clients of nodes that are dead; nil: there is no
 	// cluster.
-	Successor Successor
+	Successor DeadNodeHandler
 	// Nodes hears which nodes there are, at first and whenever that changes. It must not block.
 	Nodes func([]catalog.Node)
 }
 
-// Controller is the catalog on this node, and all that goes by it but queues. Its methods may be
-// called by any goroutine unless they say otherwise.
+// Controller runs the catalog on this node, and everything that follows the catalog except queues.
+// Its methods may be called by any goroutine unless they say otherwise.
 type Controller struct {
 	o       Options
 	log     *slog.Logger
@@ -41,13 +41,13 @@ type Controller struct {
 	// changed and documents have a token when the catalog may have changed.
 	changed, documents <-chan struct{}
 	partitions         func() []PartitionMachine
-	epochs             *epochs // nil: there are no other nodes
+	epochs             *nodeEpochTracker // nil: there are no other nodes
 
 	// Owned by whoever calls Follow.
 	nodes []catalog.Node // as last told to Options.Nodes
 	// sessions are the logs of sessions, and where they are to be; nil: they are not open.
 	sessions struct {
-		record *catalog.Record
+		record *catalog.QueueRecord
 		logs   [catalog.SessionShards]ReplicatedLog
 	}
 
@@ -66,7 +66,7 @@ func Open(ctx context.Context, o Options) (*Controller, error) {
 		o.Peers.logger = o.Log
 	}
 	var err error
-	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, Replication{}, d.catalogPlace()); err == nil {
+	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, ReplicationSettings{}, d.catalogPlace()); err == nil {
 		err = o.Logs.Begin(catalog.Group) // alone: it says which others there are
 	}
 	if err == nil {

@@ -3,16 +3,16 @@
 // whichever node that is, and the leader of each log brings its replicas to where the catalog has
 // them. Queues and shards of sessions are its users.
 //
-//	queues, sessions --Propose--> SharedLog --+--> replog.Group, if this node leads
-//	                                          +--> Peers ==link==> SharedLog of the leader
+//	queues, sessions --Propose--> ClusterLog --+--> replog.Group, if this node leads
+//	                                           +--> Peers ==link==> ClusterLog of the leader
 //
 // The Controller has the log of the catalog, and with it what all nodes agree on: which nodes there
-// are and which of them live (epochs.go), documents, and what operators ask for (operate.go). A
-// node that is alone has one too, without Peers.
+// are and which of them live (nodeepochs.go), documents, and what operators ask for
+// (operatorcommands.go). A node that is alone has one too, without Peers.
 //
 // # Locks
 //
-//	SharedLog.setting > SharedLog.mu > Peers.mu
+//	ClusterLog.setting > ClusterLog.mu > Peers.mu
 //
 // # Rejected
 //

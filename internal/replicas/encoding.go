@@ -45,7 +45,7 @@ func appendError(b []byte, err error) []byte {
 	return wire.AppendBytes(b, text)
 }
 
-func (r *messageReader) error() error {
+func (r *peerMessageDecoder) error() error {
 	place, text := int(r.Byte()), r.Text()
 	switch {
 	case r.Bad || place >= len(known): // a newer version has it
@@ -100,7 +100,7 @@ func appendOutcome(b []byte, o *replog.Outcome) []byte {
 }
 
 // outcome decodes one. What is malformed says that nobody knows.
-func (r *messageReader) outcome() (o replog.Outcome) {
+func (r *peerMessageDecoder) outcome() (o replog.Outcome) {
 	flags := r.Byte()
 	if flags&outcomeFailed != 0 {
 		o.Err = r.error()
@@ -113,13 +113,13 @@ func (r *messageReader) outcome() (o replog.Outcome) {
 			d.Err = r.error()
 		}
 		if flags&outcomeEach != 0 {
-			d.Outcomes = make([]partition.Outcome, min(r.Uvarint(), uint64(len(r.Rest))))
+			d.Outcomes = make([]partition.AppendOutcome, min(r.Uvarint(), uint64(len(r.Rest))))
 			for i := range d.Outcomes {
-				d.Outcomes[i] = partition.Outcome{Status: partition.Status(r.Byte()), Offset: r.Uvarint()}
+				d.Outcomes[i] = partition.AppendOutcome{Status: partition.AppendStatus(r.Byte()), Offset: r.Uvarint()}
 			}
 		}
 		if d.Err != nil || d.Outcomes != nil {
-			o.Result.Detail = &d
+			o.Result.Detail = new(d)
 		}
 	}
 	if r.Bad {
@@ -128,5 +128,5 @@ func (r *messageReader) outcome() (o replog.Outcome) {
 	return o
 }
 
-// messageReader takes a message apart.
-type messageReader struct{ wire.Decoder }
+// peerMessageDecoder takes a message apart.
+type peerMessageDecoder struct{ wire.Decoder }

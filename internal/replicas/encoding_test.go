@@ -14,24 +14,24 @@ import (
 // What became of a proposal is the same on the node that it came from.
 func TestOutcomeOnAnotherNode(t *testing.T) {
 	for _, o := range []replog.Outcome{
-		{Index: 7, Term: 3, Command: 2, Result: replog.Result{Value: 1 << 40}},
+		{Index: 7, Term: 3, Command: 2, Result: replog.CommandResult{Value: 1 << 40}},
 		{Index: 7, Term: 3, Early: true},
-		{Index: 9, Term: 1, Result: replog.Result{Value: 5, Detail: &partition.CommandResult{Value: 5, Outcomes: []partition.Outcome{{Status: partition.Full}, {Status: partition.Duplicate, Offset: 300}}}}},
-		{Index: 9, Term: 1, Result: replog.Result{Detail: &partition.CommandResult{Err: partition.ErrNoGroup}}},
+		{Index: 9, Term: 1, Result: replog.CommandResult{Value: 5, Detail: &partition.CommandResult{Value: 5, Outcomes: []partition.AppendOutcome{{Status: partition.Full}, {Status: partition.Duplicate, Offset: 300}}}}},
+		{Index: 9, Term: 1, Result: replog.CommandResult{Detail: &partition.CommandResult{Err: partition.ErrNoGroup}}},
 	} {
-		r := messageReader{wire.Decoder{Rest: appendOutcome(nil, &o)}}
+		r := peerMessageDecoder{wire.Decoder{Rest: appendOutcome(nil, &o)}}
 		if got := r.outcome(); !reflect.DeepEqual(got, o) || len(r.Rest) > 0 {
 			t.Errorf("%+v is %+v there", o, got)
 		}
 	}
 	for _, err := range known[1:] {
-		r := messageReader{wire.Decoder{Rest: appendOutcome(nil, &replog.Outcome{Err: err})}}
+		r := peerMessageDecoder{wire.Decoder{Rest: appendOutcome(nil, &replog.Outcome{Err: err})}}
 		if got := r.outcome().Err; got != err {
 			t.Errorf("%v is %v there", err, got)
 		}
 	}
 	wrapped := &replog.NotLeaderError{Group: 1, Leader: 2, Node: 3}
-	r := messageReader{wire.Decoder{Rest: appendOutcome(nil, &replog.Outcome{Err: wrapped})}}
+	r := peerMessageDecoder{wire.Decoder{Rest: appendOutcome(nil, &replog.Outcome{Err: wrapped})}}
 	if got := r.outcome().Err; !errors.Is(got, replog.ErrNotLeader) || got.Error() != wrapped.Error() {
 		t.Errorf("%v is %v there", wrapped, got)
 	}
@@ -40,7 +40,7 @@ func TestOutcomeOnAnotherNode(t *testing.T) {
 // No message of another node does more than be passed over, whatever is in it.
 func FuzzMessage(f *testing.F) {
 	f.Add([]byte{msgOutcome, 1, outcomeFailed, 2, 0})
-	f.Add(appendOutcome([]byte{msgOutcome, 1}, &replog.Outcome{Index: 9, Result: replog.Result{Detail: &partition.CommandResult{Outcomes: make([]partition.Outcome, 3)}}}))
+	f.Add(appendOutcome([]byte{msgOutcome, 1}, &replog.Outcome{Index: 9, Result: replog.CommandResult{Detail: &partition.CommandResult{Outcomes: make([]partition.AppendOutcome, 3)}}}))
 	f.Add([]byte{msgPropose, 1, 5, 0, 'x'})
 	f.Add([]byte{msgQuery, 1, 5, askHeld, 0, 1, 1})
 	f.Fuzz(func(t *testing.T, message []byte) {
@@ -57,7 +57,7 @@ func TestRefusalSaysWhichQueueExists(t *testing.T) {
 	create := (&catalog.Change{Create: &catalog.CreateQueue{Name: "orders", Settings: catalog.DefaultSettings()}}).Encode()
 	commands := []replog.Command{{Data: create}, {Data: create}}
 	c.Apply([]replog.Entry{{Index: 2, Commands: commands}})
-	r := messageReader{wire.Decoder{Rest: appendOutcome(nil, &replog.Outcome{Index: 2, Command: 1, Result: commands[1].Result})}}
+	r := peerMessageDecoder{wire.Decoder{Rest: appendOutcome(nil, &replog.Outcome{Index: 2, Command: 1, Result: commands[1].Result})}}
 	o := r.outcome()
 	if got := ResultOf(&o); !errors.Is(got.Err, catalog.ErrExists) || got.Value != commands[0].Result.Value || got.Value == 0 {
 		t.Errorf("%+v, and the first one was %+v", got, commands[0].Result)

@@ -104,7 +104,7 @@ func (d *Controller) followNodes(s *catalog.Table) error {
 	if i := slices.IndexFunc(members, func(r catalog.Replica) bool { return !r.Learner && !slices.Contains(s.Drained, r.Node) }); i >= 0 {
 		place.Lead = members[i].Node
 	}
-	return d.catalog.log.Set(Replication{}, place)
+	return d.catalog.log.Set(ReplicationSettings{}, place)
 }
 
 // NodeLoad is what a node does for partitions, as this one sees it.
@@ -212,7 +212,7 @@ func (d *Controller) needs(node uint64) string {
 			return fmt.Sprintf("shard %d of sessions has not moved", i)
 		}
 	}
-	for _, r := range d.catalog.log.(*SharedLog).replica().Status().Replicas {
+	for _, r := range d.catalog.log.(*ClusterLog).replica().Status().Replicas {
 		if r.Node == node {
 			return "it keeps the catalog of queues"
 		}

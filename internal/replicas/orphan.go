@@ -24,7 +24,7 @@ const (
 
 // isOrphan tells whether the catalog has another replica than the one here, or none. The caller
 // holds mu.
-func (l *SharedLog) isOrphan() bool {
+func (l *ClusterLog) isOrphan() bool {
 	if l.local == nil || l.group == catalog.Group {
 		return false
 	}
@@ -34,7 +34,7 @@ func (l *SharedLog) isOrphan() bool {
 
 // checkMembership has the replica here ask whether it belongs, as long as it is an orphan. The
 // caller holds mu.
-func (l *SharedLog) checkMembership(pause time.Duration) {
+func (l *ClusterLog) checkMembership(pause time.Duration) {
 	if l.checking {
 		return
 	}
@@ -57,7 +57,7 @@ func (l *SharedLog) checkMembership(pause time.Duration) {
 }
 
 // belongs answers whether a replica does, if this node leads.
-func (l *SharedLog) belongs(node, replica uint64) {
+func (l *ClusterLog) belongs(node, replica uint64) {
 	if l.leaderNode() != l.x.node {
 		return
 	}
@@ -66,13 +66,13 @@ func (l *SharedLog) belongs(node, replica uint64) {
 		return
 	}
 	s := local.Status()
-	if s.Mine && !s.Changing && !slices.ContainsFunc(s.Replicas, func(r replog.Replica) bool { return r.Replica == replica }) {
+	if s.Mine && !s.Changing && !slices.ContainsFunc(s.Replicas, func(r replog.ReplicaProgress) bool { return r.Replica == replica }) {
 		l.x.dismiss(node, l.group, replica)
 	}
 }
 
 // dismissed hears that a replica that is here, or was, is none any more.
-func (l *SharedLog) dismissed(replica uint64) {
+func (l *ClusterLog) dismissed(replica uint64) {
 	l.setting.Lock()
 	defer l.setting.Unlock()
 	l.mu.Lock()

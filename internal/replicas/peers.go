@@ -14,9 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/wire"
 )
 
-// Peers is what the nodes of a cluster say to each other about their logs: what is proposed where
-// the leader of a log is not goes to it, and the outcome comes back. Its methods may be called by
-// any goroutine.
+// Peers carries what nodes say to each other about their logs: a proposal made on a follower goes
+// to the leader, and its outcome comes back. Its methods may be called by any goroutine.
 type Peers struct {
 	node uint64
 	// post sends a message to the Peers of a node: whole, in order and once, or not at all if it
@@ -34,17 +33,17 @@ type Peers struct {
 
 	mu struct {
 		sync.Mutex
-		logs  map[uint64]*SharedLog // by group
+		logs  map[uint64]*ClusterLog // by group
 		asked map[uint64]pendingProposal
 		// queries are those who wait to hear of a log, by question.
 		queries map[uint64]pendingQuery
 		last    uint64 // number of a question
 		// arrange are those whose replicas may not be where they are to be.
-		arrange map[*SharedLog]bool
+		arrange map[*ClusterLog]bool
 		links   map[uint64]time.Time // since when there is one to a node
 		heard   map[uint64]time.Time // when a node was last heard of; zero: there is a link to it
 
-		distances map[uint64]NodeDistance // of nodes
+		distances map[uint64]NodeRoundTrip // of nodes
 	}
 	some chan struct{} // has a token when arrange has
 }
@@ -52,8 +51,7 @@ type Peers struct {
 // pendingProposal is a proposal on its way to another node, whose outcome is not known.
 type pendingProposal struct {
 	node uint64
-	to   replog.Proposer
-	log  *SharedLog // that waits for the outcome; nil: the proposal is of another node
+	to   replog.Proposer // may be nil
 }
 
 // ended tells how the proposal ended.
@@ -61,17 +59,14 @@ func (q *pendingProposal) ended(o replog.Outcome) {
 	if q.to != nil {
 		q.to.Proposed(o)
 	}
-	if q.log != nil {
-		q.log.answered()
-	}
 }
 
 // NewPeers makes the one of a node.
 func NewPeers(node uint64, post func(node uint64, message []byte) bool, stops func() uint64) *Peers {
 	x := &Peers{node: node, post: post, stops: stops, some: make(chan struct{}, 1), began: time.Now()}
-	x.mu.logs, x.mu.asked, x.mu.arrange = map[uint64]*SharedLog{}, map[uint64]pendingProposal{}, map[*SharedLog]bool{}
+	x.mu.logs, x.mu.asked, x.mu.arrange = map[uint64]*ClusterLog{}, map[uint64]pendingProposal{}, map[*ClusterLog]bool{}
 	x.mu.queries, x.mu.links = map[uint64]pendingQuery{}, map[uint64]time.Time{}
-	x.mu.distances, x.mu.heard = map[uint64]NodeDistance{}, map[uint64]time.Time{}
+	x.mu.distances, x.mu.heard = map[uint64]NodeRoundTrip{}, map[uint64]time.Time{}
 	x.nodes.Store(new([]catalog.Node))
 	return x
 }
@@ -92,13 +87,12 @@ func (x *Peers) Stops() uint64 { return x.stops() }
 // Messages begin with their kind. Those from 16 on have the group next, and are for its
 // PartitionMachine.
 const (
-	// question uvarint | group uvarint | 1 if essential, 2 if passed on: u8 | command
-	msgPropose = 1
+	msgPropose = 1 // question uvarint | group uvarint | flags u8 | command
 	msgOutcome = 2 // question uvarint | see appendOutcome
 	msgSeek    = 3 // group uvarint: who leads it?
 	// group uvarint | node uvarint, 0 for nobody | term uvarint, which older nodes do not say
 	msgLeader  = 4
-	msgQuery   = 5  // question uvarint | group uvarint | see query.go
+	msgQuery   = 5  // question uvarint | group uvarint | see peerquery.go
 	msgAnswer  = 6  // question uvarint | JSON
 	msgDismiss = 7  // group uvarint | replica uvarint: it has left the group
 	msgBye     = 8  // the node is about to stop, and is to lead nothing
@@ -110,9 +104,17 @@ const (
 	msgHeardOf = 12
 )
 
+// Flags of msgPropose. Older nodes know the first two.
+const (
+	proposeEssential = 1 << iota
+	proposePassed    // on, for another node
+	proposeOrdered   // see OrderedProposer
+	proposeFollows   // others of the sender, which have no outcome yet
+)
+
 // Message takes what the Peers of another node sent.
 func (x *Peers) Message(node uint64, message []byte) {
-	r := messageReader{wire.Decoder{Rest: message}}
+	r := peerMessageDecoder{wire.Decoder{Rest: message}}
 	kind := r.Byte()
 	switch kind {
 	case msgPropose:
@@ -215,7 +217,7 @@ func (x *Peers) Lost(node uint64) {
 	}
 }
 
-func (x *Peers) log(group uint64) *SharedLog {
+func (x *Peers) log(group uint64) *ClusterLog {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.mu.logs[group]
@@ -264,25 +266,22 @@ func (x *Peers) announce(group uint64, by replog.Leadership, replicas []catalog.
 	}
 }
 
-// ask sends a proposal to the node that leads its group. It gives false if there is no link, or no
-// room on it.
-func (x *Peers) ask(node uint64, l *SharedLog, p *proposal) bool {
+// ask sends a proposal to the node that leads its group, behind others if follows says so. It gives
+// false if there is no link, or no room on it.
+func (x *Peers) ask(node, group uint64, p *proposal, follows bool) bool {
 	x.mu.Lock()
 	x.mu.last++
 	id := x.mu.last
-	q, flags := pendingProposal{node: node, to: p.to}, byte(0)
-	if p.essential {
-		flags |= 1
-	}
-	if p.fromRemote() {
-		flags |= 2
-	} else {
-		q.log = l
-	}
-	x.mu.asked[id] = q
+	x.mu.asked[id] = pendingProposal{node: node, to: p.to}
 	x.mu.Unlock()
+	var flags byte
+	for i, set := range [...]bool{p.essential, p.fromRemote(), p.ordered, follows} {
+		if set {
+			flags |= proposeEssential << i
+		}
+	}
 	b := make([]byte, 0, 24+len(p.data))
-	b = binary.AppendUvarint(binary.AppendUvarint(append(b, msgPropose), id), l.group)
+	b = binary.AppendUvarint(binary.AppendUvarint(append(b, msgPropose), id), group)
 	if x.post(node, append(append(b, flags), p.data...)) {
 		return true
 	}
@@ -299,8 +298,8 @@ func (x *Peers) seek(node, group uint64) {
 }
 
 // propose takes what another node sent to a group, as it believes that this one leads.
-func (x *Peers) propose(node uint64, r *messageReader) {
-	a := remoteReply{x, node, r.Uvarint()}
+func (x *Peers) propose(node uint64, r *peerMessageDecoder) {
+	a := remoteProposalReply{x: x, node: node, id: r.Uvarint()}
 	l := x.log(r.Uvarint())
 	flags := r.Byte()
 	if r.Bad {
@@ -308,21 +307,33 @@ func (x *Peers) propose(node uint64, r *messageReader) {
 	}
 	err := replog.ErrNotLeader
 	if l != nil {
-		err = l.receive(node, &proposal{data: r.Rest, essential: flags&1 != 0, to: a, hops: 1 + flags>>1&1})
+		p := proposal{data: r.Rest, essential: flags&proposeEssential != 0, ordered: flags&proposeOrdered != 0, hops: 1}
+		if flags&proposePassed != 0 {
+			p.hops++
+		}
+		if f := l.fenceOf(orderingFenceKey{node, p.hops}, flags&proposeFollows != 0); p.ordered {
+			a.fence, p.fence = f, f
+		}
+		p.to = a
+		err = l.receive(node, &p)
 	}
 	if err != nil {
 		a.Proposed(replog.Outcome{Err: err})
 	}
 }
 
-// remoteReply sends the outcome of a proposal to the node that it came from.
-type remoteReply struct {
+// remoteProposalReply sends the outcome of a proposal to the node that it came from.
+type remoteProposalReply struct {
 	x        *Peers
 	node, id uint64
+	fence    *orderingFence // of the proposal
 }
 
 // Proposed implements replog.Proposer.
-func (a remoteReply) Proposed(o replog.Outcome) {
+func (a remoteProposalReply) Proposed(o replog.Outcome) {
+	if o.Err != nil {
+		a.fence.close(o.Err)
+	}
 	b := binary.AppendUvarint([]byte{msgOutcome}, a.id)
 	// if it cannot be sent, the other side hears that it is lost
 	a.x.post(a.node, appendOutcome(b, &o))

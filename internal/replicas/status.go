@@ -25,7 +25,7 @@ type ReplicaStatus struct {
 	LagTime  int64  `json:"lag_ms"`
 }
 
-func describe(replicas []replog.Replica) (list []ReplicaStatus) {
+func describe(replicas []replog.ReplicaProgress) (list []ReplicaStatus) {
 	for _, r := range replicas {
 		list = append(list, ReplicaStatus{
 			Node: r.Node, Learner: r.Learner, InSync: r.InSync && !r.Learner, Lag: r.Lag, LagBytes: r.LagBytes, LagTime: r.LagTime.Milliseconds(),
@@ -35,7 +35,7 @@ func describe(replicas []replog.Replica) (list []ReplicaStatus) {
 }
 
 // StatusAsLeader is that of a log which this node leads. It waits for the log.
-func (l *SharedLog) StatusAsLeader() LogStatus {
+func (l *ClusterLog) StatusAsLeader() LogStatus {
 	log := l.replica().Status()
 	s := LogStatus{Leader: l.x.node, Replicas: describe(log.Replicas)}
 	for i := range s.Replicas {
@@ -68,7 +68,7 @@ func (x *Peers) logStatus(group uint64) (s LogStatus, err error) {
 }
 
 // status is that of the log, nothing if this node does not lead it.
-func (l *SharedLog) status() (p LogStatus) {
+func (l *ClusterLog) status() (p LogStatus) {
 	local := l.replica()
 	if local == nil {
 		return p
@@ -82,12 +82,12 @@ func (l *SharedLog) status() (p LogStatus) {
 }
 
 // HasReplica tells whether this node keeps one.
-func (l *SharedLog) HasReplica() bool { return l.replica() != nil }
+func (l *ClusterLog) HasReplica() bool { return l.replica() != nil }
 
 // ConfirmLeader has a majority confirm that this node leads or, if leader is not 0, has that node
 // answer: if it took this one for dead, the link ends before an answer comes. It takes two seconds
 // at most.
-func (l *SharedLog) ConfirmLeader(leader uint64) (err error) {
+func (l *ClusterLog) ConfirmLeader(leader uint64) (err error) {
 	if leader != 0 {
 		return l.x.Query(leader, l.group, new(LogStatus), askLog, nil)
 	}

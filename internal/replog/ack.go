@@ -12,7 +12,7 @@ import (
 type pendingAck struct {
 	index, term uint64
 	who         []Proposer
-	results     []Result
+	results     []CommandResult
 }
 
 func (a *pendingAck) tell(err error) {
@@ -31,18 +31,18 @@ func (a *pendingAck) tell(err error) {
 // leaves the in-sync set.
 const lagTicks = 10
 
-// syncedVoters is the leader's view of which voters keep up. A replica that is not
+// inSyncVoters is the leader's view of which voters keep up. A replica that is not
 // within one tick of the commit index for lagTicks in a row leaves; once it is, it
 // is back. While a group is idle nothing changes, since everybody has everything.
-type syncedVoters struct {
+type inSyncVoters struct {
 	behind map[uint64]int // ticks; not in it: in sync
 	commit uint64         // at the last tick
 }
 
-func (s *syncedVoters) forget() { *s = syncedVoters{} }
+func (s *inSyncVoters) forget() { *s = inSyncVoters{} }
 
 // left tells whether a replica has left.
-func (s *syncedVoters) left(replica uint64) bool { return s.behind[replica] > lagTicks }
+func (s *inSyncVoters) left(replica uint64) bool { return s.behind[replica] > lagTicks }
 
 // peers visits the progress of the other voters.
 func (g *Group) peers(visit func(replica uint64, p tracker.Progress)) {
@@ -69,21 +69,21 @@ func (g *Group) followLag() {
 	s.commit = g.commit.Load()
 }
 
-func (s *syncedVoters) set(id uint64, ticks int) {
+func (s *inSyncVoters) set(id uint64, ticks int) {
 	if s.behind == nil {
 		s.behind = make(map[uint64]int)
 	}
 	s.behind[id] = ticks
 }
 
-// sizeHistory says how long a log was when: marks in the order of time.
-type sizeHistory []struct {
+// logSizeHistory records the size of a log over time.
+type logSizeHistory []struct {
 	last uint64
 	at   time.Duration
 }
 
 // mark notes the last entry that there is. Older marks become sparser, so that there are few.
-func (t *sizeHistory) mark(last uint64, at time.Duration) {
+func (t *logSizeHistory) mark(last uint64, at time.Duration) {
 	const most = 64
 	marks := *t
 	if n := len(marks); n > 0 && marks[n-1].last >= last {
@@ -102,7 +102,7 @@ func (t *sizeHistory) mark(last uint64, at time.Duration) {
 }
 
 // age is how long an entry has been there.
-func (t sizeHistory) age(index uint64, now time.Duration) time.Duration {
+func (t logSizeHistory) age(index uint64, now time.Duration) time.Duration {
 	for _, m := range t {
 		if m.last >= index {
 			return now - m.at
@@ -191,7 +191,7 @@ func (g *Group) acknowledgeLocal(index uint64) {
 
 // succeeds asks the machine about an entry that is not applied yet.
 func (g *Group) succeeds(index uint64) bool {
-	m, ok := g.machine.(EarlyResult)
+	m, ok := g.machine.(SuccessPredictor)
 	if !ok {
 		return true
 	}

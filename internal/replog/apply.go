@@ -106,7 +106,7 @@ func (g *Group) answer(e *Entry) {
 	}
 	a := pendingAck{index: e.Index, term: e.Term, who: p.who}
 	if len(g.unacked) > 0 || !g.enough(e.Index) {
-		a.results = make([]Result, len(e.Commands))
+		a.results = make([]CommandResult, len(e.Commands))
 		for i := range e.Commands {
 			a.results[i] = e.Commands[i].Result
 		}
@@ -122,7 +122,7 @@ func (g *Group) answer(e *Entry) {
 
 // install takes a snapshot from the leader over: into the update for the disk,
 // the storage and the machine.
-func (g *Group) install(snap *raftpb.Snapshot, u *wal.Update) bool {
+func (g *Group) install(snap *raftpb.Snapshot, u *wal.GroupUpdate) bool {
 	env, err := decodeEnvelope(snap.GetData())
 	meta := snap.GetMetadata()
 	if err == nil && env.applied < meta.GetIndex() {
@@ -133,8 +133,8 @@ func (g *Group) install(snap *raftpb.Snapshot, u *wal.Update) bool {
 		return false
 	}
 	u.Snapshot = &wal.Snapshot{Index: env.applied, Data: snap.GetData()}
-	u.Base = &wal.Base{Index: meta.GetIndex(), Term: meta.GetTerm(), Reset: true}
-	g.store.reset(wal.Base{Index: meta.GetIndex(), Term: meta.GetTerm()})
+	u.Base = &wal.CompactionPoint{Index: meta.GetIndex(), Term: meta.GetTerm(), Reset: true}
+	g.store.reset(wal.CompactionPoint{Index: meta.GetIndex(), Term: meta.GetTerm()})
 	// Raft has the members of the snapshot now. Newer ones come again with the log.
 	g.store.conf, g.leaving = env.conf, nil
 	if env.reapplyFrom > 0 || env.applied < g.appliedIndex {
@@ -164,7 +164,7 @@ type snapshotter struct {
 	persisting bool
 }
 
-func (g *Group) tookSnapshot(e *envelope, size int) {
+func (g *Group) tookSnapshot(e *snapshotEnvelope, size int) {
 	g.host.tails.Add(-int64(g.snap.bytes))
 	g.snap = snapshotter{index: e.applied, reapplyFrom: e.reapplyFrom, size: size, persisting: g.snap.persisting}
 }
@@ -182,6 +182,9 @@ func (g *Group) snapshotDue() bool {
 	least := g.host.opt.SnapshotBytes
 	if _, durable := g.machine.(DurableMachine); !durable && g.host.tails.Load() > tailsBytes {
 		least = min(least, tailBytes)
+	}
+	if g.snap.bytes >= tailBytes && g.host.opt.Log.HasQuota(g.id) && g.machine.Floor() > g.snap.index+1 {
+		return true // the last one keeps entries on the disk that the machine has given up
 	}
 	return g.snap.bytes >= max(least, 32*g.snap.size) || g.snap.due || g.store.asked
 }
@@ -201,7 +204,7 @@ func (g *Group) upkeep() {
 		g.compact()
 	}
 	keep := 0
-	if len(g.conf().nodes) > 1 {
+	if len(g.conf().nodes) > 1 && !g.pace.on { // the followers of a paced one were sent it all
 		keep = recentBytes
 	}
 	g.store.forget(g.appliedIndex, keep)
@@ -210,6 +213,9 @@ func (g *Group) upkeep() {
 // compact moves the base of the log up to where the machine, a snapshot and raft
 // let it.
 func (g *Group) compact() {
+	if g.snap.index <= g.store.base.Index || !g.store.worthCompacting(g.snap.index) {
+		return // whatever the others say
+	}
 	base := min(g.snap.index, g.raft.BasicStatus().Applied, g.store.durable)
 	if f := g.machine.Floor(); f > 0 {
 		base = min(base, f-1)
@@ -228,7 +234,7 @@ func (g *Group) compact() {
 		g.fail(fmt.Errorf("group %d: compacting to %d: %w", g.id, base, err))
 		return
 	}
-	g.check(g.host.opt.Log.Append(&wal.Update{Group: g.id, Base: &g.store.base}, nil))
+	g.check(g.host.opt.Log.Append(&wal.GroupUpdate{Group: g.id, Base: &g.store.base}, nil))
 }
 
 func (g *Group) takeSnapshot() bool {
@@ -236,18 +242,18 @@ func (g *Group) takeSnapshot() bool {
 	if !ok {
 		return true // it comes again
 	}
-	var w wal.Waiter
+	var w wal.SyncWaiter
 	if g.store.asked {
-		w = flushWaiter{g} // a follower waits for it
+		w = snapshotSyncWaiter{g} // a follower waits for it
 	}
 	g.store.asked, g.snap.due = false, false
 	if index <= g.snap.index {
 		if w != nil { // that one may still wait to be written
-			return g.check(g.host.opt.Log.Append(&wal.Update{Group: g.id}, w))
+			return g.check(g.host.opt.Log.Append(&wal.GroupUpdate{Group: g.id}, w))
 		}
 		return true
 	}
-	env := envelope{applied: index, conf: g.store.conf}
+	env := snapshotEnvelope{applied: index, conf: g.store.conf}
 	if redo := g.reapplyFrom(); redo <= index {
 		env.reapplyFrom = redo
 	}
@@ -261,7 +267,7 @@ func (g *Group) takeSnapshot() bool {
 		return false
 	}
 	g.tookSnapshot(&env, len(data)-head)
-	return g.check(g.host.opt.Log.Append(&wal.Update{Group: g.id, Snapshot: &wal.Snapshot{Index: index, Data: data}}, w))
+	return g.check(g.host.opt.Log.Append(&wal.GroupUpdate{Group: g.id, Snapshot: &wal.Snapshot{Index: index, Data: data}}, w))
 }
 
 // reapplyFrom is the first entry that may change the members and is not applied to them, though
@@ -298,11 +304,11 @@ func (g *Group) snapshotIndex() (uint64, bool) {
 	return 0, false
 }
 
-// flushWaiter is a wal.Waiter for what only has to be written soon.
-type flushWaiter struct{ g *Group }
+// snapshotSyncWaiter goes on sending to followers once the snapshot that they wait for is on disk.
+type snapshotSyncWaiter struct{ g *Group }
 
-// Durable implements wal.Waiter.
-func (f flushWaiter) Durable(err error) {
+// Durable implements wal.SyncWaiter.
+func (f snapshotSyncWaiter) Durable(err error) {
 	f.g.control(func() {
 		if f.g.check(err) {
 			f.g.sendFrom(0)

@@ -41,7 +41,7 @@ type catchUpWindow struct {
 
 // toSend gives entries that raft wants to send and that are not in memory, or none if they
 // are to be read first.
-func (s *storage) toSend(lo, hi, maxSize uint64) []*raftpb.Entry {
+func (s *raftStorage) toSend(lo, hi, maxSize uint64) []*raftpb.Entry {
 	w := s.window(lo, func(w *catchUpWindow) (err error) {
 		w.entries, err = readEntries(s.log, s.group, lo, hi, windowBytes)
 		return err
@@ -58,7 +58,7 @@ func (s *storage) toSend(lo, hi, maxSize uint64) []*raftpb.Entry {
 }
 
 // window gives what was read from an index on. If it was not, it is.
-func (s *storage) window(first uint64, read func(*catchUpWindow) error) *catchUpWindow {
+func (s *raftStorage) window(first uint64, read func(*catchUpWindow) error) *catchUpWindow {
 	for _, w := range s.windows {
 		if w.first != first {
 			continue
@@ -84,7 +84,7 @@ func (s *storage) window(first uint64, read func(*catchUpWindow) error) *catchUp
 }
 
 // arrived takes what was read, and has raft send it.
-func (s *storage) arrived(w, got *catchUpWindow, err error) {
+func (s *raftStorage) arrived(w, got *catchUpWindow, err error) {
 	if !slices.Contains(s.windows, w) || s.g.err != nil {
 		return
 	}
@@ -116,7 +116,7 @@ func (g *Group) sendFrom(first uint64) {
 }
 
 // dropWindows forgets what was read and is not wanted.
-func (s *storage) dropWindows(which func(*catchUpWindow) bool) {
+func (s *raftStorage) dropWindows(which func(*catchUpWindow) bool) {
 	s.windows = slices.DeleteFunc(s.windows, func(w *catchUpWindow) bool {
 		if !which(w) {
 			return false
@@ -127,7 +127,7 @@ func (s *storage) dropWindows(which func(*catchUpWindow) bool) {
 }
 
 // ageWindows lets a tick pass.
-func (s *storage) ageWindows() {
+func (s *raftStorage) ageWindows() {
 	s.dropWindows(func(w *catchUpWindow) bool {
 		w.ticks++
 		return w.ticks > windowTicks
@@ -137,7 +137,7 @@ func (s *storage) ageWindows() {
 func allWindows(*catchUpWindow) bool { return true }
 
 // readSnapshot gives the newest snapshot on disk, or nil if it is to be read first.
-func (s *storage) readSnapshot() *wal.Snapshot {
+func (s *raftStorage) readSnapshot() *wal.Snapshot {
 	w := s.window(0, func(w *catchUpWindow) error {
 		snap, err := s.log.Snapshot(s.group)
 		if errors.Is(err, wal.ErrNoSnapshot) {

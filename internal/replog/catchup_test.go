@@ -31,7 +31,7 @@ func (n *node) work(fs *meteredFS) (read int64) {
 func TestCatchUpHoldsNobodyUp(t *testing.T) {
 	for _, compacted := range []bool{false, true} {
 		disks := make(map[uint64]*meteredFS)
-		c := bootCluster(t, 1, 3, Settings{}, func(o *Options, w *wal.Options) {
+		c := bootCluster(t, 1, 3, GroupSettings{}, func(o *Options, w *wal.Options) {
 			disks[o.Node] = &meteredFS{FS: w.FS}
 			w.FS = disks[o.Node]
 		})

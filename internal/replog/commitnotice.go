@@ -11,7 +11,7 @@ import (
 // Raft tells them at once, by messages without entries, and each of them is answered. While one
 // proposal follows the other these were half of all messages, and the next entries say the same, as
 // do heartbeats. So only the first of a tick goes by itself: what is done now and then is known
-// everywhere at once, and all else two ticks later at most.
+// everywhere at once, and all else two ticks later at most, unless paced (pace.go).
 type commitNotice struct {
 	commit uint64 // the newest
 	told   bool   // since the last tick

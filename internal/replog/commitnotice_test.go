@@ -5,7 +5,7 @@ import "testing"
 // TestNews: while proposals follow each other, the next one says that the one before is committed,
 // and no message is sent for that alone. In the end all replicas know.
 func TestNews(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.same(1)
 	c.idle()
 	leader := c.leader(1).host.Group(1)

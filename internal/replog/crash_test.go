@@ -44,7 +44,7 @@ func (s *storm) up(n *node) error {
 	n.fs = n.fs.Crash()
 	err := n.boot()
 	if err == nil && !s.gone[n.id] {
-		err = n.start(1, s.founders(n), Settings{})
+		err = n.start(1, s.founders(n), GroupSettings{})
 	}
 	if err != nil {
 		n.down = true
@@ -153,7 +153,7 @@ func (s *storm) fault() error {
 func (s *storm) run(rounds int) error {
 	for _, id := range s.ids() {
 		n := s.nodes[id]
-		if err := errors.Join(n.boot(), n.start(1, s.founders(n), Settings{})); err != nil {
+		if err := errors.Join(n.boot(), n.start(1, s.founders(n), GroupSettings{})); err != nil {
 			return err
 		}
 	}
@@ -299,7 +299,7 @@ func voteTwice(t *testing.T, forget bool) bool {
 	c := newCluster(t, 1, 3)
 	c.nodes[1].down, c.nodes[2].down = true, true
 	n := c.nodes[3]
-	if err := errors.Join(n.boot(), n.start(1, three(), Settings{})); err != nil {
+	if err := errors.Join(n.boot(), n.start(1, three(), GroupSettings{})); err != nil {
 		t.Fatal(err)
 	}
 	granted := 0
@@ -338,7 +338,7 @@ func voteTwice(t *testing.T, forget bool) bool {
 		if forget {
 			n.forgetVote(t)
 		}
-		if err := n.start(1, three(), Settings{}); err != nil {
+		if err := n.start(1, three(), GroupSettings{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -352,7 +352,7 @@ func (n *node) forgetVote(t *testing.T) {
 		t.Fatal(err)
 	}
 	info.State.Vote = 0
-	if err := errors.Join(n.log.Append(&wal.Update{Group: 1, State: &info.State}, nil), n.log.Flush()); err != nil {
+	if err := errors.Join(n.log.Append(&wal.GroupUpdate{Group: 1, State: &info.State}, nil), n.log.Flush()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -363,5 +363,32 @@ func TestVoteSurvivesPowerLoss(t *testing.T) {
 	}
 	if !voteTwice(t, true) {
 		t.Error("a replica that forgets its vote was not noticed")
+	}
+}
+
+// TestAnswerWaitsForTheDisk: a follower says that it has an entry when that is on its disk, and not
+// if the power goes before.
+func TestAnswerWaitsForTheDisk(t *testing.T) {
+	c := bootCluster(t, 1, 3, GroupSettings{})
+	c.same(1)
+	c.idle()
+	c.turn() // the answers to the last heartbeat
+	c.turn()
+	followers, r := c.others(), &result{}
+	c.sent = 0
+	if err := c.leader(1).host.Group(1).Propose(Proposal{Data: []byte("x"), Proposer: r}); err != nil {
+		t.Fatal(err)
+	}
+	followers[0].slow = true
+	followers[1].fs.CutPower(1)
+	for range 10 {
+		c.turn()
+	}
+	if r.done || c.sent != len(followers) || !followers[1].down {
+		t.Fatalf("with one disk: %+v after %d messages; the power is gone: %v", r, c.sent, followers[1].down)
+	}
+	followers[0].slow = false
+	if c.settle("the outcome", func() bool { return r.done }); r.o.Err != nil {
+		t.Error(r.o.Err)
 	}
 }

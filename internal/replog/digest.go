@@ -7,9 +7,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/wal"
 )
 
-// Digest is a stretch of a replica's log in few bytes. Replicas that agree on its entries have the
-// same.
-type Digest struct {
+// LogDigest is a checksum of a range of a replica's log. Replicas that agree on its entries have
+// the same.
+type LogDigest struct {
 	From, End uint64 // entries: up to, not including, End
 	Bytes     int64  // of their data
 	Sum       [sha256.Size]byte
@@ -33,8 +33,8 @@ const digestPiece = 64 << 10
 // Digest reads the entries from lo up to, not including, hi, those of raft itself among them, and
 // ends earlier where they have about maxBytes; then with at least one. Error: wal.ErrCompacted,
 // wal.ErrUnavailable, wal.CorruptError.
-func (g *Group) Digest(lo, hi uint64, maxBytes int64) (Digest, error) {
-	d := Digest{From: lo, End: lo}
+func (g *Group) Digest(lo, hi uint64, maxBytes int64) (LogDigest, error) {
+	d := LogDigest{From: lo, End: lo}
 	r := readers.Get().(*wal.Reader)
 	defer readers.Put(r)
 	sum := sha256.New()

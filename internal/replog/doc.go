@@ -28,7 +28,7 @@
 // # Promises
 //
 //   - An Outcome without error was committed: it is on disk on as many
-//     replicas as the group's Mode says, and will be applied by every replica.
+//     replicas as the group's AckMode says, and will be applied by every replica.
 //   - An Outcome whose error is Refused was not stored and never will be.
 //   - ErrUnknown is neither: the command may turn up once, or never.
 //   - Apply sees each index once between two Restores, in order, without holes.
@@ -45,13 +45,14 @@
 // matter between nodes, not groups: NodeDown tells a host that a node died, and
 // the groups that node led elect another leader; see election.go. Groups that have
 // unfinished business (a proposal not committed everywhere, an election, a change of
-// members) are ticked until it is done.
+// members) are ticked until it is done. Where very many are busy, those in which all is well get
+// fewer ticks and turns; see pace.go.
 //
 // A start restores all machines from their snapshots and then gives them the entries since, with
 // one pass over the shared log; see replay.go.
 //
 // The raft core runs with AsyncStorageWrites. A leader that is the only replica writes its entries
-// by itself and tells raft afterwards: see single.go.
+// by itself and tells raft afterwards: see singlereplica.go.
 //
 // # Rejected
 //
@@ -61,4 +62,6 @@
 //     messages over 200 queues.
 //   - Every entry through raft: with 1000 partitions and no other replica that was a third of the
 //     processor time, and nothing to decide.
+//   - A limit to the entries that a node has on their way, so that groups gather in a line: twice
+//     the commands in an entry, no clear gain, and a slow disk would be waited for several times.
 package replog

@@ -192,7 +192,7 @@ func (g *Group) stepLocal(t raftpb.MessageType) {
 // stepDown has the others replace a replica that led and has stopped after an error,
 // while its node lives on: nobody else would tell them. It goes on until one of them
 // has a newer term.
-func (g *Group) stepDown(in *input) {
+func (g *Group) stepDown(in *groupInbox) {
 	if len(g.successors) == 0 {
 		return
 	}

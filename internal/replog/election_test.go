@@ -34,7 +34,7 @@ func TestFailover(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			for seed := range seeds() {
-				c := bootCluster(t, seed+1, 3, Settings{})
+				c := bootCluster(t, seed+1, 3, GroupSettings{})
 				c.propose(1, []byte("a"))
 				if c.same(1); tc.still {
 					c.idle()
@@ -65,7 +65,7 @@ func TestFailover(t *testing.T) {
 
 // TestLateHeartbeat: what the dead leader had sent arrives after the news of its death.
 func TestLateHeartbeat(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("a"))
 	c.idle()
 	old := c.leader(1)
@@ -92,7 +92,7 @@ func TestLateHeartbeat(t *testing.T) {
 // TestLeaderFails: the leader's replica stops after an error, and its node lives on.
 func TestLeaderFails(t *testing.T) {
 	for _, lost := range []int{0, 1, 4} { // messages of the one who fails
-		c := bootCluster(t, 1, 3, Settings{})
+		c := bootCluster(t, 1, 3, GroupSettings{})
 		c.propose(1, []byte("a"))
 		c.idle()
 		old := c.leader(1)
@@ -118,7 +118,7 @@ func TestLeaderFails(t *testing.T) {
 // TestLeaderWithMinority: a leader whose node is cut off from a majority ceases to lead, though
 // nobody proposes anything.
 func TestLeaderWithMinority(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("a"))
 	c.idle()
 	old := c.leader(1)
@@ -153,7 +153,7 @@ func TestLeaderWithMinority(t *testing.T) {
 // TestCutOffUnnoticed: a leader at rest is cut off, and its node does not know. It ceases to lead
 // all the same.
 func TestCutOffUnnoticed(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("a"))
 	c.idle()
 	old := c.leader(1)
@@ -171,7 +171,7 @@ func TestCutOffUnnoticed(t *testing.T) {
 // says what became of the commands that the others have; when the disk goes on, so does the
 // replica.
 func TestStuckDisk(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("a"))
 	old := c.leader(1)
 	old.slow = true
@@ -197,7 +197,7 @@ func TestStuckDisk(t *testing.T) {
 // Its replicas find their leader, or another one, and rest.
 func TestQuickRestart(t *testing.T) {
 	for _, tc := range []struct{ leader, told bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
-		c := bootCluster(t, 5, 3, Settings{})
+		c := bootCluster(t, 5, 3, GroupSettings{})
 		c.propose(1, []byte("a"))
 		c.same(1)
 		c.idle()
@@ -207,7 +207,7 @@ func TestQuickRestart(t *testing.T) {
 			n = c.nodes[l.id%3+1]
 		}
 		c.vanish(n)
-		if err := errors.Join(n.boot2(), n.start(1, three(), Settings{})); err != nil {
+		if err := errors.Join(n.boot2(), n.start(1, three(), GroupSettings{})); err != nil {
 			t.Fatal(err)
 		}
 		for _, o := range c.nodes {
@@ -235,7 +235,7 @@ func TestQuickRestart(t *testing.T) {
 // TestLostHandover: the message that hands a group at rest over is lost. The leader goes on before
 // anybody notices.
 func TestLostHandover(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("a"))
 	c.idle()
 	l := c.leader(1)
@@ -261,7 +261,7 @@ func TestLostHandover(t *testing.T) {
 // thousand groups lose their leader at once, and end all the same.
 func TestNoDuel(t *testing.T) {
 	for trip := range 12 { // ticks: 20 ms, and an election takes six trips
-		c := bootCluster(t, uint64(trip), 3, Settings{})
+		c := bootCluster(t, uint64(trip), 3, GroupSettings{})
 		c.propose(1, []byte("a"))
 		c.same(1)
 		old := c.leader(1)
@@ -295,7 +295,7 @@ func TestOldVoterLeadsHalfwayThroughAChange(t *testing.T) {
 	c := newCluster(t, 5, 2)
 	for _, id := range c.ids() {
 		n := c.nodes[id]
-		if err := errors.Join(n.boot(), n.start(1, three()[:2-id], Settings{})); err != nil {
+		if err := errors.Join(n.boot(), n.start(1, three()[:2-id], GroupSettings{})); err != nil {
 			t.Fatal(err)
 		}
 	}

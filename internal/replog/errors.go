@@ -14,7 +14,7 @@ var (
 	ErrBusy = errors.New("replog: too much uncommitted")
 	// ErrFull: the disk has reached its reserve.
 	ErrFull = errors.New("replog: disk full")
-	// ErrTooFewInSync: fewer replicas than Settings.MinInSync are in sync.
+	// ErrTooFewInSync: fewer replicas than GroupSettings.MinInSync are in sync.
 	ErrTooFewInSync = errors.New("replog: too few replicas in sync")
 	// ErrTooLarge: the command exceeds MaxCommand.
 	ErrTooLarge = errors.New("replog: command too large")

@@ -30,11 +30,11 @@ func FuzzFrame(f *testing.F) {
 
 // FuzzEnvelope: a snapshot from a peer may be anything.
 func FuzzEnvelope(f *testing.F) {
-	c, err := newConf(3, three())
+	c, err := newMemberConfig(3, three())
 	if err != nil {
 		f.Fatal(err)
 	}
-	e := envelope{applied: 9, conf: c, data: []byte("machine")}
+	e := snapshotEnvelope{applied: 9, conf: c, data: []byte("machine")}
 	b, err := e.append(nil)
 	if err != nil {
 		f.Fatal(err)

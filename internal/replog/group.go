@@ -24,6 +24,7 @@ type Group struct {
 	replica    uint64
 	machine    StateMachine
 	maxCommand int
+	prompt     bool
 	ended      chan struct{} // closed when the group has stopped
 
 	// shown to others, set by the worker
@@ -31,58 +32,60 @@ type Group struct {
 	commit   atomic.Uint64
 	applied  atomic.Uint64
 	tooFew   atomic.Bool
-	settings atomic.Pointer[Settings]
+	settings atomic.Pointer[GroupSettings]
 
-	// mu guards the input. See schedule.go.
+	// mu guards the input. See scheduler.go.
 	mu struct {
 		sync.Mutex
-		run     runState
-		in      input
-		spare   input // empty, with its arrays
-		waiting int   // bytes proposed and without an outcome
+		run     groupRunState
+		in      groupInbox
+		spare   groupInbox // empty, with its arrays
+		waiting int        // bytes proposed and without an outcome
+		ran     bool       // with entries, since its last tick
 		ended   bool
 	}
 
 	// owned by the worker that runs the group
 	raft         *raftCore
-	store        *storage
+	store        *raftStorage
 	lead         Leadership // as shown
 	term         uint64
 	state        raft.StateType
-	ready        bool      // the first entry of this term is applied
-	dirty        bool      // raft got input in this turn
-	appliedIndex uint64    // the machine has applied everything up to here
-	handedIndex  uint64    // the last entry that the machine was handed to Apply
-	writing      *logWrite // the last one that is under way
-	inFlight     []pendingFrame
-	numbered     int           // of inFlight, those whose index is known
-	change       change        // of members, that this leader carries out
-	leaving      *raftpb.Entry // the change by which this replica leaves, until it is sealed
+	ready        bool             // the first entry of this term is applied
+	dirty        bool             // raft got input in this turn
+	appliedIndex uint64           // the machine has applied everything up to here
+	handedIndex  uint64           // the last entry that the machine was handed to Apply
+	writing      *pendingLogWrite // the last one that is under way
+	inFlight     []pendingCommandFrame
+	numbered     int                 // of inFlight, those whose index is known
+	change       pendingMemberChange // of members, that this leader carries out
+	leaving      *raftpb.Entry       // the change by which this replica leaves, until it is sealed
 	// nodes of replicas that are no members, as far as this one knows
 	otherNodes map[uint64]uint64
-	deferred   []frame        // waits for raft to take proposals again
-	unacked    []pendingAck   // applied, waits for replicas
-	sync       syncedVoters   // which replicas are
-	trail      sizeHistory    // how long the log was when, while this replica leads
-	notices    commitNotice   // for followers
-	quiet      int            // ticks since the last business
-	duties     leaderChecks   // of a leader
-	election   electionState  // of a group that has none
-	successors []uint64       // who may lead after this one, which has failed; see stepDown
-	ticking    bool           // is among the active
-	reads      []*pendingRead // calls of ReadIndex
-	lastRead   uint64         // the number of the last one
-	err        error          // why the group stopped working
-	snap       snapshotter    // when to take the next one
-	entries    []Entry        // for reuse
+	deferred   []commandFrame      // waits for raft to take proposals again
+	unacked    []pendingAck        // applied, waits for replicas
+	sync       inSyncVoters        // which replicas are
+	trail      logSizeHistory      // how long the log was when, while this replica leads
+	notices    commitNotice        // for followers
+	pace       paceState           // while the host has many busy groups
+	quiet      int                 // ticks since the last business
+	duties     leaderTimeouts      // of a leader
+	election   electionState       // of a group that has none
+	successors []uint64            // who may lead after this one, which has failed; see stepDown
+	ticking    bool                // is among the active
+	reads      []*pendingReadIndex // calls of ReadIndex
+	lastRead   uint64              // the number of the last one
+	err        error               // why the group stopped working
+	snap       snapshotter         // when to take the next one
+	entries    []Entry             // for reuse
 	commands   []Command
 }
 
-// input is what a turn works on.
-type input struct {
+// groupInbox is what has arrived for a group since a worker last ran it.
+type groupInbox struct {
 	messages []receivedMessage
-	frames   []frame
-	written  []*logWrite
+	frames   []commandFrame
+	written  []*pendingLogWrite
 	controls []func()
 	ticked   bool
 }
@@ -90,7 +93,7 @@ type input struct {
 // receivedMessage is a message and the node that it came from.
 type receivedMessage struct {
 	node uint64
-	from *inbound
+	from *inboundByteCount
 	m    *raftpb.Message
 	size int64
 }
@@ -104,7 +107,7 @@ func newGroup(h *Host, cfg GroupConfig) (*Group, error) {
 	g := &Group{
 		host: h, id: cfg.ID, replica: cfg.Replica, machine: cfg.Machine, store: store,
 		ended: make(chan struct{}), appliedIndex: env.applied,
-		maxCommand: h.MaxCommand(),
+		maxCommand: h.MaxCommand(), prompt: cfg.Prompt,
 	}
 	store.g = g
 	g.settings.Store(&cfg.Settings)
@@ -139,10 +142,10 @@ func (g *Group) Applied() uint64 { return g.applied.Load() }
 func (g *Group) Commit() uint64  { return g.commit.Load() }
 
 // Settings are those in force.
-func (g *Group) Settings() Settings { return *g.settings.Load() }
+func (g *Group) Settings() GroupSettings { return *g.settings.Load() }
 
 // SetSettings changes them; it binds proposals that have no outcome yet, too.
-func (g *Group) SetSettings(s Settings) {
+func (g *Group) SetSettings(s GroupSettings) {
 	g.settings.Store(&s)
 	g.control(func() {})
 }
@@ -235,7 +238,7 @@ func (g *Group) receive(r receivedMessage) {
 	}
 	r.from.Add(r.size)
 	g.mu.in.messages = append(g.mu.in.messages, r)
-	g.wake()
+	g.offer()
 }
 
 // control runs f in the next turn, or at once if the group has ended.
@@ -250,31 +253,37 @@ func (g *Group) control(f func()) {
 }
 
 // takeInput takes what there is. g.mu is held.
-func (g *Group) takeInput() input {
-	in := g.mu.in
-	g.mu.in, g.mu.spare = g.mu.spare, input{}
+func (g *Group) takeInput() groupInbox {
+	in, gathers := g.mu.in, g.gathers()
+	g.mu.in, g.mu.spare = g.mu.spare, groupInbox{}
 	in.leaveInbound()
-	if g.gathers() {
+	if gathers {
 		in.frames, g.mu.in.frames = g.mu.in.frames, in.frames
 	}
 	return in
 }
 
 // leaveInbound gives back the room that messages took while they waited.
-func (in *input) leaveInbound() {
+func (in *groupInbox) leaveInbound() {
 	for i := range in.messages {
 		in.messages[i].from.Add(-in.messages[i].size)
 	}
 }
 
 // gathers says whether proposals stay where they are for now. What is on its
-// way has an outcome sooner or later, and the turn that brings it takes them.
+// way has an outcome sooner or later, and the turn that brings it takes them. g.mu is held.
 func (g *Group) gathers() bool {
-	return len(g.inFlight) > 0 && g.host.queue.length.Load() >= crowd
+	switch {
+	case len(g.inFlight) == 0:
+		return false
+	case g.pace.on && len(g.mu.in.frames) <= 1 && g.Settings().Mode != ModeLeader:
+		return true
+	}
+	return g.host.queue.length.Load() >= crowd
 }
 
 // giveBack keeps the arrays of an input that was worked on. g.mu is held.
-func (g *Group) giveBack(in *input) {
+func (g *Group) giveBack(in *groupInbox) {
 	const most = 1024 // a group that was busy once keeps no large arrays
 	if cap(in.messages)+cap(in.frames)+cap(in.written) > most {
 		return
@@ -283,13 +292,13 @@ func (g *Group) giveBack(in *input) {
 	clear(in.frames)
 	clear(in.written)
 	clear(in.controls)
-	g.mu.spare = input{
+	g.mu.spare = groupInbox{
 		messages: in.messages[:0], frames: in.frames[:0], written: in.written[:0], controls: in.controls[:0],
 	}
 }
 
 // turn works on input, then on what raft makes of it.
-func (g *Group) turn(in *input) {
+func (g *Group) turn(in *groupInbox) {
 	g.dirty = in.ticked || len(in.messages)+len(in.controls) > 0 || !g.bypassesRaft()
 	if g.err == nil {
 		for _, w := range in.written {
@@ -298,7 +307,7 @@ func (g *Group) turn(in *input) {
 		if len(in.messages) > 0 {
 			g.catchUpRaft(g.store.last)
 		}
-		for _, r := range in.messages {
+		for _, r := range g.withinQuota(in.messages) {
 			if _, ok := g.conf().nodes[r.m.GetFrom()]; !ok {
 				g.learnNode(r.m.GetFrom(), r.node)
 			}
@@ -360,7 +369,7 @@ func (g *Group) stepMessage(m *raftpb.Message) {
 		}
 	}
 	if m.GetFrom() == g.lead.Leader {
-		g.election.early = nil // it lives
+		g.election.early, g.pace.stalled = nil, 0 // it lives
 	}
 	if g.takesRead(m) {
 		_ = g.raft.Step(m) // errors are for messages of replicas that are no members any more
@@ -373,11 +382,11 @@ func (g *Group) fail(err error) {
 		return
 	}
 	led := g.leads()
-	g.err = err
+	g.err, g.pace.on = err, false
 	g.host.opt.Logger.Error("group stopped", "group", g.id, "err", err)
 	g.abandon(ErrStopped, ErrUnknown)
 	g.store.dropWindows(allWindows)
-	g.endReads(func(*pendingRead) bool { return true }, ErrStopped)
+	g.endReads(func(*pendingReadIndex) bool { return true }, ErrStopped)
 	g.show(Leadership{Term: g.term})
 	if led {
 		g.successors = g.line(g.replica)
@@ -409,7 +418,7 @@ func (g *Group) end(err error) {
 	g.mu.ended = true
 	frames := g.mu.in.frames
 	g.mu.in.leaveInbound()
-	g.mu.in = input{}
+	g.mu.in = groupInbox{}
 	g.mu.Unlock()
 	g.refuseFrames(frames, err)
 	if g.err == nil {
@@ -454,11 +463,11 @@ func (g *Group) noteState() {
 		return
 	}
 	if s.GetTerm() != g.term || s.RaftState != raft.StateLeader {
-		g.ready, g.duties = false, leaderChecks{}
+		g.ready, g.duties = false, leaderTimeouts{}
 		// Whatever is on its way may be committed by the next leader, or not.
 		g.abandon(&NotLeaderError{Group: g.id, Leader: s.Lead, Node: g.nodeOf(s.Lead)}, ErrLeadershipLost)
-		g.endReads(func(r *pendingRead) bool { return r.quorumCheck }, ErrLeadershipLost)
-		g.change = change{} // the next leader does the rest
+		g.endReads(func(r *pendingReadIndex) bool { return r.quorumCheck }, ErrLeadershipLost)
+		g.change = pendingMemberChange{} // the next leader does the rest
 		g.sync.forget()
 		g.trail = nil
 		g.store.dropWindows(allWindows)
@@ -497,4 +506,4 @@ func snapshotStatus(ok bool) raft.SnapshotStatus {
 	return raft.SnapshotFailure
 }
 
-var _ wal.Waiter = (*logWrite)(nil)
+var _ wal.SyncWaiter = (*pendingLogWrite)(nil)

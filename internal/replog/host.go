@@ -40,6 +40,9 @@ type Options struct {
 	// snapshots of a machine; default 8 MiB. A machine with a large snapshot
 	// is asked less often, so that they are at most a thirtieth of the log.
 	SnapshotBytes int
+	// PaceFrom is the number of busy groups from which on they are paced, see
+	// pace.go; default 128.
+	PaceFrom int
 	// Logger gets what an operator should know; nil for none.
 	Logger *slog.Logger
 	// Broken is told why a replica has stopped that cannot go on; nil if nobody
@@ -68,6 +71,7 @@ func (o *Options) setDefaults() {
 	set(&o.BatchBytes, 64<<10)
 	set(&o.MaxUncommitted, 16<<20)
 	set(&o.SnapshotBytes, 8<<20)
+	set(&o.PaceFrom, 128)
 	if o.Tick <= 0 {
 		o.Tick = 20 * time.Millisecond
 	}
@@ -87,9 +91,9 @@ type Host struct {
 	mu struct {
 		sync.RWMutex
 		groups  map[uint64]*Group
-		opened  []*Group            // of groups, those that wait for Begin
-		down    map[uint64]bool     // nodes that are known to be dead
-		inbound map[uint64]*inbound // by node
+		opened  []*Group                     // of groups, those that wait for Begin
+		down    map[uint64]bool              // nodes that are known to be dead
+		inbound map[uint64]*inboundByteCount // by node
 		closed  bool
 	}
 	beginning sync.Mutex // held by Begin
@@ -97,12 +101,13 @@ type Host struct {
 	// active are the groups that are ticked.
 	active struct {
 		sync.Mutex
-		groups map[*Group]struct{}
-		ticks  int           // since the last check of quorums
-		total  int64         // ticks, of a Manual host
-		round  uint64        // of patrols
-		some   chan struct{} // has a token when groups were added: tick may sleep
+		groups map[*Group]int64 // with the phase: which of paceTicks ticks is theirs
+		ticks  int              // since the last check of quorums
+		total  int64            // ticks
+		round  uint64           // of patrols
+		some   chan struct{}    // has a token when groups were added: tick may sleep
 	}
+	crowded atomic.Bool   // PaceFrom groups were active at the last tick
 	tails   atomic.Int64  // bytes that all groups have applied since their snapshots
 	ahead   atomic.Int64  // bytes that were read for followers that lack much
 	reading chan struct{} // has a token for each goroutine that reads
@@ -118,8 +123,8 @@ func New(opt Options) *Host {
 	h := &Host{opt: opt, began: time.Now(), reading: make(chan struct{}, readsAtOnce), stop: make(chan struct{})}
 	h.mu.groups = make(map[uint64]*Group)
 	h.mu.down = make(map[uint64]bool)
-	h.mu.inbound = make(map[uint64]*inbound)
-	h.active.groups = make(map[*Group]struct{})
+	h.mu.inbound = make(map[uint64]*inboundByteCount)
+	h.active.groups = make(map[*Group]int64)
 	h.active.some = make(chan struct{}, 1)
 	h.queue.init()
 	if opt.Manual {
@@ -133,7 +138,7 @@ func New(opt Options) *Host {
 	return h
 }
 
-// GroupConfig says what to start.
+// GroupConfig describes a group to be started.
 type GroupConfig struct {
 	ID uint64
 	// Replica is this node's replica id in the group.
@@ -143,12 +148,15 @@ type GroupConfig struct {
 	// group: it waits for the leader to send it everything.
 	Members  []Member
 	Machine  StateMachine
-	Settings Settings
+	Settings GroupSettings
+	// Prompt keeps the group from being paced: its followers apply an entry two ticks
+	// after the leader at most, also where the host has much to do.
+	Prompt bool
 }
 
-// Settings of a group; they can change while it runs.
-type Settings struct {
-	Mode Mode
+// GroupSettings of a group; they can change while it runs.
+type GroupSettings struct {
+	Mode AckMode
 	// MinInSync is how many replicas must be in sync for a proposal to be
 	// accepted, and must have it for an acknowledgement under ModeQuorum and
 	// ModeAll, this one included; 0 and 1 ask for nothing.
@@ -172,21 +180,21 @@ const firstIndex = 1
 
 // create writes what a new group starts with, and waits for the disk.
 func (h *Host) create(cfg GroupConfig) error {
-	u := wal.Update{Group: cfg.ID}
-	env := envelope{conf: conf{state: &raftpb.ConfState{}}}
+	u := wal.GroupUpdate{Group: cfg.ID}
+	env := snapshotEnvelope{conf: memberConfig{state: &raftpb.ConfState{}}}
 	if len(cfg.Members) > 0 {
-		c, err := newConf(firstIndex, cfg.Members)
+		c, err := newMemberConfig(firstIndex, cfg.Members)
 		if err != nil {
 			return err
 		}
 		if _, ok := c.nodes[cfg.Replica]; !ok {
 			return fmt.Errorf("replog: replica %d is no member of the new group %d", cfg.Replica, cfg.ID)
 		}
-		env = envelope{applied: firstIndex, conf: c}
-		u.Base = &wal.Base{Index: firstIndex, Term: 1, Reset: true}
+		env = snapshotEnvelope{applied: firstIndex, conf: c}
+		u.Base = &wal.CompactionPoint{Index: firstIndex, Term: 1, Reset: true}
 		u.State = &wal.HardState{Term: 1, Commit: firstIndex}
 	} else {
-		u.Base = &wal.Base{Reset: true}
+		u.Base = &wal.CompactionPoint{Reset: true}
 	}
 	data, err := env.append(nil)
 	if err != nil {
@@ -197,6 +205,11 @@ func (h *Host) create(cfg GroupConfig) error {
 	if err := h.opt.Log.Append(&u, w); err != nil {
 		return err
 	}
+	return h.await(w)
+}
+
+// await returns when what w was given to is on disk.
+func (h *Host) await(w blockingWaiter) error {
 	if h.opt.Manual {
 		if err := h.opt.Log.Sync(); err != nil {
 			return err
@@ -205,10 +218,10 @@ func (h *Host) create(cfg GroupConfig) error {
 	return <-w
 }
 
-// blockingWaiter is a wal.Waiter for one who sleeps; its capacity is 1.
+// blockingWaiter is a wal.SyncWaiter for a goroutine that blocks on it; its capacity is 1.
 type blockingWaiter chan error
 
-// Durable implements wal.Waiter.
+// Durable implements wal.SyncWaiter.
 func (w blockingWaiter) Durable(err error) { w <- err }
 
 // MaxCommand is the length in bytes of the longest command that Propose takes.
@@ -279,12 +292,7 @@ func (h *Host) Remove(id uint64) error {
 	if err := h.opt.Log.Remove(id, w); err != nil {
 		return err
 	}
-	if h.opt.Manual {
-		if err := h.opt.Log.Sync(); err != nil {
-			return err
-		}
-	}
-	return <-w
+	return h.await(w)
 }
 
 // Receive takes a message that the Transport of another node sent. It is dropped if
@@ -303,17 +311,17 @@ func (h *Host) Receive(node, group uint64, m *raftpb.Message) {
 	g.receive(receivedMessage{node: node, from: from, m: m, size: sizeOf(m)})
 }
 
-// inbound is what a node has sent that waits for a worker, in bytes.
-type inbound struct{ atomic.Int64 }
+// inboundByteCount is the bytes that one node has sent and that still wait for a worker.
+type inboundByteCount struct{ atomic.Int64 }
 
 // inboundBytes limits it. What is beyond is dropped, and raft sends it again.
 const inboundBytes = 64 << 20
 
-func (h *Host) newInbound(node uint64) *inbound {
+func (h *Host) newInbound(node uint64) *inboundByteCount {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.mu.inbound[node] == nil {
-		h.mu.inbound[node] = new(inbound)
+		h.mu.inbound[node] = new(inboundByteCount)
 	}
 	return h.mu.inbound[node]
 }

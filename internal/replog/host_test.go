@@ -84,15 +84,15 @@ func newLive(t testing.TB, nodes, groups int, fs func(i int) (vfs.FS, string)) *
 		for _, h := range l.hosts {
 			h.Close()
 		}
-		for _, c := range peers {
-			close(c)
-		}
-		wg.Wait()
-		for _, log := range l.logs {
+		for _, log := range l.logs { // first: a write that ends sends its answer
 			if err := log.Close(); err != nil {
 				t.Error(err)
 			}
 		}
+		for _, c := range peers {
+			close(c)
+		}
+		wg.Wait()
 	})
 	for g := range uint64(groups) {
 		for i, h := range l.hosts {
@@ -227,7 +227,7 @@ func TestTickGoesOnAfterARest(t *testing.T) {
 // TestNoTicksPileUp: a leader that had to wait for a worker has not been silent, and has not missed
 // answers, for all that time.
 func TestNoTicksPileUp(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	before := c.leader(1).host.Group(1).Leadership()
 	for _, n := range c.nodes {
 		for range 10 * electionTicks {

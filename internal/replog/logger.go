@@ -6,8 +6,8 @@ import (
 	"log/slog"
 )
 
-// raftLogger gives what raft says to slog, one level lower: its information is
-// of interest to those who look for a fault.
+// raftLogger passes raft's log to slog, one level lower: what raft calls information matters only
+// when looking for a fault.
 type raftLogger struct{ log *slog.Logger }
 
 func (l raftLogger) Debug(...any)                {}

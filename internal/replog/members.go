@@ -20,18 +20,18 @@ type Member struct {
 	Learner bool
 }
 
-// conf is the membership of a group from an index on.
-type conf struct {
+// memberConfig is the membership of a group from an index on.
+type memberConfig struct {
 	index uint64
 	state *raftpb.ConfState
 	nodes map[uint64]uint64 // replica to node
 }
 
-func newConf(index uint64, ms []Member) (conf, error) {
-	c := conf{index: index, state: &raftpb.ConfState{}, nodes: make(map[uint64]uint64)}
+func newMemberConfig(index uint64, ms []Member) (memberConfig, error) {
+	c := memberConfig{index: index, state: &raftpb.ConfState{}, nodes: make(map[uint64]uint64)}
 	for _, m := range ms {
 		if m.Replica == 0 || c.nodes[m.Replica] != 0 {
-			return conf{}, fmt.Errorf("replog: replica id %d is zero or used twice", m.Replica)
+			return memberConfig{}, fmt.Errorf("replog: replica id %d is zero or used twice", m.Replica)
 		}
 		c.nodes[m.Replica] = m.Node
 		if m.Learner {
@@ -41,30 +41,30 @@ func newConf(index uint64, ms []Member) (conf, error) {
 		}
 	}
 	if len(c.state.Voters) == 0 {
-		return conf{}, errors.New("replog: a group needs a voter")
+		return memberConfig{}, errors.New("replog: a group needs a voter")
 	}
 	return c, nil
 }
 
 // joint tells whether a change of several voters is half done: the old and the new
 // ones must both agree.
-func (c *conf) joint() bool { return len(c.state.VotersOutgoing) > 0 }
+func (c *memberConfig) joint() bool { return len(c.state.VotersOutgoing) > 0 }
 
 // voters lists those who may stand for election, and lead, by id. While a change is half done the
 // old ones are among them: the new ones may know nothing yet.
-func (c *conf) voters() []uint64 {
+func (c *memberConfig) voters() []uint64 {
 	all := slices.Concat(c.state.Voters, c.state.VotersOutgoing)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
 // isVoter tells whether a replica is one of them. It is asked in every turn, and so makes no list.
-func (c *conf) isVoter(replica uint64) bool {
+func (c *memberConfig) isVoter(replica uint64) bool {
 	return slices.Contains(c.state.Voters, replica) || slices.Contains(c.state.VotersOutgoing, replica)
 }
 
 // members lists the replicas, by id.
-func (c *conf) members() []Member {
+func (c *memberConfig) members() []Member {
 	var ms []Member
 	for r, n := range c.nodes {
 		ms = append(ms, Member{Replica: r, Node: n, Learner: slices.Contains(c.state.Learners, r)})
@@ -80,8 +80,8 @@ func (c *conf) members() []Member {
 
 // change gives the membership after a change that is applied at index; state
 // comes from raft, nodes from the change.
-func (c *conf) change(index uint64, state *raftpb.ConfState, added map[uint64]uint64) conf {
-	next := conf{index: index, state: proto.Clone(state).(*raftpb.ConfState), nodes: make(map[uint64]uint64)}
+func (c *memberConfig) change(index uint64, state *raftpb.ConfState, added map[uint64]uint64) memberConfig {
+	next := memberConfig{index: index, state: proto.Clone(state).(*raftpb.ConfState), nodes: make(map[uint64]uint64)}
 	for _, list := range [][]uint64{state.Voters, state.Learners, state.VotersOutgoing, state.LearnersNext} {
 		for _, r := range list {
 			next.nodes[r] = c.nodes[r]
@@ -93,7 +93,7 @@ func (c *conf) change(index uint64, state *raftpb.ConfState, added map[uint64]ui
 	return next
 }
 
-// envelope is what this package stores as a snapshot: the machine's, and the
+// snapshotEnvelope is what this package stores as a snapshot: the machine's, and the
 // members at that index.
 //
 //	version u8 = 1 | applied uvarint | index of the last change of members uvarint |
@@ -101,9 +101,9 @@ func (c *conf) change(index uint64, state *raftpb.ConfState, added map[uint64]ui
 //	the machine's snapshot
 //
 // A node of replica 0, which nobody is, is redo.
-type envelope struct {
+type snapshotEnvelope struct {
 	applied uint64
-	conf    conf
+	conf    memberConfig
 	// reapplyFrom is where raft must begin to apply the log again, as the members lack a change
 	// that is not newer than the machine; 0 if they have it all.
 	reapplyFrom uint64
@@ -114,7 +114,7 @@ const envelopeVersion = 1
 
 var errEnvelope = errors.New("replog: snapshot is malformed")
 
-func (e *envelope) append(b []byte) ([]byte, error) {
+func (e *snapshotEnvelope) append(b []byte) ([]byte, error) {
 	state, err := proto.MarshalOptions{Deterministic: true}.Marshal(e.conf.state)
 	if err != nil {
 		return nil, err
@@ -136,15 +136,15 @@ func (e *envelope) append(b []byte) ([]byte, error) {
 }
 
 // decodeEnvelope decodes an envelope; data aliases b.
-func decodeEnvelope(b []byte) (envelope, error) {
+func decodeEnvelope(b []byte) (snapshotEnvelope, error) {
 	d := wire.Decoder{Rest: b}
 	if v := d.Byte(); v != envelopeVersion && !d.Bad {
-		return envelope{}, fmt.Errorf("%w: version %d", errEnvelope, v)
+		return snapshotEnvelope{}, fmt.Errorf("%w: version %d", errEnvelope, v)
 	}
-	e := envelope{applied: d.Uvarint()}
-	e.conf = conf{index: d.Uvarint(), state: &raftpb.ConfState{}, nodes: make(map[uint64]uint64)}
+	e := snapshotEnvelope{applied: d.Uvarint()}
+	e.conf = memberConfig{index: d.Uvarint(), state: &raftpb.ConfState{}, nodes: make(map[uint64]uint64)}
 	if err := proto.Unmarshal(d.Bytes(), e.conf.state); err != nil {
-		return envelope{}, fmt.Errorf("%w: %w", errEnvelope, err)
+		return snapshotEnvelope{}, fmt.Errorf("%w: %w", errEnvelope, err)
 	}
 	for n := d.Uvarint(); n > 0 && !d.Bad; n-- {
 		r := d.Uvarint()
@@ -153,7 +153,7 @@ func decodeEnvelope(b []byte) (envelope, error) {
 	e.reapplyFrom = e.conf.nodes[0]
 	delete(e.conf.nodes, 0)
 	if d.Bad || e.conf.index > e.applied || e.reapplyFrom > e.applied {
-		return envelope{}, errEnvelope
+		return snapshotEnvelope{}, errEnvelope
 	}
 	e.data = d.Rest
 	return e, nil

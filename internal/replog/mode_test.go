@@ -33,17 +33,17 @@ func (c *cluster) isolate(n *node) {
 // TestModes cuts off followers and looks when the leader acknowledges.
 func TestModes(t *testing.T) {
 	for _, tc := range []struct {
-		settings Settings
+		settings GroupSettings
 		cut      int  // followers cut off
 		told     bool // acknowledged while the cut ones are in the in-sync set
 	}{
-		{Settings{Mode: ModeQuorum}, 1, true},
-		{Settings{Mode: ModeQuorum}, 2, false},
-		{Settings{Mode: ModeQuorum, MinInSync: 2}, 1, true},
-		{Settings{Mode: ModeQuorum, MinInSync: 3}, 1, false},
-		{Settings{Mode: ModeAll}, 0, true},
-		{Settings{Mode: ModeAll}, 1, false},
-		{Settings{Mode: ModeLeader}, 2, true},
+		{GroupSettings{Mode: ModeQuorum}, 1, true},
+		{GroupSettings{Mode: ModeQuorum}, 2, false},
+		{GroupSettings{Mode: ModeQuorum, MinInSync: 2}, 1, true},
+		{GroupSettings{Mode: ModeQuorum, MinInSync: 3}, 1, false},
+		{GroupSettings{Mode: ModeAll}, 0, true},
+		{GroupSettings{Mode: ModeAll}, 1, false},
+		{GroupSettings{Mode: ModeLeader}, 2, true},
 	} {
 		t.Run(fmt.Sprintf("%v min %d cut %d", tc.settings.Mode, tc.settings.MinInSync, tc.cut), func(t *testing.T) {
 			c := bootCluster(t, 3, 3, tc.settings)
@@ -80,7 +80,7 @@ func TestModes(t *testing.T) {
 // TestSlowReplicaLeavesAndReturns: under ModeAll a replica that does not keep up
 // holds the others up for a while only; with MinInSync, writes are then refused.
 func TestSlowReplicaLeavesAndReturns(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{Mode: ModeAll})
+	c := bootCluster(t, 3, 3, GroupSettings{Mode: ModeAll})
 	c.propose(1, []byte("before"))
 	c.same(1)
 	slow := c.others()[0]
@@ -102,7 +102,7 @@ func TestSlowReplicaLeavesAndReturns(t *testing.T) {
 	if n := inSync(); n != 2 {
 		t.Errorf("%d in sync", n)
 	}
-	g.SetSettings(Settings{Mode: ModeAll, MinInSync: 3})
+	g.SetSettings(GroupSettings{Mode: ModeAll, MinInSync: 3})
 	c.turn()
 	if err := g.Propose(Proposal{Data: []byte("y")}); !errors.Is(err, ErrTooFewInSync) || !Refused(err) {
 		t.Errorf("Propose with too few in sync: %v", err)
@@ -118,7 +118,7 @@ func TestSlowReplicaLeavesAndReturns(t *testing.T) {
 // TestTooFewWhileOnTheWay: what was accepted before the in-sync set became too
 // small is stored, but not as often as was asked for.
 func TestTooFewWhileOnTheWay(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{MinInSync: 3})
+	c := bootCluster(t, 3, 3, GroupSettings{MinInSync: 3})
 	c.propose(1, []byte("before"))
 	c.same(1)
 	c.isolate(c.others()[0])
@@ -134,7 +134,7 @@ func TestTooFewWhileOnTheWay(t *testing.T) {
 
 // TestDeadReplicaLeavesAtOnce: it is not waited for.
 func TestDeadReplicaLeavesAtOnce(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{Mode: ModeAll})
+	c := bootCluster(t, 3, 3, GroupSettings{Mode: ModeAll})
 	c.propose(1, []byte("before"))
 	c.same(1)
 	c.kill(c.others()[0])
@@ -152,7 +152,7 @@ func TestDeadReplicaLeavesAtOnce(t *testing.T) {
 
 // TestBackPressure: what cannot be committed is bounded, and refused beyond.
 func TestBackPressure(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{}, func(o *Options, _ *wal.Options) { o.MaxUncommitted = 10_000 })
+	c := bootCluster(t, 3, 3, GroupSettings{}, func(o *Options, _ *wal.Options) { o.MaxUncommitted = 10_000 })
 	for _, n := range c.others() {
 		c.isolate(n)
 	}
@@ -186,7 +186,7 @@ func TestBackPressure(t *testing.T) {
 }
 
 func TestTooLarge(t *testing.T) {
-	c := bootCluster(t, 1, 1, Settings{})
+	c := bootCluster(t, 1, 1, GroupSettings{})
 	g := c.nodes[1].host.Group(1)
 	if err := g.Propose(Proposal{Data: make([]byte, 64<<10)}); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("Propose = %v", err)
@@ -200,7 +200,7 @@ func TestTooLarge(t *testing.T) {
 // have made room, so do the others.
 func TestFullDisk(t *testing.T) {
 	var fs *memdisk.Faulty
-	c := bootCluster(t, 1, 1, Settings{}, func(_ *Options, w *wal.Options) {
+	c := bootCluster(t, 1, 1, GroupSettings{}, func(_ *Options, w *wal.Options) {
 		w.Reserve = 2 * w.SegmentSize
 		fs = w.FS.(*memdisk.Faulty)
 		fs.SetCapacity(16 * w.SegmentSize)
@@ -240,7 +240,7 @@ func TestFullDisk(t *testing.T) {
 // TestDiskFailureStopsTheGroup: what was on its way is unknown, what comes is
 // refused.
 func TestDiskFailureStopsTheGroup(t *testing.T) {
-	c := bootCluster(t, 1, 1, Settings{})
+	c := bootCluster(t, 1, 1, GroupSettings{})
 	n := c.nodes[1]
 	g := n.host.Group(1)
 	n.fs.FailSync(1)
@@ -265,7 +265,7 @@ func TestDiskFailureStopsTheGroup(t *testing.T) {
 // TestSyncsPerEntry: each replica syncs its disk once for an entry, whatever is said about it
 // afterwards.
 func TestSyncsPerEntry(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{})
+	c := bootCluster(t, 3, 3, GroupSettings{})
 	c.propose(1, []byte("before"))
 	c.same(1)
 	before := make(map[uint64]int64)
@@ -325,7 +325,7 @@ func TestLeaderModeTellsWhatIsCertain(t *testing.T) {
 		if err := n.boot(); err != nil {
 			t.Fatal(err)
 		}
-		_, err := n.host.Start(GroupConfig{ID: 1, Replica: id, Members: three(), Machine: &bounded{most: 3}, Settings: Settings{Mode: ModeLeader}})
+		_, err := n.host.Start(GroupConfig{ID: 1, Replica: id, Members: three(), Machine: &bounded{most: 3}, Settings: GroupSettings{Mode: ModeLeader}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -357,7 +357,7 @@ func TestLeaderModeTellsWhatIsCertain(t *testing.T) {
 
 // TestLag: the leader knows how far a replica is behind, in entries, bytes and time.
 func TestLag(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("before"))
 	c.same(1)
 	slow := c.others()[0]
@@ -397,7 +397,7 @@ func TestInboundIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	for group := range uint64(10) {
-		if err := n.start(group, three(), Settings{}); err != nil {
+		if err := n.start(group, three(), GroupSettings{}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -19,16 +19,16 @@ type Proposal struct {
 	Essential bool
 }
 
-// frame is a batch of commands that becomes an entry.
-type frame struct {
+// commandFrame is a batch of commands that becomes an entry.
+type commandFrame struct {
 	data      []byte
 	who       []Proposer
 	typ       raftpb.EntryType
 	essential uint64 // which of the first 64 commands are, a bit each
 }
 
-// pendingFrame is a frame on its way through the log.
-type pendingFrame struct {
+// pendingCommandFrame is a frame on its way through the log.
+type pendingCommandFrame struct {
 	index, term uint64 // index 0: not yet known
 	who         []Proposer
 	size        int
@@ -63,7 +63,7 @@ func (g *Group) Propose(p Proposal) error {
 	in := &g.mu.in
 	n := len(in.frames)
 	if n == 0 || len(in.frames[n-1].data)+len(p.Data)+frameHeader > g.host.opt.BatchBytes || p.Essential && len(in.frames[n-1].who) >= 64 {
-		in.frames = append(in.frames, frame{data: takeBuffer()})
+		in.frames = append(in.frames, commandFrame{data: takeBuffer()})
 		n++
 	}
 	f := &in.frames[n-1]
@@ -74,12 +74,12 @@ func (g *Group) Propose(p Proposal) error {
 		f.essential |= 1 << len(f.who)
 	}
 	f.who = append(f.who, p.Proposer)
-	g.wake()
+	g.offer()
 	return nil
 }
 
 // proposeAll steps the frames that wait, in one message if raft takes them all.
-func (g *Group) proposeAll(frames []frame) {
+func (g *Group) proposeAll(frames []commandFrame) {
 	frames = append(g.deferred, frames...)
 	g.deferred = nil
 	if len(frames) == 0 {
@@ -87,6 +87,10 @@ func (g *Group) proposeAll(frames []frame) {
 	}
 	if !g.leads() {
 		g.refuseFrames(frames, &NotLeaderError{Group: g.id, Leader: g.lead.Leader, Node: g.lead.Node})
+		return
+	}
+	if g.host.opt.Log.QuotaRoom(g.id) == 0 { // other nodes know nothing of the files here
+		g.awaitRoom(frames)
 		return
 	}
 	if g.bypassesRaft() {
@@ -104,7 +108,7 @@ func (g *Group) proposeAll(frames []frame) {
 			continue
 		}
 		if (len(g.inFlight) > 0 || transfers) && errors.Is(err, raft.ErrProposalDropped) {
-			g.deferred = append([]frame(nil), frames[i:]...)
+			g.deferred = append([]commandFrame(nil), frames[i:]...)
 			return
 		}
 		g.refuseFrames(frames[i:i+1], ErrBusy)
@@ -112,7 +116,7 @@ func (g *Group) proposeAll(frames []frame) {
 }
 
 // step proposes frames as one message.
-func (g *Group) step(frames []frame) error {
+func (g *Group) step(frames []commandFrame) error {
 	g.catchUpRaft(g.store.last)
 	es := make([]*raftpb.Entry, len(frames))
 	for i := range frames {
@@ -130,7 +134,7 @@ func (g *Group) step(frames []frame) error {
 		return errChangeIgnored // raft has put an empty entry in the place of a change of members
 	}
 	for i := range frames {
-		g.inFlight = append(g.inFlight, pendingFrame{
+		g.inFlight = append(g.inFlight, pendingCommandFrame{
 			term: term, who: frames[i].who, size: len(frames[i].data), ours: frames[i].typ != raftpb.EntryNormal || !hasCommands(frames[i].data),
 		})
 		giveBuffer(frames[i].data) // raft has made a copy
@@ -171,9 +175,9 @@ func (g *Group) numberProposals(es []*raftpb.Entry) {
 }
 
 // takeApplied gives the proposal of an applied entry, if it was made here.
-func (g *Group) takeApplied(index, term uint64) (pendingFrame, bool) {
+func (g *Group) takeApplied(index, term uint64) (pendingCommandFrame, bool) {
 	if g.numbered == 0 || g.inFlight[0].index != index || g.inFlight[0].term != term {
-		return pendingFrame{}, false
+		return pendingCommandFrame{}, false
 	}
 	p := g.inFlight[0]
 	g.inFlight = g.inFlight[1:]
@@ -186,7 +190,7 @@ func (g *Group) takeApplied(index, term uint64) (pendingFrame, bool) {
 }
 
 // tell gives all proposers of a frame the same outcome.
-func (p *pendingFrame) tell(o Outcome) {
+func (p *pendingCommandFrame) tell(o Outcome) {
 	for i, w := range p.who {
 		if w != nil && !p.done {
 			o.Command = i
@@ -196,9 +200,9 @@ func (p *pendingFrame) tell(o Outcome) {
 }
 
 // refuseFrames tells that frames were not proposed.
-func (g *Group) refuseFrames(frames []frame, err error) {
+func (g *Group) refuseFrames(frames []commandFrame, err error) {
 	for i := range frames {
-		p := pendingFrame{who: frames[i].who}
+		p := pendingCommandFrame{who: frames[i].who}
 		p.tell(Outcome{Err: err})
 		g.returnRoom(len(frames[i].data))
 	}

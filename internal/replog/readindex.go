@@ -12,8 +12,8 @@ import (
 // readTicks is how often the leader is asked again for a read index.
 const readTicks = 2
 
-// pendingRead is a call of ReadIndex.
-type pendingRead struct {
+// pendingReadIndex is a call of ReadIndex.
+type pendingReadIndex struct {
 	id    uint64
 	index uint64 // what the machine must have applied; 0 not known yet
 	ticks int    // since the leader was asked
@@ -29,7 +29,7 @@ type pendingRead struct {
 // the others. Without a leader it waits until there is one, or until ctx ends.
 // Error: that of ctx, ErrStopped.
 func (g *Group) ReadIndex(ctx context.Context) (uint64, error) {
-	r := &pendingRead{done: make(chan error, 1)}
+	r := &pendingReadIndex{done: make(chan error, 1)}
 	g.control(func() { g.beginRead(r) })
 	select {
 	case err := <-r.done:
@@ -37,12 +37,12 @@ func (g *Group) ReadIndex(ctx context.Context) (uint64, error) {
 	case <-g.ended:
 		return 0, ErrStopped
 	case <-ctx.Done():
-		g.control(func() { g.endReads(func(o *pendingRead) bool { return o == r }, ctx.Err()) })
+		g.control(func() { g.endReads(func(o *pendingReadIndex) bool { return o == r }, ctx.Err()) })
 		return 0, context.Cause(ctx)
 	}
 }
 
-func (g *Group) beginRead(r *pendingRead) {
+func (g *Group) beginRead(r *pendingReadIndex) {
 	switch {
 	case g.err != nil:
 		r.done <- ErrStopped
@@ -60,13 +60,13 @@ func (g *Group) beginRead(r *pendingRead) {
 // answers it is ticked, and raft's check ends it.
 func (g *Group) checkQuorum() {
 	if g.leads() && !g.ticking {
-		g.beginRead(&pendingRead{done: make(chan error, 1), quorumCheck: true})
+		g.beginRead(&pendingReadIndex{done: make(chan error, 1), quorumCheck: true})
 	}
 }
 
 // askIndex asks the leader how far the log is committed. Raft tells it, or nothing: then a
 // tick asks again.
-func (g *Group) askIndex(r *pendingRead) {
+func (g *Group) askIndex(r *pendingReadIndex) {
 	if r.ticks = 0; g.leads() && !g.ready {
 		return // it may not know yet what leaders before it committed
 	}
@@ -94,8 +94,8 @@ func (g *Group) noteReads(states []raft.ReadState) {
 }
 
 // endReads ends those that are over.
-func (g *Group) endReads(over func(*pendingRead) bool, err error) {
-	g.reads = slices.DeleteFunc(g.reads, func(r *pendingRead) bool {
+func (g *Group) endReads(over func(*pendingReadIndex) bool, err error) {
+	g.reads = slices.DeleteFunc(g.reads, func(r *pendingReadIndex) bool {
 		if !over(r) {
 			return false
 		}
@@ -108,7 +108,7 @@ func (g *Group) endReads(over func(*pendingRead) bool, err error) {
 }
 
 // hasRead tells whether the machine has what a read needs.
-func (g *Group) hasRead(r *pendingRead) bool { return r.index > 0 && r.index <= g.appliedIndex }
+func (g *Group) hasRead(r *pendingReadIndex) bool { return r.index > 0 && r.index <= g.appliedIndex }
 
 // takesRead tells whether this leader may answer a follower's question for the read index.
 func (g *Group) takesRead(m *raftpb.Message) bool {

@@ -13,8 +13,8 @@ import (
 )
 
 // read begins a ReadIndex, for a test that lets the time pass by itself.
-func (n *node) read() *pendingRead {
-	r := &pendingRead{done: make(chan error, 1)}
+func (n *node) read() *pendingReadIndex {
+	r := &pendingReadIndex{done: make(chan error, 1)}
 	g := n.host.Group(1)
 	g.control(func() { g.beginRead(r) })
 	return r
@@ -25,7 +25,7 @@ func (n *node) read() *pendingRead {
 func TestReadIndex(t *testing.T) {
 	for _, n := range []int{1, 3} {
 		for seed := range seeds() {
-			c := bootCluster(t, seed, n, Settings{})
+			c := bootCluster(t, seed, n, GroupSettings{})
 			c.loss = float64(seed%3) / 10
 			for i := range 30 {
 				o := c.propose(1, fmt.Appendf(nil, "%d", i))
@@ -49,7 +49,7 @@ func TestReadIndex(t *testing.T) {
 // TestReadIndexOfWhoLedBefore: a leader that is cut off does not answer, though it thinks that it
 // leads.
 func TestReadIndexOfWhoLedBefore(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	c.propose(1, []byte("a"))
 	c.idle()
 	old := c.leader(1)

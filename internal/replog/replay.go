@@ -21,7 +21,7 @@ import (
 //
 // Committed is what the hard state on disk says, and in a group with one voter everything that it
 // has on its disk. Entries behind a change of members are left to raft: they may have needed the
-// new ones. But the whole log is looked through for such changes; see changes.go.
+// new ones. But the whole log is looked through for such changes; see memberchanges.go.
 
 // Open restores a replica of a group as Start does, but for the entries since its snapshot: it
 // begins to run with the next Begin.
@@ -98,11 +98,11 @@ func (h *Host) takeOpened(ids []uint64) (taken []*Group) {
 // replay brings machines up to what is committed.
 func (h *Host) replay(groups []*Group) error {
 	byID := make(map[uint64]*Group, len(groups))
-	var spans []wal.Span
+	var spans []wal.EntryRange
 	for _, g := range groups {
 		if g.appliedIndex < g.store.last {
 			byID[g.id] = g
-			spans = append(spans, wal.Span{Group: g.id, First: g.appliedIndex + 1, End: g.store.last + 1})
+			spans = append(spans, wal.EntryRange{Group: g.id, First: g.appliedIndex + 1, End: g.store.last + 1})
 		}
 	}
 	var failed error

@@ -15,7 +15,7 @@ func numbered(from, n int) (out []string) {
 }
 
 func TestLoneReplica(t *testing.T) {
-	c := bootCluster(t, 1, 1, Settings{})
+	c := bootCluster(t, 1, 1, GroupSettings{})
 	n := c.nodes[1]
 	want := numbered(0, 300)
 	for i, s := range want {
@@ -32,7 +32,7 @@ func TestLoneReplica(t *testing.T) {
 	if err := n.log.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(n.boot(), n.start(1, three()[:1], Settings{})); err != nil {
+	if err := errors.Join(n.boot(), n.start(1, three()[:1], GroupSettings{})); err != nil {
 		t.Fatal(err)
 	}
 	if got := c.same(1); !slices.Equal(got, want) {
@@ -54,7 +54,7 @@ func TestLoneReplica(t *testing.T) {
 // TestCommandsShareAnEntry: what waits goes into one entry, and each proposer is
 // told its own place and result.
 func TestCommandsShareAnEntry(t *testing.T) {
-	c := bootCluster(t, 1, 1, Settings{})
+	c := bootCluster(t, 1, 1, GroupSettings{})
 	g := c.nodes[1].host.Group(1)
 	var rs [100]result
 	for i := range rs {
@@ -74,10 +74,10 @@ func TestCommandsShareAnEntry(t *testing.T) {
 // commands for the next one; otherwise it does not wait. Either way each command has its outcome.
 func TestCrowdGathers(t *testing.T) {
 	for others, shared := range map[uint64]bool{crowd: true, crowd / 2: false} {
-		c := bootCluster(t, 1, 1, Settings{})
+		c := bootCluster(t, 1, 1, GroupSettings{})
 		n := c.nodes[1]
 		for id := uint64(2); id < 2+others; id++ {
-			if err := n.start(id, three()[:1], Settings{}); err != nil {
+			if err := n.start(id, three()[:1], GroupSettings{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -108,7 +108,7 @@ func TestCrowdGathers(t *testing.T) {
 }
 
 func TestThreeReplicas(t *testing.T) {
-	c := bootCluster(t, 1, 3, Settings{})
+	c := bootCluster(t, 1, 3, GroupSettings{})
 	want := numbered(0, 200)
 	for _, s := range want {
 		if o := c.propose(1, []byte(s)); o.Err != nil {
@@ -132,7 +132,7 @@ func TestThreeReplicas(t *testing.T) {
 // TestLeaderKilled: the others go on at once, without waiting for a timer, and
 // the dead one catches up when it is back.
 func TestLeaderKilled(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{})
+	c := bootCluster(t, 3, 3, GroupSettings{})
 	want := numbered(0, 50)
 	for i, s := range want {
 		if i == 25 {
@@ -151,7 +151,7 @@ func TestLeaderKilled(t *testing.T) {
 	for _, n := range c.nodes {
 		if n.down {
 			n.fs = n.fs.Crash()
-			if err := errors.Join(n.boot(), n.start(1, three(), Settings{})); err != nil {
+			if err := errors.Join(n.boot(), n.start(1, three(), GroupSettings{})); err != nil {
 				t.Fatal(err)
 			}
 			for _, o := range c.nodes {
@@ -167,7 +167,7 @@ func TestLeaderKilled(t *testing.T) {
 // TestCatchUpBySnapshot: a replica that lacks what was dropped gets the machine's
 // state and the log from the base on.
 func TestCatchUpBySnapshot(t *testing.T) {
-	c := bootCluster(t, 5, 3, Settings{})
+	c := bootCluster(t, 5, 3, GroupSettings{})
 	l := c.leader(1)
 	late := c.nodes[l.id%3+1]
 	c.kill(late)
@@ -183,7 +183,7 @@ func TestCatchUpBySnapshot(t *testing.T) {
 	if s := l.host.Group(1).Status(); s.First < 100 {
 		t.Fatalf("nothing was compacted: %+v", s)
 	}
-	if err := errors.Join(late.boot2(), late.start(1, three(), Settings{})); err != nil {
+	if err := errors.Join(late.boot2(), late.start(1, three(), GroupSettings{})); err != nil {
 		t.Fatal(err)
 	}
 	for _, o := range c.nodes {
@@ -198,7 +198,7 @@ func TestCatchUpBySnapshot(t *testing.T) {
 	}
 	// And it knows all that after a restart.
 	c.kill(late)
-	if err := errors.Join(late.boot2(), late.start(1, three(), Settings{})); err != nil {
+	if err := errors.Join(late.boot2(), late.start(1, three(), GroupSettings{})); err != nil {
 		t.Fatal(err)
 	}
 	c.leader(1).host.NodeUp(late.id)
@@ -216,7 +216,7 @@ func (n *node) boot2() error {
 // TestIdleGroupsAreNotTicked: when everything is done nobody is active, and
 // nothing is sent any more.
 func TestIdleGroupsAreNotTicked(t *testing.T) {
-	c := bootCluster(t, 7, 3, Settings{})
+	c := bootCluster(t, 7, 3, GroupSettings{})
 	c.propose(1, []byte("x"))
 	c.settle("rest", func() bool {
 		for _, n := range c.nodes {
@@ -241,7 +241,7 @@ func TestIdleGroupsAreNotTicked(t *testing.T) {
 func TestResignedLeaderIsElectedAgain(t *testing.T) {
 	// The followers of a leader that resigned by itself still believe in it, and
 	// are not ticked; they must vote all the same.
-	c := bootCluster(t, 9, 3, Settings{})
+	c := bootCluster(t, 9, 3, GroupSettings{})
 	l := c.leader(1)
 	for _, id := range c.ids() {
 		c.cut[[2]uint64{l.id, id}], c.cut[[2]uint64{id, l.id}] = true, true
@@ -263,7 +263,7 @@ func TestResignedLeaderIsElectedAgain(t *testing.T) {
 }
 
 func TestTransfer(t *testing.T) {
-	c := bootCluster(t, 11, 3, Settings{})
+	c := bootCluster(t, 11, 3, GroupSettings{})
 	l := c.leader(1)
 	to := l.id%3 + 1
 	l.host.Group(1).Transfer(to)
@@ -284,7 +284,7 @@ func TestMembersChange(t *testing.T) {
 			t.Fatal(err)
 		}
 		if id < 4 {
-			if err := c.nodes[id].start(1, three(), Settings{}); err != nil {
+			if err := c.nodes[id].start(1, three(), GroupSettings{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -295,7 +295,7 @@ func TestMembersChange(t *testing.T) {
 		c.propose(1, []byte(s))
 	}
 	// A fourth comes, the leader goes, in one step.
-	if err := c.nodes[4].start(1, nil, Settings{}); err != nil {
+	if err := c.nodes[4].start(1, nil, GroupSettings{}); err != nil {
 		t.Fatal(err)
 	}
 	old := c.leader(1)
@@ -328,7 +328,7 @@ func TestMembersChange(t *testing.T) {
 			continue
 		}
 		n.host.Close()
-		if err := errors.Join(n.log.Close(), n.boot(), n.start(1, nil, Settings{})); err != nil {
+		if err := errors.Join(n.log.Close(), n.boot(), n.start(1, nil, GroupSettings{})); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -336,7 +336,7 @@ func TestMembersChange(t *testing.T) {
 	if got := c.same(1); !slices.Equal(got, want) {
 		t.Errorf("%v are there after a restart", got)
 	}
-	if s := c.leader(1).host.Group(1).Status(); len(s.Replicas) != 3 || slices.ContainsFunc(s.Replicas, func(r Replica) bool { return r.Replica == old.id || r.Node != r.Replica }) {
+	if s := c.leader(1).host.Group(1).Status(); len(s.Replicas) != 3 || slices.ContainsFunc(s.Replicas, func(r ReplicaProgress) bool { return r.Replica == old.id || r.Node != r.Replica }) {
 		t.Errorf("members: %+v", s.Replicas)
 	}
 }

@@ -60,7 +60,7 @@ func (l *list) Apply(es []Entry) {
 				l.lastDrop = pos{e.Index, uint64(n)}
 				continue
 			}
-			c.Result = Result{Value: l.dropped + uint64(len(l.at))}
+			c.Result = CommandResult{Value: l.dropped + uint64(len(l.at))}
 			l.at = append(l.at, pos{e.Index, uint64(n)})
 		}
 	}
@@ -172,6 +172,8 @@ type cluster struct {
 	opt     []func(*Options, *wal.Options)
 	stored  bool // machines are of the kind that stores its state by itself
 	empty   int  // messages for the log that had no entries
+	sent    int  // messages
+	turns   int  // of groups
 }
 
 type node struct {
@@ -227,7 +229,7 @@ func (n *node) boot() error {
 }
 
 // start starts a group on a node; its replica id is the node's.
-func (n *node) start(group uint64, members []Member, s Settings) error {
+func (n *node) start(group uint64, members []Member, s GroupSettings) error {
 	n.m[group] = &list{}
 	m := StateMachine(n.m[group])
 	if n.c.stored {
@@ -247,6 +249,7 @@ func (n *node) Send(to, group uint64, m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgApp && len(m.GetEntries()) == 0 {
 		n.c.empty++
 	}
+	n.c.sent++
 	n.c.wire = append(n.c.wire, packet{n.id, to, group, b})
 }
 
@@ -280,7 +283,7 @@ func (c *cluster) turn() {
 		if n.down {
 			continue
 		}
-		n.host.Run()
+		n.run()
 		if n.slow || !n.log.Awaited() && n.log.Err() == nil {
 			continue // what nobody waits for stays in memory, as with a real log
 		}
@@ -288,9 +291,18 @@ func (c *cluster) turn() {
 			c.diskLost(n, err)
 			continue
 		}
-		n.host.Run()
+		n.run()
 	}
 	c.deliver()
+}
+
+// run is Host.Run, and counts the turns.
+func (n *node) run() {
+	for g := n.host.queue.pop(false); g != nil; g = n.host.queue.pop(false) {
+		n.host.runTurn(g)
+		n.c.turns++
+	}
+	n.host.Run()
 }
 
 // diskLost turns a node off, which must have lost its power or something that
@@ -392,7 +404,7 @@ func (c *cluster) leader(group uint64) *node {
 func three() []Member { return []Member{{1, 1, false}, {2, 2, false}, {3, 3, false}} }
 
 // bootCluster makes and starts a cluster with one group on all nodes.
-func bootCluster(t testing.TB, seed uint64, n int, s Settings, opt ...func(*Options, *wal.Options)) *cluster {
+func bootCluster(t testing.TB, seed uint64, n int, s GroupSettings, opt ...func(*Options, *wal.Options)) *cluster {
 	t.Helper()
 	c := newCluster(t, seed, n)
 	c.opt = opt

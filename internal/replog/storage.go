@@ -12,19 +12,22 @@ import (
 	"github.com/millrace-mq/millrace/internal/wal"
 )
 
-// storage is what raft sees of the log of a group. It shows everything that was
+// raftStorage is what raft sees of the log of a group. It shows everything that was
 // handed to the log, on disk or not: raft itself knows what is stable. The
 // entries that are not on disk and applied are kept in memory, the others are
 // read from the log. It belongs to the worker that runs the group.
-type storage struct {
+type raftStorage struct {
 	g     *Group // whose it is
 	log   *wal.Log
 	group uint64
 
-	base  wal.Base
+	base  wal.CompactionPoint
 	last  uint64
 	state wal.HardState // as handed to the log
-	conf  conf          // the newest members that are known; see Group.applyConfChange
+	conf  memberConfig  // the newest members that are known; see Group.applyConfChange
+
+	// the term of the last entry, which those from termFrom on have too; 0: that is not known
+	lastTerm, termFrom uint64
 
 	recent  []*raftpb.Entry  // the newest entries, without holes up to last
 	held    int              // bytes of data in them
@@ -34,7 +37,7 @@ type storage struct {
 	sending bool             // raft reads only to send what it gets, and need not get anything
 	windows []*catchUpWindow // read for followers that lack much; see catchup.go
 	unread  error            // why an entry or a snapshot could not be read; see raftCore
-	// how many of the newest entries raft does not know of; see single.go
+	// how many of the newest entries raft does not know of; see singlereplica.go
 	unreported   uint64
 	appliedEarly uint64 // entries up to here were applied before raft wanted it; 0 none
 	// the newest change of members in the log, if it is newer than the snapshot
@@ -48,27 +51,27 @@ type storage struct {
 	unbased   int // and since the base moved
 }
 
-var _ raft.Storage = (*storage)(nil)
+var _ raft.Storage = (*raftStorage)(nil)
 
 // openStorage finds out what the log has of a group. snapshot is log.Snapshot or, where the
 // machine's state is not wanted, log.SnapshotStart.
-func openStorage(log *wal.Log, group uint64, snapshot func(group uint64) (wal.Snapshot, error)) (*storage, envelope, error) {
+func openStorage(log *wal.Log, group uint64, snapshot func(group uint64) (wal.Snapshot, error)) (*raftStorage, snapshotEnvelope, error) {
 	info, err := log.Info(group)
 	if err != nil {
-		return nil, envelope{}, err
+		return nil, snapshotEnvelope{}, err
 	}
 	snap, err := snapshot(group)
 	if err != nil {
-		return nil, envelope{}, fmt.Errorf("replog: group %d: %w", group, err)
+		return nil, snapshotEnvelope{}, fmt.Errorf("replog: group %d: %w", group, err)
 	}
 	env, err := decodeEnvelope(snap.Data)
 	if err != nil {
-		return nil, envelope{}, fmt.Errorf("group %d: %w", group, err)
+		return nil, snapshotEnvelope{}, fmt.Errorf("group %d: %w", group, err)
 	}
 	if env.applied < info.Base.Index {
-		return nil, envelope{}, fmt.Errorf("replog: group %d: snapshot of %d does not reach the base %d", group, env.applied, info.Base.Index)
+		return nil, snapshotEnvelope{}, fmt.Errorf("replog: group %d: snapshot of %d does not reach the base %d", group, env.applied, info.Base.Index)
 	}
-	s := &storage{log: log, group: group, base: info.Base, last: info.Last, state: info.State, conf: env.conf, durable: info.Last}
+	s := &raftStorage{log: log, group: group, base: info.Base, last: info.Last, state: info.State, conf: env.conf, durable: info.Last}
 	if env.reapplyFrom > 0 {
 		s.changed, s.decided, s.redoFrom, s.redoTo = env.reapplyFrom, min(env.reapplyFrom, info.Last), env.reapplyFrom, env.applied
 	}
@@ -76,22 +79,22 @@ func openStorage(log *wal.Log, group uint64, snapshot func(group uint64) (wal.Sn
 }
 
 // InitialState implements raft.Storage.
-func (s *storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
+func (s *raftStorage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	hs := &raftpb.HardState{Term: new(s.state.Term), Vote: new(s.state.Vote), Commit: new(s.state.Commit)}
 	return hs, proto.Clone(s.conf.state).(*raftpb.ConfState), nil
 }
 
 // FirstIndex implements raft.Storage.
-func (s *storage) FirstIndex() (uint64, error) { return s.base.Index + 1, nil }
+func (s *raftStorage) FirstIndex() (uint64, error) { return s.base.Index + 1, nil }
 
 // LastIndex implements raft.Storage.
-func (s *storage) LastIndex() (uint64, error) { return s.reported(), nil }
+func (s *raftStorage) LastIndex() (uint64, error) { return s.reported(), nil }
 
 // recentFrom is the index of the first entry in memory.
-func (s *storage) recentFrom() uint64 { return s.last + 1 - uint64(len(s.recent)) }
+func (s *raftStorage) recentFrom() uint64 { return s.last + 1 - uint64(len(s.recent)) }
 
 // Term implements raft.Storage.
-func (s *storage) Term(i uint64) (uint64, error) {
+func (s *raftStorage) Term(i uint64) (uint64, error) {
 	switch from := s.recentFrom(); {
 	case i == s.base.Index:
 		return s.base.Term, nil
@@ -99,6 +102,8 @@ func (s *storage) Term(i uint64) (uint64, error) {
 		return 0, raft.ErrCompacted
 	case i > s.last:
 		return 0, raft.ErrUnavailable
+	case s.lastTerm != 0 && i >= s.termFrom:
+		return s.lastTerm, nil
 	case i >= from:
 		return s.recent[i-from].GetTerm(), nil
 	}
@@ -111,7 +116,7 @@ func (s *storage) Term(i uint64) (uint64, error) {
 var readers = sync.Pool{New: func() any { return new(wal.Reader) }}
 
 // Entries implements raft.Storage. It may give fewer than asked for.
-func (s *storage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
+func (s *raftStorage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	switch {
 	case lo <= s.base.Index:
 		return nil, raft.ErrCompacted
@@ -164,7 +169,7 @@ func limitSize(es []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
 // Snapshot implements raft.Storage. What a follower gets is the state of the
 // machine at a later index than raft is told: the log from the base on comes
 // after it, and the machine passes over the entries that its state contains.
-func (s *storage) Snapshot() (*raftpb.Snapshot, error) {
+func (s *raftStorage) Snapshot() (*raftpb.Snapshot, error) {
 	if s.asked {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
@@ -201,7 +206,7 @@ func (s *storage) Snapshot() (*raftpb.Snapshot, error) {
 
 // translate gives raft the errors that it knows. It panics on all others, which
 // are kept for core.
-func (s *storage) translate(err error) error {
+func (s *raftStorage) translate(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -216,12 +221,12 @@ func (s *storage) translate(err error) error {
 
 // append takes entries over and gives them as the log wants them, good until
 // the next call.
-func (s *storage) append(es []*raftpb.Entry) []wal.Entry {
+func (s *raftStorage) append(es []*raftpb.Entry) []wal.Entry {
 	if first := es[0].GetIndex(); first <= s.last {
 		keep := first - min(first, s.recentFrom())
 		s.held -= dataOf(s.recent[keep:])
 		s.recent = s.recent[:keep:keep]
-		s.last = first - 1
+		s.last, s.lastTerm = first-1, 0
 		s.durable = min(s.durable, s.last)
 	}
 	s.recent = append(s.recent, es...)
@@ -232,6 +237,9 @@ func (s *storage) append(es []*raftpb.Entry) []wal.Entry {
 		if e.GetType() != raftpb.EntryNormal {
 			s.changed = e.GetIndex()
 		}
+		if e.GetTerm() != s.lastTerm {
+			s.lastTerm, s.termFrom = e.GetTerm(), e.GetIndex()
+		}
 		s.convert = append(s.convert, wal.Entry{Index: e.GetIndex(), Term: e.GetTerm(), Tag: byte(e.GetType()), Data: e.GetData()})
 	}
 	return s.convert
@@ -239,7 +247,7 @@ func (s *storage) append(es []*raftpb.Entry) []wal.Entry {
 
 // stable notes that everything up to an entry is on disk, if that is still the
 // entry with this index.
-func (s *storage) stable(index, term uint64) {
+func (s *raftStorage) stable(index, term uint64) {
 	if index <= s.last && index > s.durable {
 		if t, err := s.Term(index); err == nil && t == term {
 			s.durable = index
@@ -249,7 +257,7 @@ func (s *storage) stable(index, term uint64) {
 
 // forget lets go of entries in memory that are on disk and applied, but for the
 // newest of up to keep bytes, which followers may still ask for.
-func (s *storage) forget(applied uint64, keep int) {
+func (s *raftStorage) forget(applied uint64, keep int) {
 	n, left := 0, s.held
 	for from, limit := s.recentFrom(), min(applied, s.durable); left > keep && from+uint64(n) <= limit; n++ {
 		left -= len(s.recent[n].GetData())
@@ -258,7 +266,7 @@ func (s *storage) forget(applied uint64, keep int) {
 }
 
 // drop lets go of the oldest n entries in memory.
-func (s *storage) drop(n int) {
+func (s *raftStorage) drop(n int) {
 	s.held -= dataOf(s.recent[:n])
 	// Not cleared: messages on their way may refer to the array.
 	if s.recent = s.recent[n:]; len(s.recent) == 0 {
@@ -275,12 +283,12 @@ func dataOf(es []*raftpb.Entry) (bytes int) {
 }
 
 // compact moves the base up to an index that is in the log.
-func (s *storage) compact(index uint64) error {
+func (s *raftStorage) compact(index uint64) error {
 	t, err := s.Term(index)
 	if err != nil {
 		return err
 	}
-	s.base, s.unbased = wal.Base{Index: index, Term: t}, 0
+	s.base, s.unbased = wal.CompactionPoint{Index: index, Term: t}, 0
 	if from := s.recentFrom(); from <= index {
 		s.drop(int(min(uint64(len(s.recent)), index+1-from)))
 	}
@@ -296,20 +304,20 @@ const (
 )
 
 // worthWriting tells whether a hard state that nobody waits for says enough.
-func (s *storage) worthWriting(st *wal.HardState) bool {
+func (s *raftStorage) worthWriting(st *wal.HardState) bool {
 	return st.Term != s.state.Term || st.Vote != s.state.Vote ||
 		st.Commit >= s.state.Commit+worthEntries || s.unwritten >= worthBytes
 }
 
 // worthCompacting tells whether dropping everything up to an index gives enough
 // room back.
-func (s *storage) worthCompacting(index uint64) bool {
+func (s *raftStorage) worthCompacting(index uint64) bool {
 	return index >= s.base.Index+worthEntries || s.unbased >= worthBytes
 }
 
 // reset forgets the log in favour of one that begins after base.
-func (s *storage) reset(base wal.Base) {
+func (s *raftStorage) reset(base wal.CompactionPoint) {
 	s.base = base
 	s.last, s.durable = base.Index, base.Index
-	s.recent, s.held = nil, 0
+	s.recent, s.held, s.lastTerm = nil, 0, 0
 }

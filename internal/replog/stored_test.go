@@ -64,7 +64,7 @@ func TestSnapshotOfWhatIsStored(t *testing.T) {
 		{"the members are newer than all that the machine was given", 5, 12, 10, 10, 12},
 	} {
 		m := &stored{durable: c.at}
-		g := &Group{machine: m, handedIndex: c.given, appliedIndex: 12, store: &storage{conf: conf{index: c.conf}}, snap: snapshotter{index: c.snap}}
+		g := &Group{machine: m, handedIndex: c.given, appliedIndex: 12, store: &raftStorage{conf: memberConfig{index: c.conf}}, snap: snapshotter{index: c.snap}}
 		for range 2 {
 			if index, ok := g.snapshotIndex(); index != c.want || ok != (c.want > 0) {
 				t.Errorf("%s: %d, %t, want %d", c.name, index, ok, c.want)

@@ -29,24 +29,23 @@ const (
 
 // tick lets one unit of raft's time pass.
 func (g *Group) tick() {
-	g.quiet++
-	g.raft.Tick()
+	flows := g.tickRaft()
 	g.tickReads()
 	if !g.leads() {
 		g.tickLeaderless()
 		return
 	}
-	g.notices.told = false
+	g.notices.told = g.notices.told && flows
 	g.followLag()
 	g.store.ageWindows()
 	g.trail.mark(g.store.last, g.host.now())
 	g.endStates()
 }
 
-// leaderChecks are the ticks for which a leader has seen something that must end.
-type leaderChecks struct {
+// leaderTimeouts counts for how many ticks a leader has been in states that must not last.
+type leaderTimeouts struct {
 	transfer, lonely, joint, stuck int
-	write                          *logWrite // that was the last one when stuck began to count
+	write                          *pendingLogWrite // the last one when stuck began to count
 }
 
 // endStates ends what a leader must not leave as it is, though nothing is proposed.
@@ -131,28 +130,29 @@ func (g *Group) anyoneUp() bool {
 	return false
 }
 
-// quiesce decides whether the group needs ticks.
-func (g *Group) quiesce(in *input) {
+// quiesce decides whether the group needs ticks, and how many.
+func (g *Group) quiesce(in *groupInbox) {
 	busy := g.busy()
 	if busy && len(g.reads) == 0 || len(in.frames) > 0 {
 		g.quiet = 0
 	}
 	leads := g.state == raft.StateLeader && len(g.conf().nodes) > 1
 	want := busy || leads && g.quiet < lingerTicks
-	if want == g.ticking {
-		return
-	}
+	ticked, paced := g.ticking, g.pace.on
 	g.ticking = want
-	if want {
+	g.pace.on = g.mayPace()
+	switch {
+	case want == ticked && g.pace.on == paced:
+	case want:
 		g.host.activate(g)
-		return
+	default:
+		g.host.deactivate(g)
+		g.store.forget(g.appliedIndex, 0)
+		g.store.dropWindows(allWindows)
 	}
-	g.host.deactivate(g)
-	g.store.forget(g.appliedIndex, 0)
-	g.store.dropWindows(allWindows)
 }
 
-func (g *Group) conf() *conf { return &g.store.conf }
+func (g *Group) conf() *memberConfig { return &g.store.conf }
 
 // nodeDown reacts to the death of a node.
 func (g *Group) nodeDown(node uint64) {
@@ -188,8 +188,8 @@ func (g *Group) nodeUp() {
 	}
 }
 
-// Replica is how a leader sees a replica.
-type Replica struct {
+// ReplicaProgress is how a leader sees a replica.
+type ReplicaProgress struct {
 	Member
 	Match  uint64 // it has the entries up to here on disk
 	InSync bool
@@ -208,7 +208,7 @@ type Status struct {
 	First, Last     uint64 // entries in the log; First > Last if there are none
 	// Replicas are all members, by id. Match, InSync and Lag are known to the
 	// leader only.
-	Replicas []Replica
+	Replicas []ReplicaProgress
 	// Changing says that a change of members is not done yet: a replica that is no
 	// longer listed must not be removed.
 	Changing bool
@@ -244,7 +244,7 @@ func (g *Group) status() Status {
 		})
 	}
 	for _, m := range g.conf().members() {
-		r := Replica{Member: m}
+		r := ReplicaProgress{Member: m}
 		if g.leads() {
 			r.Match, r.InSync = match[m.Replica], !g.sync.left(m.Replica)
 			if r.Lag = s.Last - min(s.Last, r.Match); r.Lag > 0 {

@@ -54,7 +54,7 @@ func unread(t *testing.T, n *node, file string) {
 // TestUnreadableEntryAtStart: a replica that cannot read what it has to apply
 // ends in an error that names the place, and takes nothing more.
 func TestUnreadableEntryAtStart(t *testing.T) {
-	c := bootCluster(t, 1, 1, Settings{})
+	c := bootCluster(t, 1, 1, GroupSettings{})
 	n := c.nodes[1]
 	for _, s := range numbered(0, 20) {
 		if o := c.propose(1, []byte(s)); o.Err != nil {
@@ -91,7 +91,7 @@ func TestUnreadableEntryAtStart(t *testing.T) {
 // TestUnreadableEntryIsNotSpread: a leader that cannot read what a follower lacks
 // ends, and the others go on with what was acknowledged.
 func TestUnreadableEntryIsNotSpread(t *testing.T) {
-	c := bootCluster(t, 3, 3, Settings{})
+	c := bootCluster(t, 3, 3, GroupSettings{})
 	first := c.leader(1)
 	behind := c.nodes[first.id%3+1]
 	c.cut[[2]uint64{first.id, behind.id}] = true

@@ -43,7 +43,7 @@ func named(filter string) bool {
 // Find goes on with the walk. It looks at limit records at most, whether they match or not, and
 // puts those that match into found, until that is full; n is their number. Some may have expired.
 // done tells that the walk is over.
-func (c *Cursor) Find(limit int, found []Found) (n int, done bool) {
+func (c *Cursor) Find(limit int, found []WalkResult) (n int, done bool) {
 	for limit > 0 && n < len(found) && c.shard < shardCount {
 		looked, more, end := c.collect(found[n:min(len(found), n+limit, n+stepsAtOnce)])
 		limit -= looked
@@ -67,7 +67,7 @@ func (c *Cursor) leave() {
 
 // collect looks at the next records of the shard, len(found) at most, and puts those that match
 // into found. end says that the shard has no more.
-func (c *Cursor) collect(found []Found) (looked, n int, end bool) {
+func (c *Cursor) collect(found []WalkResult) (looked, n int, end bool) {
 	sh := &c.store.shards[c.shard]
 	if sh.filled.Load() == 0 {
 		return 0, 0, true
@@ -92,7 +92,7 @@ func (c *Cursor) collect(found []Found) (looked, n int, end bool) {
 		case skip:
 			leaf, i = sh.tree.forward(leaf, i+1, c.from)
 		case matched:
-			found[n] = Found{sh, changes, leaf.records[i]}
+			found[n] = WalkResult{sh, changes, leaf.records[i]}
 			n++
 			i++
 			c.from = append(append(c.from, topic...), '/')

@@ -53,7 +53,7 @@ type Store struct {
 	seed     maphash.Seed
 	shards   [shardCount]shard
 
-	sweep sweep
+	sweep expirySweep
 }
 
 const shardCount = 16
@@ -64,7 +64,7 @@ type shard struct {
 	changes  atomic.Uint64
 
 	mu   sync.RWMutex // guards tree
-	tree tree
+	tree btree
 }
 
 // New returns an empty store.

@@ -2,8 +2,8 @@ package retained
 
 import "sync"
 
-// sweep is where the next sweep begins; the lock lets one sweep at a time through.
-type sweep struct {
+// expirySweep is where the next sweep begins; the lock lets one sweep at a time through.
+type expirySweep struct {
 	mu    sync.Mutex
 	told  func(topic []byte) // nil for nobody; set before the first sweep
 	gone  []record           // what the last step removed

@@ -6,7 +6,7 @@ import "github.com/millrace-mq/millrace/internal/message"
 // expired. When visit returns false the walk stops before that message, and the next call begins
 // with it.
 func (c *Cursor) Next(now int64, limit int, visit func(*message.Message) bool) (done bool) {
-	var found [stepsAtOnce]Found
+	var found [stepsAtOnce]WalkResult
 	var lent message.Message
 	for limit > 0 && c.shard < shardCount {
 		looked, n, end := c.collect(found[:min(limit, stepsAtOnce)])

@@ -6,7 +6,7 @@ import (
 	"github.com/gdamore/tcell/v3"
 )
 
-// Style says what a text is to its reader.
+// Style says what a text means, which decides how it is drawn.
 type Style int
 
 // The styles.
@@ -20,8 +20,8 @@ const (
 	Chosen // what the next key is about
 )
 
-// Text is a piece of a line.
-type Text struct {
+// StyledText is a piece of a line.
+type StyledText struct {
 	Text  string
 	Style Style
 }
@@ -64,7 +64,7 @@ func (c *Canvas) style(s Style) tcell.Style {
 }
 
 // Line draws texts behind each other, and goes to the next line.
-func (c *Canvas) Line(texts ...Text) {
+func (c *Canvas) Line(texts ...StyledText) {
 	x := 1
 	for _, t := range texts {
 		x = c.put(x, c.Width, t)
@@ -79,7 +79,7 @@ func (c *Canvas) Left() int { return c.Height - c.line }
 func (c *Canvas) Bottom(n int) { c.line = max(c.line, c.Height-n) }
 
 // put draws a text between two columns, and gives the next one.
-func (c *Canvas) put(x, end int, t Text) int {
+func (c *Canvas) put(x, end int, t StyledText) int {
 	style := c.style(t.Style)
 	for rest := t.Text; rest != "" && x < min(end, c.Width); {
 		var width int
@@ -91,7 +91,7 @@ func (c *Canvas) put(x, end int, t Text) int {
 	return x
 }
 
-// Column is one of a table.
+// Column describes a column of a table.
 type Column struct {
 	Heading string
 	Width   int  // 0: what the others leave
@@ -100,12 +100,12 @@ type Column struct {
 
 // Table draws headings, and rows of a cell for each column. chosen is the row that stands out, or
 // -1.
-func (c *Canvas) Table(columns []Column, rows [][]Text, chosen int) {
+func (c *Canvas) Table(columns []Column, rows [][]StyledText, chosen int) {
 	free := c.Width - 1
 	for _, col := range columns {
 		free -= col.Width + 2
 	}
-	row := func(cells []Text, all Style) {
+	row := func(cells []StyledText, all Style) {
 		x := 1
 		for i, col := range columns {
 			if i >= len(cells) {
@@ -128,14 +128,14 @@ func (c *Canvas) Table(columns []Column, rows [][]Text, chosen int) {
 		}
 		c.line++
 	}
-	headings := make([]Text, len(columns))
+	headings := make([]StyledText, len(columns))
 	for i, col := range columns {
 		headings[i].Text = col.Heading
 	}
 	row(headings, Strong)
 	for i, cells := range rows {
 		if i == chosen {
-			c.put(0, c.Width, Text{"▶", Plain})
+			c.put(0, c.Width, StyledText{"▶", Plain})
 		}
 		row(cells, Plain)
 	}
@@ -143,10 +143,10 @@ func (c *Canvas) Table(columns []Column, rows [][]Text, chosen int) {
 
 // Help draws a page of lines that any key leaves.
 func (c *Canvas) Help(title string, lines []string) {
-	c.Line(Text{title, Strong})
+	c.Line(StyledText{title, Strong})
 	c.Line()
 	for _, l := range lines {
-		c.Line(Text{Text: l})
+		c.Line(StyledText{Text: l})
 	}
 	c.Bottom(1)
 	c.Line(Keys("any key", "back")...)

@@ -34,8 +34,8 @@ type AuthExchange struct {
 	done   bool      // a run has succeeded
 }
 
-// Step is the server's answer in an exchange.
-type Step struct {
+// AuthStep is the server's answer in an exchange.
+type AuthStep struct {
 	Method string
 	Data   []byte
 	Done   bool
@@ -53,20 +53,20 @@ var (
 
 // Begin takes a CONNECT. used is false when it names no method, so that there is no exchange. An
 // error, always a *mqtt.Error, is for the CONNACK.
-func (x *AuthExchange) Begin(c *mqtt.Connect, open MechanismOpener) (step Step, used bool, err error) {
+func (x *AuthExchange) Begin(c *mqtt.Connect, open MechanismOpener) (step AuthStep, used bool, err error) {
 	p := &c.Properties
 	if c.Version != mqtt.V5 || !p.Has.Contains(mqtt.PropAuthMethod) {
-		return Step{}, false, nil
+		return AuthStep{}, false, nil
 	}
 	x.method = string(p.AuthMethod)
 	step, err = x.start(p, open)
 	return step, true, err
 }
 
-func (x *AuthExchange) start(p *mqtt.Properties, open MechanismOpener) (Step, error) {
+func (x *AuthExchange) start(p *mqtt.Properties, open MechanismOpener) (AuthStep, error) {
 	run, err := open(x.method)
 	if err != nil {
-		return Step{}, asError(err, errBadMethod) // [MQTT-4.12.0-1]
+		return AuthStep{}, asError(err, errBadMethod) // [MQTT-4.12.0-1]
 	}
 	x.run = run
 	return x.step(p)
@@ -74,31 +74,31 @@ func (x *AuthExchange) start(p *mqtt.Properties, open MechanismOpener) (Step, er
 
 // Continue takes an AUTH of the client. An error, always a *mqtt.Error, ends the connection: it is
 // for the CONNACK when that was not sent yet, and else for a DISCONNECT ([MQTT-4.12.1-2]).
-func (x *AuthExchange) Continue(a *mqtt.Auth, open MechanismOpener) (Step, error) {
+func (x *AuthExchange) Continue(a *mqtt.Auth, open MechanismOpener) (AuthStep, error) {
 	p := &a.Properties
 	switch {
 	case x.method == "":
-		return Step{}, errNoMethod // [MQTT-4.12.0-6]
+		return AuthStep{}, errNoMethod // [MQTT-4.12.0-6]
 	case !p.Has.Contains(mqtt.PropAuthMethod) || string(p.AuthMethod) != x.method:
-		return Step{}, errMethod // [MQTT-4.12.0-5], [MQTT-4.12.1-1]
+		return AuthStep{}, errMethod // [MQTT-4.12.0-5], [MQTT-4.12.1-1]
 	}
 	switch a.Code {
 	case mqtt.ContinueAuthentication:
 		if x.run == nil {
-			return Step{}, errAuthNone
+			return AuthStep{}, errAuthNone
 		}
 		return x.step(p)
 	case mqtt.ReAuthenticate:
 		if x.run != nil || !x.done {
-			return Step{}, errAuthRunning
+			return AuthStep{}, errAuthRunning
 		}
 		return x.start(p, open)
 	}
-	return Step{}, errAuthCode
+	return AuthStep{}, errAuthCode
 }
 
 // step gives the running mechanism the client's data.
-func (x *AuthExchange) step(p *mqtt.Properties) (Step, error) {
+func (x *AuthExchange) step(p *mqtt.Properties) (AuthStep, error) {
 	var data []byte
 	if p.Has.Contains(mqtt.PropAuthData) {
 		data = p.AuthData
@@ -106,17 +106,17 @@ func (x *AuthExchange) step(p *mqtt.Properties) (Step, error) {
 	answer, done, err := x.run.Step(data)
 	if err != nil {
 		x.run = nil
-		return Step{}, asError(err, errRefused)
+		return AuthStep{}, asError(err, errRefused)
 	}
 	if done {
 		x.run, x.done = nil, true
 	}
-	return Step{Method: x.method, Data: answer, Done: done}, nil
+	return AuthStep{Method: x.method, Data: answer, Done: done}, nil
 }
 
 // Auth is the AUTH packet that carries the step: for an exchange that is not done, or a
 // re-authentication that is.
-func (t Step) Auth() *mqtt.Auth {
+func (t AuthStep) Auth() *mqtt.Auth {
 	a := &mqtt.Auth{Code: mqtt.ContinueAuthentication} // [MQTT-4.12.0-2]
 	if t.Done {
 		a.Code = mqtt.Success
@@ -127,7 +127,7 @@ func (t Step) Auth() *mqtt.Auth {
 
 // Fill adds the method and the data to the properties of a packet, the CONNACK of a successful
 // authentication for one ([MQTT-4.12.0-5]).
-func (t Step) Fill(p *mqtt.Properties) {
+func (t AuthStep) Fill(p *mqtt.Properties) {
 	p.AuthMethod = []byte(t.Method)
 	p.Has = p.Has.With(mqtt.PropAuthMethod)
 	if t.Data != nil {

@@ -2,17 +2,17 @@ package session
 
 import "github.com/millrace-mq/millrace/mqtt"
 
-// Cause is why a connection ends.
-type Cause uint8
+// DisconnectCause is why a connection ends.
+type DisconnectCause uint8
 
 // The causes. The zero value is what happens when nobody says anything.
 const (
 	// the network connection broke, or the client closed it without DISCONNECT
-	Lost             Cause = iota
-	Goodbye                // the client sent DISCONNECT
-	TakenOver              // the client connected again
-	KeepAliveExpired       // nothing came for one and a half times the keep alive
-	Misbehaved             // the client broke the protocol
+	Lost             DisconnectCause = iota
+	Goodbye                          // the client sent DISCONNECT
+	TakenOver                        // the client connected again
+	KeepAliveExpired                 // nothing came for one and a half times the keep alive
+	Misbehaved                       // the client broke the protocol
 	// the client wanted more than it may have, or the server had more for it than it takes
 	OverLimit
 	ShuttingDown // the server stops
@@ -28,7 +28,7 @@ var causeNames = [...]string{
 	Removed: "removed",
 }
 
-func (c Cause) String() string {
+func (c DisconnectCause) String() string {
 	if int(c) < len(causeNames) {
 		return causeNames[c]
 	}
@@ -36,7 +36,7 @@ func (c Cause) String() string {
 }
 
 // CauseOf is why the server ends a connection, by the reason code that it gives for it.
-func CauseOf(code mqtt.ReasonCode) Cause {
+func CauseOf(code mqtt.ReasonCode) DisconnectCause {
 	switch code {
 	case mqtt.SessionTakenOver:
 		return TakenOver
@@ -77,8 +77,8 @@ func (s *Session) Disconnect(d *mqtt.Disconnect) error {
 // DropWill forgets the will: somebody else has seen to it.
 func (s *Session) DropWill() { s.will = nil }
 
-// EndResult is what the end of a connection leads to.
-type EndResult struct {
+// CloseResult tells the owner what to do after a connection has ended.
+type CloseResult struct {
 	// Will is to be published now, nil for none.
 	Will *Will
 	// Ends tells that the session ends with its connection. The owner forgets it: TakeShared, then
@@ -89,9 +89,9 @@ type EndResult struct {
 // Close ends the connection, whoever closed it. Without a Disconnect before it the will is
 // published: now, or when its delay is over, or when the session ends, whichever comes first
 // (3.1.3.2.2). Closing a session without a connection changes nothing and says nothing.
-func (s *Session) Close(now int64, cause Cause) EndResult {
+func (s *Session) Close(now int64, cause DisconnectCause) CloseResult {
 	if s.state != online {
-		return EndResult{}
+		return CloseResult{}
 	}
 	s.state = offline
 	s.disconnected()
@@ -100,7 +100,7 @@ func (s *Session) Close(now int64, cause Cause) EndResult {
 	}
 	s.beginEnd(now)
 	will, ends := s.Expire(now)
-	return EndResult{Will: will, Ends: ends}
+	return CloseResult{Will: will, Ends: ends}
 }
 
 // beginEnd starts the times that run without a connection: until the session ends, and until the

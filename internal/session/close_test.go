@@ -95,7 +95,7 @@ func TestWhenTheWillIsPublished(t *testing.T) {
 		version       mqtt.Version
 		expiry, delay uint32
 		leave         *mqtt.Disconnect
-		cause         Cause
+		cause         DisconnectCause
 		at            int64 // milliseconds after the connection is gone
 	}{
 		{"connection lost", mqtt.V5, 0, 0, nil, Lost, now},
@@ -224,7 +224,7 @@ func TestAnEndedSessionDoesNothing(t *testing.T) {
 }
 
 func TestCauseOf(t *testing.T) {
-	for code, c := range map[mqtt.ReasonCode]Cause{
+	for code, c := range map[mqtt.ReasonCode]DisconnectCause{
 		0x8E: TakenOver, 0x8D: KeepAliveExpired, 0x82: Misbehaved, 0x81: Misbehaved, 0x95: OverLimit, 0x93: OverLimit, 0x97: OverLimit,
 		0x8B: ShuttingDown, 0x98: Kicked, 0x9C: Redirected, 0x9D: Redirected,
 	} {

@@ -2,8 +2,9 @@ package session
 
 import "github.com/millrace-mq/millrace/mqtt"
 
-// Accept is what a CONNECT led to: the terms of the connection, which CONNACK must tell the client.
-type Accept struct {
+// ConnectResult is the result of a CONNECT: the negotiated terms, which CONNACK must tell the
+// client.
+type ConnectResult struct {
 	SessionPresent bool
 	// KeepAlive is the time in seconds within which the client sends something; after one and a
 	// half times that it counts as gone (3.1.2.10). 0: it never does.
@@ -37,16 +38,16 @@ var (
 // is told that of the session.
 //
 // After an error, a *mqtt.Error whose code is for the CONNACK, the session is as it was.
-func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (Accept, error) {
+func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResult, error) {
 	if s.state == online {
-		return Accept{}, errConnected
+		return ConnectResult{}, errConnected
 	}
 	if w := &c.Will; c.HasWill {
 		if w.QoS > s.limits.MaximumQoS {
-			return Accept{}, errWillQoS // [MQTT-3.2.2-12]
+			return ConnectResult{}, errWillQoS // [MQTT-3.2.2-12]
 		}
 		if w.Retain && !s.limits.RetainAvailable {
-			return Accept{}, errRetain // [MQTT-3.2.2-13]
+			return ConnectResult{}, errRetain // [MQTT-3.2.2-13]
 		}
 	}
 	resumed = resumed && !c.CleanStart && !s.Ended(now) // [MQTT-3.1.2-4], [MQTT-3.1.2-5]
@@ -61,7 +62,7 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (Accept, err
 	if c.HasWill {
 		s.will = newWill(&c.Will)
 	}
-	a := Accept{SessionPresent: resumed, version: c.Version, limits: s.limits}
+	a := ConnectResult{SessionPresent: resumed, version: c.Version, limits: s.limits}
 	s.negotiate(c, &a)
 	if resumed {
 		s.flags |= wasResumed
@@ -71,7 +72,7 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (Accept, err
 }
 
 // negotiate settles the terms of the connection.
-func (s *Session) negotiate(c *mqtt.Connect, a *Accept) {
+func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	l, p := s.limits, &c.Properties
 	a.KeepAlive = c.KeepAlive
 	if c.Version != mqtt.V5 {
@@ -111,7 +112,7 @@ func (s *Session) negotiate(c *mqtt.Connect, a *Accept) {
 	s.aliases = nil
 	if p.Has.Contains(mqtt.PropTopicAliasMaximum) {
 		if n := min(p.TopicAliasMaximum, l.TopicAliasMaximumOut); n > 0 {
-			s.aliases = &aliases{outMax: n}
+			s.aliases = &topicAliases{outMax: n}
 		}
 	}
 	if p.Has.Contains(mqtt.PropRequestProblemInfo) && !p.RequestProblemInfo {
@@ -138,14 +139,25 @@ func (s *Session) resume() {
 
 // IdentityProperty is a user property by which a connector of another broker asks in CONNECT, and
 // is told in CONNACK, where it has got to: so it sends nothing back that came from there.
+// Such a client ends its connection when a message is refused for the moment, and sends it again.
 const IdentityProperty = "millrace-identity"
 
 // ViaProperty is a user property of a message, once for each broker that a connector has taken it
 // from, in that order: the beginning of its identity, or a name for one that tells none.
 const ViaProperty = "millrace-via"
 
+// Via gives the values of ViaProperty among a message's user properties, in their order.
+func Via(user mqtt.UserProperties) (brokers [][]byte) {
+	for key, value := range user.All() {
+		if string(key) == ViaProperty {
+			brokers = append(brokers, value)
+		}
+	}
+	return brokers
+}
+
 // Fill is Connack for a packet that is used again and again.
-func (a *Accept) Fill(ack *mqtt.Connack) {
+func (a *ConnectResult) Fill(ack *mqtt.Connack) {
 	ack.SessionPresent, ack.Code = a.SessionPresent, mqtt.Success
 	ack.Properties.Reset()
 	if a.version != mqtt.V5 {

@@ -21,18 +21,18 @@ const (
 	Queued // it waits; Next gives it when its turn has come
 )
 
-// Reason is why a message was dropped.
-type Reason uint8
+// DropReason is why a message was dropped.
+type DropReason uint8
 
 // The reasons. All but the first two are losses that deserve to be counted.
 const (
-	NotDropped Reason = iota
-	OwnMessage        // of the client itself, and the subscription is no-local
-	NotHere           // QoS 0, and the client is not connected
-	NotReady          // QoS 0, and the connection takes nothing at the moment
-	QueueFull         // no room among the messages that wait
-	Expired           // its message expiry interval is over
-	TooLarge          // longer than the client's Maximum Packet Size
+	NotDropped DropReason = iota
+	OwnMessage            // of the client itself, and the subscription is no-local
+	NotHere               // QoS 0, and the client is not connected
+	NotReady              // QoS 0, and the connection takes nothing at the moment
+	QueueFull             // no room among the messages that wait
+	Expired               // its message expiry interval is over
+	TooLarge              // longer than the client's Maximum Packet Size
 	// of Lease: it could not be sent at once; of a retained message for a new subscription: it may
 	// not wait either, and comes again
 	NoRoom
@@ -44,7 +44,7 @@ var reasonNames = [...]string{
 	Expired: "expired", TooLarge: "too large", NoRoom: "no room",
 }
 
-func (r Reason) String() string {
+func (r DropReason) String() string {
 	if int(r) < len(reasonNames) {
 		return reasonNames[r]
 	}
@@ -54,7 +54,7 @@ func (r Reason) String() string {
 // Delivery tells the owner what to do with one message for the client.
 type Delivery struct {
 	Verdict DeliverVerdict
-	Reason  Reason // of Dropped
+	Reason  DropReason // of Dropped
 
 	// What the PUBLISH says. The message itself gives topic, properties and payload.
 	QoS       byte
@@ -173,7 +173,7 @@ func (s *Session) entry(m *message.Message, o *SubOptions) outboundMessage {
 // assignPacketID gives a kept message its place in flight.
 func (s *Session) assignPacketID(now int64, e *outboundMessage, token uint64) uint16 {
 	if s.out == nil {
-		s.out = new(outflow)
+		s.out = new(outboundWindow)
 	}
 	if s.out.count == 0 {
 		s.out.quiet = now
@@ -195,7 +195,7 @@ func (s *Session) publish(now int64, e *outboundMessage, id uint16, d *Delivery)
 
 // complete adds what 5.0 has. A message that is too large for the client, or for any packet, counts
 // as delivered and is not sent ([MQTT-3.1.2-25]).
-func (s *Session) complete(now int64, m *message.Message, subscription uint32, more *RareOptions, d *Delivery) {
+func (s *Session) complete(now int64, m *message.Message, subscription uint32, more *RareSubOptions, d *Delivery) {
 	if s.version == mqtt.V5 {
 		if m.Expires != 0 {
 			d.Expiry = m.Remaining(now) // [MQTT-3.3.2-6]
@@ -243,7 +243,7 @@ func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, d *Deliv
 		return
 	}
 	if s.out == nil {
-		s.out = new(outflow)
+		s.out = new(outboundWindow)
 	}
 	e := s.entry(m, o)
 	e.m = m.Keep()
@@ -275,7 +275,7 @@ func (s *Session) makeRoom(now int64, size int, d *Delivery) bool {
 			return false
 		}
 		old := q.evict()
-		s.journalDrop(&old, 0)
+		s.giveUp(&old, 0, QueueFull.String())
 		old.m.Release()
 		d.Evicted++
 	}

@@ -63,7 +63,7 @@ func TestNoLocal(t *testing.T) {
 
 // [MQTT-3.3.4-3], [MQTT-3.3.4-4]
 func TestSubscriptionIdentifiers(t *testing.T) {
-	several := &RareOptions{IDs: []uint32{3, 4, 3}}
+	several := &RareSubOptions{IDs: []uint32{3, 4, 3}}
 	for _, c := range []struct {
 		kind string
 		o    SubOptions
@@ -72,7 +72,7 @@ func TestSubscriptionIdentifiers(t *testing.T) {
 		{"5.0", SubOptions{}, nil},
 		{"5.0", SubOptions{ID: 9}, []uint32{9}},
 		{"5.0", SubOptions{ID: 9, More: several}, []uint32{3, 4, 3}},
-		{"5.0", SubOptions{ID: 9, More: &RareOptions{Source: "x"}}, []uint32{9}},
+		{"5.0", SubOptions{ID: 9, More: &RareSubOptions{Source: "x"}}, []uint32{9}},
 		{"3.1.1", SubOptions{ID: 9, More: several}, nil}, // subscribed with 5.0
 	} {
 		r := newRig(t)
@@ -122,7 +122,7 @@ func TestMaximumPacketSizeOfTheClient(t *testing.T) {
 		}
 		// A smaller client takes the session over: what it cannot take counts as delivered.
 		r.reconnect(connect5(false, sessionExpiry(9), maximumPacketSize(size-1)))
-		want(t, "too large", r.Deliver(r.now, m, o, true).Reason, map[byte]Reason{0: TooLarge, 1: NotDropped, 2: NotDropped}[qos])
+		want(t, "too large", r.Deliver(r.now, m, o, true).Reason, map[byte]DropReason{0: TooLarge, 1: NotDropped, 2: NotDropped}[qos])
 		if qos > 0 {
 			want(t, "given up", r.drain(), []string{"dropped too large", "dropped too large", "dropped too large"})
 			want(t, "sent at once", r.Deliver(r.now, m, o, true).Reason, TooLarge)
@@ -219,7 +219,7 @@ func TestQueueIsBounded(t *testing.T) {
 		name     string
 		messages int
 		bytes    int
-		overflow Overflow
+		overflow OverflowPolicy
 		want     []string // verdicts of a, bb, ccc, dddd (with a topic of ten bytes)
 		left     []string
 	}{
@@ -264,7 +264,7 @@ func TestQueueIsBounded(t *testing.T) {
 // What expired while it waited takes the place of nobody, whichever messages are dropped when there
 // is no more room.
 func TestExpiredMessagesMakeRoom(t *testing.T) {
-	for _, overflow := range []Overflow{DropNewest, DropOldest} {
+	for _, overflow := range []OverflowPolicy{DropNewest, DropOldest} {
 		r := newRig(t)
 		r.limits.MaxQueued, r.limits.Overflow = 4, overflow
 		r.connect(kinds["5.0"]())
@@ -382,11 +382,11 @@ func BenchmarkPublishAndAcknowledge(b *testing.B) {
 			s := New(&l, "c")
 			s.Connect(0, &mqtt.Connect{Version: mqtt.V5, CleanStart: true}, false)
 			p := &mqtt.Publish{QoS: qos, PacketID: 4711, Topic: []byte("some/topic")}
-			emit := func(mqtt.Type, uint16, Answer) {}
+			emit := func(mqtt.Type, uint16, PublishAck) {}
 			b.ReportAllocs()
 			for b.Loop() {
 				in, _ := s.Publish(p)
-				s.Acknowledge(in.Ticket, Answer{}, emit)
+				s.Acknowledge(in.Ticket, PublishAck{}, emit)
 				if qos == 2 {
 					s.Pubrel(4711)
 				}

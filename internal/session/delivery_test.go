@@ -225,7 +225,7 @@ func (w *wire) store(t *rapid.T) {
 }
 
 func (w *wire) acknowledge(t *rapid.T, ticket AckTicket) {
-	err := w.s.Acknowledge(ticket, Answer{}, func(kind mqtt.Type, id uint16, _ Answer) {
+	err := w.s.Acknowledge(ticket, PublishAck{}, func(kind mqtt.Type, id uint16, _ PublishAck) {
 		w.toClient = append(w.toClient, packet{kind: kind, id: id})
 	})
 	if err != nil {

@@ -18,21 +18,22 @@
 //	CONNECT                  enhanced authentication first, if it is asked for (AuthExchange)
 //	  session has a link     Close(now, TakenOver), as below; DISCONNECT 0x8E to the old one
 //	  Clean Start, or Ended  will = End(), publish it; take All out of the router;
-//	                         TakeShared(true) before; s = New(limits, id)
+//	                         TakeShared before; s = New(limits, id)
 //	  Connect(now, packet, resumed)
 //	    error                CONNACK with its code, close
-//	    Accept               CONNACK from Accept.Connack; keep alive from Accept.KeepAlive
+//	    ConnectResult        CONNACK from its Connack; keep alive from its KeepAlive
 //	  Next until false       what was in flight, then what waited
 //
 // # From the client
 //
 //	PUBLISH                  in = Publish(packet); error: DISCONNECT with its code, close
-//	                         in.Refuse: Acknowledge(in.Ticket, Answer{Code: in.Refuse}, emit)
-//	                         in.Duplicate: Acknowledge(in.Ticket, Answer{}, emit)
+//	                         in.Refuse: Acknowledge(in.Ticket, PublishAck{Code: in.Refuse}, emit)
+//	                         in.Duplicate: Acknowledge(in.Ticket, PublishAck{}, emit)
 //	                         else route it; now or later Acknowledge(in.Ticket, answer, emit)
 //	PUBREL                   PUBCOMP with the code from Pubrel(id)
 //	PUBACK, PUBREC, PUBCOMP  Puback, Pubrec (its PUBREL is sent), Pubcomp; error: DISCONNECT,
-//	                         close; Settled is for the message's source; then Next until false
+//	                         close; SettledDelivery is for the message's source; then Next
+//	                         until false
 //	SUBSCRIBE                Subscribe for each filter; SUBACK; the router; retained messages
 //	                         if WantsRetained
 //	UNSUBSCRIBE              Unsubscribe for each filter; UNSUBACK; the router
@@ -53,7 +54,7 @@
 // # Closing
 //
 //	the connection is gone   end = Close(now, cause); publish end.Will;
-//	                         moved = TakeShared(end.Ends), give these to others
+//	                         moved = TakeShared(end.Ends, nil), give these to others
 //	  end.Ends               take All out of the router; End(); forget the client
 //	  Due() is ok            at that time: will, ends = Expire(now), unless the client is back;
 //	                         publish will; if ends, the same as for end.Ends; else Due says

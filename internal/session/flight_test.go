@@ -68,7 +68,7 @@ func (r *rig) pubrec(id uint16, code mqtt.ReasonCode) []string {
 	return outcome(done, err)
 }
 
-func outcome(done Settled, err error) []string {
+func outcome(done SettledDelivery, err error) []string {
 	switch {
 	case err != nil:
 		return []string{err.(*mqtt.Error).Code.String()}

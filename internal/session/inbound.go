@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Inbound is what to do with a PUBLISH of the client.
-type Inbound struct {
+// PublishVerdict is what to do with a PUBLISH of the client.
+type PublishVerdict struct {
 	// Ticket is for Acknowledge, once for each PUBLISH of QoS 1 and 2.
 	Ticket AckTicket
 	// Duplicate: the message has been taken before (QoS 2). Acknowledge it with Success, and do not
@@ -30,30 +30,30 @@ var (
 // Publish takes a PUBLISH of the client, checks it against the limits and resolves its topic alias:
 // afterwards p.Topic is the topic, which may belong to the session and is valid for the turn. An
 // error ends the connection, ErrQuota excepted.
-func (s *Session) Publish(p *mqtt.Publish) (Inbound, error) {
+func (s *Session) Publish(p *mqtt.Publish) (PublishVerdict, error) {
 	l := s.limits
 	switch {
 	case p.QoS > l.MaximumQoS:
-		return Inbound{}, errQoS // [MQTT-3.2.2-11]
+		return PublishVerdict{}, errQoS // [MQTT-3.2.2-11]
 	case p.Retain && !l.RetainAvailable:
-		return Inbound{}, errRetain // [MQTT-3.2.2-14]
+		return PublishVerdict{}, errRetain // [MQTT-3.2.2-14]
 	case s.version == mqtt.V5 && p.Properties.Has.Contains(mqtt.PropSubscriptionID):
-		return Inbound{}, errClientSubID // [MQTT-3.3.4-6]
+		return PublishVerdict{}, errClientSubID // [MQTT-3.3.4-6]
 	}
 	if err := s.resolve(p); err != nil {
-		return Inbound{}, err
+		return PublishVerdict{}, err
 	}
 	if p.QoS == 0 {
-		return Inbound{}, nil
+		return PublishVerdict{}, nil
 	}
 	if s.in == nil {
-		s.in = &inflow{first: s.arrivals, birth: s.arrivals}
+		s.in = &inboundWindow{first: s.arrivals, birth: s.arrivals}
 	}
 	return s.arrive(p)
 }
 
 // arrive takes a PUBLISH of QoS 1 or 2.
-func (s *Session) arrive(p *mqtt.Publish) (Inbound, error) {
+func (s *Session) arrive(p *mqtt.Publish) (PublishVerdict, error) {
 	i := s.in
 	f, known := i.ids.get(p.PacketID)
 	if s.version == mqtt.V5 {
@@ -62,13 +62,13 @@ func (s *Session) arrive(p *mqtt.Publish) (Inbound, error) {
 			unacknowledged-- // it is among them
 		}
 		if unacknowledged >= s.limits.receiveMaximum() {
-			return Inbound{}, s.exceeded()
+			return PublishVerdict{}, s.exceeded()
 		}
 	} else if i.n >= maxPacketID {
-		return Inbound{}, s.exceeded()
+		return PublishVerdict{}, s.exceeded()
 	}
 	a := inboundPublish{id: p.PacketID, qos2: p.QoS == 2}
-	var in Inbound
+	var in PublishVerdict
 	switch {
 	case !a.qos2 && known && f&(idPending|idSeen) == 0:
 		// A device without memory that was switched off before its PUBREL counts from 1 again. It
@@ -116,16 +116,16 @@ func (s *Session) QuotaAgain() bool {
 	return true
 }
 
-// Answer is what a PUBLISH is acknowledged with.
-type Answer struct {
+// PublishAck is what a PUBLISH is acknowledged with.
+type PublishAck struct {
 	Code mqtt.ReasonCode
 	// Note is the owner's: it comes back when the acknowledgement leaves, which may be much later
 	// than Acknowledge. A duplicate of a message of QoS 2 that was acknowledged before has none.
 	Note uint64
 }
 
-// SendAck sends a PUBACK or PUBREC.
-type SendAck func(t mqtt.Type, id uint16, v Answer)
+// SendAckFunc sends a PUBACK or PUBREC.
+type SendAckFunc func(t mqtt.Type, id uint16, v PublishAck)
 
 // Acknowledge tells that what a PUBLISH asked for has been done, or has failed with v.Code. emit is
 // called for each PUBACK and PUBREC that may leave now: they leave in the order in which the
@@ -135,7 +135,7 @@ type SendAck func(t mqtt.Type, id uint16, v Answer)
 //
 // An error ends the connection: 3.1.1 has no acknowledgement that says no, so that none is sent,
 // nor any after it.
-func (s *Session) Acknowledge(t AckTicket, v Answer, emit SendAck) error {
+func (s *Session) Acknowledge(t AckTicket, v PublishAck, emit SendAckFunc) error {
 	i := s.in
 	if i == nil || t.number() < i.birth {
 		return nil
@@ -164,7 +164,7 @@ func (s *Session) Acknowledge(t AckTicket, v Answer, emit SendAck) error {
 
 // stored ends the wait for a message of QoS 2, and that of its duplicates; it tells whether there
 // were any.
-func (i *inflow) stored(id uint16, v Answer) (duplicates bool) {
+func (i *inboundWindow) stored(id uint16, v PublishAck) (duplicates bool) {
 	f, known := i.ids.get(id)
 	switch {
 	case !known || f&idPending == 0:
@@ -184,7 +184,7 @@ func (i *inflow) stored(id uint16, v Answer) (duplicates bool) {
 }
 
 // leave lets the acknowledgements go whose turn has come.
-func (s *Session) leave(emit SendAck) {
+func (s *Session) leave(emit SendAckFunc) {
 	i := s.in
 	for i.n > 0 {
 		a := *i.at(i.first)
@@ -210,7 +210,7 @@ func (s *Session) leave(emit SendAck) {
 // its session sends PUBREL again if the PUBCOMP was lost: it has succeeded, and there are clients
 // that would report anything else as a failure (3.7.2.1).
 func (s *Session) Pubrel(id uint16) mqtt.ReasonCode {
-	var f idFlags
+	var f packetIDFlags
 	known := false
 	i := s.in
 	if i != nil {

@@ -42,7 +42,7 @@ func TestPublishBeyondLimitsIsRefused(t *testing.T) {
 func TestPublishIsAnsweredByItsQoS(t *testing.T) {
 	r := newRig(t)
 	r.connect(connect5(true))
-	if in := r.publish(0, 0); in != (Inbound{}) {
+	if in := r.publish(0, 0); in != (PublishVerdict{}) {
 		t.Errorf("QoS 0: %+v", in)
 	}
 	want(t, "QoS 1", r.acknowledge(r.publish(1, 7).Ticket, mqtt.Success), "[PUBACK 7]")
@@ -107,7 +107,7 @@ func TestIdentifierInUseIsRefused(t *testing.T) {
 func TestAcknowledgementsLeaveInOrderOfArrival(t *testing.T) {
 	r := newRig(t)
 	r.connect(connect5(true))
-	var in [6]Inbound
+	var in [6]PublishVerdict
 	for i := range in {
 		in[i] = r.publish(byte(1+i%2), uint16(10+i))
 	}
@@ -182,7 +182,7 @@ func TestReceiveMaximumOfTheServer(t *testing.T) {
 		r := newRig(t)
 		r.limits.ReceiveMaximum = 3
 		r.connect(connect5(true))
-		var in [3]Inbound
+		var in [3]PublishVerdict
 		for i := range in {
 			in[i] = r.publish(qos, uint16(i+1))
 		}
@@ -211,7 +211,7 @@ func TestReadingGoesOnWhenAcknowledgementsHaveLeft(t *testing.T) {
 	r := newRig(t)
 	r.limits.ReceiveMaximum = 4
 	r.connect(connect5(true))
-	var in [4]Inbound
+	var in [4]PublishVerdict
 	for i := range in {
 		in[i] = r.publish(1, uint16(i+1))
 	}
@@ -381,8 +381,8 @@ func TestRefusalEndsAnOldConnection(t *testing.T) {
 		r.connect(kinds["3.1.1"]())
 		first, second := r.publish(qos, 1), r.publish(qos, 2)
 		var e emitted
-		wantCode(t, r.Acknowledge(first.Ticket, Answer{Code: mqtt.QuotaExceeded}, e.emit), mqtt.QuotaExceeded)
-		if err := r.Acknowledge(second.Ticket, Answer{}, e.emit); err != nil || len(e) > 0 {
+		wantCode(t, r.Acknowledge(first.Ticket, PublishAck{Code: mqtt.QuotaExceeded}, e.emit), mqtt.QuotaExceeded)
+		if err := r.Acknowledge(second.Ticket, PublishAck{}, e.emit); err != nil || len(e) > 0 {
 			t.Errorf("after a refusal: %v %v", e, err)
 		}
 		r.reconnect(kinds["3.1.1"]())
@@ -404,8 +404,8 @@ func TestNotesLeaveWithTheirAcknowledgements(t *testing.T) {
 	var e emitted
 	for _, x := range []struct {
 		t AckTicket
-		v Answer
-	}{{third.Ticket, Answer{Note: 33}}, {second.Ticket, Answer{Note: 22}}, {first.Ticket, Answer{Code: mqtt.QuotaExceeded, Note: 11}}} {
+		v PublishAck
+	}{{third.Ticket, PublishAck{Note: 33}}, {second.Ticket, PublishAck{Note: 22}}, {first.Ticket, PublishAck{Code: mqtt.QuotaExceeded, Note: 11}}} {
 		if err := r.Acknowledge(x.t, x.v, e.emit); err != nil {
 			t.Fatal(err)
 		}
@@ -417,14 +417,14 @@ func TestNotesLeaveWithTheirAcknowledgements(t *testing.T) {
 }
 
 func TestIdentifierSetAgainstAMap(t *testing.T) {
-	var set idset
-	model := map[uint16]idFlags{}
+	var set packetIDSet
+	model := map[uint16]packetIDFlags{}
 	for step := range uint32(200_000) {
 		// Up to 700 identifiers at a time, then few, then many again; in runs, as clients count.
 		id := uint16(step*2_654_435_761>>20%(50+step/40%700)) + uint16(step/30_000*9_973)
 		id = max(id, 1) // 0 is no identifier
 		if step*40_503>>9%3 > 0 {
-			f := idFlags(step >> 3 & 3)
+			f := packetIDFlags(step >> 3 & 3)
 			set.set(id, f)
 			model[id] = f
 		} else {
@@ -437,7 +437,7 @@ func TestIdentifierSetAgainstAMap(t *testing.T) {
 		}
 		if step%1000 == 0 {
 			n := 0
-			set.each(func(id uint16, f idFlags) {
+			set.each(func(id uint16, f packetIDFlags) {
 				if m, has := model[id]; !has || m != f {
 					t.Fatalf("%d has the flags %v, want %v", id, f, m)
 				}
@@ -466,12 +466,12 @@ func TestPublisherCostsNoAllocation(t *testing.T) {
 		r := newRig(t)
 		r.connect(kind())
 		one, two := inbound(1, 1), inbound(2, 2)
-		emit := func(mqtt.Type, uint16, Answer) {}
+		emit := func(mqtt.Type, uint16, PublishAck) {}
 		if n := testing.AllocsPerRun(1000, func() {
 			in, _ := r.Publish(one)
-			r.Acknowledge(in.Ticket, Answer{}, emit)
+			r.Acknowledge(in.Ticket, PublishAck{}, emit)
 			in, _ = r.Publish(two)
-			r.Acknowledge(in.Ticket, Answer{}, emit)
+			r.Acknowledge(in.Ticket, PublishAck{}, emit)
 			r.Pubrel(2)
 		}); n != 0 {
 			t.Errorf("%s: %v allocations for a PUBLISH of QoS 1 and one of QoS 2", name, n)

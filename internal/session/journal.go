@@ -16,7 +16,7 @@ type Journal interface {
 	// Keep tells that a message waits (o.PacketID is 0) or is in flight, and gives it a number, not
 	// 0, which stands for it from now on. o is valid during the call; its Message is one that the
 	// session keeps.
-	Keep(o *Outbound) (number uint64)
+	Keep(o *SnapshotMessage) (number uint64)
 	// Assign tells that a message of QoS 2 that waited is in flight.
 	Assign(number uint64, id uint16)
 	// Received tells that the client has a message of QoS 2: from now on only PUBREL is sent, and
@@ -37,12 +37,12 @@ type Journal interface {
 func (s *Session) SetJournal(j Journal) {
 	s.journal = nil
 	if j != nil {
-		s.journal = &journal{j}
+		s.journal = &journalState{j}
 	}
 }
 
-// journal stands behind one pointer, since most sessions have none.
-type journal struct{ Journal }
+// journalState keeps the Journal and its state behind one pointer, since most sessions have none.
+type journalState struct{ Journal }
 
 // Release gives a message that was Held for sending: its packet identifier, and the number that
 // Delivery told. It gives false when there is nothing to send any more on this connection; Next
@@ -56,7 +56,7 @@ func (s *Session) Release(now int64, id uint16, number uint64) (Delivery, *messa
 	s.out.held--
 	var d Delivery
 	if !s.publish(now, &sl.outboundMessage, id, &d) {
-		s.discard(id, sl)
+		s.discard(id, sl, d.Reason.String())
 		return d, nil, true
 	}
 	return d, sl.m, true
@@ -65,13 +65,13 @@ func (s *Session) Release(now int64, id uint16, number uint64) (Delivery, *messa
 // DropHeld drops a message that was Held, as Release names it, because the journal has refused it.
 func (s *Session) DropHeld(id uint16, number uint64) {
 	if sl := s.out.at(id); sl != nil && sl.number == number && sl.state == sent {
-		s.discard(id, sl)
+		s.discard(id, sl, "refused")
 	}
 }
 
 // discard ends a delivery that cannot be made.
-func (s *Session) discard(id uint16, sl *slot) {
-	s.journalDrop(&sl.outboundMessage, id)
+func (s *Session) discard(id uint16, sl *inflightSlot, why string) {
+	s.giveUp(&sl.outboundMessage, id, why)
 	s.out.remove(id)
 	s.updateLoad()
 }
@@ -106,6 +106,14 @@ func (s *Session) note(e *outboundMessage, id uint16, token uint64) {
 	case e.qos == 2:
 		j.Assign(e.number, id)
 	}
+}
+
+// giveUp is journalDrop for a message that the client has not taken.
+func (s *Session) giveUp(e *outboundMessage, id uint16, why string) {
+	if o := s.limits.Observer; o != nil && e.m != nil {
+		o.Dropped(s.id, e.m, why)
+	}
+	s.journalDrop(e, id)
 }
 
 // journalDrop tells the journal that a message is done.

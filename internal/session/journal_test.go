@@ -18,7 +18,7 @@ type diary struct {
 
 func newDiary() *diary { return &diary{there: map[uint64]string{}} }
 
-func (d *diary) Keep(o *Outbound) uint64 {
+func (d *diary) Keep(o *SnapshotMessage) uint64 {
 	d.next++
 	d.note("keep %d id %d qos %d %s", d.next, o.PacketID, o.QoS, o.Message.Payload)
 	d.there[d.next] = string(o.Message.Payload)
@@ -121,7 +121,7 @@ func TestJournalHearsOfWhatIsNotDelivered(t *testing.T) {
 	d.want(t)
 
 	r.Close(r.now, Lost)
-	group := &SubOptions{QoS: 2, More: &RareOptions{Source: "group"}}
+	group := &SubOptions{QoS: 2, More: &RareSubOptions{Source: "group"}}
 	r.Deliver(r.now, r.message("s", 2), group, true)
 	old := r.message("old", 1)
 	old.Expires = r.now + 10

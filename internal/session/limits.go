@@ -1,18 +1,21 @@
 package session
 
-import "github.com/millrace-mq/millrace/mqtt"
+import (
+	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/mqtt"
+)
 
 // Never is the session expiry interval of a session that does not expire, in seconds (3.1.2.11.2).
 const Never = 1<<32 - 1
 
-// Overflow says which message goes when a session's queue is full.
-type Overflow uint8
+// OverflowPolicy says which message goes when a session's queue is full.
+type OverflowPolicy uint8
 
 // The two rules. Either way the message is counted: it comes back as Dropped, or in
 // Delivery.Evicted.
 const (
-	DropOldest Overflow = iota // the messages that wait longest make room for the new one
-	DropNewest                 // the new message is not taken
+	DropOldest OverflowPolicy = iota // the messages that wait longest make room for the new one
+	DropNewest                       // the new message is not taken
 )
 
 // Limits are the settings that all sessions of a server share. A session holds a pointer to them
@@ -50,7 +53,7 @@ type Limits struct {
 	// is in flight, of which one message may be longer; 0 for no bound.
 	MaxQueuedBytes int
 	// Overflow is what happens at either bound.
-	Overflow Overflow
+	Overflow OverflowPolicy
 
 	// MaxSessionExpiry caps what clients ask for, in seconds. For 3.1.1 clients without clean
 	// session, which ask for ever, it is the expiry.
@@ -71,8 +74,18 @@ type Limits struct {
 	// many copies of each message; 0 for no limit.
 	MaxGroups int
 	// MaxFilterForms bounds the forms that the wildcard filters of one session and their beginnings
-	// have (filterForms), from subIndexFrom subscriptions on; 0 for no limit.
+	// have (wildcardPatternCounts), from subIndexFrom subscriptions on; 0 for no limit.
 	MaxFilterForms int
+
+	// Observer hears what these limits and others cost; nil: nobody does.
+	Observer DropObserver
+}
+
+// DropObserver is told of each message that a session has taken and gives up before it ends.
+type DropObserver interface {
+	// Dropped must not call the session, nor keep m. why is the name of a DropReason, or denied
+	// (Withhold), refused (DropHeld) or rejected (by the client's reason code).
+	Dropped(client string, m *message.Message, why string)
 }
 
 // receiveMaximum is how many unacknowledged messages of a client are taken.

@@ -50,7 +50,7 @@ func (x *AuthExchange) Running() bool { return x.run != nil }
 
 // Connack is the packet that accepts the connection. A property that only says what its absence
 // says too is left out.
-func (a *Accept) Connack() *mqtt.Connack {
+func (a *ConnectResult) Connack() *mqtt.Connack {
 	ack := new(mqtt.Connack)
 	a.Fill(ack)
 	return ack

@@ -72,10 +72,10 @@ func newModel(t *rapid.T) *model {
 	m := &model{limits: DefaultLimits(), now: 1_000, known: map[uint16]bool{}, held: map[uint16]bool{}, seen: map[uint16]bool{}}
 	m.limits.MaxInflight = uint16(rapid.IntRange(0, 6).Draw(t, "max inflight"))
 	m.limits.MaxQueued = rapid.IntRange(0, 8).Draw(t, "max queued")
-	m.limits.Overflow = Overflow(rapid.IntRange(0, 1).Draw(t, "overflow"))
+	m.limits.Overflow = OverflowPolicy(rapid.IntRange(0, 1).Draw(t, "overflow"))
 	m.limits.ReceiveMaximum = uint16(rapid.IntRange(1, 6).Draw(t, "receive maximum"))
 	m.s = New(&m.limits, "c")
-	m.shared = &SubOptions{QoS: 2, More: &RareOptions{Source: "group"}}
+	m.shared = &SubOptions{QoS: 2, More: &RareSubOptions{Source: "group"}}
 	return m
 }
 
@@ -144,7 +144,7 @@ func (m *model) close(t *rapid.T) {
 
 func (m *model) takeShared(t *rapid.T, ended bool) {
 	var numbers, wanted []int
-	for _, taken := range m.s.TakeShared(ended) {
+	for _, taken := range m.s.TakeShared(ended, nil) {
 		numbers = append(numbers, numberOf(taken.Message))
 		taken.Message.Release()
 	}
@@ -258,7 +258,7 @@ func (m *model) lapse(t *rapid.T, n int) bool {
 	return n > 0
 }
 
-func (m *model) expect(t *rapid.T, d *Delivery, v DeliverVerdict, r Reason) {
+func (m *model) expect(t *rapid.T, d *Delivery, v DeliverVerdict, r DropReason) {
 	if d.Verdict != v || d.Reason != r {
 		t.Fatalf("verdict %v %v, want %v %v", d.Verdict, d.Reason, v, r)
 	}
@@ -333,7 +333,7 @@ func (m *model) acknowledge(t *rapid.T) {
 	if i >= 0 {
 		l = *m.inflight[i]
 	}
-	var done Settled
+	var done SettledDelivery
 	var rel Pubrel
 	var err error
 	ends, broken := false, i >= 0 && (l.qos == 1) != (kind == 1)
@@ -418,14 +418,14 @@ func (m *model) publish(t *rapid.T) {
 
 // expectClosed refuses a message of an old client, whose connection must end.
 func (m *model) expectClosed(t *rapid.T, ticket AckTicket, code mqtt.ReasonCode) {
-	if err := m.s.Acknowledge(ticket, Answer{Code: code}, m.unwanted(t)); err == nil {
+	if err := m.s.Acknowledge(ticket, PublishAck{Code: code}, m.unwanted(t)); err == nil {
 		t.Fatal("an old client was told of a refusal")
 	}
 	m.close(t)
 }
 
-func (m *model) unwanted(t *rapid.T) SendAck {
-	return func(kind mqtt.Type, id uint16, v Answer) {
+func (m *model) unwanted(t *rapid.T) SendAckFunc {
+	return func(kind mqtt.Type, id uint16, v PublishAck) {
 		t.Fatalf("unwanted %v of %d: %v", kind, id, v.Code)
 	}
 }
@@ -471,7 +471,7 @@ func (m *model) stillThere(o openTicket) bool {
 // settle acknowledges and compares what leaves.
 func (m *model) settle(t *rapid.T, ticket AckTicket, code mqtt.ReasonCode) {
 	var got, wanted emitted
-	if err := m.s.Acknowledge(ticket, Answer{Code: code}, got.emit); err != nil {
+	if err := m.s.Acknowledge(ticket, PublishAck{Code: code}, got.emit); err != nil {
 		t.Fatal(err)
 	}
 	for len(m.arrivals) > 0 && m.arrivals[0].done {
@@ -484,7 +484,7 @@ func (m *model) settle(t *rapid.T, ticket AckTicket, code mqtt.ReasonCode) {
 				m.held[a.id] = true
 			}
 		}
-		wanted.emit(kind, a.id, Answer{Code: a.code})
+		wanted.emit(kind, a.id, PublishAck{Code: a.code})
 	}
 	if !slices.Equal(got, wanted) {
 		t.Fatalf("acknowledgements %v, want %v", got, wanted)

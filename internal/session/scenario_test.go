@@ -178,7 +178,7 @@ func (s *scenario) message(t *testing.T, d *datadriven.TestData) {
 	}
 }
 
-func (s *scenario) settle(settled session.Settled, err error) {
+func (s *scenario) settle(settled session.SettledDelivery, err error) {
 	if err != nil {
 		s.say("DISCONNECT, %v", err)
 		return
@@ -201,11 +201,11 @@ func (s *scenario) publish(t *testing.T, d *datadriven.TestData, text string) {
 		s.say("%s goes to its subscribers", text)
 	}
 	if p.QoS > 0 {
-		s.Acknowledge(in.Ticket, session.Answer{}, func(kind mqtt.Type, id uint16, a session.Answer) { s.say("%v %d, %v", kind, id, a.Code) })
+		s.Acknowledge(in.Ticket, session.PublishAck{}, func(kind mqtt.Type, id uint16, a session.PublishAck) { s.say("%v %d, %v", kind, id, a.Code) })
 	}
 }
 
-func (s *scenario) close(cause session.Cause) {
+func (s *scenario) close(cause session.DisconnectCause) {
 	end := s.Close(s.now, cause)
 	s.ended(end.Will, end.Ends)
 }

@@ -7,14 +7,14 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// state is where a session is in its life.
-type state uint8
+// lifecyclePhase is the phase of a session's life.
+type lifecyclePhase uint8
 
 const (
-	fresh   state = iota // made, no CONNECT yet
-	online               // between Connect and Close
-	offline              // without a connection, until it ends or the client is back
-	ended                // holds nothing any more
+	fresh   lifecyclePhase = iota // made, no CONNECT yet
+	online                        // between Connect and Close
+	offline                       // without a connection, until it ends or the client is back
+	ended                         // holds nothing any more
 )
 
 // Session is the protocol state of one client identifier: what MQTT calls Session State (4.1), and
@@ -27,12 +27,12 @@ type Session struct {
 	id     string
 	sender uint64 // see Sender
 
-	out     *outflow      // in flight to the client, and what waits
-	in      *inflow       // of QoS 1 and 2 from the client
-	aliases *aliases      // of the connection
-	journal *journal      // of a session that outlives the process; nil for most
-	subs    *Subscription // the first of the list; nil when the index has them
-	index   *subIndex     // of sessions with many subscriptions
+	out     *outboundWindow    // in flight to the client, and what waits
+	in      *inboundWindow     // of QoS 1 and 2 from the client
+	aliases *topicAliases      // of the connection
+	journal *journalState      // of a session that outlives the process; nil for most
+	subs    *Subscription      // the first of the list; nil when the index has them
+	index   *subscriptionIndex // of sessions with many subscriptions
 	will    *Will
 
 	// endsAt is when a session without a connection ends, in Unix milliseconds; endless for never.
@@ -47,7 +47,7 @@ type Session struct {
 
 	window  uint16 // messages in flight to the client, at most
 	version mqtt.Version
-	state   state
+	state   lifecyclePhase
 	flags   flags
 }
 

@@ -21,7 +21,7 @@ func TestIdleSessionIsSmall(t *testing.T) {
 	if n := unsafe.Sizeof(outboundMessage{}); n > 32 {
 		t.Errorf("a message that waits takes %d bytes, more than 32", n)
 	}
-	if n := unsafe.Sizeof(slot{}); n > 48 {
+	if n := unsafe.Sizeof(inflightSlot{}); n > 48 {
 		t.Errorf("a message in flight takes %d bytes, more than 48", n)
 	}
 }
@@ -112,7 +112,7 @@ var kinds = map[string]func(...property) *mqtt.Connect{
 	},
 }
 
-func (r *rig) connect(c *mqtt.Connect) Accept {
+func (r *rig) connect(c *mqtt.Connect) ConnectResult {
 	r.Helper()
 	a, err := r.Connect(r.now, c, !c.CleanStart)
 	if err != nil {
@@ -122,7 +122,7 @@ func (r *rig) connect(c *mqtt.Connect) Accept {
 }
 
 // reconnect loses the connection and makes another one.
-func (r *rig) reconnect(c *mqtt.Connect) Accept {
+func (r *rig) reconnect(c *mqtt.Connect) ConnectResult {
 	r.Helper()
 	r.Close(r.now, Lost)
 	return r.connect(c)
@@ -170,7 +170,7 @@ func describe(d *Delivery, m *message.Message) string {
 }
 
 // publish takes an inbound PUBLISH that must be accepted.
-func (r *rig) publish(qos byte, id uint16) Inbound {
+func (r *rig) publish(qos byte, id uint16) PublishVerdict {
 	r.Helper()
 	in, err := r.Publish(inbound(qos, id))
 	if err != nil {
@@ -188,7 +188,7 @@ func inbound(qos byte, id uint16, properties ...property) *mqtt.Publish {
 // emitted collects acknowledgements.
 type emitted []string
 
-func (e *emitted) emit(t mqtt.Type, id uint16, v Answer) {
+func (e *emitted) emit(t mqtt.Type, id uint16, v PublishAck) {
 	s := fmt.Sprintf("%v %d", t, id)
 	if v.Code != mqtt.Success {
 		s += " " + v.Code.String()
@@ -202,7 +202,7 @@ func (e *emitted) emit(t mqtt.Type, id uint16, v Answer) {
 func (r *rig) acknowledge(t AckTicket, code mqtt.ReasonCode) []string {
 	r.Helper()
 	var e emitted
-	if err := r.Acknowledge(t, Answer{Code: code}, e.emit); err != nil {
+	if err := r.Acknowledge(t, PublishAck{Code: code}, e.emit); err != nil {
 		r.Fatalf("Acknowledge: %v", err)
 	}
 	return e

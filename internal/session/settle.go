@@ -2,9 +2,10 @@ package session
 
 import "github.com/millrace-mq/millrace/mqtt"
 
-// Settled is the end of a message's delivery, for whoever gave it: what Lease and More.Source said
-// of it, and the client's verdict. Done is false when the acknowledgement ended nothing.
-type Settled struct {
+// SettledDelivery reports the end of a delivery to the message's source: what Lease and
+// RareSubOptions.Source said of it, and the client's verdict. Done is false when the
+// acknowledgement ended nothing.
+type SettledDelivery struct {
 	Done   bool
 	Code   mqtt.ReasonCode
 	Token  uint64 // of Lease; 0: of none, or it has run out
@@ -20,10 +21,14 @@ var (
 )
 
 // settle ends a delivery.
-func (s *Session) settle(id uint16, sl *slot, code mqtt.ReasonCode) Settled {
-	done := Settled{Done: true, Code: code, Token: sl.lease(), Source: sl.more.source()}
+func (s *Session) settle(id uint16, sl *inflightSlot, code mqtt.ReasonCode) SettledDelivery {
+	done := SettledDelivery{Done: true, Code: code, Token: sl.lease(), Source: sl.more.source()}
 	done.Oldest = done.Token != 0 && (sl.prev == 0 || s.out.oldestLease() == id)
-	s.journalDrop(&sl.outboundMessage, id)
+	if code.IsError() {
+		s.giveUp(&sl.outboundMessage, id, "rejected")
+	} else {
+		s.journalDrop(&sl.outboundMessage, id)
+	}
 	s.out.remove(id)
 	s.out.quiet = 0
 	s.updateLoad()
@@ -33,13 +38,13 @@ func (s *Session) settle(id uint16, sl *slot, code mqtt.ReasonCode) Settled {
 // Puback takes the client's PUBACK: the message is done, whatever the code says (4.3.2). One for an
 // identifier that is not in flight is ignored. After each acknowledgement that ended something the
 // owner calls Next.
-func (s *Session) Puback(id uint16, code mqtt.ReasonCode) (Settled, error) {
+func (s *Session) Puback(id uint16, code mqtt.ReasonCode) (SettledDelivery, error) {
 	sl := s.out.at(id)
 	if sl == nil {
-		return Settled{}, nil
+		return SettledDelivery{}, nil
 	}
 	if sl.qos != 1 {
-		return Settled{}, errAckType
+		return SettledDelivery{}, errAckType
 	}
 	return s.settle(id, sl, code), nil
 }
@@ -53,16 +58,16 @@ type Pubrel struct {
 // Pubrec takes the client's PUBREC. With a failure code the message is done and nothing is answered
 // (4.3.3, [MQTT-4.3.3-4]); else it is the client's, its bytes go, and PUBREL is sent until PUBCOMP
 // comes. An identifier that is not in flight is answered with Packet Identifier not found.
-func (s *Session) Pubrec(id uint16, code mqtt.ReasonCode) (Pubrel, Settled, error) {
+func (s *Session) Pubrec(id uint16, code mqtt.ReasonCode) (Pubrel, SettledDelivery, error) {
 	sl := s.out.at(id)
 	if sl == nil {
 		if code.IsError() {
-			return Pubrel{}, Settled{}, nil
+			return Pubrel{}, SettledDelivery{}, nil
 		}
-		return Pubrel{Send: true, Code: mqtt.PacketIdentifierNotFound}, Settled{}, nil
+		return Pubrel{Send: true, Code: mqtt.PacketIdentifierNotFound}, SettledDelivery{}, nil
 	}
 	if sl.qos != 2 {
-		return Pubrel{}, Settled{}, errAckType
+		return Pubrel{}, SettledDelivery{}, errAckType
 	}
 	if code.IsError() {
 		return Pubrel{}, s.settle(id, sl, code), nil
@@ -75,18 +80,18 @@ func (s *Session) Pubrec(id uint16, code mqtt.ReasonCode) (Pubrel, Settled, erro
 		s.out.take(sl).Release()
 	}
 	s.out.goLive(id, sl)
-	return Pubrel{Send: true}, Settled{}, nil
+	return Pubrel{Send: true}, SettledDelivery{}, nil
 }
 
 // Pubcomp takes the client's PUBCOMP: the message is done. One for an identifier that is not in
 // flight is ignored.
-func (s *Session) Pubcomp(id uint16, code mqtt.ReasonCode) (Settled, error) {
+func (s *Session) Pubcomp(id uint16, code mqtt.ReasonCode) (SettledDelivery, error) {
 	sl := s.out.at(id)
 	switch {
 	case sl == nil:
-		return Settled{}, nil
+		return SettledDelivery{}, nil
 	case sl.state != received:
-		return Settled{}, errAckEarly
+		return SettledDelivery{}, errAckEarly
 	}
 	if code == mqtt.PacketIdentifierNotFound {
 		code = mqtt.Success // the client had finished before and we had not heard of it

@@ -22,23 +22,23 @@ type Snapshot struct {
 	WillAt int64 // when the will is published, in Unix milliseconds; as EndsAt
 
 	Subscriptions []*Subscription
-	Inflight      []Outbound // sent and not acknowledged, in the order of sending
-	Waiting       []Outbound // not sent, oldest first
+	Inflight      []SnapshotMessage // sent and not acknowledged, in the order of sending
+	Waiting       []SnapshotMessage // not sent, oldest first
 	// Received are the packet identifiers of QoS 2 messages that were taken from the client and
 	// that it has not released, ascending. Messages that are still being stored are not among them:
 	// the client sends them again.
 	Received []uint16
 }
 
-// Outbound is one message for the client in a snapshot.
-type Outbound struct {
+// SnapshotMessage is one message for the client in a snapshot.
+type SnapshotMessage struct {
 	PacketID uint16           // 0: waiting
 	Message  *message.Message // nil when Released
 	QoS      byte
 	Retain   bool
 	Released bool // QoS 2: the client has it, PUBREL was sent
 	ID       uint32
-	More     *RareOptions
+	More     *RareSubOptions
 	Token    uint64
 	Number   uint64 // of the journal
 }
@@ -62,7 +62,7 @@ func (s *Session) Snapshot() *Snapshot {
 		}
 	}
 	if s.in != nil {
-		s.in.ids.each(func(id uint16, f idFlags) {
+		s.in.ids.each(func(id uint16, f packetIDFlags) {
 			if f&idPending == 0 {
 				n.Received = append(n.Received, id)
 			}
@@ -72,11 +72,11 @@ func (s *Session) Snapshot() *Snapshot {
 	return n
 }
 
-func outbound(e *outboundMessage) Outbound {
-	return Outbound{Message: e.m, QoS: e.qos, Retain: e.retain, ID: e.id, More: e.more, Number: e.number}
+func outbound(e *outboundMessage) SnapshotMessage {
+	return SnapshotMessage{Message: e.m, QoS: e.qos, Retain: e.retain, ID: e.id, More: e.more, Number: e.number}
 }
 
-func (f *Outbound) entry() outboundMessage {
+func (f *SnapshotMessage) entry() outboundMessage {
 	e := outboundMessage{m: f.Message, more: f.More, number: f.Number, id: f.ID, qos: f.QoS, retain: f.Retain}
 	if e.m != nil {
 		e.m = e.m.Keep()
@@ -102,12 +102,12 @@ func Restore(now int64, l *Limits, n *Snapshot) *Session {
 		s.add(sub)
 	}
 	if len(n.Inflight)+len(n.Waiting) > 0 {
-		s.out = new(outflow)
+		s.out = new(outboundWindow)
 		s.out.restore(n)
 		s.updateLoad()
 	}
 	if len(n.Received) > 0 {
-		s.in = new(inflow)
+		s.in = new(inboundWindow)
 		for _, id := range n.Received {
 			s.in.ids.set(id, 0)
 		}
@@ -116,16 +116,16 @@ func Restore(now int64, l *Limits, n *Snapshot) *Session {
 }
 
 // restore fills an empty outflow.
-func (o *outflow) restore(n *Snapshot) {
+func (o *outboundWindow) restore(n *Snapshot) {
 	var last uint16
 	for i := range n.Inflight {
 		last = max(last, n.Inflight[i].PacketID)
 	}
-	o.slots = make([]slot, last)
+	o.slots = make([]inflightSlot, last)
 	for i := range n.Inflight {
 		f := &n.Inflight[i]
 		sl := &o.slots[f.PacketID-1]
-		*sl = slot{outboundMessage: f.entry(), token: f.Token, state: sent}
+		*sl = inflightSlot{outboundMessage: f.entry(), token: f.Token, state: sent}
 		if f.Released {
 			sl.state = received
 		}

@@ -10,7 +10,7 @@ import (
 
 // A session that was stored and restored goes on as if nothing had been.
 func TestRestoredSessionGoesOn(t *testing.T) {
-	group := &SubOptions{QoS: 2, ID: 5, More: &RareOptions{Source: "group"}}
+	group := &SubOptions{QoS: 2, ID: 5, More: &RareSubOptions{Source: "group"}}
 	r := newRig(t)
 	c := willOf(mqtt.V5, 1000, 10)
 	r.connect(c)

@@ -7,14 +7,14 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// AllowedPart says how much of what a subscription's filter matches its client may be given. The
-// session does not look at it: its owner does, before Deliver.
-type AllowedPart uint8
+// FilterPermission says whether the client may receive everything that a subscription's filter
+// matches, or only a part. The session does not look at it: its owner does, before Deliver.
+type FilterPermission uint8
 
 // The reaches, the widest first.
 const (
-	ReachAll  AllowedPart = iota
-	ReachSome             // there are messages that it may not have
+	ReachAll  FilterPermission = iota
+	ReachSome                  // there are messages that it may not have
 	ReachNone
 )
 
@@ -28,29 +28,29 @@ type SubOptions struct {
 	// ([MQTT-3.3.1-8]).
 	Retained bool
 	// Reach is not kept with the session, and found anew when the client connects.
-	Reach AllowedPart
+	Reach FilterPermission
 	// Shard is the broker's: as which it told other nodes of the subscription.
 	Shard uint8
 	// ID is the subscription identifier, 0 for none.
 	ID uint32
 	// More is nil for nearly all. It must not change while a session may hold it: until the session
 	// has ended.
-	More *RareOptions
+	More *RareSubOptions
 }
 
-// RareOptions is what few subscriptions have.
-type RareOptions struct {
+// RareSubOptions holds the options that few subscriptions have.
+type RareSubOptions struct {
 	// IDs are several subscription identifiers of one message ([MQTT-3.3.4-4]). When there are
 	// some, SubOptions.ID is ignored. Only messages that an earlier version has stored have them.
 	IDs []uint32
 	// Source is where messages come from that somebody wants back or wants to hear of: a shared
-	// group, a durable queue. TakeShared and Settled give it to the owner. nil for ordinary
+	// group, a durable queue. TakeShared and SettledDelivery give it to the owner. nil for ordinary
 	// subscriptions.
 	Source any
 }
 
 // source is the origin of a message with these options.
-func (m *RareOptions) source() any {
+func (m *RareSubOptions) source() any {
 	if m == nil {
 		return nil
 	}
@@ -94,12 +94,12 @@ var (
 // list is quicker and costs nothing.
 const subIndexFrom = 16
 
-// subIndex finds a subscription of a session that has many, and counts them.
-type subIndex struct {
+// subscriptionIndex finds a subscription of a session that has many, and counts them.
+type subscriptionIndex struct {
 	list   []*Subscription
 	at     map[string]int // where in list
 	groups map[string]int // of each filter of shared subscriptions
-	forms  filterForms
+	forms  wildcardPatternCounts
 	bytes  int // of all filters
 }
 
@@ -155,7 +155,7 @@ func (s *Session) add(sub *Subscription) {
 			*end = sub
 			return
 		}
-		s.index = &subIndex{at: make(map[string]int, 2*n), forms: filterForms{}}
+		s.index = &subscriptionIndex{at: make(map[string]int, 2*n), forms: wildcardPatternCounts{}}
 		for e := s.subs; e != nil; {
 			next := e.next
 			e.next = nil
@@ -167,7 +167,7 @@ func (s *Session) add(sub *Subscription) {
 	s.index.add(sub)
 }
 
-func (x *subIndex) add(sub *Subscription) {
+func (x *subscriptionIndex) add(sub *Subscription) {
 	x.at[sub.Filter] = len(x.list)
 	x.list = append(x.list, sub)
 	x.bytes += len(sub.Filter)
@@ -183,7 +183,7 @@ func (x *subIndex) add(sub *Subscription) {
 	x.forms.add(filter, x.groups[filter])
 }
 
-func (x *subIndex) forget(sub *Subscription) {
+func (x *subscriptionIndex) forget(sub *Subscription) {
 	x.bytes -= len(sub.Filter)
 	if !sub.Shared() {
 		x.forms.remove(sub.Filter, 0)
@@ -197,7 +197,7 @@ func (x *subIndex) forget(sub *Subscription) {
 }
 
 // formsWith is how many forms there are with one more subscription.
-func (x *subIndex) formsWith(sub *Subscription) int {
+func (x *subscriptionIndex) formsWith(sub *Subscription) int {
 	if sub.Shared() {
 		return x.forms.with(sub.shares(), x.groups[sub.shares()]+1)
 	}

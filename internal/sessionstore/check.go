@@ -45,7 +45,7 @@ func (e *CorruptError) Error() string {
 // and every record of every shard. It goes on after a problem as well as it can. Nobody may have
 // the store open.
 func Check(o StoreOptions) CheckReport {
-	c := &checker{files: map[string]bool{}}
+	c := &integrityChecker{files: map[string]bool{}}
 	po := o.pebble()
 	po.ReadOnly = true
 	po.EventListener = &pebble.EventListener{DataCorruption: c.corruption}
@@ -71,20 +71,20 @@ func Check(o StoreOptions) CheckReport {
 	return c.report
 }
 
-// checker counts what it is shown. It is a Visitor.
-type checker struct {
+// integrityChecker counts what a Check finds. It is a LoadVisitor.
+type integrityChecker struct {
 	report CheckReport
 	files  map[string]bool // that were reported
 }
 
-func (c *checker) shards(s *Store) {
+func (c *integrityChecker) shards(s *Store) {
 	for i := range s.machines {
 		if err := s.machine(i); err != nil {
 			c.problem(fmt.Errorf("shard %d: %w", i, err))
 		}
 		c.report.Applied[i] = s.machines[i].index
 	}
-	set := NewSet(s, s.log, func(int) ShardLog { return nil })
+	set := NewShardSet(s, s.log, func(int) ShardLog { return nil })
 	for i := range Shards {
 		if err := set.Shard(i).Load(c); err != nil {
 			c.problem(err)
@@ -100,7 +100,7 @@ func (c *checker) shards(s *Store) {
 }
 
 // problem notes an error, unless it is of a file that was reported with its name.
-func (c *checker) problem(err error) {
+func (c *integrityChecker) problem(err error) {
 	if pebble.IsCorruptionError(err) && len(c.files) > 0 {
 		return
 	}
@@ -111,7 +111,7 @@ func (c *checker) problem(err error) {
 var blockAt = regexp.MustCompile(`block (\d+)/\d+: `)
 
 // corruption hears of files of which a checksum is wrong, or which are gone.
-func (c *checker) corruption(info pebble.DataCorruptionInfo) {
+func (c *integrityChecker) corruption(info pebble.DataCorruptionInfo) {
 	file := path.Base(info.Path)
 	if c.files[file] {
 		return
@@ -126,21 +126,23 @@ func (c *checker) corruption(info pebble.DataCorruptionInfo) {
 	c.report.Problems = append(c.report.Problems, e)
 }
 
-// Session implements Visitor.
-func (c *checker) Session(_ uint64, n *session.Snapshot) error {
+// Session implements LoadVisitor.
+func (c *integrityChecker) Session(_ uint64, n *session.Snapshot) error {
 	c.report.Sessions++
 	c.report.Subscriptions += len(n.Subscriptions)
 	c.report.Messages += len(n.Inflight) + len(n.Waiting)
 	return nil
 }
 
-// Retained implements Visitor.
-func (c *checker) Retained(m *message.Message, _ uint64) error {
+// Retained implements LoadVisitor.
+func (c *integrityChecker) Retained(m *message.Message, _ uint64) error {
 	if len(m.Payload) > 0 {
 		c.report.Retained++
 	}
 	return nil
 }
 
-// Posted implements Visitor.
-func (c *checker) Posted(_ Origin, _ uint64, _ uint16, m *message.Message) { m.Release() }
+// Posted implements LoadVisitor.
+func (c *integrityChecker) Posted(_ OutboxOrigin, _ uint64, _ uint16, m *message.Message) {
+	m.Release()
+}

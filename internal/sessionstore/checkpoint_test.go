@@ -20,10 +20,10 @@ func TestCheckpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := &entryLog{machine: s.Machine(testShard)}
-	set := NewSet(s, o.Log, func(int) ShardLog { return log })
+	set := NewShardSet(s, o.Log, func(int) ShardLog { return log })
 	add := func(id string) {
 		shard := set.Shard(testShard)
-		shard.Head(Waiters{}, shard.NewSession(), &session.Snapshot{ClientID: id, Version: 5, Expiry: 100})
+		shard.Head(CommitWaiters{}, shard.NewSession(), &session.Snapshot{ClientID: id, Version: 5, Expiry: 100})
 		set.FlushDirty()
 		log.deliver()
 	}

@@ -34,15 +34,15 @@ func TestRecordComesBack(t *testing.T) {
 
 func TestItemComesBack(t *testing.T) {
 	for _, c := range []struct {
-		o      session.Outbound
+		o      session.SnapshotMessage
 		source string
 	}{
-		{session.Outbound{QoS: 1}, ""},
-		{session.Outbound{QoS: 2, PacketID: 65535, Retain: true, ID: 7}, ""},
-		{session.Outbound{QoS: 1, More: &session.RareOptions{IDs: []uint32{1, 268_435_455}}}, ""},
-		{session.Outbound{QoS: 1, ID: 3, More: &session.RareOptions{Source: "$share/g/f"}}, "$share/g/f"},
+		{session.SnapshotMessage{QoS: 1}, ""},
+		{session.SnapshotMessage{QoS: 2, PacketID: 65535, Retain: true, ID: 7}, ""},
+		{session.SnapshotMessage{QoS: 1, More: &session.RareSubOptions{IDs: []uint32{1, 268_435_455}}}, ""},
+		{session.SnapshotMessage{QoS: 1, ID: 3, More: &session.RareSubOptions{Source: "$share/g/f"}}, "$share/g/f"},
 	} {
-		var got session.Outbound
+		var got session.SnapshotMessage
 		rest, shared, err := decodeItem(append(appendItem(nil, &c.o, c.source), "rest"...), &got)
 		if err != nil || shared || string(rest) != "rest" {
 			t.Fatalf("%v %v %q", err, shared, rest)
@@ -76,7 +76,7 @@ func TestHeadComesBack(t *testing.T) {
 // What is in data folders is read for ever: something new has a flag, and is left out without it.
 func TestStoredValuesStay(t *testing.T) {
 	record := &message.Message{Topic: []byte("t"), Payload: []byte("p"), Props: []byte{1, 1}, Expires: 300, Author: "a", QoS: 1}
-	item := &session.Outbound{QoS: 2, PacketID: 5, Retain: true, More: &session.RareOptions{IDs: []uint32{6, 7}}}
+	item := &session.SnapshotMessage{QoS: 2, PacketID: 5, Retain: true, More: &session.RareSubOptions{IDs: []uint32{6, 7}}}
 	head := &session.Snapshot{ClientID: "c", User: "u", Version: mqtt.V5, Expiry: 1, EndsAt: 2, WillAt: 3, Will: &session.Will{
 		Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("p"), QoS: 2, Retain: true, HasExpiry: true, Expiry: 5, Delay: 4, Author: "a",
 	}}
@@ -116,7 +116,7 @@ func TestShardsStay(t *testing.T) {
 
 func FuzzValues(f *testing.F) {
 	f.Add(appendRecord(nil, &message.Message{Topic: []byte("a/b"), Payload: []byte("x"), Props: []byte{1, 1}, Expires: 77, QoS: 1}, 9))
-	f.Add(appendItem(nil, &session.Outbound{QoS: 2, PacketID: 1, ID: 5}, "$share/g/f"))
+	f.Add(appendItem(nil, &session.SnapshotMessage{QoS: 2, PacketID: 1, ID: 5}, "$share/g/f"))
 	f.Add(appendHead(nil, &session.Snapshot{ClientID: "c", Version: mqtt.V5, Will: &session.Will{Topic: []byte("w")}}))
 	f.Add(appendOptions(nil, &session.SubOptions{QoS: 2, NoLocal: true, ID: 9}, "group"))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -124,7 +124,7 @@ func FuzzValues(f *testing.F) {
 		if decodeRecord(b, &m) == nil && !bytes.Equal(appendRecord(nil, &m, m.Sender), b) {
 			t.Errorf("record %x is another one when written", b)
 		}
-		var o session.Outbound
+		var o session.SnapshotMessage
 		if rest, shared, err := decodeItem(b, &o); err == nil {
 			source := ""
 			if o.More != nil && o.More.Source != nil {
@@ -153,7 +153,7 @@ func FuzzCommands(f *testing.F) {
 	m := &message.Message{Topic: []byte("t"), Payload: []byte("p"), QoS: 1}
 	b, at := appendMessage([]byte{commandVersion}, 5, m, nil)
 	b[at] = 1
-	b = appendKeep(b, 3, &session.Outbound{QoS: 1}, "")
+	b = appendKeep(b, 3, &session.SnapshotMessage{QoS: 1}, "")
 	for op := byte(opAssign); op < opCount; op++ {
 		b = appendOp(b, op, 1, 2, 3)
 	}

@@ -47,7 +47,7 @@ const (
 const refsSize = 4
 
 // appendMessage writes a message, or that it is a blob.
-func appendMessage(dst []byte, number uint64, m *message.Message, blob *Blob) (b []byte, refsAt int) {
+func appendMessage(dst []byte, number uint64, m *message.Message, blob *MessageBlob) (b []byte, refsAt int) {
 	dst = append(dst, opMessage)
 	dst = binary.AppendUvarint(dst, number)
 	refsAt = len(dst)
@@ -74,7 +74,7 @@ func appendSized(dst []byte, fill func([]byte) []byte) []byte {
 
 const sizeRoom = 4
 
-func appendKeep(dst []byte, sid uint64, o *session.Outbound, source string) []byte {
+func appendKeep(dst []byte, sid uint64, o *session.SnapshotMessage, source string) []byte {
 	dst = binary.AppendUvarint(append(dst, opKeep), sid)
 	return appendSized(dst, func(b []byte) []byte { return appendItem(b, o, source) })
 }
@@ -113,17 +113,17 @@ func (c *command) taking() bool {
 	return false
 }
 
-// commands reads the commands of a proposal one after the other.
-type commands struct {
-	r reader
+// commandIterator reads the commands of a proposal one after the other.
+type commandIterator struct {
+	r recordDecoder
 }
 
 // parse begins to read a proposal.
-func parse(data []byte) (*commands, error) {
+func parse(data []byte) (*commandIterator, error) {
 	if len(data) == 0 || data[0] != commandVersion {
 		return nil, errMalformed
 	}
-	return &commands{reader{wire.Decoder{Rest: data[1:]}}}, nil
+	return &commandIterator{recordDecoder{wire.Decoder{Rest: data[1:]}}}, nil
 }
 
 // CheckProposal tells whether this program can apply a proposal.
@@ -138,7 +138,7 @@ func CheckProposal(data []byte) error {
 
 // next gives the next command and its bytes; false at the end or, with an error, where something is
 // wrong.
-func (s *commands) next(c *command) (raw []byte, ok bool, err error) {
+func (s *commandIterator) next(c *command) (raw []byte, ok bool, err error) {
 	r := &s.r
 	if len(r.Rest) == 0 {
 		return nil, false, nil
@@ -198,7 +198,7 @@ func (s *commands) next(c *command) (raw []byte, ok bool, err error) {
 }
 
 // sized reads what appendSized wrote.
-func (r *reader) sized() []byte {
+func (r *recordDecoder) sized() []byte {
 	b := r.Take(sizeRoom)
 	if b == nil {
 		return nil
@@ -207,13 +207,13 @@ func (r *reader) sized() []byte {
 }
 
 // filter reads a topic filter or topic.
-func (r *reader) filter() []byte {
+func (r *recordDecoder) filter() []byte {
 	b := r.Bytes()
 	r.Check(len(b) > 0 && len(b) <= filterLimit)
 	return b
 }
 
-func (r *reader) packetID() uint16 {
+func (r *recordDecoder) packetID() uint16 {
 	n := r.Limited(1<<16 - 1)
 	r.Check(n > 0)
 	return uint16(n)

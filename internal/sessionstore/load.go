@@ -12,23 +12,23 @@ import (
 	"github.com/millrace-mq/millrace/internal/wire"
 )
 
-// Visitor is given what a shard holds, when the node starts.
-type Visitor interface {
+// LoadVisitor receives the contents of a shard when it is loaded.
+type LoadVisitor interface {
 	// Session gives a session, whose messages the visitor keeps if it wants them longer.
-	// session.RareOptions.Source of a message that came by a shared subscription is its filter, a
-	// string.
+	// session.RareSubOptions.Source of a message that came by a shared subscription is its filter,
+	// a string.
 	Session(sid uint64, n *session.Snapshot) error
 	// Retained gives a retained message, which is valid during the call, or one without payload:
 	// its topic was cleared. version is that of Shard.Retain.
 	Retained(m *message.Message, version uint64) error
 	// Posted gives a message of the outbox, kept for the visitor, with the session that it is from
 	// and its packet identifier: those of a lane in their order.
-	Posted(p Origin, sid uint64, id uint16, m *message.Message)
+	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message)
 }
 
 // Load visits everything in a shard, once, before anything is appended to it by anybody but the
-// visitor. Set.Loaded follows the last shard.
-func (s *Shard) Load(v Visitor) error {
+// visitor. ShardSet.Loaded follows the last shard.
+func (s *Shard) Load(v LoadVisitor) error {
 	l := &loader{shard: s, store: s.set.store, v: v}
 	steps := []struct {
 		kind  byte
@@ -57,7 +57,7 @@ func (s *Shard) Load(v Visitor) error {
 type loader struct {
 	shard    *Shard
 	store    *Store
-	v        Visitor
+	v        LoadVisitor
 	messages map[uint64]*message.Message // that several sessions refer to
 
 	sid   uint64
@@ -67,7 +67,7 @@ type loader struct {
 
 // loadedMessage is a message of a session.
 type loadedMessage struct {
-	session.Outbound
+	session.SnapshotMessage
 	hint bool // of QoS 1: the identifier may be used otherwise by now
 }
 
@@ -83,7 +83,7 @@ func keep(record []byte) (*message.Message, error) {
 }
 
 func (l *loader) message(key, value []byte) (err error) {
-	r := reader{wire.Decoder{Rest: key}}
+	r := recordDecoder{wire.Decoder{Rest: key}}
 	n := r.uint64()
 	if err := r.end(); err != nil {
 		return err
@@ -105,7 +105,7 @@ func (l *loader) message(key, value []byte) (err error) {
 }
 
 func (l *loader) session(key, value []byte) error {
-	r := reader{wire.Decoder{Rest: key}}
+	r := recordDecoder{wire.Decoder{Rest: key}}
 	sid, part := r.uint64(), r.Byte()
 	if r.Bad {
 		return errMalformed
@@ -131,7 +131,7 @@ func (l *loader) session(key, value []byte) error {
 			return err
 		}
 		if group != "" {
-			sub.More = &session.RareOptions{Source: group}
+			sub.More = &session.RareSubOptions{Source: group}
 		}
 		l.now.Subscriptions = append(l.now.Subscriptions, sub)
 		return nil
@@ -156,14 +156,14 @@ func (l *loader) session(key, value []byte) error {
 // assigned takes the identifier of a message of QoS 2. The message, if the client has not got it,
 // comes later.
 func (l *loader) assigned(number uint64, value []byte) error {
-	r := reader{wire.Decoder{Rest: value}}
-	o := session.Outbound{QoS: 2, Number: number, PacketID: r.uint16(), Released: r.Byte() == 1}
-	l.items = append(l.items, loadedMessage{Outbound: o})
+	r := recordDecoder{wire.Decoder{Rest: value}}
+	o := session.SnapshotMessage{QoS: 2, Number: number, PacketID: r.uint16(), Released: r.Byte() == 1}
+	l.items = append(l.items, loadedMessage{SnapshotMessage: o})
 	return r.end()
 }
 
 func (l *loader) item(number uint64, value []byte) error {
-	var o session.Outbound
+	var o session.SnapshotMessage
 	record, shared, err := decodeItem(value, &o)
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func (l *loader) item(number uint64, value []byte) error {
 	})
 	if ok { // its identifier was assigned later
 		o.PacketID = l.items[i].PacketID
-		l.items[i].Outbound = o
+		l.items[i].SnapshotMessage = o
 		return nil
 	}
 	l.items = slices.Insert(l.items, i, loadedMessage{o, o.QoS == 1 && o.PacketID != 0})
@@ -201,7 +201,7 @@ func (l *loader) finish() error {
 	if err := l.v.Session(l.sid, n); err != nil {
 		return fmt.Errorf("session %d: %w", l.sid, err)
 	}
-	for _, list := range [][]session.Outbound{n.Inflight, n.Waiting} {
+	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		for i := range list {
 			if m := list[i].Message; m != nil {
 				m.Release() // the visitor has kept it
@@ -235,11 +235,11 @@ func (l *loader) arrange(n *session.Snapshot) {
 			take(o.PacketID)
 		}
 		if o.PacketID != 0 {
-			n.Inflight = append(n.Inflight, o.Outbound)
+			n.Inflight = append(n.Inflight, o.SnapshotMessage)
 			continue
 		}
 		waits = waits || o.QoS == 1
-		n.Waiting = append(n.Waiting, o.Outbound)
+		n.Waiting = append(n.Waiting, o.SnapshotMessage)
 	}
 }
 
@@ -253,8 +253,8 @@ func (l *loader) retained(key, value []byte) error {
 }
 
 func (l *loader) laneID(key, value []byte) error {
-	r, q := reader{wire.Decoder{Rest: key}}, reader{wire.Decoder{Rest: value}}
-	from := laneID{int(r.Byte()), r.uint16()}
+	r, q := recordDecoder{wire.Decoder{Rest: key}}, recordDecoder{wire.Decoder{Rest: value}}
+	from := outboxLaneID{int(r.Byte()), r.uint16()}
 	r.Check(from.shard < Shards)
 	l.shard.mu.Lock()
 	defer l.shard.mu.Unlock()
@@ -269,7 +269,7 @@ func (l *loader) laneID(key, value []byte) error {
 }
 
 func (l *loader) lane(key, value []byte) error {
-	r, q := reader{wire.Decoder{Rest: key}}, reader{wire.Decoder{Rest: value}}
+	r, q := recordDecoder{wire.Decoder{Rest: key}}, recordDecoder{wire.Decoder{Rest: value}}
 	number, last := r.uint16(), q.uint64()
 	l.shard.mu.Lock()
 	l.shard.lane(number).last = last
@@ -280,8 +280,8 @@ func (l *loader) lane(key, value []byte) error {
 }
 
 func (l *loader) outbox(key, value []byte) error {
-	r := reader{wire.Decoder{Rest: key}}
-	p := Origin{Shard: l.shard.index, Lane: r.uint16(), Seq: r.uint64(), Term: l.shard.Term}
+	r := recordDecoder{wire.Decoder{Rest: key}}
+	p := l.shard.Origin(r.uint16(), r.uint64())
 	if err := r.end(); err != nil {
 		return err
 	}

@@ -14,8 +14,8 @@ import (
 
 // Machine is the state of one shard: what its log, as far as it was applied, has led to. It gathers
 // the commands that are applied, since nobody reads them before the node starts again, and the
-// store writes those of all shards to tables now and then (tables.go). The log has them until then.
-// One goroutine at a time calls its methods.
+// store writes those of all shards to tables now and then (flushtables.go). The log has them until
+// then. One goroutine at a time calls its methods.
 //
 // It reads nothing while it writes: what it must know, which is how many sessions refer to a
 // message, it has in memory.
@@ -315,7 +315,7 @@ func (m *Machine) unref(number uint64) {
 
 // end forgets a session.
 func (m *Machine) end(c *command) error {
-	for r := (reader{wire.Decoder{Rest: c.list}}); len(r.Rest) > 0; {
+	for r := (recordDecoder{wire.Decoder{Rest: c.list}}); len(r.Rest) > 0; {
 		n := r.Uvarint()
 		if r.Bad {
 			return errMalformed

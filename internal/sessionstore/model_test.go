@@ -73,7 +73,7 @@ type world struct {
 	t     *rapid.T
 	fs    *vfs.MemFS
 	store *Store
-	set   *Set
+	set   *ShardSet
 	log   *entryLog
 	shard *Shard
 
@@ -101,7 +101,7 @@ func (w *world) open() {
 	if err := s.Sync(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.set = NewSet(s, s.log, func(int) ShardLog { return w.log })
+	w.set = NewShardSet(s, s.log, func(int) ShardLog { return w.log })
 	w.shard = w.set.Shard(testShard)
 }
 
@@ -169,7 +169,7 @@ func (w *world) publish(t *rapid.T) {
 	for _, id := range ids {
 		n := w.sessions[id]
 		for range rapid.IntRange(0, 2).Draw(t, "times") {
-			number, _ := w.shard.Keep(Waiters{}, id, n.last, &session.Outbound{QoS: 1, Message: m}, "", nil, nil)
+			number, _ := w.shard.Keep(CommitWaiters{}, id, n.last, &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
 			if n.items[number] != "" || number <= n.last {
 				t.Fatalf("number %d again", number)
 			}
@@ -186,7 +186,7 @@ func (w *world) check() {
 	got := &dump{}
 	// Loading must not disturb the shard that goes on, so it is done by another one on the same
 	// store.
-	other := NewSet(w.store, w.store.log, func(int) ShardLog { return w.log })
+	other := NewShardSet(w.store, w.store.log, func(int) ShardLog { return w.log })
 	if err := other.Shard(testShard).Load(got); err != nil {
 		w.t.Fatal(err)
 	}
@@ -217,7 +217,7 @@ func (w *world) check() {
 // remembered with a version.
 func retainedAs(text string, version uint64) string { return fmt.Sprintf("%q as %d", text, version) }
 
-// dump is a Visitor that writes everything down.
+// dump is a LoadVisitor that writes everything down.
 type dump struct{ lines []string }
 
 func (d *dump) note(format string, args ...any) {
@@ -242,7 +242,7 @@ func (d *dump) Retained(m *message.Message, version uint64) error {
 	d.note("retained %s %s", m.Topic, retainedAs(string(m.Payload), version))
 	return nil
 }
-func (d *dump) Posted(Origin, uint64, uint16, *message.Message) {}
+func (d *dump) Posted(OutboxOrigin, uint64, uint16, *message.Message) {}
 
 // A shard holds what a naive model holds, whatever is done to it, and however often the power
 // fails.
@@ -254,7 +254,7 @@ func TestShardAgainstModel(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"begin": func(*rapid.T) {
 				id := w.shard.NewSession()
-				w.shard.Head(Waiters{}, id, &session.Snapshot{ClientID: fmt.Sprint(id), Version: mqtt.V5, Expiry: 9})
+				w.shard.Head(CommitWaiters{}, id, &session.Snapshot{ClientID: fmt.Sprint(id), Version: mqtt.V5, Expiry: 9})
 				w.sessions[id] = &naive{subs: map[string]byte{}, received: map[uint16]bool{}, items: map[uint64]string{}}
 			},
 			"end": func(*rapid.T) {
@@ -263,45 +263,45 @@ func TestShardAgainstModel(t *testing.T) {
 				for number := range n.items {
 					numbers = append(numbers, number)
 				}
-				w.shard.End(Waiters{}, id, numbers)
+				w.shard.End(CommitWaiters{}, id, numbers)
 				delete(w.sessions, id)
 			},
 			"subscribe": func(t *rapid.T) {
 				id, n := w.pick()
 				f, qos := filter.Draw(t, "filter"), byte(rapid.IntRange(0, 2).Draw(t, "qos"))
-				w.shard.Subscribe(Waiters{}, id, f, &session.SubOptions{QoS: qos}, "")
+				w.shard.Subscribe(CommitWaiters{}, id, f, &session.SubOptions{QoS: qos}, "")
 				n.subs[f] = qos
 			},
 			"unsubscribe": func(t *rapid.T) {
 				id, n := w.pick()
 				f := filter.Draw(t, "filter")
-				w.shard.Unsubscribe(Waiters{}, id, f)
+				w.shard.Unsubscribe(CommitWaiters{}, id, f)
 				delete(n.subs, f)
 			},
 			"publish": w.publish,
 			"drop": func(t *rapid.T) {
 				id, n := w.pick()
 				number := n.pick(t, "waits")
-				w.shard.Drop(Waiters{}, id, number, false, false)
+				w.shard.Drop(CommitWaiters{}, id, number, false, false)
 				delete(n.items, number)
 			},
 			"take": func(t *rapid.T) {
 				id, n := w.pick()
 				p := uint16(rapid.IntRange(1, 5).Draw(t, "id"))
-				w.shard.Take(Waiters{}, id, p)
+				w.shard.Take(CommitWaiters{}, id, p)
 				n.received[p] = true
 			},
 			"free": func(t *rapid.T) {
 				id, n := w.pick()
 				p := uint16(rapid.IntRange(1, 5).Draw(t, "id"))
-				w.shard.Free(Waiters{}, id, p)
+				w.shard.Free(CommitWaiters{}, id, p)
 				delete(n.received, p)
 			},
 			"retain": func(t *rapid.T) {
 				topic, text := filter.Draw(t, "topic"), rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "text")
 				m := &message.Message{Topic: []byte(topic), Payload: []byte(text), Retain: true}
 				version := rapid.SampledFrom([]uint64{0, 1, 1 << 62}).Draw(t, "version")
-				w.shard.Retain(Waiters{}, m, nil, func(*message.Message) (uint64, error) { return version, nil })
+				w.shard.Retain(CommitWaiters{}, m, nil, func(*message.Message) (uint64, error) { return version, nil })
 				if delete(w.retained, topic); text != "" || version != 0 {
 					w.retained[topic] = retainedAs(text, version)
 				}

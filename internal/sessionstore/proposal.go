@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/wire"
 )
 
-// Waiter waits for commands to be on disk.
-type Waiter interface {
+// CommitWaiter waits for commands to be on disk.
+type CommitWaiter interface {
 	// Expect tells that the waiter was put on a list, and that Done will be called for it. It is
 	// called under the lock of a shard and must do no more than count.
 	Expect()
@@ -20,9 +20,9 @@ type Waiter interface {
 	Done(generation uint64, err error) (again bool)
 }
 
-// Waiters are up to two who wait for the same command; nil is nobody.
-type Waiters struct {
-	First, Second Waiter
+// CommitWaiters are up to two waiters for the same command; nil is nobody.
+type CommitWaiters struct {
+	First, Second CommitWaiter
 	// Rests: nobody is promised that the command outlives a crash. It may rest for restTime, to go
 	// with others: a proposal costs the same whatever it holds.
 	Rests bool
@@ -33,7 +33,7 @@ type proposal struct {
 	shard      *Shard
 	generation uint64
 	data       []byte
-	waiters    []Waiter
+	waiters    []CommitWaiter
 	essential  bool   // it must not be refused, and goes on with a full disk
 	after      uint64 // the generation of the blobs' log that must be on disk before it is proposed
 
@@ -87,7 +87,7 @@ func (p *proposal) clear(topic []byte, version uint64) {
 }
 
 // wait puts a waiter on the list, unless it is one of the last two there.
-func (p *proposal) wait(w Waiter) {
+func (p *proposal) wait(w CommitWaiter) {
 	if w == nil {
 		return
 	}

@@ -68,7 +68,7 @@ func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
 
 // decodeRecord fills a borrowed message with the bytes of a record.
 func decodeRecord(b []byte, m *message.Message) error {
-	r := reader{wire.Decoder{Rest: b}}
+	r := recordDecoder{wire.Decoder{Rest: b}}
 	flags := r.Byte()
 	m.QoS, m.Retain, m.Expires, m.Props, m.Sender, m.Author = flags&recordQoS, flags&recordRetain != 0, 0, nil, 0, ""
 	if flags&recordExpires != 0 {
@@ -113,7 +113,7 @@ func versionHead(version uint64) []byte {
 // cleared.
 func decodeRetained(topic, b []byte, m *message.Message) (version uint64, err error) {
 	if len(b) > 0 && b[0] == versioned {
-		r := reader{wire.Decoder{Rest: b[1:]}}
+		r := recordDecoder{wire.Decoder{Rest: b[1:]}}
 		version = r.Uvarint()
 		if r.Bad || version == 0 {
 			return 0, errMalformed
@@ -141,7 +141,7 @@ const (
 
 // appendItem encodes how a message is delivered. source is the filter of the shared subscription
 // that it came by, or "".
-func appendItem(dst []byte, o *session.Outbound, source string) []byte {
+func appendItem(dst []byte, o *session.SnapshotMessage, source string) []byte {
 	at := len(dst)
 	dst = append(dst, o.QoS&itemQoS)
 	if o.Retain {
@@ -171,10 +171,10 @@ func appendItem(dst []byte, o *session.Outbound, source string) []byte {
 
 // decodeItem reads the head of an item and gives what is behind it: the message, unless it is
 // shared.
-func decodeItem(b []byte, o *session.Outbound) (rest []byte, shared bool, err error) {
-	r := reader{wire.Decoder{Rest: b}}
+func decodeItem(b []byte, o *session.SnapshotMessage) (rest []byte, shared bool, err error) {
+	r := recordDecoder{wire.Decoder{Rest: b}}
 	flags := r.Byte()
-	*o = session.Outbound{QoS: flags & itemQoS, Retain: flags&itemRetain != 0}
+	*o = session.SnapshotMessage{QoS: flags & itemQoS, Retain: flags&itemRetain != 0}
 	if flags&itemID != 0 {
 		o.PacketID = r.uint16()
 		r.Check(o.PacketID != 0)
@@ -197,7 +197,7 @@ func decodeItem(b []byte, o *session.Outbound) (rest []byte, shared bool, err er
 		o.ID, ids = ids[0], nil
 	}
 	if ids != nil || source != "" {
-		o.More = &session.RareOptions{IDs: ids}
+		o.More = &session.RareSubOptions{IDs: ids}
 		if source != "" {
 			o.More.Source = source
 		}
@@ -206,7 +206,7 @@ func decodeItem(b []byte, o *session.Outbound) (rest []byte, shared bool, err er
 }
 
 // identifiers reads a list of subscription identifiers, one or more.
-func (r *reader) identifiers() []uint32 {
+func (r *recordDecoder) identifiers() []uint32 {
 	n := r.Uvarint()
 	if r.Check(n > 0 && n <= uint64(len(r.Rest))); r.Bad {
 		return nil
@@ -250,7 +250,7 @@ func appendOptions(dst []byte, o *session.SubOptions, group string) []byte {
 }
 
 func decodeOptions(b []byte, o *session.SubOptions) (group string, err error) {
-	r := reader{wire.Decoder{Rest: b}}
+	r := recordDecoder{wire.Decoder{Rest: b}}
 	bits := r.Byte()
 	id := r.Uvarint()
 	*o = session.SubOptions{
@@ -326,7 +326,7 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 
 // decodeHead copies what it needs of b.
 func decodeHead(b []byte) (*session.Snapshot, error) {
-	r := reader{wire.Decoder{Rest: b}}
+	r := recordDecoder{wire.Decoder{Rest: b}}
 	flags, level := r.Byte(), r.Byte()
 	version := mqtt.Version(level &^ (levelBridge | levelUser))
 	n := &session.Snapshot{Version: version, Bridge: level&levelBridge != 0, Expiry: uint32(r.Limited(session.Never)), EndsAt: r.Number()}
@@ -359,25 +359,25 @@ func decodeHead(b []byte) (*session.Snapshot, error) {
 	return n, nil
 }
 
-// reader takes stored bytes apart.
-type reader struct{ wire.Decoder }
+// recordDecoder takes stored bytes apart.
+type recordDecoder struct{ wire.Decoder }
 
 // end gives an error unless everything was read and nothing was wrong.
-func (r *reader) end() error {
+func (r *recordDecoder) end() error {
 	if !r.Done() {
 		return errMalformed
 	}
 	return nil
 }
 
-func (r *reader) uint16() uint16 {
+func (r *recordDecoder) uint16() uint16 {
 	if b := r.Take(2); b != nil {
 		return binary.BigEndian.Uint16(b)
 	}
 	return 0
 }
 
-func (r *reader) uint64() uint64 {
+func (r *recordDecoder) uint64() uint64 {
 	if b := r.Take(8); b != nil {
 		return binary.BigEndian.Uint64(b)
 	}

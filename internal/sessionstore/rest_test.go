@@ -24,7 +24,7 @@ func TestCommandsRest(t *testing.T) {
 	w := newStored(t, vfs.NewMem())
 	s, log := w.set.Shard(testShard), w.logs[testShard]
 	w.set.resting.Store(true) // it rests until this is undone
-	leave := func() { s.Head(Waiters{Rests: true}, 1, &session.Snapshot{ClientID: "c", Expiry: 9}) }
+	leave := func() { s.Head(CommitWaiters{Rests: true}, 1, &session.Snapshot{ClientID: "c", Expiry: 9}) }
 	proposed := func() int {
 		log.mu.Lock()
 		defer log.mu.Unlock()
@@ -35,7 +35,7 @@ func TestCommandsRest(t *testing.T) {
 		t.Error("a command that nobody is promised did not rest")
 	}
 	stored := make(settled)
-	s.Subscribe(Waiters{First: stored}, 1, "f", &session.SubOptions{}, "")
+	s.Subscribe(CommitWaiters{First: stored}, 1, "f", &session.SubOptions{}, "")
 	leave()
 	if w.set.FlushDue(); proposed() != 1 {
 		t.Errorf("%d proposals, want one of all", proposed())

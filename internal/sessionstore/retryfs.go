@@ -37,7 +37,7 @@ func (p *retryFS) Create(name string, c vfs.DiskWriteCategory) (f vfs.File, err 
 		return err
 	})
 	if err == nil {
-		f = vitalFile{f, p}
+		f = retryingFile{f, p}
 	}
 	return f, err
 }
@@ -81,14 +81,14 @@ func (p *retryFS) vital(name string) bool {
 	return strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker.") || strings.HasPrefix(base, "OPTIONS-")
 }
 
-// vitalFile is a file whose writes wait for room.
-type vitalFile struct {
+// retryingFile is a file whose writes wait for room.
+type retryingFile struct {
 	vfs.File
 	in *retryFS
 }
 
 // Write implements vfs.File.
-func (f vitalFile) Write(b []byte) (written int, err error) {
+func (f retryingFile) Write(b []byte) (written int, err error) {
 	f.in.persist(func() error {
 		var n int
 		n, err = f.File.Write(b[written:])

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/wire"
 )
 
-// The answers of a Log that a Waiter may be told.
+// The answers of a Log that a CommitWaiter may be told.
 var (
 	// ErrFull: the disk has reached its reserve. Nothing was stored.
 	ErrFull = errors.New("state: the disk is full")
@@ -50,7 +50,7 @@ type Shard struct {
 	// late. It is set before Load; 0 where no other node can lead it.
 	Term uint64
 
-	set     *Set
+	set     *ShardSet
 	index   int
 	machine int // number of its machine
 	log     ShardLog
@@ -67,10 +67,10 @@ type Shard struct {
 		pins   int         // as long as there are some, open is not closed
 		next   uint64      // number of the next session or message
 		posted uint64      // the last place that was used in any lane
-		lanes  map[uint16]*lane
+		lanes  map[uint16]*outboxLane
 		// arrived says what was here, by the lanes of all outboxes; nil when nothing comes twice
 		// any more.
-		arrived deliveredByLane
+		arrived dedupByLane
 		lost    bool // see Close
 		losing  bool // a goroutine tells that
 	}
@@ -106,7 +106,7 @@ func (s *Shard) begin(generation uint64, room int) {
 }
 
 // change lets f append to the open proposal, and gives its generation.
-func (s *Shard) change(w Waiters, f func(p *proposal)) uint64 {
+func (s *Shard) change(w CommitWaiters, f func(p *proposal)) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.mu.open
@@ -116,7 +116,7 @@ func (s *Shard) change(w Waiters, f func(p *proposal)) uint64 {
 }
 
 // changed follows every append. The caller holds s.mu.
-func (s *Shard) changed(p *proposal, w Waiters) {
+func (s *Shard) changed(p *proposal, w CommitWaiters) {
 	p.wait(w.First)
 	p.wait(w.Second)
 	if s.mu.lost {
@@ -257,7 +257,7 @@ func (s *Shard) blocked(p *proposal) bool {
 
 // refer gives the open proposal for a reference to a blob. One that waits for an earlier blob is
 // closed, so that it need not wait for this one. The caller holds s.mu.
-func (s *Shard) refer(b *Blob) *proposal {
+func (s *Shard) refer(b *MessageBlob) *proposal {
 	p, log := s.mu.open, s.set.Shard(blobs)
 	if b == nil || log.Passed(b.generation) || p.after >= b.generation {
 		return p
@@ -344,7 +344,7 @@ func (s *Shard) refused(p *proposal, err error) bool {
 	if errors.Is(err, ErrFull) {
 		s.set.noteFull(true)
 	}
-	var again []Waiter
+	var again []CommitWaiter
 	for _, w := range p.waiters {
 		if w.Done(p.generation, err) {
 			again = append(again, w)
@@ -372,7 +372,7 @@ func (s *Shard) NewSession() uint64 {
 }
 
 // Head stores a session without its lists.
-func (s *Shard) Head(w Waiters, sid uint64, n *session.Snapshot) uint64 {
+func (s *Shard) Head(w CommitWaiters, sid uint64, n *session.Snapshot) uint64 {
 	return s.change(w, func(p *proposal) { p.data = appendHeadOf(p.data, sid, n) })
 }
 
@@ -382,7 +382,7 @@ func appendHeadOf(dst []byte, sid uint64, n *session.Snapshot) []byte {
 
 // End forgets a session. numbers are those of all its messages that have not been dropped and are
 // not Received.
-func (s *Shard) End(w Waiters, sid uint64, numbers []uint64) uint64 {
+func (s *Shard) End(w CommitWaiters, sid uint64, numbers []uint64) uint64 {
 	return s.change(w, func(p *proposal) {
 		p.data = appendOp(p.data, opEnd, sid)
 		p.data = appendSized(p.data, func(b []byte) []byte {
@@ -396,7 +396,7 @@ func (s *Shard) End(w Waiters, sid uint64, numbers []uint64) uint64 {
 
 // Subscribe stores a subscription in place of the one with the same filter. group is that of a
 // subscription to a queue, else "".
-func (s *Shard) Subscribe(w Waiters, sid uint64, filter string, o *session.SubOptions, group string) uint64 {
+func (s *Shard) Subscribe(w CommitWaiters, sid uint64, filter string, o *session.SubOptions, group string) uint64 {
 	return s.change(w, func(p *proposal) {
 		p.data = wire.AppendBytes(appendOp(p.data, opSubscribe, sid), filter)
 		p.data = appendSized(p.data, func(b []byte) []byte { return appendOptions(b, o, group) })
@@ -404,7 +404,7 @@ func (s *Shard) Subscribe(w Waiters, sid uint64, filter string, o *session.SubOp
 }
 
 // Unsubscribe forgets a subscription.
-func (s *Shard) Unsubscribe(w Waiters, sid uint64, filter string) uint64 {
+func (s *Shard) Unsubscribe(w CommitWaiters, sid uint64, filter string) uint64 {
 	return s.change(w, func(p *proposal) { p.data = wire.AppendBytes(appendOp(p.data, opUnsubscribe, sid), filter) })
 }
 
@@ -412,7 +412,7 @@ func (s *Shard) Unsubscribe(w Waiters, sid uint64, filter string) uint64 {
 // shared subscription that it came by, or "". last is the number of the session's last message: no
 // message is twice under one number in a session. o.Message must be a kept one. With a place, the
 // proposal stays open until Arrive. blob is the message, if it is stored already, else nil.
-func (s *Shard) Keep(w Waiters, sid, last uint64, o *session.Outbound, source string, at *Origin, blob *Blob) (number, generation uint64) {
+func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessage, source string, at *OutboxOrigin, blob *MessageBlob) (number, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if blob == nil {
@@ -428,33 +428,34 @@ func (s *Shard) Keep(w Waiters, sid, last uint64, o *session.Outbound, source st
 		blob.Hold()
 	}
 	p.refer()
-	s.clears(p, o.Message)
+	s.insist(p, o.Message)
 	p.data = appendKeep(p.data, sid, o, source)
 	number = p.number
 	s.changed(p, w)
 	return number, p.generation
 }
 
-// clears has a message go on with a full disk that clears what is retained: that makes room, and
-// whoever subscribes has to hear of it. The caller holds s.mu.
-func (s *Shard) clears(p *proposal, m *message.Message) {
-	if m.Retain && len(m.Payload) == 0 && s.set.Grow(m.Size()) {
+// insist has two kinds of messages go on in spite of a refusal or a full disk. One that clears what
+// is retained makes room, and whoever subscribes has to hear of it. A will between nodes is not
+// sent again by anybody. The caller holds s.mu.
+func (s *Shard) insist(p *proposal, m *message.Message) {
+	if (m.Will || m.Retain && len(m.Payload) == 0) && s.set.Grow(m.Size()) {
 		p.essential = true
 	}
 }
 
 // Assign stores the packet identifier of a message of QoS 2 that waited.
-func (s *Shard) Assign(w Waiters, sid, number uint64, id uint16) uint64 {
+func (s *Shard) Assign(w CommitWaiters, sid, number uint64, id uint16) uint64 {
 	return s.change(w, func(p *proposal) { p.data = appendOp(p.data, opAssign, sid, number, uint64(id)) })
 }
 
 // Received stores that the client has a message of QoS 2.
-func (s *Shard) Received(w Waiters, sid, number uint64, id uint16) uint64 {
+func (s *Shard) Received(w CommitWaiters, sid, number uint64, id uint16) uint64 {
 	return s.change(w, func(p *proposal) { p.data = appendOp(p.data, opReceived, sid, number, uint64(id)) })
 }
 
 // Drop forgets a message; see session.Journal.
-func (s *Shard) Drop(w Waiters, sid, number uint64, inflight2, received bool) uint64 {
+func (s *Shard) Drop(w CommitWaiters, sid, number uint64, inflight2, received bool) uint64 {
 	op := byte(opDrop)
 	switch {
 	case received:
@@ -466,12 +467,12 @@ func (s *Shard) Drop(w Waiters, sid, number uint64, inflight2, received bool) ui
 }
 
 // Take stores the packet identifier of a message of QoS 2 from the client.
-func (s *Shard) Take(w Waiters, sid uint64, id uint16) uint64 {
+func (s *Shard) Take(w CommitWaiters, sid uint64, id uint16) uint64 {
 	return s.change(w, func(p *proposal) { p.data = appendOp(p.data, opTake, sid, uint64(id)) })
 }
 
 // Free stores that the client has released a packet identifier.
-func (s *Shard) Free(w Waiters, sid uint64, id uint16) uint64 {
+func (s *Shard) Free(w CommitWaiters, sid uint64, id uint16) uint64 {
 	return s.change(w, func(p *proposal) { p.data = appendOp(p.data, opFree, sid, uint64(id)) })
 }
 
@@ -479,7 +480,7 @@ func (s *Shard) Free(w Waiters, sid uint64, id uint16) uint64 {
 // fails: both in the same order as every other change of the shard. A message without payload
 // clears its topic. An error is that of set, which gives the version that the message has among
 // those of its topic on all nodes, and 0 where there are no others.
-func (s *Shard) Retain(w Waiters, m *message.Message, at *Origin, set func(*message.Message) (version uint64, err error)) (uint64, error) {
+func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, set func(*message.Message) (version uint64, err error)) (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.room(m)
@@ -508,6 +509,6 @@ func (s *Shard) Clear(topic []byte, gone func() (version uint64, yes bool)) {
 	defer s.mu.Unlock()
 	if version, yes := gone(); yes {
 		s.mu.open.clear(topic, version)
-		s.changed(s.mu.open, Waiters{Rests: true})
+		s.changed(s.mu.open, CommitWaiters{Rests: true})
 	}
 }

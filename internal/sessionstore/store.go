@@ -26,11 +26,11 @@ type Store struct {
 	dir      string
 	log      *slog.Logger
 	machines [Machines]*Machine
-	blobs    blobReferences
+	blobs    messageBlobRefCounts
 	flushed  [Machines]atomic.Uint64 // index up to which the state is on disk
 	// bytes of commands that are gathered before tables are written
 	most    int64
-	trouble *writeTrouble
+	trouble *tableWriteFailure
 
 	flush     sync.Mutex     // writing tables: one at a time
 	writers   sync.WaitGroup // goroutines that do
@@ -47,7 +47,7 @@ type Store struct {
 	}
 }
 
-// StoreOptions say where and how.
+// StoreOptions are the settings of a Store.
 type StoreOptions struct {
 	// FS is where Dir is; nil is the operating system. vfs.NewMem() of Pebble keeps all in memory.
 	FS  vfs.FS
@@ -84,7 +84,7 @@ func OpenStore(o StoreOptions) (*Store, error) {
 }
 
 func newStore(o *StoreOptions) *Store {
-	s := &Store{log: o.Log, most: o.Gather, trouble: newTrouble(o)}
+	s := &Store{log: o.Log, most: o.Gather, trouble: newTableWriteFailure(o)}
 	s.fails.c = make(chan struct{})
 	s.gathering.less.L = &s.gathering
 	return s
@@ -102,10 +102,10 @@ func (o *StoreOptions) pebble() *pebble.Options {
 		o.OnFull = func() error { return nil }
 	}
 	if o.FS == nil {
-		o.FS = privateFS{vfs.Default}
+		o.FS = ownerOnlyFS{vfs.Default}
 	}
 	return &pebble.Options{
-		FS: &retryFS{orderedFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, CacheSize: o.Cache, MaxOpenFiles: 500,
+		FS: &retryFS{syncOrderingFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, CacheSize: o.Cache, MaxOpenFiles: 500,
 		FormatMajorVersion: pebble.FormatNewest, Logger: quietLogger{o.Log},
 		// Nobody reads but the restart, so that tables may pile up before they are merged: up to
 		// eight times what is gathered.
@@ -188,7 +188,7 @@ func (m *Machine) load() error {
 		return err
 	}
 	defer closer.Close()
-	r := reader{wire.Decoder{Rest: v}}
+	r := recordDecoder{wire.Decoder{Rest: v}}
 	m.written, m.highest = r.uint64(), r.uint64()
 	if err := r.end(); err != nil {
 		return err
@@ -201,7 +201,7 @@ func (m *Machine) load() error {
 // countReferences finds how many sessions refer to each message that has a record of its own.
 func (m *Machine) countReferences() error {
 	err := m.store.scan(m.shard, kindMessage, func(key, value []byte) error {
-		r := reader{wire.Decoder{Rest: key}}
+		r := recordDecoder{wire.Decoder{Rest: key}}
 		number := r.uint64()
 		if m.shard == blobs {
 			m.refs[number]++
@@ -335,12 +335,12 @@ func (q quietLogger) Fatalf(format string, args ...any) {
 	os.Exit(1)
 }
 
-// privateFS makes files and directories for the owner alone.
-type privateFS struct{ vfs.FS }
+// ownerOnlyFS makes files and directories for the owner alone.
+type ownerOnlyFS struct{ vfs.FS }
 
-func (p privateFS) MkdirAll(dir string, _ os.FileMode) error { return p.FS.MkdirAll(dir, 0o700) }
+func (p ownerOnlyFS) MkdirAll(dir string, _ os.FileMode) error { return p.FS.MkdirAll(dir, 0o700) }
 
-func (p privateFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+func (p ownerOnlyFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := p.FS.Create(name, c)
 	if err == nil {
 		err = os.Chmod(name, 0o600)
@@ -348,7 +348,7 @@ func (p privateFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 	return f, err
 }
 
-func (p privateFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, o ...vfs.OpenOption) (vfs.File, error) {
+func (p ownerOnlyFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, o ...vfs.OpenOption) (vfs.File, error) {
 	f, err := p.FS.OpenReadWrite(name, c, o...)
 	if err == nil {
 		err = os.Chmod(name, 0o600)
@@ -356,7 +356,7 @@ func (p privateFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, o ...vfs.
 	return f, err
 }
 
-func (p privateFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.File, error) {
+func (p ownerOnlyFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := p.FS.ReuseForWrite(from, to, c)
 	if err == nil {
 		err = os.Chmod(to, 0o600)
@@ -365,7 +365,7 @@ func (p privateFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.
 }
 
 // Lock makes its file through the file system beneath.
-func (p privateFS) Lock(name string) (io.Closer, error) {
+func (p ownerOnlyFS) Lock(name string) (io.Closer, error) {
 	c, err := p.FS.Lock(name)
 	if err == nil {
 		err = os.Chmod(name, 0o600)
@@ -373,4 +373,4 @@ func (p privateFS) Lock(name string) (io.Closer, error) {
 	return c, err
 }
 
-func (p privateFS) Unwrap() vfs.FS { return p.FS }
+func (p ownerOnlyFS) Unwrap() vfs.FS { return p.FS }

@@ -15,12 +15,12 @@ import (
 type conn struct {
 	process       *Process
 	local, remote netip.AddrPort
-	in, out       *wire
+	in, out       *connDirection
 }
 
 // connect joins two processes.
 func (n *Net) connect(a, b *Process, from, to netip.AddrPort) (*conn, *conn) {
-	there, back := newWire(n, way{a.host, b.host}), newWire(n, way{b.host, a.host})
+	there, back := newConnDirection(n, networkPath{a.host, b.host}), newConnDirection(n, networkPath{b.host, a.host})
 	there.back, back.back = back, there
 	mine, theirs := &conn{a, from, to, back, there}, &conn{b, to, from, there, back}
 	a.keep(mine)
@@ -53,8 +53,8 @@ func (c *conn) breaks() {
 	c.out.stop(syscall.ECONNRESET, true)
 }
 
-// Progress implements cluster.Witness: what has arrived counts when the answer of the other system
-// gets through.
+// Progress implements cluster.TCPProgressReporter: what has arrived counts when the answer of the
+// other system gets through.
 func (c *conn) Progress() (arrived uint64, more bool) {
 	_, heard := c.process.net.pass(c.in.way, 0)
 	w := c.out
@@ -66,7 +66,7 @@ func (c *conn) Progress() (arrived uint64, more bool) {
 	return w.known, (len(w.travelling) > 0 || w.known < w.delivered) && w.size < room
 }
 
-// GiveUpAfter implements cluster.Witness.
+// GiveUpAfter implements cluster.TCPProgressReporter.
 func (c *conn) GiveUpAfter(d time.Duration) {
 	c.out.mu.Lock()
 	c.out.patience = d
@@ -74,8 +74,8 @@ func (c *conn) GiveUpAfter(d time.Duration) {
 	c.expect()
 }
 
-// expect ends the connection when the other side is not heard of for too long: its system asks now
-// and then, as TCP does.
+// expect ends the connection when the other side is not heard of for too long, or answers that it
+// has given up: its system asks now and then, as TCP does.
 func (c *conn) expect() {
 	c.out.mu.Lock()
 	d, closed := c.out.patience, c.out.closed
@@ -83,8 +83,8 @@ func (c *conn) expect() {
 	if d == 0 || closed {
 		return
 	}
-	for _, w := range []*wire{c.in, c.out} {
-		if since := c.process.net.silent(w.way); !since.IsZero() && time.Since(since) >= d || w.late(d) {
+	for _, w := range []*connDirection{c.in, c.out} {
+		if since := c.process.net.silent(w.way); !since.IsZero() && time.Since(since) >= d || w.late(d) || c.in.reset() {
 			c.process.forget(c)
 			c.in.leave()
 			c.out.drop()
@@ -115,30 +115,32 @@ func (c *conn) SetWriteDeadline(t time.Time) error {
 // room is how many bytes a wire holds before who writes has to wait: those of both ends' systems.
 const room = 512 << 10
 
-// piece is what travels together.
-type piece struct {
+// packetInFlight is what travels together.
+type packetInFlight struct {
 	data []byte
 	at   time.Time // it arrives; zero: it does not get through
 	end  error     // what comes after it; nil: more
 	gone bool      // with end: nobody reads there any more either
 }
 
-// wire is one direction of a connection: what was written travels piece by piece, in order.
-type wire struct {
+// connDirection is one direction of a connection: what was written travels piece by piece, in
+// order.
+type connDirection struct {
 	net    *Net
-	way    way
+	way    networkPath
 	number int
-	back   *wire // the other direction
+	back   *connDirection // the other direction
 
 	mu              sync.Mutex
 	changed         sync.Cond
-	travelling      []piece
+	travelling      []packetInFlight
 	size            int       // bytes in travelling and arrived
 	stuck           time.Time // since then the first piece does not get through; zero: all do
 	arrived         []byte
 	ended           error // after arrived
 	left            bool  // who reads has gone
 	closed          bool  // who writes has
+	dropped         bool  // without a word
 	refused         bool  // who writes has heard that nobody reads
 	readBy, writeBy time.Time
 	delivered       uint64        // bytes that arrived
@@ -146,8 +148,8 @@ type wire struct {
 	patience        time.Duration // 0: for ever
 }
 
-func newWire(n *Net, w way) *wire {
-	x := &wire{net: n, way: w}
+func newConnDirection(n *Net, w networkPath) *connDirection {
+	x := &connDirection{net: n, way: w}
 	x.changed.L = &x.mu
 	n.mu.Lock()
 	n.made++
@@ -157,7 +159,7 @@ func newWire(n *Net, w way) *wire {
 	return x
 }
 
-func (w *wire) write(b []byte) (int, error) {
+func (w *connDirection) write(b []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for sent := 0; ; {
@@ -170,7 +172,7 @@ func (w *wire) write(b []byte) (int, error) {
 			return sent, nil
 		case w.size < room:
 			n := min(room-w.size, len(b)-sent)
-			w.send(piece{data: append([]byte(nil), b[sent:sent+n]...)})
+			w.send(packetInFlight{data: append([]byte(nil), b[sent:sent+n]...)})
 			sent += n
 		case w.wait(w.writeBy):
 			return sent, os.ErrDeadlineExceeded
@@ -178,7 +180,7 @@ func (w *wire) write(b []byte) (int, error) {
 	}
 }
 
-func (w *wire) read(b []byte) (int, error) {
+func (w *connDirection) read(b []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for {
@@ -200,7 +202,7 @@ func (w *wire) read(b []byte) (int, error) {
 }
 
 // wait returns when something has changed, or true when a time has come. The caller holds mu.
-func (w *wire) wait(by time.Time) (late bool) {
+func (w *connDirection) wait(by time.Time) (late bool) {
 	if by.IsZero() {
 		w.changed.Wait()
 		return false
@@ -219,7 +221,7 @@ func (w *wire) wait(by time.Time) (late bool) {
 	return false
 }
 
-func (w *wire) until(by *time.Time, t time.Time) {
+func (w *connDirection) until(by *time.Time, t time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	*by = t
@@ -227,7 +229,7 @@ func (w *wire) until(by *time.Time, t time.Time) {
 }
 
 // send has a piece travel. The caller holds mu.
-func (w *wire) send(p piece) {
+func (w *connDirection) send(p packetInFlight) {
 	w.size += len(p.data)
 	w.travelling = append(w.travelling, p)
 	if w.stuck.IsZero() {
@@ -236,7 +238,7 @@ func (w *wire) send(p piece) {
 }
 
 // carry sends pieces from the i-th on, up to one that does not get through. The caller holds mu.
-func (w *wire) carry(i int) {
+func (w *connDirection) carry(i int) {
 	for ; i < len(w.travelling); i++ {
 		p := &w.travelling[i]
 		d, ok := w.net.pass(w.way, len(p.data))
@@ -256,7 +258,7 @@ func (w *wire) carry(i int) {
 
 // retry sends again what did not get through, when the way has changed: the sender tries at times
 // that lie further and further apart.
-func (w *wire) retry() {
+func (w *connDirection) retry() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.stuck.IsZero() {
@@ -274,7 +276,7 @@ func (w *wire) retry() {
 			return
 		}
 		w.stuck = time.Time{}
-		w.carry(slices.IndexFunc(w.travelling, func(p piece) bool { return p.at.IsZero() }))
+		w.carry(slices.IndexFunc(w.travelling, func(p packetInFlight) bool { return p.at.IsZero() }))
 		if !w.stuck.IsZero() {
 			w.stuck = stuck // it goes on to be the same wait
 		}
@@ -282,7 +284,7 @@ func (w *wire) retry() {
 }
 
 // arrive takes what has arrived by now.
-func (w *wire) arrive() {
+func (w *connDirection) arrive() {
 	var gone bool
 	w.mu.Lock()
 	now := time.Now()
@@ -311,23 +313,31 @@ func (w *wire) arrive() {
 }
 
 // late tells whether something has not got through for so long.
-func (w *wire) late(d time.Duration) bool {
+func (w *connDirection) late(d time.Duration) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return !w.stuck.IsZero() && time.Since(w.stuck) >= d
 }
 
-// drop ends a wire for who writes, without a word to the other side.
-func (w *wire) drop() {
+// reset tells whether who wrote has dropped the wire, and a question whether it is there gets that
+// answer.
+func (w *connDirection) reset() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.closed, w.travelling = true, nil
+	return w.dropped && w.net.silent(w.way).IsZero() && w.net.silent(w.back.way).IsZero()
+}
+
+// drop ends a wire for who writes, without a word to the other side.
+func (w *connDirection) drop() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.closed, w.dropped, w.travelling = true, true, nil
 	w.changed.Broadcast()
 	w.net.forget(w)
 }
 
 // refuse says to who writes that nobody reads any more.
-func (w *wire) refuse() {
+func (w *connDirection) refuse() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.refused = true
@@ -335,7 +345,7 @@ func (w *wire) refuse() {
 }
 
 // leave says that nobody reads any more.
-func (w *wire) leave() {
+func (w *connDirection) leave() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.left = true
@@ -345,13 +355,13 @@ func (w *wire) leave() {
 }
 
 // stop says that nothing more is written. gone: nor read, in the other direction.
-func (w *wire) stop(why error, gone bool) {
+func (w *connDirection) stop(why error, gone bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed && !gone {
 		return
 	}
 	w.closed = true
-	w.send(piece{end: why, gone: gone})
+	w.send(packetInFlight{end: why, gone: gone})
 	w.changed.Broadcast()
 }

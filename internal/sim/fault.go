@@ -9,16 +9,16 @@ import (
 
 // Fault is something that goes wrong, and is right again after a while.
 type Fault struct {
-	Kind     kind
+	Kind     faultKind
 	At, For  time.Duration
 	From, To int // nodes; links of all kinds but oneWay count both ways
 	By       time.Duration
 }
 
-type kind byte
+type faultKind byte
 
 const (
-	cutLink kind = iota
+	cutLink faultKind = iota
 	oneWay
 	cutNode
 	flapping
@@ -38,7 +38,7 @@ const (
 
 // fault makes one up.
 func fault(r *rand.Rand, p *Plan) Fault {
-	f := Fault{Kind: kind(r.IntN(int(kinds))), At: 2*time.Second + time.Duration(r.Int64N(int64(p.Length))), From: r.IntN(p.Nodes)}
+	f := Fault{Kind: faultKind(r.IntN(int(kinds))), At: 2*time.Second + time.Duration(r.Int64N(int64(p.Length))), From: r.IntN(p.Nodes)}
 	f.To = (f.From + 1 + r.IntN(p.Nodes-1)) % p.Nodes
 	f.For = []time.Duration{50, 300, 1000, 4000, 12000, 40000}[r.IntN(6)] * time.Duration(500+r.IntN(1000)) * time.Microsecond
 	f.By = time.Duration(1+r.IntN(500)) * time.Millisecond
@@ -88,13 +88,13 @@ func (f Fault) String() string {
 
 // ends tells whether nodes end by it.
 func (f *Fault) ends() bool {
-	return slices.Contains([]kind{kill, restart, killAll, rolling, badDisk, move}, f.Kind)
+	return slices.Contains([]faultKind{kill, restart, killAll, rolling, badDisk, move}, f.Kind)
 }
 
 func nameOf(node int) string { return fmt.Sprint("n", node+1) }
 
 // bend changes how a way is while the fault lasts.
-func (f *Fault) bend(from, to int, s *state) {
+func (f *Fault) bend(from, to int, s *pathState) {
 	there, back := from == f.From && to == f.To, from == f.To && to == f.From
 	switch {
 	case f.Kind == cutNode:
@@ -170,7 +170,7 @@ func (w *World) weather(f *Fault, begins bool) {
 			if i == j {
 				continue
 			}
-			s := state{delay: usualDelay}
+			s := pathState{delay: usualDelay}
 			for f := range w.active {
 				f.bend(i, j, &s)
 			}

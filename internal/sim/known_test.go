@@ -7,7 +7,7 @@ import (
 )
 
 // several gives people of one kind, at all nodes in turn.
-func several(name string, n int, p Person) (all []Person) {
+func several(name string, n int, p PlannedClient) (all []PlannedClient) {
 	for i := range n {
 		one := p
 		one.Name, one.Node = fmt.Sprint(name, i+1), i%3
@@ -22,12 +22,12 @@ func several(name string, n int, p Person) (all []Person) {
 // What once went wrong between nodes: each of these broke a promise.
 func TestKnownFaults(t *testing.T) {
 	const s = time.Second
-	publishers := several("publisher", 3, Person{Role: publisher, QoS: 1, Topic: "t/0", Pace: 10 * time.Millisecond})
-	exact := several("publisher", 6, Person{Role: publisher, QoS: 2, Topic: "t/0", Pace: 20 * time.Millisecond, Kept: true})
-	subscribers := several("subscriber", 3, Person{Role: subscriber, QoS: 1, Topic: "t/#"})
-	kept := several("kept", 6, Person{Role: subscriber, QoS: 1, Topic: "t/#", Kept: true})
-	writers := several("writer", 3, Person{Role: writer, QoS: 1, Topic: "kept/", Pace: 100 * time.Millisecond, Stay: 6 * s})
-	friends := append(several("friend", 3, Person{Role: friend, QoS: 1, Topic: "is/"}), Person{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Node: 1})
+	publishers := several("publisher", 3, PlannedClient{Role: publisher, QoS: 1, Topic: "t/0", Pace: 10 * time.Millisecond})
+	exact := several("publisher", 6, PlannedClient{Role: publisher, QoS: 2, Topic: "t/0", Pace: 20 * time.Millisecond, Kept: true})
+	subscribers := several("subscriber", 3, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#"})
+	kept := several("kept", 6, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", Kept: true})
+	writers := several("writer", 3, PlannedClient{Role: writer, QoS: 1, Topic: "kept/", Pace: 100 * time.Millisecond, Stay: 6 * s})
+	friends := append(several("friend", 3, PlannedClient{Role: friend, QoS: 1, Topic: "is/"}), PlannedClient{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Node: 1})
 	all := func(f Fault) (list []Fault) {
 		for i := range 3 {
 			f.From = i
@@ -44,7 +44,7 @@ func TestKnownFaults(t *testing.T) {
 	}
 	for name, p := range map[string]Plan{
 		"a link is cut for a moment": {People: append(subscribers, publishers...), Faults: []Fault{{Kind: cutNode, At: 3 * s, For: 300 * time.Millisecond}}},
-		"members of a group come and go": {Length: 20 * s, People: append(publishers, several("member", 6, Person{
+		"members of a group come and go": {Length: 20 * s, People: append(publishers, several("member", 6, PlannedClient{
 			Role: member, QoS: 1, Topic: "$share/group/t/#", Stay: 3 * time.Millisecond, Away: time.Millisecond,
 		})...), Faults: far(2*time.Millisecond, 20*s)},
 		"a node is away while topics are changed, and comes back when the others restart": {Length: 10 * s, People: writers, Faults: []Fault{
@@ -55,24 +55,32 @@ func TestKnownFaults(t *testing.T) {
 		"all nodes lose power":                         {Length: 50 * s, People: append(exact, members...), Faults: far(20*time.Millisecond, 50*s, every(5*s, 8, Fault{Kind: killAll, For: s})...)},
 		"one link of three is away":                    {Length: 35 * s, People: append(publishers, kept...), Faults: []Fault{{Kind: cutLink, At: 3 * s, For: 30 * s, To: 1}}},
 		"only short packets pass":                      {Length: 30 * s, People: append(subscribers, publishers...), Faults: []Fault{{Kind: smallOnly, At: 3 * s, For: 25 * s, To: 1}}},
-		"a node that is cut off does not take the members of a group for gone": {Length: 40 * s, People: []Person{
+		"a node that is cut off does not take the members of a group for gone": {Length: 40 * s, People: []PlannedClient{
 			{Name: "member", Role: member, QoS: 1, Topic: "$share/group/t/#", Node: 1},
 			{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Pace: 20 * time.Millisecond, Size: 4000},
 		}, Faults: []Fault{{Kind: cutLink, At: 3 * s, For: 35 * s, To: 1}, {Kind: smallOnly, At: 8 * s, For: 20 * s, To: 2}}},
-		"a client dies while its node is cut off, and others see to that": {Length: 15 * s, People: []Person{
+		"a client dies while its node is cut off, and others see to that": {Length: 15 * s, People: []PlannedClient{
 			{Name: "friend", Role: friend, QoS: 1, Topic: "is/", Node: 1, Rude: true, Stay: 4592 * time.Millisecond, Away: 230 * time.Millisecond},
 			{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#"},
 		}, Faults: []Fault{{Kind: cutNode, At: 8878 * time.Millisecond, For: 3240 * time.Millisecond, From: 1}}},
-		"what waits for a node is not forgotten when the session that published it moves": {Length: 15 * s, People: append(several("publisher", 6, Person{
+		"what waits for a node is not forgotten when the session that published it moves": {Length: 15 * s, People: append(several("publisher", 6, PlannedClient{
 			Role: publisher, QoS: 2, Topic: "t/0", Pace: 50 * time.Millisecond, Kept: true,
-		}), Person{Name: "subscriber", Role: subscriber, QoS: 2, Topic: "t/0", Node: 1}), Faults: []Fault{
+		}), PlannedClient{Name: "subscriber", Role: subscriber, QoS: 2, Topic: "t/0", Node: 1}), Faults: []Fault{
 			{Kind: cutNode, At: 5 * s, For: 958 * time.Millisecond, From: 1}, {Kind: cutNode, At: 6478 * time.Millisecond, For: 280 * time.Millisecond},
 			{Kind: cutNode, At: 10 * s, For: 958 * time.Millisecond, From: 1}, {Kind: cutNode, At: 11478 * time.Millisecond, For: 280 * time.Millisecond, From: 2},
 		}},
 		"each node comes back with another address": {Length: 20 * s, People: subscribers, Faults: []Fault{{Kind: move, At: 3 * s, For: s}, {Kind: move, At: 10 * s, For: s, From: 1}, {Kind: move, At: 17 * s, For: s, From: 2}}},
-		"a client comes back to a node that others may take for dead": {Length: 30 * s, People: several("friend", 1, Person{
+		"a client comes back to a node that others may take for dead": {Length: 30 * s, People: several("friend", 1, PlannedClient{
 			Role: friend, QoS: 1, Topic: "is/", Rude: true, Stay: 3350 * time.Millisecond, Away: 1276 * time.Millisecond,
 		}), Faults: []Fault{{Kind: restart, At: 7 * s, For: 25 * s, From: 2}, {Kind: smallOnly, At: 16 * s, For: 60 * s, To: 1}}},
+		"a client subscribes while a link lasts and is slow": {Length: 20 * s, People: []PlannedClient{
+			{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Pace: 20 * time.Millisecond},
+			{Name: "subscriber", Role: subscriber, QoS: 1, Topic: "t/#", Node: 1, Stay: 4 * s, Away: s},
+		}, Faults: every(200*time.Millisecond, 8, Fault{Kind: slow, For: 25 * s, To: 1, By: 25 * time.Millisecond})},
+		"a node is back at once, and takes long to start": {Length: 25 * s, People: []PlannedClient{
+			{Name: "friend", Role: friend, QoS: 1, Topic: "is/", Away: mournTime + s},
+			{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Node: 1},
+		}, Faults: []Fault{{Kind: kill, At: 8 * s, For: s}, {Kind: slowDisk, At: 9*s + time.Microsecond, For: 15 * s, By: 600 * s}}},
 		"all nodes come back with other addresses at once": {People: subscribers, Faults: all(Fault{Kind: move, At: 3 * s, For: s})},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -94,20 +102,25 @@ func every(d time.Duration, n int, f Fault) (all []Fault) {
 	return all
 }
 
-var members = several("member", 6, Person{Role: member, QoS: 2, Topic: "$share/group/t/#", Kept: true})
+var members = several("member", 6, PlannedClient{Role: member, QoS: 2, Topic: "$share/group/t/#", Kept: true})
 
 // Seeds that broke a promise once, most of them in every other run.
 func TestKnownSeeds(t *testing.T) {
 	for seed, what := range map[uint64]string{
-		520067:  "a node that was cut off took the members of a group for gone",
-		1000042: "a node that stopped while a link was away, and its successor, both published a will",
-		1000164: "so did one that was cut off, when it was back",
-		3000419: "clients had what was published before they subscribed, behind newer messages",
-		4300127: "a group had no member, by who was asked before it had the members",
-		4300158: "clients of a node that was cut off lacked what a node said that had started since",
-		2000222: "a node that was cut off published a will, and so did its successor",
-		3300008: "a shard stood still, as more was to be stored at once than the log takes",
-		1400382: "a node served before it knew who subscribes at one that lives",
+		520067:   "a node that was cut off took the members of a group for gone",
+		1000042:  "a node that stopped while a link was away, and its successor, both published a will",
+		1000164:  "so did one that was cut off, when it was back",
+		3000419:  "clients had what was published before they subscribed, behind newer messages",
+		4300127:  "a group had no member, by who was asked before it had the members",
+		4300158:  "clients of a node that was cut off lacked what a node said that had started since",
+		2000222:  "a node that was cut off published a will, and so did its successor",
+		3300008:  "a shard stood still, as more was to be stored at once than the log takes",
+		1400382:  "a node served before it knew who subscribes at one that lives",
+		7000416:  "the judge took a message that was sent again for one of its first connection",
+		10030039: "the judge did not count the end of a node whose disk had failed as a fault",
+		10031322: "a detour was kept for one end after the other had given up",
+		10041284: "a will that was held came after its client had said elsewhere that it is back",
+		10200147: "so did one that was inherited, by a node that had no link to there yet",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)

@@ -27,6 +27,8 @@ type Machine struct {
 	all  []*Machine    // of the cluster
 	busy chan struct{} // has room for who starts and stops the node
 
+	history bool // the node keeps one
+
 	mu      sync.Mutex
 	addr    netip.Addr
 	rng     *rand.Rand
@@ -78,11 +80,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	}
 	settings := []string{
 		"listeners.mqtt.address=" + m.at(clientPort), "admin.address=", "node.name=" + m.Name, "node.data_dir=/data", "node.loops=1",
-		"network.backend=portable", "limits.max_queued_messages=100000",
+		"network.backend=portable", "limits.max_queued_messages=100000", fmt.Sprint("history.enabled=", m.history),
 		"cluster.address=" + m.at(clusterPort), "cluster.join=" + strings.Join(join, ","),
 	}
-	// no promise here is about it, and the plans that once broke one were found without it
-	settings = append([]string{"history.enabled=false"}, settings...)
 	flags := make([]config.Flag, len(settings))
 	for i, s := range settings {
 		key, value, _ := strings.Cut(s, "=")

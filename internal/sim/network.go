@@ -18,18 +18,18 @@ import (
 type Net struct {
 	mu        sync.Mutex
 	rng       *rand.Rand
-	ways      map[way]*state
+	ways      map[networkPath]*pathState
 	listeners map[netip.AddrPort]*listener
-	wires     map[*wire]struct{} // that carry something, or may
-	made      int                // wires
-	port      uint16             // of the last connection that was dialled
+	wires     map[*connDirection]struct{} // that carry something, or may
+	made      int                         // wires
+	port      uint16                      // of the last connection that was dialled
 }
 
-// way is one direction between two hosts.
-type way struct{ from, to netip.Addr }
+// networkPath is one direction between two hosts.
+type networkPath struct{ from, to netip.Addr }
 
-// state is how a way is. The zero value carries everything at once.
-type state struct {
+// pathState is how a way is. The zero value carries everything at once.
+type pathState struct {
 	cut     bool
 	largest int           // longer pieces do not pass; 0: all do
 	delay   time.Duration // of each piece
@@ -40,12 +40,12 @@ type state struct {
 // NewNet returns a network without faults.
 func NewNet(seed uint64) *Net {
 	return &Net{
-		rng: rand.New(rand.NewPCG(seed, 1)), ways: map[way]*state{}, listeners: map[netip.AddrPort]*listener{}, wires: map[*wire]struct{}{}, port: 10000,
+		rng: rand.New(rand.NewPCG(seed, 1)), ways: map[networkPath]*pathState{}, listeners: map[netip.AddrPort]*listener{}, wires: map[*connDirection]struct{}{}, port: 10000,
 	}
 }
 
 // set changes how a way is.
-func (n *Net) set(from, to netip.Addr, s state) {
+func (n *Net) set(from, to netip.Addr, s pathState) {
 	n.mu.Lock()
 	old := n.way(from, to)
 	if s.since = old.since; !s.cut {
@@ -55,14 +55,14 @@ func (n *Net) set(from, to netip.Addr, s state) {
 	}
 	changed := *old != s
 	*old = s
-	var woken []*wire
+	var woken []*connDirection
 	for w := range n.wires {
-		if changed && w.way == (way{from, to}) {
+		if changed && w.way == (networkPath{from, to}) {
 			woken = append(woken, w)
 		}
 	}
 	n.mu.Unlock()
-	slices.SortFunc(woken, func(a, b *wire) int { return a.number - b.number })
+	slices.SortFunc(woken, func(a, b *connDirection) int { return a.number - b.number })
 	for _, w := range woken {
 		w.retry()
 	}
@@ -72,23 +72,23 @@ func (n *Net) set(from, to netip.Addr, s state) {
 const usualDelay = 100 * time.Microsecond
 
 // way gives how a way is. The caller holds mu.
-func (n *Net) way(from, to netip.Addr) *state {
-	s := n.ways[way{from, to}]
+func (n *Net) way(from, to netip.Addr) *pathState {
+	s := n.ways[networkPath{from, to}]
 	if s == nil {
-		s = &state{delay: usualDelay}
-		n.ways[way{from, to}] = s
+		s = &pathState{delay: usualDelay}
+		n.ways[networkPath{from, to}] = s
 	}
 	return s
 }
 
 // silent tells since when nothing passes on a way; zero: something does.
-func (n *Net) silent(w way) time.Time {
+func (n *Net) silent(w networkPath) time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.way(w.from, w.to).since
 }
 
-func (n *Net) forget(w *wire) {
+func (n *Net) forget(w *connDirection) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.wires, w)
@@ -99,7 +99,7 @@ const resend = 200 * time.Millisecond
 
 // pass tells when a piece of some bytes arrives that is sent now; false: not before the way
 // changes.
-func (n *Net) pass(w way, size int) (time.Duration, bool) {
+func (n *Net) pass(w networkPath, size int) (time.Duration, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.way(w.from, w.to)
@@ -194,8 +194,8 @@ func (p *Process) DialContext(ctx context.Context, _, address string) (net.Conn,
 		return &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: err}
 	}
 	for wait := resend; ; wait *= 2 { // as TCP does
-		there, ok := p.net.pass(way{p.host, to.Addr()}, 60)
-		back, ok2 := p.net.pass(way{to.Addr(), p.host}, 60)
+		there, ok := p.net.pass(networkPath{p.host, to.Addr()}, 60)
+		back, ok2 := p.net.pass(networkPath{to.Addr(), p.host}, 60)
 		if ok && ok2 {
 			wait = there + back
 		}

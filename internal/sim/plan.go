@@ -14,17 +14,19 @@ type Plan struct {
 	Seed   uint64
 	Nodes  int
 	Length time.Duration // in which messages are published and faults begin
-	People []Person
+	People []PlannedClient
 	Faults []Fault
+
+	History bool // nodes keep one
 
 	lies  bool         // disks say that they have what they have not
 	plant func(*World) // changes what was seen, before it is judged: for tests of the rules
 }
 
-// Person is a client with its habits.
-type Person struct {
+// PlannedClient is a simulated client and how it behaves.
+type PlannedClient struct {
 	Name  string
-	Role  role
+	Role  clientRole
 	Node  int // that it likes best; when it does not answer others are asked
 	QoS   byte
 	Topic string // or a filter
@@ -37,10 +39,10 @@ type Person struct {
 	Rude bool          // it leaves without a word
 }
 
-type role byte
+type clientRole byte
 
 const (
-	publisher role = iota
+	publisher clientRole = iota
 	subscriber
 	member // of a shared group
 	writer // of retained messages
@@ -54,32 +56,32 @@ const topics = 2
 func Make(seed uint64) *Plan {
 	r := rand.New(rand.NewPCG(seed, 7))
 	p := &Plan{Seed: seed, Nodes: 3, Length: time.Duration(10+r.IntN(50)) * time.Second}
-	add := func(name string, one Person) {
+	add := func(name string, one PlannedClient) {
 		one.Name, one.Node = name, r.IntN(p.Nodes)
 		p.People = append(p.People, one)
 	}
 	for i := range 2 + r.IntN(3) {
-		one := Person{Role: publisher, QoS: qos(r), Topic: fmt.Sprint("t/", r.IntN(topics)), Pace: time.Duration(10+r.IntN(200)) * time.Millisecond, Size: 10, Kept: r.IntN(3) == 0}
+		one := PlannedClient{Role: publisher, QoS: qos(r), Topic: fmt.Sprint("t/", r.IntN(topics)), Pace: time.Duration(10+r.IntN(200)) * time.Millisecond, Size: 10, Kept: r.IntN(3) == 0}
 		if r.IntN(3) == 0 {
 			one.Size = 2000
 		}
 		add(fmt.Sprint("publisher", i+1), one)
 	}
 	for i := range 1 + r.IntN(3) {
-		add(fmt.Sprint("subscriber", i+1), goes(r, 4, Person{Role: subscriber, QoS: 1 + byte(r.IntN(2)), Topic: filter(r)}))
+		add(fmt.Sprint("subscriber", i+1), goes(r, 4, PlannedClient{Role: subscriber, QoS: 1 + byte(r.IntN(2)), Topic: filter(r)}))
 	}
 	for i := range r.IntN(3) {
-		add(fmt.Sprint("kept", i+1), goes(r, 2, Person{Role: subscriber, QoS: 1 + byte(r.IntN(2)), Topic: filter(r), Kept: true}))
+		add(fmt.Sprint("kept", i+1), goes(r, 2, PlannedClient{Role: subscriber, QoS: 1 + byte(r.IntN(2)), Topic: filter(r), Kept: true}))
 	}
 	for g := range r.IntN(3) {
 		kept, topic := r.IntN(2) == 0, filter(r)
 		for i := range 2 + r.IntN(2) {
-			add(fmt.Sprintf("group%d-%d", g+1, i+1), goes(r, 2, Person{Role: member, QoS: 1 + byte(r.IntN(2)), Topic: fmt.Sprintf("$share/group%d/%s", g+1, topic), Kept: kept}))
+			add(fmt.Sprintf("group%d-%d", g+1, i+1), goes(r, 2, PlannedClient{Role: member, QoS: 1 + byte(r.IntN(2)), Topic: fmt.Sprintf("$share/group%d/%s", g+1, topic), Kept: kept}))
 		}
 	}
 	for i := range r.IntN(3) {
 		name := fmt.Sprint("writer", i+1)
-		one := Person{Role: writer, QoS: 1, Topic: "kept/" + name, Pace: time.Duration(50+r.IntN(1000)) * time.Millisecond}
+		one := PlannedClient{Role: writer, QoS: 1, Topic: "kept/" + name, Pace: time.Duration(50+r.IntN(1000)) * time.Millisecond}
 		if r.IntN(2) == 0 {
 			one.Stay = time.Duration(r.Int64N(int64(p.Length)))
 		}
@@ -87,16 +89,43 @@ func Make(seed uint64) *Plan {
 	}
 	for i := range r.IntN(3) {
 		name := fmt.Sprint("friend", i+1)
-		add(name, goes(r, 2, Person{Role: friend, QoS: 1, Topic: "is/" + name}))
+		add(name, goes(r, 2, PlannedClient{Role: friend, QoS: 1, Topic: "is/" + name}))
 	}
 	if r.IntN(2) == 0 {
-		add("reader", goes(r, 1, Person{Role: subscriber, QoS: 1, Topic: "kept/#"}))
+		add("reader", goes(r, 1, PlannedClient{Role: subscriber, QoS: 1, Topic: "kept/#"}))
 	}
-	add("watcher", Person{Role: subscriber, QoS: 1, Topic: "is/#"})
+	add("watcher", PlannedClient{Role: subscriber, QoS: 1, Topic: "is/#"})
 	for range r.IntN(6) {
 		p.Faults = append(p.Faults, fault(r, p))
 	}
+	if seed >= wider {
+		p.widen(r, add)
+	}
 	return p
+}
+
+// wider is the first seed whose plans have what was added later. Those below stay as they were when
+// some of them broke a promise.
+const wider = 10_000_000
+
+// widen adds those who are owed most when nodes die: kept sessions that wait for wills, and a group
+// of them that is to have each message once.
+func (p *Plan) widen(r *rand.Rand, add func(name string, one PlannedClient)) {
+	p.History = r.IntN(2) == 0
+	for i := range 3 {
+		name := fmt.Sprint("resident", i+1)
+		one := goes(r, 2, PlannedClient{Role: friend, QoS: 1, Topic: "is/" + name})
+		one.Away = mournTime + time.Second
+		add(name, one)
+		add(fmt.Sprint("mourner", i+1), PlannedClient{Role: subscriber, QoS: 1, Topic: "is/#", Kept: true})
+	}
+	if r.IntN(2) == 0 {
+		return
+	}
+	for i := range 3 {
+		add(fmt.Sprint("exact", i+1), PlannedClient{Role: publisher, QoS: 2, Topic: "e/0", Pace: time.Duration(50+r.IntN(300)) * time.Millisecond, Size: 10, Kept: true})
+		add(fmt.Sprint("sharer", i+1), goes(r, 1, PlannedClient{Role: member, QoS: 2, Topic: "$share/exact/e/0", Kept: true}))
+	}
 }
 
 func qos(r *rand.Rand) byte { return []byte{0, 1, 1, 1, 2, 2}[r.IntN(6)] }
@@ -104,7 +133,7 @@ func qos(r *rand.Rand) byte { return []byte{0, 1, 1, 1, 2, 2}[r.IntN(6)] }
 func filter(r *rand.Rand) string { return []string{"t/#", "t/0", "t/1"}[r.IntN(3)] }
 
 // goes has one of so many come and go.
-func goes(r *rand.Rand, of int, p Person) Person {
+func goes(r *rand.Rand, of int, p PlannedClient) PlannedClient {
 	if r.IntN(of) == 0 {
 		p.Stay, p.Away, p.Rude = time.Duration(100+r.IntN(8000))*time.Millisecond, time.Duration(r.IntN(3000))*time.Millisecond, r.IntN(2) == 0
 	}
@@ -121,7 +150,7 @@ func (p *Plan) String() string {
 }
 
 // String says what a person does.
-func (p Person) String() string {
+func (p PlannedClient) String() string {
 	does := []string{"publishes to", "subscribes to", "subscribes to", "retains below", "says that it is there in"}[p.Role]
 	s := fmt.Sprintf("%s %s %s at QoS %d", p.Name, does, p.Topic, p.QoS)
 	if p.Pace > 0 {
@@ -144,13 +173,13 @@ func (p Person) String() string {
 
 // Smaller gives plans that lack something of p, those first that are most likely to break the same
 // promise: with those people alone who had to do with it.
-func (p *Plan) Smaller(w *Wrong) (all []*Plan) {
-	with := func(people []Person, faults []Fault, length time.Duration) {
+func (p *Plan) Smaller(w *Violation) (all []*Plan) {
+	with := func(people []PlannedClient, faults []Fault, length time.Duration) {
 		q := *p
 		q.People, q.Faults, q.Length = people, faults, length
 		all = append(all, &q)
 	}
-	concerned := slices.DeleteFunc(slices.Clone(p.People), func(one Person) bool {
+	concerned := slices.DeleteFunc(slices.Clone(p.People), func(one PlannedClient) bool {
 		return !slices.Contains(w.who, one.Name) && one.Name != "watcher"
 	})
 	if len(concerned) < len(p.People) {

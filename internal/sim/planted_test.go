@@ -9,8 +9,8 @@ import (
 // A checker that finds nothing proves nothing. Here nothing goes wrong but what is planted, and
 // that alone is found.
 func TestRulesFindPlantedFaults(t *testing.T) {
-	visitOf := func(w *World, name string) *visit {
-		return w.visits[slices.IndexFunc(w.visits, func(v *visit) bool { return v.who.Name == name })]
+	visitOf := func(w *World, name string) *subscriberConnection {
+		return w.visits[slices.IndexFunc(w.visits, func(v *subscriberConnection) bool { return v.who.Name == name })]
 	}
 	forget := func(name string) func(*World) {
 		return func(w *World) { v := visitOf(w, name); v.got = without(v.got, len(v.got)/2) }
@@ -31,7 +31,7 @@ func TestRulesFindPlantedFaults(t *testing.T) {
 		"the living are said to be off": {ruleWill, func(w *World) { w.seen[0]["is/friend"] = "friend is gone 1" }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := run(t, &Plan{Seed: 1, Nodes: 2, Length: time.Second, plant: c.plant, People: []Person{
+			s := run(t, &Plan{Seed: 1, Nodes: 2, Length: time.Second, plant: c.plant, People: []PlannedClient{
 				{Name: "publisher", Role: publisher, QoS: 2, Topic: "t/0", Pace: 20 * time.Millisecond},
 				{Name: "subscriber", Role: subscriber, QoS: 2, Topic: "t/#", Node: 1},
 				{Name: "kept", Role: subscriber, QoS: 1, Topic: "t/#", Node: 1, Kept: true},
@@ -49,7 +49,7 @@ func TestRulesFindPlantedFaults(t *testing.T) {
 
 // Disks that say that they have what they have not are found out when all nodes lose power.
 func TestLyingDisksAreFound(t *testing.T) {
-	p := &Plan{Seed: 1, Nodes: 3, Length: 3 * time.Second, lies: true, People: []Person{
+	p := &Plan{Seed: 1, Nodes: 3, Length: 3 * time.Second, lies: true, People: []PlannedClient{
 		{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Pace: 10 * time.Millisecond},
 		{Name: "kept", Role: subscriber, QoS: 1, Topic: "t/#", Kept: true, Stay: time.Second, Away: 3 * time.Second},
 	}, Faults: []Fault{{Kind: killAll, At: 3 * time.Second, For: time.Second}}}
@@ -59,5 +59,24 @@ func TestLyingDisksAreFound(t *testing.T) {
 	p.lies = false
 	if s := run(t, p); len(s.Wrongs) > 0 {
 		t.Errorf("honest disks: %v", s)
+	}
+}
+
+// The will of a client that is lost with its node is owed, also to a session that moves meanwhile.
+func TestWillThatNeverComesIsFound(t *testing.T) {
+	p := &Plan{Seed: 1, Nodes: 3, Length: 5 * time.Second, People: []PlannedClient{
+		{Name: "friend", Role: friend, QoS: 1, Topic: "is/friend", Away: mournTime},
+		{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Kept: true},
+	}, Faults: []Fault{{Kind: kill, At: 3 * time.Second, For: time.Second}}}
+	if s := run(t, p); len(s.Wrongs) > 0 {
+		t.Errorf("as it is: %v", s)
+	}
+	p.plant = func(w *World) {
+		for _, v := range w.visits {
+			v.status = nil
+		}
+	}
+	if s := run(t, p); !s.Broke(ruleWill) {
+		t.Errorf("not found: %v", s)
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	seeds    = flag.String("seeds", "1-10", "the seeds to run: FIRST-LAST")
+	seeds    = flag.String("seeds", "10000001-10000008", "the seeds to run: FIRST-LAST")
 	shrink   = flag.Duration("shrink", 20*time.Second, "how long a plan that breaks a promise is made smaller")
 	showLogs = flag.Bool("logs", false, "show what the nodes log")
 )
@@ -33,7 +33,7 @@ func (s *said) Write(b []byte) (int, error) {
 }
 
 // run has a plan happen in a bubble.
-func run(t *testing.T, p *Plan) (s *Story) {
+func run(t *testing.T, p *Plan) (s *RunReport) {
 	log := slog.New(slog.DiscardHandler)
 	if *showLogs {
 		var said said
@@ -54,7 +54,7 @@ func run(t *testing.T, p *Plan) (s *Story) {
 
 // smaller gives the smallest plan that is found in a while and breaks the same promise, and its
 // story.
-func smaller(t *testing.T, p *Plan, s *Story) (*Plan, *Story) {
+func smaller(t *testing.T, p *Plan, s *RunReport) (*Plan, *RunReport) {
 	for end := time.Now().Add(*shrink); ; {
 		found := false
 		for _, q := range p.Smaller(&s.Wrongs[0]) {

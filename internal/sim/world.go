@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,17 +22,17 @@ type World struct {
 
 	mu       sync.Mutex
 	active   map[*Fault]bool // of links, that last
-	troubles []*trouble
-	messages map[string]*message // by payload
-	visits   []*visit
-	statuses []*status
-	writes   []*write
+	troubles []*injectedFault
+	messages map[string]*publishedMessage // by payload
+	visits   []*subscriberConnection
+	statuses []*presenceConnection
+	writes   []*retainedWrite
 	seen     []map[string]string // of each node: what is retained at the end, by topic
-	story    Story
+	story    RunReport
 }
 
-// trouble is a fault that happened.
-type trouble struct {
+// injectedFault is a fault that happened.
+type injectedFault struct {
 	fault       *Fault
 	from, until time.Time
 }
@@ -48,8 +49,8 @@ const (
 )
 
 // Run has a plan happen, inside a bubble of testing/synctest, and gives the story of it.
-func (p *Plan) Run(log *slog.Logger) *Story {
-	w := &World{plan: p, net: NewNet(p.Seed), active: map[*Fault]bool{}, messages: map[string]*message{}}
+func (p *Plan) Run(log *slog.Logger) *RunReport {
+	w := &World{plan: p, net: NewNet(p.Seed), active: map[*Fault]bool{}, messages: map[string]*publishedMessage{}}
 	w.story.began = time.Now()
 	life, home := context.WithCancel(context.Background())
 	talk, hush := context.WithCancel(life)
@@ -63,7 +64,7 @@ func (p *Plan) Run(log *slog.Logger) *Story {
 		w.nodes = append(w.nodes, m)
 	}
 	for _, m := range w.nodes {
-		m.all = w.nodes
+		m.all, m.history = w.nodes, p.History
 	}
 	w.each(w.start)
 	w.say("", "%d nodes serve", p.Nodes)
@@ -130,7 +131,13 @@ func (w *World) watch(m *Machine, n interface{ Failed() <-chan struct{} }) {
 	select {
 	case <-n.Failed():
 		if w.life.Err() == nil {
-			w.again(m, time.Second, w.stop)
+			over := func() {}
+			// a fault of its own, some time after the disk's
+			w.again(m, time.Second, func(m *Machine) {
+				over = w.trouble(&Fault{Kind: restart, From: slices.Index(w.nodes, m), For: time.Second})
+				w.stop(m)
+			})
+			over()
 		}
 	case <-w.life.Done():
 	}
@@ -163,7 +170,7 @@ func (w *World) trouble(f *Fault) func() {
 	w.say("", "%v", f)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t := &trouble{fault: f, from: time.Now()}
+	t := &injectedFault{fault: f, from: time.Now()}
 	w.troubles = append(w.troubles, t)
 	return func() {
 		w.mu.Lock()
@@ -183,7 +190,7 @@ func (w *World) quiet(at time.Time) bool {
 }
 
 // dial connects somebody to the first node that answers, and gives it; nil: everybody goes home.
-func (w *World) dial(p *Person, until context.Context, o client.Options) (*client.Client, int) {
+func (w *World) dial(p *PlannedClient, until context.Context, o client.Options) (*client.Client, int) {
 	o.ClientID, o.Dial, o.Timeout = p.Name, w.here.DialContext, 5*time.Second
 	for i := p.Node; until.Err() == nil; i++ {
 		node := i % len(w.nodes)

@@ -156,16 +156,16 @@ func (d *Decoder) spend(n int) bool {
 	return d.err == nil
 }
 
-// field is one of a message of Protocol Buffers.
-type field struct {
+// protobufField is one of a message of Protocol Buffers.
+type protobufField struct {
 	number protowire.Number
 	bits   uint64 // of a number
 	bytes  []byte // nil: it is a number
 }
 
 // fields gives those of a message, until anything has failed.
-func (d *Decoder) fields(b []byte) iter.Seq[field] {
-	return func(yield func(field) bool) {
+func (d *Decoder) fields(b []byte) iter.Seq[protobufField] {
+	return func(yield func(protobufField) bool) {
 		for len(b) > 0 && d.err == nil {
 			number, form, size := protowire.ConsumeField(b)
 			if size < 0 {
@@ -173,7 +173,7 @@ func (d *Decoder) fields(b []byte) iter.Seq[field] {
 				return
 			}
 			_, _, tag := protowire.ConsumeTag(b)
-			f, value := field{number: number}, b[tag:size]
+			f, value := protobufField{number: number}, b[tag:size]
 			switch b = b[size:]; form {
 			case protowire.VarintType:
 				f.bits, _ = protowire.ConsumeVarint(value)
@@ -200,7 +200,7 @@ const (
 // metric appends a metric, and its members if it is a template.
 func (d *Decoder) metric(list []Metric, b []byte, birth Birth, parent string, depth int) []Metric {
 	var m Metric
-	var value field
+	var value protobufField
 	null := false
 	for f := range d.fields(b) {
 		switch n := f.number; {

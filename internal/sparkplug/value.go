@@ -32,7 +32,7 @@ var widths = map[uint64]int{1: 1, 2: 2, 3: 4, 4: 8, 5: 1, 6: 2, 7: 4, 8: 8, type
 // scalar reads one of the six fields that have a plain value, whose numbers begin at first: two for
 // whole numbers, float, double, boolean and string. Encoders differ in which of the two a type
 // goes into, so that does not count.
-func scalar(kind uint64, f field, first protowire.Number) any {
+func scalar(kind uint64, f protobufField, first protowire.Number) any {
 	switch f.number - first {
 	case 0, 1:
 		return number(kind, f.bits)

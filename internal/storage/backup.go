@@ -29,8 +29,8 @@ const wholeTime = 10 * time.Second
 // ErrBackupTables: a backup begins with writing tables.
 var ErrBackupTables = errors.New("the state of sessions cannot be written at the moment; the log says why")
 
-// SavedFile is a small file as a backup has it.
-type SavedFile struct{ Name, Text string }
+// BackupTextFile is a small file as a backup has it.
+type BackupTextFile struct{ Name, Text string }
 
 // BackupOptions say what a backup has beside what the Storage keeps.
 type BackupOptions struct {
@@ -38,7 +38,7 @@ type BackupOptions struct {
 	// Partial allows a backup of a node that does not keep a copy of everything.
 	Partial bool
 	// Access gives the users and the rules.
-	Access func() ([]SavedFile, error)
+	Access func() ([]BackupTextFile, error)
 }
 
 // Backup writes what a power cut at one moment, after the call and before the first byte, would
@@ -99,7 +99,7 @@ func (w *contextWriter) Write(b []byte) (int, error) {
 // backupImage is the files of one moment.
 type backupImage struct {
 	sources []backup.SourceFile
-	log     *wal.Image
+	log     *wal.BackupImage
 	tables  *sessionstore.Checkpoint // nil: there are none
 }
 
@@ -142,7 +142,7 @@ func (s *Storage) image() (i *backupImage, err error) {
 }
 
 func (i *backupImage) add(folder, name string, size int64, open func() (io.ReadCloser, error)) {
-	i.sources = append(i.sources, backup.SourceFile{File: backup.File{Name: path.Join(folder, name), Size: size}, Open: open})
+	i.sources = append(i.sources, backup.SourceFile{ManifestEntry: backup.ManifestEntry{Name: path.Join(folder, name), Size: size}, Open: open})
 }
 
 func (i *backupImage) addText(name, text string) {

@@ -35,8 +35,8 @@ func small(t *testing.T, format int) ([]byte, map[string]string) {
 	for _, name := range []string{"FORMAT", "log/00000001.seg", "state/000004.sst"} {
 		text := files[name]
 		sources = append(sources, backup.SourceFile{
-			File: backup.File{Name: name, Size: int64(len(text))},
-			Open: func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(text)), nil },
+			ManifestEntry: backup.ManifestEntry{Name: name, Size: int64(len(text))},
+			Open:          func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(text)), nil },
 		})
 	}
 	var b bytes.Buffer
@@ -67,7 +67,7 @@ func TestImageFitsTogether(t *testing.T) {
 	running.Go(func() { // ends with stop
 		for i := 0; !stop.Load(); i++ {
 			shard := s.Sessions.Set.Shard(i % sessionstore.Shards)
-			shard.Head(sessionstore.Waiters{}, shard.NewSession(), &session.Snapshot{ClientID: fmt.Sprint(i), Version: mqtt.V5, Expiry: session.Never})
+			shard.Head(sessionstore.CommitWaiters{}, shard.NewSession(), &session.Snapshot{ClientID: fmt.Sprint(i), Version: mqtt.V5, Expiry: session.Never})
 			s.Sessions.Set.FlushDirty()
 			if i%50 == 0 {
 				time.Sleep(time.Millisecond)

@@ -47,7 +47,7 @@ type StateReport struct {
 	Retained      int   `json:"retained"`
 }
 
-// DataProblem is one damage.
+// DataProblem is one piece of damage that Check found.
 type DataProblem struct {
 	File string `json:"file"` // within Dir
 	// in bytes; nil: of the file as a whole, or What says it
@@ -65,7 +65,7 @@ func Check(dir string) (*DataReport, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &dataCheck{DataReport: DataReport{Dir: dir, Format: format, Problems: []DataProblem{}}}
+	c := &dataChecker{DataReport: DataReport{Dir: dir, Format: format, Problems: []DataProblem{}}}
 	applied := c.state()
 	known, err := knownOfLog(folder, func(shard int) uint64 { return applied[shard] })
 	if err == nil {
@@ -77,19 +77,19 @@ func Check(dir string) (*DataReport, error) {
 	return &c.DataReport, errors.Join(err, folder.Close())
 }
 
-type dataCheck struct {
+type dataChecker struct {
 	DataReport
-	groups map[uint64]wal.GroupReport
+	groups map[uint64]wal.GroupCheckReport
 	// by group: the entry up to which its snapshot says that the applied state reaches
 	stored map[uint64]uint64
 }
 
-func (c *dataCheck) problem(file, format string, args ...any) {
+func (c *dataChecker) problem(file, format string, args ...any) {
 	c.Problems = append(c.Problems, DataProblem{File: file, What: fmt.Sprintf(format, args...)})
 }
 
 // log checks the shared log, and the snapshots in it.
-func (c *dataCheck) log(known wal.ExpectedEnd) error {
+func (c *dataChecker) log(known wal.ExpectedEnd) error {
 	c.stored = map[uint64]uint64{}
 	rep, err := wal.Check(vfs.OS{}, filepath.Join(c.Dir, datadir.Log), known, c.group)
 	if err != nil {
@@ -105,7 +105,7 @@ func (c *dataCheck) log(known wal.ExpectedEnd) error {
 		}
 		c.Problems = append(c.Problems, DataProblem{File: datadir.Log + "/" + at.File, Offset: &at.Offset, What: at.What})
 	}
-	c.groups = make(map[uint64]wal.GroupReport, len(rep.Groups))
+	c.groups = make(map[uint64]wal.GroupCheckReport, len(rep.Groups))
 	for _, g := range rep.Groups {
 		c.groups[g.ID] = g
 	}
@@ -114,7 +114,7 @@ func (c *dataCheck) log(known wal.ExpectedEnd) error {
 
 // group restores the state machine of a group and has it take the entries after that, as a start
 // does.
-func (c *dataCheck) group(id uint64, s wal.Snapshot, after iter.Seq2[wal.Entry, error]) error {
+func (c *dataChecker) group(id uint64, s wal.Snapshot, after iter.Seq2[wal.Entry, error]) error {
 	t, known := verifierOf(id)
 	if !known {
 		t.Restore = func(index uint64, data []byte) (err error) {
@@ -134,7 +134,7 @@ func (c *dataCheck) group(id uint64, s wal.Snapshot, after iter.Seq2[wal.Entry, 
 }
 
 // state checks the applied state, and gives for each shard the entry up to which it has the log.
-func (c *dataCheck) state() (applied [sessionstore.Machines]uint64) {
+func (c *dataChecker) state() (applied [sessionstore.Machines]uint64) {
 	so := sessionstore.StoreOptions{Dir: filepath.Join(c.Dir, datadir.State), Log: slog.New(slog.DiscardHandler)}
 	if _, err := (vfs.OS{}).List(so.Dir); errors.Is(err, vfs.ErrNotExist) {
 		return applied
@@ -152,7 +152,7 @@ func (c *dataCheck) state() (applied [sessionstore.Machines]uint64) {
 
 // compare tells whether the applied state reaches to where the log begins. That the log reaches to
 // where the state ends is checked with the log.
-func (c *dataCheck) compare(applied *[sessionstore.Machines]uint64) {
+func (c *dataChecker) compare(applied *[sessionstore.Machines]uint64) {
 	for i, index := range applied {
 		id := catalog.FirstShard + uint64(i)
 		g, ok := c.groups[id]

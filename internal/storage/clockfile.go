@@ -12,8 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
-// clockKeeper has the time of a node go on from one run to the next, whatever happens to the date.
-type clockKeeper struct {
+// clockFileWriter saves the node's time in its folder, so that it goes on from one run to the next
+// whatever happens to the date.
+type clockFileWriter struct {
 	clock   *clock.Clock
 	dir     *datadir.Dir
 	log     *slog.Logger
@@ -23,7 +24,7 @@ type clockKeeper struct {
 
 // keepTime has a clock go on from where it was when the folder was last used, and watches over it
 // until stop.
-func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockKeeper {
+func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockFileWriter {
 	var m clock.SavedTime
 	text, err := dir.Read(datadir.ClockFile)
 	if err == nil {
@@ -35,7 +36,7 @@ func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockKeeper {
 	case !errors.Is(err, vfs.ErrNotExist):
 		log.Warn("the time of the last run is not known, the node goes by the date", "file", datadir.ClockFile, "error", err)
 	}
-	k := &clockKeeper{clock: c, dir: dir, log: log, ended: make(chan struct{})}
+	k := &clockFileWriter{clock: c, dir: dir, log: log, ended: make(chan struct{})}
 	k.note(0)
 	k.running.Go(func() { c.Run(k.ended, k.note) })
 	return k
@@ -43,7 +44,7 @@ func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockKeeper {
 
 // note keeps the present moment for the next run. If the disk does not take it, an earlier one does
 // nearly as well.
-func (k *clockKeeper) note(set time.Duration) {
+func (k *clockFileWriter) note(set time.Duration) {
 	if set != 0 {
 		k.log.Info("the date of the system was set; the node counts on", "by", set.String())
 	}
@@ -53,13 +54,13 @@ func (k *clockKeeper) note(set time.Duration) {
 }
 
 // text is what CLOCK says of the present moment.
-func (k *clockKeeper) text() string {
+func (k *clockFileWriter) text() string {
 	b, _ := json.Marshal(k.clock.Mark()) // numbers and a string
 	return string(b) + "\n"
 }
 
 // stop ends the watch.
-func (k *clockKeeper) stop() {
+func (k *clockFileWriter) stop() {
 	close(k.ended)
 	k.running.Wait()
 	k.note(0)

@@ -122,7 +122,7 @@ type restoreTarget struct {
 	done, total int64
 }
 
-// Begin implements backup.Target.
+// Begin implements backup.RestoreTarget.
 func (t *restoreTarget) Begin(m *backup.Manifest) error {
 	t.total = m.Size()
 	if m.DataFormat > datadir.Format {
@@ -144,16 +144,16 @@ func (t *restoreTarget) Begin(m *backup.Manifest) error {
 	return err
 }
 
-// Create implements backup.Target.
-func (t *restoreTarget) Create(f backup.File) (io.WriteCloser, error) {
+// Create implements backup.RestoreTarget.
+func (t *restoreTarget) Create(f backup.ManifestEntry) (io.WriteCloser, error) {
 	if t.fs == nil {
-		return &targetFile{t: t}, nil
+		return &restoredFile{t: t}, nil
 	}
 	file, err := t.fs.Create(path.Join(t.dir, f.Name))
 	if err != nil {
 		return nil, err
 	}
-	return &targetFile{t: t, file: file}, nil
+	return &restoredFile{t: t, file: file}, nil
 }
 
 // sync makes the names of all files durable.
@@ -166,14 +166,14 @@ func (t *restoreTarget) sync() error {
 	return nil
 }
 
-// targetFile is a file that is being written from its beginning.
-type targetFile struct {
+// restoredFile is a file that is being written from its beginning.
+type restoredFile struct {
 	t    *restoreTarget
 	file vfs.File // nil: nowhere
 	off  int64
 }
 
-func (w *targetFile) Write(b []byte) (n int, err error) {
+func (w *restoredFile) Write(b []byte) (n int, err error) {
 	if n = len(b); w.file != nil {
 		n, err = w.file.WriteAt(b, w.off)
 	}
@@ -184,7 +184,7 @@ func (w *targetFile) Write(b []byte) (n int, err error) {
 	return n, err
 }
 
-func (w *targetFile) Close() error {
+func (w *restoredFile) Close() error {
 	if w.file == nil {
 		return nil
 	}

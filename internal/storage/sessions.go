@@ -19,9 +19,9 @@ var _ [catalog.SessionShards - sessionstore.Shards]struct{} = [0]struct{}{}
 // Sessions are the durable sessions and the retained messages of a node.
 type Sessions struct {
 	Tables *sessionstore.Store
-	Set    *sessionstore.Set // once every shard leads
+	Set    *sessionstore.ShardSet // once every shard leads
 	// Local has the retained messages of a node in a cluster, or that was in one; else it is nil.
-	Local  *sessionstore.Set
+	Local  *sessionstore.ShardSet
 	Owners *ownership.Owners // nil: the node is in no cluster, and has all sessions
 
 	shards [sessionstore.Machines]*ownership.ShardMachine // those that are on this node alone
@@ -69,19 +69,19 @@ func (k *Sessions) lead(ctx context.Context, log *slog.Logger, w *wal.Log) error
 	if err := k.Tables.Sync(); err != nil {
 		return err
 	}
-	local := func() *sessionstore.Set {
+	local := func() *sessionstore.ShardSet {
 		return sessionstore.NewLocal(k.Tables, log, func(i int) sessionstore.ShardLog { return k.shards[sessionstore.LocalMachine+i] })
 	}
 	if k.Owners != nil {
 		k.Local, k.Set = local(), k.Owners.NewSet(k.Tables)
 	} else {
-		k.Set = sessionstore.NewSet(k.Tables, log, func(i int) sessionstore.ShardLog { return k.shards[i] })
+		k.Set = sessionstore.NewShardSet(k.Tables, log, func(i int) sessionstore.ShardLog { return k.shards[i] })
 		if k.shards[sessionstore.LocalMachine] != nil {
 			k.Local = local()
 		}
 	}
 	k.Set.LimitGrowth(w.Scarce, w.MaxEntry()/4)
-	for _, s := range []*sessionstore.Set{k.Set, k.Local} {
+	for _, s := range []*sessionstore.ShardSet{k.Set, k.Local} {
 		if s != nil {
 			s.LimitProposals(w.MaxEntry())
 		}

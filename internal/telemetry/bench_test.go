@@ -14,7 +14,7 @@ func BenchmarkSpans(b *testing.B) {
 	go t.run()
 	defer t.Stop()
 	its := make([]byte, ContextSize)
-	m := Subject{Client: "bench-client-17", Topic: []byte("bench/pairs/17"), Size: 64}
+	m := MessageAttributes{Client: "bench-client-17", Topic: []byte("bench/pairs/17"), Size: 64}
 	b.ReportAllocs()
 	for b.Loop() {
 		s, _ := t.Begin(its, true, m)

@@ -45,31 +45,31 @@ type Options struct {
 // Tracer makes spans. Its methods may be called by any goroutine, and never wait.
 type Tracer struct {
 	o    Options
-	out  client
+	out  collectorClient
 	full chan struct{} // there is a batch, whatever the time
 	stop chan struct{}
 	done chan struct{}
 
 	mu    sync.Mutex
-	batch batch   // guarded by mu: spans that ended
-	ready []batch // guarded by mu: full ones, the oldest first
-	spare []batch // guarded by mu: the room of those that were sent
+	batch spanBatch   // guarded by mu: spans that ended
+	ready []spanBatch // guarded by mu: full ones, the oldest first
+	spare []spanBatch // guarded by mu: the room of those that were sent
 }
 
-// batch is what is sent at once.
-type batch struct {
-	spans  []ended
+// spanBatch is what is sent at once.
+type spanBatch struct {
+	spans  []endedSpan
 	topics []byte // of all of them
 }
 
-type ended struct {
+type endedSpan struct {
 	Span
 	till time.Time
 	why  string
 }
 
-// client sends to a collector.
-type client interface {
+// collectorClient sends to a collector.
+type collectorClient interface {
 	Stop(context.Context) error
 	UploadTraces(context.Context, []*otlp.ResourceSpans) error
 }
@@ -118,21 +118,21 @@ func (t *Tracer) Pause() int {
 
 // Span is the time that a message takes. The zero value is none.
 type Span struct {
-	place
+	spanContext
 	parent [8]byte // zero: it begins its trace
 	name   string
 	from   time.Time
-	about  Subject
+	about  MessageAttributes
 }
 
-// place says which trace a span is in, and which one it is.
-type place struct {
+// spanContext identifies a span and its trace.
+type spanContext struct {
 	trace [16]byte
 	span  [8]byte
 }
 
-// Subject is the message that a span is about.
-type Subject struct {
+// MessageAttributes describe the message that a span is about.
+type MessageAttributes struct {
 	Client string
 	Topic  []byte
 	Size   int // of the payload, in bytes
@@ -145,8 +145,8 @@ func (s *Span) Keep() { s.about.Topic = bytes.Clone(s.about.Topic) }
 // Begin begins the span of a message that is published, if it is to have one. its is the message's
 // context, which is changed to that of the span; a root has none yet, and gets it there. What m
 // refers to is to stay as it is until the span ends, or until Keep.
-func (t *Tracer) Begin(its []byte, root bool, m Subject) (s Span, ok bool) {
-	var parent place
+func (t *Tracer) Begin(its []byte, root bool, m MessageAttributes) (s Span, ok bool) {
+	var parent spanContext
 	if root {
 		binary.LittleEndian.PutUint64(parent.trace[:], rand.Uint64()|1)
 		binary.LittleEndian.PutUint64(parent.trace[8:], rand.Uint64())
@@ -164,7 +164,7 @@ func (t *Tracer) Begin(its []byte, root bool, m Subject) (s Span, ok bool) {
 
 // Delivered notes what became of a message with a context for one client; why is empty if it was
 // sent.
-func (t *Tracer) Delivered(its []byte, what, why string, m Subject) {
+func (t *Tracer) Delivered(its []byte, what, why string, m MessageAttributes) {
 	if parent, sampled := parse(its); sampled {
 		s := Span{name: what, from: time.Now(), about: m}
 		s.under(parent)
@@ -180,8 +180,8 @@ func (t *Tracer) End(s *Span, why string) {
 }
 
 // under gives the span its place below its parent.
-func (s *Span) under(parent place) {
-	s.place, s.parent = parent, parent.span
+func (s *Span) under(parent spanContext) {
+	s.spanContext, s.parent = parent, parent.span
 	binary.LittleEndian.PutUint64(s.span[:], rand.Uint64()|1)
 }
 
@@ -200,7 +200,7 @@ func (t *Tracer) add(s *Span, till time.Time, why string) {
 		}
 	}
 	b := &t.batch
-	b.spans = append(b.spans, ended{*s, till, why})
+	b.spans = append(b.spans, endedSpan{*s, till, why})
 	at := len(b.topics)
 	b.topics = append(b.topics, s.about.Topic[:min(len(s.about.Topic), longestText)]...)
 	b.spans[len(b.spans)-1].about.Topic = b.topics[at:]
@@ -209,14 +209,14 @@ func (t *Tracer) add(s *Span, till time.Time, why string) {
 // finish has the batch sent, and begins another. The caller holds the mutex.
 func (t *Tracer) finish() {
 	t.ready = append(t.ready, t.batch)
-	t.batch = batch{}
+	t.batch = spanBatch{}
 	if n := len(t.spare); n > 0 {
 		t.batch, t.spare = t.spare[n-1], t.spare[:n-1]
 	}
 }
 
 // parse reads a context; sampled is false too if it is none.
-func parse(text []byte) (c place, sampled bool) {
+func parse(text []byte) (c spanContext, sampled bool) {
 	if len(text) != ContextSize || text[2] != '-' || text[35] != '-' || text[52] != '-' {
 		return c, false
 	}

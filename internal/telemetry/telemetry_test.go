@@ -13,7 +13,7 @@ func TestSpansWaitInBatches(t *testing.T) {
 	publish := func(spans int) {
 		for i := range spans {
 			topic = fmt.Append(topic[:0], "t/", i) // where a loop reads the next message into
-			s, ok := tr.Begin(make([]byte, ContextSize), true, Subject{Topic: topic})
+			s, ok := tr.Begin(make([]byte, ContextSize), true, MessageAttributes{Topic: topic})
 			if !ok {
 				t.Fatal("a message that begins its trace has no span")
 			}

@@ -42,9 +42,9 @@ type Sample struct {
 	Refused map[string]uint64 `json:"refused"`
 
 	Alarms []admin.Alarm       `json:"alarms"` // the critical ones first
-	Queues []Queue             `json:"queues"` // with most messages first
+	Queues []QueueSample       `json:"queues"` // with most messages first
 	Nodes  []admin.ClusterNode `json:"nodes,omitempty"`
-	Busy
+	TopTalkers
 }
 
 // Rates are per second, since the sample before.
@@ -60,20 +60,20 @@ type Rates struct {
 	Refused     float64 `json:"refused"`
 }
 
-// Queue is a durable queue, and how many messages more it has each second.
-type Queue struct {
+// QueueSample is a durable queue, and how many messages more it has each second.
+type QueueSample struct {
 	admin.Queue
 	Growth float64 `json:"growth"`
 }
 
-// Busy is who has the most messages, the busiest first.
-type Busy struct {
+// TopTalkers is who has the most messages, the busiest first.
+type TopTalkers struct {
 	Clients []admin.Busy `json:"busy_clients"`
 	Topics  []admin.Busy `json:"busy_topics"`
 }
 
 // Count has a node count for a time, 1 to 10 seconds, who is busy.
-func Count(ctx context.Context, node AdminClient, lasting time.Duration) (b Busy, err error) {
+func Count(ctx context.Context, node AdminClient, lasting time.Duration) (b TopTalkers, err error) {
 	seconds := max(1, min(10, int(lasting.Seconds())))
 	var clients, topics admin.Page[admin.Busy]
 	ended := make(chan error, 1)
@@ -81,7 +81,7 @@ func Count(ctx context.Context, node AdminClient, lasting time.Duration) (b Busy
 		ended <- node.Get(ctx, fmt.Sprintf("/api/v1/busiest?by=clients&seconds=%d", seconds), &clients)
 	}()
 	err = node.Get(ctx, fmt.Sprintf("/api/v1/busiest?by=topics&seconds=%d", seconds), &topics)
-	return Busy{clients.Items, topics.Items}, errors.Join(<-ended, err)
+	return TopTalkers{clients.Items, topics.Items}, errors.Join(<-ended, err)
 }
 
 // AdminClient is the admin listener of a node.
@@ -96,7 +96,7 @@ type AdminClient interface {
 type Sampler struct {
 	Node AdminClient
 
-	last   *totals
+	last   *metricTotals
 	depths map[string]uint64 // of the queues then
 }
 
@@ -131,7 +131,7 @@ func (s *Sampler) Look(ctx context.Context) (*Sample, error) {
 }
 
 // sample is what the metrics say of one moment.
-func (t *totals) sample() *Sample {
+func (t *metricTotals) sample() *Sample {
 	n := func(name string) uint64 { return uint64(t.sum(name)) }
 	x := &Sample{
 		Time: t.at, Node: t.label("info", "node"), Version: t.label("info", "version"), Started: t.started(),
@@ -151,7 +151,7 @@ func (t *totals) sample() *Sample {
 	return x
 }
 
-func ratesOf(a, b *totals) Rates {
+func ratesOf(a, b *metricTotals) Rates {
 	seconds := b.at.Sub(a.at).Seconds()
 	rate := func(names ...string) (r float64) {
 		if seconds <= 0 {
@@ -177,8 +177,8 @@ func ratesOf(a, b *totals) Rates {
 }
 
 // queues lists them all, those with most messages first.
-func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]Queue, error) {
-	all, depths := []Queue{}, map[string]uint64{}
+func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]QueueSample, error) {
+	all, depths := []QueueSample{}, map[string]uint64{}
 	for path := "/api/v1/queues?limit=1000"; ; {
 		var page admin.Page[admin.Queue]
 		if err := s.Node.Get(ctx, path, &page); err != nil {
@@ -186,7 +186,7 @@ func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]Queue, err
 		}
 		for _, q := range page.Items {
 			depths[q.Name] = q.Depth
-			x := Queue{Queue: q}
+			x := QueueSample{Queue: q}
 			if before, ok := s.depths[q.Name]; ok && since > 0 {
 				x.Growth = (float64(q.Depth) - float64(before)) / since.Seconds()
 			}
@@ -198,7 +198,7 @@ func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]Queue, err
 		path = "/api/v1/queues?limit=1000&after=" + url.QueryEscape(page.Next)
 	}
 	s.depths = depths
-	slices.SortFunc(all, func(a, b Queue) int { return cmp.Or(cmp.Compare(b.Depth, a.Depth), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(all, func(a, b QueueSample) int { return cmp.Or(cmp.Compare(b.Depth, a.Depth), cmp.Compare(a.Name, b.Name)) })
 	return all, nil
 }
 

@@ -19,7 +19,7 @@ func Patiently(open func() error) error {
 			return err
 		}
 		if pause > patience/2 {
-			return &exhaustedError{err}
+			return &fdExhaustedError{err}
 		}
 		time.Sleep(pause)
 	}
@@ -34,13 +34,13 @@ func exhausted(err error) bool {
 	return false
 }
 
-// exhaustedError is an ErrExhausted that says what it was.
-type exhaustedError struct{ error }
+// fdExhaustedError is an ErrExhausted that says what it was.
+type fdExhaustedError struct{ error }
 
-func (e *exhaustedError) Unwrap() error { return e.error }
+func (e *fdExhaustedError) Unwrap() error { return e.error }
 
 // Is makes it an ErrExhausted.
-func (e *exhaustedError) Is(target error) bool { return target == ErrExhausted }
+func (e *fdExhaustedError) Is(target error) bool { return target == ErrExhausted }
 
 // ConnectionDescriptors is below which number descriptors may be given to connections, so that
 // enough are left for files. 0: the system has no limit that is known.

@@ -5,27 +5,27 @@ import (
 	"fmt"
 )
 
-// batch is what one turn of the writer puts on disk.
-type batch struct {
+// writeBatch is what one turn of the writer puts on disk.
+type writeBatch struct {
 	buf     []byte
-	parts   []batchPart
-	ops     []indexChange
+	parts   []segmentWrite
+	ops     []groupIndexUpdate
 	offs    []uint32 // of entries; ops refer to it
-	waiters []Waiter
+	waiters []SyncWaiter
 	err     error
 }
 
-// batchPart is a piece of a batch that goes to one segment in one write.
-type batchPart struct {
+// segmentWrite is a piece of a batch that goes to one segment in one write.
+type segmentWrite struct {
 	seg      *segment
 	off      int64
 	from, to int // in buf
 }
 
-// indexChange is what a batch changes in the index of a group once it is on disk.
-type indexChange struct {
-	g        *group
-	kind     kind
+// groupIndexUpdate is what a batch changes in the index of a group once it is on disk.
+type groupIndexUpdate struct {
+	g        *groupLog
+	kind     recordKind
 	tag      byte
 	seg      *segment
 	index    uint64
@@ -36,7 +36,7 @@ type indexChange struct {
 	cold     uint64 // horizon of resets and removals
 }
 
-func (b *batch) reset() {
+func (b *writeBatch) reset() {
 	clear(b.waiters)
 	clear(b.ops)
 	clear(b.parts)
@@ -53,7 +53,7 @@ func (b *batch) reset() {
 // Append blocks while too much waits to be written, and, if u has entries,
 // while the disk has no room. It fails without effect if the log is closed
 // or has failed, or if u is not a continuation of the group's log.
-func (l *Log) Append(u *Update, w Waiter) error {
+func (l *Log) Append(u *GroupUpdate, w SyncWaiter) error {
 	g := l.obtain(u.Group)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -84,7 +84,7 @@ func (l *Log) Append(u *Update, w Waiter) error {
 }
 
 // Remove drops a group with everything it has. Its id may be used again.
-func (l *Log) Remove(id uint64, w Waiter) error {
+func (l *Log) Remove(id uint64, w SyncWaiter) error {
 	g := l.lookup(id)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -99,10 +99,10 @@ func (l *Log) Remove(id uint64, w Waiter) error {
 	if err != nil {
 		return err
 	}
-	l.mu.cur.ops = append(l.mu.cur.ops, indexChange{g: g, kind: kindRemove, seg: seg, cold: cold})
+	l.mu.cur.ops = append(l.mu.cur.ops, groupIndexUpdate{g: g, kind: kindRemove, seg: seg, cold: cold})
 	a := &g.app
-	past := horizon{hot: seg.epoch, cold: cold}
-	*a = appended{horizon: past, snapHorizon: past, horizonSeg: seg, version: a.version + 1, dirty: a.dirty}
+	past := staleSegmentHorizon{hot: seg.epoch, cold: cold}
+	*a = groupAppendState{horizon: past, snapHorizon: past, horizonSeg: seg, version: a.version + 1, dirty: a.dirty}
 	l.mu.moved = true
 	if w != nil {
 		l.mu.cur.waiters = append(l.mu.cur.waiters, w)
@@ -130,7 +130,7 @@ func (l *Log) wake() {
 }
 
 // check refuses what would make a hole in the group's log.
-func (l *Log) check(g *group, u *Update) error {
+func (l *Log) check(g *groupLog, u *GroupUpdate) error {
 	a := &g.app
 	last, base := a.last, a.base.Index
 	if b := u.Base; b != nil {
@@ -156,7 +156,7 @@ func (l *Log) check(g *group, u *Update) error {
 }
 
 // later notes a hard state or base that the next write takes along.
-func (l *Log) later(g *group, u *Update) {
+func (l *Log) later(g *groupLog, u *GroupUpdate) {
 	a := &g.app
 	a.exists = true
 	if u.State != nil {
@@ -173,7 +173,7 @@ func (l *Log) later(g *group, u *Update) {
 }
 
 // encode puts the records of an update into the current batch.
-func (l *Log) encode(g *group, u *Update) error {
+func (l *Log) encode(g *groupLog, u *GroupUpdate) error {
 	a := &g.app
 	a.exists = true
 	if u.Snapshot != nil && (u.Snapshot.Index > a.snap || a.snap == 0) {
@@ -210,7 +210,7 @@ func (l *Log) encode(g *group, u *Update) error {
 	return nil
 }
 
-func (l *Log) putSnapshot(g *group, s *Snapshot) error {
+func (l *Log) putSnapshot(g *groupLog, s *Snapshot) error {
 	parts := 0
 	for rest := s.Data; ; parts++ {
 		piece := rest[:min(len(rest), chunkSize, int(l.mu.size/4))]
@@ -219,7 +219,7 @@ func (l *Log) putSnapshot(g *group, s *Snapshot) error {
 		if err != nil {
 			return err
 		}
-		l.mu.cur.ops = append(l.mu.cur.ops, indexChange{
+		l.mu.cur.ops = append(l.mu.cur.ops, groupIndexUpdate{
 			g: g, kind: kindChunk, seg: seg, off: off, index: s.Index, term: uint64(parts), bytes: int64(len(piece)),
 		})
 		if len(rest) == 0 {
@@ -230,7 +230,7 @@ func (l *Log) putSnapshot(g *group, s *Snapshot) error {
 	binary.LittleEndian.PutUint64(size[:], uint64(len(s.Data)))
 	seg, _, err := l.put(&record{kind: kindSnapshot, group: g.id, index: s.Index, term: uint64(parts + 1), payload: size[:]}, true)
 	if err == nil {
-		l.mu.cur.ops = append(l.mu.cur.ops, indexChange{
+		l.mu.cur.ops = append(l.mu.cur.ops, groupIndexUpdate{
 			g: g, kind: kindSnapshot, seg: seg, index: s.Index, term: uint64(parts + 1), bytes: int64(len(s.Data)),
 		})
 	}
@@ -239,8 +239,8 @@ func (l *Log) putSnapshot(g *group, s *Snapshot) error {
 
 // putEntries encodes entries and notes where they stand, one op for each run of
 // a term in a segment.
-func (l *Log) putEntries(g *group, k kind, es []Entry) error {
-	var o *indexChange
+func (l *Log) putEntries(g *groupLog, k recordKind, es []Entry) error {
+	var o *groupIndexUpdate
 	for i := range es {
 		e := &es[i]
 		waits := l.mu.waits
@@ -252,7 +252,7 @@ func (l *Log) putEntries(g *group, k kind, es []Entry) error {
 		// Whoever waited for room finds another batch, or others' changes in the same one; or the
 		// same one again, used anew. What o points to is then no longer its own.
 		if o == nil || l.mu.waits != waits || o.seg != seg || o.term != e.Term {
-			b.ops = append(b.ops, indexChange{g: g, kind: k, seg: seg, index: e.Index, term: e.Term, from: len(b.offs), to: len(b.offs)})
+			b.ops = append(b.ops, groupIndexUpdate{g: g, kind: k, seg: seg, index: e.Index, term: e.Term, from: len(b.offs), to: len(b.offs)})
 			o = &b.ops[len(b.ops)-1]
 		}
 		b.offs = append(b.offs, uint32(off/align))
@@ -271,7 +271,7 @@ func (l *Log) count(es []Entry) {
 	l.stats.payload.Add(int64(bytes))
 }
 
-func (l *Log) putState(g *group) error {
+func (l *Log) putState(g *groupLog) error {
 	a := &g.app
 	a.dirtyState = false
 	var vote [voteSize]byte
@@ -279,12 +279,12 @@ func (l *Log) putState(g *group) error {
 	seg, _, err := l.put(&record{kind: kindState, group: g.id, term: a.state.Term, index: a.state.Commit, payload: vote[:]}, false)
 	if err == nil {
 		a.stateSeg = seg
-		l.mu.cur.ops = append(l.mu.cur.ops, indexChange{g: g, kind: kindState, index: a.state.Commit})
+		l.mu.cur.ops = append(l.mu.cur.ops, groupIndexUpdate{g: g, kind: kindState, index: a.state.Commit})
 	}
 	return err
 }
 
-func (l *Log) putBase(g *group) error {
+func (l *Log) putBase(g *groupLog) error {
 	a := &g.app
 	a.dirtyBase = false
 	rec := record{kind: kindBase, group: g.id, term: a.base.Term, index: a.base.Index}
@@ -299,14 +299,14 @@ func (l *Log) putBase(g *group) error {
 		return err
 	}
 	a.baseSeg = seg
-	l.mu.cur.ops = append(l.mu.cur.ops, indexChange{g: g, kind: kindBase, tag: rec.tag, seg: seg, index: a.base.Index, term: a.base.Term, cold: cold})
+	l.mu.cur.ops = append(l.mu.cur.ops, groupIndexUpdate{g: g, kind: kindBase, tag: rec.tag, seg: seg, index: a.base.Index, term: a.base.Term, cold: cold})
 	if rec.tag == resetTag {
-		a.horizon, a.horizonSeg = horizon{hot: seg.epoch, cold: cold}, seg
+		a.horizon, a.horizonSeg = staleSegmentHorizon{hot: seg.epoch, cold: cold}, seg
 	}
 	return nil
 }
 
-func (l *Log) putHorizon(g *group) error {
+func (l *Log) putHorizon(g *groupLog) error {
 	a := &g.app
 	born := a.snapHorizon.append(nil)
 	seg, _, err := l.put(&record{kind: kindHorizon, group: g.id, index: a.horizon.hot, term: a.horizon.cold, payload: born}, false)
@@ -385,7 +385,7 @@ func (l *Log) write(s *segment, r *record) (off int64) {
 	b := l.mu.cur
 	if n := len(b.parts); n == 0 || b.parts[n-1].seg != s {
 		s.batch++
-		b.parts = append(b.parts, batchPart{seg: s, off: s.off, from: len(b.buf), to: len(b.buf)})
+		b.parts = append(b.parts, segmentWrite{seg: s, off: s.off, from: len(b.buf), to: len(b.buf)})
 		r.first = true
 	}
 	r.epoch, r.batch = s.epoch32(), s.batch
@@ -394,6 +394,9 @@ func (l *Log) write(s *segment, r *record) (off int64) {
 	b.buf = appendRecord(b.buf, l.salt, r)
 	b.parts[len(b.parts)-1].to = len(b.buf)
 	s.off += int64(len(b.buf) - before)
+	if (r.kind == kindEntry || r.kind == kindChunk) && r.group != l.quotaGroup.Load() {
+		l.mu.quota.others += s.off - off
+	}
 	return off
 }
 
@@ -408,6 +411,7 @@ func (l *Log) rotate() {
 	l.write(l.mu.active, &record{kind: kindOldest, index: l.mu.oldest})
 	notify(l.prepare)
 	notify(l.useless)
+	notify(l.rotated)
 }
 
 // notify wakes a goroutine that waits on a channel of capacity 1.

@@ -41,7 +41,7 @@ func BenchmarkAppend(b *testing.B) {
 				wg.Go(func() {
 					w := make(chanWaiter, 1)
 					es := []Entry{{Term: 1, Data: payload}}
-					u := Update{Group: uint64(g), Entries: es}
+					u := GroupUpdate{Group: uint64(g), Entries: es}
 					for left.Add(-1) >= 0 {
 						es[0].Index++
 						if err := l.Append(&u, w); err != nil {
@@ -53,7 +53,7 @@ func BenchmarkAppend(b *testing.B) {
 							return
 						}
 						if es[0].Index%8 == 0 {
-							_ = l.Append(&Update{Group: u.Group, State: &HardState{Term: 1, Commit: es[0].Index}, Base: &Base{Index: es[0].Index, Term: 1}}, nil)
+							_ = l.Append(&GroupUpdate{Group: u.Group, State: &HardState{Term: 1, Commit: es[0].Index}, Base: &CompactionPoint{Index: es[0].Index, Term: 1}}, nil)
 						}
 					}
 				})
@@ -108,7 +108,7 @@ func BenchmarkRecovery(b *testing.B) {
 	l := mustOpen(b, opt)
 	payload := make([]byte, 1024)
 	for i := uint64(1); i <= 256<<10; i++ {
-		u := Update{Group: i % 10, Entries: []Entry{{Index: (i + 9) / 10, Term: 1, Data: payload}}}
+		u := GroupUpdate{Group: i % 10, Entries: []Entry{{Index: (i + 9) / 10, Term: 1, Data: payload}}}
 		if i%10 == 0 {
 			u.Group = 10
 		}
@@ -134,7 +134,7 @@ func BenchmarkRead(b *testing.B) {
 	const each = 4000
 	for i := uint64(1); i <= each; i++ {
 		for g := range uint64(10) {
-			if err := l.Append(&Update{Group: g, Entries: []Entry{{Index: i, Term: 1, Data: payload}}}, nil); err != nil {
+			if err := l.Append(&GroupUpdate{Group: g, Entries: []Entry{{Index: i, Term: 1, Data: payload}}}, nil); err != nil {
 				b.Fatal(err)
 			}
 		}
@@ -160,7 +160,7 @@ func BenchmarkRead(b *testing.B) {
 
 // slot is a proposal on its way, for BenchmarkAppendCallback.
 type slot struct {
-	update Update
+	update GroupUpdate
 	entry  [1]Entry
 	ready  chan<- *slot
 }
@@ -182,7 +182,7 @@ func BenchmarkAppendCallback(b *testing.B) {
 	ready := make(chan *slot, inFlight)
 	for g := range uint64(inFlight) {
 		s := &slot{ready: ready, entry: [1]Entry{{Term: 1, Data: payload}}}
-		s.update = Update{Group: g, Entries: s.entry[:]}
+		s.update = GroupUpdate{Group: g, Entries: s.entry[:]}
 		ready <- s
 	}
 	before := l.Stats()
@@ -196,7 +196,7 @@ func BenchmarkAppendCallback(b *testing.B) {
 			b.Fatal(err)
 		}
 		if i := s.entry[0].Index; i%8 == 0 {
-			_ = l.Append(&Update{Group: s.update.Group, State: &HardState{Term: 1, Commit: i}, Base: &Base{Index: i, Term: 1}}, nil)
+			_ = l.Append(&GroupUpdate{Group: s.update.Group, State: &HardState{Term: 1, Commit: i}, Base: &CompactionPoint{Index: i, Term: 1}}, nil)
 		}
 	}
 	check(b, l.Sync())

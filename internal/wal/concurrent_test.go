@@ -27,7 +27,7 @@ func TestManyGroupsAtOnce(t *testing.T) {
 		wg.Go(func() {
 			w := make(chanWaiter, 1)
 			for i := uint64(1); i <= each; i += 3 {
-				u := Update{Group: g, Entries: entries(g, i, i+2, 1, 300), State: &HardState{Term: 1, Vote: g, Commit: i + 2}}
+				u := GroupUpdate{Group: g, Entries: entries(g, i, i+2, 1, 300), State: &HardState{Term: 1, Vote: g, Commit: i + 2}}
 				if i%30 == 1 {
 					u.Snapshot = &Snapshot{Index: i + 2, Data: data(g, i+2, 0, 2000)}
 				}
@@ -39,7 +39,7 @@ func TestManyGroupsAtOnce(t *testing.T) {
 				// Even groups keep everything, odd ones drop what is old.
 				if g%2 == 1 && i > 20 && i%10 == 1 {
 					bases[g] = i - 20
-					if err := l.Append(&Update{Group: g, Base: &Base{Index: i - 20, Term: 1}}, nil); err != nil {
+					if err := l.Append(&GroupUpdate{Group: g, Base: &CompactionPoint{Index: i - 20, Term: 1}}, nil); err != nil {
 						t.Error(err)
 					}
 				}
@@ -101,7 +101,7 @@ func TestCloseTellsEveryone(t *testing.T) {
 		wg.Go(func() {
 			w := make(chanWaiter, 1)
 			for i := uint64(1); ; i++ {
-				if err := l.Append(&Update{Group: g, Entries: entries(g, i, i, 1, 50)}, w); err != nil {
+				if err := l.Append(&GroupUpdate{Group: g, Entries: entries(g, i, i, 1, 50)}, w); err != nil {
 					if !errors.Is(err, ErrClosed) {
 						t.Error(err)
 					}

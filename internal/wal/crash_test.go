@@ -20,7 +20,7 @@ type model map[uint64]*modelGroup
 
 type modelGroup struct {
 	state    HardState
-	base     Base
+	base     CompactionPoint
 	entries  []Entry // from base.Index+1
 	snapshot Snapshot
 }
@@ -30,7 +30,7 @@ type change struct {
 	group    uint64
 	entry    *Entry
 	state    *HardState
-	base     *Base
+	base     *CompactionPoint
 	snapshot *Snapshot
 	remove   bool
 }
@@ -67,7 +67,7 @@ func (m model) apply(c change) {
 			g.snapshot = *c.snapshot
 		}
 	case c.base != nil && c.base.Reset:
-		g.base, g.entries = Base{Index: c.base.Index, Term: c.base.Term}, nil
+		g.base, g.entries = CompactionPoint{Index: c.base.Index, Term: c.base.Term}, nil
 	case c.base != nil && c.base.Index > g.base.Index:
 		g.entries = g.entries[c.base.Index-g.base.Index:]
 		g.base = *c.base
@@ -113,10 +113,10 @@ func (m model) differs(l *Log) string {
 // replaysOtherwise is differs for the entries of all groups together, but for the last of each.
 func (m model) replaysOtherwise(l *Log) (diff string) {
 	next := map[uint64]uint64{}
-	var spans []Span
+	var spans []EntryRange
 	for id, g := range m {
 		next[id] = g.base.Index + 1
-		spans = append(spans, Span{id, g.base.Index + 1, max(g.last(), 1)})
+		spans = append(spans, EntryRange{id, g.base.Index + 1, max(g.last(), 1)})
 	}
 	err := l.Replay(spans, func(id uint64, e *Entry) bool {
 		g := m[id]
@@ -148,7 +148,7 @@ type rig struct {
 	now   model    // sure with all of maybe
 	lazy  []uint64 // groups with a state or base that goes with the next write
 	lazyS map[uint64]*HardState
-	lazyB map[uint64]*Base
+	lazyB map[uint64]*CompactionPoint
 
 	forgetful bool // votes are not written
 }
@@ -160,7 +160,7 @@ func newRig(seed uint64, prepare func(*rig)) *rig {
 			Dir: "d/wal", SegmentSize: 16 << 10, HotSegments: 2, SpareSegments: 1,
 			Reserve: 1, Manual: true, Salt: seed + 1,
 		},
-		sure: model{}, now: model{}, lazyS: map[uint64]*HardState{}, lazyB: map[uint64]*Base{},
+		sure: model{}, now: model{}, lazyS: map[uint64]*HardState{}, lazyB: map[uint64]*CompactionPoint{},
 	}
 	if seed%2 == 1 { // segments grow
 		r.opt.SegmentSize, r.opt.FirstSegment = 64<<10, 16<<10
@@ -186,7 +186,7 @@ func (r *rig) note(c change) {
 }
 
 // append appends an update and notes its parts.
-func (r *rig) append(u Update) error {
+func (r *rig) append(u GroupUpdate) error {
 	if u.Snapshot != nil {
 		r.note(change{group: u.Group, snapshot: u.Snapshot})
 	}
@@ -204,7 +204,7 @@ func (r *rig) append(u Update) error {
 	return r.write(u, make(chanWaiter, 1))
 }
 
-func (r *rig) write(u Update, w Waiter) error {
+func (r *rig) write(u GroupUpdate, w SyncWaiter) error {
 	if r.forgetful && u.State != nil {
 		s := *u.State
 		s.Vote, u.State = 0, &s
@@ -213,7 +213,7 @@ func (r *rig) write(u Update, w Waiter) error {
 }
 
 // later appends a state and a base that need not be synced.
-func (r *rig) later(id uint64, s *HardState, b *Base) error {
+func (r *rig) later(id uint64, s *HardState, b *CompactionPoint) error {
 	if !slices.Contains(r.lazy, id) {
 		r.lazy = append(r.lazy, id)
 	}
@@ -223,7 +223,7 @@ func (r *rig) later(id uint64, s *HardState, b *Base) error {
 	if b != nil {
 		r.lazyB[id] = b
 	}
-	return r.write(Update{Group: id, State: s, Base: b}, nil)
+	return r.write(GroupUpdate{Group: id, State: s, Base: b}, nil)
 }
 
 func (r *rig) flush() error {
@@ -235,7 +235,7 @@ func (r *rig) flush() error {
 			r.note(change{group: id, state: s})
 		}
 	}
-	r.lazy, r.lazyS, r.lazyB = nil, map[uint64]*HardState{}, map[uint64]*Base{}
+	r.lazy, r.lazyS, r.lazyB = nil, map[uint64]*HardState{}, map[uint64]*CompactionPoint{}
 	if err := r.log.Flush(); err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func (r *rig) step() error {
 	}
 	switch n := r.rng.IntN(100); {
 	case n < 50: // append, now and then with a vote
-		u := Update{Group: id, Entries: r.entries(id, g.last()+1, max(1, st.Term), 1+r.rng.IntN(5))}
+		u := GroupUpdate{Group: id, Entries: r.entries(id, g.last()+1, max(1, st.Term), 1+r.rng.IntN(5))}
 		if n < 25 {
 			st.Term, st.Vote = max(1, st.Term), r.rng.Uint64N(3)
 			u.State = &st
@@ -267,22 +267,22 @@ func (r *rig) step() error {
 	case n < 58 && g.last() > st.Commit && !lazyBase: // a new leader replaces what is not committed
 		st.Term++
 		from := st.Commit + 1 + r.rng.Uint64N(g.last()-st.Commit)
-		err = r.append(Update{Group: id, Entries: r.entries(id, from, st.Term, 1), State: &st})
+		err = r.append(GroupUpdate{Group: id, Entries: r.entries(id, from, st.Term, 1), State: &st})
 	case n < 75 && g.last() > 0:
 		st.Commit = max(st.Commit, g.base.Index, g.last()-r.rng.Uint64N(min(5, g.last()-g.base.Index+1)))
 		err = r.later(id, &st, nil)
 	case n < 88 && r.lazyS[id] == nil && g.state.Commit > g.base.Index && !lazyBase:
 		i := g.base.Index + 1 + r.rng.Uint64N(g.state.Commit-g.base.Index)
-		err = r.later(id, nil, &Base{Index: i, Term: g.entries[i-g.base.Index-1].Term})
+		err = r.later(id, nil, &CompactionPoint{Index: i, Term: g.entries[i-g.base.Index-1].Term})
 	case n < 94 && g.last() > 0:
 		s := &Snapshot{Index: g.last(), Data: data(id, g.last(), 0, r.rng.IntN(9000))}
-		err = r.append(Update{Group: id, Snapshot: s})
+		err = r.append(GroupUpdate{Group: id, Snapshot: s})
 	case n < 96 && !lazyBase && r.lazyS[id] == nil:
 		st.Term++
 		st.Commit = g.last() + 1 + r.rng.Uint64N(50)
-		b := &Base{Index: st.Commit, Term: st.Term, Reset: true}
+		b := &CompactionPoint{Index: st.Commit, Term: st.Term, Reset: true}
 		s := &Snapshot{Index: b.Index + 3, Data: data(id, b.Index, 0, r.rng.IntN(200))}
-		err = r.append(Update{Group: id, Snapshot: s, Base: b, State: &st})
+		err = r.append(GroupUpdate{Group: id, Snapshot: s, Base: b, State: &st})
 	case n < 98 && r.now[id] != nil && !lazyBase && r.lazyS[id] == nil:
 		r.note(change{group: id, remove: true})
 		err = r.log.Remove(id, make(chanWaiter, 1))
@@ -314,7 +314,7 @@ func (r *rig) recover() error {
 		diff := m.differs(r.log)
 		if diff == "" {
 			r.sure, r.now, r.maybe = m, m.clone(), nil
-			r.lazy, r.lazyS, r.lazyB = nil, map[uint64]*HardState{}, map[uint64]*Base{}
+			r.lazy, r.lazyS, r.lazyB = nil, map[uint64]*HardState{}, map[uint64]*CompactionPoint{}
 			return nil
 		}
 		if n == len(r.maybe) {

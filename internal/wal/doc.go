@@ -5,22 +5,23 @@
 //
 // # Parts
 //
-//   - Log.Append takes an Update of one group: entries, hard state, base (the
-//     point before which entries are no longer needed), snapshot. A Waiter is
+//   - Log.Append takes a GroupUpdate of one group: entries, hard state, base (the
+//     point before which entries are no longer needed), snapshot. A SyncWaiter is
 //     told when it is on disk. The writer (writer.go) gathers what comes
 //     meanwhile into one write and one sync.
-//   - The log is a chain of segments: files that are made in advance and used again (prepare.go),
-//     and that grow with use (grow.go). Each use has a number, the epoch, which every record
-//     carries, so that old bytes never pass for new.
+//   - The log is a chain of segments: files that are made in advance and used again
+//     (preallocate.go), and that grow with use (segmentsize.go). Each use has a number, the epoch,
+//     which every record carries, so that old bytes never pass for new.
 //   - The index (group.go) is 4 bytes per entry, in memory. Log.Read reads
 //     ranges by it and verifies each checksum.
-//   - The reclaimer (reclaim.go, cold.go) frees the oldest segments. What a slow
+//   - The reclaimer (reclaim.go, coldsegments.go) frees the oldest segments. What a slow
 //     group still needs of them moves to cold segments, so that it holds its own
 //     size on disk and not what others wrote at the same time.
+//   - One group may have a quota (quota.go), which bounds the files that it causes.
 //   - Recovery (recover.go, open.go) reads everything, verifies everything, cuts
 //     an interrupted write off and refuses any other damage with the file and
 //     the offset. Check does the same without writing.
-//   - An Image (image.go) is the log of a moment, for backups: segments that
+//   - A BackupImage (backupimage.go) is the log of a moment, for backups: segments that
 //     are not used again while they are copied.
 //
 // docs/format-wal.md draws the bytes.

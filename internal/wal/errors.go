@@ -11,7 +11,7 @@ var (
 	// ErrFailed wraps the error of the disk that stopped the log for
 	// good. Nothing more is accepted: the node has to stop.
 	ErrFailed = errors.New("wal: stopped by a disk error")
-	// ErrCompacted: the entry was dropped by a Base.
+	// ErrCompacted: the entry was dropped by a CompactionPoint.
 	ErrCompacted = errors.New("wal: entry was compacted")
 	// ErrUnavailable: the entry is beyond the last one that is on disk.
 	ErrUnavailable = errors.New("wal: no such entry yet")

@@ -13,8 +13,9 @@ type Position struct {
 	Offset int64  // where in it, in bytes
 }
 
-// ExpectedEnd is what others know of a log. A log that lost its end, was replaced by an older copy,
-// or is gone looks like one that was written less: only with this it does not pass for whole.
+// ExpectedEnd is how far the log must reach, according to records outside of it. A log that lost
+// its end, was replaced by an older copy, or is gone looks like one that was written less: only
+// with this it does not pass for whole.
 type ExpectedEnd struct {
 	// End is what Log.End gave at any time before; the zero Position if nobody knows.
 	End Position

@@ -52,7 +52,7 @@ func TestLostEnd(t *testing.T) {
 			opt.HotSegments = 10
 			l := mustOpen(t, opt)
 			for i := uint64(1); i <= 100; i++ {
-				put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 1000)})
+				put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000)})
 			}
 			check(t, l.Close())
 			newest, at = find(t, opt, 99)
@@ -98,7 +98,7 @@ func TestAnotherLog(t *testing.T) {
 	known := opt.Known
 	opt.Known = ExpectedEnd{}
 	l = mustOpen(t, opt)
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 100, 1, 1000)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 100, 1, 1000)})
 	check(t, l.Close())
 	opt.Known = known
 	if _, err := Open(opt); !errors.Is(err, ErrCorrupt) {

@@ -18,16 +18,16 @@ func TestSyncFailureIsForGood(t *testing.T) {
 		opt := small(fs)
 		opt.Manual = manual
 		l := mustOpen(t, opt)
-		put(t, l, Update{Group: 1, Entries: entries(1, 1, 3, 1, 100)})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 3, 1, 100)})
 		fs.FailSync(1)
 		w := make(chanWaiter, 1)
-		check(t, l.Append(&Update{Group: 1, Entries: entries(1, 4, 6, 1, 100)}, w))
+		check(t, l.Append(&GroupUpdate{Group: 1, Entries: entries(1, 4, 6, 1, 100)}, w))
 		if manual {
 			_ = l.Flush()
 		}
 		for name, err := range map[string]error{
 			"waiter": <-w,
-			"Append": l.Append(&Update{Group: 1, Entries: entries(1, 7, 7, 1, 100)}, nil),
+			"Append": l.Append(&GroupUpdate{Group: 1, Entries: entries(1, 7, 7, 1, 100)}, nil),
 			"Sync":   l.Sync(),
 			"Err":    l.Err(),
 		} {
@@ -61,10 +61,10 @@ func TestSyncFailureBeforePowerLoss(t *testing.T) {
 		fs := memdisk.NewFaulty(seed)
 		opt := small(fs)
 		l := mustOpen(t, opt)
-		put(t, l, Update{Group: 1, Entries: entries(1, 1, 3, 1, 100)})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 3, 1, 100)})
 		fs.FailSync(1)
 		w := make(chanWaiter, 1)
-		check(t, l.Append(&Update{Group: 1, Entries: entries(1, 4, 6, 1, 100)}, w))
+		check(t, l.Append(&GroupUpdate{Group: 1, Entries: entries(1, 4, 6, 1, 100)}, w))
 		_ = l.Flush()
 		if err := <-w; !errors.Is(err, ErrFailed) {
 			t.Fatalf("Append = %v", err)
@@ -72,7 +72,7 @@ func TestSyncFailureBeforePowerLoss(t *testing.T) {
 		_ = l.Close() // as it has failed
 
 		l = mustOpen(t, opt)
-		put(t, l, Update{Group: 1, Entries: entries(1, 7, 9, 1, 100)})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 7, 9, 1, 100)})
 		opt.FS = fs.Crash()
 		_ = l.Close()
 		l = mustOpen(t, opt)
@@ -89,7 +89,7 @@ func filled(t *testing.T, clean bool) (*memdisk.Faulty, Options) {
 	opt.HotSegments = 10
 	l := mustOpen(t, opt)
 	for i := uint64(1); i <= 100; i++ {
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
 	}
 	if clean {
 		check(t, l.Close())
@@ -103,7 +103,7 @@ func filled(t *testing.T, clean bool) (*memdisk.Faulty, Options) {
 // find gives the place of the record of entry i of group 1.
 func find(t *testing.T, opt Options, i uint64) (name string, off int64) {
 	t.Helper()
-	r := &recovery{fs: opt.FS, dir: opt.Dir, groups: make(map[uint64]*group), problem: func(err error) error { return err }}
+	r := &recovery{fs: opt.FS, dir: opt.Dir, groups: make(map[uint64]*groupLog), problem: func(err error) error { return err }}
 	check(t, r.run(&ExpectedEnd{}))
 	defer r.closeAll()
 	d := &r.groups[1].mu.groupIndex
@@ -138,7 +138,7 @@ func TestFlippedHeaderIsNoticed(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		_, opt := filled(t, clean)
 		var names []string
-		r := &recovery{fs: opt.FS, dir: opt.Dir, groups: make(map[uint64]*group), problem: func(err error) error { return err }}
+		r := &recovery{fs: opt.FS, dir: opt.Dir, groups: make(map[uint64]*groupLog), problem: func(err error) error { return err }}
 		check(t, r.run(&ExpectedEnd{}))
 		for _, s := range r.hot {
 			names = append(names, s.name)
@@ -160,7 +160,7 @@ func TestFlippedHeaderIsNoticed(t *testing.T) {
 func TestBitFlippedWhileOpen(t *testing.T) {
 	fs := memdisk.NewFaulty(1)
 	l := mustOpen(t, small(fs))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 3, 1, 100), Snapshot: &Snapshot{Index: 3, Data: []byte("abc")}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 3, 1, 100), Snapshot: &Snapshot{Index: 3, Data: []byte("abc")}})
 	name := path.Join(l.opt.Dir, l.mu.active.name)
 	run := l.lookup(1).mu.runs[0]
 	check(t, fs.Flip(name, run.offset(2)+recordHeader+5, 1))
@@ -194,7 +194,7 @@ func TestCheckOfASoundLog(t *testing.T) {
 	if err != nil || len(rep.Problems) > 0 || rep.TornTail || rep.Records < 200 {
 		t.Errorf("Check = %+v, %v", rep, err)
 	}
-	want := GroupReport{ID: 1, First: 1, Last: 100, State: HardState{Term: 1, Commit: 100}}
+	want := GroupCheckReport{ID: 1, First: 1, Last: 100, State: HardState{Term: 1, Commit: 100}}
 	if len(rep.Groups) != 1 || rep.Groups[0] != want {
 		t.Errorf("groups: %+v", rep.Groups)
 	}
@@ -217,7 +217,7 @@ func TestUnknownFormatIsRefused(t *testing.T) {
 	name, _ := find(t, opt, 1)
 	f, err := fs.OpenWrite(path.Join(opt.Dir, name))
 	check(t, err)
-	h := header{epoch: 100, size: opt.SegmentSize}
+	h := segmentHeader{epoch: 100, size: opt.SegmentSize}
 	b := h.append(nil)
 	b[8] = formatVersion + 1
 	b = fixHeader(b)
@@ -241,7 +241,7 @@ func TestFullDisk(t *testing.T) {
 	i := uint64(0)
 	for !l.Full() {
 		i++
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
 		if i > 1000 {
 			t.Fatal("never full")
 		}
@@ -254,7 +254,7 @@ func TestFullDisk(t *testing.T) {
 	// because a manual log cannot wait.
 	var err error
 	for err == nil && i < 1000 {
-		u := Update{Group: 1, Entries: entries(1, i+1, i+1, 1, 1000), State: &HardState{Term: 1, Commit: i + 1}}
+		u := GroupUpdate{Group: 1, Entries: entries(1, i+1, i+1, 1, 1000), State: &HardState{Term: 1, Commit: i + 1}}
 		if err = l.Append(&u, nil); err == nil {
 			i++
 			check(t, l.Flush())
@@ -265,15 +265,15 @@ func TestFullDisk(t *testing.T) {
 	}
 	wantEntries(t, l, 1, 1, i, 1, 1000)
 	// The machine drops what it has: that fits, and makes room.
-	put(t, l, Update{Group: 1, Base: &Base{Index: i, Term: 1}})
+	put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}})
 	check(t, l.Flush())
 	if l.Full() || told != 1 {
 		t.Errorf("after dropping everything: full %t, told %d times", l.Full(), told)
 	}
 	for range 200 {
 		i++
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
-		check(t, l.Append(&Update{Group: 1, Base: &Base{Index: i, Term: 1}}, nil))
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
+		check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}}, nil))
 	}
 	l = reopen(t, l)
 	if info, _ := l.Info(1); info.Last != i {
@@ -291,7 +291,7 @@ func TestNoDescriptors(t *testing.T) {
 	i := uint64(0)
 	var err error
 	for err == nil && i < 1000 {
-		u := Update{Group: 1, Entries: entries(1, i+1, i+1, 1, 1000), State: &HardState{Term: 1, Commit: i + 1}}
+		u := GroupUpdate{Group: 1, Entries: entries(1, i+1, i+1, 1, 1000), State: &HardState{Term: 1, Commit: i + 1}}
 		if err = l.Append(&u, nil); err == nil {
 			i++
 			check(t, l.Flush())
@@ -301,14 +301,14 @@ func TestNoDescriptors(t *testing.T) {
 		t.Fatalf("without descriptors, after %d entries: %v, full %t, failed: %v", i, err, l.Full(), l.Err())
 	}
 	// frees segments, one of them more than are kept
-	put(t, l, Update{Group: 1, Base: &Base{Index: i, Term: 1}})
+	put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}})
 	check(t, l.Flush())
 	fs.Exhaust(false)
 	check(t, l.Flush())
 	if l.Full() {
 		t.Error("descriptors are there again, and the log is still full")
 	}
-	put(t, l, Update{Group: 1, Entries: entries(1, i+1, i+50, 1, 1000)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i+1, i+50, 1, 1000)})
 	wantEntries(t, l, 1, i+1, i+50, 1, 1000)
 }
 
@@ -317,7 +317,7 @@ func TestQuota(t *testing.T) {
 	opt.MaxBytes = 6 * opt.SegmentSize
 	l := mustOpen(t, opt)
 	for i := uint64(1); !l.Full(); i++ {
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000), State: &HardState{Term: 1, Commit: i}})
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -339,10 +339,10 @@ func TestInterruptedReuseKeepsTheEpoch(t *testing.T) {
 		s, err := createSegment(fs, "wal", 1, 16<<10, false)
 		check(t, err)
 		for epoch := uint64(1); epoch < 4; epoch++ {
-			check(t, s.begin(header{epoch: epoch}))
+			check(t, s.begin(segmentHeader{epoch: epoch}))
 		}
 		fs.CutPower(1 + int(seed%2)) // in the write, or in the sync
-		if err := s.begin(header{epoch: 4}); !errors.Is(err, memdisk.ErrPowerOff) {
+		if err := s.begin(segmentHeader{epoch: 4}); !errors.Is(err, memdisk.ErrPowerOff) {
 			t.Fatal(err)
 		}
 		disk := fs.Crash()
@@ -367,14 +367,14 @@ func TestStartsOnAFullDisk(t *testing.T) {
 		opt := small(fs)
 		fs.SetCapacity(opt.SegmentSize + 4<<10) // for one segment
 		l := mustOpen(t, opt)
-		put(t, l, Update{Group: 1, Entries: entries(1, 1, 10, 1, 600)})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 10, 1, 600)})
 		last := uint64(10)
 		for round := range uint64(6) {
 			if (seed+round)%3 == 0 {
 				check(t, l.Close())
 				opt.Known.End = l.End()
 			} else {
-				check(t, l.Append(&Update{Group: 1, Entries: entries(1, last+1, last+5, 1, 600)}, nil))
+				check(t, l.Append(&GroupUpdate{Group: 1, Entries: entries(1, last+1, last+5, 1, 600)}, nil))
 				fs.CutPower(3 + int(round%5)) // after it has looked for room, in the write or later
 				_ = l.Flush()
 			}
@@ -385,7 +385,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 				t.Fatalf("seed %d, round %d: the log ends at %d of %d: %v", seed, round, info.Last, last, err)
 			}
 			last++
-			put(t, l, Update{Group: 1, Entries: entries(1, last, last, 1, 600)})
+			put(t, l, GroupUpdate{Group: 1, Entries: entries(1, last, last, 1, 600)})
 			fs = fs.Crash()
 			opt.FS = fs
 			l = mustOpen(t, opt)
@@ -401,7 +401,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 // appends nothing any more.
 func TestNoHoleAtTheEnd(t *testing.T) {
 	l := mustOpen(t, small(memdisk.NewFaulty(1)))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 40, 1, 1000), State: &HardState{Term: 1, Commit: 40}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 40, 1, 1000), State: &HardState{Term: 1, Commit: 40}})
 	l.mu.Lock()
 	oldest, before := l.mu.hot[0], l.mu.active.off
 	l.mu.closed = true

@@ -46,28 +46,27 @@ const (
 	stampLen  = 20
 )
 
-// kind says what a record is. Numbers are part of the format.
-type kind byte
+// recordKind says what a record is. Numbers are part of the format.
+type recordKind byte
 
 const (
-	kindEntry    kind = 1  // a log entry; tag is the caller's
-	kindState    kind = 2  // hard state: term, index = commit, payload = vote
-	kindBase     kind = 3  // entries up to index (of term) are dropped; tag 1: and all others too
-	kindChunk    kind = 4  // part of the snapshot at index; term = number of the part
-	kindSnapshot kind = 5  // end of the snapshot at index; term = number of parts, payload = length
-	kindRemove   kind = 6  // the group is gone; term = the highest epoch of a cold segment before
-	kindHorizon  kind = 7  // the horizon of entries (index, term) and that of snapshots (payload)
-	kindOldest   kind = 8  // index = epoch of the oldest hot segment that recovery needs
-	kindEnd      kind = 9  // the segment ends here
-	kindCarry    kind = 10 // an entry that stands in an older segment, again; replaces nothing
-	kindLast          = kindCarry
-	firstOfBatch      = 0x80
-	resetTag          = 1
-	chunkSize         = 1 << 20
-	statePayload      = 8
-	voteSize          = 8
-	stateSize         = recordHeader + voteSize
-	endSize           = recordHeader
+	kindEntry    recordKind = 1  // a log entry; tag is the caller's
+	kindState    recordKind = 2  // hard state: term, index = commit, payload = vote
+	kindBase     recordKind = 3  // entries up to index (of term) are dropped; tag 1: all others too
+	kindChunk    recordKind = 4  // part of the snapshot at index; term = number of the part
+	kindSnapshot recordKind = 5  // ends the snapshot at index; term = its parts, payload = length
+	kindRemove   recordKind = 6  // the group is gone; term = the highest cold epoch before
+	kindHorizon  recordKind = 7  // the horizon of entries (index, term) and of snapshots (payload)
+	kindOldest   recordKind = 8  // index = epoch of the oldest hot segment that recovery needs
+	kindEnd      recordKind = 9  // the segment ends here
+	kindCarry    recordKind = 10 // an entry of an older segment, again; replaces nothing
+	kindLast                = kindCarry
+	firstOfBatch            = 0x80
+	resetTag                = 1
+	chunkSize               = 1 << 20
+	voteSize                = 8
+	stateSize               = recordHeader + voteSize
+	endSize                 = recordHeader
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -82,7 +81,7 @@ func saltOf(salt uint64) uint32 {
 
 // record is a decoded record. payload aliases the buffer it was decoded from.
 type record struct {
-	kind    kind
+	kind    recordKind
 	tag     byte
 	first   bool // first of its batch
 	batch   uint16
@@ -126,21 +125,21 @@ func appendRecord(b []byte, salt uint32, r *record) []byte {
 	return b
 }
 
-// fault says why bytes are not a record. The empty fault means that they are one.
-type fault string
+// decodeFailure says why bytes are not a record. The empty fault means that they are one.
+type decodeFailure string
 
 const (
-	sound         fault = ""
-	faultShort    fault = "record reaches beyond the segment"
-	faultEpoch    fault = "record of another epoch"
-	faultKind     fault = "unknown kind of record"
-	faultChecksum fault = "checksum does not match"
+	sound         decodeFailure = ""
+	faultShort    decodeFailure = "record reaches beyond the segment"
+	faultEpoch    decodeFailure = "record of another epoch"
+	faultKind     decodeFailure = "unknown kind of record"
+	faultChecksum decodeFailure = "checksum does not match"
 )
 
 // decodeRecord decodes the record at the start of b, which must be of epoch.
 // n is the space it takes. The checks are ordered so that remains of an earlier
 // epoch, which are what usually stands after the last record, cost nothing.
-func decodeRecord(b []byte, salt, epoch uint32) (r record, n int, f fault) {
+func decodeRecord(b []byte, salt, epoch uint32) (r record, n int, f decodeFailure) {
 	if len(b) < recordHeader {
 		return record{}, 0, faultShort
 	}
@@ -154,7 +153,7 @@ func decodeRecord(b []byte, salt, epoch uint32) (r record, n int, f fault) {
 	}
 	k := b[14]
 	r.first = k&firstOfBatch != 0
-	r.kind = kind(k &^ firstOfBatch)
+	r.kind = recordKind(k &^ firstOfBatch)
 	if r.kind == 0 || r.kind > kindLast {
 		return record{}, 0, faultKind
 	}
@@ -180,9 +179,9 @@ const (
 	classFree segmentClass = 2 // holds nothing
 )
 
-// header says what a segment is used for. A segment without a sound header is
+// segmentHeader says what a segment is used for. A segment without a sound header is
 // free. Epochs are given out one after the other, to every use of any segment.
-type header struct {
+type segmentHeader struct {
 	class  segmentClass
 	epoch  uint64
 	prev   uint64 // epoch of the hot segment before this one; 0 for the first, and in cold ones
@@ -191,7 +190,7 @@ type header struct {
 	size   int64 // length of the file
 }
 
-func (h *header) append(b []byte) []byte {
+func (h *segmentHeader) append(b []byte) []byte {
 	at := len(b)
 	b = append(b, headerMagic...)
 	b = binary.LittleEndian.AppendUint32(b, formatVersion)
@@ -206,15 +205,15 @@ func (h *header) append(b []byte) []byte {
 
 // decodeHeader decodes a header. ok is false when there is none. The error is
 // for a sound header of a format that this version does not know.
-func decodeHeader(b []byte) (h header, ok bool, err error) {
+func decodeHeader(b []byte) (h segmentHeader, ok bool, err error) {
 	if len(b) < headerLen || string(b[:8]) != headerMagic {
-		return header{}, false, nil
+		return segmentHeader{}, false, nil
 	}
 	if crc32.Checksum(b[:headerLen-4], castagnoli) != binary.LittleEndian.Uint32(b[headerLen-4:]) {
-		return header{}, false, nil
+		return segmentHeader{}, false, nil
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != formatVersion {
-		return header{}, false, fmt.Errorf("%w: format %d, this program knows %d", ErrFormat, v, formatVersion)
+		return segmentHeader{}, false, fmt.Errorf("%w: format %d, this program knows %d", ErrFormat, v, formatVersion)
 	}
 	h.class = segmentClass(binary.LittleEndian.Uint32(b[12:]))
 	h.epoch = binary.LittleEndian.Uint64(b[16:])

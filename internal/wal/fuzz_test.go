@@ -85,7 +85,7 @@ func scribble(t *testing.T, l *Log, script []byte, flipAt uint16, flip byte) {
 	for ; len(script) >= 5; script = script[5:] {
 		batch++
 		r := record{
-			kind: kind(script[0] % (byte(kindLast) + 1)), tag: script[1], group: uint64(script[2] >> 4), term: uint64(script[3] >> 4),
+			kind: recordKind(script[0] % (byte(kindLast) + 1)), tag: script[1], group: uint64(script[2] >> 4), term: uint64(script[3] >> 4),
 			index: uint64(script[3]&15) | uint64(script[2]&1)<<63, payload: bytes.Repeat([]byte{script[4]}, int(script[4])),
 			epoch: hot.epoch32(), batch: batch, first: true,
 		}

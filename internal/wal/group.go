@@ -6,13 +6,13 @@ import (
 	"sync"
 )
 
-// group is what the log knows of one replicated log: where its entries stand.
-type group struct {
+// groupLog is the part of the log that belongs to one raft group: where its entries are.
+type groupLog struct {
 	id uint64
 
 	// app is the state with everything appended so far, on disk or not;
 	// guarded by Log.mu.
-	app appended
+	app groupAppendState
 
 	// mu guards the state that is on disk. Readers hold it while they look up,
 	// the writer while it publishes a batch.
@@ -22,18 +22,18 @@ type group struct {
 	}
 }
 
-// appended is the front of a group. The *Seg fields tell where the newest
-// record of each kind stands, so that the reclaimer knows what to write again
-// before a segment goes.
-type appended struct {
+// groupAppendState is the state of a group with everything that was appended, whether it is on disk
+// or not. The *Seg fields tell where the newest record of each kind stands, so that the reclaimer
+// knows what to write again before a segment goes.
+type groupAppendState struct {
 	exists      bool
 	last        uint64
 	snap        uint64 // index of the newest snapshot
-	base        Base
+	base        CompactionPoint
 	state       HardState
-	horizon     horizon // entries in cold segments behind it do not count
-	snapHorizon horizon // nor do snapshots in segments behind this one
-	version     uint64  // counts changes of entries
+	horizon     staleSegmentHorizon // entries in cold segments behind it do not count
+	snapHorizon staleSegmentHorizon // nor do snapshots in segments behind this one
+	version     uint64              // counts changes of entries
 	stateSeg    *segment
 	baseSeg     *segment
 	horizonSeg  *segment
@@ -41,20 +41,20 @@ type appended struct {
 	dirty, dirtyState, dirtyBase bool
 }
 
-// horizon hides cold segments: what a group had before it was reset or removed
-// may still stand in them. Copies are made out of order, so that there is one
+// staleSegmentHorizon marks which cold segments no longer count for a group: what it had before it
+// was reset or removed may still be in them. Copies are made out of order, so that there is one
 // limit for segments that were part of the log and one for those of copies.
-type horizon struct{ hot, cold uint64 }
+type staleSegmentHorizon struct{ hot, cold uint64 }
 
-func (h horizon) append(b []byte) []byte {
+func (h staleSegmentHorizon) append(b []byte) []byte {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, h.hot), h.cold)
 }
 
-func decodeHorizon(b []byte) horizon {
-	return horizon{hot: binary.LittleEndian.Uint64(b), cold: binary.LittleEndian.Uint64(b[8:])}
+func decodeHorizon(b []byte) staleSegmentHorizon {
+	return staleSegmentHorizon{hot: binary.LittleEndian.Uint64(b), cold: binary.LittleEndian.Uint64(b[8:])}
 }
 
-func (h horizon) hides(s *segment) bool {
+func (h staleSegmentHorizon) hides(s *segment) bool {
 	if s.copies {
 		return s.epoch <= h.cold
 	}
@@ -66,25 +66,25 @@ func (h horizon) hides(s *segment) bool {
 type groupIndex struct {
 	exists  bool
 	commit  uint64 // of the newest hard state that is on disk
-	horizon horizon
-	base    Base
+	horizon staleSegmentHorizon
+	base    CompactionPoint
 	runs    []entryRun
-	snap    snapshot
-	partial snapshot   // chunks whose end has not been seen
-	carried []entryRun // while recovering: entries that were appended again
+	snap    snapshotLocation
+	partial snapshotLocation // chunks whose end has not been seen
+	carried []entryRun       // while recovering: entries that were appended again
 }
 
-// snapshot is where the newest snapshot stands.
-type snapshot struct {
+// snapshotLocation is where the newest snapshot stands.
+type snapshotLocation struct {
 	index uint64
 	size  uint64
-	parts []recordPlace
+	parts []recordLocation
 	end   *segment // where the record that completes it stands
 }
 
 // in tells whether any of it stands in a segment.
-func (s *snapshot) in(seg *segment) bool {
-	return s.end == seg || slices.ContainsFunc(s.parts, func(p recordPlace) bool { return p.seg == seg })
+func (s *snapshotLocation) in(seg *segment) bool {
+	return s.end == seg || slices.ContainsFunc(s.parts, func(p recordLocation) bool { return p.seg == seg })
 }
 
 // entryRun is a piece of a group's log that stands in one segment: 4 bytes of index
@@ -207,17 +207,17 @@ func (d *groupIndex) cut(i uint64) (stale []*segment) {
 }
 
 // setBase drops the entries up to b.Index, or all of them if b.Reset.
-func (d *groupIndex) setBase(b Base) (stale []*segment) {
+func (d *groupIndex) setBase(b CompactionPoint) (stale []*segment) {
 	d.exists = true
 	if b.Reset {
 		stale = d.cut(0)
-		d.base = Base{Index: b.Index, Term: b.Term}
+		d.base = CompactionPoint{Index: b.Index, Term: b.Term}
 		return stale
 	}
 	if b.Index < d.base.Index {
 		return nil
 	}
-	d.base = Base{Index: b.Index, Term: b.Term}
+	d.base = CompactionPoint{Index: b.Index, Term: b.Term}
 	d.trim()
 	return nil
 }
@@ -273,9 +273,9 @@ func (d *groupIndex) trim() {
 }
 
 // addChunk notes a part of a snapshot; parts come in order.
-func (d *groupIndex) addChunk(index uint64, part int, p recordPlace) {
+func (d *groupIndex) addChunk(index uint64, part int, p recordLocation) {
 	if part == 0 || d.partial.index != index {
-		d.partial = snapshot{index: index}
+		d.partial = snapshotLocation{index: index}
 	}
 	if part == len(d.partial.parts) {
 		d.partial.parts = append(d.partial.parts, p)
@@ -288,7 +288,7 @@ func (d *groupIndex) addChunk(index uint64, part int, p recordPlace) {
 func (d *groupIndex) endSnapshot(seg *segment, index uint64, parts int, size uint64) (ok bool) {
 	p := d.partial
 	p.end = seg
-	d.partial = snapshot{}
+	d.partial = snapshotLocation{}
 	if p.index != index || len(p.parts) != parts || p.size != size {
 		return false
 	}

@@ -25,8 +25,8 @@ type Entry struct {
 	Data        []byte
 }
 
-// Base is the point before the first entry that is kept.
-type Base struct {
+// CompactionPoint is the point before the first entry that is kept.
+type CompactionPoint struct {
 	Index, Term uint64
 	// Reset drops everything the group had after Index as well: the replica
 	// was given a snapshot and goes on from there.
@@ -41,20 +41,20 @@ type Snapshot struct {
 	Data  []byte
 }
 
-// Update is what Append makes durable for one group: any of its parts, in the
+// GroupUpdate is what Append makes durable for one group: any of its parts, in the
 // order of the fields. Entries replace what the group had from the first one's
 // index on. After a crash a prefix of the parts may be there.
-type Update struct {
+type GroupUpdate struct {
 	Group    uint64
 	Snapshot *Snapshot
-	Base     *Base
+	Base     *CompactionPoint
 	Entries  []Entry
 	State    *HardState
 	Admitted int64 // room that Admit has given for the entries
 }
 
-// Waiter is told when an update is on disk.
-type Waiter interface {
+// SyncWaiter is told when an update is on disk.
+type SyncWaiter interface {
 	// Durable is called once, by a goroutine of the log and in the order of
 	// the appends: it must not block nor call Append. err is nil, or wraps
 	// ErrFailed: then nothing is known of the update.
@@ -148,15 +148,15 @@ type Log struct {
 
 	tab struct {
 		sync.RWMutex
-		groups map[uint64]*group
+		groups map[uint64]*groupLog
 	}
 
-	// mu is the front: what was appended. Lock order: reclaim.mu, mu, group.mu.
+	// mu is the front: what was appended. Lock order: reclaim.mu, mu, groupLog.mu.
 	mu struct {
 		sync.Mutex
-		cur      *batch
-		spare    []*batch // empty ones
-		bufs     [][]byte // of batches that were written
+		cur      *writeBatch
+		spare    []*writeBatch // empty ones
+		bufs     [][]byte      // of batches that were written
 		active   *segment
 		next     *segment // prepared; nil while the preparer is at it
 		hot      []*segment
@@ -165,7 +165,7 @@ type Log struct {
 		coldOpen *segment  // the one of cold that takes copies; nil none
 		epoch    uint64    // the last one given out
 		num      uint64    // the last file number given out
-		size     int64     // of the next file, see grow.go
+		size     int64     // of the next file, see segmentsize.go
 		began    time.Time // when active did
 		syncs    int64     // until then
 		small    bool      // most writes are, see smallWrite
@@ -179,8 +179,11 @@ type Log struct {
 		end      Position
 		moved    bool   // a base advanced since the last tidying
 		waits    uint64 // how often somebody gave up mu in the middle of an append, see awaitRoom
-		dirty    []*group
+		dirty    []*groupLog
+		quota    groupQuota
 	}
+	quotaGroup atomic.Uint64 // 0: none has one; written under mu
+
 	full   atomic.Bool  // less than the reserve is left; set by lookAtRoom
 	scarce atomic.Bool  // likewise; see Scarce
 	free   atomic.Int64 // bytes, as lookAtRoom found them
@@ -190,18 +193,19 @@ type Log struct {
 
 	reclaim struct{ sync.Mutex } // one reclaim step at a time
 
-	notify   chan *batch // from the writer to the notifier; closed by the writer
+	notify   chan *writeBatch // from the writer to the notifier; closed by the writer
 	inFlight atomic.Int32
 	prepare  chan struct{} // wakes the preparer
 	useless  chan struct{} // wakes the reclaimer
+	rotated  chan struct{} // see Filled
 	stop     chan struct{} // closed by Close
 	failed   chan struct{} // closed by the first disk error
 	done     sync.WaitGroup
-	stats    stats
+	stats    statCounters
 }
 
-// stats count since Open.
-type stats struct {
+// statCounters count since Open.
+type statCounters struct {
 	records, payload, written, syncs, syncTime, copied, recycled atomic.Int64
 }
 
@@ -285,14 +289,14 @@ func (l *Log) fail(err error) {
 }
 
 // lookup gives a group, or nil.
-func (l *Log) lookup(id uint64) *group {
+func (l *Log) lookup(id uint64) *groupLog {
 	l.tab.RLock()
 	defer l.tab.RUnlock()
 	return l.tab.groups[id]
 }
 
 // obtain gives a group, made if needed.
-func (l *Log) obtain(id uint64) *group {
+func (l *Log) obtain(id uint64) *groupLog {
 	if g := l.lookup(id); g != nil {
 		return g
 	}
@@ -300,21 +304,21 @@ func (l *Log) obtain(id uint64) *group {
 	defer l.tab.Unlock()
 	g := l.tab.groups[id]
 	if g == nil {
-		g = &group{id: id}
+		g = &groupLog{id: id}
 		l.tab.groups[id] = g
 	}
 	return g
 }
 
 // all gives every group that the log knows, removed ones included, by id.
-func (l *Log) all() []*group {
+func (l *Log) all() []*groupLog {
 	l.tab.RLock()
 	defer l.tab.RUnlock()
-	gs := make([]*group, 0, len(l.tab.groups))
+	gs := make([]*groupLog, 0, len(l.tab.groups))
 	for _, g := range l.tab.groups {
 		gs = append(gs, g)
 	}
-	slices.SortFunc(gs, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(gs, func(a, b *groupLog) int { return cmp.Compare(a.id, b.id) })
 	return gs
 }
 

@@ -29,13 +29,14 @@ func Open(opt Options) (*Log, error) {
 	l := &Log{opt: opt}
 	l.work = sync.NewCond(&l.mu.Mutex)
 	l.room = sync.NewCond(&l.mu.Mutex)
-	l.notify = make(chan *batch, 2)
+	l.notify = make(chan *writeBatch, 2)
 	l.prepare = make(chan struct{}, 1)
 	l.useless = make(chan struct{}, 1)
+	l.rotated = make(chan struct{}, 1)
 	l.stop = make(chan struct{})
 	l.failed = make(chan struct{})
-	l.tab.groups = make(map[uint64]*group)
-	l.mu.cur = &batch{}
+	l.tab.groups = make(map[uint64]*groupLog)
+	l.mu.cur = &writeBatch{}
 
 	if err := makeDir(opt.FS, opt.Dir); err != nil {
 		return nil, err
@@ -111,7 +112,7 @@ func (l *Log) begin(r *recovery) error {
 		}
 	}
 	var prev *segment
-	h := header{class: classHot, oldest: l.mu.oldest, salt: l.seed}
+	h := segmentHeader{class: classHot, oldest: l.mu.oldest, salt: l.seed}
 	if n := len(l.mu.hot); n > 0 {
 		prev = l.mu.hot[n-1]
 		h.prev = prev.epoch
@@ -153,7 +154,7 @@ func (l *Log) begin(r *recovery) error {
 // beginAfter makes the segment in which the log goes on, and ends the last one of the past, nil for
 // none, in favour of it. If there is no room for one the log goes on where it ended, and takes the
 // one that is left to the reclaimer only if little is left there.
-func (l *Log) beginAfter(prev *segment, h header) error {
+func (l *Log) beginAfter(prev *segment, h segmentHeader) error {
 	s, err := l.nextSegment(h)
 	if errors.Is(err, errNoRoom) && (prev == nil || prev.off > prev.size/2) {
 		s, err = l.takeSegment(h)

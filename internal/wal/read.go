@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// GroupInfo is what a replica finds at start.
+// GroupInfo is what the log holds of a group, as a replica needs it to start.
 type GroupInfo struct {
 	State HardState
-	Base  Base
+	Base  CompactionPoint
 	Last  uint64 // index of the last entry; Base.Index if there is none
 	// Snapshot is the index of the newest snapshot; 0 none.
 	Snapshot uint64
@@ -82,11 +82,11 @@ type Reader struct {
 	buf     []byte
 	used    int // of buf, by the current Read
 	entries []Entry
-	wants   []wantedRecord
+	wants   []recordToRead
 }
 
-// wantedRecord is a record to be read, and what it must turn out to be.
-type wantedRecord struct {
+// recordToRead is a record to be read, and what it must turn out to be.
+type recordToRead struct {
 	seg   *segment
 	off   int64
 	end   int64 // where it probably ends
@@ -124,7 +124,7 @@ func (l *Log) Read(r *Reader, id, lo, hi uint64, maxBytes int) ([]Entry, error) 
 }
 
 // locate notes where the entries stand, and pins their segments.
-func (g *group) locate(r *Reader, lo, hi uint64, maxBytes int) error {
+func (g *groupLog) locate(r *Reader, lo, hi uint64, maxBytes int) error {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	d := &g.mu.groupIndex
@@ -161,7 +161,7 @@ func (r *Reader) want(s *entryRun, lo, hi uint64, budget int64) (next uint64, le
 		if lo+1 < s.end() && s.offset(lo+1) > off {
 			end = min(end, s.offset(lo+1))
 		}
-		r.wants = append(r.wants, wantedRecord{seg: s.seg, off: off, end: end, index: lo})
+		r.wants = append(r.wants, recordToRead{seg: s.seg, off: off, end: end, index: lo})
 		budget -= each - recordHeader
 	}
 	return lo, budget
@@ -223,7 +223,7 @@ func (r *Reader) read(s *segment, from, to int64) ([]byte, error) {
 
 // entryAt decodes the entry at the front of b; one that reaches beyond b is read
 // again.
-func (l *Log) entryAt(r *Reader, w wantedRecord, b []byte, id uint64) (Entry, error) {
+func (l *Log) entryAt(r *Reader, w recordToRead, b []byte, id uint64) (Entry, error) {
 	rec, _, f := decodeRecord(b, l.salt, w.seg.epoch32())
 	if f == faultShort && len(b) >= recordHeader {
 		n := min(int64(padded(l.opt.MaxEntry)), recordHeader+int64(leUint32(b[4:])))
@@ -268,7 +268,7 @@ func (l *Log) snapshot(id uint64, parts int) (Snapshot, error) {
 }
 
 // pinSnapshot gives the newest snapshot and keeps its segments in place.
-func (g *group) pinSnapshot() (s snapshot, ok bool) {
+func (g *groupLog) pinSnapshot() (s snapshotLocation, ok bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	s = g.mu.snap
@@ -278,13 +278,13 @@ func (g *group) pinSnapshot() (s snapshot, ok bool) {
 	return s, len(s.parts) > 0
 }
 
-func (s snapshot) unpin() {
+func (s snapshotLocation) unpin() {
 	for _, p := range s.parts {
 		p.seg.refs.Add(-1)
 	}
 }
 
-func readSnapshot(salt uint32, id uint64, s snapshot) ([]byte, error) {
+func readSnapshot(salt uint32, id uint64, s snapshotLocation) ([]byte, error) {
 	data := make([]byte, 0, s.size)
 	for i, p := range s.parts {
 		b := make([]byte, padded(p.len))

@@ -36,7 +36,7 @@ func (l *Log) runReclaimer() {
 			return
 		case <-l.useless:
 		}
-		if err := l.freeUseless(); err != nil {
+		if err := l.freeAwaited(); err != nil {
 			l.mu.Lock()
 			if !l.mu.closed {
 				l.fail(err)
@@ -71,18 +71,18 @@ func (l *Log) freeUseless() error {
 	return l.trimFree()
 }
 
-// segmentUse is what a group has in a segment.
-type segmentUse struct {
-	g           *group
+// groupSegmentUsage is what a group has in a segment.
+type groupSegmentUsage struct {
+	g           *groupLog
 	bytes       int64
 	committed   bool // all of the entries are
 	hasSnapshot bool
 }
 
 // survey finds out what is needed of a segment.
-func (l *Log) survey(s *segment) (hs []segmentUse, bytes int64) {
+func (l *Log) survey(s *segment) (hs []groupSegmentUsage, bytes int64) {
 	for _, g := range l.all() {
-		h := segmentUse{g: g}
+		h := groupSegmentUsage{g: g}
 		g.mu.RLock()
 		h.committed = true
 		for i := range g.mu.runs {
@@ -103,7 +103,7 @@ func (l *Log) survey(s *segment) (hs []segmentUse, bytes int64) {
 			bytes += h.bytes
 		}
 	}
-	slices.SortFunc(hs, func(a, b segmentUse) int { return cmp.Compare(a.g.id, b.g.id) })
+	slices.SortFunc(hs, func(a, b groupSegmentUsage) int { return cmp.Compare(a.g.id, b.g.id) })
 	return hs, bytes
 }
 
@@ -179,7 +179,7 @@ func (l *Log) uncommitted() (bytes int64) {
 // canRelocate tells whether what is not committed of a segment fits into the rest of the log. If it
 // does not, and there are no more segments to be had, the reclaimer would wait for room that it
 // alone can make.
-func (l *Log) canRelocate(hs []segmentUse) bool {
+func (l *Log) canRelocate(hs []groupSegmentUsage) bool {
 	var need int64
 	for i := range hs {
 		if !hs[i].committed {
@@ -198,7 +198,7 @@ func (l *Log) canRelocate(hs []segmentUse) bool {
 //
 // The copies say that they are some: if a crash leaves a part of them only, a
 // plain entry would replace those that follow it, which stand elsewhere.
-func (l *Log) relocate(g *group, s *segment) (ok bool, err error) {
+func (l *Log) relocate(g *groupLog, s *segment) (ok bool, err error) {
 	l.mu.Lock()
 	version, last := g.app.version, g.app.last
 	l.mu.Unlock()
@@ -235,7 +235,7 @@ func (l *Log) relocate(g *group, s *segment) (ok bool, err error) {
 
 // uncommittedIn gives the range of indexes, from lo up to hi, that stand in s and
 // are not committed, and the last index of the group that is on disk.
-func (g *group) uncommittedIn(s *segment) (lo, hi, last uint64) {
+func (g *groupLog) uncommittedIn(s *segment) (lo, hi, last uint64) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	for i := range g.mu.runs {
@@ -307,9 +307,9 @@ func (l *Log) renew(s *segment) error {
 					return err
 				}
 			} else {
-				g.app.horizon, g.app.snapHorizon, g.app.horizonSeg = horizon{}, horizon{}, nil
+				g.app.horizon, g.app.snapHorizon, g.app.horizonSeg = staleSegmentHorizon{}, staleSegmentHorizon{}, nil
 				g.mu.Lock()
-				g.mu.horizon = horizon{}
+				g.mu.horizon = staleSegmentHorizon{}
 				g.mu.Unlock()
 			}
 		}
@@ -330,7 +330,7 @@ func (l *Log) renew(s *segment) error {
 }
 
 // hidesAny tells whether there are cold segments behind a horizon. l.mu is held.
-func (l *Log) hidesAny(h horizon) bool { return slices.ContainsFunc(l.mu.cold, h.hides) }
+func (l *Log) hidesAny(h staleSegmentHorizon) bool { return slices.ContainsFunc(l.mu.cold, h.hides) }
 
 // sync writes what was appended so far and waits for it.
 func (l *Log) sync() error {
@@ -355,10 +355,10 @@ func (l *Log) sync() error {
 	return <-w
 }
 
-// chanWaiter is a Waiter for one who sleeps; its capacity is 1.
+// chanWaiter is a SyncWaiter for a goroutine that blocks on it; its capacity is 1.
 type chanWaiter chan error
 
-// Durable implements Waiter.
+// Durable implements SyncWaiter.
 func (w chanWaiter) Durable(err error) { w <- err }
 
 // Sync writes and syncs everything appended so far.

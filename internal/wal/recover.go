@@ -18,8 +18,8 @@ type recovery struct {
 	fs     vfs.FS
 	dir    string
 	write  bool // open the files for writing
-	groups map[uint64]*group
-	sc     scanner
+	groups map[uint64]*groupLog
+	sc     segmentScanner
 
 	segs    []*segment // all files, by number
 	hot     []*segment // the chain, oldest first
@@ -33,11 +33,11 @@ type recovery struct {
 	coldEnd map[*segment]scanResult
 
 	// Parts of snapshots, and ends of some whose first parts are not in the chain.
-	hotParts, coldParts map[partKey]recordPlace
-	ends                []openEnd
+	hotParts, coldParts map[snapshotPartKey]recordLocation
+	ends                []unverifiedSnapshot
 
-	view view
-	last *group // of the last record, to save a look-up
+	view segmentReadBuffer
+	last *groupLog // of the last record, to save a look-up
 	// problem is called with what is wrong. The recovery goes on as well as it
 	// can if it gives nil, or ends with the error that it gives.
 	problem  func(error) error
@@ -49,7 +49,7 @@ type recovery struct {
 
 // run reads the log and compares it with what is known of it.
 func (r *recovery) run(known *ExpectedEnd) (err error) {
-	r.hotParts = make(map[partKey]recordPlace)
+	r.hotParts = make(map[snapshotPartKey]recordLocation)
 	if r.marked, err = isMarked(r.fs, r.dir); err != nil {
 		return err
 	}
@@ -299,28 +299,28 @@ func (r *recovery) replay(s *segment, off int64, rec *record) error {
 		if reset && len(rec.payload) != 24 {
 			return r.problem(s.corrupt(off, "reset of a wrong length"))
 		}
-		stale = d.setBase(Base{Index: rec.index, Term: rec.term, Reset: reset})
+		stale = d.setBase(CompactionPoint{Index: rec.index, Term: rec.term, Reset: reset})
 		a.baseSeg = s
 		if reset {
-			a.horizon, a.horizonSeg = horizon{hot: s.epoch, cold: binary.LittleEndian.Uint64(rec.payload)}, s
+			a.horizon, a.horizonSeg = staleSegmentHorizon{hot: s.epoch, cold: binary.LittleEndian.Uint64(rec.payload)}, s
 			a.snapHorizon = decodeHorizon(rec.payload[8:])
 			stale = append(stale, s)
 		}
 	case kindChunk:
-		r.hotParts[partKey{g.id, rec.index, rec.term}] = recordPlace{seg: s, off: off, len: rec.size}
-		d.addChunk(rec.index, int(rec.term), recordPlace{seg: s, off: off, len: rec.size})
+		r.hotParts[snapshotPartKey{g.id, rec.index, rec.term}] = recordLocation{seg: s, off: off, len: rec.size}
+		d.addChunk(rec.index, int(rec.term), recordLocation{seg: s, off: off, len: rec.size})
 	case kindSnapshot:
 		return r.endSnapshot(s, off, d, rec)
 	case kindRemove:
 		stale = append(d.remove(), s)
-		r.ends = slices.DeleteFunc(r.ends, func(e openEnd) bool { return e.g == g })
-		past := horizon{hot: s.epoch, cold: rec.term}
-		*a = appended{horizon: past, snapHorizon: past, horizonSeg: s}
+		r.ends = slices.DeleteFunc(r.ends, func(e unverifiedSnapshot) bool { return e.g == g })
+		past := staleSegmentHorizon{hot: s.epoch, cold: rec.term}
+		*a = groupAppendState{horizon: past, snapHorizon: past, horizonSeg: s}
 	case kindHorizon:
 		if len(rec.payload) != 16 {
 			return r.problem(s.corrupt(off, "horizon of a wrong length"))
 		}
-		a.horizon = horizon{hot: rec.index, cold: rec.term}
+		a.horizon = staleSegmentHorizon{hot: rec.index, cold: rec.term}
 		a.snapHorizon = decodeHorizon(rec.payload)
 		a.horizonSeg = s
 	}
@@ -336,14 +336,14 @@ func (d *groupIndex) carry(s *segment, off int64, rec *record) {
 	if d.find(rec.index) < len(d.runs) {
 		return
 	}
-	m := relocatedLog{runs: d.carried}
-	m.add(recordPlace{seg: s, off: off, len: rec.size}, rec)
+	m := relocatedEntries{runs: d.carried}
+	m.add(recordLocation{seg: s, off: off, len: rec.size}, rec)
 	d.carried = m.runs
 }
 
 // noteEpochs keeps epochs from being given out again that a horizon hides,
 // though the segments that had them may have been removed.
-func (r *recovery) noteEpochs(g *group) {
+func (r *recovery) noteEpochs(g *groupLog) {
 	r.epoch = max(r.epoch, g.app.horizon.cold, g.app.snapHorizon.cold)
 }
 
@@ -354,18 +354,18 @@ func (r *recovery) endSnapshot(s *segment, off int64, d *groupIndex, rec *record
 	if !d.endSnapshot(s, rec.index, int(rec.term), binary.LittleEndian.Uint64(rec.payload)) {
 		// Its beginning is gone from the chain: it is in a cold segment, or
 		// the whole is.
-		r.ends = append(r.ends, openEnd{g: r.group(rec.group), seg: s, index: rec.index, parts: rec.term})
+		r.ends = append(r.ends, unverifiedSnapshot{g: r.group(rec.group), seg: s, index: rec.index, parts: rec.term})
 	}
 	return nil
 }
 
-func (r *recovery) group(id uint64) *group {
+func (r *recovery) group(id uint64) *groupLog {
 	if r.last != nil && r.last.id == id {
 		return r.last
 	}
 	g := r.groups[id]
 	if g == nil {
-		g = &group{id: id}
+		g = &groupLog{id: id}
 		r.groups[id] = g
 	}
 	r.last = g
@@ -375,26 +375,26 @@ func (r *recovery) group(id uint64) *group {
 // replayCold fills in what is older than the chain.
 func (r *recovery) replayCold() error {
 	r.coldEnd = make(map[*segment]scanResult)
-	r.coldParts = make(map[partKey]recordPlace)
-	older := make(map[*group][]entryRun)
+	r.coldParts = make(map[snapshotPartKey]recordLocation)
+	older := make(map[*groupLog][]entryRun)
 	for _, s := range r.cold {
-		moves := make(map[*group]*relocatedLog)
+		moves := make(map[*groupLog]*relocatedEntries)
 		res, err := r.eachRecord(s, func(off int64, rec *record) error {
 			g := r.groups[rec.group]
 			if g == nil || !g.mu.exists {
 				return nil
 			}
-			p := recordPlace{seg: s, off: off, len: rec.size}
+			p := recordLocation{seg: s, off: off, len: rec.size}
 			switch {
 			case rec.isEntry() && !g.app.horizon.hides(s) && rec.index > g.mu.base.Index:
 				if moves[g] == nil {
-					moves[g] = &relocatedLog{g: g}
+					moves[g] = &relocatedEntries{g: g}
 				}
 				moves[g].add(p, rec)
 			case rec.kind == kindChunk && !g.app.snapHorizon.hides(s):
-				r.coldParts[partKey{rec.group, rec.index, rec.term}] = p
+				r.coldParts[snapshotPartKey{rec.group, rec.index, rec.term}] = p
 			case rec.kind == kindSnapshot && !g.app.snapHorizon.hides(s):
-				r.collect(openEnd{g: g, seg: s, index: rec.index, parts: rec.term})
+				r.collect(unverifiedSnapshot{g: g, seg: s, index: rec.index, parts: rec.term})
 			}
 			return nil
 		})
@@ -423,26 +423,27 @@ func (r *recovery) replayCold() error {
 	return nil
 }
 
-// partKey names a part of a snapshot.
-type partKey struct{ group, index, part uint64 }
+// snapshotPartKey names a part of a snapshot.
+type snapshotPartKey struct{ group, index, part uint64 }
 
-// openEnd is the end of a snapshot whose parts must be looked for.
-type openEnd struct {
-	g            *group
+// unverifiedSnapshot is a snapshot whose last record was found, and whose parts still have to be
+// looked for.
+type unverifiedSnapshot struct {
+	g            *groupLog
 	seg          *segment
 	index, parts uint64
 }
 
 // collect takes a snapshot whose parts stand in cold segments, or in these and
 // in the chain, if it is newer than the one known and all of it is there.
-func (r *recovery) collect(e openEnd) {
+func (r *recovery) collect(e unverifiedSnapshot) {
 	d := &e.g.mu.groupIndex
 	if e.index <= d.snap.index && len(d.snap.parts) > 0 {
 		return
 	}
-	s := snapshot{index: e.index, end: e.seg}
+	s := snapshotLocation{index: e.index, end: e.seg}
 	for i := range e.parts {
-		k := partKey{e.g.id, e.index, i}
+		k := snapshotPartKey{e.g.id, e.index, i}
 		p, ok := r.hotParts[k]
 		if !ok {
 			p, ok = r.coldParts[k]
@@ -494,7 +495,7 @@ func (r *recovery) checkGroups() error {
 	for _, id := range ids {
 		g := r.groups[id]
 		d, a := &g.mu.groupIndex, &g.app
-		d.partial = snapshot{}
+		d.partial = snapshotLocation{}
 		d.trim()
 		next := d.base.Index + 1
 		for i := range d.runs {
@@ -518,7 +519,7 @@ func (r *recovery) checkGroups() error {
 }
 
 // hole describes missing entries, and where they may have been.
-func (r *recovery) hole(g *group, from, to uint64) error {
+func (r *recovery) hole(g *groupLog, from, to uint64) error {
 	e := &CorruptError{What: fmt.Sprintf("group %d lacks the entries %d to %d", g.id, from, to-1)}
 	for _, s := range r.cold {
 		if end, ok := r.coldEnd[s]; ok && !end.sealed {

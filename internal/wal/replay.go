@@ -4,81 +4,53 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 )
 
-// Span is a part of the log of a group: the entries from First up to, not including, End.
-type Span struct{ Group, First, End uint64 }
+// EntryRange is a part of the log of a group: the entries from First up to, not including, End.
+type EntryRange struct{ Group, First, End uint64 }
 
 // Replay hands over the entries of many groups, those of each in the order of their indexes, with
 // one pass over the log: reading one group after the other would read all of it for each, since
 // they stand among each other. e is good during the call; false from each ends the span of its
-// group. All of it must be on disk. What was copied or appended again may stand behind what follows
-// it; then there is another pass over the segments concerned. Error: CorruptError, ErrCompacted,
-// ErrUnavailable, or that of Options.Progress.
-func (l *Log) Replay(spans []Span, each func(group uint64, e *Entry) (more bool)) error {
-	if len(spans) == 1 {
-		return l.replayOne(spans[0], each)
-	}
-	r := replay{l: l, sc: scanner{salt: l.salt}, open: make(map[uint64]*replayedSpan, len(spans)), each: each}
+// group. All of it must be on disk. Error: CorruptError, ErrCompacted, ErrUnavailable, or that of
+// Options.Progress.
+func (l *Log) Replay(spans []EntryRange, each func(group uint64, e *Entry) (more bool)) error {
+	r := replayState{l: l, open: make(map[uint64]*replayProgress, len(spans)), each: each}
 	for _, s := range spans {
 		if g := l.lookup(s.Group); g != nil && s.First < s.End {
-			r.open[s.Group] = &replayedSpan{Span: s, g: g}
+			r.open[s.Group] = &replayProgress{EntryRange: s, g: g}
 		}
 	}
-	for len(r.open) > 0 {
+	if len(r.open) > 1 {
 		if err := r.pass(); err != nil {
 			return l.distrust(err)
 		}
 	}
-	return nil
-}
-
-// replayOne reads the entries of a single group where they stand.
-func (l *Log) replayOne(s Span, each func(group uint64, e *Entry) (more bool)) error {
-	var r Reader
-	for s.First < s.End {
-		es, err := l.Read(&r, s.Group, s.First, s.End, readAhead)
-		if err != nil {
-			return err
-		}
-		for i := range es {
-			if !each(s.Group, &es[i]) {
-				return nil
-			}
-		}
-		s.First += uint64(len(es))
-	}
-	return nil
-}
-
-// eachAlone reads the spans that are open one after the other.
-func (r *replay) eachAlone() error {
-	for _, id := range slices.Sorted(maps.Keys(r.open)) {
-		s := r.open[id].Span
-		delete(r.open, id)
-		if err := r.l.replayOne(s, r.each); err != nil {
+	for _, id := range slices.Sorted(maps.Keys(r.open)) { // for which no pass pays
+		if err := r.readUpTo(r.open[id], r.open[id].End); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// replay is a Replay under way.
-type replay struct {
-	l    *Log
-	sc   scanner
-	view view
-	open map[uint64]*replayedSpan // spans that are not at their end, by group
-	each func(group uint64, e *Entry) (more bool)
-	e    Entry // that is being handed over
+// replayState is a Replay under way.
+type replayState struct {
+	l      *Log
+	view   segmentReadBuffer
+	reader Reader
+	open   map[uint64]*replayProgress // spans that are not at their end, by group
+	each   func(group uint64, e *Entry) (more bool)
+	e      Entry // that is being handed over
 }
 
-// replayedSpan is a span of which everything before First was handed over.
-type replayedSpan struct {
-	Span
-	g   *group
-	run entryRun // in which First stands
+// replayProgress is a range that is being replayed: everything before First was handed over.
+type replayProgress struct {
+	EntryRange
+	g    *groupLog
+	runs []entryRun // that the pass has still to come to, in order
 }
 
 // segmentRange is the part of a segment in which somebody's entries stand.
@@ -87,8 +59,8 @@ type segmentRange struct {
 	from, to int64 // offsets of records, both included
 }
 
-// pass goes over the log once. Every open span moves on by a run at least.
-func (r *replay) pass() error {
+// pass goes over the log once, unless the little that is wanted stands far apart.
+func (r *replayState) pass() error {
 	todo, err := r.survey()
 	defer func() {
 		for _, t := range todo {
@@ -105,10 +77,15 @@ func (r *replay) pass() error {
 	for id, s := range r.open {
 		wanted += r.l.Size(id, s.First)
 	}
-	if total > 4*wanted { // the little that is wanted stands far apart
-		return r.eachAlone()
+	if total > 4*wanted {
+		return nil
 	}
 	r.view.read = metered(total, r.l.opt.Progress)
+	for _, id := range slices.Sorted(maps.Keys(r.open)) {
+		if err := r.nextRun(r.open[id]); err != nil {
+			return err
+		}
+	}
 	for _, t := range todo {
 		if err := r.scan(t); err != nil {
 			return err
@@ -117,20 +94,16 @@ func (r *replay) pass() error {
 	return nil
 }
 
-// survey finds the stretches where entries of open spans stand, in the order of the log, and pins
-// their segments.
-func (r *replay) survey() ([]*segmentRange, error) {
+// survey finds the stretches that the pass goes over, in the order of the log, and pins their
+// segments.
+func (r *replayState) survey() ([]*segmentRange, error) {
 	found := make(map[*segment]*segmentRange)
 	var todo []*segmentRange
 	for _, s := range r.open {
-		d := &s.g.mu.groupIndex
 		s.g.mu.RLock()
-		n := d.find(s.First)
-		if n < len(d.runs) {
-			s.run = d.runs[n]
-		}
-		for i := n; i < len(d.runs) && d.runs[i].first < s.End; i++ {
-			run := &d.runs[i]
+		s.runs = s.runsInOrder()
+		for i := range s.runs {
+			run := &s.runs[i]
 			t := found[run.seg]
 			if t == nil {
 				t = &segmentRange{seg: run.seg, from: run.seg.size}
@@ -138,62 +111,100 @@ func (r *replay) survey() ([]*segmentRange, error) {
 				todo = append(todo, t)
 				run.seg.refs.Add(1)
 			}
-			t.from = min(t.from, run.offset(max(run.first, s.First)))
-			t.to = max(t.to, run.offset(min(run.end(), s.End)-1))
+			from, to := s.offsets(run)
+			t.from, t.to = min(t.from, from), max(t.to, to)
 		}
-		_, err := d.term(s.First) // why there is none
+		_, err := s.g.mu.term(s.First) // why there is none
 		s.g.mu.RUnlock()
 		if err != nil {
 			return todo, fmt.Errorf("wal: group %d, entry %d: %w", s.Group, s.First, err)
 		}
 	}
-	slices.SortFunc(todo, func(a, b *segmentRange) int {
-		switch { // copies are of what is older than the chain
-		case a.seg.copies && !b.seg.copies:
-			return -1
-		case b.seg.copies && !a.seg.copies:
-			return 1
-		}
-		return cmp.Compare(a.seg.epoch, b.seg.epoch)
-	})
+	slices.SortFunc(todo, func(a, b *segmentRange) int { return cmp.Compare(a.seg.epoch, b.seg.epoch) })
 	return todo, nil
 }
 
+// runsInOrder gives the runs of a span that a pass meets one after the other. It leaves out what
+// the reclaimer has copied, or appended again behind what follows it: that stands together, and is
+// read when its turn comes. The caller holds the group's mutex.
+func (s *replayProgress) runsInOrder() (runs []entryRun) {
+	d := &s.g.mu.groupIndex
+	epoch, next := uint64(math.MaxUint64), int64(0) // where the run after this one begins
+	for _, run := range slices.Backward(d.runs[d.find(s.First):]) {
+		if run.first >= s.End || run.seg.copies {
+			continue
+		}
+		if from, to := s.offsets(&run); run.seg.epoch < epoch || run.seg.epoch == epoch && to < next {
+			runs, epoch, next = append(runs, run), run.seg.epoch, from
+		}
+	}
+	slices.Reverse(runs)
+	return runs
+}
+
+// offsets are those of the first and the last record of a run that belong to the span.
+func (s *replayProgress) offsets(run *entryRun) (from, to int64) {
+	return run.offset(max(run.first, s.First)), run.offset(min(run.end(), s.End) - 1)
+}
+
 // scan hands over what stands in a stretch and is next in its group.
-func (r *replay) scan(t *segmentRange) error {
+func (r *replayState) scan(t *segmentRange) error {
 	if err := r.view.show(t.seg); err != nil {
 		return err
 	}
 	epoch := t.seg.epoch32()
 	for off := t.from; off <= t.to && len(r.open) > 0; {
-		rec, n, f, err := r.view.record(off, r.sc.salt, epoch)
+		rec, n, f, err := r.view.record(off, r.l.salt, epoch)
 		if err != nil {
 			return err
 		}
 		if f != sound {
 			return t.seg.corrupt(off, string(f))
 		}
-		if s := r.open[rec.group]; s != nil && rec.isEntry() && rec.index == s.First && s.run.seg == t.seg && s.run.offset(s.First) == off {
-			r.hand(s, &rec)
+		s := r.open[rec.group]
+		if s != nil && rec.isEntry() && rec.index == s.First && s.runs[0].seg == t.seg && s.runs[0].offset(s.First) == off {
+			r.e = Entry{Index: rec.index, Term: rec.term, Tag: rec.tag, Data: rec.payload}
+			if r.hand(s, &r.e) && s.First == s.runs[0].end() {
+				s.runs = s.runs[1:]
+				if err := r.nextRun(s); err != nil {
+					return err
+				}
+			}
 		}
 		off += int64(n)
 	}
 	return nil
 }
 
-// hand hands an entry over and moves its span on.
-func (r *replay) hand(s *replayedSpan, rec *record) {
-	s.First++
-	r.e = Entry{Index: rec.index, Term: rec.term, Tag: rec.tag, Data: rec.payload}
-	if !r.each(s.Group, &r.e) || s.First == s.End {
-		delete(r.open, s.Group)
-		return
+// nextRun hands over what comes before the next run that the pass will meet.
+func (r *replayState) nextRun(s *replayProgress) error {
+	if len(s.runs) == 0 {
+		return r.readUpTo(s, s.End)
 	}
-	if s.First == s.run.end() {
-		s.g.mu.RLock()
-		if d := &s.g.mu.groupIndex; d.find(s.First) < len(d.runs) {
-			s.run = d.runs[d.find(s.First)]
+	return r.readUpTo(s, s.runs[0].first)
+}
+
+// readUpTo hands over the entries of a span before an index, reading them where they stand.
+func (r *replayState) readUpTo(s *replayProgress, end uint64) error {
+	for s.First < end {
+		es, err := r.l.Read(&r.reader, s.Group, s.First, end, readAhead)
+		if err != nil {
+			return err
 		}
-		s.g.mu.RUnlock()
+		for i := range es {
+			if !r.hand(s, &es[i]) {
+				return nil
+			}
+		}
 	}
+	return nil
+}
+
+// hand hands an entry over; false: its span has ended.
+func (r *replayState) hand(s *replayProgress, e *Entry) (more bool) {
+	s.First++
+	if more = r.each(s.Group, e) && s.First < s.End; !more {
+		delete(r.open, s.Group)
+	}
+	return more
 }

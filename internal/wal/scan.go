@@ -7,8 +7,8 @@ import (
 
 func leUint32(b []byte) uint32 { return binary.LittleEndian.Uint32(b) }
 
-// scanner goes through the records of a segment.
-type scanner struct {
+// segmentScanner goes through the records of a segment.
+type segmentScanner struct {
 	salt uint32
 }
 
@@ -16,9 +16,9 @@ type scanner struct {
 type scanResult struct {
 	end     int64 // of the last sound record
 	sealed  bool
-	next    uint64 // where the log goes on after the End record; 0 nowhere
-	fault   fault  // if it was not sealed
-	batch   uint16 // of the last sound record
+	next    uint64        // where the log goes on after the End record; 0 nowhere
+	fault   decodeFailure // if it was not sealed
+	batch   uint16        // of the last sound record
 	records int
 	writes  int64 // that they came by; batch begins anew after 65536
 }
@@ -26,7 +26,7 @@ type scanResult struct {
 // scan calls each for the records of the segment in view, from an offset on, up to the End record
 // or the first fault. r is valid during the call. The error is that of each, or of a file that
 // cannot be read.
-func (sc scanner) scan(v *view, from int64, each func(off int64, r *record) error) (scanResult, error) {
+func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off int64, r *record) error) (scanResult, error) {
 	res := scanResult{end: from}
 	var r record
 	for {
@@ -66,7 +66,7 @@ func (sc scanner) scan(v *view, from int64, each func(off int64, r *record) erro
 //     which stands before it, is then of the batch before.
 //
 // The error names what a bad record in the middle is: corruption.
-func (sc scanner) judgeTail(v *view, res scanResult) error {
+func (sc segmentScanner) judgeTail(v *segmentReadBuffer, res scanResult) error {
 	epoch := v.seg.epoch32()
 	for at := res.end + align; ; {
 		b, err := v.at(at, recordHeader)

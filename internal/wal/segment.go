@@ -18,7 +18,7 @@ const segmentSuffix = ".seg"
 // said by its header, which changes at each use.
 type segment struct {
 	// constant while it is in use
-	header
+	segmentHeader
 	file vfs.File
 	name string // without directory
 	num  uint64
@@ -48,8 +48,8 @@ type segment struct {
 	stale bool
 }
 
-// recordPlace is where a record stands.
-type recordPlace struct {
+// recordLocation is where a record stands.
+type recordLocation struct {
 	seg *segment
 	off int64
 	len int // payload bytes
@@ -108,9 +108,11 @@ func (s *segment) wipe() error {
 	return zeroFile(s.file, s.off, s.size)
 }
 
+// zeros is only read, so the system needs no memory for it.
+var zeros [1 << 20]byte
+
 // zeroFile syncs each piece, so that no batch that is synced meanwhile waits for much of it.
 func zeroFile(f vfs.File, off, size int64) error {
-	zeros := make([]byte, min(size, 1<<20))
 	for off < size {
 		n, err := f.WriteAt(zeros[:min(int64(len(zeros)), size-off)], off)
 		if err == nil {
@@ -126,7 +128,7 @@ func zeroFile(f vfs.File, off, size int64) error {
 
 // begin gives the segment a new use: it writes the header and syncs it, so that
 // the first batch finds it in place.
-func (s *segment) begin(h header) error {
+func (s *segment) begin(h segmentHeader) error {
 	h.size = s.size
 	// its size others may just be adding up
 	s.class, s.epoch, s.prev, s.oldest, s.salt = h.class, h.epoch, h.prev, h.oldest, h.salt
@@ -194,7 +196,7 @@ func (s *segment) readHeader() (ok bool, err error) {
 		if !sound || h.epoch <= s.epoch {
 			continue
 		}
-		s.header, s.slot, ok = h, slot, true
+		s.segmentHeader, s.slot, ok = h, slot, true
 		s.copies = h.class == classCold
 		s.stamped = isStamped(at[stampAt:], h.epoch)
 	}

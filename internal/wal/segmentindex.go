@@ -25,36 +25,37 @@ const (
 
 func (s *segment) indexName() string { return strings.TrimSuffix(s.name, segmentSuffix) + indexSuffix }
 
-// indexedGroup is what the next entry of a group is expected to be, in an index.
-type indexedGroup struct {
+// nextEntryInGroup is the entry that a group is expected to have next, while a segment's index is
+// written or read.
+type nextEntryInGroup struct {
 	id, term, next uint64
 	tag            byte
 }
 
 // expects tells whether a record is that entry.
-func (g *indexedGroup) expects(r *record) bool {
+func (g *nextEntryInGroup) expects(r *record) bool {
 	return r.kind == kindEntry && r.term == g.term && r.index == g.next && r.tag == g.tag
 }
 
-func (g *indexedGroup) follow(r *record) {
+func (g *nextEntryInGroup) follow(r *record) {
 	if r.kind == kindEntry {
 		g.term, g.next, g.tag = r.term, r.index+1, r.tag
 	}
 }
 
-// indexWriter makes the index of a segment.
-type indexWriter struct {
+// segmentIndexWriter makes the index of a segment.
+type segmentIndexWriter struct {
 	b       []byte
-	groups  []indexedGroup
+	groups  []nextEntryInGroup
 	numbers map[uint64]int // of the groups, by id
 }
 
-func (w *indexWriter) add(r *record) {
+func (w *segmentIndexWriter) add(r *record) {
 	n, known := w.numbers[r.group]
 	if !known {
 		n = len(w.groups)
 		w.numbers[r.group] = n
-		w.groups = append(w.groups, indexedGroup{id: r.group})
+		w.groups = append(w.groups, nextEntryInGroup{id: r.group})
 	}
 	g := &w.groups[n]
 	if known && g.expects(r) {
@@ -73,12 +74,12 @@ func (w *indexWriter) add(r *record) {
 
 // writeIndex makes the index of a segment that is full. It is not synced: a torn one is no harm.
 func (l *Log) writeIndex(s *segment) error {
-	w := indexWriter{b: make([]byte, indexHead), numbers: map[uint64]int{}}
-	var v view
+	w := segmentIndexWriter{b: make([]byte, indexHead), numbers: map[uint64]int{}}
+	var v segmentReadBuffer
 	if err := v.show(s); err != nil {
 		return err
 	}
-	res, err := scanner{salt: l.salt}.scan(&v, headerPage, func(_ int64, r *record) error {
+	res, err := segmentScanner{salt: l.salt}.scan(&v, headerPage, func(_ int64, r *record) error {
 		w.add(r)
 		return nil
 	})
@@ -188,7 +189,7 @@ func (r *recovery) readIndex(s *segment) (entries []byte, res scanResult) {
 
 // indexed calls each for the entries of an index.
 func (r *recovery) indexed(entries []byte, each func(off int64, rec *record) error) error {
-	var groups []indexedGroup
+	var groups []nextEntryInGroup
 	var rec record
 	off := int64(headerPage)
 	for d := (wire.Decoder{Rest: entries}); len(d.Rest) > 0; off += int64(padded(rec.size)) {
@@ -202,12 +203,12 @@ func (r *recovery) indexed(entries []byte, each func(off int64, rec *record) err
 			rec = record{kind: kindEntry, tag: g.tag, group: g.id, term: g.term, index: g.next, size: int(d.Uvarint())}
 			g.next++
 		} else {
-			rec = record{kind: kind(d.Byte()), tag: d.Byte(), group: d.Uvarint(), term: d.Uvarint(), index: d.Uvarint(), size: int(d.Uvarint())}
+			rec = record{kind: recordKind(d.Byte()), tag: d.Byte(), group: d.Uvarint(), term: d.Uvarint(), index: d.Uvarint(), size: int(d.Uvarint())}
 			if !rec.hasData() {
 				rec.payload = d.Take(uint64(rec.size))
 			}
 			if n == len(groups) {
-				groups = append(groups, indexedGroup{id: rec.group})
+				groups = append(groups, nextEntryInGroup{id: rec.group})
 			}
 			groups[n].follow(&rec)
 		}

@@ -18,10 +18,10 @@ func TestStartReadsNoFullSegments(t *testing.T) {
 	const last = 2000
 	for i := uint64(1); i <= last; i += 10 {
 		for _, g := range []uint64{1, 70000} {
-			put(t, l, Update{Group: g, Entries: entries(g, i, i+9, i/500, 100), State: &HardState{Term: 4, Vote: g, Commit: i + 8}})
+			put(t, l, GroupUpdate{Group: g, Entries: entries(g, i, i+9, i/500, 100), State: &HardState{Term: 4, Vote: g, Commit: i + 8}})
 		}
 	}
-	put(t, l, Update{Group: 1, Snapshot: &Snapshot{Index: 1500, Data: data(1, 1500, 0, 3000)}})
+	put(t, l, GroupUpdate{Group: 1, Snapshot: &Snapshot{Index: 1500, Data: data(1, 1500, 0, 3000)}})
 	look := func(what string, most float64) {
 		t.Helper()
 		check(t, l.Close())
@@ -89,8 +89,8 @@ func TestOldIndexesAreIgnored(t *testing.T) {
 	next := uint64(1)
 	write := func(n int) { // segments that look the same each time
 		for range n {
-			put(t, l, Update{Group: 1, Entries: entries(1, next, next, 1, 500), State: &HardState{Term: 1, Vote: 1, Commit: next}})
-			check(t, l.Append(&Update{Group: 1, Base: &Base{Index: max(next, 100) - 99, Term: 1}}, nil))
+			put(t, l, GroupUpdate{Group: 1, Entries: entries(1, next, next, 1, 500), State: &HardState{Term: 1, Vote: 1, Commit: next}})
+			check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: max(next, 100) - 99, Term: 1}}, nil))
 			next++
 		}
 	}
@@ -131,7 +131,7 @@ func TestIndexOfASegmentThatWentOn(t *testing.T) {
 	opt.indexFrom = 1
 	fs.SetCapacity(opt.SegmentSize + 8<<10) // for one segment: on a full disk the log goes on in it
 	l := mustOpen(t, opt)
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 10, 1, 600)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 10, 1, 600)})
 	check(t, l.Close())
 	f, err := fs.Open(path.Join(opt.Dir, segmentName(1)))
 	check(t, err)
@@ -142,7 +142,7 @@ func TestIndexOfASegmentThatWentOn(t *testing.T) {
 	check(t, f.Close())
 	for i := uint64(11); i < 14; i++ {
 		l = mustOpen(t, opt)
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 600)})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 600)})
 		check(t, l.Close())
 	}
 	wantEntries(t, mustOpen(t, opt), 1, 1, 13, 1, 600)

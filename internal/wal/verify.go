@@ -10,21 +10,21 @@ import (
 	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
-// Report is what Check found.
-type Report struct {
+// CheckReport is what Check found.
+type CheckReport struct {
 	Segments int
 	Free     int   // segments without content
 	Records  int   // sound ones
 	Bytes    int64 // of sound records and headers
-	Groups   []GroupReport
+	Groups   []GroupCheckReport
 	// TornTail tells that the last write was interrupted. Open would cut it.
 	TornTail bool
 	// Problems are damages, each a CorruptError. A log with any is not opened.
 	Problems []error
 }
 
-// GroupReport is what a log holds of a group.
-type GroupReport struct {
+// GroupCheckReport is what a log holds of a group.
+type GroupCheckReport struct {
 	ID          uint64
 	First, Last uint64 // indexes of entries; First > Last if there are none
 	State       HardState
@@ -42,8 +42,8 @@ type GroupReport struct {
 // the entries after it, whose Data is good until the next one; an error that it
 // gives is one more problem. While there are others there are no entries: what
 // should be there is not known for certain.
-func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s Snapshot, after iter.Seq2[Entry, error]) error) (rep Report, err error) {
-	r := &recovery{fs: fs, dir: dir, groups: make(map[uint64]*group)}
+func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s Snapshot, after iter.Seq2[Entry, error]) error) (rep CheckReport, err error) {
+	r := &recovery{fs: fs, dir: dir, groups: make(map[uint64]*groupLog)}
 	r.problem = func(err error) error {
 		rep.Problems = append(rep.Problems, err)
 		return nil
@@ -68,7 +68,7 @@ func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s S
 		if !d.exists {
 			continue
 		}
-		rep.Groups = append(rep.Groups, GroupReport{
+		rep.Groups = append(rep.Groups, GroupCheckReport{
 			ID: id, First: d.base.Index + 1, Last: d.last(), State: r.groups[id].app.state, Snapshot: d.snap.index,
 		})
 		if each == nil || len(d.snap.parts) == 0 {
@@ -90,7 +90,7 @@ func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s S
 }
 
 // entries gives those of a group from an index on. After an error there are no more.
-func (r *recovery) entries(g *group, from uint64) iter.Seq2[Entry, error] {
+func (r *recovery) entries(g *groupLog, from uint64) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		// a record does not reach beyond its segment
 		l := &Log{salt: r.sc.salt, opt: Options{MaxEntry: 1 << 30}}

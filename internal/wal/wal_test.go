@@ -54,7 +54,7 @@ func entries(group, first, last, term uint64, size int) []Entry {
 }
 
 // put appends and flushes.
-func put(t testing.TB, l *Log, u Update) {
+func put(t testing.TB, l *Log, u GroupUpdate) {
 	t.Helper()
 	w := make(chanWaiter, 1)
 	check(t, l.Append(&u, w))
@@ -94,9 +94,9 @@ func reopen(t testing.TB, l *Log) *Log {
 func TestAppendReadReopen(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
 	st := HardState{Term: 2, Vote: 7, Commit: 15}
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 10, 1, 100)})
-	put(t, l, Update{Group: 2, Entries: entries(2, 1, 5, 1, 3000)})
-	put(t, l, Update{Group: 1, Entries: entries(1, 11, 20, 2, 100), State: &st})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 10, 1, 100)})
+	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 1, 5, 1, 3000)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 11, 20, 2, 100), State: &st})
 	for range 3 {
 		wantEntries(t, l, 1, 1, 10, 1, 100)
 		wantEntries(t, l, 1, 11, 20, 2, 100)
@@ -115,8 +115,8 @@ func TestAppendReadReopen(t *testing.T) {
 		ErrUnavailable: func() error { _, err := l.Read(&r, 1, 21, 22, 1); return err }(),
 		ErrNoGroup:     func() error { _, err := l.Read(&r, 3, 1, 2, 1); return err }(),
 		ErrNoSnapshot:  func() error { _, err := l.Snapshot(1); return err }(),
-		ErrGap:         l.Append(&Update{Group: 1, Entries: entries(1, 22, 22, 2, 1)}, nil),
-		ErrTooLarge:    l.Append(&Update{Group: 1, Entries: entries(1, 21, 21, 2, 32<<10)}, nil),
+		ErrGap:         l.Append(&GroupUpdate{Group: 1, Entries: entries(1, 22, 22, 2, 1)}, nil),
+		ErrTooLarge:    l.Append(&GroupUpdate{Group: 1, Entries: entries(1, 21, 21, 2, 32<<10)}, nil),
 		vfs.ErrLocked:  func() error { _, err := Open(l.opt); return err }(),
 	} {
 		if !errors.Is(err, want) {
@@ -124,15 +124,15 @@ func TestAppendReadReopen(t *testing.T) {
 		}
 	}
 	check(t, l.Close())
-	if err := l.Append(&Update{Group: 1}, nil); !errors.Is(err, ErrClosed) {
+	if err := l.Append(&GroupUpdate{Group: 1}, nil); !errors.Is(err, ErrClosed) {
 		t.Errorf("Append after Close: %v", err)
 	}
 }
 
 func TestSuffixIsReplaced(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 100, 1, 500)}) // over two segments
-	put(t, l, Update{Group: 1, Entries: entries(1, 20, 22, 2, 10)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 100, 1, 500)}) // over two segments
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 20, 22, 2, 10)})
 	for range 2 {
 		wantEntries(t, l, 1, 1, 19, 1, 500)
 		wantEntries(t, l, 1, 20, 22, 2, 10)
@@ -148,10 +148,10 @@ func TestSuffixIsReplaced(t *testing.T) {
 
 func TestBaseDropsPrefix(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 50, 1, 100), State: &HardState{Term: 1, Commit: 50}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 50, 1, 100), State: &HardState{Term: 1, Commit: 50}})
 	// goes along with the next
-	check(t, l.Append(&Update{Group: 1, Base: &Base{Index: 30, Term: 1}}, nil))
-	put(t, l, Update{Group: 1, Entries: entries(1, 51, 51, 1, 100)})
+	check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: 30, Term: 1}}, nil))
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 51, 51, 1, 100)})
 	for range 2 {
 		wantEntries(t, l, 1, 31, 51, 1, 100)
 		if _, err := l.Term(1, 29); !errors.Is(err, ErrCompacted) {
@@ -163,19 +163,19 @@ func TestBaseDropsPrefix(t *testing.T) {
 		l = reopen(t, l)
 	}
 	// Everything: the log goes on from the base.
-	put(t, l, Update{Group: 1, Base: &Base{Index: 51, Term: 1}})
+	put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: 51, Term: 1}})
 	l = reopen(t, l)
-	put(t, l, Update{Group: 1, Entries: entries(1, 52, 53, 4, 10)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 52, 53, 4, 10)})
 	l = reopen(t, l)
 	wantEntries(t, l, 1, 52, 53, 4, 10)
 }
 
 func TestSnapshotAndReset(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 5, 1, 10)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 5, 1, 10)})
 	state := bytes.Repeat([]byte("state"), 4000) // several parts
-	put(t, l, Update{
-		Group: 1, Snapshot: &Snapshot{Index: 90, Data: state}, Base: &Base{Index: 80, Term: 3, Reset: true},
+	put(t, l, GroupUpdate{
+		Group: 1, Snapshot: &Snapshot{Index: 90, Data: state}, Base: &CompactionPoint{Index: 80, Term: 3, Reset: true},
 		State: &HardState{Term: 3, Vote: 2, Commit: 80},
 	})
 	for range 2 {
@@ -190,12 +190,12 @@ func TestSnapshotAndReset(t *testing.T) {
 			t.Fatalf("an entry from before the reset: %v", err)
 		}
 		info, err := l.Info(1)
-		if want := (GroupInfo{State: HardState{3, 2, 80}, Base: Base{Index: 80, Term: 3}, Last: 80, Snapshot: 90}); err != nil || info != want {
+		if want := (GroupInfo{State: HardState{3, 2, 80}, Base: CompactionPoint{Index: 80, Term: 3}, Last: 80, Snapshot: 90}); err != nil || info != want {
 			t.Fatalf("Info = %+v, %v", info, err)
 		}
 		l = reopen(t, l)
 	}
-	put(t, l, Update{Group: 1, Entries: entries(1, 81, 82, 3, 10), Snapshot: &Snapshot{Index: 91}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 81, 82, 3, 10), Snapshot: &Snapshot{Index: 91}})
 	l = reopen(t, l)
 	wantEntries(t, l, 1, 81, 82, 3, 10)
 	if s, err := l.Snapshot(1); err != nil || s.Index != 91 || len(s.Data) != 0 {
@@ -205,7 +205,7 @@ func TestSnapshotAndReset(t *testing.T) {
 
 func TestRemoveAndUseAgain(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 9, 1, 10), State: &HardState{Term: 1, Vote: 1, Commit: 9}, Snapshot: &Snapshot{Index: 9}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 9, 1, 10), State: &HardState{Term: 1, Vote: 1, Commit: 9}, Snapshot: &Snapshot{Index: 9}})
 	check(t, l.Remove(1, nil))
 	check(t, l.Sync())
 	l = reopen(t, l)
@@ -215,7 +215,7 @@ func TestRemoveAndUseAgain(t *testing.T) {
 	if err := l.Remove(1, nil); !errors.Is(err, ErrNoGroup) {
 		t.Fatalf("second Remove: %v", err)
 	}
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 2, 5, 10)})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 2, 5, 10)})
 	l = reopen(t, l)
 	wantEntries(t, l, 1, 1, 2, 5, 10)
 	if info, _ := l.Info(1); info.State != (HardState{}) || info.Last != 2 || info.Snapshot != 0 {
@@ -225,10 +225,10 @@ func TestRemoveAndUseAgain(t *testing.T) {
 
 func TestDeadSegmentsAreUsedAgain(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 9, Entries: entries(9, 1, 1, 1, 10), State: &HardState{Term: 1, Vote: 3, Commit: 1}, Snapshot: &Snapshot{Index: 1, Data: []byte("s9")}})
+	put(t, l, GroupUpdate{Group: 9, Entries: entries(9, 1, 1, 1, 10), State: &HardState{Term: 1, Vote: 3, Commit: 1}, Snapshot: &Snapshot{Index: 1, Data: []byte("s9")}})
 	for i := uint64(1); i <= 2000; i++ {
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Vote: 1, Commit: i}})
-		check(t, l.Append(&Update{Group: 1, Base: &Base{Index: i, Term: 1}}, nil))
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Vote: 1, Commit: i}})
+		check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}}, nil))
 	}
 	s := l.Stats()
 	if s.Recycled < 20 {
@@ -256,11 +256,11 @@ func TestSlowGroupPinsNothing(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
 	slow := uint64(0)
 	for i := uint64(1); i <= 3000; i++ {
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Commit: i}})
-		check(t, l.Append(&Update{Group: 1, Base: &Base{Index: i, Term: 1}}, nil))
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Commit: i}})
+		check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}}, nil))
 		if i%20 == 0 {
 			slow++
-			put(t, l, Update{Group: 2, Entries: entries(2, slow, slow, 1, 500), State: &HardState{Term: 1, Commit: slow}})
+			put(t, l, GroupUpdate{Group: 2, Entries: entries(2, slow, slow, 1, 500), State: &HardState{Term: 1, Commit: slow}})
 		}
 	}
 	s := l.Stats()
@@ -276,7 +276,7 @@ func TestSlowGroupPinsNothing(t *testing.T) {
 		l = reopen(t, l)
 	}
 	// It catches up, and the cold segments are given back.
-	put(t, l, Update{Group: 2, Base: &Base{Index: slow, Term: 1}})
+	put(t, l, GroupUpdate{Group: 2, Base: &CompactionPoint{Index: slow, Term: 1}})
 	check(t, l.Flush())
 	if s := l.Stats(); s.ColdSegments != 0 {
 		t.Errorf("cold segments are left: %+v", s)
@@ -294,10 +294,10 @@ func TestCopiesOfLargeEntries(t *testing.T) {
 	l := mustOpen(t, o)
 	for i := uint64(1); i <= 20; i++ {
 		for j := i*8 - 7; j <= i*8; j++ {
-			put(t, l, Update{Group: 1, Entries: entries(1, j, j, 1, coldWrite), State: &HardState{Term: 1, Commit: j}})
-			check(t, l.Append(&Update{Group: 1, Base: &Base{Index: j, Term: 1}}, nil))
+			put(t, l, GroupUpdate{Group: 1, Entries: entries(1, j, j, 1, coldWrite), State: &HardState{Term: 1, Commit: j}})
+			check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: j, Term: 1}}, nil))
 		}
-		put(t, l, Update{Group: 2, Entries: entries(2, i, i, 1, int(i%4)*coldWrite*2/3+100), State: &HardState{Term: 1, Commit: i}})
+		put(t, l, GroupUpdate{Group: 2, Entries: entries(2, i, i, 1, int(i%4)*coldWrite*2/3+100), State: &HardState{Term: 1, Commit: i}})
 	}
 	if s := l.Stats(); s.Copied < 4*coldWrite {
 		t.Errorf("%d bytes were copied to cold segments", s.Copied)
@@ -311,7 +311,7 @@ func TestCopiesOfLargeEntries(t *testing.T) {
 func TestBacklogStaysInPlace(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
 	for i := uint64(1); i <= 1000; i++ {
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Commit: i}})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Commit: i}})
 	}
 	s := l.Stats()
 	if s.ColdSegments < 5 || s.Copied > 0 {
@@ -326,10 +326,10 @@ func TestBacklogStaysInPlace(t *testing.T) {
 // TestUncommittedEntriesAreCarried: a group without a quorum pins nothing either.
 func TestUncommittedEntriesAreCarried(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 2, Entries: entries(2, 1, 10, 1, 100), State: &HardState{Term: 1, Commit: 4}})
+	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 1, 10, 1, 100), State: &HardState{Term: 1, Commit: 4}})
 	for i := uint64(1); i <= 1500; i++ {
-		put(t, l, Update{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Commit: i}})
-		check(t, l.Append(&Update{Group: 1, Base: &Base{Index: i, Term: 1}}, nil))
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 500), State: &HardState{Term: 1, Commit: i}})
+		check(t, l.Append(&GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}}, nil))
 	}
 	if s := l.Stats(); s.HotSegments > 4 {
 		t.Errorf("the chain is long: %+v", s)
@@ -338,7 +338,7 @@ func TestUncommittedEntriesAreCarried(t *testing.T) {
 		wantEntries(t, l, 2, 1, 10, 1, 100)
 		l = reopen(t, l)
 	}
-	put(t, l, Update{Group: 2, Entries: entries(2, 5, 6, 2, 100)}) // the conflict comes at last
+	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 5, 6, 2, 100)}) // the conflict, at last
 	l = reopen(t, l)
 	wantEntries(t, l, 2, 1, 4, 1, 100)
 	wantEntries(t, l, 2, 5, 6, 2, 100)
@@ -366,7 +366,7 @@ func TestIndexIsSmall(t *testing.T) {
 	}
 	before := heap()
 	for i := range uint64(n) {
-		check(t, l.Append(&Update{Group: i % 10, Entries: []Entry{{Index: i/10 + 1, Term: 1, Data: []byte("x")}}}, nil))
+		check(t, l.Append(&GroupUpdate{Group: i % 10, Entries: []Entry{{Index: i/10 + 1, Term: 1, Data: []byte("x")}}}, nil))
 		if i%5000 == 4999 {
 			check(t, l.Flush())
 		}
@@ -383,7 +383,7 @@ func TestIndexIsSmall(t *testing.T) {
 // it may lose its meaning; it must not come back as a cold one after that.
 func TestInterruptedStampIsTakenBack(t *testing.T) {
 	l := mustOpen(t, small(memdisk.New()))
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 60, 1, 500), State: &HardState{Term: 1, Commit: 60}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 60, 1, 500), State: &HardState{Term: 1, Commit: 60}})
 	check(t, l.mu.hot[0].stamp())
 	l = reopen(t, l)
 	old := l.mu.hot[0]
@@ -392,14 +392,14 @@ func TestInterruptedStampIsTakenBack(t *testing.T) {
 	next := uint64(1)
 	filler := func() { // the chain moves on by some segments
 		for range 400 {
-			put(t, l, Update{Group: 2, Entries: entries(2, next, next, 1, 500), State: &HardState{Term: 1, Commit: next}})
-			check(t, l.Append(&Update{Group: 2, Base: &Base{Index: next, Term: 1}}, nil))
+			put(t, l, GroupUpdate{Group: 2, Entries: entries(2, next, next, 1, 500), State: &HardState{Term: 1, Commit: next}})
+			check(t, l.Append(&GroupUpdate{Group: 2, Base: &CompactionPoint{Index: next, Term: 1}}, nil))
 			next++
 		}
 	}
 	check(t, l.Remove(1, nil))
 	filler()
-	put(t, l, Update{Group: 1, Entries: entries(1, 1, 2, 5, 500), State: &HardState{Term: 5, Commit: 2}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 2, 5, 500), State: &HardState{Term: 5, Commit: 2}})
 	filler()
 	l = reopen(t, l)
 	if info, err := l.Info(1); err != nil || info.Last != 2 {
@@ -419,8 +419,8 @@ func TestReadOfUnequalEntries(t *testing.T) {
 			n = rng.IntN(8000)
 		}
 		sizes = append(sizes, n)
-		put(t, l, Update{Group: 1, Entries: []Entry{{Index: i, Term: 1, Data: data(1, i, 1, n)}}})
-		put(t, l, Update{Group: 2, Entries: entries(2, i, i, 1, rng.IntN(50))})
+		put(t, l, GroupUpdate{Group: 1, Entries: []Entry{{Index: i, Term: 1, Data: data(1, i, 1, n)}}})
+		put(t, l, GroupUpdate{Group: 2, Entries: entries(2, i, i, 1, rng.IntN(50))})
 	}
 	var r Reader
 	for _, most := range []int{1, 100, 3000, 1 << 20} {
@@ -446,7 +446,7 @@ func TestReadOfUnequalEntries(t *testing.T) {
 func TestReadingAllocatesNothing(t *testing.T) {
 	for _, size := range []int{100, 5000} {
 		l := mustOpen(t, small(memdisk.New()))
-		put(t, l, Update{Group: 1, Entries: entries(1, 1, 20, 1, size)})
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 20, 1, size)})
 		var r Reader
 		n := testing.AllocsPerRun(100, func() {
 			for next := uint64(1); next <= 20; {

@@ -64,7 +64,7 @@ func (l *Log) runNotifier() {
 // written. l.mu is held.
 func (l *Log) abandon() {
 	b := l.mu.cur
-	l.mu.cur = &batch{}
+	l.mu.cur = &writeBatch{}
 	b.err = l.mu.err
 	if b.err == nil {
 		b.err = ErrClosed
@@ -98,10 +98,10 @@ func (l *Log) flush() {
 }
 
 // swap takes the current batch, with the pending hard states. l.mu is held.
-func (l *Log) swap() *batch {
+func (l *Log) swap() *writeBatch {
 	l.takeDirty()
 	b := l.mu.cur
-	l.mu.cur = &batch{}
+	l.mu.cur = &writeBatch{}
 	if n := len(l.mu.spare); n > 0 {
 		l.mu.cur, l.mu.spare = l.mu.spare[n-1], l.mu.spare[:n-1]
 	}
@@ -137,7 +137,7 @@ func (l *Log) takeDirty() {
 }
 
 // commit puts a batch on disk and lets its consequences show.
-func (l *Log) commit(b *batch) {
+func (l *Log) commit(b *writeBatch) {
 	if err := l.writeOut(b); err != nil {
 		l.mu.Lock()
 		l.fail(err)
@@ -156,7 +156,7 @@ func (l *Log) commit(b *batch) {
 }
 
 // keepBuf takes the bytes of a batch that has no more use for them.
-func (l *Log) keepBuf(b *batch) {
+func (l *Log) keepBuf(b *writeBatch) {
 	buf := b.buf[:0]
 	b.buf = nil
 	if cap(buf) == 0 || cap(buf) > spareBuf {
@@ -169,7 +169,7 @@ func (l *Log) keepBuf(b *batch) {
 	}
 }
 
-func (l *Log) writeOut(b *batch) error {
+func (l *Log) writeOut(b *writeBatch) error {
 	for _, p := range b.parts {
 		if _, err := p.seg.file.WriteAt(b.buf[p.from:p.to], p.off); err != nil {
 			return err
@@ -186,7 +186,7 @@ func (l *Log) writeOut(b *batch) error {
 }
 
 // publish makes a batch that is on disk visible to readers.
-func (l *Log) publish(b *batch) {
+func (l *Log) publish(b *writeBatch) {
 	for _, p := range b.parts {
 		p.seg.end.Store(p.off + int64(p.to-p.from))
 	}
@@ -209,7 +209,7 @@ func (l *Log) publish(b *batch) {
 }
 
 // apply makes one change of a batch.
-func (d *groupIndex) apply(o *indexChange, offs []uint32) (stale []*segment) {
+func (d *groupIndex) apply(o *groupIndexUpdate, offs []uint32) (stale []*segment) {
 	switch o.kind {
 	case kindEntry:
 		return d.add(o.seg, o.index, o.term, offs[o.from:o.to], o.bytes)
@@ -219,18 +219,18 @@ func (d *groupIndex) apply(o *indexChange, offs []uint32) (stale []*segment) {
 		d.exists = true
 		d.commit = o.index
 	case kindBase:
-		stale = d.setBase(Base{Index: o.index, Term: o.term, Reset: o.tag == resetTag})
+		stale = d.setBase(CompactionPoint{Index: o.index, Term: o.term, Reset: o.tag == resetTag})
 		if o.tag == resetTag {
 			stale = append(stale, o.seg)
-			d.horizon = horizon{hot: o.seg.epoch, cold: o.cold}
+			d.horizon = staleSegmentHorizon{hot: o.seg.epoch, cold: o.cold}
 		}
 	case kindChunk:
-		d.addChunk(o.index, int(o.term), recordPlace{seg: o.seg, off: o.off, len: int(o.bytes)})
+		d.addChunk(o.index, int(o.term), recordLocation{seg: o.seg, off: o.off, len: int(o.bytes)})
 	case kindSnapshot:
 		d.endSnapshot(o.seg, o.index, int(o.term), uint64(o.bytes))
 	case kindRemove:
 		stale = append(d.remove(), o.seg)
-		d.horizon = horizon{hot: o.seg.epoch, cold: o.cold}
+		d.horizon = staleSegmentHorizon{hot: o.seg.epoch, cold: o.cold}
 	}
 	return stale
 }
@@ -244,7 +244,7 @@ func (d *groupIndex) remove() (stale []*segment) {
 }
 
 // finish tells the waiters of a batch, and keeps it for another.
-func (l *Log) finish(b *batch) {
+func (l *Log) finish(b *writeBatch) {
 	for _, w := range b.waiters {
 		w.Durable(b.err)
 	}

@@ -1,5 +1,5 @@
-// Package wire reads and writes the bytes that are stored and sent between nodes: numbers as
-// uvarints, and bytes behind their length.
+// Package wire reads and writes the bytes that are stored or sent between nodes: numbers as
+// uvarints, and byte strings with their length in front.
 package wire
 
 import (

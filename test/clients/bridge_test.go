@@ -37,7 +37,7 @@ func TestMosquittoBridge(t *testing.T) {
 	for _, protocol := range []string{"mqttv31", "mqttv311", "mqttv50"} {
 		t.Run(protocol, func(t *testing.T) {
 			t.Parallel()
-			b := &bridged{T: t, protocol: protocol, dir: t.TempDir(), here: freeAddress(t), far: freeAddress(t)}
+			b := &bridged{T: t, protocol: protocol, dir: t.TempDir(), here: wire.FreeAddress(t), far: wire.FreeAddress(t)}
 			b.startNode()
 			b.startMosquitto()
 			b.awaitState("1")
@@ -72,15 +72,6 @@ func TestMosquittoBridge(t *testing.T) {
 			b.cross("after the restart of the node", 1, 2)
 		})
 	}
-}
-
-func freeAddress(t *testing.T) string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
 }
 
 func (b *bridged) startNode() {

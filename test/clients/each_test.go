@@ -31,7 +31,7 @@ func TestEachToEach(t *testing.T) { everywhere(t, (*run).eachToEach) }
 
 // The same when they are connected to different nodes of a cluster.
 func TestEachToEachAcrossNodes(t *testing.T) {
-	first := freeAddress(t)
+	first := wire.FreeAddress(t)
 	nodes := []*target.Node{target.Start(t, target.Backends()[0], "cluster.address="+first)}
 	for range 2 {
 		nodes = append(nodes, target.Start(t, target.Backends()[0], "cluster.address=127.0.0.1:0", "cluster.join="+first))

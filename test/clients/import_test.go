@@ -5,16 +5,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -190,7 +187,8 @@ func conf(p *pair, text string, mosquitto bool) (file string, ports []door) {
 	}
 	text = strings.ReplaceAll(drop.ReplaceAllString(text, ""), "\n"+skip, "\n")
 	text = regexp.MustCompile(`@\d(ws|tls)?`).ReplaceAllStringFunc(text, func(at string) string {
-		ports = append(ports, door{freePort(), cmp.Or(at[2:], wire.TCP)})
+		_, number, _ := net.SplitHostPort(wire.FreeAddress(p))
+		ports = append(ports, door{number, cmp.Or(at[2:], wire.TCP)})
 		return ports[len(ports)-1].number
 	})
 	text = strings.ReplaceAll(strings.ReplaceAll(text, "DIR/conf.d", "DIR/"+side+".d"), "DIR", p.dir)
@@ -200,23 +198,6 @@ func conf(p *pair, text string, mosquitto bool) (file string, ports []door) {
 	}
 	p.write(side+".d/local.conf", more)
 	return p.write(side+".conf", text), ports
-}
-
-var (
-	firstPort = 10000 + rand.IntN(20000)
-	morePorts atomic.Int32
-)
-
-// freePort gives one below those that the system gives to outgoing connections, to nobody else of
-// this process.
-func freePort() string {
-	for {
-		number := strconv.Itoa(firstPort + int(morePorts.Add(1)))
-		if l, err := net.Listen("tcp", ":"+number); err == nil {
-			l.Close()
-			return number
-		}
-	}
 }
 
 // What is imported has the ports of Mosquitto, lets in the same clients at each, and these may do

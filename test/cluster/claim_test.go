@@ -50,7 +50,7 @@ func TestIdentifierOfAnotherUser(t *testing.T) {
 			what := fmt.Sprintf("at node %d, sessions kept: %v", node+1, kept)
 			first := anna(what, kept[0])
 			_, err := connect("bob", node, what, kept[1])
-			if r, ok := errors.AsType[*client.Refused](err); !ok || r.Connack.Code != mqtt.ClientIdentifierNotValid {
+			if r, ok := errors.AsType[*client.ConnectRefusedError](err); !ok || r.Connack.Code != mqtt.ClientIdentifierNotValid {
 				t.Errorf("%s: the other user is answered %v", what, err)
 			}
 			lives(first, what)

@@ -18,7 +18,7 @@ func (c *nodes) equal(queue string) (entries uint64) {
 	ctx := within(c.t)
 	var places []string // where the comparison of each log has stopped
 	for after := ""; ; {
-		var page admin.Page[replicas.Comparison]
+		var page admin.Page[replicas.ReplicaComparison]
 		err := get(ctx, "http://"+c.admin[0]+"/api/v1/cluster/check"+after, &page)
 		if err != nil {
 			c.t.Fatal(err)
@@ -51,7 +51,7 @@ func (c *nodes) equal(queue string) (entries uint64) {
 		}
 		after = "?after=" + url.QueryEscape(page.Next)
 	}
-	var page admin.Page[replicas.Comparison]
+	var page admin.Page[replicas.ReplicaComparison]
 	if err := get(ctx, "http://"+c.admin[1]+"/api/v1/cluster/check?since="+strings.Join(places, ","), &page); err != nil {
 		c.t.Fatal(err)
 	}

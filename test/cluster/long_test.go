@@ -49,7 +49,7 @@ func TestTooLongToStore(t *testing.T) {
 		}
 		for i, token := range tokens {
 			err := token.Wait(ctx)
-			refused, is := errors.AsType[*client.Failed](err)
+			refused, is := errors.AsType[*client.PublishError](err)
 			if err != nil && !is || is != (sizes[i] == long) || is && refused.Code != mqtt.QuotaExceeded {
 				t.Fatalf("%d bytes at QoS %d: %v", sizes[i], qos, err)
 			}

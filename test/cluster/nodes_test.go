@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/chaos"
 	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
@@ -216,12 +216,8 @@ func request(ctx context.Context, method, url, body string) (status int, answer 
 // freeAddresses gives loopback addresses that nobody listens at.
 func freeAddresses(t testing.TB, n int) (list []string) {
 	t.Helper()
-	ports, err := chaos.FreePorts(n)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, p := range ports {
-		list = append(list, fmt.Sprint("127.0.0.1:", p))
+	for range n {
+		list = append(list, wire.FreeAddress(t))
 	}
 	return list
 }

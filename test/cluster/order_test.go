@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"math"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -14,8 +15,9 @@ import (
 )
 
 // What a durable session publishes at QoS 2 without waiting for answers is in the queue in its
-// order, also where the leader is lost with some of it.
-func TestOutboxKeepsOrderWhenLeaderIsLost(t *testing.T) {
+// order, also where the leader is lost with some of it. Of what a connection publishes at QoS 1 the
+// queue has a beginning without a gap, so that the rest comes in order when it is sent again.
+func TestOrderWhenLeaderIsLost(t *testing.T) {
 	c := start(t, 3)
 	ctx := within(t)
 	l := startLoad(c, "jobs", 1)
@@ -23,7 +25,8 @@ func TestOutboxKeepsOrderWhenLeaderIsLost(t *testing.T) {
 	l.end()
 	c.settle("jobs", 3)
 	var acknowledged sync.Map
-	const publishers = 6 // the sessions of some are the victim's: they end early
+	const publishers = 6    // the sessions of some are the victim's: they end early
+	const atLeastOnce = 100 // the first of those with QoS 1
 	for victim := range c.list {
 		var over atomic.Bool
 		var running sync.WaitGroup
@@ -32,7 +35,12 @@ func TestOutboxKeepsOrderWhenLeaderIsLost(t *testing.T) {
 			o.Properties.Has, o.Properties.SessionExpiry = o.Properties.Has.With(mqtt.PropSessionExpiry), 600
 			// its session may be moving
 			if conn, err := c.connect(ctx, (victim+1+i%2)%3, o); err == nil {
-				running.Go(func() { publishInOrder(ctx, conn, &over, &acknowledged) })
+				running.Go(func() { publishInOrder(ctx, conn, 2, &over, &acknowledged) })
+			}
+			// by 3.1.1, whose connections end with any failure: 5.0 may be told of a gap
+			o = client.Options{ClientID: fmt.Sprint(atLeastOnce + victim*publishers + i), CleanStart: true, Version: mqtt.V311}
+			if conn, err := c.connect(ctx, (victim+1+i%2)%3, o); err == nil {
+				running.Go(func() { publishInOrder(ctx, conn, 1, &over, &acknowledged) })
 			}
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -42,22 +50,45 @@ func TestOutboxKeepsOrderWhenLeaderIsLost(t *testing.T) {
 		over.Store(true)
 		running.Wait()
 	}
-	offsets := map[string]int{}
+	offsets := offsetsInQueue(ctx, t, c, &acknowledged)
+	for name, offset := range offsets {
+		var id, n int
+		if _, err := fmt.Sscanf(name, "%d %d", &id, &n); err != nil || n == 0 {
+			continue
+		}
+		if before, stored := offsets[fmt.Sprint(id, n-1)]; before > offset || !stored && id >= atLeastOnce {
+			t.Fatalf("message %d of publisher %d is in the queue before the one before it", n, id)
+		}
+	}
+}
+
+// offsetsInQueue reads the queue jobs to its end, and gives the offset of each payload. Those in
+// acknowledged must be there.
+func offsetsInQueue(ctx context.Context, t *testing.T, c *nodes, acknowledged *sync.Map) map[string]int {
+	offsets, seen := map[string]int{}, map[int]bool{}
+	first, last := math.MaxInt, -1
+	acknowledged.Store("end", true)
 	missing := 0
 	for range acknowledged.Range {
 		missing++
 	}
 	t.Logf("%d messages were acknowledged", missing)
-	for missing > 0 {
+	more := func() bool { return missing > 0 || len(seen) <= last-first }
+	for more() {
 		conn, err := c.dial(ctx, 0)
 		if err != nil {
 			t.Fatalf("%d messages are missing: %v", missing, err)
 		}
-		for err = conn.SubscribeTo(ctx, 1, "$queue/jobs"); err == nil && missing > 0; {
+		err = conn.Publish(ctx, &mqtt.Publish{Topic: []byte("$queue/jobs"), Payload: []byte("end"), QoS: 1})
+		if err == nil {
+			err = conn.SubscribeTo(ctx, 1, "$queue/jobs")
+		}
+		for err == nil && more() {
 			var m *mqtt.Publish
 			if m, err = conn.Receive(ctx); err == nil {
-				offset, _ := m.Properties.User.Get("offset")
-				offsets[string(m.Payload)], _ = strconv.Atoi(string(offset))
+				text, _ := m.Properties.User.Get("offset")
+				offset, _ := strconv.Atoi(string(text))
+				offsets[string(m.Payload)], seen[offset], first, last = offset, true, min(first, offset), max(last, offset)
 				if _, ok := acknowledged.LoadAndDelete(string(m.Payload)); ok {
 					missing--
 				}
@@ -65,21 +96,16 @@ func TestOutboxKeepsOrderWhenLeaderIsLost(t *testing.T) {
 		}
 		conn.Close()
 	}
-	for name, offset := range offsets {
-		var id, n int
-		if _, err := fmt.Sscanf(name, "%d %d", &id, &n); err == nil && offsets[fmt.Sprint(id, n-1)] > offset {
-			t.Fatalf("message %d of publisher %d is in the queue before the one before it", n, id)
-		}
-	}
+	return offsets
 }
 
 // publishInOrder sends numbered messages until it is over, and notes which are acknowledged.
-func publishInOrder(ctx context.Context, conn *client.Client, over *atomic.Bool, acknowledged *sync.Map) {
+func publishInOrder(ctx context.Context, conn *client.Client, qos byte, over *atomic.Bool, acknowledged *sync.Map) {
 	defer conn.Close()
 	tokens := map[string]*client.Token{}
 	for n := 0; !over.Load() && n < 500; n++ {
 		name := fmt.Sprint(conn.ClientID(), " ", n)
-		token, err := conn.Start(ctx, &mqtt.Publish{Topic: []byte("$queue/jobs"), Payload: []byte(name), QoS: 2})
+		token, err := conn.Start(ctx, &mqtt.Publish{Topic: []byte("$queue/jobs"), Payload: []byte(name), QoS: qos})
 		if err != nil {
 			break
 		}

@@ -134,7 +134,7 @@ func (c *nodes) oneConnection(t *testing.T) {
 		case <-ctx.Done():
 			t.Fatalf("connection %d is still there after the next one", i-1)
 		}
-		if d, ok := errors.AsType[*client.Disconnected](old.Err()); !ok || d.Disconnect.Code != mqtt.SessionTakenOver {
+		if d, ok := errors.AsType[*client.DisconnectError](old.Err()); !ok || d.Disconnect.Code != mqtt.SessionTakenOver {
 			t.Fatalf("connection %d ended with %v", i-1, old.Err())
 		}
 	}

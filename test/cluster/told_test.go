@@ -52,7 +52,7 @@ func (a *told) publish(ctx context.Context, publisher int, version mqtt.Version)
 			if sent++; a.note(name, version, sent, err) {
 				break
 			}
-			if failed := new(client.Failed); !errors.As(err, &failed) {
+			if failed := new(client.PublishError); !errors.As(err, &failed) {
 				_ = conn.Close()
 				conn = nil
 			}
@@ -68,7 +68,7 @@ func (a *told) publish(ctx context.Context, publisher int, version mqtt.Version)
 func (a *told) note(name string, version mqtt.Version, sent int, err error) (final bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	failed := new(client.Failed)
+	failed := new(client.PublishError)
 	switch {
 	case err == nil && version == mqtt.V5:
 		a.heard[name] = answer{1, 1}

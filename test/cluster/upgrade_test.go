@@ -79,9 +79,9 @@ func TestUpgrade(t *testing.T) {
 		whole()
 	}
 	r := load.Drain(ctx)
-	t.Logf("queue %+v", r.Counts)
+	t.Logf("queue %+v", r.MessageCounts)
 	for _, o := range r.Others {
-		t.Logf("%s: %+v, %d came twice, %d out of order", o.Name, o.Counts, o.Doubled, o.Reordered)
+		t.Logf("%s: %+v, %d came twice, %d out of order", o.Name, o.MessageCounts, o.Doubled, o.Reordered)
 		// with the older program these may come twice, or late, while sessions move
 		if strings.HasSuffix(o.Name, "QoS 2") && o.Lost == 0 && o.Forgotten == 0 {
 			o.Doubled, o.Reordered, o.Unexplained = 0, 0, 0

@@ -40,7 +40,7 @@ func mosquitto(t *testing.T, settings string) string {
 	if _, err := exec.LookPath("mosquitto"); err != nil {
 		t.Fatal("the broker of the Debian package mosquitto is not installed: make deps")
 	}
-	address := freeAddress(t)
+	address := wire.FreeAddress(t)
 	_, port, _ := net.SplitHostPort(address)
 	conf := filepath.Join(t.TempDir(), "mosquitto.conf")
 	text := fmt.Sprintf("listener %s 127.0.0.1\nallow_anonymous true\nuser root\nmax_queued_messages 0\n%s\n", port, settings)
@@ -286,7 +286,7 @@ func TestWebhook(t *testing.T) {
 
 // Two that send each other the same topics have each message once, and what is retained.
 func TestBothWays(t *testing.T) {
-	east, west := freeAddress(t), freeAddress(t)
+	east, west := wire.FreeAddress(t), wire.FreeAddress(t)
 	begin := func(name, at, other string) *wire.Conn {
 		target.Start(t, target.Backends()[0], "listeners.mqtt.address="+at, "connectors.other.url="+process.URL(other), "connectors.other.out=a/#")
 		c := wire.Dial(t, wire.TCP, at, wire.V5, name)
@@ -332,15 +332,6 @@ func returned(t *testing.T, address, id string) *wire.Conn {
 	c := wire.Dial(t, wire.TCP, address, wire.V5, id)
 	c.Join(wire.Connect{ClientID: id, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 1000)}})
 	return c
-}
-
-func freeAddress(t *testing.T) string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
 }
 
 // Kafka gets everything, in order for each device, though it fails now and then; a record that is

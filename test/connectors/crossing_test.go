@@ -65,7 +65,7 @@ func TestStatesThatCross(t *testing.T) {
 		})
 		t.Run(fmt.Sprint("two Millraces, exactly once ", once), func(t *testing.T) {
 			var gate sync.RWMutex
-			west := freeAddress(t)
+			west := wire.FreeAddress(t)
 			east := begin(t, gated(t, west, &gate), once)
 			begin(t, gated(t, east, &gate), once, "listeners.mqtt.address="+west)
 			cross(t, &gate, east, west)

@@ -13,6 +13,8 @@ import (
 
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/tools/brokers"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // The connectors that docs/connectors.md shows start as they stand there, and get as far as the
@@ -29,7 +31,7 @@ func TestConnectorsOfTheDocs(t *testing.T) {
 		t.Fatalf("%d connectors:\n%s", len(names), text)
 	}
 	text = regexp.MustCompile(`://\S+`).ReplaceAllString(text, "://127.0.0.1:1")
-	dir, admin := t.TempDir(), freeAddress(t)
+	dir, admin := t.TempDir(), wire.FreeAddress(t)
 	for name, content := range map[string]string{
 		"millrace.yaml": text, "cloud.password": "x\n", "site7.password": "x\n", "pager.secret": "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3\n",
 	} {

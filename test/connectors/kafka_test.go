@@ -1,8 +1,11 @@
 package connectors
 
 import (
+	"context"
+	"crypto/rand"
 	"errors"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -95,5 +98,77 @@ func TestKafkaComesIn(t *testing.T) {
 	near.Subscribe("$queue/connector.lake.refused", 1)
 	if p := near.Message(); string(p.Payload) != "100" {
 		t.Errorf("%q is set aside", p.Payload)
+	}
+}
+
+// With exactly_once those who read committed records get each message once and in order, also one
+// that Kafka commits when the node that asked for it has been killed.
+func TestKafkaExactlyOnce(t *testing.T) {
+	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "telemetry"), kfake.BrokerConfigs(map[string]string{"message.max.bytes": "20000"}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer fake.Close()
+	var produced, holds atomic.Bool // a long record has come; its commit waits for the kill
+	commits, killed := make(chan struct{}), make(chan struct{})
+	goOn := sync.OnceFunc(func() { close(killed) })
+	defer goOn()
+	fake.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		fake.KeepControl()
+		for _, topic := range r.(*kmsg.ProduceRequest).Topics {
+			produced.Store(produced.Load() || len(topic.Partitions[0].Records) > 1000)
+		}
+		return nil, nil, false
+	})
+	fake.ControlKey(int16(kmsg.EndTxn), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		if fake.KeepControl(); r.(*kmsg.EndTxnRequest).Commit && produced.Load() && !holds.Swap(true) {
+			close(commits)
+			<-killed
+		}
+		return nil, nil, false
+	})
+	here := process.New(t, "", "connectors.lake.url=kafka://"+fake.ListenAddrs()[0], "connectors.lake.out=# -> telemetry", "connectors.lake.exactly_once=true")
+	here.Start()
+	const total, first, tooLarge = 60, 20, 40
+	publish := func(from, to int) {
+		near := joined(t, here.Addr, "near")
+		for i := from; i < to; i++ {
+			text := strconv.Itoa(i) + " "
+			for size := map[int]int{first: 3000, tooLarge: 45000}[i]; len(text) < size; {
+				text += rand.Text()
+			}
+			near.Publish(wire.Publish{Topic: "a", Payload: text, QoS: 1})
+		}
+	}
+	publish(0, first+1)
+	select {
+	case <-commits:
+	case <-time.After(patience):
+		t.Fatal("nothing is committed")
+	}
+	here.Kill()
+	goOn()
+	here.Start()
+	publish(first+1, total)
+	client, err := kgo.NewClient(kgo.SeedBrokers(fake.ListenAddrs()...), kgo.ConsumeTopics("telemetry"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for next := 0; next < total; {
+		all := client.PollFetches(ctx)
+		if err := all.Err0(); err != nil {
+			t.Fatalf("after %d: %v", next-1, err)
+		}
+		for _, r := range all.Records() {
+			if !strings.HasPrefix(string(r.Value), strconv.Itoa(next)+" ") {
+				t.Fatalf("%.10q came, not %d", r.Value, next)
+			}
+			if next++; next == tooLarge {
+				next++
+			}
+		}
 	}
 }

@@ -23,7 +23,7 @@ func natsServer(t *testing.T) string {
 	if err != nil {
 		t.Skip("no nats-server here: make deps installs it")
 	}
-	dir, address := t.TempDir(), freeAddress(t)
+	dir, address := t.TempDir(), wire.FreeAddress(t)
 	_, port, _ := net.SplitHostPort(address)
 	conf := filepath.Join(dir, "nats.conf")
 	text := fmt.Sprintf("server_name: test\nlisten: 127.0.0.1:-1\njetstream { store_dir: %q }\nmqtt { host: 127.0.0.1, port: %s, ack_wait: 1s }\n", dir, port)

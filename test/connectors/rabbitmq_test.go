@@ -22,14 +22,15 @@ import (
 // rabbitmq runs one with its plugin for MQTT, and gives its address, and what calls rabbitmqctl.
 func rabbitmq(t *testing.T) (address string, control func(...string)) {
 	t.Helper()
-	program, err := exec.LookPath("rabbitmq-server")
-	if err != nil {
-		t.Skip("no rabbitmq-server here: make deps installs it, and make has it in its PATH")
+	// Not the one in PATH: Debian's, which the benchmarks install, runs as a user of its own.
+	program, _ := filepath.Abs("../../bin/conda/bin/rabbitmq-server")
+	if _, err := os.Stat(program); err != nil {
+		t.Skip("no rabbitmq-server here: make deps installs it")
 	}
 	dir := t.TempDir()
-	address = freeAddress(t)
-	_, links, _ := net.SplitHostPort(freeAddress(t))
-	_, names, _ := net.SplitHostPort(freeAddress(t))
+	address = wire.FreeAddress(t)
+	_, links, _ := net.SplitHostPort(wire.FreeAddress(t))
+	_, names, _ := net.SplitHostPort(wire.FreeAddress(t))
 	for name, text := range map[string]string{
 		"rabbitmq.conf":   "listeners.tcp = none\nmqtt.listeners.tcp.1 = " + address + "\nmqtt.allow_anonymous = true\nanonymous_login_user = guest\nanonymous_login_pass = guest\n",
 		"enabled_plugins": "[rabbitmq_mqtt].",
@@ -44,6 +45,12 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 		"RABBITMQ_CONFIG_FILE="+filepath.Join(dir, "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE="+filepath.Join(dir, "enabled_plugins"),
 		"RABBITMQ_MNESIA_BASE="+filepath.Join(dir, "data"), "RABBITMQ_LOG_BASE="+filepath.Join(dir, "log"))
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // it is a script that starts others
+	said, err := os.Create(filepath.Join(dir, "output"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer said.Close()
+	c.Stdout, c.Stderr = said, said
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +79,8 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 			probe.Close()
 			return address, control
 		} else if time.Now().After(end) {
-			t.Fatal(err)
+			text, _ := os.ReadFile(said.Name())
+			t.Fatalf("%v; RabbitMQ said:\n%s", err, text)
 		}
 	}
 }

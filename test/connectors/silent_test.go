@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -88,25 +89,46 @@ func TestNoAnswerIsNoDelivery(t *testing.T) {
 }
 
 // A packet identifier that the other broker still holds would swallow the message that has it next.
-// None is left, however long PUBRELs got no answer, however many messages were passed over
-// meanwhile, and though the node remembers nothing of it.
+// None is left, however long PUBRELs got no answer, however many messages were passed over or
+// dropped meanwhile, and though the node remembers nothing of it.
 func TestNoIdentifierIsLeftHeld(t *testing.T) {
+	t.Run("passed over", func(t *testing.T) {
+		const total, passedOver = 1200, 1100
+		leavesNoIdentifier(t, func(near *wire.Conn) {
+			for i := range total {
+				p := wire.Publish{Topic: "a", Payload: strconv.Itoa(i)}
+				if i >= 10 && i < 10+passedOver {
+					p.Props = []wire.Prop{wire.User("millrace-via", "far")}
+				}
+				near.Publish(p)
+			}
+		}, func(*wire.Conn) {})
+	})
+	t.Run("dropped", func(t *testing.T) {
+		publish := func(n int) func(*wire.Conn) {
+			return func(near *wire.Conn) {
+				for range n {
+					near.Publish(wire.Publish{Topic: "a", Payload: strings.Repeat("x", 2000)})
+				}
+			}
+		}
+		leavesNoIdentifier(t, publish(10), publish(2500)) // of which 500 have room
+	})
+}
+
+// leavesNoIdentifier has messages published before a connection that hears no PUBREL, and after it;
+// then the node is killed.
+func leavesNoIdentifier(t *testing.T, before, after func(near *wire.Conn)) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	here := process.New(t, "", "connectors.far.url="+process.URL(ln.Addr().String()), "connectors.far.out=a", "connectors.far.exactly_once=true", "connectors.far.timeout=1m")
+	here := process.New(t, "", "connectors.far.url="+process.URL(ln.Addr().String()), "connectors.far.out=a", "connectors.far.exactly_once=true",
+		"connectors.far.timeout=1m", "connectors.far.max_bytes=1MiB")
 	here.Start()
 	near := joined(t, here.Addr, "near")
-	const total, passedOver = 1200, 1100
-	for i := range total {
-		p := wire.Publish{Topic: "a", Payload: strconv.Itoa(i)}
-		if i >= 10 && i < 10+passedOver {
-			p.Props = []wire.Prop{wire.User("millrace-via", "far")}
-		}
-		near.Publish(p)
-	}
+	before(near)
 	near.Publish(wire.Publish{Topic: "a", Payload: "all are on disk", QoS: 1})
 	held, last := map[uint16]bool{}, false
 	serve := func(hearsPubrel bool) (err error) {
@@ -141,11 +163,55 @@ func TestNoIdentifierIsLeftHeld(t *testing.T) {
 		return nil
 	}
 	_ = serve(false) // until it is silent
+	after(near)
+	near.Publish(wire.Publish{Topic: "a", Payload: "and so are these", QoS: 1})
 	here.Kill()
 	here.Start()
 	last = false
 	joined(t, here.Addr, "near").Publish(wire.Publish{Topic: "a", Payload: "last", QoS: 1})
 	if err := serve(true); err != nil {
 		t.Errorf("%d identifiers are held: %v", len(held), err)
+	}
+}
+
+// Connections that end without an answer have the next one begin with one message, which may be to
+// blame. When that is taken more go at once: else each of a thousand would wait for its answer.
+func TestBadLinkIsSoonAtFullSpeed(t *testing.T) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	here := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(ln.Addr().String()), "connectors.far.out=a", "connectors.far.timeout=1m")
+	near := joined(t, here.TCP, "near")
+	const total = 15
+	for i := range total {
+		near.Publish(wire.Publish{Topic: "a", Payload: strconv.Itoa(i), QoS: 1})
+	}
+	// each takes so many messages at a time, and answers them unless it is all of them
+	for _, steps := range [][]int{{total}, {total}, {total}, {1, 2, 4, 8}} {
+		conn, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = conn.SetDeadline(time.Now().Add(patience / 2))
+		_, _ = conn.Write(new(mqtt.Connack).Append(nil, mqtt.V5))
+		r := bufio.NewReader(conn)
+		for _, n := range steps {
+			var acks []byte
+			for had := 0; had < n; {
+				head, body, err := mqtt.ReadPacket(r, 0)
+				if err != nil {
+					t.Fatalf("%d messages came at a time, not %d: %v", had, n, err)
+				}
+				if p := new(mqtt.Publish); head.Type == mqtt.PUBLISH && p.Decode(mqtt.V5, head.Flags, body) == nil {
+					acks, had = (&mqtt.Ack{Type: mqtt.PUBACK, PacketID: p.PacketID}).Append(acks, mqtt.V5), had+1
+				}
+			}
+			if n < total {
+				_, _ = conn.Write(acks)
+			}
+		}
+		conn.Close()
 	}
 }

@@ -18,7 +18,7 @@ import (
 // What was retained before there was a connector goes to the other side too, and once more when
 // that is asked for.
 func TestRetainedGoesFirst(t *testing.T) {
-	far, admin := mosquitto(t, ""), freeAddress(t)
+	far, admin := mosquitto(t, ""), wire.FreeAddress(t)
 	here := process.New(t, "", "admin.address="+admin)
 	here.Start()
 	near := joined(t, here.Addr, "near")
@@ -108,7 +108,7 @@ done
 // A queue that out names goes to the queue of that name at another Millrace, beside those who
 // consume it here, and waits while the connector is paused.
 func TestQueueGoesToAnother(t *testing.T) {
-	far, admin := target.Start(t, target.Backends()[0]), freeAddress(t)
+	far, admin := target.Start(t, target.Backends()[0]), wire.FreeAddress(t)
 	here := target.Start(t, target.Backends()[0], "admin.address="+admin, "connectors.standby.url="+process.URL(far.TCP),
 		"connectors.standby.exactly_once=true", "connectors.standby.out=#,$queue/orders")
 	there, near := joined(t, far.TCP, "there"), joined(t, here.TCP, "near")

@@ -18,7 +18,7 @@ type consumer struct {
 	stays   bool // its session is durable, with the subscription
 	roams   bool // it comes and goes while the node runs
 	holds   bool // it answers in bundles, the last one first
-	decides func(id uint64, first bool) check.DeliveryEnd
+	decides func(id uint64, first bool) check.DeliveryOutcome
 
 	q       *trial
 	d       *device.Device
@@ -41,7 +41,7 @@ type answer struct {
 }
 
 // refuses rejects some, and gives others back the first time.
-func refuses(id uint64, first bool) check.DeliveryEnd {
+func refuses(id uint64, first bool) check.DeliveryOutcome {
 	switch {
 	case id%97 == 0:
 		return check.Rejected
@@ -52,7 +52,7 @@ func refuses(id uint64, first bool) check.DeliveryEnd {
 }
 
 // wearsOut gives some back for ever.
-func wearsOut(id uint64, _ bool) check.DeliveryEnd {
+func wearsOut(id uint64, _ bool) check.DeliveryOutcome {
 	if id%101 == 0 {
 		return check.Nacked
 	}
@@ -141,7 +141,7 @@ func (c *consumer) got(m *mqtt.Publish, again bool) device.Answer {
 		if c.version == mqtt.V5 {
 			q.problem("%s: message %d comes without its place", c.d.ID, id)
 		}
-		at = check.Place{Partition: q.partition[key], Offset: check.Untold}
+		at = check.MessagePosition{Partition: q.partition[key], Offset: check.Untold}
 	}
 	count, _ := strconv.Atoi(text(m, "delivery-count"))
 	if count > 1 {

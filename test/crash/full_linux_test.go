@@ -87,7 +87,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	stored := 0
 	refused := func(err error) bool {
-		var f *client.Failed
+		var f *client.PublishError
 		if err != nil && (!errors.As(err, &f) || f.Code != mqtt.QuotaExceeded) {
 			t.Fatalf("after %d messages: %v", stored, err)
 		}

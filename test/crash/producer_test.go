@@ -77,7 +77,7 @@ func (p *producer) told(id uint64, key string, a *mqtt.Ack) {
 		if p.version == mqtt.V5 && p.qos == 1 {
 			q.problem("message %d is acknowledged without its place", id)
 		}
-		at = check.Place{Partition: q.partition[key], Offset: check.Untold}
+		at = check.MessagePosition{Partition: q.partition[key], Offset: check.Untold}
 	} else if _, known := q.partition[key]; !known {
 		q.partition[key] = at.Partition // learn is alone
 	} else if at.Partition != q.partition[key] {

@@ -67,7 +67,7 @@ func (q *trial) settings(partitions int) []string {
 
 func newTrial(t *testing.T, name string, keys, kept bool, partitions int) *trial {
 	q := &trial{t: t, name: name, window: 16, keys: keys, kept: kept, log: check.NewLog(), partition: map[string]int{}, dead: map[settle]string{}}
-	q.deliveries = check.NewDeliveries(check.Rules{MaxDeliveries: maxDeliveries, KeyOrdered: keys}, "a", "b", "c")
+	q.deliveries = check.NewDeliveries(check.DeliverySettings{MaxDeliveries: maxDeliveries, KeyOrdered: keys}, "a", "b", "c")
 	for range partitions {
 		q.settled = append(q.settled, &settled{to: q.deliveries})
 	}
@@ -349,7 +349,7 @@ func text(m *mqtt.Publish, key string) string {
 func keyOf(name []byte) string { return string(name[strings.LastIndexByte(string(name), '/')+1:]) }
 
 // placeOf reads the partition and the offset among the user properties.
-func placeOf(p mqtt.Properties) (at check.Place, ok bool) {
+func placeOf(p mqtt.Properties) (at check.MessagePosition, ok bool) {
 	if !p.Has.Contains(mqtt.PropUser) {
 		return at, false
 	}

@@ -164,7 +164,8 @@ func TestGoodbyesUseUpNoDeliveries(t *testing.T) {
 }
 
 // A message that its workers do not survive stands before 50 good ones, in several partitions.
-// Whether they crash or hang, it becomes the one dead letter, and the others are done.
+// Whether they crash or hang, it becomes the one dead letter, and the others are done. A worker
+// that hangs has room for little more than its three deliveries, each with nine others.
 func TestPoisonBeforeGoodMessages(t *testing.T) {
 	for _, hangs := range []bool{false, true} {
 		both(t, func(e *env) {
@@ -198,7 +199,7 @@ func TestPoisonBeforeGoodMessages(t *testing.T) {
 				letters.Deliver("$queue/"+e.queue+".dlq/poison", "poison")
 			}
 			quiet(letters, 50*time.Millisecond)
-		}, ten, "queues.defaults.max_deliveries=3", map[bool]string{false: slow, true: "queues.defaults.lease=300ms"}[hangs])
+		}, ten, "limits.max_inflight=40", "queues.defaults.max_deliveries=3", map[bool]string{false: slow, true: "queues.defaults.lease=300ms"}[hangs])
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -68,6 +69,18 @@ func descriptors() int {
 	return len(all)
 }
 
+// besideLog counts them without the segments of the log: the history notes there who subscribes,
+// within a bound of its own.
+func besideLog() (n int) {
+	all, _ := filepath.Glob("/proc/self/fd/*")
+	for _, fd := range all {
+		if file, err := os.Readlink(fd); err == nil && !strings.HasSuffix(file, ".seg") {
+			n++
+		}
+	}
+	return n
+}
+
 // 10,000 connects, subscribes and disconnects leave goroutines and descriptors
 // where they were.
 func TestConnectLeak(t *testing.T) {
@@ -76,10 +89,10 @@ func TestConnectLeak(t *testing.T) {
 			h.Skip("the server is another process")
 		}
 		h.leak(200) // what is made once is made
-		goroutines, files := runtime.NumGoroutine(), descriptors()
+		goroutines, files := runtime.NumGoroutine(), besideLog()
 		h.settles(8*mib, func() { h.leak(10000) })
 		for deadline := time.Now().Add(wire.Patience); ; time.Sleep(20 * time.Millisecond) {
-			g, f := runtime.NumGoroutine(), descriptors()
+			g, f := runtime.NumGoroutine(), besideLog()
 			if g <= goroutines+2 && f <= files+2 { // +2: the collector's own
 				break
 			}

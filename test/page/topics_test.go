@@ -169,3 +169,12 @@ func TestWithoutHistory(t *testing.T) {
 	p.presses("Show")
 	p.sees("is on")
 }
+
+// Who looks at a topic is told that some of its messages are not there.
+func TestGapsAreShown(t *testing.T) {
+	s := start(t, "history.topics.small.filters=[cam/#]", "history.topics.small.max_bytes=800")
+	s.says("cam/door", "a picture")
+	s.asks("POST", "messages", `{"topic": "cam/door", "payload": "`+strings.Repeat("large", 100)+`"}`)
+	s.says("lamp", "on")
+	open(t, s.url, "/topics?topic=cam/door").sees("a picture", "may be missing: a client published more than")
+}

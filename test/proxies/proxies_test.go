@@ -18,6 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/test/process"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
@@ -60,8 +62,8 @@ func start(t *testing.T, change *strings.Replacer, settings []string, command st
 		}
 	}
 	dir := t.TempDir()
-	p := &front{tcp: freeAddress(t), tls: freeAddress(t), web: freeAddress(t), admin: freeAddress(t)}
-	node, pages := freeAddress(t), freeAddress(t)
+	p := &front{tcp: wire.FreeAddress(t), tls: wire.FreeAddress(t), web: wire.FreeAddress(t), admin: wire.FreeAddress(t)}
+	node, pages := wire.FreeAddress(t), wire.FreeAddress(t)
 	process.New(t, "", append(settings, "admin.address="+p.admin, "access.anonymous=true",
 		"listeners.proxied.type=mqtt", "listeners.proxied.address="+node, "listeners.proxied.proxy_protocol=true",
 		"listeners.web.type=ws", "listeners.web.address="+pages, "listeners.web.forwarded_by=127.0.0.1")...).Start()
@@ -114,16 +116,6 @@ func write(t *testing.T, file, text string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-}
-
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
 
 // TestProxies: clients come through each proxy of the page, and the node knows where they are.

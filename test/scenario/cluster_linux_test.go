@@ -153,7 +153,7 @@ func (h *hosts) more(n int) {
 	c := h.load.Counts()
 	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
 	defer cancel()
-	if err := h.load.Until(ctx, func(now chaos.Counts) bool {
+	if err := h.load.Until(ctx, func(now chaos.MessageCounts) bool {
 		return now.Acknowledged >= c.Acknowledged+n && now.Delivered >= c.Acknowledged
 	}); err != nil {
 		h.t.Fatalf("%d more messages: %v", n, err)

@@ -137,7 +137,9 @@ func TestMachinesMove(t *testing.T) {
 			t.Fatal(err)
 		}
 		h.recovered(o)
-		h.takes(i)
+		for node := range 3 { // one that moves before it has found the others again cannot be found
+			h.takes(node)
+		}
 	}
 	h.end()
 }

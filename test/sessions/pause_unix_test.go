@@ -33,9 +33,14 @@ func TestPause(t *testing.T) {
 
 	var clients []*wire.Conn
 	for i := range 600 { // more than the loops are told of at once
-		c := dial(fmt.Sprint("client ", i))
-		c.Join(wire.Connect{ClientID: fmt.Sprint(i), Clean: true, KeepAlive: 2, Will: end(fmt.Sprint(i), 0)})
-		clients = append(clients, c)
+		clients = append(clients, dial(fmt.Sprint("client ", i)))
+	}
+	// None waits for another's answer: the keep alive of the first would be over meanwhile.
+	for i, c := range clients {
+		c.Write(wire.Connect{Version: wire.V5, ClientID: fmt.Sprint(i), Clean: true, KeepAlive: 2, Will: end(fmt.Sprint(i), 0)}.Bytes())
+	}
+	for _, c := range clients {
+		c.Expect(wire.CONNACK)
 	}
 	traveller := wire.Connect{Version: wire.V5, ClientID: "traveller", Will: end("traveller", 3), Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3)}}
 	away := dial("traveller")

@@ -53,12 +53,14 @@ func unpack(t *testing.T, commit string) (dir string) {
 	}
 }
 
-// versions is a sessionstore.Visitor: what is retained for each topic, and whether that has a
+// versions is a sessionstore.LoadVisitor: what is retained for each topic, and whether that has a
 // version.
 type versions map[string]string
 
-func (versions) Session(uint64, *session.Snapshot) error                              { return nil }
-func (versions) Posted(_ sessionstore.Origin, _ uint64, _ uint16, m *message.Message) { m.Release() }
+func (versions) Session(uint64, *session.Snapshot) error { return nil }
+func (versions) Posted(_ sessionstore.OutboxOrigin, _ uint64, _ uint16, m *message.Message) {
+	m.Release()
+}
 func (v versions) Retained(m *message.Message, version uint64) error {
 	v[string(m.Topic)] = fmt.Sprintf("%s %v", m.Payload, version > 1)
 	return nil

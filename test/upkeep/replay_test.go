@@ -35,7 +35,7 @@ func appendTo(t *testing.T, dir string, group func(id uint64) bool, data []byte)
 		now := info.State
 		now.Commit = info.Last + 1
 		w := make(written, 1)
-		u := &wal.Update{Group: id, Entries: []wal.Entry{{Index: info.Last + 1, Term: now.Term, Data: data}}, State: &now}
+		u := &wal.GroupUpdate{Group: id, Entries: []wal.Entry{{Index: info.Last + 1, Term: now.Term, Data: data}}, State: &now}
 		if err := log.Append(u, w); err != nil {
 			t.Fatal(err)
 		}

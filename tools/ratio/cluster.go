@@ -15,12 +15,12 @@ func clusters() []workload {
 	all := []workload{
 		queueRow("alone", "one node: fill a queue, empty it", queued{}, []string{"millrace"},
 			cost("one node, enqueue", "enqueue", false, 0), cost("one node, dequeue", "dequeue", false, 0)),
-		clusterRow("queue", "fill a queue, empty it with 4 consumers of one group", queued{}, nil,
+		replicatedRow("queue", "fill a queue, empty it with 4 consumers of one group", queued{}, nil,
 			cost("enqueue", "enqueue", false, 9), rate("enqueue rate", "enqueue", 140_000), toAlone("enqueue", 3.5),
 			cost("dequeue", "dequeue", false, 13), rate("dequeue rate", "dequeue", 110_000), toAlone("dequeue", 3.5)),
-		clusterRow("latency", "one publisher with one message in flight", queued{single: true}, nil,
+		replicatedRow("latency", "one publisher with one message in flight", queued{single: true}, nil,
 			acknowledged("latency p50", "us", false, 700, 50), acknowledged("latency p99", "us", false, 0, 99)),
-		clusterRow("both", "16 publishers and 4 consumers at the same time", queued{both: true}, nil,
+		replicatedRow("both", "16 publishers and 4 consumers at the same time", queued{both: true}, nil,
 			cost("both", "both", false, 0), rate("both rate", "both", 0)),
 	}
 	for _, n := range []int{10, 1000} {
@@ -29,7 +29,7 @@ func clusters() []workload {
 			only = nil
 		}
 		name := fmt.Sprintf("%d partitions", n)
-		all = append(all, clusterRow(name, name, queued{partitions: n}, only, rate(name+", enqueue rate", "enqueue", 0), rate(name+", dequeue rate", "dequeue", 0),
+		all = append(all, replicatedRow(name, name, queued{partitions: n}, only, rate(name+", enqueue rate", "enqueue", 0), rate(name+", dequeue rate", "dequeue", 0),
 			toOne(name+", enqueue", "enqueue", 2), toOne(name+", dequeue", "dequeue", 2)))
 	}
 	return all
@@ -42,9 +42,14 @@ func toAlone(of string, target float64) figure {
 	return f
 }
 
-// clusterRow is queueRow on three nodes.
-func clusterRow(name, about string, q queued, only []string, figures ...figure) workload {
+// replicatedRow is queueRow on three nodes.
+func replicatedRow(name, about string, q queued, only []string, figures ...figure) workload {
 	q.cluster = true
+	return clusterRow(name, about, q.scenario, max(1, q.partitions), only, figures...)
+}
+
+// clusterRow is a scenario with a queue on three nodes.
+func clusterRow(name, about string, scenario func(o options, broker string) bench.Scenario, partitions int, only []string, figures ...figure) workload {
 	w := workload{name: name, figures: figures, only: only}
 	w.scenario.About = about
 	w.measure = func(ctx context.Context, h *brokers.Builder, broker string, o options) (*bench.Result, error) {
@@ -53,10 +58,10 @@ func clusterRow(name, about string, q queued, only []string, figures ...figure) 
 			return nil, err
 		}
 		defer c.Stop()
-		s := q.scenario(o, broker)
+		s := scenario(o, broker)
 		if broker == "millrace" {
 			s.Queue = "bench"
-			if err := c.Ask(ctx, "queue", "create", s.Queue, "--partitions", strconv.Itoa(max(1, q.partitions))); err != nil {
+			if err := c.Ask(ctx, "queue", "create", s.Queue, "--partitions", strconv.Itoa(partitions)); err != nil {
 				return nil, err
 			}
 			if err := c.Ask(ctx, "cluster", "rebalance"); err != nil {
@@ -68,7 +73,7 @@ func clusterRow(name, about string, q queued, only []string, figures ...figure) 
 		if err != nil {
 			return nil, err
 		}
-		r.Problems = append(r.Problems, unkept(r, before, written(c))...)
+		r.Problems = append(r.Problems, unkept(r, s.Payload, before, written(c))...)
 		return r, nil
 	}
 	return w
@@ -84,11 +89,11 @@ func written(c *brokers.Cluster) (each []int64) {
 
 // unkept names the nodes that have written less than the messages: a figure is one only if all keep
 // all of them.
-func unkept(r *bench.Result, before, after []int64) (problems []string) {
+func unkept(r *bench.Result, payload int, before, after []int64) (problems []string) {
 	if len(r.Stages) == 0 {
 		return nil // and why is said already
 	}
-	least := int64(r.Stages[0].Units) * queuePayload
+	least := int64(r.Stages[0].Units) * int64(payload)
 	for n := range after {
 		if got := after[n] - before[n]; got < least {
 			problems = append(problems, fmt.Sprintf("node %d has written %d bytes of %d", n+1, got, least))

@@ -54,6 +54,6 @@ func diskFloor(dir string, q queued, span time.Duration) (*bench.Result, error) 
 	s := bench.StageResult{Name: name, Unit: "records", Seconds: time.Since(began).Seconds(), Units: uint64(n * size / queuePayload)}
 	s.BrokerCPU = (bench.UseOf(self).CPU - before.CPU).Seconds()
 	s.BrokerPerM = s.BrokerCPU / float64(s.Units) * 1e6
-	s.AckLatency = bench.Summary{Count: took.TotalCount(), P50: took.ValueAtQuantile(50), P99: took.ValueAtQuantile(99), Max: took.Max()}
+	s.AckLatency = bench.LatencySummary{Count: took.TotalCount(), P50: took.ValueAtQuantile(50), P99: took.ValueAtQuantile(99), Max: took.Max()}
 	return &bench.Result{Stages: []bench.StageResult{s}, Seconds: s.Seconds}, nil
 }

@@ -18,8 +18,8 @@ func TestPace(t *testing.T) {
 	if got, want := p.left(0, 2, 2), 3*(20+10+3*15)*time.Second-30*time.Second; got != want {
 		t.Errorf("%v left, want %v", got, want)
 	}
-	p.note(p.turns[2], time.Now(), &bench.Result{Check: bench.Check{Expected: 100, Lost: 10}})
-	p.note(p.turns[3], time.Now(), &bench.Result{Check: bench.Check{Expected: 100, Lost: 11}})
+	p.note(p.turns[2], time.Now(), &bench.Result{Check: bench.DeliveryCheck{Expected: 100, Lost: 10}})
+	p.note(p.turns[3], time.Now(), &bench.Result{Check: bench.DeliveryCheck{Expected: 100, Lost: 11}})
 	if p.lost[p.turns[2]] || !p.lost[p.turns[3]] {
 		t.Error("not who lost more than a tenth is left out")
 	}

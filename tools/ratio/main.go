@@ -7,6 +7,8 @@
 //	go run ./tools/ratio -brokers floor,millrace -only pairs-qos1 -seconds 10 -o json
 //	go run ./tools/ratio -suite durable         durable queues beside JetStream and RabbitMQ
 //	go run ./tools/ratio -suite cluster         the same on three nodes each
+//	go run ./tools/ratio -suite history         Millrace with its history against Millrace without
+//	go run ./tools/ratio -suite rankings        the workloads of public comparisons
 //
 // Brokers take turns within each round, each in a fresh process on loopback. A run that lost,
 // repeated or reordered messages has no figure; who lost more than a tenth is not asked again in
@@ -36,7 +38,7 @@ func main() {
 		return
 	}
 	var o options
-	name := flag.String("suite", "pubsub", "workloads: pubsub, durable or cluster")
+	name := flag.String("suite", "pubsub", "workloads: pubsub, durable, cluster, history or rankings")
 	flag.StringVar(&o.only, "only", "", "workloads whose names contain one of these, comma separated")
 	brokers := flag.String("brokers", "", "who takes part, in this order (default: those of the suite)")
 	flag.IntVar(&o.rounds, "rounds", 3, "times that every broker runs every workload")
@@ -80,6 +82,9 @@ type options struct {
 	within                               time.Duration
 	list, quiet, add                     bool
 }
+
+// duration is the measured time of one run.
+func (o *options) duration() time.Duration { return time.Duration(o.seconds * float64(time.Second)) }
 
 func run(ctx context.Context, o options) error {
 	chosen := choose(o)

@@ -29,7 +29,7 @@ type invocation struct {
 	Command  string            `json:"command"`
 	Rounds   int               `json:"rounds"` // whole ones
 	Seconds  float64           `json:"seconds"`
-	Machine  bench.Machine     `json:"machine"`
+	Machine  bench.MachineInfo `json:"machine"`
 	Brokers  []string          `json:"brokers"`
 	Versions map[string]string `json:"versions"`
 }

@@ -94,6 +94,45 @@ CPU time is summed over the nodes; it carries over to other machines. Rates and 
 			{"Latency", "From the moment a message was due to its acknowledgement, one in flight.", []string{"us"}, "", ""},
 		},
 	},
+	{
+		name: "history", workloads: histories, brokers: "millrace", seconds: 6, title: "What the history costs",
+		about: "Written by `make bench-history`" + ` (tools/ratio -suite history); do not edit. Each workload runs on two fresh nodes at the same time, so that both
+meet the same machine: one as it comes, and one without the history. Figures are medians of the rounds, with the least and the greatest in brackets.
+With ` + "`-args '--set history.enabled=false'`" + ` neither has it, and what differs is noise.
+`,
+		parts: []part{
+			{"Without the history", "CPU seconds of the broker per million deliveries.", []string{"CPU-s/M"}, "", ""},
+			{"With it", "The same, and p99 from the moment a message was due, as multiples of those of the other node.", []string{"x off"}, "", ""},
+		},
+	},
+	{
+		name: "rankings", workloads: rankings, brokers: "millrace,mosquitto,nats,rabbitmq,jetstream,quorum", seconds: 8, title: "The workloads of public rankings",
+		about: "Written by `make bench-rankings`" + ` (tools/ratio -suite rankings); do not edit. The figures are of this machine and this load generator, and cannot be put beside the published ones.
+Where the load averages below are above the number of cores the machine was busy with other work: latencies and the rates of mqperf say little then, and costs are higher for all.
+
+**Open MQTT Benchmark Suite**, its enterprise set at **a tenth** of the deliveries and for seconds instead of half an hour: 5,000 pairs with a message a second each; 5 topics with 50 a second to 100 subscribers;
+5,000 publishers with a message a second to a shared group of 50. All have QoS 1 and 16 bytes. The rates are given, so cost and latency tell brokers apart. NATS and RabbitMQ have no shared subscriptions in MQTT.
+As it comes NATS grants 1,000 subscriptions of QoS 1. In runs of f81a0ad it has no figure since its limits were set too low here, which is no fault of NATS; they have been raised since.
+
+**mqperf**, at **an eighth**: one sender of 25 threads and one receiver of 25, 100 characters, three nodes that acknowledge what is synced to the disks of two, set as for [replicated queues](../cluster/README.md).
+A thread is a connection here, and has 5 messages on their way at all times; the original sends batches of 1 to 10, and waits for each.
+
+At their own size, against any MQTT broker and from another machine:
+
+    millrace bench p2p-50K-50K-50K-50K --broker HOST:1883
+    millrace bench fanout-5-1000-5-250K --broker HOST:1883
+    millrace bench sharedsub-50K-500-50K-50K --broker HOST:1883
+    millrace bench mqperf --broker HOST1:1883,HOST2:1883,HOST3:1883
+
+` + "`millrace bench list NAME`" + ` gives each as a file.
+`,
+		parts: []part{
+			{"Cost of a message", "CPU seconds of the broker, or of all its nodes, per million deliveries.", []string{"CPU-s/M"}, "cost.svg",
+				"CPU seconds per million deliveries (logarithmic; shorter is better)"},
+			{"Rates", "Deliveries per second.", []string{"/s"}, "", ""},
+			{"Latency", "p99 from the moment a message was due to its delivery.", []string{"ms p99"}, "", ""},
+		},
+	},
 }
 
 func findSuite(name string) (*suite, error) {

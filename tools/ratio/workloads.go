@@ -52,10 +52,13 @@ func rate(name, of string, target float64) figure {
 	return figure{name: name, unit: "/s", target: target, of: func(r *bench.Result) float64 { return stage(r, of).Rate() }}
 }
 
+func p99(name, of string) figure {
+	return figure{name: name + " p99", unit: "ms p99", of: func(r *bench.Result) float64 { return float64(stage(r, of).Latency.P99) / 1e6 }}
+}
+
 func flow(name, about string, target float64, s bench.Scenario) workload {
 	s.Name, s.About, s.Kind, s.WarmUp = name, about, bench.KindFlow, time.Second
-	p99 := figure{name: name + " p99", unit: "ms p99", of: func(r *bench.Result) float64 { return float64(stage(r, "flow").Latency.P99) / 1e6 }}
-	figures := []figure{cost(name, "flow", true, target), p99}
+	figures := []figure{cost(name, "flow", true, target), p99(name, "flow")}
 	if s.Rate == 0 {
 		figures = append(figures, rate(name+" rate", "flow", 0))
 	}
@@ -171,7 +174,7 @@ func choose(o options) []workload {
 			continue
 		}
 		if s := &w.scenario; s.Messages == 0 && s.Kind != bench.KindIdle {
-			s.Duration = time.Duration(o.seconds * float64(time.Second))
+			s.Duration = o.duration()
 		}
 		all = append(all, w)
 	}

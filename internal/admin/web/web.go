@@ -21,8 +21,8 @@ import (
 //go:embed dist
 var dist embed.FS
 
-// A file is ready to be sent.
-type file struct {
+// A staticFile is ready to be sent.
+type staticFile struct {
 	kind   string // Content-Type
 	tag    string // ETag, without quotes
 	text   []byte
@@ -38,8 +38,8 @@ var kinds = map[string]string{
 }
 
 // load packs the files when somebody asks for the first one.
-var load = sync.OnceValue(func() map[string]file {
-	files := map[string]file{}
+var load = sync.OnceValue(func() map[string]staticFile {
+	files := map[string]staticFile{}
 	entries, err := dist.ReadDir("dist")
 	if err != nil {
 		panic(err) // they are in the binary
@@ -54,7 +54,7 @@ var load = sync.OnceValue(func() map[string]file {
 		_, _ = z.Write(text)                                       // a buffer takes all
 		_ = z.Close()
 		sum := sha256.Sum256(text)
-		files[e.Name()] = file{kind: kinds[path.Ext(e.Name())], tag: hex.EncodeToString(sum[:8]), text: text, packed: packed.Bytes()}
+		files[e.Name()] = staticFile{kind: kinds[path.Ext(e.Name())], tag: hex.EncodeToString(sum[:8]), text: text, packed: packed.Bytes()}
 	}
 	return files
 })

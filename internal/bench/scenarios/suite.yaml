@@ -94,3 +94,17 @@ connect_rate: 5000
 keep_alive: 300
 warm_up: 5s
 duration: 30m
+---
+name: mqperf
+about: "mqperf: 8 senders and 8 receivers of 25 threads, 100 B, a durable queue; 5 messages in flight stand for its batches of 1 to 10"
+kind: queue
+version: "5"
+publishers: 200
+subscribers: 200
+members: 200
+payload: 100
+qos: 1
+window: 5
+warm_up: 1m
+duration: 15m
+drain: 10s

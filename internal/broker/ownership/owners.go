@@ -25,7 +25,7 @@ type Owners struct {
 	host    *replog.Host
 	node    uint64
 	connect func(node uint64) (c net.Conn, version int, err error)
-	set     atomic.Pointer[sessionstore.Set] // nil while the node starts
+	set     atomic.Pointer[sessionstore.ShardSet] // nil while the node starts
 	broker  *broker.Broker
 	shards  [catalog.SessionShards]*ownedShard
 	work    chan struct{} // has a token when keep has something to look at
@@ -68,7 +68,7 @@ func New(log *slog.Logger, store *sessionstore.Store, node uint64, connect func(
 func (o *Owners) Use(host *replog.Host) { o.host = host }
 
 // NewSet gives the shards of a store as the broker uses them. It is called once, before Begin.
-func (o *Owners) NewSet(store *sessionstore.Store) *sessionstore.Set {
+func (o *Owners) NewSet(store *sessionstore.Store) *sessionstore.ShardSet {
 	set := sessionstore.NewShared(store, o.log, func(i int) sessionstore.ShardLog { return o.shards[i] }, o.lost)
 	o.set.Store(set)
 	return set
@@ -100,7 +100,7 @@ func (o *Owners) announce() {
 	}
 }
 
-// ownerWaiter is somebody who wants to know where a shard is served.
+// ownerWaiter waits to learn which node serves a shard.
 type ownerWaiter struct {
 	told  func(*ownedShard) bool // false: it is not clear yet
 	since time.Time
@@ -253,14 +253,14 @@ func (s *ownedShard) Propose(data []byte, essential bool, done sessionstore.Prop
 	if g == nil {
 		return sessionstore.ErrLost
 	}
-	return lossOf(g.Propose(replog.Proposal{Data: data, Proposer: sharedProposer{done}, Essential: essential}))
+	return lossOf(g.Propose(replog.Proposal{Data: data, Proposer: clusterProposalErrorMapper{done}, Essential: essential}))
 }
 
-// sharedProposer is a proposer of a shard that other nodes may lead.
-type sharedProposer struct{ done sessionstore.ProposalWaiter }
+// clusterProposalErrorMapper does the same for a shard that other nodes may lead.
+type clusterProposalErrorMapper struct{ done sessionstore.ProposalWaiter }
 
 // Proposed implements replog.Proposer.
-func (p sharedProposer) Proposed(o replog.Outcome) { p.done.Proposed(lossOf(o.Err)) }
+func (p clusterProposalErrorMapper) Proposed(o replog.Outcome) { p.done.Proposed(lossOf(o.Err)) }
 
 func lossOf(err error) error {
 	if errors.Is(err, replog.ErrNotLeader) || errors.Is(err, replog.ErrStopped) {
@@ -327,7 +327,7 @@ func (o *Owners) closeLost() {
 		return
 	}
 	if sessions := o.broker.CloseShards(lost); sessions > 0 {
-		o.log.Info("sessions have another home now", "sessions", sessions, "shards", len(lost))
+		o.log.Info("sessions have another owner now", "sessions", sessions, "shards", len(lost))
 	}
 	o.tell()
 }
@@ -386,7 +386,7 @@ func (o *Owners) serveMux(c net.Conn) {
 	// goroutines drive it, and it must stay open meanwhile
 	if _, plain := c.(*net.TCPConn); !plain {
 		over = make(chan struct{})
-		c = &watchedConn{Conn: c, over: sync.OnceFunc(func() { close(over) })}
+		c = &closeNotifyingConn{Conn: c, over: sync.OnceFunc(func() { close(over) })}
 	}
 	if err := b.ServeMux(c); err != nil {
 		o.log.Warn("clients that another node lets in are not served", "error", err)
@@ -403,13 +403,13 @@ func (o *Owners) served(shard int) bool {
 	return set != nil && set.Shard(shard) != nil
 }
 
-// watchedConn is a connection that says when it is closed.
-type watchedConn struct {
+// closeNotifyingConn is a connection that says when it is closed.
+type closeNotifyingConn struct {
 	net.Conn
 	over func()
 }
 
-func (c *watchedConn) Close() error {
+func (c *closeNotifyingConn) Close() error {
 	defer c.over()
 	return c.Conn.Close()
 }

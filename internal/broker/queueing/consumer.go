@@ -9,13 +9,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/session"
 )
 
-// consumer is a subscription to a queue: the source (session.RareOptions.Source) of what is
-// delivered because of it. It is a broker.LeaseSource.
+// consumer is a subscription to a queue: the source (session.RareSubOptions.Source) of what is
+// delivered because of it. It is a broker.QueueLeaseSource.
 type consumer struct {
 	all    *Queues
 	client *broker.Client
 	member *queues.Consumer
-	filter
+	queueFilter
 
 	// guarded by the client's mutex:
 	sub    *session.Subscription // in the session
@@ -38,7 +38,7 @@ func (cs *consumer) resize() {
 }
 
 // partition finds the partition of a lease, nil when there is none.
-func (cs *consumer) partition(token uint64) (*queues.Partition, partition.Token) {
+func (cs *consumer) partition(token uint64) (*queues.Partition, partition.LeaseToken) {
 	n, t := queues.Unpack(token)
 	if parts := cs.member.Queue.Partitions; t != 0 && n < len(parts) {
 		return parts[n], t
@@ -46,38 +46,38 @@ func (cs *consumer) partition(token uint64) (*queues.Partition, partition.Token)
 	return nil, 0
 }
 
-// consuming is what a client has that consumes from queues: its broker.Consumers. Guarded by the
-// client's mutex.
-type consuming struct {
+// clientConsumers holds one client's consumers of queues; it is its broker.QueueConsumers. Guarded
+// by the client's mutex.
+type clientConsumers struct {
 	client *broker.Client
 	list   []*consumer
 	// blocked are the partitions that had something when the client had no room, in the order in
 	// which they are served when it has.
-	blocked []blockedAt
+	blocked []blockedConsumer
 	hungry  bool // some worker will look
 
 	// when the client could begin with the oldest message that it has, in time awake; 0: when it
 	// was sent that
 	since int64
 	// the message that it was at when a lease ran out, if it has settled nothing since
-	stuck stuckAt
+	stuck blockedMessagePosition
 	lost  bool // the last connection broke
 }
 
-type stuckAt struct {
+type blockedMessagePosition struct {
 	p      *queues.Partition // nil: none
 	offset uint64
 }
 
-type blockedAt struct {
+type blockedConsumer struct {
 	cs *consumer
 	p  *queues.Partition
 }
 
 // consumersOf gives what a client has, nil when it does not consume. The caller holds the client's
 // mutex.
-func consumersOf(c *broker.Client) *consuming {
-	g, _ := c.Consumers().(*consuming)
+func consumersOf(c *broker.Client) *clientConsumers {
+	g, _ := c.Consumers().(*clientConsumers)
 	return g
 }
 
@@ -85,14 +85,14 @@ func consumersOf(c *broker.Client) *consuming {
 func (cs *consumer) add() {
 	g := consumersOf(cs.client)
 	if g == nil {
-		g = &consuming{client: cs.client}
+		g = &clientConsumers{client: cs.client}
 		cs.client.SetConsumers(g)
 	}
 	g.list = append(g.list, cs)
 }
 
 // has tells whether a consumer is still one of the client's.
-func (g *consuming) has(cs *consumer) bool { return g != nil && slices.Contains(g.list, cs) }
+func (g *clientConsumers) has(cs *consumer) bool { return g != nil && slices.Contains(g.list, cs) }
 
 // Restore implements broker.Queues. Messages come when the client does.
 func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string) bool {
@@ -104,18 +104,18 @@ func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string
 	if to == nil {
 		to = queues.Absent(f.name)
 	}
-	cs := &consumer{all: q, client: c, sub: s, filter: f}
+	cs := &consumer{all: q, client: c, sub: s, queueFilter: f}
 	cs.member = queues.NewConsumer(to, group, cs)
-	s.More = &session.RareOptions{Source: cs}
+	s.More = &session.RareSubOptions{Source: cs}
 	cs.add()
 	return true
 }
 
-// Detach implements broker.Consumers.
-func (g *consuming) Detach(end session.Cause) { g.lost = broke(end) }
+// Detach implements broker.QueueConsumers.
+func (g *clientConsumers) Detach(end session.DisconnectCause) { g.lost = broke(end) }
 
 // broke tells whether a connection ended in a way that what the client was at may have to do with.
-func broke(end session.Cause) bool {
+func broke(end session.DisconnectCause) bool {
 	switch end {
 	case session.Goodbye, session.ShuttingDown, session.Kicked, session.Redirected, session.Removed:
 		return false
@@ -123,8 +123,8 @@ func broke(end session.Cause) bool {
 	return true
 }
 
-// Leave implements broker.Consumers.
-func (g *consuming) Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage {
+// Leave implements broker.QueueConsumers.
+func (g *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage {
 	for i := range returned {
 		t := &returned[i]
 		if cs, ok := t.Source.(*consumer); ok && t.Token != 0 {
@@ -134,7 +134,7 @@ func (g *consuming) Leave(returned []session.ReturnedMessage, ends bool) []sessi
 	}
 	for _, cs := range g.list {
 		cs.waiting = nil
-		returned = append(returned, session.ReturnedMessage{Source: &departure{cs, !ends}})
+		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs, !ends}})
 	}
 	g.blocked = nil
 	if ends {
@@ -143,7 +143,7 @@ func (g *consuming) Leave(returned []session.ReturnedMessage, ends bool) []sessi
 	return returned
 }
 
-// Review implements broker.LeaseSource.
+// Review implements broker.QueueLeaseSource.
 func (cs *consumer) Review() []session.ReturnedMessage {
 	had := cs.sub.Reach
 	if cs.sub.Reach = session.ReachAll; cs.allowed(cs.client, cs.member.Group) != nil {
@@ -152,34 +152,35 @@ func (cs *consumer) Review() []session.ReturnedMessage {
 	switch {
 	case had == cs.sub.Reach || cs.client.Connection() == nil:
 	case cs.sub.Reach == session.ReachNone:
-		return []session.ReturnedMessage{{Source: &departure{cs, true}}}
+		return []session.ReturnedMessage{{Source: &leavingConsumer{cs, true}}}
 	default:
 		cs.all.joinSoon(cs)
 	}
 	return nil
 }
 
-// Unsubscribe implements broker.LeaseSource.
+// Unsubscribe implements broker.QueueLeaseSource.
 func (cs *consumer) Unsubscribe() session.ReturnedMessage {
 	if g := consumersOf(cs.client); g != nil {
 		g.list = slices.DeleteFunc(g.list, func(o *consumer) bool { return o == cs })
-		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedAt) bool { return b.cs == cs })
+		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == cs })
 		if len(g.list) == 0 {
 			cs.client.SetConsumers(nil)
 		}
 	}
-	return session.ReturnedMessage{Source: &departure{cs: cs}}
+	return session.ReturnedMessage{Source: &leavingConsumer{cs: cs}}
 }
 
-// departure is a consumer that goes, on its way out of its client's mutex.
-type departure struct {
+// leavingConsumer is a consumer that has ended. Its partitions are told once its client's mutex is
+// released.
+type leavingConsumer struct {
 	cs *consumer
 	// keep: the session goes on, and may settle what it has.
 	keep bool
 }
 
-// Return implements broker.ReturnSource: the consumer leaves its group.
-func (d *departure) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
+// Return implements broker.RequeueTarget: the consumer leaves its group.
+func (d *leavingConsumer) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
 	member := d.cs.member
 	d.cs.all.absent.remove(d.cs)
 	member.Detach(d.keep)
@@ -188,7 +189,7 @@ func (d *departure) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
 	}
 }
 
-// Return implements broker.ReturnSource: a delivery goes back to its partition.
+// Return implements broker.RequeueTarget: a delivery goes back to its partition.
 func (cs *consumer) Return(w *broker.Worker, t *session.ReturnedMessage) {
 	if p, token := cs.partition(t.Token); p != nil {
 		how := queues.Released

@@ -3,6 +3,7 @@ package queueing
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/partition"
@@ -108,43 +109,53 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 		return until, false
 	}
 	oldest, known := c.Session().Lapse(cs, queues.Pack(p, o.Token))
-	if known {
-		cs.leased--
-		cs.goOn(g)
-		g.room(w)
-	}
-	at := stuckAt{p, o.Offset}
+	at := blockedMessagePosition{p, o.Offset}
 	if begun = g.stuck == at || g.stuck.p == nil && oldest && (c.Connection() != nil || g.lost); begun {
 		if g.stuck = at; o.Last {
-			g.stuck = stuckAt{}
+			g.stuck = blockedMessagePosition{}
 		}
+	}
+	if known {
+		if g.stuck == at {
+			cs.serveFirst(g, p)
+		}
+		cs.freed(g)
+		g.room(w)
 	}
 	return now, begun
 }
 
-// Settling implements broker.LeaseSource.
+// serveFirst has a partition go before all that wait: the client is stuck at one of its messages.
+// What a client that hangs is sent fills its window for good, so the other partitions would fill it
+// before that message has used up its deliveries. The caller holds the client's mutex.
+func (cs *consumer) serveFirst(g *clientConsumers, p *queues.Partition) {
+	cs.waiting = slices.DeleteFunc(cs.waiting, func(o *queues.Partition) bool { return o == p })
+	g.blocked = slices.Insert(g.blocked, 0, blockedConsumer{cs, p})
+}
+
+// Settling implements broker.QueueLeaseSource.
 func (cs *consumer) Settling(oldest bool, now int64) {
 	g := consumersOf(cs.client)
 	if g == nil {
 		return
 	}
-	if g.stuck = (stuckAt{}); oldest {
+	if g.stuck = (blockedMessagePosition{}); oldest {
 		g.since = now
 	}
 	cs.freed(g)
 }
 
 // freed notes that the client has one message less. The caller holds the client's mutex.
-func (cs *consumer) freed(g *consuming) {
+func (cs *consumer) freed(g *clientConsumers) {
 	cs.leased--
 	cs.goOn(g)
 }
 
 // goOn lets the next partition that waits for this consumer have its room, if there are any. The
 // caller holds the client's mutex.
-func (cs *consumer) goOn(g *consuming) {
+func (cs *consumer) goOn(g *clientConsumers) {
 	if len(cs.waiting) > 0 && cs.leased < cs.member.Window() {
-		g.blocked = append(g.blocked, blockedAt{cs, cs.waiting[0]})
+		g.blocked = append(g.blocked, blockedConsumer{cs, cs.waiting[0]})
 		cs.waiting = cs.waiting[1:]
 	}
 }
@@ -166,8 +177,9 @@ func (cs *consumer) isAwaited() bool {
 	return g != nil && len(g.blocked) > 0
 }
 
-// Settled implements broker.LeaseSource: it tells the partition what a client said of a delivery.
-func (cs *consumer) Settled(bw *broker.Worker, s session.Settled) {
+// Settled implements broker.QueueLeaseSource: it tells the partition what a client said of a
+// delivery.
+func (cs *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 	w := bw.Queues().(*worker)
 	p, token := cs.partition(s.Token)
 	if p == nil {
@@ -195,15 +207,15 @@ func (cs *consumer) Settled(bw *broker.Worker, s session.Settled) {
 // holds the client's mutex.
 func (cs *consumer) block(p *queues.Partition) partition.OfferResult {
 	if g := consumersOf(cs.client); g != nil {
-		g.blocked = append(g.blocked, blockedAt{cs, p})
+		g.blocked = append(g.blocked, blockedConsumer{cs, p})
 	}
 	return partition.NoRoom
 }
 
-// Room implements broker.Consumers: blocked partitions are served when the turn ends.
-func (g *consuming) Room(w *broker.Worker) { g.room(w.Queues().(*worker)) }
+// Room implements broker.QueueConsumers: blocked partitions are served when the turn ends.
+func (g *clientConsumers) Room(w *broker.Worker) { g.room(w.Queues().(*worker)) }
 
-func (g *consuming) room(w *worker) {
+func (g *clientConsumers) room(w *worker) {
 	if len(g.blocked) > 0 && !g.hungry && g.client.Connection() != nil {
 		g.hungry = true
 		w.hungry = append(w.hungry, g)
@@ -213,7 +225,7 @@ func (g *consuming) room(w *worker) {
 
 // feed serves the partitions that wait for a client's room, one after the other, as far as the room
 // goes.
-func (w *worker) feed(g *consuming) {
+func (w *worker) feed(g *clientConsumers) {
 	c := g.client
 	c.Lock()
 	defer c.Unlock()

@@ -23,19 +23,19 @@ const (
 
 var queuePrefix = []byte(queues.Prefix)
 
-// capture is a message on its way into queues: into those that capture its topic, or the one that
-// this names. Its bytes are good for the turn.
-type capture struct {
+// capturedMessage is a message on its way into queues: into those that capture its topic, or the
+// one that this names. Its bytes are good for the turn.
+type capturedMessage struct {
 	w  *worker
 	to []*queues.Queue
 	m  partition.Message
 }
 
-// Queues implements broker.Capture.
-func (c *capture) Queues() int { return len(c.to) }
+// Queues implements broker.QueueCapture.
+func (c *capturedMessage) Queues() int { return len(c.to) }
 
-// Store implements broker.Capture.
-func (c *capture) Store(to broker.Publisher) {
+// Store implements broker.QueueCapture.
+func (c *capturedMessage) Store(to broker.AckTarget) {
 	to = to.Among(len(c.to))
 	for _, q := range c.to {
 		c.w.store(q, &c.m, to)
@@ -43,7 +43,7 @@ func (c *capture) Store(to broker.Publisher) {
 }
 
 // Capture implements broker.WorkerQueues.
-func (w *worker) Capture(m *message.Message, wishes *mqtt.Properties) (broker.Capture, error) {
+func (w *worker) Capture(m *message.Message, wishes *mqtt.Properties) (broker.QueueCapture, error) {
 	c := &w.capture
 	if c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0]); len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
@@ -95,7 +95,7 @@ func readUser(m *partition.Message, user mqtt.UserProperties, now int64) error {
 }
 
 // Publish implements broker.WorkerQueues.
-func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mqtt.Properties, to broker.Publisher) error {
+func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mqtt.Properties, to broker.AckTarget) error {
 	m := p.Message()
 	if err := w.take(m, wishes); err != nil {
 		return err
@@ -116,7 +116,7 @@ func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mq
 
 // publishTo stores the message in a queue that there is: by way of the outbox where that is what
 // makes it exactly once. The connection may be gone by now.
-func (w *worker) publishTo(q *queues.Queue, l *broker.Connection, p *broker.Publication, to broker.Publisher) {
+func (w *worker) publishTo(q *queues.Queue, l *broker.Connection, p *broker.Publication, to broker.AckTarget) {
 	if !p.Post(l, to) {
 		w.store(q, &w.capture.m, to)
 	}
@@ -124,8 +124,8 @@ func (w *worker) publishTo(q *queues.Queue, l *broker.Connection, p *broker.Publ
 
 // publishLater stores a message in a queue that does not exist yet. The connection is not read
 // meanwhile, so that order is kept.
-func (w *worker) publishLater(l *broker.Connection, name string, m *message.Message, to broker.Publisher) {
-	d := &deferred{all: w.all, l: l, to: to, name: name, whole: m.Keep(), m: w.capture.m}
+func (w *worker) publishLater(l *broker.Connection, name string, m *message.Message, to broker.AckTarget) {
+	d := &publishAwaitingQueue{all: w.all, l: l, to: to, name: name, whole: m.Keep(), m: w.capture.m}
 	m.Return()
 	d.m.Topic, d.m.Props, d.m.Payload = d.whole.Topic[len(m.Topic)-len(d.m.Topic):], d.whole.Props, d.whole.Payload
 	l.PauseReading(broker.StopAnswer)
@@ -135,11 +135,11 @@ func (w *worker) publishLater(l *broker.Connection, name string, m *message.Mess
 	})
 }
 
-// deferred is a message whose queue is being made.
-type deferred struct {
+// publishAwaitingQueue is a message that waits while its queue is being created.
+type publishAwaitingQueue struct {
 	all   *Queues
 	l     *broker.Connection
-	to    broker.Publisher
+	to    broker.AckTarget
 	whole *message.Message  // kept, with its whole topic
 	m     partition.Message // what the queue is to store of it
 	name  string
@@ -147,7 +147,7 @@ type deferred struct {
 	err   error
 }
 
-func (d *deferred) Mail(t *netpoll.Turn) {
+func (d *publishAwaitingQueue) Mail(t *netpoll.Turn) {
 	w := d.all.worker(t)
 	if d.err != nil {
 		d.l.NotMade(d.err)
@@ -162,7 +162,7 @@ func (d *deferred) Mail(t *netpoll.Turn) {
 }
 
 // Relay implements broker.WorkerQueues.
-func (w *worker) Relay(m *message.Message, from partition.Origin, to broker.Publisher) bool {
+func (w *worker) Relay(m *message.Message, from partition.DedupOrigin, to broker.AckTarget) bool {
 	var wishes mqtt.Properties
 	_ = wishes.DecodeForward(m.Props) // they were found good when it came
 	rest, named := bytes.CutPrefix(m.Topic, queuePrefix)
@@ -177,7 +177,7 @@ func (w *worker) Relay(m *message.Message, from partition.Origin, to broker.Publ
 	}
 	name, _ := queues.Split(rest)
 	loop := w.Turn().Loop()
-	w.all.set.Use(string(name), queues.Creator{}, func(q *queues.Queue, err error) {
+	w.all.set.Use(string(name), queues.AutoCreator{}, func(q *queues.Queue, err error) {
 		loop.Do(func(*netpoll.Turn) {
 			if err != nil {
 				w.Acknowledge(to, broker.RefusedWith(err))

@@ -2,14 +2,15 @@
 // $queue/<name>/... and what queues capture, and hands out to those who subscribe to
 // $queue/<name>/... or read $stream/<name>/...
 //
-//	publish.go     a PUBLISH becomes the message of a queue
-//	batch.go       what a turn publishes to one partition, on its way to the log and back
-//	filter.go      what a subscription to a queue asks for
-//	subscribe.go   SUBSCRIBE: groups are made, and consumers join them
-//	consumer.go    what a client has that consumes, while connections and sessions come and go
-//	deliver.go     deliveries, and how they are settled
-//	rejoin.go      consumers whose queue or group was deleted
-//	cursor.go      cursors of streams, which end with their sessions
+//	publish.go         a PUBLISH becomes the message of a queue
+//	publishbatch.go    what a turn publishes to one partition, on its way to the log and back
+//	batchretry.go      batches from outboxes, proposed again in order if the outcome is unknown
+//	queuefilter.go     what a subscription to a queue asks for
+//	subscribe.go       SUBSCRIBE: groups are made, and consumers join them
+//	consumer.go        what a client has that consumes, while connections and sessions come and go
+//	deliver.go         deliveries, and how they are settled
+//	consumerrejoin.go  consumers whose queue or group was deleted
+//	streamcursor.go    cursors of streams, which end with their sessions
 //
 // It is the broker's port broker.Queues, and the queues' queues.PumpScheduler. Everything that a
 // turn of a loop has for a partition is handed over once, at its end: the messages as one batch,
@@ -36,7 +37,7 @@ type Queues struct {
 	b      *broker.Broker
 	o      Options
 	set    *queues.Set
-	absent absent
+	absent consumersAwaitingQueue
 }
 
 // Options are what Queues are told once.
@@ -70,7 +71,7 @@ func (q *Queues) Has(filter string) bool {
 
 // Worker implements broker.Queues.
 func (q *Queues) Worker(w *broker.Worker) broker.WorkerQueues {
-	return &worker{Worker: w, all: q, open: map[*queues.Partition]*batch{}, lines: map[*queues.Partition][]*batch{}}
+	return &worker{Worker: w, all: q, open: map[*queues.Partition]*publishBatch{}, lines: map[*queues.Partition][]*publishBatch{}}
 }
 
 // worker is what a worker of the broker does with queues, and keeps for it.
@@ -79,21 +80,21 @@ type worker struct {
 	all *Queues
 
 	// of publishes
-	open        map[*queues.Partition]*batch   // not proposed yet
-	last        *batch                         // the one of them that was used last
-	order       []*batch                       // of opening
-	lines       map[*queues.Partition][]*batch // see ordered.go
-	spare       []*batch                       // for reuse
-	bufs        [][]byte                       // for reuse, spareBytes at most
-	bufBytes    int                            // their capacity
-	outstanding int                            // bytes that were proposed and have no outcome
-	throttled   []*broker.Connection           // not read until there are fewer
-	capture     capture                        // the message on its way
+	open        map[*queues.Partition]*publishBatch   // not proposed yet
+	last        *publishBatch                         // the one of them that was used last
+	order       []*publishBatch                       // of opening
+	lines       map[*queues.Partition][]*publishBatch // see batchretry.go
+	spare       []*publishBatch                       // for reuse
+	bufs        [][]byte                              // for reuse, spareBytes at most
+	bufBytes    int                                   // their capacity
+	outstanding int                                   // bytes proposed that have no outcome
+	throttled   []*broker.Connection                  // not read until there are fewer
+	capture     capturedMessage                       // the message on its way
 	matches     topic.Matches[queues.Queue]
 
 	// of deliveries
 	pump   []*queues.Partition // to be pumped when the turn ends
-	hungry []*consuming        // have room again, and partitions with something for them
+	hungry []*clientConsumers  // have room again, and partitions with something for them
 	leased message.Message
 	topic  []byte
 	user   []byte
@@ -123,14 +124,14 @@ func (w *worker) EndTurn() {
 }
 
 // Wake implements queues.PumpScheduler: the partition is pumped on a loop of its own.
-func (q *Queues) Wake(p *queues.Partition) { q.b.Loop(p.Serial).Post(&pumpMail{q, p}) }
+func (q *Queues) Wake(p *queues.Partition) { q.b.Loop(p.Serial).Post(&partitionPumpMail{q, p}) }
 
-type pumpMail struct {
+type partitionPumpMail struct {
 	q *Queues
 	p *queues.Partition
 }
 
-func (m *pumpMail) Mail(t *netpoll.Turn) { m.q.worker(t).pumpNow(m.p) }
+func (m *partitionPumpMail) Mail(t *netpoll.Turn) { m.q.worker(t).pumpNow(m.p) }
 
 func (w *worker) pumpNow(p *queues.Partition) {
 	t := w.Turn()

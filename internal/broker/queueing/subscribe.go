@@ -28,23 +28,23 @@ const (
 // defaultGroup is the group of those who name none.
 const defaultGroup = "default"
 
-// subscribing is a SUBSCRIBE with filters of queues, whose SUBACK waits until groups are made.
-type subscribing struct {
+// pendingSubscribe is a SUBSCRIBE with filters of queues, whose SUBACK waits until groups are made.
+type pendingSubscribe struct {
 	w      *worker // of the client's loop
 	l      *broker.Connection
 	id     uint16
 	codes  []mqtt.ReasonCode
 	reason string
-	jobs   []*subscribeJob
+	jobs   []*pendingQueueFilter
 	left   atomic.Int32
 }
 
-// subscribeJob is one of the filters.
-type subscribeJob struct {
+// pendingQueueFilter is one of the filters.
+type pendingQueueFilter struct {
 	place int // in codes
 	sub   *session.Subscription
-	f     filter
-	group partition.NewGroup
+	f     queueFilter
+	group partition.GroupSpec
 	seek  bool // a stream that exists moves
 	q     *queues.Queue
 	err   error // set before the job ends
@@ -52,10 +52,10 @@ type subscribeJob struct {
 
 // Subscribe implements broker.WorkerQueues.
 func (w *worker) Subscribe(l *broker.Connection, packet *mqtt.Subscribe, at []int, codes []mqtt.ReasonCode) {
-	s := &subscribing{w: w, l: l, id: packet.PacketID, codes: codes}
+	s := &pendingSubscribe{w: w, l: l, id: packet.PacketID, codes: codes}
 	for _, i := range at {
 		f := &packet.Subscriptions[i]
-		j := &subscribeJob{place: i, sub: l.Client().NewSubscription(packet, f)}
+		j := &pendingQueueFilter{place: i, sub: l.Client().NewSubscription(packet, f)}
 		j.f, _ = parseFilter(j.sub.Filter)
 		j.err = w.check(l, j, &packet.Properties)
 		s.jobs = append(s.jobs, j)
@@ -64,7 +64,7 @@ func (w *worker) Subscribe(l *broker.Connection, packet *mqtt.Subscribe, at []in
 }
 
 // check refuses what may not be subscribed to, and says what group is wanted.
-func (w *worker) check(l *broker.Connection, j *subscribeJob, props *mqtt.Properties) error {
+func (w *worker) check(l *broker.Connection, j *pendingQueueFilter, props *mqtt.Properties) error {
 	_, rest, _, _ := topic.ParseShared(j.sub.Filter)
 	if err := topic.ValidateFilter([]byte(rest), w.Limits().MaxTopicLevels); err != nil {
 		return invalid(err.Error())
@@ -104,7 +104,7 @@ func (w *worker) check(l *broker.Connection, j *subscribeJob, props *mqtt.Proper
 func invalid(reason string) error { return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: reason} }
 
 // properties reads the user properties of the SUBSCRIBE.
-func (j *subscribeJob) properties(all *queues.Set, p *mqtt.Properties) error {
+func (j *pendingQueueFilter) properties(all *queues.Set, p *mqtt.Properties) error {
 	if !p.Has.Contains(mqtt.PropUser) {
 		return nil
 	}
@@ -144,7 +144,7 @@ func parsePlace(all *queues.Set, key, text string) (partition.StartPosition, err
 
 // begin makes the queues and groups that are missing. The link is not read until the SUBACK has
 // been sent.
-func (s *subscribing) begin() {
+func (s *pendingSubscribe) begin() {
 	s.l.PauseReading(broker.StopAnswer)
 	s.left.Store(int32(len(s.jobs)) + 1)
 	by := s.l.Maker(s.w.all.o.Open)
@@ -181,16 +181,16 @@ func (s *subscribing) begin() {
 }
 
 // ended tells that a job has.
-func (s *subscribing) ended() {
+func (s *pendingSubscribe) ended() {
 	if s.left.Add(-1) == 0 {
 		s.l.Post(s)
 	}
 }
 
-func (s *subscribing) Mail(*netpoll.Turn) { s.finish() }
+func (s *pendingSubscribe) Mail(*netpoll.Turn) { s.finish() }
 
 // finish answers.
-func (s *subscribing) finish() {
+func (s *pendingSubscribe) finish() {
 	w, l := s.w, s.l
 	if !l.Live() {
 		return
@@ -221,9 +221,9 @@ func (s *subscribing) finish() {
 }
 
 // join makes the subscription of a job whose group is there.
-func (w *worker) join(l *broker.Connection, j *subscribeJob) (mqtt.ReasonCode, error) {
+func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonCode, error) {
 	c := l.Client()
-	cs := &consumer{all: w.all, client: c, sub: j.sub, filter: j.f}
+	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f}
 	c.Lock()
 	if err := j.f.allowed(c, j.group.Name); err != nil { // it was made meanwhile, and rights change
 		c.Unlock()
@@ -244,7 +244,7 @@ func (w *worker) join(l *broker.Connection, j *subscribeJob) (mqtt.ReasonCode, e
 		cs.member = queues.NewConsumer(j.q, j.group.Name, cs)
 		cs.resize()
 	}
-	j.sub.More = &session.RareOptions{Source: cs}
+	j.sub.More = &session.RareSubOptions{Source: cs}
 	code, old, err := c.Session().Subscribe(j.sub)
 	if err != nil || code.IsError() {
 		c.Unlock()

@@ -13,42 +13,45 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// worker is what a worker of the broker has to send messages to other nodes.
-type worker struct {
+// forwardingWorker is the state that one worker of the broker needs to forward messages to other
+// nodes.
+type forwardingWorker struct {
 	*broker.Worker
-	n       *Nodes
-	matches topic.Matches[subscriber]
-	kept    topic.Matches[subscriber] // shards whose sessions are to have the message on its way
-	to      []destination             // of the message on its way, one for each node
-	choice  nodeChoice
+	n       *PeerNodes
+	matches topic.Matches[remoteSubscriber]
+	kept    topic.Matches[remoteSubscriber] // shards whose sessions are to get the message
+	to      []remoteRecipients              // of the message on its way, one for each node
+	choice  shareNodeChoice
 	head    []byte
 	stores  bool              // some node is to store it
 	touched []*cluster.Stream // with something to send when the turn ends
 }
 
-// destination is whom a message is for on a node.
-type destination struct {
+// remoteRecipients says which subscribers on another node a message is for.
+type remoteRecipients struct {
 	clean   bool   // all whose session is not durable, and who do not share it
 	shards  uint64 // the durable sessions of these, a bit each
 	version uint64 // it is retained there too; 0: it is not
-	shares  []broker.GroupKey
-	place   sessionstore.Origin // see broker.PeerDelivery
-	term    uint64              // of place, where it matters: see overtaken
-	stamp   message.Stamp       // 0: the node is not told
-	asks    bool                // see findMember
+	shares  []broker.SharedGroupKey
+	place   sessionstore.OutboxOrigin // see broker.LocalRecipients
+	term    uint64                    // of place, where it matters: see overtaken
+	stamp   message.NodeTimestamp     // 0: the node is not told
+	asks    bool                      // see findMember
 }
 
-func (a *destination) none() bool { return !a.clean && !a.stored() }
+func (a *remoteRecipients) none() bool { return !a.clean && !a.stored() }
 
 // stored tells whether the node has to answer for the message alone: it stores it, or looks for a
 // member.
-func (a *destination) stored() bool { return a.shards != 0 || a.version != 0 || len(a.shares) > 0 }
+func (a *remoteRecipients) stored() bool { return a.shards != 0 || a.version != 0 || len(a.shares) > 0 }
 
 // Worker implements broker.Peers.
-func (n *Nodes) Worker(w *broker.Worker) broker.WorkerPeers { return &worker{Worker: w, n: n} }
+func (n *PeerNodes) Worker(w *broker.Worker) broker.WorkerPeers {
+	return &forwardingWorker{Worker: w, n: n}
+}
 
 // Forward implements broker.WorkerPeers.
-func (w *worker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (nodes int, here []*broker.SharedGroup, moved uint64) {
+func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (nodes int, here []*broker.SharedGroup, moved uint64) {
 	m, all := p.Message(), *w.n.all.Load()
 	if message.Reserved(m.Topic) { // what a node says of itself
 		return 0, groups, 0
@@ -60,14 +63,14 @@ func (w *worker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (n
 		w.n.wills.publishes(m)
 	}
 	for len(w.to) < len(all) {
-		w.to = append(w.to, destination{})
+		w.to = append(w.to, remoteRecipients{})
 	}
 	shards := w.interested(p)
 	w.choice.away = w.choice.away[:0]
 	shared := false
 	for i, o := range all {
 		to := &w.to[i]
-		*to = destination{version: p.Version(), shares: to.shares[:0], shards: shards & o.out.serves.Load()}
+		*to = remoteRecipients{version: p.Version(), shares: to.shares[:0], shards: shards & o.out.serves.Load()}
 		shards &^= to.shards
 		if p.DurableOnly() {
 			continue
@@ -87,7 +90,7 @@ func (w *worker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (n
 		groups = nil
 	} else if !p.DurableOnly() {
 		if m.QoS > 0 && w.n.heard.Load() != allShards {
-			w.n.groups.add(&unassigned{outgoing: newOutgoing(p), but: w.known(groups), search: p.Old()})
+			w.n.groups.add(&unassignedShareMessage{outgoingMessage: newOutgoingMessage(p), but: w.known(groups), search: p.Old()})
 		}
 		if p.Old() {
 			w.findMembers(p, groups)
@@ -100,7 +103,7 @@ func (w *worker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (n
 		}
 	}
 	w.head = w.head[:0]
-	w.stores = slices.ContainsFunc(w.to[:len(all)], func(to destination) bool { return to.stored() })
+	w.stores = slices.ContainsFunc(w.to[:len(all)], func(to remoteRecipients) bool { return to.stored() })
 	for i, o := range all {
 		to := &w.to[i]
 		if to.none() {
@@ -125,7 +128,7 @@ func (w *worker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (n
 }
 
 // candidates notes the groups that a node has members of; false: it is away.
-func (w *worker) candidates(o *node, at int) (linked bool) {
+func (w *forwardingWorker) candidates(o *peerNode, at int) (linked bool) {
 	linked = o.out.linked.Load()
 	for _, g := range w.matches.Groups {
 		if with := broker.KeyOf(g); linked {
@@ -138,11 +141,11 @@ func (w *worker) candidates(o *node, at int) (linked bool) {
 }
 
 // Pace implements broker.WorkerPeers.
-func (w *worker) Pace() { w.n.throttle(w) }
+func (w *forwardingWorker) Pace() { w.n.throttle(w) }
 
 // interested gives the shards whose sessions are to have a message, and are not served here. One
 // that nobody has served since this node was started may have such sessions.
-func (w *worker) interested(p *broker.Publication) uint64 {
+func (w *forwardingWorker) interested(p *broker.Publication) uint64 {
 	elsewhere := p.Elsewhere()
 	if elsewhere == 0 {
 		w.kept.Reset()
@@ -170,7 +173,7 @@ func (w *worker) interested(p *broker.Publication) uint64 {
 
 // wait has a message wait for the owners of shards, and gives those whose owner this node is by
 // now.
-func (w *worker) wait(p *broker.Publication, shards uint64) (moved uint64) {
+func (w *forwardingWorker) wait(p *broker.Publication, shards uint64) (moved uint64) {
 	for ; shards != 0; shards &= shards - 1 {
 		if i := bits.TrailingZeros64(shards); !w.n.shards[i].wait(p) {
 			moved |= 1 << i
@@ -182,7 +185,7 @@ func (w *worker) wait(p *broker.Publication, shards uint64) (moved uint64) {
 
 // send has a message wait for the end of the turn; false: the node does not get it. left are shards
 // that the node does not serve any more.
-func (w *worker) send(o *node, p *broker.Publication, to *destination) (sent bool, left uint64) {
+func (w *forwardingWorker) send(o *peerNode, p *broker.Publication, to *remoteRecipients) (sent bool, left uint64) {
 	m := p.Message()
 	if len(w.head) == 0 {
 		author := m.Author
@@ -206,7 +209,7 @@ func (w *worker) send(o *node, p *broker.Publication, to *destination) (sent boo
 	return true, left
 }
 
-func (w *worker) touch(s *cluster.Stream) {
+func (w *forwardingWorker) touch(s *cluster.Stream) {
 	if slices.Contains(w.touched, s) {
 		return
 	}
@@ -215,7 +218,7 @@ func (w *worker) touch(s *cluster.Stream) {
 }
 
 // EndTurn implements broker.WorkerPeers.
-func (w *worker) EndTurn() {
+func (w *forwardingWorker) EndTurn() {
 	for _, s := range w.touched {
 		s.Flush()
 	}
@@ -235,7 +238,7 @@ const (
 	stamped                // there is a stamp
 )
 
-func appendDestination(b []byte, to *destination) []byte {
+func appendDestination(b []byte, to *remoteRecipients) []byte {
 	whom := byte(0)
 	if to.clean {
 		whom = toClean

@@ -12,19 +12,20 @@ import (
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 )
 
-// inbound are the messages that come from a node. They belong to the goroutine of its link.
-type inbound struct {
+// inboundPeerStream receives the messages that one other node forwards. They belong to the
+// goroutine of its link.
+type inboundPeerStream struct {
 	*broker.PeerReceiver
-	n    *Nodes
+	n    *PeerNodes
 	b    *broker.Broker
-	from *node
+	from *peerNode
 	m    message.Message
-	to   broker.PeerDelivery
+	to   broker.LocalRecipients
 
 	link       *cluster.Stream
-	cumulative *cumulativeAcks // of a node that hears of answers in order alone; nil for others
-	arrived    uint64          // messages of QoS 1 and 2 that have come by this link
-	told       uint64          // of these that the node was told of
+	cumulative *oldProtocolAcks // of a node that hears of answers in order alone; nil for others
+	arrived    uint64           // messages of QoS 1 and 2 that have come by this link
+	told       uint64           // of these that the node was told of
 	// that have come from its process for clients without a durable session, by whichever links
 	clean uint64
 
@@ -33,20 +34,20 @@ type inbound struct {
 	refusing atomic.Uint64
 }
 
-func (a *inbound) init(n *Nodes, from *node) {
+func (a *inboundPeerStream) init(n *PeerNodes, from *peerNode) {
 	a.PeerReceiver, a.n, a.b, a.from = n.b.NewPeerReceiver(from.number), n, n.b, from
 }
 
 // begin takes what comes by a new link.
-func (a *inbound) begin(link *cluster.Stream) {
+func (a *inboundPeerStream) begin(link *cluster.Stream) {
 	a.link, a.arrived, a.told, a.cumulative = link, 0, 0, nil
 	if link.Version() < cluster.ResumeProtocol {
-		a.cumulative = &cumulativeAcks{link: link}
+		a.cumulative = &oldProtocolAcks{link: link}
 	}
 }
 
 // turn takes what came at once, and says how much that was.
-func (a *inbound) turn(take func()) {
+func (a *inboundPeerStream) turn(take func()) {
 	a.Turn(take)
 	if a.cumulative != nil {
 		a.cumulative.report()
@@ -58,7 +59,7 @@ func (a *inbound) turn(take func()) {
 }
 
 // take delivers a message. counted says that the node waits for an answer to those of QoS 1 and 2.
-func (a *inbound) take(r *frameReader, counted bool) {
+func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 	whom := r.destination(&a.to)
 	a.to.Seeks = a.cumulative == nil
 	m := &a.m
@@ -70,16 +71,16 @@ func (a *inbound) take(r *frameReader, counted bool) {
 		if had {
 			return
 		}
-		a.Deliver(m, &a.to, func(broker.PeerOutcome) {})
+		a.Deliver(m, &a.to, func(broker.PeerDeliveryResult) {})
 		return
 	}
 	if a.arrived++; a.to.Clean {
 		a.clean++
 	}
-	done := pendingAnswer{link: a.link, cumulative: a.cumulative, number: a.arrived, refusing: &a.refusing, shards: a.to.Shards, refused: a.to.Shards & a.refusing.Load()}
+	done := ackOwedToPeer{link: a.link, cumulative: a.cumulative, number: a.arrived, refusing: &a.refusing, shards: a.to.Shards, refused: a.to.Shards & a.refusing.Load()}
 	done.shares, done.stored = len(a.to.Shares) > 0, a.to.Shards != 0 || a.to.Version != 0 || len(a.to.Shares) > 0
 	if a.n.overtaken(&a.to.Origin) {
-		done.end(broker.PeerOutcome{Err: errOvertaken})
+		done.end(broker.PeerDeliveryResult{Err: errOvertaken})
 		return
 	}
 	if whom&toAsk != 0 {
@@ -87,11 +88,11 @@ func (a *inbound) take(r *frameReader, counted bool) {
 		return
 	}
 	if had {
-		done.end(broker.PeerOutcome{})
+		done.end(broker.PeerDeliveryResult{})
 		return
 	}
 	a.to.Shards &^= done.refused
-	o, waits := a.Deliver(m, &a.to, func(o broker.PeerOutcome) { done.end(o) })
+	o, waits := a.Deliver(m, &a.to, func(o broker.PeerDeliveryResult) { done.end(o) })
 	if refused := done.refused | o.Elsewhere; refused != 0 {
 		a.refusing.Or(refused)
 	}
@@ -100,10 +101,10 @@ func (a *inbound) take(r *frameReader, counted bool) {
 	}
 }
 
-// pendingAnswer is a message that the node has still to hear of.
-type pendingAnswer struct {
+// ackOwedToPeer is a received message that has not been acknowledged to the sending node yet.
+type ackOwedToPeer struct {
 	link            *cluster.Stream // it came by this one: the next has numbers of its own
-	cumulative      *cumulativeAcks
+	cumulative      *oldProtocolAcks
 	number          uint64
 	refusing        *atomic.Uint64
 	shards, refused uint64 // that it is for, and of these those that it was not taken for
@@ -111,8 +112,8 @@ type pendingAnswer struct {
 }
 
 // end tells the node what has become of the message.
-func (d *pendingAnswer) end(o broker.PeerOutcome) {
-	a, lost := answer{left: d.refused | o.Elsewhere, missed: o.Missed}, isLost(o.Err)
+func (d *ackOwedToPeer) end(o broker.PeerDeliveryResult) {
+	a, lost := forwardResult{left: d.refused | o.Elsewhere, missed: o.Missed}, isLost(o.Err)
 	if lost {
 		a.left = d.shards
 		d.refusing.Or(d.shards)
@@ -129,32 +130,32 @@ func (d *pendingAnswer) end(o broker.PeerOutcome) {
 }
 
 // answer says whether a shard has had the message that a node asks about.
-func (a *inbound) answer(d *pendingAnswer) {
+func (a *inboundPeerStream) answer(d *ackOwedToPeer) {
 	if d.refused != 0 {
-		d.end(broker.PeerOutcome{})
+		d.end(broker.PeerDeliveryResult{})
 		return
 	}
 	a.b.Delivered(a.to.Origin, bits.TrailingZeros64(d.shards), false, func(err error) {
 		if err != nil && !errors.Is(err, broker.ErrDelivered) {
 			err = sessionstore.ErrLost
 		}
-		d.end(broker.PeerOutcome{Err: err})
+		d.end(broker.PeerDeliveryResult{Err: err})
 	})
 }
 
 // destination reads what appendDestination has written, and gives its bits.
-func (r *frameReader) destination(to *broker.PeerDelivery) (whom byte) {
+func (r *frameReader) destination(to *broker.LocalRecipients) (whom byte) {
 	whom = r.Byte()
 	r.Byte() // nodes of version 5 counted here how often a message was handed on
 	to.Clean, to.Version, to.Shares = whom&toClean != 0, r.Uvarint(), to.Shares[:0]
-	to.Shards, to.Origin = 0, sessionstore.Origin{}
+	to.Shards, to.Origin = 0, sessionstore.OutboxOrigin{}
 	if whom&toKept != 0 {
 		if b := r.Take(8); b != nil {
 			to.Shards = binary.LittleEndian.Uint64(b)
 		}
 	}
 	if whom&fromOutbox != 0 {
-		to.Origin = sessionstore.Origin{Shard: int(r.Byte()), Lane: uint16(r.Uvarint()), Seq: r.Uvarint(), Floor: r.Uvarint()}
+		to.Origin = sessionstore.OutboxOrigin{Shard: int(r.Byte()), Lane: uint16(r.Uvarint()), Seq: r.Uvarint(), Floor: r.Uvarint()}
 		r.Bad = r.Bad || to.Origin.Shard >= sessionstore.Shards
 	}
 	if whom&ofTerm != 0 {
@@ -162,11 +163,11 @@ func (r *frameReader) destination(to *broker.PeerDelivery) (whom byte) {
 	}
 	if to.Stamp = 0; whom&stamped != 0 {
 		if b := r.Take(8); b != nil {
-			to.Stamp = message.Stamp(binary.LittleEndian.Uint64(b))
+			to.Stamp = message.NodeTimestamp(binary.LittleEndian.Uint64(b))
 		}
 	}
 	for n := r.Uvarint(); n > 0 && !r.Bad; n-- {
-		to.Shares = append(to.Shares, broker.GroupKey{Group: r.Text(), Filter: r.Text()})
+		to.Shares = append(to.Shares, broker.SharedGroupKey{Group: r.Text(), Filter: r.Text()})
 	}
 	return whom
 }

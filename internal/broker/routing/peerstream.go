@@ -14,10 +14,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 )
 
-// peerStream is what this node says to another process. A link that ends does not end it: what
-// clients without a durable session are to have waits for the next link, in its order, while their
-// publishers are answered. What shards are to have waits for their owners, and what groups are to
-// have goes to members elsewhere.
+// peerStream is the stream of messages from this node to one process of another node. A link that
+// ends does not end it: what clients without a durable session are to have waits for the next link,
+// in its order, while their publishers are answered. What shards are to have waits for their
+// owners, and what groups are to have goes to members elsewhere.
 type peerStream struct {
 	serves    atomic.Uint64 // shards whose messages go there at once, a bit each; changed under mu
 	linked    atomic.Bool   // there is a link; changed under mu
@@ -26,7 +26,7 @@ type peerStream struct {
 	mu     sync.Mutex
 	stream *cluster.Stream // guarded by mu, as are the others; nil: there is no link
 	lost   time.Time       // when the last one ended
-	sent   inflight
+	sent   inflightForwards
 	resend resendBuffer // waits for a link
 	// messages for clients without a durable session that the process has, as far as this node
 	// knows
@@ -35,9 +35,9 @@ type peerStream struct {
 	slow     []*broker.Connection // not read until less waits for the node
 	closed   bool                 // more than maxUnsent waits: messages of QoS 0 are dropped
 
-	changes uint64       // of filters that the node was told
-	known   uint64       // that it knows
-	asking  []filterWait // in order
+	changes uint64                    // of filters that the node was told
+	known   uint64                    // that it knows
+	asking  []pendingSubscriptionSync // in order
 }
 
 // maxUnsent is the number of bytes that may wait for a node. Beyond, messages of QoS 0 are dropped,
@@ -74,7 +74,7 @@ func (o *peerStream) owes() bool {
 }
 
 // lose hears that the link has ended. Nobody waits for the node any more.
-func (n *Nodes) lose(node *node) {
+func (n *PeerNodes) lose(node *peerNode) {
 	o := &node.out
 	o.mu.Lock()
 	resumed := o.stream != nil && o.stream.Version() >= cluster.ResumeProtocol && node.process != 0
@@ -92,7 +92,7 @@ func (n *Nodes) lose(node *node) {
 	}
 	for i := range list {
 		if s := &list[i]; s.m != nil {
-			n.settle(node, s, number+uint64(i), answer{left: s.shards, unknown: len(s.shares) > 0})
+			n.settle(node, s, number+uint64(i), forwardResult{left: s.shards, unknown: len(s.shares) > 0})
 		}
 	}
 	o.mu.Lock()
@@ -105,7 +105,7 @@ func (n *Nodes) lose(node *node) {
 // messages it had from that. What was held for clients of an earlier process is for nobody. What
 // this node has published before it met the process was held for nobody: if there are clients that
 // were connected then, as where the other node was cut off, they have to know.
-func (n *Nodes) resume(node *node, process uint64, r *frameReader) {
+func (n *PeerNodes) resume(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
 	if !same {
@@ -134,7 +134,7 @@ func (n *Nodes) resume(node *node, process uint64, r *frameReader) {
 
 // catchUp sends what was held for clients of a node, whose filters are known now, and has what
 // follows go there at once.
-func (n *Nodes) catchUp(node *node) {
+func (n *PeerNodes) catchUp(node *peerNode) {
 	const batch = 256
 	o, f := &node.out, node.now.Load()
 	for more := true; more; {
@@ -168,10 +168,10 @@ func (o *peerStream) unlock() {
 }
 
 // sendBuffered has one message wait for Flush. The caller holds mu of the stream.
-func (n *Nodes) sendBuffered(o *peerStream, h outgoing) {
-	b := appendHead(appendDestination(nil, &destination{clean: true, place: h.place, stamp: o.stampOf(h.m)}), h.m, h.m.Author, n.b.Now())
+func (n *PeerNodes) sendBuffered(o *peerStream, h outgoingMessage) {
+	b := appendHead(appendDestination(nil, &remoteRecipients{clean: true, place: h.place, stamp: o.stampOf(h.m)}), h.m, h.m.Author, n.b.Now())
 	o.stream.Add(framePublish, b, h.m.Topic, h.m.Props, h.m.Payload)
-	o.sent.add(unacked{outgoing: h, clean: true})
+	o.sent.add(unackedForward{outgoingMessage: h, clean: true})
 }
 
 // leave has messages for a shard go elsewhere. It tells whether the node has still to answer for
@@ -192,7 +192,7 @@ func (o *peerStream) leave(shard int) (owes bool) {
 
 // resume sends what has waited for a shard, and has what follows go there at once; false: there is
 // no link.
-func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoing) bool {
+func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoingMessage) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.stream == nil {
@@ -204,12 +204,12 @@ func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoing) bool {
 	var b []byte
 	for _, list := range waits {
 		for _, l := range list {
-			to := destination{shards: shard, place: l.place, asks: l.asks}
+			to := remoteRecipients{shards: shard, place: l.place, asks: l.asks}
 			o.fence(&to)
 			to.stamp = o.stampOf(l.m)
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)
 			o.stream.Add(framePublish, b, l.m.Topic, l.m.Props, l.m.Payload)
-			o.sent.add(unacked{outgoing: l, shards: shard, stored: true})
+			o.sent.add(unackedForward{outgoingMessage: l, shards: shard, stored: true})
 		}
 	}
 	o.serves.Or(shard)
@@ -220,7 +220,7 @@ func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoing) bool {
 // publish has a message wait for Flush of the stream that it gives; nil: the node is away, or full.
 // full also says that the publisher should wait. What the node does not serve any more is left, and
 // taken out of to.
-func (o *peerStream) publish(head []byte, p *broker.Publication, to *destination) (s *cluster.Stream, full bool, left uint64) {
+func (o *peerStream) publish(head []byte, p *broker.Publication, to *remoteRecipients) (s *cluster.Stream, full bool, left uint64) {
 	m := p.Message()
 	o.mu.Lock()
 	defer o.unlock()
@@ -242,7 +242,7 @@ func (o *peerStream) publish(head []byte, p *broker.Publication, to *destination
 		return nil, true, left
 	}
 	if m.QoS > 0 {
-		o.sent.add(unacked{outgoing: newOutgoing(p), clean: to.clean, stored: to.stored(), shards: to.shards, shares: slices.Clone(to.shares)})
+		o.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: to.clean, stored: to.stored(), shards: to.shards, shares: slices.Clone(to.shares)})
 	}
 	o.fence(to)
 	to.stamp = o.stampOf(m)
@@ -254,7 +254,7 @@ func (o *peerStream) publish(head []byte, p *broker.Publication, to *destination
 }
 
 // stampOf gives that of a message, if the node can read it. The caller holds mu.
-func (o *peerStream) stampOf(m *message.Message) message.Stamp {
+func (o *peerStream) stampOf(m *message.Message) message.NodeTimestamp {
 	if m.Stamp == 0 || o.stream.Version() < cluster.StampProtocol {
 		return 0
 	}
@@ -262,15 +262,15 @@ func (o *peerStream) stampOf(m *message.Message) message.Stamp {
 }
 
 // fence has what groups get of an outbox say whose it is. The caller holds mu.
-func (o *peerStream) fence(to *destination) {
+func (o *peerStream) fence(to *remoteRecipients) {
 	if (to.asks || len(to.shares) > 0) && o.stream.Version() >= cluster.ResumeProtocol {
 		to.term = to.place.Term
 	}
 }
 
 // offer asks the node to find a member of a group for a message; false: there is no link.
-func (o *peerStream) offer(m *unassigned, now int64) bool {
-	l, to := &m.outgoing, destination{shares: []broker.GroupKey{m.with}, place: m.place}
+func (o *peerStream) offer(m *unassignedShareMessage, now int64) bool {
+	l, to := &m.outgoingMessage, remoteRecipients{shares: []broker.SharedGroupKey{m.with}, place: m.place}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.stream == nil {
@@ -278,14 +278,14 @@ func (o *peerStream) offer(m *unassigned, now int64) bool {
 	}
 	o.fence(&to)
 	o.stream.Add(framePublish, appendHead(appendDestination(nil, &to), l.m, l.m.Author, now), l.m.Topic, l.m.Props, l.m.Payload)
-	o.sent.add(unacked{outgoing: *l, stored: true, shares: to.shares, seeks: m})
+	o.sent.add(unackedForward{outgoingMessage: *l, stored: true, shares: to.shares, seeks: m})
 	o.stream.Flush()
 	return true
 }
 
 // received hears how many messages have come to the node. Those that it does not store are
 // answered.
-func (n *Nodes) received(node *node, count uint64) {
+func (n *PeerNodes) received(node *peerNode, count uint64) {
 	o, done := &node.out, node.done[:0]
 	o.mu.Lock()
 	for f := &o.sent; f.heard < count; {
@@ -299,8 +299,8 @@ func (n *Nodes) received(node *node, count uint64) {
 			o.received++
 		}
 		if !s.stored {
-			done = append(done, s.outgoing)
-			*s = unacked{}
+			done = append(done, s.outgoingMessage)
+			*s = unackedForward{}
 		}
 	}
 	o.sent.trim()
@@ -314,7 +314,7 @@ func (n *Nodes) received(node *node, count uint64) {
 
 // done hears what has become of one message, and so that it has come. It is in flight for as long
 // as what follows might overtake it.
-func (n *Nodes) done(node *node, number uint64, a answer) {
+func (n *PeerNodes) done(node *peerNode, number uint64, a forwardResult) {
 	n.received(node, number)
 	o := &node.out
 	o.mu.Lock()
@@ -327,7 +327,7 @@ func (n *Nodes) done(node *node, number uint64, a answer) {
 	o.mu.Unlock()
 	n.settle(node, &one, number, a)
 	o.mu.Lock()
-	*o.sent.at(number) = unacked{}
+	*o.sent.at(number) = unackedForward{}
 	gone := uint64(0)
 	for left := one.shards; left != 0; left &= left - 1 {
 		i := bits.TrailingZeros64(left)
@@ -343,7 +343,7 @@ func (n *Nodes) done(node *node, number uint64, a answer) {
 }
 
 // settle acts on the answer to a message: who has not got it will.
-func (n *Nodes) settle(by *node, s *unacked, number uint64, a answer) {
+func (n *PeerNodes) settle(by *peerNode, s *unackedForward, number uint64, a forwardResult) {
 	for left := a.left & s.shards; left != 0; left &= left - 1 {
 		again := s.again()
 		again.refusedBy, again.number = by, number
@@ -351,10 +351,10 @@ func (n *Nodes) settle(by *node, s *unacked, number uint64, a answer) {
 	}
 	var err error
 	for i, with := range s.shares {
-		at := slices.IndexFunc(a.missed, func(m broker.NoMember) bool { return m.Group == i })
+		at := slices.IndexFunc(a.missed, func(m broker.EmptySharedGroup) bool { return m.Group == i })
 		switch {
 		case at >= 0:
-			seeks := unassigned{outgoing: s.again(), with: with}
+			seeks := unassignedShareMessage{outgoingMessage: s.again(), with: with}
 			if s.seeks != nil {
 				seeks.asked, seeks.later, seeks.owners = s.seeks.asked, s.seeks.later, s.seeks.owners
 			}
@@ -362,7 +362,7 @@ func (n *Nodes) settle(by *node, s *unacked, number uint64, a answer) {
 			n.groups.add(&seeks)
 		case !a.unknown:
 		case s.place.Seq != 0 || s.m.QoS == 1:
-			n.groups.add(&unassigned{outgoing: s.again(), with: with, search: s.place.Seq != 0})
+			n.groups.add(&unassignedShareMessage{outgoingMessage: s.again(), with: with, search: s.place.Seq != 0})
 		default:
 			err = sessionstore.ErrLost
 		}

@@ -7,23 +7,23 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 )
 
-// resendBuffer is what waits for the next link to a process, for those of its clients whose
-// sessions are not kept: all messages of QoS 1 and 2, in order, as nobody knows what is subscribed
-// to there meanwhile. When there are too many their topics alone are noted, and the connections of
-// who subscribes to these end when the link is back: so no client misses a message and goes on as
-// if nothing was.
+// resendBuffer holds messages for another node's clients without a durable session while the link
+// to it is down: all of QoS 1 and 2, in order, as nobody knows what is subscribed to there
+// meanwhile. When there are too many their topics alone are noted, and the connections of who
+// subscribes to these end when the link is back: so no client misses a message and goes on as if
+// nothing was.
 //
 // Publishers do not wait for it, but outboxes do: what they forget counts as having been
 // everywhere.
 type resendBuffer struct {
-	list  []outgoing
+	list  []outgoingMessage
 	bytes int
 	since time.Time // the first was held
 	// of the first in list, which were sent by the last link and may have come
 	maybe  int
 	missed map[string]struct{} // topics of messages that are not kept; nil: there are none
 	topics int                 // bytes of these
-	over   []outgoing          // that are not for the node, or not kept: see peerStream.unlock
+	over   []outgoingMessage   // that are not for the node, or not kept: see peerStream.unlock
 }
 
 const (
@@ -40,7 +40,7 @@ const (
 func (h *resendBuffer) empty() bool { return len(h.list) == 0 }
 
 // add keeps a message for the node.
-func (h *resendBuffer) add(one outgoing) {
+func (h *resendBuffer) add(one outgoingMessage) {
 	if len(h.list) == 0 && h.missed == nil {
 		h.since = time.Now()
 	}
@@ -55,7 +55,7 @@ func (h *resendBuffer) add(one outgoing) {
 }
 
 // miss notes the topic of a message, and lets it go.
-func (h *resendBuffer) miss(one outgoing) {
+func (h *resendBuffer) miss(one outgoingMessage) {
 	h.over = append(h.over, one)
 	if h.missed == nil {
 		h.missed, h.topics = map[string]struct{}{}, 0
@@ -72,7 +72,7 @@ func (h *resendBuffer) miss(one outgoing) {
 }
 
 // putBack holds messages that were on their way when a link ended, before all others.
-func (h *resendBuffer) putBack(list []unacked) {
+func (h *resendBuffer) putBack(list []unackedForward) {
 	rest, n := h.list, 0
 	h.list, h.bytes = nil, 0
 	for i := range list {
@@ -96,7 +96,7 @@ func (h *resendBuffer) drop(arrived uint64) {
 }
 
 // take gives the first n, or all that there are.
-func (h *resendBuffer) take(n int) []outgoing {
+func (h *resendBuffer) take(n int) []outgoingMessage {
 	n = min(n, len(h.list))
 	list := h.list[:n]
 	for i := range list {

@@ -26,17 +26,19 @@ const (
 	unversioned = 1
 )
 
-// versions are those of retained messages.
-type versions [buckets]bucket
+// retainedVersions holds the version of each retained topic, in buckets by the hash of the topic.
+type retainedVersions [buckets]retainedVersionBucket
 
-type bucket struct {
+// retainedVersionBucket holds the versions of some topics, and a digest by which nodes compare
+// them.
+type retainedVersionBucket struct {
 	mu      sync.Mutex
 	of      map[string]uint64   // guarded by mu: by topic, also of those that were cleared
 	cleared map[string]struct{} // guarded by mu: these
 	digest  uint64              // guarded by mu
 }
 
-func (r *versions) bucket(h uint64) *bucket { return &r[h%buckets] }
+func (r *retainedVersions) bucket(h uint64) *retainedVersionBucket { return &r[h%buckets] }
 
 func hashOf(topic []byte) uint64 {
 	h := fnv.New64a()
@@ -45,7 +47,7 @@ func hashOf(topic []byte) uint64 {
 }
 
 // Retain implements broker.Peers.
-func (n *Nodes) Retain(m *message.Message, version *uint64, set func() error) error {
+func (n *PeerNodes) Retain(m *message.Message, version *uint64, set func() error) error {
 	h := hashOf(m.Topic)
 	k := n.retained.bucket(h)
 	k.mu.Lock()
@@ -70,7 +72,7 @@ func (n *Nodes) Retain(m *message.Message, version *uint64, set func() error) er
 }
 
 // Restored implements broker.Peers.
-func (n *Nodes) Restored(m *message.Message, version uint64) bool {
+func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 	h := hashOf(m.Topic)
 	k := n.retained.bucket(h)
 	k.mu.Lock()
@@ -84,7 +86,7 @@ func (n *Nodes) Restored(m *message.Message, version uint64) bool {
 }
 
 // Expired implements broker.Peers.
-func (n *Nodes) Expired(topic []byte) (version uint64) {
+func (n *PeerNodes) Expired(topic []byte) (version uint64) {
 	h := hashOf(topic)
 	k := n.retained.bucket(h)
 	k.mu.Lock()
@@ -96,7 +98,7 @@ func (n *Nodes) Expired(topic []byte) (version uint64) {
 }
 
 // note gives a topic its version. The caller holds k.mu.
-func (k *bucket) note(h uint64, topic []byte, version uint64, cleared bool) {
+func (k *retainedVersionBucket) note(h uint64, topic []byte, version uint64, cleared bool) {
 	if k.of == nil {
 		k.of, k.cleared = map[string]uint64{}, map[string]struct{}{}
 	}
@@ -113,7 +115,7 @@ func (k *bucket) note(h uint64, topic []byte, version uint64, cleared bool) {
 }
 
 // forget takes a topic out. The caller holds k.mu.
-func (k *bucket) forget(h uint64, topic string) {
+func (k *retainedVersionBucket) forget(h uint64, topic string) {
 	if old := k.of[topic]; old != 0 {
 		k.digest ^= hash(h ^ old)
 		delete(k.of, topic)
@@ -122,7 +124,7 @@ func (k *bucket) forget(h uint64, topic string) {
 }
 
 // digest is 8 bytes for each bucket, alike for the same versions.
-func (r *versions) digest() []byte {
+func (r *retainedVersions) digest() []byte {
 	b := make([]byte, 0, 8*buckets)
 	for i := range r {
 		k := &r[i]
@@ -134,7 +136,7 @@ func (r *versions) digest() []byte {
 }
 
 // compare hears another node's digest, and sends it what it may lack.
-func (n *Nodes) compare(o *node, r *frameReader) {
+func (n *PeerNodes) compare(o *peerNode, r *frameReader) {
 	theirs, mine := r.Take(8*buckets), n.retained.digest()
 	var differ []int
 	for i := range len(theirs) / 8 {
@@ -148,7 +150,7 @@ func (n *Nodes) compare(o *node, r *frameReader) {
 }
 
 // complete sends all that is retained in some buckets.
-func (n *Nodes) complete(s *cluster.Stream, which []int) {
+func (n *PeerNodes) complete(s *cluster.Stream, which []int) {
 	for _, i := range which {
 		k := &n.retained[i]
 		k.mu.Lock()
@@ -164,7 +166,7 @@ func (n *Nodes) complete(s *cluster.Stream, which []int) {
 
 // resend sends what is retained for some topics of a bucket, or that they were cleared, as fast as
 // the node takes it; false: the link has ended.
-func (n *Nodes) resend(s *cluster.Stream, k *bucket, topics []string) bool {
+func (n *PeerNodes) resend(s *cluster.Stream, k *retainedVersionBucket, topics []string) bool {
 	pause := time.NewTicker(time.Millisecond)
 	defer pause.Stop()
 	var b []byte
@@ -179,7 +181,7 @@ func (n *Nodes) resend(s *cluster.Stream, k *bucket, topics []string) bool {
 		if kept != nil {
 			m = kept
 		}
-		b = appendHead(appendDestination(b[:0], &destination{version: version}), m, m.Author, n.b.Now())
+		b = appendHead(appendDestination(b[:0], &remoteRecipients{version: version}), m, m.Author, n.b.Now())
 		waiting := s.Add(frameRetained, b, m.Topic, m.Props, m.Payload)
 		if kept != nil {
 			kept.Release()
@@ -195,20 +197,20 @@ func (n *Nodes) resend(s *cluster.Stream, k *bucket, topics []string) bool {
 	return true
 }
 
-// Kept is what a node retains for a topic, or that it was cleared.
-type Kept struct {
+// RetainedVersion is what a node retains for a topic, or that it was cleared.
+type RetainedVersion struct {
 	Topic   string
 	Version uint64
 	Sum     uint64 // of the message; 0: there is none
 }
 
 // Kept gives what is retained in a bucket.
-func (n *Nodes) Kept(bucket int) (list []Kept) {
+func (n *PeerNodes) Kept(bucket int) (list []RetainedVersion) {
 	k := &n.retained[bucket%buckets]
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for topic, version := range k.of {
-		e := Kept{Topic: topic, Version: version}
+		e := RetainedVersion{Topic: topic, Version: version}
 		if m := n.b.Retained([]byte(topic)); m != nil {
 			h := fnv.New64a()
 			for _, part := range [][]byte{{m.QoS, byte(len(m.Props))}, m.Props, m.Payload} {
@@ -223,7 +225,7 @@ func (n *Nodes) Kept(bucket int) (list []Kept) {
 }
 
 // Sums gives a digest of the messages in each bucket, whatever their versions.
-func (n *Nodes) Sums() []uint64 {
+func (n *PeerNodes) Sums() []uint64 {
 	sums := make([]uint64, buckets)
 	for i := range sums {
 		for _, e := range n.Kept(i) {

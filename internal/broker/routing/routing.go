@@ -1,26 +1,26 @@
-// Package routing takes ordinary messages from the node where they are published to those where
-// they are subscribed to. It is the broker's port broker.Peers, and speaks to its like on other
-// nodes (cluster.StreamHandler).
+// Package routing takes ordinary messages from the node where they are published to the nodes that
+// have subscribers. It implements broker.Peers, and talks to the same package on other nodes as a
+// cluster.StreamHandler.
 //
-//	routing.go   the nodes, and what they say to each other
-//	interest.go  who subscribes where
-//	shard.go     the owners of durable sessions, and messages that wait for them
-//	waiting.go   how many may, and for how long
-//	filterwaiter.go     who waits until the others know it
-//	forward.go   a message leaves this node
-//	peerstream.go  what another node is sent, and its answers
-//	inflight.go  what it has not answered for
-//	resendbuffer.go      what waits for the next link to it
-//	share.go     which node gets a message of a shared subscription
-//	unassigned.go     what happens if that one has no member
-//	membersearch.go    whether a member has it that may have been lost on the way
-//	inbound.go    a message comes from another one
-//	protocol5.go        nodes of the version before
-//	client.go    one client identifier, one connection
-//	wills.go     those of clients that are lost with their node
-//	successor.go      what happens when the nodes agree that one is dead
-//	retained.go  retained messages, the same on all nodes
-//	tombstones.go   how long it is known that a topic was cleared
+//	routing.go              the other nodes, and the frames that they exchange
+//	filterexchange.go       which node has subscribers for which filters
+//	subscriptionsync.go     waiting until the other nodes know a new filter
+//	forward.go              a message leaves this node
+//	inbound.go              a message comes from another node
+//	peerstream.go           what another node is sent, and its acknowledgements
+//	inflight.go             what it has not acknowledged yet
+//	resendbuffer.go         what waits while the link to it is down
+//	sessionshardroute.go    the owners of durable sessions, and messages that wait for them
+//	waitingmessages.go      how many messages may wait, and for how long
+//	sharedsubscription.go   which node gets a message of a shared subscription
+//	unassignedshare.go      what happens if that node has no member
+//	qos2recipientsearch.go  whether a member already has a message of QoS 2
+//	clienttakeover.go       one connection for each client identifier on all nodes
+//	wills.go                the wills of clients that are lost with their node
+//	nodefailure.go          what happens when the nodes agree that one is dead
+//	retained.go             retained messages, the same on all nodes
+//	tombstones.go           how long it is remembered that a topic was cleared
+//	oldpeerprotocol.go      nodes that speak the previous version of the protocol
 //
 // Each node tells the others which filters it has subscribers for, the first and the last of each
 // alone, and so does each shard of durable sessions, by its owner. A message goes once to each node
@@ -45,84 +45,87 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Nodes are the other nodes, as the broker has them.
-type Nodes struct {
+// PeerNodes are the other nodes of the cluster, as the broker routes messages to them.
+type PeerNodes struct {
 	b   *broker.Broker
 	log *slog.Logger
 
-	all   atomic.Pointer[[]*node] // replaced when one comes
-	mu    sync.Mutex              // guards that
-	ready chan struct{}           // closed by Start
+	all   atomic.Pointer[[]*peerNode] // replaced when one comes
+	mu    sync.Mutex                  // guards that
+	ready chan struct{}               // closed by Start
 
 	self       uint64 // constant after Use
 	process    uint64 // a number of its own for each start
-	connects   connectionClock
-	retained   versions
+	connects   connectionSequencer
+	retained   retainedVersions
 	tombstones tombstoneSync
 
 	own     [nodeItself + 1]localFilters // what is subscribed to here
-	kept    *topic.Router[subscriber]
-	shards  [sessionstore.Shards]shard
+	kept    *topic.Router[remoteSubscriber]
+	shards  [sessionstore.Shards]sessionShardRoute
 	heard   atomic.Uint64 // shards that somebody has served since this node was started, a bit each
-	waiting waitLimits
-	groups  unassignedMessages
+	waiting waitingMessageLimits
+	groups  unassignedShareQueue
 
-	leftovers reassigned
+	leftovers reassignedShareCounter
 	// when Vouch was called last, as a time since connects.began; 0: never
 	vouched atomic.Int64
-	living  atomic.Pointer[[]uint64] // nodes whose epochs go on, as the nodes have agreed
-	wills   wills
-	claims  pendingClaims
+	// since when it has been called without a pause; it belongs to the goroutine that calls it
+	vouchedSince time.Time
+	living       atomic.Pointer[[]uint64] // nodes whose epochs go on, as the nodes have agreed
+	wills        remoteWills
+	claims       pendingClientIDClaims
 }
 
-// node is another node. It stays when its link is lost.
-type node struct {
+// peerNode is another node. It stays when its link is lost.
+type peerNode struct {
 	number uint64
 	met    chan struct{} // closed by meet: what the node knows is known, or it knows nothing
 	meet   func()
 	// when the last link ended, as connections are numbered; 0: there was none. It belongs to the
 	// goroutine of the link
 	lost uint64
-	reportedFilters
+	peerFilterReport
 	// connections up to this number were lost, and others published their wills
-	settled    atomic.Uint64
-	out        peerStream
-	inbound    inbound
-	tombstones *tombstones // guarded by Nodes.tombstones.mu: what it has said last; nil: nothing
+	settled atomic.Uint64
+	out     peerStream
+	inbound inboundPeerStream
+	// guarded by PeerNodes.tombstones.mu: what it has said last; nil: nothing
+	tombstones *tombstoneDigests
 
 	// These belong to the goroutine of the link.
-	process uint64                    // which one the node is; 0: unknown
-	served  bool                      // this node had begun to serve when the link came
-	matches topic.Matches[subscriber] // of messages that were held for it
-	done    []outgoing                // that it answers for
-	taken   uint64                    // see protocol5.go, as for lacks
-	lacks   map[uint64]answer
+	process uint64                          // which one the node is; 0: unknown
+	served  bool                            // this node had begun to serve when the link came
+	matches topic.Matches[remoteSubscriber] // of messages that were held for it
+	done    []outgoingMessage               // that it answers for
+	taken   uint64                          // see oldpeerprotocol.go, as for lacks
+	lacks   map[uint64]forwardResult
 }
 
 // New makes the nodes of a broker that has no clients yet. They are known when there are links to
 // them.
-func New(b *broker.Broker, log *slog.Logger) *Nodes {
-	n := newNodes(log)
+func New(b *broker.Broker, log *slog.Logger) *PeerNodes {
+	n := newPeerNodes(log)
 	n.b = b
 	b.UsePeers(n)
 	return n
 }
 
-func newNodes(log *slog.Logger) *Nodes {
-	n := &Nodes{log: log, ready: make(chan struct{}), process: rand.Uint64(), connects: connectionClock{began: time.Now()}}
-	n.all.Store(new([]*node))
-	n.kept = topic.NewRouter[subscriber]()
-	n.groups = unassignedMessages{n: n, more: make(chan struct{}, 1)}
+func newPeerNodes(log *slog.Logger) *PeerNodes {
+	n := &PeerNodes{log: log, ready: make(chan struct{}), process: rand.Uint64(), connects: connectionSequencer{began: time.Now()}}
+	n.all.Store(new([]*peerNode))
+	n.kept = topic.NewRouter[remoteSubscriber]()
+	n.groups = unassignedShareQueue{n: n, more: make(chan struct{}, 1)}
 	n.own[nodeItself].counts, n.own[nodeItself].told = map[string]int{}, true
 	for i := range n.shards {
 		s := &n.shards[i]
-		s.n, s.number, s.remoteFilters = n, i, remoteFilters{in: n.kept, as: &subscriber{uint8(i)}}
+		s.n, s.number, s.remoteFilters = n, i, remoteFilters{in: n.kept, as: &remoteSubscriber{uint8(i)}}
 	}
 	return n
 }
 
 // Use says which number this node has, and whether sessions are durable, before there are links.
-func (n *Nodes) Use(self uint64, keeps bool) {
+func (n *PeerNodes) Use(self uint64, keeps bool) {
 	if n.self = self; !keeps {
 		n.heard.Store(allShards)
 	}
@@ -133,7 +136,7 @@ const allShards = 1<<sessionstore.Shards - 1
 
 // Start has messages come and go: the broker has all that it had when it ended.
 // It returns when this node knows what the others do who were there before, or after firstTime.
-func (n *Nodes) Start() {
+func (n *PeerNodes) Start() {
 	close(n.ready)
 	late := time.After(firstTime)
 	for o := n.stranger(); o != nil; o = n.stranger() {
@@ -149,7 +152,7 @@ func (n *Nodes) Start() {
 
 // stranger gives a node that lives, or is linked, and has not said yet what it knows; nil: there is
 // none.
-func (n *Nodes) stranger() *node {
+func (n *PeerNodes) stranger() *peerNode {
 	var living []uint64
 	if l := n.living.Load(); l != nil {
 		living = *l
@@ -185,12 +188,14 @@ const (
 	frameKnown   = 3 // number uvarint: so many changes of filters are known here
 	framePublish = 4 // see appendMessage
 	frameTaken   = 5 // see cumulative
-	// see appendClient: it has connected. To older nodes; others get the frames of client.go
+	// see appendClient: it has connected. To older nodes; others get the frames of
+	// clienttakeover.go
 	frameClient   = 6
-	frameRetained = 7  // as framePublish: a retained message that the node may lack
-	frameDigest   = 8  // see versions.digest
-	frameComplete = 9  // what the node may lack was sent
-	frameStarting = 10 // the node knows nothing yet
+	frameRetained = 7 // as framePublish: a retained message that the node may lack
+	frameDigest   = 8 // see retainedVersions.digest
+	frameComplete = 9 // what the node may lack was sent
+	// the node knows nothing yet: number uvarint of its process, which older ones leave out
+	frameStarting = 10
 	// number uvarint of the process, which comes first on each link | that of the other node, as
 	// last heard uvarint | how many messages for clients without a durable session have come from
 	// it uvarint
@@ -213,31 +218,31 @@ const (
 	frameMissed = 22
 )
 
-func (n *Nodes) node(number uint64) *node {
+func (n *PeerNodes) node(number uint64) *peerNode {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if o := n.known(number); o != nil {
 		return o
 	}
 	old := *n.all.Load()
-	o := &node{number: number, met: make(chan struct{})}
+	o := &peerNode{number: number, met: make(chan struct{})}
 	o.meet = sync.OnceFunc(func() { close(o.met) })
 	o.inbound.init(n, o)
-	list := append(append(make([]*node, 0, len(old)+1), old...), o)
-	slices.SortFunc(list, func(a, b *node) int { return cmp.Compare(a.number, b.number) })
+	list := append(append(make([]*peerNode, 0, len(old)+1), old...), o)
+	slices.SortFunc(list, func(a, b *peerNode) int { return cmp.Compare(a.number, b.number) })
 	n.all.Store(&list)
 	return o
 }
 
 // Linked implements cluster.StreamHandler.
-func (n *Nodes) Linked(number uint64, s *cluster.Stream) {
+func (n *PeerNodes) Linked(number uint64, s *cluster.Stream) {
 	o := n.node(number)
 	select {
 	case <-n.ready:
 		o.served = true
 	default:
 		o.served = false
-		s.Add(frameStarting)
+		s.Add(frameStarting, binary.AppendUvarint(nil, n.process))
 		s.Flush()
 	}
 	select {
@@ -257,7 +262,7 @@ func (n *Nodes) Linked(number uint64, s *cluster.Stream) {
 }
 
 // Lost implements cluster.StreamHandler.
-func (n *Nodes) Lost(number uint64) {
+func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
 	o.meet()
 	n.left(o, allShards)
@@ -270,7 +275,7 @@ func (n *Nodes) Lost(number uint64) {
 }
 
 // Frames implements cluster.StreamHandler.
-func (n *Nodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
+func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 	o := n.node(number)
 	o.inbound.turn(func() {
 		for kind, body := range frames {
@@ -294,7 +299,12 @@ func (n *Nodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				o.inbound.take(&r, true)
 			case frameRetained:
 				o.inbound.take(&r, false)
-			case frameStarting, frameComplete:
+			case frameStarting:
+				if len(r.Rest) > 0 {
+					n.wills.starting(o, r.Uvarint())
+				}
+				o.meet()
+			case frameComplete:
 				o.meet()
 			case frameDigest:
 				n.compare(o, &r)

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
@@ -18,10 +20,17 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
+// untimed gives nodes for which no timer looks at what waits, so that a test may without the locks.
+func untimed() *PeerNodes {
+	n := newPeerNodes(slog.New(slog.DiscardHandler))
+	n.waiting.looking.Store(true)
+	return n
+}
+
 // Whatever the clocks of two nodes say, who has heard of a number gives higher ones, and two nodes
 // never the same.
 func TestNumbers(t *testing.T) {
-	early, late := connectionClock{began: time.Now(), ahead: -time.Hour.Microseconds()}, connectionClock{began: time.Now()}
+	early, late := connectionSequencer{began: time.Now(), ahead: -time.Hour.Microseconds()}, connectionSequencer{began: time.Now()}
 	last := uint64(0)
 	for i := range 1000 {
 		c, other, node := &early, &late, uint64(1)
@@ -41,10 +50,10 @@ func TestNumbers(t *testing.T) {
 // order messages reach the disk.
 func TestAnswersInOrder(t *testing.T) {
 	const messages = 500
-	var k cumulativeAcks
+	var k oldProtocolAcks
 	done := make([]bool, messages+1)
 	for _, i := range rand.Perm(messages) {
-		k.end(uint64(i)+1, &answer{})
+		k.end(uint64(i)+1, &forwardResult{})
 		done[i+1] = true
 		want := 0
 		for want < messages && done[want+1] {
@@ -64,9 +73,9 @@ func TestNewestIsRetained(t *testing.T) {
 		version uint64
 	}
 	var all []set
-	nodes := [3]*Nodes{}
+	nodes := [3]*PeerNodes{}
 	for i := range nodes {
-		nodes[i] = &Nodes{self: uint64(i), connects: connectionClock{began: time.Now()}}
+		nodes[i] = &PeerNodes{self: uint64(i), connects: connectionSequencer{began: time.Now()}}
 	}
 	keep := func() error { return nil }
 	for i := range 200 {
@@ -101,8 +110,8 @@ func TestNewestIsRetained(t *testing.T) {
 // A node that missed a change of filters notices it by their digest, and knows them all when it has
 // heard them again.
 func TestFiltersHeal(t *testing.T) {
-	here, there := newNodes(slog.New(slog.DiscardHandler)), newNodes(slog.New(slog.DiscardHandler))
-	owner := &node{number: 1}
+	here, there := untimed(), untimed()
+	owner := &peerNode{number: 1}
 	here.Opening([]int{3})
 	say := func(filter string, by int) { here.Subscribed(3, filter, by) }
 	all := func() *frameReader { return &frameReader{wire.Decoder{Rest: here.own[3].appendAll(nil, 3)}} }
@@ -136,7 +145,7 @@ func TestFiltersHeal(t *testing.T) {
 	if !there.hearDigest(owner, digest()) {
 		t.Fatal("the digests differ after all filters were heard")
 	}
-	var matches topic.Matches[subscriber]
+	var matches topic.Matches[remoteSubscriber]
 	for name, want := range map[string]bool{"a": false, "b/x": false, "c/x": true, "d": true, "e/f": true} {
 		if there.kept.Match([]byte(name), &matches); len(matches.Sets) > 0 != want {
 			t.Errorf("%s has subscribers: %v, want %v", name, !want, want)
@@ -147,8 +156,8 @@ func TestFiltersHeal(t *testing.T) {
 // A shard that is lost before it was served, while the owner before has still to answer, holds up
 // nobody who opens shards.
 func TestShardLostBeforeItOpened(t *testing.T) {
-	n := newNodes(slog.New(slog.DiscardHandler))
-	n.shards[3].former = &node{number: 1}
+	n := untimed()
+	n.shards[3].former = &peerNode{number: 1}
 	opened := make(chan struct{})
 	go func() {
 		defer close(opened)
@@ -176,10 +185,10 @@ func (w *who) Done(_ uint64, err error) bool {
 	return false
 }
 
-func letterFor(payload string, to *who) outgoing {
+func letterFor(payload string, to *who) outgoingMessage {
 	m := message.Message{Topic: []byte("t"), QoS: 1, Payload: []byte(payload), Sender: 7}
 	defer m.Return()
-	return outgoing{m: m.Keep(), to: to}
+	return outgoingMessage{m: m.Keep(), to: to}
 }
 
 // A shard moves on although its earlier owner has still to answer for a message to a group: that
@@ -187,24 +196,24 @@ func letterFor(payload string, to *who) outgoing {
 // the order in which it was sent, in whatever order the answers come.
 func TestShardDoesNotWaitForGroups(t *testing.T) {
 	const shard = 3
-	n, before := newNodes(slog.New(slog.DiscardHandler)), &node{number: 1}
+	n, before := untimed(), &peerNode{number: 1}
 	s, o := &n.shards[shard], &before.out
 	s.owner, s.direct = before, true
 	o.sent.begin()
-	for i, one := range []unacked{{shares: []broker.GroupKey{{Group: "g", Filter: "a"}}}, {shards: s.bit()}, {shards: s.bit()}, {shards: s.bit()}} {
-		one.outgoing, one.stored = letterFor(string(rune('1'+i)), new(who)), true
+	for i, one := range []unackedForward{{shares: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}}, {shards: s.bit()}, {shards: s.bit()}, {shards: s.bit()}} {
+		one.outgoingMessage, one.stored = letterFor(string(rune('1'+i)), new(who)), true
 		o.sent.add(one)
 	}
 	s.leave()
 	if s.former != before {
 		t.Fatal("what the owner was sent is forgotten")
 	}
-	n.done(before, 4, answer{left: s.bit()})
-	n.done(before, 3, answer{})
+	n.done(before, 4, forwardResult{left: s.bit()})
+	n.done(before, 3, forwardResult{})
 	if s.former != before {
 		t.Fatal("a message for the shard is not waited for")
 	}
-	n.done(before, 2, answer{left: s.bit()})
+	n.done(before, 2, forwardResult{left: s.bit()})
 	if s.former != nil || n.Waiting() != 2 || string(s.back[0].m.Payload)+string(s.back[1].m.Payload) != "24" {
 		t.Errorf("the shard waits for its earlier owner, or what that did not take is not in its order: %d messages", n.Waiting())
 	}
@@ -217,10 +226,10 @@ func TestShardDoesNotWaitForGroups(t *testing.T) {
 // but for what had come; what shards were to have goes to their next owners, and publishers wait no
 // more for the node.
 func TestLinkEnds(t *testing.T) {
-	n, o, pub := newNodes(slog.New(slog.DiscardHandler)), &node{number: 2, process: 5}, new(who)
+	n, o, pub := untimed(), &peerNode{number: 2, process: 5}, new(who)
 	o.out.sent.begin()
 	for i := range 5 {
-		o.out.sent.add(unacked{outgoing: letterFor(string(rune('1'+i)), pub), clean: true, stored: i == 4, shards: uint64(i / 4)})
+		o.out.sent.add(unackedForward{outgoingMessage: letterFor(string(rune('1'+i)), pub), clean: true, stored: i == 4, shards: uint64(i / 4)})
 	}
 	n.received(o, 2)
 	if len(pub.errs) != 2 {
@@ -252,7 +261,7 @@ func TestTooMuchIsHeld(t *testing.T) {
 	big := make([]byte, maxBuffered/4)
 	for i := range 6 {
 		m := message.Message{Topic: []byte{'a' + byte(i%3)}, QoS: 1, Payload: big}
-		h.add(outgoing{m: m.Keep()})
+		h.add(outgoingMessage{m: m.Keep()})
 		m.Return()
 	}
 	if !h.empty() || len(h.missed) != 3 {
@@ -260,7 +269,7 @@ func TestTooMuchIsHeld(t *testing.T) {
 	}
 	for i := range maxMissed / bufferOverhead {
 		m := message.Message{Topic: binary.BigEndian.AppendUint32(nil, uint32(i)+1<<24), QoS: 1}
-		h.add(outgoing{m: m.Keep()})
+		h.add(outgoingMessage{m: m.Keep()})
 		m.Return()
 	}
 	if _, all := h.missed[broker.AllTopics]; !all || len(h.missed) != 1 {
@@ -271,14 +280,16 @@ func TestTooMuchIsHeld(t *testing.T) {
 // When a message has waited for too long for an owner, its publisher's connection ends and it sends
 // all again. So what came after it may not go on by itself.
 func TestWhatEndsAConnectionTakesAllWithIt(t *testing.T) {
-	n, pub, other := newNodes(slog.New(slog.DiscardHandler)), new(who), new(who)
+	n, pub, other := untimed(), new(who), new(who)
 	a, b, c := letterFor("1", pub), letterFor("2", pub), letterFor("3", other)
 	a.from, c.from = new(broker.Connection), new(broker.Connection)
 	b.from = a.from
 	a.since = time.Now().Add(-ownerTimeout - time.Second)
 	s := &n.shards[0]
-	s.late = []outgoing{n.hold(b), n.hold(a), n.hold(c)}
+	s.late = []outgoingMessage{n.hold(b), n.hold(a), n.hold(c)}
 	n.expireWaits()
+	s.mu.Lock() // it has set the timer
+	defer s.mu.Unlock()
 	if len(pub.errs) != 2 || len(other.errs) != 0 || len(s.late) != 1 || n.Waiting() != 1 {
 		t.Errorf("%d messages of the connection were given up, and %d wait", len(pub.errs), len(s.late))
 	}
@@ -286,18 +297,18 @@ func TestWhatEndsAConnectionTakesAllWithIt(t *testing.T) {
 
 // The next owner of a shard is known however late this node notices that it is not the owner any
 // more, or that it never was.
-func TestNextHomeIsHeardEarly(t *testing.T) {
+func TestNextOwnerIsHeardEarly(t *testing.T) {
 	const shard, term = 3, 7
-	for name, late := range map[string]func(n *Nodes){
-		"closing": func(n *Nodes) { n.Closing(1 << shard) },
-		"opening": func(n *Nodes) {
+	for name, late := range map[string]func(n *PeerNodes){
+		"closing": func(n *PeerNodes) { n.Closing(1 << shard) },
+		"opening": func(n *PeerNodes) {
 			ctx, end := context.WithCancel(t.Context())
 			end()
 			n.Opened(ctx, shard, term)
 			n.Closing(1 << shard)
 		},
 	} {
-		n, next := newNodes(slog.New(slog.DiscardHandler)), &node{number: 2}
+		n, next := untimed(), &peerNode{number: 2}
 		s := &n.shards[shard]
 		s.here, s.direct = true, true
 		if !s.hearAll(next, term+1, 0, &frameReader{}) {
@@ -329,10 +340,10 @@ func TestMessageBetweenNodes(t *testing.T) {
 // What groups were to have of an outbox comes too late when its next owner has asked who has it:
 // by then another member may.
 func TestEarlierOwnerOfAnOutboxComesTooLate(t *testing.T) {
-	n, earlier := newNodes(slog.New(slog.DiscardHandler)), sessionstore.Origin{Shard: 3, Lane: 1, Seq: 9, Floor: 8, Term: 5}
-	to := destination{shares: []broker.GroupKey{{Group: "g", Filter: "a"}}, place: earlier, term: earlier.Term}
+	n, earlier := untimed(), sessionstore.OutboxOrigin{Shard: 3, Lane: 1, Seq: 9, Floor: 8, Term: 5}
+	to := remoteRecipients{shares: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}, place: earlier, term: earlier.Term}
 	r := frameReader{wire.Decoder{Rest: appendDestination(nil, &to)}}
-	var got broker.PeerDelivery
+	var got broker.LocalRecipients
 	if r.destination(&got); r.Bad || len(r.Rest) > 0 || !reflect.DeepEqual(got.Origin, earlier) || !slices.Equal(got.Shares, to.shares) {
 		t.Fatalf("%+v came as %+v", to, got)
 	}
@@ -343,5 +354,29 @@ func TestEarlierOwnerOfAnOutboxComesTooLate(t *testing.T) {
 	next.Term++
 	if n.overtaken(&next) || !n.overtaken(&got.Origin) {
 		t.Error("it is not late though the next owner has asked")
+	}
+}
+
+// The next owner may be this node in the same term: a handover has failed.
+func TestOutboxThatWasClosedComesTooLate(t *testing.T) {
+	log := slog.New(slog.DiscardHandler)
+	store, err := sessionstore.OpenStore(sessionstore.StoreOptions{FS: vfs.NewMem(), Dir: "db", Log: log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	set := sessionstore.NewShared(store, log, func(int) sessionstore.ShardLog { return nil }, func(int) {})
+	shards, err := set.Prepare(t.Context(), []int{3})
+	if err != nil {
+		t.Fatal(err)
+	}
+	shards[0].Term = 5
+	first := shards[0].Origin(1, 9)
+	n, place := newPeerNodes(log), first.Copy()
+	if n.overtaken(&place) {
+		t.Error("it is late while its outbox is open")
+	}
+	if shards[0].Close(); !n.overtaken(&place) {
+		t.Error("it goes on, though whoever opens its outbox next routes it too")
 	}
 }

@@ -21,34 +21,38 @@ const (
 	settleTime        = 10 * time.Second
 )
 
-// tombstones are what a node says. It is not changed any more.
-type tombstones struct {
+// tombstoneDigests is what a node reports in a round of tombstoneSync: digests of its retained
+// topics up to a version. It is not changed any more.
+type tombstoneDigests struct {
 	upTo    uint64 // the version
 	digests [buckets]uint64
 	on      *cluster.Stream // of another node: it counts as long as there is this link
 }
 
-// tombstoneSync is a round.
+// tombstoneSync is the state of the rounds in which nodes agree that cleared topics may be
+// forgotten.
 type tombstoneSync struct {
 	// constant after Among: the numbers of the nodes of the cluster without this one; nil: not
 	// known
 	others func() []uint64
 
 	mu   sync.Mutex
-	mine *tombstones // guarded by mu; nil: there was no round
-	over bool        // guarded by mu: all have said what they know
+	mine *tombstoneDigests // guarded by mu; nil: there was no round
+	over bool              // guarded by mu: all have said what they know
 }
 
 // Among says how to learn which other nodes the cluster has, whether there are links to them or
 // not. It is called before there are any.
-func (n *Nodes) Among(others func() []uint64) { n.tombstones.others = others }
+func (n *PeerNodes) Among(others func() []uint64) { n.tombstones.others = others }
 
 // alone tells whether the cluster has no other node.
-func (n *Nodes) alone() bool { return n.tombstones.others != nil && len(n.tombstones.others()) == 0 }
+func (n *PeerNodes) alone() bool {
+	return n.tombstones.others != nil && len(n.tombstones.others()) == 0
+}
 
 // round gives the version that counts now: the same on all nodes, as their clocks follow each
 // other.
-func (c *connectionClock) round() uint64 {
+func (c *connectionSequencer) round() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.clock() + c.ahead - settleTime.Microseconds()
@@ -56,7 +60,7 @@ func (c *connectionClock) round() uint64 {
 }
 
 // sendTombstones tells a node what was cleared here up to a version, unless it has heard that.
-func (n *Nodes) sendTombstones(to *node, told, upTo uint64) uint64 {
+func (n *PeerNodes) sendTombstones(to *peerNode, told, upTo uint64) uint64 {
 	a := &n.tombstones
 	a.mu.Lock()
 	if a.mine == nil || a.mine.upTo < upTo {
@@ -77,8 +81,8 @@ func (n *Nodes) sendTombstones(to *node, told, upTo uint64) uint64 {
 }
 
 // receiveTombstones hears the same from another node.
-func (n *Nodes) receiveTombstones(o *node, r *frameReader) {
-	theirs := &tombstones{upTo: r.Uvarint(), on: o.out.current()}
+func (n *PeerNodes) receiveTombstones(o *peerNode, r *frameReader) {
+	theirs := &tombstoneDigests{upTo: r.Uvarint(), on: o.out.current()}
 	b := r.Take(8 * buckets)
 	if r.Bad {
 		return
@@ -94,14 +98,14 @@ func (n *Nodes) receiveTombstones(o *node, r *frameReader) {
 }
 
 // syncTombstones ends the round when all nodes of the cluster have spoken.
-func (n *Nodes) syncTombstones() {
+func (n *PeerNodes) syncTombstones() {
 	a := &n.tombstones
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.others == nil || a.mine == nil || a.over {
 		return
 	}
-	var all []*tombstones
+	var all []*tombstoneDigests
 	for _, number := range a.others() {
 		o := n.known(number)
 		if o == nil || o.tombstones == nil || o.tombstones.upTo != a.mine.upTo || o.tombstones.on != o.out.current() {
@@ -115,7 +119,7 @@ func (n *Nodes) syncTombstones() {
 
 // forgetTombstones forgets what all nodes know to be cleared, and sends those who say something
 // else what this one has.
-func (n *Nodes) forgetTombstones(mine *tombstones, all []*tombstones) {
+func (n *PeerNodes) forgetTombstones(mine *tombstoneDigests, all []*tombstoneDigests) {
 	for i := range n.retained {
 		k, agreed := &n.retained[i], true
 		topics, digest := k.clearedBy(mine.upTo)
@@ -135,8 +139,8 @@ func (n *Nodes) forgetTombstones(mine *tombstones, all []*tombstones) {
 }
 
 // clearedBy gives what a node says.
-func (r *versions) clearedBy(upTo uint64) *tombstones {
-	c := &tombstones{upTo: upTo}
+func (r *retainedVersions) clearedBy(upTo uint64) *tombstoneDigests {
+	c := &tombstoneDigests{upTo: upTo}
 	for i := range r {
 		_, c.digests[i] = r[i].clearedBy(upTo)
 	}
@@ -144,7 +148,7 @@ func (r *versions) clearedBy(upTo uint64) *tombstones {
 }
 
 // clearedBy gives the topics that were cleared by a version, and their digest.
-func (k *bucket) clearedBy(upTo uint64) (topics []string, digest uint64) {
+func (k *retainedVersionBucket) clearedBy(upTo uint64) (topics []string, digest uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for topic := range k.cleared {
@@ -158,7 +162,7 @@ func (k *bucket) clearedBy(upTo uint64) (topics []string, digest uint64) {
 
 // forgetBy forgets that a topic was cleared, if it was by a version; false: there is something
 // newer.
-func (k *bucket) forgetBy(topic string, upTo uint64) bool {
+func (k *retainedVersionBucket) forgetBy(topic string, upTo uint64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	_, cleared := k.cleared[topic]

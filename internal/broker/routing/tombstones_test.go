@@ -17,9 +17,9 @@ func clearing(topic string) *message.Message {
 
 // What all nodes know to be cleared is forgotten, and nothing else.
 func TestClearedTopicsAreForgotten(t *testing.T) {
-	var nodes [2]*Nodes
+	var nodes [2]*PeerNodes
 	for i := range nodes {
-		nodes[i] = newNodes(slog.New(slog.DiscardHandler))
+		nodes[i] = newPeerNodes(slog.New(slog.DiscardHandler))
 		nodes[i].b, nodes[i].self = new(broker.Broker), uint64(i+1)
 	}
 	here, there := nodes[0], nodes[1]
@@ -44,7 +44,7 @@ func TestClearedTopicsAreForgotten(t *testing.T) {
 	again.Payload = []byte("x")
 	mine, theirs := here.retained.clearedBy(upTo), there.retained.clearedBy(upTo)
 	version := retain(again) // while they speak
-	here.forgetTombstones(mine, []*tombstones{theirs})
+	here.forgetTombstones(mine, []*tombstoneDigests{theirs})
 	// as if it had changed after the round had looked
 	for _, topic := range []string{"kept", "cleared later", "cleared/7"} {
 		if here.retained.bucket(hashOf([]byte(topic))).forgetBy(topic, upTo) {
@@ -68,7 +68,7 @@ func TestClearedTopicsAreForgotten(t *testing.T) {
 
 // Versions go on from those on the disk, though the date was set back.
 func TestVersionsGoOnAfterTheDateWasSetBack(t *testing.T) {
-	before, after := &Nodes{self: 1, connects: connectionClock{began: time.Now()}}, &Nodes{self: 1, connects: connectionClock{began: time.Now(), ahead: -time.Hour.Microseconds()}}
+	before, after := &PeerNodes{self: 1, connects: connectionSequencer{began: time.Now()}}, &PeerNodes{self: 1, connects: connectionSequencer{began: time.Now(), ahead: -time.Hour.Microseconds()}}
 	m, old, now := clearing("a"), uint64(0), uint64(0)
 	m.Payload = []byte("x")
 	keep := func() error { return nil }

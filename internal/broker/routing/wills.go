@@ -13,8 +13,9 @@ import (
 )
 
 // The will of a client whose session is not durable would be lost with its node. So all other nodes
-// have it, and when the catalog says that the node's epoch is over, one of them publishes it: Nodes
-// is the replicas.Successor. Who connects anew, to whichever node, has no earlier will any more.
+// have it, and when the catalog says that the node's epoch is over, one of them publishes it:
+// PeerNodes is the replicas.DeadNodeHandler. Who connects anew, to whichever node, has no earlier
+// will any more.
 //
 // Nodes of a program without epochs entrust each will to one other node, by a hash of the client,
 // and that one publishes it when their node is away for willPause, or comes back as another
@@ -24,25 +25,27 @@ import (
 // may end although both nodes live.
 const willPause = 3 * time.Second
 
-// wills are those of the clients of other nodes.
-type wills struct {
+// remoteWills holds the wills of clients that are connected to other nodes.
+type remoteWills struct {
 	mu    sync.Mutex
-	of    map[string]clientWill  // guarded by mu: by client
-	nodes map[*node]*nodeWills   // guarded by mu
-	own   [2]map[uint64]struct{} // guarded by mu: see publishes; the newer ones first
+	of    map[string]remoteWill    // guarded by mu: by client
+	nodes map[*peerNode]*nodeWills // guarded by mu
+	own   [2]map[uint64]struct{}   // guarded by mu: see publishes; the newer ones first
 }
 
-type clientWill struct {
+type remoteWill struct {
 	number uint64 // of the connection
 	will   []byte // the user, and the message: the end of frameConnected; nil: there is none
-	by     *node
+	by     *peerNode
 	round  int // of the trust
 }
 
 // nodeWills is what another node has told of its clients.
 type nodeWills struct {
 	process uint64    // that it is, as far as was heard
+	newest  uint64    // the same, or one that starts and has not said any more yet
 	whole   uint64    // the process that has told of all
+	told    bool      // it has by the link of now
 	last    uint64    // the highest number of a connection
 	round   int       // of telling: there is one for each link
 	old     bool      // it knows no epochs
@@ -50,11 +53,11 @@ type nodeWills struct {
 }
 
 // ofNode gives that of a node. The caller holds mu.
-func (w *wills) ofNode(o *node) *nodeWills {
+func (w *remoteWills) ofNode(o *peerNode) *nodeWills {
 	t := w.nodes[o]
 	if t == nil {
 		if w.nodes == nil {
-			w.nodes = map[*node]*nodeWills{}
+			w.nodes = map[*peerNode]*nodeWills{}
 		}
 		t = &nodeWills{}
 		w.nodes[o] = t
@@ -63,7 +66,7 @@ func (w *wills) ofNode(o *node) *nodeWills {
 }
 
 // knowsEpochs tells whether a node begins epochs; none does that there was no link to.
-func (w *wills) knowsEpochs(o *node) bool {
+func (w *remoteWills) knowsEpochs(o *peerNode) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.nodes[o]
@@ -72,7 +75,7 @@ func (w *wills) knowsEpochs(o *node) bool {
 
 // connected notes the will of a client that has connected to another node; nil: to this one, which
 // tells the others.
-func (w *wills) connected(o *node, clientID string, e *clientWill) {
+func (w *remoteWills) connected(o *peerNode, clientID string, e *remoteWill) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if o != nil {
@@ -86,7 +89,7 @@ func (w *wills) connected(o *node, clientID string, e *clientWill) {
 		delete(w.of, clientID)
 	default:
 		if w.of == nil {
-			w.of = map[string]clientWill{}
+			w.of = map[string]remoteWill{}
 		}
 		e.will = bytes.Clone(e.will)
 		w.of[clientID] = *e
@@ -94,7 +97,7 @@ func (w *wills) connected(o *node, clientID string, e *clientWill) {
 }
 
 // gone forgets the will of a connection, and of those before.
-func (w *wills) gone(clientID string, number uint64) {
+func (w *remoteWills) gone(clientID string, number uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.of[clientID].number <= number {
@@ -103,7 +106,7 @@ func (w *wills) gone(clientID string, number uint64) {
 }
 
 // claimed forgets the will of a client who is about to connect again, as the same user.
-func (w *wills) claimed(clientID, user string) {
+func (w *remoteWills) claimed(clientID, user string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if e, known := w.of[clientID]; known && (&wire.Decoder{Rest: e.will}).Text() == user {
@@ -112,11 +115,11 @@ func (w *wills) claimed(clientID, user string) {
 }
 
 // complete hears that a node has told of all its clients: others have gone.
-func (w *wills) complete(o *node) {
+func (w *remoteWills) complete(o *peerNode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
-	t.whole = t.process
+	t.whole, t.told = t.process, true
 	for id, e := range w.of {
 		if e.by == o && e.round != t.round {
 			delete(w.of, id)
@@ -124,9 +127,24 @@ func (w *wills) complete(o *node) {
 	}
 }
 
+// starting hears of a process of a node that does not serve yet.
+func (w *remoteWills) starting(o *peerNode, process uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ofNode(o).newest = process
+}
+
+// knowsClientsOf tells whether this node hears who is connected to another one.
+func (w *remoteWills) knowsClientsOf(o *peerNode) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	t := w.nodes[o]
+	return t != nil && (t.told || t.old)
+}
+
 // take gives the will of a client that was lost with a node, which nobody else is to publish; nil:
 // it is back.
-func (w *wills) take(o *node, clientID string) *clientWill {
+func (w *remoteWills) take(o *peerNode, clientID string) *remoteWill {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	e, known := w.of[clientID]
@@ -138,7 +156,7 @@ func (w *wills) take(o *node, clientID string) *clientWill {
 }
 
 // clients gives those of a node whose connections have the number last at most.
-func (w *wills) clients(o *node, last uint64) (list []string) {
+func (w *remoteWills) clients(o *peerNode, last uint64) (list []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id, e := range w.of {
@@ -150,25 +168,25 @@ func (w *wills) clients(o *node, last uint64) (list []string) {
 }
 
 // hearWill takes a frameWill: a client has gone, or an older node entrusts its will.
-func (n *Nodes) hearWill(o *node, r *frameReader) {
+func (n *PeerNodes) hearWill(o *peerNode, r *frameReader) {
 	switch number, id := r.Uvarint(), r.Text(); {
 	case r.Bad:
 	case len(r.Rest) == 0:
 		n.wills.gone(id, number)
 	default:
 		// of no user
-		n.wills.connected(o, id, &clientWill{number: number, will: append([]byte{0}, r.Rest...)})
+		n.wills.connected(o, id, &remoteWill{number: number, will: append([]byte{0}, r.Rest...)})
 	}
 }
 
 // processSeen hears which process a node is that is linked.
-func (n *Nodes) processSeen(o *node, process uint64) {
+func (n *PeerNodes) processSeen(o *peerNode, process uint64) {
 	w := &n.wills
 	speaks := o.speaks()
 	w.mu.Lock()
 	t := w.ofNode(o)
 	lost := t.old && t.process != process
-	t.process, t.old, t.away = process, !speaks, time.Time{}
+	t.process, t.newest, t.old, t.away = process, process, !speaks, time.Time{}
 	t.round++
 	w.mu.Unlock()
 	if lost {
@@ -177,13 +195,13 @@ func (n *Nodes) processSeen(o *node, process uint64) {
 }
 
 // await begins the time in which a node may come back.
-func (n *Nodes) await(o *node) {
+func (n *PeerNodes) await(o *peerNode) {
 	n.claims.lost(o)
 	w, now := &n.wills, time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
-	if t.away = now; !t.old {
+	if t.away, t.told = now, false; !t.old {
 		return
 	}
 	time.AfterFunc(willPause, func() { // ends by itself
@@ -198,7 +216,7 @@ func (n *Nodes) await(o *node) {
 
 // publishWills publishes those of a node's connections up to a number, but for who connects
 // meanwhile.
-func (n *Nodes) publishWills(o *node, last uint64) {
+func (n *PeerNodes) publishWills(o *peerNode, last uint64) {
 	for _, id := range n.wills.clients(o, last) {
 		e := n.wills.take(o, id)
 		if e == nil {
@@ -216,7 +234,7 @@ func (n *Nodes) publishWills(o *node, last uint64) {
 }
 
 // Disconnected implements broker.Peers: there is no will of a connection any more.
-func (n *Nodes) Disconnected(clientID string, number uint64) {
+func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	b := appendClient(nil, clientID, number)
 	for _, o := range *n.all.Load() {
 		o.out.tell(frameWill, b)
@@ -225,7 +243,7 @@ func (n *Nodes) Disconnected(clientID string, number uint64) {
 
 // hadWill tells whether others have published a will that a node sends: it was cut off when it lost
 // the client, and counted as dead.
-func (o *node) hadWill(m *message.Message) bool {
+func (o *peerNode) hadWill(m *message.Message) bool {
 	return m.Sender <= message.SenderOf(o.settled.Load())
 }
 
@@ -237,7 +255,7 @@ const maxOwnWills = 50_000
 
 // publishes notes a will of a client of this node, which has told the others. When it is cut off
 // just then they do not hear that, and publish it too.
-func (w *wills) publishes(m *message.Message) {
+func (w *remoteWills) publishes(m *message.Message) {
 	if m.Sender&inherited != 0 {
 		return
 	}
@@ -252,7 +270,7 @@ func (w *wills) publishes(m *message.Message) {
 func ownWill(m *message.Message) uint64 { return hash(hashOf(m.Topic) ^ m.Sender&^inherited) }
 
 // published tells whether a will that another node has inherited was published here before.
-func (w *wills) published(m *message.Message) bool {
+func (w *remoteWills) published(m *message.Message) bool {
 	if m.Sender&inherited == 0 {
 		return false
 	}
@@ -271,12 +289,12 @@ func appendWill(b []byte, will *message.Message, now int64) []byte {
 
 // entrust gives a will, nil for none, to one of the nodes without epochs if there are no others,
 // and has the rest of them forget it.
-func (n *Nodes) entrust(clientID string, number uint64, will *message.Message) {
+func (n *PeerNodes) entrust(clientID string, number uint64, will *message.Message) {
 	if will == nil {
 		return
 	}
-	var to *node
-	var old []*node
+	var to *peerNode
+	var old []*peerNode
 	best, modern := uint64(0), false
 	for _, o := range *n.all.Load() {
 		switch v := o.out.version(); {
@@ -301,7 +319,7 @@ func (n *Nodes) entrust(clientID string, number uint64, will *message.Message) {
 }
 
 // entrustAll does so for all clients, since a node has come or gone.
-func (n *Nodes) entrustAll() {
+func (n *PeerNodes) entrustAll() {
 	for _, o := range *n.all.Load() {
 		if v := o.out.version(); v != 0 && v < cluster.ResumeProtocol {
 			n.b.EachConnected(func(clientID, _ string, number uint64, will *message.Message) { n.entrust(clientID, number, will) })
@@ -311,8 +329,8 @@ func (n *Nodes) entrustAll() {
 }
 
 // KnowAuthors implements broker.Peers: those that speak an older version do not.
-func (n *Nodes) KnowAuthors() bool {
-	return !slices.ContainsFunc(*n.all.Load(), func(o *node) bool {
+func (n *PeerNodes) KnowAuthors() bool {
+	return !slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
 		v := o.out.version()
 		return v != 0 && v < cluster.ResumeProtocol
 	})

@@ -13,28 +13,28 @@ import (
 // Of all connections of a client the newest counts, on whichever node it is, in whatever order
 // nodes hear of them.
 func TestNewestConnectionHasTheWill(t *testing.T) {
-	a, b := &node{number: 1}, &node{number: 2}
+	a, b := &peerNode{number: 1}, &peerNode{number: 2}
 	will := func(user, text string) []byte { return append(wire.AppendBytes(nil, user), text...) }
 	for what, c := range map[string]struct {
-		does func(w *wills)
+		does func(w *remoteWills)
 		left []string // clients whose wills a's death would lead to
 	}{
-		"lives there": {func(*wills) {}, []string{"c"}},
-		"has connected to another node, without a will": {func(w *wills) { w.connected(b, "c", &clientWill{number: 6}) }, nil},
-		"has connected to this one":                     {func(w *wills) { w.connected(nil, "c", &clientWill{number: 6}) }, nil},
-		"had been at another node before":               {func(w *wills) { w.connected(b, "c", &clientWill{number: 4}) }, []string{"c"}},
-		"has gone":                                      {func(w *wills) { w.gone("c", 5) }, nil},
-		"had gone, and came back":                       {func(w *wills) { w.gone("c", 4) }, []string{"c"}},
-		"is about to connect elsewhere":                 {func(w *wills) { w.claimed("c", "anna") }, nil},
-		"is claimed by another user":                    {func(w *wills) { w.claimed("c", "bob") }, []string{"c"}},
-		"has gone while there was no link": {func(w *wills) {
+		"lives there": {func(*remoteWills) {}, []string{"c"}},
+		"has connected to another node, without a will": {func(w *remoteWills) { w.connected(b, "c", &remoteWill{number: 6}) }, nil},
+		"has connected to this one":                     {func(w *remoteWills) { w.connected(nil, "c", &remoteWill{number: 6}) }, nil},
+		"had been at another node before":               {func(w *remoteWills) { w.connected(b, "c", &remoteWill{number: 4}) }, []string{"c"}},
+		"has gone":                                      {func(w *remoteWills) { w.gone("c", 5) }, nil},
+		"had gone, and came back":                       {func(w *remoteWills) { w.gone("c", 4) }, []string{"c"}},
+		"is about to connect elsewhere":                 {func(w *remoteWills) { w.claimed("c", "anna") }, nil},
+		"is claimed by another user":                    {func(w *remoteWills) { w.claimed("c", "bob") }, []string{"c"}},
+		"has gone while there was no link": {func(w *remoteWills) {
 			w.ofNode(a).round++
-			w.connected(a, "d", &clientWill{number: 7, will: will("", "x")})
+			w.connected(a, "d", &remoteWill{number: 7, will: will("", "x")})
 			w.complete(a)
 		}, []string{"d"}},
 	} {
-		var w wills
-		w.connected(a, "c", &clientWill{number: 5, will: will("anna", "x")})
+		var w remoteWills
+		w.connected(a, "c", &remoteWill{number: 5, will: will("anna", "x")})
 		if c.does(&w); !slices.Equal(w.clients(a, 9), c.left) {
 			t.Errorf("a client that %s: wills of %v, want %v", what, w.clients(a, 9), c.left)
 		}
@@ -44,8 +44,8 @@ func TestNewestConnectionHasTheWill(t *testing.T) {
 // What a node says of clients that others took for lost is known, and what it says of those that
 // came later is not, also if its date was set back meanwhile.
 func TestWillsThatOthersHavePublished(t *testing.T) {
-	n := newNodes(slog.New(slog.DiscardHandler))
-	n.all.Store(&[]*node{{number: 3}})
+	n := newPeerNodes(slog.New(slog.DiscardHandler))
+	n.all.Store(&[]*peerNode{{number: 3}})
 	before := n.connects.next(3)
 	last := before + uint64(time.Hour.Microseconds())<<nodeBits
 	n.Settled(3, last)
@@ -65,20 +65,20 @@ func TestWillsThatOthersHavePublished(t *testing.T) {
 // A CONNECT waits for all nodes that were asked, but for those that are lost, and for none after
 // the first that refuses it.
 func TestClaimIsAnsweredOnce(t *testing.T) {
-	a, b := &node{number: 1}, &node{number: 2}
+	a, b := &peerNode{number: 1}, &peerNode{number: 2}
 	for what, c := range map[string]struct {
-		does func(k *pendingClaims)
+		does func(k *pendingClientIDClaims)
 		want []bool
 	}{
-		"one has answered":            {func(k *pendingClaims) { k.answered(a, 1, false) }, nil},
-		"both have":                   {func(k *pendingClaims) { k.answered(a, 1, false); k.answered(b, 1, false) }, []bool{false}},
-		"one refuses":                 {func(k *pendingClaims) { k.answered(a, 1, true); k.answered(b, 1, false) }, []bool{true}},
-		"one is lost":                 {func(k *pendingClaims) { k.answered(a, 1, false); k.lost(b) }, []bool{false}},
-		"it is late, and one refuses": {func(k *pendingClaims) { k.end(1, false); k.answered(a, 1, true) }, []bool{false}},
+		"one has answered":            {func(k *pendingClientIDClaims) { k.answered(a, 1, false) }, nil},
+		"both have":                   {func(k *pendingClientIDClaims) { k.answered(a, 1, false); k.answered(b, 1, false) }, []bool{false}},
+		"one refuses":                 {func(k *pendingClientIDClaims) { k.answered(a, 1, true); k.answered(b, 1, false) }, []bool{true}},
+		"one is lost":                 {func(k *pendingClientIDClaims) { k.answered(a, 1, false); k.lost(b) }, []bool{false}},
+		"it is late, and one refuses": {func(k *pendingClientIDClaims) { k.end(1, false); k.answered(a, 1, true) }, []bool{false}},
 	} {
-		var k pendingClaims
+		var k pendingClientIDClaims
 		answers := make(chan bool, 2) // the last may come when its time is up
-		k.begin([]*node{a, b}, func(contested bool) { answers <- contested })
+		k.begin([]*peerNode{a, b}, func(contested bool) { answers <- contested })
 		c.does(&k)
 		var got []bool
 		for len(answers) > 0 {

@@ -1,4 +1,4 @@
-// Package emqx makes a configuration of an emqx.conf, and rules of an acl.conf. What has no equal
-// is named with its line, and refused where a node without it would let in more, or allow or deny
-// something else.
+// Package emqx converts an emqx.conf into a configuration, and an acl.conf into rules. A setting
+// without an equivalent is reported with its line. It is an error if leaving it out would let in
+// more clients, or allow or deny something else.
 package emqx

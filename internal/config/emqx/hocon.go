@@ -6,30 +6,30 @@ import (
 	"strings"
 )
 
-// entry is a setting of a file: its keys with dots between them, elements of a list by their
+// hoconEntry is a setting of a file: its keys with dots between them, elements of a list by their
 // numbers from 1 on, as in authentication.1.backend.
-type entry struct {
+type hoconEntry struct {
 	path, value string
 	line        int
 }
 
 // settings reads a file in HOCON, as far as EMQX's use it: no substitutions but in texts, and no
 // values of several pieces.
-func settings(text, name string) (all []entry, err error) {
-	r := &hocon{reader: reader{name: name, rest: text, line: 1}}
+func settings(text, name string) (all []hoconEntry, err error) {
+	r := &hoconParser{termReader: termReader{name: name, rest: text, line: 1}}
 	defer caught(&err)
 	r.object("", "")
 	return r.all, nil
 }
 
-type hocon struct {
-	reader
-	all   []entry
+type hoconParser struct {
+	termReader
+	all   []hoconEntry
 	depth int
 }
 
 // ends tells whether what is open ends here: with a sign, or, without one, with the file.
-func (r *hocon) ends(sign string) bool {
+func (r *hoconParser) ends(sign string) bool {
 	r.over(" \t\r\n,")
 	if r.rest == "" && sign != "" {
 		r.fail("%s is missing", sign)
@@ -38,7 +38,7 @@ func (r *hocon) ends(sign string) bool {
 }
 
 // over goes over signs and comments.
-func (r *hocon) over(signs string) {
+func (r *hoconParser) over(signs string) {
 	for r.rest != "" {
 		switch {
 		case r.rest[0] == '#', strings.HasPrefix(r.rest, "//"):
@@ -52,7 +52,7 @@ func (r *hocon) over(signs string) {
 }
 
 // until is how many bytes there are before one of some signs, or the end.
-func (r *hocon) until(signs string) int {
+func (r *hoconParser) until(signs string) int {
 	if n := strings.IndexAny(r.rest, signs); n >= 0 {
 		return n
 	}
@@ -60,13 +60,13 @@ func (r *hocon) until(signs string) int {
 }
 
 // to takes so many bytes.
-func (r *hocon) to(n int) (text string) {
+func (r *hoconParser) to(n int) (text string) {
 	text, r.rest = r.rest[:n], r.rest[n:]
 	r.line += strings.Count(text, "\n")
 	return text
 }
 
-func (r *hocon) took(sign string) bool {
+func (r *hoconParser) took(sign string) bool {
 	if !strings.HasPrefix(r.rest, sign) {
 		return false
 	}
@@ -74,7 +74,7 @@ func (r *hocon) took(sign string) bool {
 	return true
 }
 
-func (r *hocon) object(path, end string) {
+func (r *hoconParser) object(path, end string) {
 	for !r.ends(end) {
 		key := path
 		for more := true; more; more = r.took(".") {
@@ -100,7 +100,7 @@ func (r *hocon) object(path, end string) {
 	}
 }
 
-func (r *hocon) value(path string) {
+func (r *hoconParser) value(path string) {
 	if r.depth++; r.depth > maxDepth {
 		r.fail("it is nested too deeply")
 	}
@@ -128,16 +128,16 @@ func (r *hocon) value(path string) {
 		}
 	}
 	r.forget(path)
-	r.all = append(r.all, entry{path, value, line})
+	r.all = append(r.all, hoconEntry{path, value, line})
 }
 
 // forget takes out what a later value stands in place of.
-func (r *hocon) forget(path string) {
-	r.all = slices.DeleteFunc(r.all, func(e entry) bool { return e.path == path || strings.HasPrefix(e.path, path+".") })
+func (r *hoconParser) forget(path string) {
+	r.all = slices.DeleteFunc(r.all, func(e hoconEntry) bool { return e.path == path || strings.HasPrefix(e.path, path+".") })
 }
 
 // text takes a quoted text, if there is one.
-func (r *hocon) text() (text string, ok bool) {
+func (r *hoconParser) text() (text string, ok bool) {
 	end := `"`
 	switch {
 	case r.took(`"""`):

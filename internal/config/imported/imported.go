@@ -1,4 +1,5 @@
-// Package imported has configurations in the words of Millrace that are made of other brokers'.
+// Package imported holds a configuration that was converted from another broker's, and writes it as
+// YAML.
 package imported
 
 import (
@@ -7,7 +8,7 @@ import (
 	"strings"
 )
 
-// Result is such a configuration.
+// Result is a converted configuration, with notes on what could not be converted.
 type Result struct {
 	From     string // what it is made of
 	settings []setting

@@ -1,4 +1,4 @@
-// Package mosquitto writes the configuration of a node that does what a mosquitto.conf says, and
-// names what has no equal. Files of passwords and of rules are not changed: a node takes them as
-// they are.
+// Package mosquitto converts a mosquitto.conf into a configuration, and reports the options that
+// have no equivalent. Files of passwords and of rules are not changed: a node takes them as they
+// are.
 package mosquitto

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// listener is one that is being put together.
+// listener collects the options of one listener of the file.
 type listener struct {
 	place, port, address, socket string
 
@@ -17,14 +17,14 @@ type listener struct {
 
 	settings []setting
 	maxQoS   string
-	security security
+	security securityOptions
 	// The listener of options before any other is opened if one of them says more than what counts
 	// anyway.
 	first, changed bool
 	foreign        bool // speaks no MQTT
 }
 
-// setting is one of a listener.
+// setting is a key and a value of a listener.
 type setting struct{ key, value string }
 
 func (l *listener) set(key, value string) { l.settings = append(l.settings, setting{key, value}) }

@@ -14,7 +14,7 @@ import (
 type converter struct {
 	imported.Result
 	listeners   []*listener
-	security    security          // of all listeners that have none of their own
+	security    securityOptions   // of all listeners that have none of their own
 	perListener bool              // per_listener_settings
 	plugins     map[string]plugin // by the names that plugin_load gives them
 	plugin      plugin            // the one that options are about

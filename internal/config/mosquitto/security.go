@@ -7,16 +7,16 @@ import (
 	"strings"
 )
 
-// security is who is let in, and what they may do: for all listeners, or for one.
-type security struct {
+// securityOptions is who is let in, and what they may do: for all listeners, or for one.
+type securityOptions struct {
 	anonymous    string // "true", "false"; "" where nothing was said
 	users, rules string // files
 	other        bool   // a plugin decides that is none of Mosquitto's own
 }
 
 // over gives what counts where s says something, and base the rest.
-func (s security) over(base security) security {
-	return security{anonymous: orBase(s.anonymous, base.anonymous), users: orBase(s.users, base.users), rules: orBase(s.rules, base.rules), other: s.other || base.other}
+func (s securityOptions) over(base securityOptions) securityOptions {
+	return securityOptions{anonymous: orBase(s.anonymous, base.anonymous), users: orBase(s.users, base.users), rules: orBase(s.rules, base.rules), other: s.other || base.other}
 }
 
 func orBase(value, base string) string {
@@ -28,12 +28,12 @@ func orBase(value, base string) string {
 
 // plugin is one that Mosquitto loads.
 type plugin struct {
-	kind string    // dynamic_security, password_file or acl_file; "" another one
-	to   *security // what it decides about
+	kind string           // dynamic_security, password_file or acl_file; "" another one
+	to   *securityOptions // what it decides about
 }
 
 // scope gives what an option is about that is for one listener or for all.
-func (c *converter) scope(o option) *security {
+func (c *converter) scope(o option) *securityOptions {
 	if c.perListener {
 		return &c.listener(o).security
 	}
@@ -74,7 +74,7 @@ func (c *converter) ofPlugin(o option) {
 		return
 	case "plugin_load":
 		name, file, _ := strings.Cut(o.value, " ")
-		c.plugin = plugin{kindOf(file), new(security)}
+		c.plugin = plugin{kindOf(file), new(securityOptions)}
 		if c.plugins == nil {
 			c.plugins = map[string]plugin{}
 		}
@@ -121,13 +121,13 @@ func (c *converter) pluginOption(o option) bool {
 // secure writes the section access, and what of it differs between listeners. What a node cannot
 // tell apart is refused: no port is to let in more than it did.
 func (c *converter) secure(all []*listener, local bool) {
-	guarded := map[*listener]security{}
+	guarded := map[*listener]securityOptions{}
 	for _, l := range all {
 		s := l.security.over(c.security)
 		if s.anonymous == "" {
 			s.anonymous = strconv.FormatBool(local)
 		}
-		if s != (security{anonymous: "true"}) || l.identity {
+		if s != (securityOptions{anonymous: "true"}) || l.identity {
 			guarded[l] = s
 		}
 	}

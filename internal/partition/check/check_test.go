@@ -40,12 +40,12 @@ func TestPlantedBugsAreFound(t *testing.T) {
 }
 
 func TestReplicas(t *testing.T) {
-	a := []Record{{1, "a"}, {2, "b"}, {3, "c"}}
+	a := []ReplicaRecord{{1, "a"}, {2, "b"}, {3, "c"}}
 	for _, c := range []struct {
-		b    []Record
+		b    []ReplicaRecord
 		good bool
 	}{
-		{a, true}, {a[:2], true}, {a[1:], true}, {nil, true}, {[]Record{{2, "x"}}, false}, {[]Record{{1, "a"}, {3, "b"}}, false},
+		{a, true}, {a[:2], true}, {a[1:], true}, {nil, true}, {[]ReplicaRecord{{2, "x"}}, false}, {[]ReplicaRecord{{1, "a"}, {3, "b"}}, false},
 	} {
 		if found := Same(a, c.b); (len(found) == 0) != c.good {
 			t.Errorf("%v and %v: %v", a, c.b, found)
@@ -62,23 +62,35 @@ func TestLogHistories(t *testing.T) {
 		"a hole": {func(l *LogChecker) {
 			l.Sent(1, 1, 1)
 			l.Sent(2, 1, 2)
-			l.Stored(1, Place{0, 0})
-			l.Stored(2, Place{0, 2})
+			l.Stored(1, MessagePosition{0, 0})
+			l.Stored(2, MessagePosition{0, 2})
 		}, "goes on with offset 2"},
-		"dropped by retention": {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, Place{0, 0}); l.KeptFrom(0, 1) }, ""},
-		"two acknowledgements": {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, Place{0, 0}); l.Acknowledged(1, Place{0, 1}) }, "is acknowledged at"},
+		"dropped by retention": {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, MessagePosition{0, 0}); l.KeptFrom(0, 1) }, ""},
+		"two acknowledgements": {func(l *LogChecker) {
+			l.Sent(1, 1, 1)
+			l.Acknowledged(1, MessagePosition{0, 0})
+			l.Acknowledged(1, MessagePosition{0, 1})
+		}, "is acknowledged at"},
 		"unknown, never there": {func(l *LogChecker) { l.Sent(1, 1, 1) }, ""},
-		"unknown, there once":  {func(l *LogChecker) { l.Sent(1, 1, 1); l.Stored(1, Place{0, 0}) }, ""},
-		"unsent":               {func(l *LogChecker) { l.Acknowledged(1, Place{0, 0}) }, "was not sent"},
-		"refused, then stored": {func(l *LogChecker) { l.Sent(1, 1, 1); l.Refused(1); l.Unknown(1); l.Stored(1, Place{0, 0}) }, ""},
-		"told nowhere, lost":   {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, Place{0, Untold}) }, "at 0/? and is lost"},
-		"told nowhere, there":  {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, Place{0, Untold}); l.Stored(1, Place{0, 0}) }, ""},
-		"told elsewhere":       {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, Place{1, Untold}); l.Stored(1, Place{0, 0}) }, "is stored at"},
+		"unknown, there once":  {func(l *LogChecker) { l.Sent(1, 1, 1); l.Stored(1, MessagePosition{0, 0}) }, ""},
+		"unsent":               {func(l *LogChecker) { l.Acknowledged(1, MessagePosition{0, 0}) }, "was not sent"},
+		"refused, then stored": {func(l *LogChecker) { l.Sent(1, 1, 1); l.Refused(1); l.Unknown(1); l.Stored(1, MessagePosition{0, 0}) }, ""},
+		"told nowhere, lost":   {func(l *LogChecker) { l.Sent(1, 1, 1); l.Acknowledged(1, MessagePosition{0, Untold}) }, "at 0/? and is lost"},
+		"told nowhere, there": {func(l *LogChecker) {
+			l.Sent(1, 1, 1)
+			l.Acknowledged(1, MessagePosition{0, Untold})
+			l.Stored(1, MessagePosition{0, 0})
+		}, ""},
+		"told elsewhere": {func(l *LogChecker) {
+			l.Sent(1, 1, 1)
+			l.Acknowledged(1, MessagePosition{1, Untold})
+			l.Stored(1, MessagePosition{0, 0})
+		}, "is stored at"},
 		"told once": {func(l *LogChecker) {
 			l.Sent(1, 1, 1)
-			l.Acknowledged(1, Place{0, 1})
-			l.Acknowledged(1, Place{0, Untold})
-			l.Stored(1, Place{0, 0})
+			l.Acknowledged(1, MessagePosition{0, 1})
+			l.Acknowledged(1, MessagePosition{0, Untold})
+			l.Stored(1, MessagePosition{0, 0})
 		}, "is stored at"},
 		"one number twice": {func(l *LogChecker) { l.Sent(1, 1, 1); l.Sent(1, 2, 1) }, "the history is wrong"},
 	} {
@@ -92,13 +104,13 @@ func TestLogHistories(t *testing.T) {
 }
 
 func TestDeliveryHistories(t *testing.T) {
-	at := Place{0, 5}
+	at := MessagePosition{0, 5}
 	for name, c := range map[string]struct {
 		play func(d *DeliveryChecker)
 		want string
 	}{
 		"dropped by retention": {func(d *DeliveryChecker) { d.Dropped(0, 6) }, ""},
-		"another offset":       {func(d *DeliveryChecker) { d.Delivered("g", 1, Place{0, 6}, "", 1); d.Ended("g", 1, Settled) }, "it was acknowledged at"},
+		"another offset":       {func(d *DeliveryChecker) { d.Delivered("g", 1, MessagePosition{0, 6}, "", 1); d.Ended("g", 1, Settled) }, "it was acknowledged at"},
 		"a wrong count":        {func(d *DeliveryChecker) { d.Delivered("g", 1, at, "", 2); d.Ended("g", 1, Settled) }, "is told 2"},
 		"settled again": {func(d *DeliveryChecker) {
 			d.Delivered("g", 1, at, "", 1)
@@ -111,7 +123,10 @@ func TestDeliveryHistories(t *testing.T) {
 			d.Delivered("g", 1, at, "", 1)
 			d.Ended("g", 1, Settled)
 		}, ""},
-		"told nowhere":  {func(d *DeliveryChecker) { d.Delivered("g", 1, Place{0, Untold}, "", 1); d.Ended("g", 1, Settled) }, ""},
+		"told nowhere": {func(d *DeliveryChecker) {
+			d.Delivered("g", 1, MessagePosition{0, Untold}, "", 1)
+			d.Ended("g", 1, Settled)
+		}, ""},
 		"unknown group": {func(d *DeliveryChecker) { d.Delivered("x", 1, at, "", 1); d.Dropped(0, 6) }, "was not expected"},
 		"buried twice":  {func(d *DeliveryChecker) { d.DeadLetter("g", 1); d.DeadLetter("g", 1) }, "twice in the dead-letter queue"},
 		"buried before": {func(d *DeliveryChecker) {
@@ -130,7 +145,7 @@ func TestDeliveryHistories(t *testing.T) {
 		"not finished":    {func(d *DeliveryChecker) { d.Delivered("g", 1, at, "", 1); d.Ended("g", 1, Nacked) }, "has not finished"},
 		"stranger buried": {func(d *DeliveryChecker) { d.DeadLetter("x", 1); d.Dropped(0, 6) }, "was not expected"},
 	} {
-		d := NewDeliveries(Rules{}, "g")
+		d := NewDeliveries(DeliverySettings{}, "g")
 		d.Published(1, at, "")
 		c.play(d)
 		found := strings.Join(d.Done(), "\n")
@@ -144,7 +159,7 @@ func TestDeliveryHistories(t *testing.T) {
 func TestFindingsAreBounded(t *testing.T) {
 	l := NewLog()
 	for i := range uint64(1000) {
-		l.Stored(i, Place{0, i})
+		l.Stored(i, MessagePosition{0, i})
 	}
 	found := l.Done()
 	if len(found) != maxFindings+1 || found[maxFindings] != "and 950 more" {

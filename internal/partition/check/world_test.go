@@ -82,9 +82,9 @@ type part struct {
 	d        *partition.Dispatcher
 	entries  [][]byte
 	held     []byte // a batch that bug swapBatches holds back
-	members  map[uint64]*partition.Member
+	members  map[uint64]*partition.GroupMember
 	group    map[uint64]string
-	out      map[partition.Token]parcel
+	out      map[partition.LeaseToken]parcel
 	letters  []parcel
 	nextID   uint64
 	settled  []parcel // not yet proposed
@@ -93,13 +93,13 @@ type part struct {
 type parcel struct {
 	group string
 	id    uint64
-	token partition.Token
+	token partition.LeaseToken
 	at    uint64
 }
 
 func newWorld(seed uint64, b bug) *world {
 	w := &world{rnd: rand.New(rand.NewPCG(seed, 1)), bug: b, log: NewLog(), now: 1000, messages: map[uint64]*letter{}, buried: map[burial]bool{}}
-	w.deliveries = NewDeliveries(Rules{MaxDeliveries: maxDeliveries, KeyOrdered: true}, groups...)
+	w.deliveries = NewDeliveries(DeliverySettings{MaxDeliveries: maxDeliveries, KeyOrdered: true}, groups...)
 	for n := range w.parts {
 		p := &part{w: w, n: n, m: partition.New()}
 		p.settings = partition.Settings{Dispatch: partition.KeyOrdered, Lease: 100, MaxDeliveries: maxDeliveries, Backoff: 10, DeadLetters: true,
@@ -114,7 +114,7 @@ func newWorld(seed uint64, b bug) *world {
 		}
 		p.apply(partition.AppendConfigure(nil, &p.settings))
 		for _, g := range groups {
-			p.apply(partition.AppendCreateGroup(nil, &partition.NewGroup{Name: g}))
+			p.apply(partition.AppendCreateGroup(nil, &partition.GroupSpec{Name: g}))
 		}
 		p.lead()
 		w.parts[n] = p
@@ -134,7 +134,7 @@ func (p *part) apply(data []byte) partition.CommandResult {
 
 func (p *part) lead() {
 	p.d = partition.NewDispatcher(p.m, p, p)
-	p.members, p.group, p.out = map[uint64]*partition.Member{}, map[uint64]string{}, map[partition.Token]parcel{}
+	p.members, p.group, p.out = map[uint64]*partition.GroupMember{}, map[uint64]string{}, map[partition.LeaseToken]parcel{}
 	p.letters, p.settled = nil, nil
 	for _, g := range groups {
 		p.join(g)
@@ -168,7 +168,7 @@ func (p *part) deliver(x parcel, count int) {
 	if l := p.w.messages[x.id]; l != nil {
 		key = l.key
 	}
-	p.w.deliveries.Delivered(x.group, x.id, Place{p.n, x.at}, key, count)
+	p.w.deliveries.Delivered(x.group, x.id, MessagePosition{p.n, x.at}, key, count)
 	p.out[x.token] = x
 }
 
@@ -227,7 +227,7 @@ func (p *part) propose(data []byte, ids []uint64) {
 	if w.strike(ackBeforeStore) {
 		_, end := p.m.Offsets()
 		for i, id := range ids {
-			w.acknowledge(id, Place{p.n, end + uint64(i)})
+			w.acknowledge(id, MessagePosition{p.n, end + uint64(i)})
 		}
 		return
 	}
@@ -246,7 +246,7 @@ func (p *part) propose(data []byte, ids []uint64) {
 	}
 	r := p.apply(data)
 	for i, id := range ids {
-		at := Place{p.n, r.Outcome(i).Offset}
+		at := MessagePosition{p.n, r.Outcome(i).Offset}
 		switch {
 		case w.strike(storeRefused):
 			w.log.Refused(id)
@@ -265,7 +265,7 @@ func (p *part) propose(data []byte, ids []uint64) {
 	}
 }
 
-func (w *world) acknowledge(id uint64, at Place) {
+func (w *world) acknowledge(id uint64, at MessagePosition) {
 	w.log.Acknowledged(id, at)
 	w.deliveries.Published(id, at, w.messages[id].key)
 }
@@ -455,7 +455,7 @@ func (w *world) read() {
 			if err := partition.MessageAt(p.entries[at.Index-1], at.Message, &m); err != nil {
 				panic(err)
 			}
-			w.log.Stored(idOf(&m), Place{p.n, o})
+			w.log.Stored(idOf(&m), MessagePosition{p.n, o})
 		}
 	}
 }

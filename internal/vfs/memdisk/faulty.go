@@ -31,7 +31,7 @@ const sector = 512
 // same operations give the same faults, as long as one goroutine works on it
 // at a time. Make one with NewFaulty; its knobs may be turned at any time.
 type Faulty struct {
-	d disk
+	d fileTree
 	r *faultRules
 }
 
@@ -45,7 +45,7 @@ const (
 	opSyncDir
 )
 
-// faultRules are the faults of a disk. A nil *rules has none.
+// faultRules are the faults of a disk. A nil pointer has none. A nil *rules has none.
 type faultRules struct {
 	lieSync, lieDir bool // set before use only
 
@@ -219,7 +219,7 @@ func (r *faultRules) take(n int64) error {
 func (r *faultRules) release(n int64) { _ = r.take(-n) } // giving back never fails
 
 // remember keeps what a power loss may undo; the inode's lock is held.
-func (r *faultRules) remember(n *inode, e extent) {
+func (r *faultRules) remember(n *inode, e unsyncedWrite) {
 	if r == nil {
 		return
 	}
@@ -241,7 +241,7 @@ func (f *Faulty) Crash() *Faulty {
 	found.r.lieSync, found.r.lieDir = f.r.lieSync, f.r.lieDir
 	f.d.mu.Lock()
 	defer f.d.mu.Unlock()
-	c := crash{rng: rng, files: make(map[*inode]*inode)}
+	c := powerLossCopier{rng: rng, files: make(map[*inode]*inode)}
 	found.d.mu.root = c.dir(f.d.mu.root)
 	for _, n := range c.files {
 		found.r.mu.used += int64(len(n.mu.data))
@@ -249,13 +249,13 @@ func (f *Faulty) Crash() *Faulty {
 	return found
 }
 
-// crash copies a tree as the power loss left it.
-type crash struct {
+// powerLossCopier copies a tree as the power loss left it.
+type powerLossCopier struct {
 	rng   *rand.Rand
 	files map[*inode]*inode // a file renamed without a sync may have two names
 }
 
-func (c *crash) dir(d *dir) *dir {
+func (c *powerLossCopier) dir(d *dir) *dir {
 	names := make(map[string]any)
 	for n, e := range d.synced {
 		names[n] = e
@@ -284,7 +284,7 @@ func (c *crash) dir(d *dir) *dir {
 	return out
 }
 
-func (c *crash) file(n *inode) *inode {
+func (c *powerLossCopier) file(n *inode) *inode {
 	if done := c.files[n]; done != nil {
 		return done
 	}
@@ -313,7 +313,7 @@ func (c *crash) file(n *inode) *inode {
 }
 
 // sectors keeps each sector of a write or loses it; now and then one is torn.
-func (c *crash) sectors(b []byte, e extent) []byte {
+func (c *powerLossCopier) sectors(b []byte, e unsyncedWrite) []byte {
 	if e.data == nil {
 		if c.rng.IntN(2) == 0 {
 			return resize(b, e.size)
@@ -322,7 +322,7 @@ func (c *crash) sectors(b []byte, e extent) []byte {
 	}
 	for from := int64(0); from < int64(len(e.data)); {
 		to := min(from+sector-(e.off+from)%sector, int64(len(e.data)))
-		part := extent{off: e.off + from, data: e.data[from:to]}
+		part := unsyncedWrite{off: e.off + from, data: e.data[from:to]}
 		switch c.rng.IntN(8) {
 		case 0, 1, 2: // lost
 		case 3: // torn

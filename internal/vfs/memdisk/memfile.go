@@ -49,7 +49,7 @@ func (f *memFile) WriteAt(b []byte, off int64) (int, error) {
 		f.node.resize(end)
 	}
 	copy(n.data[off:], b)
-	f.d.rules.remember(f.node, extent{off: off, data: b, size: int64(len(n.data))})
+	f.d.rules.remember(f.node, unsyncedWrite{off: off, data: b, size: int64(len(n.data))})
 	return len(b), nil
 }
 
@@ -63,7 +63,7 @@ func (f *memFile) tear(b []byte, off int64, err error) {
 	n.Lock()
 	defer n.Unlock()
 	size := max(int64(len(n.data)), off+int64(len(b)))
-	f.d.rules.remember(f.node, extent{off: off, data: b, size: size})
+	f.d.rules.remember(f.node, unsyncedWrite{off: off, data: b, size: size})
 }
 
 // Sync implements File.
@@ -113,7 +113,7 @@ func (f *memFile) Truncate(size int64) error {
 		return fmt.Errorf("truncate %s: %w", f.name, err)
 	}
 	f.node.resize(size)
-	f.d.rules.remember(f.node, extent{size: size})
+	f.d.rules.remember(f.node, unsyncedWrite{size: size})
 	return nil
 }
 
@@ -140,7 +140,7 @@ func resize(b []byte, size int64) []byte {
 }
 
 // apply does the write to b and gives the result.
-func (e extent) apply(b []byte) []byte {
+func (e unsyncedWrite) apply(b []byte) []byte {
 	if e.data == nil {
 		return resize(b, e.size)
 	}

@@ -24,15 +24,15 @@ import (
 // Memory is a file system in memory. Nothing in it ever fails, and everything is lost with it.
 // Make one with New.
 type Memory struct {
-	d disk
+	d fileTree
 }
 
-// disk is the tree behind Memory and Faulty. rules is nil in Memory.
-type disk struct {
+// fileTree is the tree behind Memory and Faulty. rules is nil in Memory.
+type fileTree struct {
 	mu struct {
 		sync.Mutex
 		root  *dir
-		locks map[string]*lock
+		locks map[string]*fileLock
 	}
 	rules *faultRules
 }
@@ -58,27 +58,27 @@ type inode struct {
 		sync.RWMutex
 		data    []byte
 		synced  []byte
-		pending []extent // written since the last successful Sync
+		pending []unsyncedWrite // written since the last successful Sync
 	}
 }
 
-// extent is one write that no Sync has covered. size is the length of the
+// unsyncedWrite is one write that no Sync has covered. size is the length of the
 // file after it; data is nil for a Truncate.
-type extent struct {
+type unsyncedWrite struct {
 	off  int64
 	data []byte
 	size int64
 }
 
 type memFile struct {
-	d        *disk
+	d        *fileTree
 	name     string
 	node     *inode
 	readOnly bool
 }
 
-type lock struct {
-	d    *disk
+type fileLock struct {
+	d    *fileTree
 	name string
 }
 
@@ -89,10 +89,10 @@ func New() *Memory {
 	return m
 }
 
-func (d *disk) init(r *faultRules) {
+func (d *fileTree) init(r *faultRules) {
 	d.rules = r
 	d.mu.root = newDir()
-	d.mu.locks = make(map[string]*lock)
+	d.mu.locks = make(map[string]*fileLock)
 }
 
 func newDir() *dir {
@@ -111,7 +111,7 @@ func clean(name string) []string {
 }
 
 // walk finds a directory. d.mu is held.
-func (d *disk) walk(elems []string) *dir {
+func (d *fileTree) walk(elems []string) *dir {
 	at := d.mu.root
 	for _, e := range elems {
 		next, ok := at.entries[e].(*dir)
@@ -124,7 +124,7 @@ func (d *disk) walk(elems []string) *dir {
 }
 
 // split finds the directory of a name, and the name in it. d.mu is held.
-func (d *disk) split(name string) (*dir, string) {
+func (d *fileTree) split(name string) (*dir, string) {
 	elems := clean(name)
 	if len(elems) == 0 {
 		return nil, ""
@@ -133,7 +133,7 @@ func (d *disk) split(name string) (*dir, string) {
 }
 
 // change does a directory operation and remembers it until a SyncDir.
-func (d *disk) change(in *dir, op dirOp) {
+func (d *fileTree) change(in *dir, op dirOp) {
 	op.apply(in.entries)
 	if d.rules != nil {
 		in.journal = append(in.journal, op)
@@ -149,7 +149,7 @@ func (op dirOp) apply(to map[string]any) {
 	}
 }
 
-func (d *disk) create(name string) (vfs.File, error) {
+func (d *fileTree) create(name string) (vfs.File, error) {
 	if err := d.rules.step(opDir); err != nil {
 		return nil, err
 	}
@@ -167,7 +167,7 @@ func (d *disk) create(name string) (vfs.File, error) {
 	return &memFile{d: d, name: name, node: node}, nil
 }
 
-func (d *disk) open(name string, readOnly bool) (vfs.File, error) {
+func (d *fileTree) open(name string, readOnly bool) (vfs.File, error) {
 	if err := d.rules.alive(); err != nil {
 		return nil, err
 	}
@@ -184,7 +184,7 @@ func (d *disk) open(name string, readOnly bool) (vfs.File, error) {
 	return &memFile{d: d, name: name, node: node, readOnly: readOnly}, nil
 }
 
-func (d *disk) remove(name string) error {
+func (d *fileTree) remove(name string) error {
 	if err := d.rules.step(opDir); err != nil {
 		return err
 	}
@@ -203,7 +203,7 @@ func (d *disk) remove(name string) error {
 	return nil
 }
 
-func (d *disk) rename(oldName, newName string) error {
+func (d *fileTree) rename(oldName, newName string) error {
 	if err := d.rules.step(opDir); err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func (d *disk) rename(oldName, newName string) error {
 	return nil
 }
 
-func (d *disk) list(name string) ([]string, error) {
+func (d *fileTree) list(name string) ([]string, error) {
 	if err := d.rules.alive(); err != nil {
 		return nil, err
 	}
@@ -241,7 +241,7 @@ func (d *disk) list(name string) ([]string, error) {
 	return names, nil
 }
 
-func (d *disk) mkdirAll(name string) error {
+func (d *fileTree) mkdirAll(name string) error {
 	if err := d.rules.step(opDir); err != nil {
 		return err
 	}
@@ -261,7 +261,7 @@ func (d *disk) mkdirAll(name string) error {
 	return nil
 }
 
-func (d *disk) syncDir(name string) error {
+func (d *fileTree) syncDir(name string) error {
 	if err := d.rules.step(opSyncDir); err != nil {
 		return err
 	}
@@ -280,7 +280,7 @@ func (d *disk) syncDir(name string) error {
 	return nil
 }
 
-func (d *disk) lock(name string) (io.Closer, error) {
+func (d *fileTree) lock(name string) (io.Closer, error) {
 	if err := d.rules.alive(); err != nil {
 		return nil, err
 	}
@@ -293,13 +293,13 @@ func (d *disk) lock(name string) (io.Closer, error) {
 	if d.mu.locks[name] != nil {
 		return nil, fmt.Errorf("%w: %s", vfs.ErrLocked, name)
 	}
-	l := &lock{d: d, name: name}
+	l := &fileLock{d: d, name: name}
 	d.mu.locks[name] = l
 	return l, nil
 }
 
 // Close gives the lock back; a second call does nothing.
-func (l *lock) Close() error {
+func (l *fileLock) Close() error {
 	l.d.mu.Lock()
 	defer l.d.mu.Unlock()
 	if l.d.mu.locks[l.name] == l {

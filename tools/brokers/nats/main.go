@@ -26,9 +26,10 @@ func main() {
 		MaxConn: 1 << 20, MaxPending: 256 << 20, WriteDeadline: time.Minute,
 		JetStream: true, StoreDir: *dir, JetStreamMaxMemory: 4 << 30, JetStreamMaxStore: 8 << 30,
 		// The limits of all subscriptions of a session together may not exceed 65,535, and QoS 2
-		// counts twice.
-		MQTT: server.MQTTOpts{Host: "127.0.0.1", Port: *port, MaxAckPending: 16384, AckWait: time.Minute},
+		// counts twice. A subscriber of the rankings has five.
+		MQTT: server.MQTTOpts{Host: "127.0.0.1", Port: *port, MaxAckPending: 8192, AckWait: time.Minute},
 	}
+	o.JetStreamLimits.DefaultMaxConsumers = 1 << 20 // each subscription of QoS 1 is one; else 1,000
 	if *cluster != 0 {
 		o.Cluster = server.ClusterOpts{Name: "peers", Host: "127.0.0.1", Port: *cluster}
 		o.Routes = server.RoutesFromStr(*routes)

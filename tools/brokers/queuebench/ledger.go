@@ -13,7 +13,7 @@ import (
 type ledger struct {
 	mu    sync.Mutex
 	seen  [][]uint64 // by publisher, a bit for each message
-	check bench.Check
+	check bench.DeliveryCheck
 }
 
 func newLedger(publishers int) *ledger { return &ledger{seen: make([][]uint64, publishers)} }
@@ -36,7 +36,7 @@ func (l *ledger) add(publisher, seq uint32) bool {
 }
 
 // settle adds up what came of what was sent.
-func (l *ledger) settle(sent []*publisher, c *bench.Check) {
+func (l *ledger) settle(sent []*publisher, c *bench.DeliveryCheck) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range sent {

@@ -14,8 +14,8 @@ type stage struct {
 	run    *run
 	result bench.StageResult
 	at     time.Time
-	broker *bench.ProcessUse
-	tool   *bench.ProcessUse
+	broker *bench.ProcessUsage
+	tool   *bench.ProcessUsage
 }
 
 // latencies from 1 us to a minute, with three digits.
@@ -50,12 +50,12 @@ func (st *stage) end(units uint64) {
 	r.result.Stages = append(r.result.Stages, *s)
 }
 
-func summary(h *hdr.Histogram) bench.Summary {
+func summary(h *hdr.Histogram) bench.LatencySummary {
 	if h.TotalCount() == 0 {
-		return bench.Summary{}
+		return bench.LatencySummary{}
 	}
 	q := h.ValueAtQuantile
-	return bench.Summary{
+	return bench.LatencySummary{
 		Count: h.TotalCount(), Min: h.Min(), Mean: h.Mean(), P50: q(50), P90: q(90), P95: q(95), P99: q(99), P999: q(99.9), Max: h.Max(),
 	}
 }

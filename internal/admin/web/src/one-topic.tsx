@@ -1,9 +1,9 @@
 // One topic: the numbers that it has, its messages up to the moment, and publishing one of them again.
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
-import { ask } from './client'
+import { ask, type Page, withQuery } from './client'
 import { useMay } from './me'
 import { Payload, UserProperties } from './messages'
-import { messagesOf, mostMessages, type PastMessage, timeOf, useLatest } from './past'
+import { iso, messagesOf, mostMessages, type PastMessage, timeOf, useLatest } from './past'
 import { copyRows, mostNumbers, nameOf, numbersOf, pathsOf, summary, textOf, valueOf } from './payload'
 import type { Series } from './plot'
 import { href } from './route'
@@ -36,6 +36,16 @@ export function TopicHead({ topic, close }: { topic: string; close: string }) {
   const heading = useRef<HTMLHeadingElement>(null)
   useEffect(() => heading.current?.focus(), [topic])
   return <div class="head"><h2 class="mono" tabIndex={-1} ref={heading}>{topic}</h2><a href={close}>Close</a></div>
+}
+
+/** Says where messages of a topic may be missing from a time on. It asks seldom: all nodes store what they have for it. */
+export function Gaps({ topic, from, end }: { topic: string; from: number; end?: number }) {
+  const { data } = useLatest(JSON.stringify([topic, Math.floor(from / 60_000), end]), 30, async () => (
+    from < (end ?? Infinity) ? { topic, ...(await ask<Page<{ since: string; until: string; cause: string; detail: string }>>('GET', withQuery('history/gaps', { filter: topic, since: iso(from), until: iso(end) }))) } : undefined
+  ))
+  // where the history begins, the time bar says
+  const gaps = data?.topic === topic ? data.items.filter((g) => g.cause !== 'too_old') : []
+  return <>{gaps.map((g) => <p class="warn" role="status" key={g.cause}>Messages from {moment(Date.parse(g.since))} to {moment(Date.parse(g.until))} may be missing: {g.detail}.</p>)}</>
 }
 
 /** The numbers of a topic, to be picked for the plot. */

@@ -1,6 +1,6 @@
 // Topics: what each of them said at any moment that the history knows, and what is retained.
 import { sentence } from './format'
-import { Numbers, TopicHead, TopicMessages, useMessages, usePaths } from './one-topic'
+import { Gaps, Numbers, TopicHead, TopicMessages, useMessages, usePaths } from './one-topic'
 import { mainPath } from './payload'
 import { mostSeries, Plot, type Series } from './plot'
 import { RetainedTopics } from './retained'
@@ -56,6 +56,7 @@ function Past({ route }: { route: Route }) {
         {(topic !== undefined || plotted.length > 0) && (
           <section aria-label={topic ?? 'Plot'}>
             {topic !== undefined && <TopicHead topic={topic} close={link({ topic: undefined })} />}
+            {topic !== undefined && <Gaps topic={topic} from={Math.max(stretch[0], since)} end={moments.end} />}
             {topic !== undefined && <Numbers topic={topic} paths={paths} plotted={plotted} plot={plot} />}
             {plotted.length > 0 && <Plot series={plotted} plot={plot} stretch={stretch} moments={moments} go={go} />}
             {topic !== undefined && <TopicMessages topic={topic} messages={messages} from={stretch[0]} end={moments.end} go={go} />}

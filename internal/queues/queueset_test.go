@@ -1,0 +1,382 @@
+package queues_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/replog"
+)
+
+func TestWhatIsSettledStaysSettledAcrossARestart(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	for i := range 4 {
+		if o := r.store(q, "k", fmt.Sprint("m", i)); o.Offset != uint64(i) {
+			t.Errorf("message %d has the offset %d", i, o.Offset)
+		}
+	}
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	all := r.want("first", "m0#1", "m1#1", "m2#1", "m3#1")
+	r.settle(all[1], queues.Done)
+	r.settle(all[3], queues.Done)
+	r.unsettled(q, "g", 2)
+	r.restart()
+	q = r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.want("after a restart", "m0#1", "m2#1")
+}
+
+// A consumer that begins far behind reads from the disk, in the order of the offsets.
+func TestBacklogIsReadFromTheDisk(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Memory = 1 })
+	q := r.use("orders")
+	filler := strings.Repeat("x", 10_000)
+	const n = 200
+	var wanted []string
+	for i := range n {
+		payload := fmt.Sprint(i, filler)
+		r.store(q, "k", payload)
+		wanted = append(wanted, payload+"#1")
+	}
+	for _, name := range []string{"a", "b", "c"} {
+		r.consume(q, partition.GroupSpec{Name: name}, n)
+		r.want(name, wanted...)
+	}
+}
+
+func TestDisconnectReleasesAtOnce(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.Lease = time.Hour })
+	q := r.use("orders")
+	a := r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.store(q, "k", "m")
+	r.want("the first member", "m#1")
+	b := r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	a.Detach(false)
+	if got := r.want("the second member", "m#1"); got[0].to != b {
+		t.Error("the message came to the member that went")
+	}
+}
+
+func TestLeaseEndBringsTheMessageBack(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.Lease = 30 * time.Millisecond })
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.store(q, "k", "m")
+	r.want("two deliveries", "m#1", "m#2")
+}
+
+// The configuration cannot change the number of partitions: whoever tries is told what there is.
+func TestDeclaredPartitionsStay(t *testing.T) {
+	r := newRig(t, nil)
+	r.use("orders")
+	s := catalog.DefaultSettings()
+	s.Partitions = 4
+	r.o.Declared = map[string]catalog.QueueSettings{"orders": s}
+	r.refusal = "queue orders: queue: the number of partitions of a queue cannot be changed: it has 1, and 4 are declared"
+	r.restart()
+}
+
+// Messages get old where nobody consumes and nobody publishes either.
+func TestMaxAgeNeedsNoConsumer(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxAge = 50 * time.Millisecond })
+	q := r.use("orders")
+	for n := range uint64(3) {
+		r.store(q, "k", "m")
+		r.unguarded("the message is dropped", func() bool { return q.Status()[0].Dropped == n+1 })
+	}
+}
+
+func TestRejectedMessagesGoToTheDeadLetterQueue(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.store(q, "k", "m")
+	r.settle(r.want("delivery", "m#1")[0], queues.Rejected)
+	r.unsettled(q, "g", 0)
+	dlq := r.Find([]byte("orders.dlq"))
+	if dlq == nil {
+		t.Fatal("there is no dead-letter queue")
+	}
+	r.consume(dlq, partition.GroupSpec{Name: "g"}, 10)
+	l := r.want("letter", "m#1")[0]
+	if l.topic != "k" || !strings.Contains(l.props, "rejected") || !strings.Contains(l.props, "orders") {
+		t.Errorf("letter on %q with %q", l.topic, l.props)
+	}
+}
+
+// The longest message that a queue takes is what its log takes, also as a dead letter; more is
+// refused with the setting's name.
+func TestLongestMessage(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxMessageSize = 0 })
+	s := catalog.DefaultSettings()
+	s.MaxMessageSize = queues.MaxMessage + 1
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	if _, err := r.Create(ctx, "toolong", s); err == nil || !strings.Contains(err.Error(), "max_message_size") {
+		t.Errorf("a queue with longer messages than the log takes: %v", err)
+	}
+	q := r.use("orders")
+	most := int(q.MaxMessage())
+	if takes := r.host.MaxCommand(); most < takes/2 || most >= takes {
+		t.Fatalf("messages of %d bytes, where the log takes %d", most, takes)
+	}
+	m := &partition.Message{Payload: make([]byte, most+1)}
+	q.Partitions[0].Store(m, time.Now().UnixMilli(), func(_ partition.AppendOutcome, err error) {
+		if !errors.Is(err, partition.ErrTooLarge) {
+			t.Errorf("a message that is too long: %v", err)
+		}
+	})
+	payload := strings.Repeat("x", most)
+	r.store(q, "", payload)
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.settle(r.want("delivery", payload+"#1")[0], queues.Rejected)
+	r.unsettled(q, "g", 0)
+	r.consume(r.Find([]byte("orders.dlq")), partition.GroupSpec{Name: "g"}, 10)
+	r.want("letter", payload+"#1")
+}
+
+// stubborn are logs that refuse commands for a while.
+type stubborn struct {
+	replicas.ReplicatedLogs
+	refuses atomic.Bool
+}
+
+type stubbornLog struct {
+	replicas.ReplicatedLog
+	of *stubborn
+}
+
+func (s *stubborn) Open(group uint64, m replog.StateMachine, r replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
+	l, err := s.ReplicatedLogs.Open(group, m, r, at)
+	return stubbornLog{l, s}, err
+}
+
+func (l stubbornLog) Propose(data []byte, essential bool, to replog.Proposer) error {
+	if l.of.refuses.Load() && data[0] == 1 && data[1] == 7 { // what configures a partition
+		return replog.ErrBusy
+	}
+	return l.ReplicatedLog.Propose(data, essential, to)
+}
+
+// A queue whose new settings a partition does not take says so, and goes on, with all that it
+// holds. They can be given again.
+func TestSettingsThatAreNotTakenLoseNothing(t *testing.T) {
+	s := &stubborn{}
+	r := newRigOf(t, replicas.Options{Logs: s}, nil)
+	q := r.use("orders")
+	r.store(q, "k", "m")
+	s.refuses.Store(true)
+	settings := *q.Settings()
+	settings.MaxDepth = 10
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	for range 2 {
+		if err := r.Alter(ctx, "orders", settings); !errors.Is(err, replog.ErrBusy) {
+			t.Errorf("a partition refuses the settings, and Alter says %v", err)
+		}
+	}
+	s.refuses.Store(false)
+	if err := r.Alter(ctx, "orders", settings); err != nil {
+		t.Errorf("no partition refuses the settings any more, and Alter says %v", err)
+	}
+	if q.Gone() || r.Find([]byte("orders")) != q {
+		t.Fatal("the queue is gone")
+	}
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.want("what was there", "m#1")
+	for range 9 {
+		r.store(q, "k", "m")
+	}
+	if _, _, err := q.Publish(ctx, &partition.Message{}); !errors.Is(err, partition.ErrFull) {
+		t.Errorf("one message too many: %v", err)
+	}
+}
+
+// When a queue is deleted, its consumers hear of it once per partition, and nothing reads its logs
+// any more.
+func TestDeletedQueueTellsItsConsumers(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 3 })
+	q := r.use("orders")
+	c := r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.store(q, "k", "m")
+	got := r.want("delivery", "m#1")[0]
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	if err := r.Delete(ctx, "orders"); err != nil {
+		t.Fatal(err)
+	}
+	r.until("the consumer hears of it", func() bool { return len(r.mu.lost) == 3 })
+	if r.mu.lost[0] != c || !q.Gone() {
+		t.Errorf("lost %v, gone %v", r.mu.lost, q.Gone())
+	}
+	r.settle(got, queues.Done) // finds nothing
+	for _, s := range q.Status() {
+		if s.Leads {
+			t.Error("a partition of a deleted queue leads")
+		}
+	}
+	c.Detach(false)
+	again := r.use("orders")
+	r.until("the queue is opened twice", func() bool { return len(r.mu.opened) == 2 })
+	if again == q || r.mu.opened[0] != q || r.mu.opened[1] != again {
+		t.Errorf("opened %v", r.mu.opened)
+	}
+	r.consume(again, partition.GroupSpec{Name: "g"}, 10)
+	r.store(again, "k", "new")
+	r.want("delivery from the new one", "new#1")
+}
+
+// A member whose group is deleted hears of it; where it comes back to places that it kept, it has
+// them again.
+func TestDeletedGroupTellsItsMembers(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	c := r.consume(q, partition.GroupSpec{Name: "g"}, 2)
+	r.store(q, "k", "m0")
+	got := r.want("delivery", "m0#1")[0]
+	c.Detach(true)
+	r.store(q, "k", "m1")
+	if !c.Attach() {
+		t.Error("the group is not there")
+	}
+	r.want("with one place taken", "m1#1")
+	r.store(q, "k", "m2")
+	r.settle(got, queues.Done)
+	r.want("when it is free", "m2#1")
+	if s := q.Status()[0].Groups[0]; s.Members != 1 {
+		t.Errorf("%d members, want 1", s.Members)
+	}
+	answers := make(chan error, 1)
+	// something is on its way
+	q.Partitions[0].Store(&partition.Message{}, 0, func(partition.AppendOutcome, error) {})
+	q.DeleteGroup("g", func(err error) { answers <- err })
+	if err := wait(t, "a refusal", answers); !errors.Is(err, partition.ErrGroupInUse) {
+		t.Errorf("deleting a group with a member: %v", err)
+	}
+	if err := q.Partitions[0].Propose(partition.AppendDeleteGroup(nil, "g"), r); err != nil {
+		t.Fatal(err)
+	}
+	r.until("the member hears of it", func() bool { return len(r.mu.lost) == 1 && r.mu.lost[0] == c })
+	if c.Attach() {
+		t.Error("the group is there")
+	}
+}
+
+// A full queue says so, whenever publishes are acknowledged, and writes nothing of what it refuses.
+// A repeat of what it has is no refusal.
+func TestFullQueue(t *testing.T) {
+	for _, sync := range []string{"quorum", "all", "leader"} {
+		r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.ReplicaSync = 2, sync })
+		q := r.use("orders")
+		publish := func(id string) string {
+			m := &partition.Message{Payload: []byte("m"), Dedup: partition.DedupOf([]byte(id))}
+			_, o, err := q.Publish(t.Context(), m)
+			return fmt.Sprint(o, err)
+		}
+		var list []string
+		for _, id := range []string{"a", "b", "b"} {
+			list = append(list, publish(id))
+		}
+		if fmt.Sprint(list) != "[{0 0} <nil> {0 1} <nil> {1 1} <nil>]" {
+			t.Errorf("%s: %v", sync, list)
+		}
+		had := r.wal.Stats().Records
+		for range 20 {
+			if got := publish(""); got != fmt.Sprint(partition.AppendOutcome{}, partition.ErrFull) {
+				t.Errorf("%s: one too many: %s", sync, got)
+			}
+		}
+		if now := r.wal.Stats().Records; now != had {
+			t.Errorf("%s: %d records were written for refused messages", sync, now-had)
+		}
+	}
+}
+
+// groupNames are those of a queue, without cursors.
+func groupNames(q *queues.Queue) (names []string) {
+	for _, g := range q.Status()[0].Groups {
+		names = append(names, g.Name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// A group ends when nobody has subscribed to it for group_expiry; one whose consumer is away, or
+// never leaves, does not.
+func TestGroupsExpire(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) {
+		o.Defaults.Partitions, o.Defaults.GroupExpiry = 2, 50*time.Millisecond
+	})
+	q := r.use("orders")
+	r.store(q, "k", "m")
+	for _, name := range []string{"ghost", "away", "there"} {
+		c := r.consume(q, partition.GroupSpec{Name: name}, 1)
+		if name != "there" {
+			c.Detach(name == "away")
+		}
+	}
+	for _, restarted := range []bool{false, true} {
+		r.unguarded("the ghost is gone", func() bool { return !slices.Contains(groupNames(q), "ghost") })
+		if names := groupNames(q); !restarted && fmt.Sprint(names) != "[away there]" {
+			t.Errorf("groups: %v", names)
+		}
+		if !restarted { // what nobody subscribes to after a start expires too
+			r.consume(q, partition.GroupSpec{Name: "ghost"}, 1)
+			r.restart()
+			q = r.use("orders")
+		}
+	}
+}
+
+// A group that was made by a client that looked in and left neither fills a queue nor takes the
+// place of another group. One that has worked does: its messages wait.
+func TestIdleGroupsStandInNobodysWay(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.Partitions = 4, 2 })
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "works"}, 10)
+	r.consume(q, partition.GroupSpec{Name: "ghost"}, 1).Detach(false)
+	for i := range 10 {
+		r.store(q, "k", fmt.Sprint(i))
+		r.settle(r.want("a delivery", fmt.Sprint(i, "#1"))[0], queues.Done)
+		r.unsettled(q, "works", 0)
+	}
+	if names := groupNames(q); fmt.Sprint(names) != "[works]" {
+		t.Errorf("groups: %v", names)
+	}
+	c := r.consume(q, partition.GroupSpec{Name: "slow"}, 1)
+	r.store(q, "k", "first")
+	for _, g := range r.want("deliveries", "first#1", "first#1") {
+		r.settle(g, queues.Done)
+	}
+	r.unsettled(q, "slow", 0)
+	r.unsettled(q, "works", 0)
+	c.Detach(false)
+	for i := range 2 {
+		r.store(q, "k", fmt.Sprint("kept", i))
+	}
+	if _, _, err := q.Publish(t.Context(), &partition.Message{Key: partition.KeyOf([]byte("k"))}); !errors.Is(err, partition.ErrFull) {
+		t.Errorf("one too many: %v", err)
+	}
+}
+
+func TestIdleGroupsMakeRoomForOthers(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	for i := range partition.DefaultMaxGroups {
+		r.consume(q, partition.GroupSpec{Name: fmt.Sprint("ghost", i)}, 1).Detach(false)
+	}
+	r.consume(q, partition.GroupSpec{Name: "honest"}, 1)
+	if !slices.Contains(groupNames(q), "honest") {
+		t.Error("there is no room for an honest group")
+	}
+}

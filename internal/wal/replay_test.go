@@ -1,0 +1,50 @@
+package wal
+
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
+)
+
+// The reclaimer leaves some old segments as they are and copies from others, so that the entries of
+// a group stand now here, now there. A start once went over the log again for each such turn.
+func TestReplayGoesOverTheLogOnce(t *testing.T) {
+	const groups, rounds, size, passing = 4, 600, 200, 99
+	opt := small(memdisk.New())
+	passes, before := 0, int64(1<<62)
+	opt.Progress = func(done, _ int64) error {
+		if done < before {
+			passes++
+		}
+		before = done
+		return nil
+	}
+	l := mustOpen(t, opt)
+	defer l.Close()
+	gone := uint64(0)
+	for i := uint64(1); i <= rounds; i++ {
+		for g := uint64(1); g <= groups; g++ {
+			put(t, l, GroupUpdate{Group: g, Entries: entries(g, i, i, 1, size), State: &HardState{Term: 1, Commit: i}})
+		}
+		if i/50%2 == 0 { // little is needed of these segments
+			gone++
+			put(t, l, GroupUpdate{Group: passing, Entries: entries(passing, gone, gone, 1, 10*size), State: &HardState{Term: 1, Commit: gone}})
+			put(t, l, GroupUpdate{Group: passing, Base: &CompactionPoint{Index: gone, Term: 1}})
+		}
+	}
+	var spans []EntryRange
+	for g := uint64(1); g <= groups; g++ {
+		spans = append(spans, EntryRange{g, 1, rounds + 1})
+	}
+	passes, before = 0, 1<<62
+	had := map[uint64]uint64{}
+	check(t, l.Replay(spans, func(g uint64, e *Entry) bool {
+		if had[g]++; e.Index != had[g] || string(e.Data) != string(data(g, e.Index, 1, size)) {
+			t.Fatalf("group %d: entry %d is number %d, %.20q", g, had[g], e.Index, e.Data)
+		}
+		return true
+	}))
+	if passes != 1 || len(had) != groups || had[1] != rounds {
+		t.Errorf("%d passes gave %v entries, want one and %d of each group", passes, had, rounds)
+	}
+}

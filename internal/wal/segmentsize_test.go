@@ -1,0 +1,106 @@
+package wal
+
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
+)
+
+// TestSegmentsGrowWithUse: a new log takes little of the disk. What is filled is followed by longer
+// segments, and so is what is too short for an entry; a start goes on with those.
+func TestSegmentsGrowWithUse(t *testing.T) {
+	opt := Options{FS: memdisk.New(), Dir: "wal", SegmentSize: 16 << 20, Reserve: 1, Manual: true}
+	taken := func(l *Log) int64 {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.usedBytes()
+	}
+	l := mustOpen(t, opt)
+	if got := taken(l); got > 1<<20 {
+		t.Errorf("a new log takes %d bytes", got)
+	}
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 2, 1, 100)})
+	for i := uint64(3); i < 60; i++ { // 3.7 MiB
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 64<<10)})
+	}
+	if got := taken(l); got > 20<<20 || l.mu.active.size < 1<<20 {
+		t.Errorf("with 4 MiB the log takes %d bytes, and is in a segment of %d", got, l.mu.active.size)
+	}
+	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 1, 1, 1, l.MaxEntry())})
+	for range 2 {
+		wantEntries(t, l, 1, 1, 2, 1, 100)
+		wantEntries(t, l, 1, 3, 59, 1, 64<<10)
+		wantEntries(t, l, 2, 1, 1, 1, l.MaxEntry())
+		l = reopen(t, l)
+		if got := l.mu.active.size; got != l.opt.SegmentSize {
+			t.Errorf("the log goes on in a segment of %d bytes", got)
+		}
+	}
+	check(t, l.Close())
+}
+
+// TestShortFirstSegmentsKeepNoChain: what little is still needed of the first segments, which are
+// short, does not keep hundreds of long ones behind them.
+func TestShortFirstSegmentsKeepNoChain(t *testing.T) {
+	l := mustOpen(t, Options{FS: memdisk.New(), Dir: "wal", SegmentSize: 1 << 20, FirstSegment: 16 << 10, HotSegments: 4, Reserve: 1, Manual: true})
+	put(t, l, GroupUpdate{Group: 2, Entries: entries(2, 1, 1, 1, 100), State: &HardState{Term: 1, Commit: 1}})
+	const under = 8 // entries on their way, half a megabyte
+	for i := uint64(1); i < 400; i++ {
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 64<<10), State: &HardState{Term: 1, Commit: max(i, under) - under}})
+		if i > under {
+			put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i - under, Term: 1}})
+		}
+	}
+	if got := l.Stats().HotSegments; got > 4+2 {
+		t.Errorf("%d segments are in the chain", got)
+	}
+	wantEntries(t, l, 2, 1, 1, 1, 100)
+	check(t, l.Close())
+}
+
+// TestBusyLogKeepsSegments: who fills one segment after the other writes over those that were
+// freed, and gives them back when that is over.
+func TestBusyLogKeepsSegments(t *testing.T) {
+	l := mustOpen(t, Options{FS: memdisk.New(), Dir: "wal", SegmentSize: 64 << 10, HotSegments: 6, Reserve: 1})
+	const last = 30 // six segments
+	for i := uint64(1); i <= last; i++ {
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 12<<10), State: &HardState{Term: 1, Commit: i}})
+	}
+	put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: last, Term: 1}})
+	check(t, l.freeUseless())
+	if got := l.Stats().FreeSegments; got <= l.opt.SpareSegments {
+		t.Errorf("%d segments are kept under load", got)
+	}
+	l.mu.Lock()
+	l.mu.began = l.mu.began.Add(-fillTime)
+	l.mu.Unlock()
+	if !l.hasUseless() {
+		t.Error("nobody is told that there are more segments than are needed")
+	}
+	check(t, l.freeUseless())
+	if got := l.Stats().FreeSegments; got > l.opt.SpareSegments {
+		t.Errorf("%d segments are kept at rest", got)
+	}
+	check(t, l.Close())
+}
+
+// A start does not write segments over for a log whose writes are long: it would be most of what
+// the start takes.
+func TestStartKnowsHowLongWritesAre(t *testing.T) {
+	for _, c := range []struct {
+		writes uint64
+		size   int
+		want   bool
+	}{{20, 50, true}, {20, 3 * smallWrite / 2, false}, {1<<16 + 20, 50, true}} {
+		o := small(memdisk.New())
+		o.SegmentSize, o.FirstSegment = 16<<20, 16<<20
+		l := mustOpen(t, o)
+		for i := range c.writes {
+			put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i+1, i+1, 1, c.size)})
+		}
+		if l = reopen(t, l); l.mu.small != c.want {
+			t.Errorf("%d writes of %d bytes: most are small: %v", c.writes, c.size, l.mu.small)
+		}
+		check(t, l.Close())
+	}
+}
