@@ -10,8 +10,8 @@ import (
 )
 
 // noteConnect begins to keep the session of a connection that was accepted, in the shard of its
-// owner, or goes on. In a cluster CONNACK waits until a majority has the will: this node may have
-// lost the shard without knowing it. The caller holds c.mu.
+// owner, or goes on. In a cluster CONNACK waits until a majority has the session and its will: this
+// node may have lost the shard without knowing it, or die now. The caller holds c.mu.
 func (w *Worker) noteConnect(c *Client, owned *sessionstore.Shard, expiry uint32) {
 	if w.b.sessions == nil || expiry == 0 {
 		return
@@ -19,7 +19,7 @@ func (w *Worker) noteConnect(c *Client, owned *sessionstore.Shard, expiry uint32
 	if c.durable == nil {
 		c.makeDurable(w.b, owned, owned.NewSession())
 	}
-	if d := c.durable; d.shard.Shared() && c.sess.Will() != nil {
+	if d := c.durable; d.shard.Shared() {
 		head := d.head()
 		d.gen = d.shard.Head(sessionstore.CommitWaiters{First: d}, d.sid, &head)
 		c.link.conn.Cork()

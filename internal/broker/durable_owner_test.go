@@ -533,7 +533,7 @@ func TestClientIsNotLeftBehind(t *testing.T) {
 		return nowhere{}
 	})
 	leaves.Store(true)
-	if last, _ := h.dial(t, mqtt.V5, "camera", keep).closed(); last.Type != 0 {
+	if last, _ := h.knock("camera", false).closed(); last.Type != 0 {
 		t.Errorf("the client was sent %v", last.Type)
 	}
 	if h.find("camera") != nil {
@@ -541,20 +541,28 @@ func TestClientIsNotLeftBehind(t *testing.T) {
 	}
 }
 
-// A client is not told that it is accepted by a node whose log never gets its will.
-func TestConnackWaitsForWill(t *testing.T) {
-	h := newOwner(t)
-	shard := sessionstore.ShardOf("camera")
-	s := h.sessions.Shard(shard)
-	h.logs[shard].set(lost)
-	camera := h.rig.open(t, mqtt.V5)
-	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera"), HasWill: true, Will: mqtt.Will{Topic: []byte("will")}}
+// knock sends the CONNECT of a session that is kept, and waits for no answer.
+func (h *sessionOwner) knock(id string, will bool) *peer {
+	p := h.rig.open(h.t, mqtt.V5)
+	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte(id), HasWill: will, Will: mqtt.Will{Topic: []byte("will")}}
 	keep(&hello)
-	camera.write(hello.Append(nil, mqtt.V5))
-	h.until("the shard notices that it is lost", s.Closed)
-	h.CloseShards([]*sessionstore.Shard{s})
-	if last, _ := camera.closed(); last.Type != 0 {
-		t.Errorf("the client was sent %v", last.Type)
+	p.write(hello.Append(nil, mqtt.V5))
+	return p
+}
+
+// A client is not told that it is accepted by a node whose log never gets its session, or its will.
+func TestConnackWaitsForSession(t *testing.T) {
+	for _, will := range []bool{false, true} {
+		h := newOwner(t)
+		shard := sessionstore.ShardOf("camera")
+		s := h.sessions.Shard(shard)
+		h.logs[shard].set(lost)
+		camera := h.knock("camera", will)
+		h.until("the shard notices that it is lost", s.Closed)
+		h.CloseShards([]*sessionstore.Shard{s})
+		if last, _ := camera.closed(); last.Type != 0 {
+			t.Errorf("with a will: %v; the client was sent %v", will, last.Type)
+		}
 	}
 }
 
