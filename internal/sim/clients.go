@@ -64,6 +64,10 @@ type unackedPublish struct {
 	released bool          // its PUBREC has come
 }
 
+// attention is how soon a publisher that says little notices an answer, or that its connection has
+// ended.
+const attention = 350 * time.Millisecond
+
 func (w *World) publish(p *PlannedClient) {
 	var open []*unackedPublish
 	number, had := 0, false
@@ -97,7 +101,11 @@ func (w *World) publish(p *PlannedClient) {
 			one := &unackedPublish{publishedMessage: m, packet: mqtt.Publish{Topic: []byte(p.Topic), QoS: p.QoS, Payload: payload}}
 			one.token, _ = c.Start(w.life, &one.packet) // the connection says what is wrong
 			open = append(w.unanswered(open), one)
-			wait(w.talk, p.Pace)
+			wait(w.talk, min(p.Pace, attention))
+			for left := p.Pace - attention; left > 0 && c.Err() == nil; left -= attention {
+				open = w.unanswered(open)
+				wait(w.talk, min(left, attention))
+			}
 		}
 		for w.talk.Err() != nil && w.life.Err() == nil && c.Err() == nil && len(open) > 0 {
 			wait(w.life, 10*time.Millisecond)

@@ -101,12 +101,29 @@ func Make(seed uint64) *Plan {
 	if seed >= wider {
 		p.widen(r, add)
 	}
+	if seed >= varied {
+		p.varyLoad(r)
+	}
 	return p
 }
 
-// wider is the first seed whose plans have what was added later. Those below stay as they were when
-// some of them broke a promise.
-const wider = 10_000_000
+// The first seeds whose plans have what was added later. Those below stay as they were when some of
+// them broke a promise.
+const (
+	wider  = 10_000_000
+	varied = 20_000_000
+)
+
+// varyLoad has publishers say less in seven plans of eight. Logs that rest meet faults then, and as
+// messages are most of what a run costs, there is time for twice as many faults.
+func (p *Plan) varyLoad(r *rand.Rand) {
+	slower := []time.Duration{1, 4, 8, 16, 16, 16, 32, 32}[r.IntN(8)]
+	for i := range p.People {
+		if one := &p.People[i]; one.Role == publisher {
+			one.Pace = min(one.Pace*slower, answerTime/2) // who says less seems to have no answer
+		}
+	}
+}
 
 // widen adds those who are owed most when nodes die: kept sessions that wait for wills, and a group
 // of them that is to have each message once.

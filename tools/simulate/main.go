@@ -33,7 +33,7 @@ type tally struct {
 
 func main() {
 	minutes := flag.Float64("minutes", 100, "simulated minutes")
-	first := flag.Uint64("seed", 10_000_000, "the first seed")
+	first := flag.Uint64("seed", 20_000_000, "the first seed")
 	workers := flag.Int("workers", runtime.NumCPU(), "processes")
 	shrink := flag.Duration("shrink", 10*time.Second, "how long a plan that breaks a promise is made smaller")
 	flag.Parse()
@@ -80,6 +80,7 @@ func (t *tally) take(from uint64, program string, shrink time.Duration) {
 	for end := from + batch; from < end; {
 		// One processor: what happens at the same moment happens in the same order more often.
 		c := exec.Command(program, "-test.run", "TestSeeds", "-test.cpu", "1", "-test.timeout", "0", "-seeds", fmt.Sprintf("%d-%d", from, end-1), "-shrink", shrink.String())
+		c.Env = append(os.Environ(), "GOGC=400") // a run leaves little behind
 		out, err := c.CombinedOutput()
 		done := t.read(out)
 		if from += uint64(done); from < end {
