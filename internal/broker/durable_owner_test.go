@@ -544,7 +544,7 @@ func TestClientIsNotLeftBehind(t *testing.T) {
 // knock sends the CONNECT of a session that is kept, and waits for no answer.
 func (h *sessionOwner) knock(id string, will bool) *peer {
 	p := h.rig.open(h.t, mqtt.V5)
-	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte(id), HasWill: will, Will: mqtt.Will{Topic: []byte("will")}}
+	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte(id), CleanStart: true, HasWill: will, Will: mqtt.Will{Topic: []byte("will")}}
 	keep(&hello)
 	p.write(hello.Append(nil, mqtt.V5))
 	return p

@@ -237,14 +237,25 @@ type muxServer struct {
 	mux *netpoll.Mux
 }
 
+// forwardedClient is the handler of a client of another node, confirmed or not.
+type forwardedClient interface {
+	leaveWithNode(w *Worker, server string)
+}
+
+// leaveWithNode ends a connection because the node that it comes through stops.
+func (c *Connection) leaveWithNode(w *Worker, server string) {
+	if c.state == linkWaiting {
+		c.turnAway(w)
+	}
+	c.dismiss(w, server)
+}
+
 // Told implements netpoll.MuxHandler.
 func (k *muxServer) Told(t *netpoll.Turn, what []byte) {
 	if len(what) > 0 && what[0] == leaves {
 		w, server := k.b.worker(t), string(what[1:])
 		k.mux.Each(func(h netpoll.Handler) {
-			if c, confirmed := h.(*Connection); confirmed {
-				c.dismiss(w, server)
-			}
+			h.(forwardedClient).leaveWithNode(w, server)
 		})
 		return
 	}

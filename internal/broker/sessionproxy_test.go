@@ -148,6 +148,27 @@ func TestForwardedConnectCountsOnce(t *testing.T) {
 	}
 }
 
+// A node that stops does not wait for a client of its own whose CONNECT waits at the owner.
+func TestStopEndsForwardedConnect(t *testing.T) {
+	way := new(undecided)
+	edge := newOwnerWith(t, func(*Broker) SessionOwners { return way })
+	owner := newOwnerWith(t, func(*Broker) SessionOwners { return serving{asked: func() {}} })
+	way.b = owner.Broker
+	edge.dial(t, mqtt.V5, "camera", keep)
+	log := &owner.logs[edge.shut("camera")]
+	owner.dial(t, mqtt.V5, "camera", keep)
+	log.mu.Lock()
+	log.held = make(chan struct{}) // the end of that session, which the next CONNECT waits for
+	log.mu.Unlock()
+	defer close(log.held)
+	camera := edge.knock("camera", false)
+	edge.until("the owner has the CONNECT", func() bool { return edge.proxied.Load() == 1 })
+	for _, l := range edge.loops {
+		l.Do(edge.announceStop)
+	}
+	camera.closed()
+}
+
 // A CONNECT that no frame of a mux holds would garble the mux for all its clients.
 func TestLongConnectIsNotForwarded(t *testing.T) {
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
