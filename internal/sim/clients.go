@@ -294,10 +294,12 @@ func (s *presenceConnection) gone() string { return fmt.Sprint(s.who.Name, " is 
 
 // befriend has somebody say that it is there, and leave a will that says that it is not.
 func (w *World) befriend(p *PlannedClient) {
-	for number := 1; w.life.Err() == nil; number++ {
-		s := &presenceConnection{who: p, number: number}
-		will := &mqtt.Will{QoS: 1, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.gone())}
-		c, node := w.dial(p, w.life, client.Options{CleanStart: true, Will: will})
+	for s := new(presenceConnection); w.life.Err() == nil; {
+		// An attempt that was given up may have been accepted, and have its own will published.
+		c, node := w.dialEach(p, w.life, func() client.Options {
+			s = &presenceConnection{who: p, number: s.number + 1}
+			return p.session(client.Options{Will: &mqtt.Will{QoS: 1, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.gone())}})
+		})
 		if c == nil {
 			return
 		}

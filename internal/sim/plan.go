@@ -102,7 +102,7 @@ func Make(seed uint64) *Plan {
 		p.widen(r, add)
 	}
 	if seed >= varied {
-		p.varyLoad(r)
+		p.vary(r)
 	}
 	return p
 }
@@ -114,12 +114,16 @@ const (
 	varied = 20_000_000
 )
 
-// varyLoad has publishers say less in seven plans of eight. Logs that rest meet faults then, and as
-// messages are most of what a run costs, there is time for twice as many faults.
-func (p *Plan) varyLoad(r *rand.Rand) {
+// vary has publishers say less in seven plans of eight. Logs that rest meet faults then, and as
+// messages are most of what a run costs, there is time for twice as many faults. Half of those with
+// a will keep their session.
+func (p *Plan) vary(r *rand.Rand) {
 	slower := []time.Duration{1, 4, 8, 16, 16, 16, 32, 32}[r.IntN(8)]
 	for i := range p.People {
-		if one := &p.People[i]; one.Role == publisher {
+		switch one := &p.People[i]; one.Role {
+		case friend:
+			one.Kept = r.IntN(2) == 0
+		case publisher:
 			one.Pace = min(one.Pace*slower, answerTime/2) // who says less seems to have no answer
 		}
 	}

@@ -191,9 +191,14 @@ func (w *World) quiet(at time.Time) bool {
 
 // dial connects somebody to the first node that answers, and gives it; nil: everybody goes home.
 func (w *World) dial(p *PlannedClient, until context.Context, o client.Options) (*client.Client, int) {
-	o.ClientID, o.Dial, o.Timeout = p.Name, w.here.DialContext, 5*time.Second
+	return w.dialEach(p, until, func() client.Options { return o })
+}
+
+// dialEach is dial with options of its own for each attempt.
+func (w *World) dialEach(p *PlannedClient, until context.Context, options func() client.Options) (*client.Client, int) {
 	for i := p.Node; until.Err() == nil; i++ {
-		node := i % len(w.nodes)
+		o, node := options(), i%len(w.nodes)
+		o.ClientID, o.Dial, o.Timeout = p.Name, w.here.DialContext, 5*time.Second
 		o.URL = "mqtt://" + w.nodes[node].at(clientPort)
 		c, err := client.Dial(until, o)
 		if err == nil {
