@@ -14,7 +14,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -23,6 +22,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/chaos"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
@@ -60,10 +60,11 @@ func run(ctx context.Context, name string, seconds int, dir string) error {
 	if s.Messages == 0 {
 		s.WarmUp, s.Duration = warmUp, time.Duration(seconds)*time.Second+warmUp
 	}
-	admin, err := freeAddr()
+	ports, err := chaos.FreePorts(1)
 	if err != nil {
 		return err
 	}
+	admin := fmt.Sprint("127.0.0.1:", ports[0])
 	h, err := brokers.NewHouse()
 	if err != nil {
 		return err
@@ -169,13 +170,4 @@ func (t *profileFetcher) take(ctx context.Context, profile, file string) error {
 func (t *profileFetcher) top(args ...string) (string, error) {
 	out, err := exec.Command("go", append([]string{"tool", "pprof", "-top"}, args...)...).Output()
 	return string(out), err
-}
-
-func freeAddr() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
-	}
-	defer l.Close()
-	return l.Addr().String(), nil
 }

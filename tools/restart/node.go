@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -13,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/chaos"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
@@ -29,7 +29,11 @@ var errLimit = errors.New("not ready in time")
 
 // startNode starts a build on a folder and waits until it is ready.
 func startNode(ctx context.Context, file, dir string, limit time.Duration) (*node, error) {
-	n := &node{mqtt: freeAddr(), admin: freeAddr(), ended: make(chan error, 1)}
+	ports, err := chaos.FreePorts(2)
+	if err != nil {
+		return nil, err
+	}
+	n := &node{mqtt: fmt.Sprint("127.0.0.1:", ports[0]), admin: fmt.Sprint("127.0.0.1:", ports[1]), ended: make(chan error, 1)}
 	n.cmd = exec.CommandContext(ctx, file, "serve", "--mqtt", n.mqtt, "--admin", n.admin, "--data", filepath.Join(dir, "data"),
 		"--set", "limits.max_queued_messages=100000000", "--set", "limits.max_queued_bytes=1GiB")
 	log, err := os.OpenFile(filepath.Join(dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -56,16 +60,6 @@ func startNode(ctx context.Context, file, dir string, limit time.Duration) (*nod
 	}
 	n.took = time.Since(began)
 	return n, nil
-}
-
-// freeAddr gives an address that nobody listened at just now.
-func freeAddr() string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "127.0.0.1:0"
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
 
 func (n *node) ready() bool {
