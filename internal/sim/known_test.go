@@ -81,6 +81,11 @@ func TestKnownFaults(t *testing.T) {
 			{Name: "friend", Role: friend, QoS: 1, Topic: "is/", Away: mournTime + s},
 			{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Node: 1},
 		}, Faults: []Fault{{Kind: kill, At: 8 * s, For: s}, {Kind: slowDisk, At: 9*s + time.Microsecond, For: 15 * s, By: 600 * s}}},
+		"a node stops without a majority, and its successor has not heard of the wills": {Length: 15 * s, People: []PlannedClient{
+			{Name: "friend", Role: friend, QoS: 1, Topic: "is/", Node: 2, Away: mournTime + s},
+			{Name: "writer", Role: writer, QoS: 1, Topic: "kept/writer", Node: 2, Pace: 100 * time.Millisecond},
+			{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#"},
+		}, Faults: []Fault{{Kind: cutNode, At: 5 * s, For: 6100 * time.Millisecond, From: 1}, {Kind: badDisk, At: 6770 * time.Millisecond, From: 2}}},
 		"all nodes come back with other addresses at once": {People: subscribers, Faults: all(Fault{Kind: move, At: 3 * s, For: s})},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -121,6 +126,7 @@ func TestKnownSeeds(t *testing.T) {
 		10031322: "a detour was kept for one end after the other had given up",
 		10041284: "a will that was held came after its client had said elsewhere that it is back",
 		10200147: "so did one that was inherited, by a node that had no link to there yet",
+		20122369: "a successor that was cut off had not heard that a node which stopped had published wills",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)

@@ -60,7 +60,7 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 		return 1, nil, 0
 	}
 	if m.Will {
-		w.n.wills.publishes(m)
+		w.n.wills.own.note(m)
 	}
 	for len(w.to) < len(all) {
 		w.to = append(w.to, remoteRecipients{})

@@ -66,12 +66,12 @@ func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 	if r.message(m, a.from.number, a.Now()); r.Bad {
 		return
 	}
-	had := m.Will && (a.from.hadWill(m) || a.n.wills.published(m))
+	had := m.Will && (a.from.hadWill(m) || a.n.wills.own.repeats(m))
 	if m.QoS == 0 || !counted {
 		if had {
 			return
 		}
-		a.Deliver(m, &a.to, func(broker.PeerDeliveryResult) {})
+		a.deliver(func(broker.PeerDeliveryResult) {})
 		return
 	}
 	if a.arrived++; a.to.Clean {
@@ -92,13 +92,23 @@ func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 		return
 	}
 	a.to.Shards &^= done.refused
-	o, waits := a.Deliver(m, &a.to, func(o broker.PeerDeliveryResult) { done.end(o) })
+	o, waits := a.deliver(func(o broker.PeerDeliveryResult) { done.end(o) })
 	if refused := done.refused | o.Elsewhere; refused != 0 {
 		a.refusing.Or(refused)
 	}
 	if !waits {
 		done.end(o)
 	}
+}
+
+// deliver is Deliver of the message that was read, but for clients whose sessions are not durable
+// if it is a will that they have had. Durable ones may have been elsewhere then, and get it.
+func (a *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
+	if heard := &a.n.wills.heard; a.m.Will && a.to.Clean {
+		a.to.Clean = !heard.repeats(&a.m)
+		heard.note(&a.m)
+	}
+	return a.Deliver(&a.m, &a.to, then)
 }
 
 // ackOwedToPeer is a received message that has not been acknowledged to the sending node yet.

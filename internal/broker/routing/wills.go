@@ -30,7 +30,9 @@ type remoteWills struct {
 	mu    sync.Mutex
 	of    map[string]remoteWill    // guarded by mu: by client
 	nodes map[*peerNode]*nodeWills // guarded by mu
-	own   [2]map[uint64]struct{}   // guarded by mu: see publishes; the newer ones first
+
+	own   recentWills // of clients of this node
+	heard recentWills // of others, which have come for clients here whose sessions are not durable
 }
 
 type remoteWill struct {
@@ -250,35 +252,45 @@ func (o *peerNode) hadWill(m *message.Message) bool {
 // inherited is a bit of the Sender of a will that another node than the client's publishes.
 const inherited = 1 << (message.SenderBits - 1)
 
-// maxOwnWills is how many of the wills that this node has published last it knows at least.
-const maxOwnWills = 50_000
+// recentWills are the last wills that the nodes of their clients have published. A successor that
+// has not heard of that, as one of the two was cut off, publishes them too.
+type recentWills struct {
+	mu   sync.Mutex
+	keys [2]map[uint64]struct{} // guarded by mu; the newer ones first
+}
 
-// publishes notes a will of a client of this node, which has told the others. When it is cut off
-// just then they do not hear that, and publish it too.
-func (w *remoteWills) publishes(m *message.Message) {
+// maxRecentWills is how many of them are known at least.
+const maxRecentWills = 50_000
+
+// note remembers a will, unless it is inherited.
+func (w *recentWills) note(m *message.Message) {
 	if m.Sender&inherited != 0 {
 		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.own[0] == nil || len(w.own[0]) == maxOwnWills {
-		w.own[0], w.own[1] = map[uint64]struct{}{}, w.own[0]
+	if w.keys[0] == nil || len(w.keys[0]) == maxRecentWills {
+		w.keys[0], w.keys[1] = map[uint64]struct{}{}, w.keys[0]
 	}
-	w.own[0][ownWill(m)] = struct{}{}
+	w.keys[0][willKey(m)] = struct{}{}
 }
 
-func ownWill(m *message.Message) uint64 { return hash(hashOf(m.Topic) ^ m.Sender&^inherited) }
+// willKey tells wills apart. Clients that connect in the same moment have the same Sender, and a
+// fleet may have one topic for all its wills.
+func willKey(m *message.Message) uint64 {
+	return hash(hash(hashOf(m.Topic)^m.Sender&^inherited) ^ hashOf(m.Payload))
+}
 
-// published tells whether a will that another node has inherited was published here before.
-func (w *remoteWills) published(m *message.Message) bool {
+// repeats tells whether a will is inherited, and one of them.
+func (w *recentWills) repeats(m *message.Message) bool {
 	if m.Sender&inherited == 0 {
 		return false
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	key := ownWill(m)
-	_, newer := w.own[0][key]
-	_, older := w.own[1][key]
+	key := willKey(m)
+	_, newer := w.keys[0][key]
+	_, older := w.keys[1][key]
 	return newer || older
 }
 

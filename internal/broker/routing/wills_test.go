@@ -62,6 +62,30 @@ func TestWillsThatOthersHavePublished(t *testing.T) {
 	}
 }
 
+// An inherited will is left out only if it is the very one that came from its client's node.
+func TestInheritedWillIsKnownAgain(t *testing.T) {
+	will := func(sender uint64, topic, payload string) *message.Message {
+		return &message.Message{Will: true, Sender: sender, Topic: []byte(topic), Payload: []byte(payload)}
+	}
+	var recent recentWills
+	recent.note(will(5, "lost", "camera"))
+	recent.note(will(6|inherited, "lost", "camera"))
+	for what, c := range map[string]struct {
+		m       *message.Message
+		repeats bool
+	}{
+		"the same":                        {will(5|inherited, "lost", "camera"), true},
+		"of a client of the same moment":  {will(5|inherited, "lost", "door"), false},
+		"to another topic":                {will(5|inherited, "gone", "camera"), false},
+		"like one that was inherited too": {will(6|inherited, "lost", "camera"), false},
+		"not inherited":                   {will(5, "lost", "camera"), false},
+	} {
+		if got := recent.repeats(c.m); got != c.repeats {
+			t.Errorf("%s: a repeat: %v, want %v", what, got, c.repeats)
+		}
+	}
+}
+
 // A CONNECT waits for all nodes that were asked, but for those that are lost, and for none after
 // the first that refuses it.
 func TestClaimIsAnsweredOnce(t *testing.T) {
