@@ -138,17 +138,15 @@ const importTable = 16 << 20
 // Import replaces the state of a shard by contents that Export gave, perhaps in the store of
 // another node, and returns when they are on disk. Until then, and if there is an error, the shard
 // has what it had, also after a crash. Contents that end before the shard's own state change
-// nothing. The shard's log may be applied meanwhile. Import blocks, and other imports and Sync wait
-// for it.
+// nothing. The shard's log may be applied meanwhile. Import blocks, but nobody waits for it while
+// it reads, since a link may be cut for a minute. It must have returned before Close.
 func (s *Store) Import(shard int, from io.Reader) error {
-	s.flush.Lock()
-	defer s.flush.Unlock()
 	if err := s.Err(); err != nil {
 		return err
 	}
 	w := &snapshotImport{store: s, shard: byte(shard)}
 	err := w.read(bufio.NewReaderSize(from, 64<<10))
-	if err == nil && w.index > s.machines[shard].written {
+	if err == nil {
 		err = w.ingest()
 	}
 	w.remove()
@@ -236,7 +234,7 @@ func (w *snapshotImport) record(b *checksumReader) (again bool, err error) {
 func (w *snapshotImport) set(key, value []byte) error {
 	s := w.store
 	if w.table == nil {
-		name := s.fs.PathJoin(s.dir, fmt.Sprint(importPrefix, len(w.names)))
+		name := s.fs.PathJoin(s.dir, fmt.Sprint(importPrefix, s.imported.Add(1)))
 		f, err := s.fs.Create(name, "state-import")
 		if err != nil {
 			return err
@@ -266,9 +264,16 @@ func (w *snapshotImport) endTable() error {
 	return t.Close() // which syncs it
 }
 
-// ingest has Pebble exchange, at once, all that the shard had for the tables.
+// ingest has Pebble exchange, at once, all that the shard had for the tables, unless that is
+// as new.
 func (w *snapshotImport) ingest() error {
-	s, m := w.store, w.store.machines[w.shard]
+	s := w.store
+	s.flush.Lock()
+	defer s.flush.Unlock()
+	m := s.machines[w.shard]
+	if err := s.Err(); err != nil || w.index <= m.written {
+		return err
+	}
 	span := pebble.KeyRange{Start: []byte{w.shard}, End: []byte{w.shard + 1}}
 	if _, err := s.db.IngestAndExcise(context.Background(), w.names, nil, nil, span); err != nil {
 		return err

@@ -197,6 +197,32 @@ func TestOldContentsChangeNothing(t *testing.T) {
 	}
 }
 
+// Contents that stop coming, as over a link that is cut, hold up neither the tables nor another
+// import, and are taken when they go on.
+func TestImportThatWaitsHoldsNobodyUp(t *testing.T) {
+	from, to := newStored(t, vfs.NewCrashableMem()), newStored(t, vfs.NewCrashableMem())
+	from.fill(5, 250, 1)
+	from.fill(6, 250, 2)
+	contents, imported := from.export(5), make(chan error)
+	r, w := io.Pipe()
+	go func() { imported <- to.Import(5, r) }()
+	_, _ = w.Write(contents[:len(contents)/2])
+	_, _ = w.Write(contents[len(contents)/2:][:1]) // returns when the half before is in a table
+	if !to.flush.TryLock() {
+		t.Error("no tables can be written meanwhile")
+	} else {
+		to.flush.Unlock()
+		if err := to.Import(6, bytes.NewReader(from.export(6))); err != nil || to.dump(6) != from.dump(6) {
+			t.Errorf("another shard differs: %v", err)
+		}
+	}
+	_, _ = w.Write(contents[len(contents)/2+1:])
+	w.Close()
+	if err := <-imported; err != nil || to.dump(5) != from.dump(5) {
+		t.Errorf("the shard differs: %v", err)
+	}
+}
+
 // Contents that end early or were altered are refused, leave the shard as it was, and leave no
 // files.
 func TestBadContentsAreRefused(t *testing.T) {

@@ -28,6 +28,7 @@ type Store struct {
 	machines [Machines]*Machine
 	blobs    messageBlobRefCounts
 	flushed  [Machines]atomic.Uint64 // index up to which the state is on disk
+	imported atomic.Uint64           // tables that imports have begun, for their names
 	// bytes of commands that are gathered before tables are written
 	most    int64
 	trouble *tableWriteFailure
