@@ -151,7 +151,7 @@ million: build ## CLIENTS subscribers of one node ping and get messages, while a
 	scripts/million $(BIN) $(CLIENTS)
 
 MINUTES ?= 200
-simulate: ## three nodes in one process live through MINUTES with faults, of which a thousand take a quarter of an hour of one processor (SEED=1)
+simulate: ## three nodes in one process live through MINUTES with faults, of which a thousand take ten minutes of one processor (SEED=1)
 	$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),20000000)
 
 HOURS ?= 1
