@@ -2,12 +2,16 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 )
 
 // load is what messages are spread over: topics of queues, and topics that a session each has
@@ -18,16 +22,16 @@ type load struct {
 	away   []string // of topics, those of sessions
 }
 
-// many is how many sessions there are, and queues beside sessions.
+// many is how many queues there are beside sessions.
 const many = 1000
 
-func newLoad(over string) (*load, error) {
-	l := &load{name: fmt.Sprintf("%d sessions", many)}
-	queues, sessions := 0, many
+func newLoad(over string, sessions int) (*load, error) {
+	l := &load{name: fmt.Sprintf("%d sessions", sessions)}
+	queues := 0
 	switch over {
 	case "sessions":
 	case "both":
-		queues, l.name = many, fmt.Sprintf("%d queues and %d sessions", many, many)
+		queues, l.name = many, fmt.Sprintf("%d queues and %d sessions", many, sessions)
 	default:
 		n, err := strconv.Atoi(over)
 		if err != nil {
@@ -54,6 +58,7 @@ const (
 	connect    = 0x10
 	connack    = 0x20
 	publishing = 0x32 // with QoS 1
+	duplicate  = 0x08 // a flag of that
 	puback     = 0x40
 	subscribe  = 0x82
 	suback     = 0x90
@@ -120,16 +125,59 @@ func sleep(addr, topic string) error {
 	return err
 }
 
+// wake fails unless a session that sleep left is there, and has a message.
+func wake(addr, topic string) error {
+	c, err := dial(addr, "sleeper "+topic, false)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	first := make([]byte, 1)
+	_ = c.SetReadDeadline(time.Now().Add(time.Minute)) // an open connection takes it
+	if _, err := io.ReadFull(c, first); err != nil || first[0]&^duplicate != publishing {
+		return errors.Join(fmt.Errorf("the session of %s has no message", topic), err)
+	}
+	return nil
+}
+
+// check wakes about a hundred of the sessions that n messages of one publisher were for.
+func (l *load) check(addr string, n int) error {
+	for i := 0; i < min(n, len(l.topics)); i += 1 + len(l.topics)/100 {
+		if t := l.topics[i]; !strings.HasPrefix(t, "$queue/") {
+			if err := wake(addr, t); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// sleepers is how many sessions are made at a time, so that they share the syncs of the disk.
+const sleepers = 64
+
+// sleepAll leaves all sessions.
+func (l *load) sleepAll(addr string) error {
+	errs := make([]error, sleepers)
+	var all sync.WaitGroup
+	for w := range sleepers {
+		all.Go(func() {
+			for i := w; i < len(l.away) && errs[w] == nil; i += sleepers {
+				errs[w] = sleep(addr, l.away[i])
+			}
+		})
+	}
+	all.Wait()
+	return cmp.Or(errs...)
+}
+
 // inFlight is how many messages are on their way at a time.
 const inFlight = 1000
 
 // publish spreads n messages over the topics, from so many clients, and returns when all are
 // acknowledged.
 func (l *load) publish(addr string, n int, o *options) error {
-	for _, t := range l.away {
-		if err := sleep(addr, t); err != nil {
-			return err
-		}
+	if err := l.sleepAll(addr); err != nil {
+		return err
 	}
 	payload := strings.Repeat("0123456789", (o.size+9)/10)[:o.size]
 	errs := make(chan error, o.clients)

@@ -7,8 +7,8 @@
 //
 // For each build, number and kind it makes a new data folder, publishes messages of -size bytes
 // with QoS 1 and 1,000 on their way for each client, ends the node (in order, or with -kill at
-// once), starts it again and waits until /readyz answers 200, for -limit at most. The table that it
-// prints is that of docs/performance.md.
+// once), starts it again and waits until /readyz answers 200, for -limit at most. Then a hundred of
+// the sessions must find a message. The table that it prints is that of docs/performance.md.
 package main
 
 import (
@@ -26,9 +26,10 @@ import (
 func main() {
 	var o options
 	messages := flag.String("messages", "100000,1000000", "how many, one row for each")
-	over := flag.String("over", "1,100,1000,sessions", "what they are spread over: a number of queues, sessions (1,000), or both (1,000 each)")
+	over := flag.String("over", "1,100,1000,sessions", "what they are spread over: a number of queues, sessions, or both (1,000 queues and the sessions)")
 	builds := flag.String("binary", "millrace=bin/millrace", "NAME=FILE of each build to measure")
 	flag.DurationVar(&o.limit, "limit", time.Minute, "how long a start may take")
+	flag.IntVar(&o.sessions, "sessions", 1000, "how many kept sessions wait, with a subscription each")
 	flag.IntVar(&o.size, "size", 10, "of each message, in bytes")
 	flag.IntVar(&o.clients, "publishers", 1, "how many clients publish")
 	flag.BoolVar(&o.kill, "kill", false, "end the node with SIGKILL instead of SIGTERM")
@@ -50,10 +51,11 @@ func main() {
 }
 
 type options struct {
-	clients int
-	size    int
-	limit   time.Duration
-	kill    bool
+	clients  int
+	sessions int
+	size     int
+	limit    time.Duration
+	kill     bool
 }
 
 // row measures one build with one load, and prints what came out.
@@ -66,7 +68,7 @@ func row(ctx context.Context, o options, messages, over, build string) error {
 	if !ok {
 		return fmt.Errorf("-binary %s: want NAME=FILE", build)
 	}
-	l, err := newLoad(over)
+	l, err := newLoad(over, o.sessions)
 	if err != nil {
 		return err
 	}
@@ -92,10 +94,14 @@ func row(ctx context.Context, o options, messages, over, build string) error {
 		return err
 	}
 	ready := fmt.Sprintf("%.2f s", node.took.Seconds())
-	if err != nil {
+	late := err != nil
+	if late {
 		ready = "not within " + o.limit.String()
 	}
 	fmt.Printf("| %d | %s | %s | %.0f s, %.1f s | %d MiB | %s | %d MiB | %.1f s |\n",
 		n, l.name, name, took.Seconds(), used.Seconds(), before, ready, node.memory("VmHWM"), node.processor().Seconds())
-	return node.end(true)
+	if late {
+		return node.end(true)
+	}
+	return errors.Join(l.check(node.mqtt, n/o.clients), node.end(true))
 }
