@@ -18,6 +18,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/chaos"
 )
 
 // Builder builds brokers and starts them from a temporary folder.
@@ -26,6 +28,8 @@ type Builder struct {
 	dir  string
 	// Binary, when set, is used for Millrace instead of one built from the tree.
 	Binary string
+	// Before is the binary of an earlier build of Millrace: see Earlier.
+	Before string
 	// Args are more arguments for millrace serve, and lines more of mosquitto.conf.
 	Args  []string
 	lines string
@@ -56,7 +60,8 @@ type brokerSpec struct {
 
 var all = map[string]brokerSpec{
 	"floor":     {build: "./tools/floor", command: floor, version: tree},
-	"millrace":  {build: "./cmd/millrace", command: millrace, version: tree},
+	"millrace":  {build: "./cmd/millrace", command: millrace, version: built},
+	"before":    {version: func(h *Builder) string { return built(h.Earlier()) }},
 	"mosquitto": {command: mosquitto, version: debian("mosquitto")},
 	"nats":      {build: "./tools/brokers/nats", command: nats, version: module("github.com/nats-io/nats-server/v2")},
 	"mochi":     {build: "./tools/brokers/mochi", command: mochi, version: module("github.com/mochi-mqtt/server/v2")},
@@ -100,6 +105,9 @@ func (h *Builder) Build(ctx context.Context, name string) error {
 	if !ok {
 		return fmt.Errorf("unknown broker %q", name)
 	}
+	if name == "before" && h.Before == "" {
+		return errors.New(`"before" takes part, but no binary is named for it`)
+	}
 	for exe, source := range map[string]string{name: p.build, clientOf(name): p.client} {
 		if source == "" || name == "millrace" && h.Binary != "" {
 			continue
@@ -129,6 +137,13 @@ func (h *Builder) Client(name string) string {
 func (h *Builder) With(args ...string) *Builder {
 	other := *h
 	other.Args = append(slices.Clone(h.Args), args...)
+	return &other
+}
+
+// Earlier is the same house whose Millrace is Before.
+func (h *Builder) Earlier() *Builder {
+	other := *h
+	other.Binary = h.Before
 	return &other
 }
 
@@ -295,11 +310,11 @@ func Processor(pid int) time.Duration {
 	return (user + system) * 10 * time.Millisecond // the unit of /proc is a hundredth of a second
 }
 
-// freePort returns one that nobody listens on. Several of these tools may run at a time.
+// freePort returns one that nobody listens on, and that no connection takes during a restart.
 func freePort() (int, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	ports, err := chaos.FreePorts(1)
 	if err != nil {
 		return 0, err
 	}
-	return l.Addr().(*net.TCPAddr).Port, l.Close()
+	return ports[0], nil
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/chaos"
 )
 
 // clusterSize is how many nodes a cluster has, and how many keep each message.
@@ -22,6 +24,8 @@ const clusterSize = 3
 type Cluster struct {
 	Nodes []*Process
 	house *Builder
+	name  string
+	at    clusterPlace
 	admin string // of a node of Millrace
 }
 
@@ -41,37 +45,16 @@ var clustered = map[string]func(h *Builder, dir string, p *clusterPlace) (*exec.
 // StartCluster starts the nodes of a cluster, with empty stores, and waits until clients can
 // connect to all.
 func (h *Builder) StartCluster(ctx context.Context, name string) (*Cluster, error) {
-	command := clustered[name]
-	if command == nil {
+	if clustered[name] == nil {
 		return nil, fmt.Errorf("no cluster of %q is known here", name)
 	}
-	at := clusterPlace{}
-	for _, list := range []*[]int{&at.ports, &at.links, &at.admins} {
-		for range clusterSize {
-			port, err := freePort()
-			if err != nil {
-				return nil, err
-			}
-			*list = append(*list, port)
-		}
+	ports, err := chaos.FreePorts(3 * clusterSize)
+	if err != nil {
+		return nil, err
 	}
-	c := &Cluster{Nodes: make([]*Process, clusterSize), house: h, admin: loopback(at.admins[0])}
-	errs := make([]error, clusterSize)
-	var starting sync.WaitGroup
-	for n := range clusterSize { // side by side, since they wait for each other
-		starting.Go(func() {
-			mine := at
-			mine.n = n
-			p := all[name]
-			p.command = func(h *Builder, dir string, _ int) (*exec.Cmd, error) { return command(h, dir, &mine) }
-			var dir string
-			if dir, errs[n] = os.MkdirTemp(h.dir, name); errs[n] == nil {
-				c.Nodes[n], errs[n] = h.launch(ctx, name, p, dir, at.ports[n])
-			}
-		})
-	}
-	starting.Wait()
-	err := errors.Join(errs...)
+	at := clusterPlace{ports: ports[:clusterSize], links: ports[clusterSize : 2*clusterSize], admins: ports[2*clusterSize:]}
+	c := &Cluster{Nodes: make([]*Process, clusterSize), house: h, name: name, at: at, admin: loopback(at.admins[0])}
+	err = c.Start(ctx)
 	if err == nil && name == "millrace" {
 		if err = c.ready(ctx); err == nil {
 			err = c.Ask(ctx, "cluster", "rebalance") // it returns when all is where it is to be
@@ -82,6 +65,34 @@ func (h *Builder) StartCluster(ctx context.Context, name string) (*Cluster, erro
 		return nil, err
 	}
 	return c, nil
+}
+
+// Start starts all nodes, after Kill on what they stored, and waits until they accept connections.
+func (c *Cluster) Start(ctx context.Context) error {
+	errs := make([]error, clusterSize)
+	var starting sync.WaitGroup
+	for n := range clusterSize { // side by side, since they wait for each other
+		starting.Go(func() {
+			mine, p := c.at, all[c.name]
+			mine.n = n
+			p.command = func(h *Builder, dir string, _ int) (*exec.Cmd, error) { return clustered[c.name](h, dir, &mine) }
+			dir := filepath.Join(c.house.dir, c.name+strconv.Itoa(mine.ports[n]))
+			if errs[n] = os.MkdirAll(dir, 0o700); errs[n] == nil {
+				c.Nodes[n], errs[n] = c.house.launch(ctx, c.name, p, dir, mine.ports[n])
+			}
+		})
+	}
+	starting.Wait()
+	return errors.Join(errs...)
+}
+
+// Kill ends all nodes at the same moment, without a warning, and keeps what they stored.
+func (c *Cluster) Kill() {
+	var killing sync.WaitGroup
+	for _, n := range c.Nodes {
+		killing.Go(n.kill)
+	}
+	killing.Wait()
 }
 
 // ready waits until the node of Millrace that Ask asks answers operators, which it may do a moment

@@ -188,6 +188,18 @@ func tree(h *Builder) string {
 	return strings.TrimSpace(string(out))
 }
 
+// built is the version of the Millrace that runs, which need not be the tree's.
+func built(h *Builder) string {
+	if h.Binary == "" {
+		return tree(h)
+	}
+	out, _ := exec.Command(h.Binary, "version").Output() // millrace VERSION ...
+	if words := strings.Fields(string(out)); len(words) > 1 {
+		return words[1]
+	}
+	return "unknown"
+}
+
 // debian asks for the version of a package.
 func debian(name string) func(*Builder) string {
 	return func(*Builder) string {

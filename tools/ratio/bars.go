@@ -20,7 +20,7 @@ const (
 
 var barColours = map[string]string{
 	"floor": "#8c959f", "millrace": "#0969da", "mosquitto": "#bc4c00", "nats": "#8250df", "mochi": "#1a7f37", "rabbitmq": "#bf3989", "jetstream": "#8250df",
-	"quorum": "#bf3989",
+	"quorum": "#bf3989", "before": "#80b4f0",
 }
 
 // bars draws the rows of one unit, one bar per broker, on a logarithmic axis. It is readable on

@@ -32,7 +32,7 @@ func clusters() []workload {
 		all = append(all, replicatedRow(name, name, queued{partitions: n}, only, rate(name+", enqueue rate", "enqueue", 0), rate(name+", dequeue rate", "dequeue", 0),
 			toOne(name+", enqueue", "enqueue", 2), toOne(name+", dequeue", "dequeue", 2)))
 	}
-	return all
+	return append(all, coldStart(10), coldStart(1000))
 }
 
 // toAlone is the cost of a stage as a multiple of what it is on one node.
@@ -60,11 +60,7 @@ func clusterRow(name, about string, scenario func(o options, broker string) benc
 		defer c.Stop()
 		s := scenario(o, broker)
 		if broker == "millrace" {
-			s.Queue = "bench"
-			if err := c.Ask(ctx, "queue", "create", s.Queue, "--partitions", strconv.Itoa(partitions)); err != nil {
-				return nil, err
-			}
-			if err := c.Ask(ctx, "cluster", "rebalance"); err != nil {
+			if s.Queue, err = createQueue(ctx, c, partitions); err != nil {
 				return nil, err
 			}
 		}
@@ -77,6 +73,15 @@ func clusterRow(name, about string, scenario func(o options, broker string) benc
 		return r, nil
 	}
 	return w
+}
+
+// createQueue makes a queue in a cluster of Millrace, and waits until its leaders are spread.
+func createQueue(ctx context.Context, c *brokers.Cluster, partitions int) (name string, err error) {
+	name = "bench"
+	if err := c.Ask(ctx, "queue", "create", name, "--partitions", strconv.Itoa(partitions)); err != nil {
+		return "", err
+	}
+	return name, c.Ask(ctx, "cluster", "rebalance")
 }
 
 // written is what each node has given to the disk, in bytes.

@@ -5,6 +5,7 @@
 //	go run ./tools/ratio                        all, three rounds: floor, Millrace, Mosquitto
 //	go run ./tools/ratio -only fanout,pairs -rounds 5
 //	go run ./tools/ratio -brokers floor,millrace -only pairs-qos1 -seconds 10 -o json
+//	go run ./tools/ratio -before old/millrace   an earlier build takes turns with the others
 //	go run ./tools/ratio -suite durable         durable queues beside JetStream and RabbitMQ
 //	go run ./tools/ratio -suite cluster         the same on three nodes each
 //	go run ./tools/ratio -suite history         Millrace with its history against Millrace without
@@ -46,10 +47,11 @@ func main() {
 	flag.Float64Var(&o.seconds, "seconds", 0, "measured time of one run (default: the suite's)")
 	flag.StringVar(&o.format, "o", "table", "output: table, markdown or json")
 	flag.StringVar(&o.millrace, "millrace", "", "this binary instead of one built from the tree")
+	flag.StringVar(&o.before, "before", "", "the binary of an earlier build, which takes part as \"before\"")
 	flag.StringVar(&o.args, "args", "", "more arguments for millrace serve, separated by spaces")
 	flag.StringVar(&o.report, "report", "", "folder for README.md, results.json and charts")
 	flag.BoolVar(&o.add, "add", false, "add to the results that the folder of -report holds")
-	flag.IntVar(&o.backlog, "backlog", 1_000_000, "messages that Millrace is restarted with, suite durable")
+	flag.IntVar(&o.backlog, "backlog", 1_000_000, "messages of 1 KiB that Millrace is restarted with, suites durable and cluster")
 	flag.BoolVar(&o.list, "list", false, "name the workloads and end")
 	flag.BoolVar(&o.quiet, "q", false, "no line per run")
 	flag.Parse()
@@ -65,6 +67,9 @@ func main() {
 		o.seconds = o.suite.seconds
 	}
 	o.brokers = strings.Split(*brokers, ",")
+	if o.before != "" && !slices.Contains(o.brokers, "before") {
+		o.brokers = append(o.brokers, "before")
+	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer cancel()
 	if err := run(ctx, o); err != nil {
@@ -76,6 +81,7 @@ func main() {
 type options struct {
 	suite                                *suite
 	only, format, millrace, args, report string
+	before                               string
 	brokers                              []string
 	rounds, backlog                      int
 	seconds                              float64
@@ -102,7 +108,7 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	defer h.Close()
-	h.Binary, h.Args = o.millrace, strings.Fields(o.args)
+	h.Binary, h.Before, h.Args = o.millrace, o.before, strings.Fields(o.args)
 	for _, name := range o.brokers {
 		if err := h.Build(ctx, name); err != nil {
 			return err
@@ -167,6 +173,8 @@ func run(ctx context.Context, o options) error {
 // takes says whether a broker takes part.
 func (w *workload) takes(broker string) bool {
 	switch {
+	case broker == "before":
+		return w.name != logAlone().name && w.takes("millrace") // the log alone is the tree's
 	case w.only != nil:
 		return slices.Contains(w.only, broker)
 	case w.over != "":
@@ -178,6 +186,9 @@ func (w *workload) takes(broker string) bool {
 
 // run runs one workload against a fresh process of one broker.
 func (w *workload) run(ctx context.Context, h *brokers.Builder, name string, o options) (*bench.Result, error) {
+	if name == "before" {
+		h, name = h.Earlier(), "millrace"
+	}
 	if w.measure != nil {
 		return w.measure(ctx, h, name, o)
 	}

@@ -92,6 +92,8 @@ CPU time is summed over the nodes; it carries over to other machines. Rates and 
 			{"Partitions", "The same as multiples of the broker's own cost with one partition.", []string{"x one"}, "", ""},
 			{"Rates", "Messages per second.", []string{"/s"}, "rate.svg", "messages per second (logarithmic; longer is better)"},
 			{"Latency", "From the moment a message was due to its acknowledgement, one in flight.", []string{"us"}, "", ""},
+			{"Cold start", "From the start of three nodes that were killed at once, with a backlog in the page cache, until each partition has acknowledged a message.",
+				[]string{"ms"}, "", ""},
 		},
 	},
 	{
@@ -112,7 +114,7 @@ Where the load averages below are above the number of cores the machine was busy
 
 **Open MQTT Benchmark Suite**, its enterprise set at **a tenth** of the deliveries and for seconds instead of half an hour: 5,000 pairs with a message a second each; 5 topics with 50 a second to 100 subscribers;
 5,000 publishers with a message a second to a shared group of 50. All have QoS 1 and 16 bytes. The rates are given, so cost and latency tell brokers apart. NATS and RabbitMQ have no shared subscriptions in MQTT.
-As it comes NATS grants 1,000 subscriptions of QoS 1. In runs of f81a0ad it has no figure since its limits were set too low here, which is no fault of NATS; they have been raised since.
+As it comes NATS grants 1,000 subscriptions of QoS 1. Its limits are raised here.
 
 **mqperf**, at **an eighth**: one sender of 25 threads and one receiver of 25, 100 characters, three nodes that acknowledge what is synced to the disks of two, set as for [replicated queues](../cluster/README.md).
 A thread is a connection here, and has 5 messages on their way at all times; the original sends batches of 1 to 10, and waits for each.

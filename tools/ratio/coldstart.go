@@ -1,0 +1,104 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/tools/brokers"
+)
+
+// coldStart fills a queue that nobody consumes, kills all three nodes at once, and waits until each
+// partition has acknowledged a message again.
+func coldStart(partitions int) workload {
+	name := fmt.Sprintf("cold start of %d", partitions)
+	w := workload{name: name, only: []string{"millrace"}, figures: []figure{
+		{name: name, unit: "ms", target: 1000, of: func(r *bench.Result) float64 { return stage(r, "recovery").Seconds * 1e3 }},
+	}}
+	w.scenario.About = fmt.Sprintf("all nodes are killed with a backlog in %d partitions", partitions)
+	w.measure = func(ctx context.Context, h *brokers.Builder, broker string, o options) (*bench.Result, error) {
+		c, err := h.StartCluster(ctx, broker)
+		if err != nil {
+			return nil, err
+		}
+		defer c.Stop()
+		s := queued{partitions: partitions}.scenario(o, broker)
+		s.Subscribers, s.Members, s.Messages = 0, 0, max(1, o.backlog/queuePublishers)
+		if s.Queue, err = createQueue(ctx, c, partitions); err != nil {
+			return nil, err
+		}
+		r, err := drive(ctx, h, broker, c.Addr(), c.PIDs(), s)
+		if err != nil || len(r.Problems) > 0 {
+			return r, err
+		}
+		c.Kill()
+		ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+		defer cancel()
+		began := time.Now()
+		if err := c.Start(ctx); err != nil {
+			return nil, err
+		}
+		if err := publishToEach(ctx, c.Nodes[0].Addr, s.Queue, partitions); err != nil {
+			return nil, err
+		}
+		r.Stages = append(r.Stages, bench.StageResult{Name: "recovery", Seconds: time.Since(began).Seconds()})
+		return r, nil
+	}
+	return w
+}
+
+// publishToEach returns when each partition of a queue has acknowledged a message. What is refused
+// is sent again, until ctx ends.
+func publishToEach(ctx context.Context, addr, queue string, partitions int) error {
+	keys := map[int]string{}
+	for n := 0; len(keys) < partitions; n++ {
+		key := strconv.Itoa(n)
+		keys[partition.KeyOf([]byte(key)).Partition(partitions)] = key
+	}
+	for {
+		err := publishKeys(ctx, addr, queue, keys)
+		if len(keys) == 0 {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("%d partitions take no message: %w", len(keys), err)
+		}
+		time.Sleep(5 * time.Millisecond)
+	}
+}
+
+// publishKeys sends a message with each key, and deletes the keys of the partitions that say they
+// have stored one.
+func publishKeys(ctx context.Context, addr, queue string, keys map[int]string) error {
+	c, err := client.Dial(ctx, client.Options{URL: addr, CleanStart: true})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var sent []*client.Token
+	for _, key := range keys {
+		p := &mqtt.Publish{QoS: 1, Topic: []byte("$queue/" + queue)}
+		p.Properties.AddUser("partition-key", key)
+		t, err := c.Start(ctx, p)
+		if err != nil {
+			return err
+		}
+		sent = append(sent, t)
+	}
+	for _, t := range sent {
+		if refused := t.Wait(ctx); refused != nil {
+			err = refused
+			continue
+		}
+		said, _ := t.Properties().User.Get("partition")
+		if n, err := strconv.Atoi(string(said)); err == nil {
+			delete(keys, n)
+		}
+	}
+	return err
+}
