@@ -45,7 +45,7 @@ func (m *LocalMember) add(ctx context.Context, q *joinRequest) (*joinResponse, e
 const joinPause = 200 * time.Millisecond
 
 // join has a new node join the cluster of the nodes that it was told, or begin one with them if
-// they are all new and it is the first of them in the order of tsuccessor folders' names, which are
+// they are all new and it is the first of them in the order of their folders' names, which are
 // random.
 func (m *LocalMember) join(ctx context.Context) error {
 	said := ""

@@ -128,8 +128,7 @@ func (d *Controller) Follow() (*catalog.Table, error) {
 // enter returns when the catalog is that of now.
 func (d *Controller) enter(ctx context.Context) error {
 	if d.o.Peers != nil {
-		d.running.Go(func() { d.o.Peers.arrangeAll(d.stopping.Done()) })
-		return d.register(ctx)
+		return d.enterCluster(ctx)
 	}
 	for !d.catalog.leads() {
 		select {
@@ -138,6 +137,20 @@ func (d *Controller) enter(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+	return nil
+}
+
+// enterCluster is enter for a node that has peers. No replica is added or removed before the
+// catalog has said where its own belong: catalogPlace leaves nodes out, and a leader that went by
+// it would take their votes away.
+func (d *Controller) enterCluster(ctx context.Context) error {
+	if err := d.register(ctx); err != nil {
+		return err
+	}
+	if err := d.followNodes(d.catalog.state()); err != nil {
+		return err
+	}
+	d.running.Go(func() { d.o.Peers.arrangeAll(d.stopping.Done()) })
 	return nil
 }
 

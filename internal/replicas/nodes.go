@@ -79,7 +79,8 @@ func (d *Controller) register(ctx context.Context) error {
 	}
 }
 
-// catalogPlace is where the catalog is kept, as this node knows before it has read it.
+// catalogPlace is where the catalog is kept, as this node knows before it has read it: enough to
+// open its own replica, and nothing to arrange the others by.
 func (d *Controller) catalogPlace() *catalog.Placement {
 	p := &catalog.Placement{Born: []uint64{1}}
 	if d.o.Self != nil && d.o.Self.Number != 1 {

@@ -33,3 +33,21 @@ func TestKillAll(t *testing.T) {
 	c.equal("orders")
 	l.consume(within(t), "all")
 }
+
+// After all nodes were killed at once any two of them are the cluster again, without the third. One
+// that led the catalog before it had read it once took the vote of the other away.
+func TestTwoComeBack(t *testing.T) {
+	c := start(t, 3, "queues.declared.orders.partitions=3", "queues.declared.orders.replication_factor=3", "queues.declared.orders.min_isr=2")
+	c.settle("orders", 3)
+	l := startLoad(c, "orders", 3)
+	for away := range 3 {
+		l.more(100)
+		c.kill(c.all()...)
+		c.up((away+1)%3, (away+2)%3)
+		l.more(100)
+		c.up(away)
+	}
+	l.end()
+	c.equal("orders")
+	l.consume(within(t), "all")
+}
