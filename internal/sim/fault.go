@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 )
 
@@ -33,7 +34,9 @@ const (
 	badDisk
 	setDate
 	move
-	kinds
+	kinds // how many of them fault chooses from
+
+	twoBack // all lose power, and one stays away until the others serve
 )
 
 // fault makes one up.
@@ -72,6 +75,8 @@ func (f Fault) String() string {
 		return fmt.Sprintf("%s is stopped, and started %v later", from, long)
 	case killAll:
 		return fmt.Sprintf("all nodes lose power for %v", long)
+	case twoBack:
+		return fmt.Sprintf("all nodes lose power for %v, and %s until the others serve", long, from)
 	case rolling:
 		return fmt.Sprintf("all nodes are restarted, one after the other, each %v after the one before serves", f.By)
 	case slowDisk:
@@ -88,7 +93,7 @@ func (f Fault) String() string {
 
 // ends tells whether nodes end by it.
 func (f *Fault) ends() bool {
-	return slices.Contains([]faultKind{kill, restart, killAll, rolling, badDisk, move}, f.Kind)
+	return slices.Contains([]faultKind{kill, restart, killAll, twoBack, rolling, badDisk, move}, f.Kind)
 }
 
 func nameOf(node int) string { return fmt.Sprint("n", node+1) }
@@ -136,6 +141,8 @@ func (w *World) happen(f *Fault) {
 		})
 	case killAll:
 		w.each(func(m *Machine) { w.again(m, f.For, (*Machine).Kill) })
+	case twoBack:
+		w.withoutOne(m, f.For)
 	case rolling:
 		for _, m := range w.nodes {
 			w.again(m, 0, w.stop)
@@ -154,6 +161,21 @@ func (w *World) happen(f *Fault) {
 		w.rest(f.For)
 		w.weather(f, false)
 	}
+}
+
+// withoutOne has all nodes lose power, and starts one of them only when the others have started.
+func (w *World) withoutOne(last *Machine, pause time.Duration) {
+	var others sync.WaitGroup
+	for _, m := range w.nodes {
+		if m != last {
+			others.Go(func() { w.again(m, pause, (*Machine).Kill) })
+		}
+	}
+	w.again(last, 0, func(m *Machine) {
+		m.Kill()
+		others.Wait()
+	})
+	others.Wait() // somebody else may have been starting last
 }
 
 // weather has a fault of links begin or end.

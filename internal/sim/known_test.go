@@ -53,8 +53,11 @@ func TestKnownFaults(t *testing.T) {
 		"a node is cut off, and its clients stay":      {People: friends, Faults: []Fault{{Kind: cutNode, At: 3 * s, For: 4 * s}}},
 		"all nodes are restarted, one after the other": {Length: 50 * s, People: append(exact, members...), Faults: far(20*time.Millisecond, 50*s, every(20*s, 3, Fault{Kind: rolling, By: time.Millisecond})...)},
 		"all nodes lose power":                         {Length: 50 * s, People: append(exact, members...), Faults: far(20*time.Millisecond, 50*s, every(5*s, 8, Fault{Kind: killAll, For: s})...)},
-		"one link of three is away":                    {Length: 35 * s, People: append(publishers, kept...), Faults: []Fault{{Kind: cutLink, At: 3 * s, For: 30 * s, To: 1}}},
-		"only short packets pass":                      {Length: 30 * s, People: append(subscribers, publishers...), Faults: []Fault{{Kind: smallOnly, At: 3 * s, For: 25 * s, To: 1}}},
+		"all nodes lose power, and two come back": {Length: 40 * s, People: append(subscribers, friends...), Faults: []Fault{
+			{Kind: twoBack, At: 3 * s, For: s}, {Kind: twoBack, At: 18 * s, For: s, From: 1}, {Kind: twoBack, At: 33 * s, For: s, From: 2},
+		}},
+		"one link of three is away": {Length: 35 * s, People: append(publishers, kept...), Faults: []Fault{{Kind: cutLink, At: 3 * s, For: 30 * s, To: 1}}},
+		"only short packets pass":   {Length: 30 * s, People: append(subscribers, publishers...), Faults: []Fault{{Kind: smallOnly, At: 3 * s, For: 25 * s, To: 1}}},
 		"a node that is cut off does not take the members of a group for gone": {Length: 40 * s, People: []PlannedClient{
 			{Name: "member", Role: member, QoS: 1, Topic: "$share/group/t/#", Node: 1},
 			{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Pace: 20 * time.Millisecond, Size: 4000},

@@ -104,15 +104,29 @@ func Make(seed uint64) *Plan {
 	if seed >= varied {
 		p.vary(r)
 	}
+	if seed >= staggered {
+		p.stagger(r)
+	}
 	return p
 }
 
 // The first seeds whose plans have what was added later. Those below stay as they were when some of
 // them broke a promise.
 const (
-	wider  = 10_000_000
-	varied = 20_000_000
+	wider     = 10_000_000
+	varied    = 20_000_000
+	staggered = 30_000_000
 )
+
+// stagger has all nodes lose power in one plan of four, and a majority start without the rest:
+// where all come back at once, one that is needed is never missed.
+func (p *Plan) stagger(r *rand.Rand) {
+	if r.IntN(4) == 0 {
+		f := fault(r, p)
+		f.Kind = twoBack
+		p.Faults = append(p.Faults, f)
+	}
+}
 
 // vary has publishers say less in seven plans of eight. Logs that rest meet faults then, and as
 // messages are most of what a run costs, there is time for twice as many faults. Half of those with
