@@ -152,7 +152,7 @@ million: build ## CLIENTS subscribers of one node ping and get messages, while a
 
 MINUTES ?= 200
 simulate: ## three nodes in one process live through MINUTES with faults, of which a thousand take ten minutes of one processor (SEED=1)
-	$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),20000000)
+	$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),30000000)
 
 HOURS ?= 1
 chaos: build ## kill, pause and restart nodes under load for HOURS

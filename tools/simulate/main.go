@@ -33,7 +33,7 @@ type tally struct {
 
 func main() {
 	minutes := flag.Float64("minutes", 100, "simulated minutes")
-	first := flag.Uint64("seed", 20_000_000, "the first seed")
+	first := flag.Uint64("seed", 30_000_000, "the first seed")
 	workers := flag.Int("workers", runtime.NumCPU(), "processes")
 	shrink := flag.Duration("shrink", 10*time.Second, "how long a plan that breaks a promise is made smaller")
 	flag.Parse()
