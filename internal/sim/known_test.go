@@ -131,6 +131,7 @@ func TestKnownSeeds(t *testing.T) {
 		10200147: "so did one that was inherited, by a node that had no link to there yet",
 		20122369: "a successor that was cut off had not heard that a node which stopped had published wills",
 		20202317: "a snapshot that a cut link held up kept all tables of the node from being written",
+		20405494: "a link that ended before it was used had a node hold no more messages for another one",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)

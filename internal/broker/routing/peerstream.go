@@ -38,6 +38,8 @@ type peerStream struct {
 	changes uint64                    // of filters that the node was told
 	known   uint64                    // that it knows
 	asking  []pendingSubscriptionSync // in order
+	// the receipt for what the link began with; 0: that is not sent yet
+	greeted uint64
 }
 
 // maxUnsent is the number of bytes that may wait for a node. Beyond, messages of QoS 0 are dropped,
@@ -73,16 +75,42 @@ func (o *peerStream) owes() bool {
 	return o.stream != nil && (len(o.sent.list()) > 0 || o.stream.Waiting() > 0)
 }
 
-// lose hears that the link has ended. Nobody waits for the node any more.
+// receipt gives what known will be at least when the node has taken all that was sent by this link
+// so far. It asks by a change of filters, which nodes of all versions confirm, and one that changes
+// nothing. The caller holds mu, and flushes the stream.
+func (o *peerStream) receipt() uint64 {
+	o.stream.Add(frameFilter, appendFilter([]byte{nodeItself}, "$share/", 0))
+	o.changes++
+	return o.changes
+}
+
+// endGreeting says that all is sent which a link begins with.
+func (o *peerStream) endGreeting() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.greeted = o.receipt()
+	o.stream.Flush()
+}
+
+// lose hears that the link has ended. Nobody waits for the node any more. A link may end before it
+// was used, or before anything has arrived by it: then the node is owed all that it was owed before.
 func (n *PeerNodes) lose(node *peerNode) {
 	o := &node.out
 	o.mu.Lock()
 	resumed := o.stream != nil && o.stream.Version() >= cluster.ResumeProtocol && node.process != 0
+	if o.stream != nil {
+		o.buffering.Store(resumed)
+	}
+	if node.lost == 0 || o.greeted != 0 && o.known >= o.greeted {
+		// what was told just before may be lost
+		node.lost = n.connects.next(n.self) - uint64(time.Second.Microseconds())<<nodeBits
+	}
+	o.greeted = 0
+	o.resend.untell(o.known)
 	// there are no more without a link, and nobody else answers for them
 	asking, list, number := o.asking, o.sent.list(), o.sent.number
 	o.stream, o.lost, o.asking, o.closed, o.direct = nil, time.Now(), nil, false, false
 	o.linked.Store(false)
-	o.buffering.Store(resumed)
 	if resumed {
 		o.resend.putBack(list)
 	}
@@ -148,13 +176,25 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 				}
 			}
 			if o.direct = o.resend.empty(); o.direct {
-				o.resend.tell(o.stream)
+				o.tellMissed()
 				o.buffering.Store(false)
 			}
 			o.stream.Flush()
 		}
 		o.unlock()
 	}
+}
+
+// tellMissed tells the node of which topics it lacks messages. The caller holds mu.
+func (o *peerStream) tellMissed() {
+	h := &o.resend
+	if h.missed == nil {
+		return
+	}
+	for topic := range h.missed {
+		o.stream.Add(frameMissed, []byte(topic))
+	}
+	h.missed, h.told, h.receipt = nil, h.missed, o.receipt()
 }
 
 // unlock ends what the resendBuffer has let go: outboxes, which may be told of it, have a lock too.

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster"
 )
 
 // resendBuffer holds messages for another node's clients without a durable session while the link
@@ -24,6 +23,9 @@ type resendBuffer struct {
 	missed map[string]struct{} // topics of messages that are not kept; nil: there are none
 	topics int                 // bytes of these
 	over   []outgoingMessage   // that are not for the node, or not kept: see peerStream.unlock
+	// what missed was when this link told it, and the peerStream.receipt for that
+	told    map[string]struct{}
+	receipt uint64
 }
 
 const (
@@ -113,10 +115,11 @@ func (h *resendBuffer) forget() {
 	*h = resendBuffer{over: append(h.over, h.list...)}
 }
 
-// tell tells the node of which topics it lacks messages.
-func (h *resendBuffer) tell(s *cluster.Stream) {
-	for topic := range h.missed {
-		s.Add(frameMissed, []byte(topic))
+// untell hears how far the node had confirmed a link that has ended. Topics that it may not have
+// heard of are told again by the next one.
+func (h *resendBuffer) untell(known uint64) {
+	if h.told != nil && known < h.receipt {
+		h.missed = h.told
 	}
-	h.missed, h.topics = nil, 0
+	h.told = nil
 }

@@ -82,8 +82,8 @@ type peerNode struct {
 	number uint64
 	met    chan struct{} // closed by meet: what the node knows is known, or it knows nothing
 	meet   func()
-	// when the last link ended, as connections are numbered; 0: there was none. It belongs to the
-	// goroutine of the link
+	// when the last link ended that the node has taken anything by, as connections are numbered; 0:
+	// there was none. It belongs to the goroutine of the link
 	lost uint64
 	peerFilterReport
 	// connections up to this number were lost, and others published their wills
@@ -259,6 +259,7 @@ func (n *PeerNodes) Linked(number uint64, s *cluster.Stream) {
 	n.announceClients(o)
 	n.entrustAll()
 	o.out.tell(frameDigest, n.retained.digest())
+	o.out.endGreeting()
 }
 
 // Lost implements cluster.StreamHandler.
@@ -270,8 +271,6 @@ func (n *PeerNodes) Lost(number uint64) {
 	n.await(o)
 	n.entrustAll()
 	n.b.Unlinked(number)
-	// what was told just before may be lost
-	o.lost = n.connects.next(n.self) - uint64(time.Second.Microseconds())<<nodeBits
 }
 
 // Frames implements cluster.StreamHandler.

@@ -255,6 +255,28 @@ func TestLinkEnds(t *testing.T) {
 	}
 }
 
+// Links that come and go before the node has taken anything by them leave it owed what it was:
+// messages for its clients, the topics of those that were dropped, and who has connected here.
+func TestLinkEndsUnused(t *testing.T) {
+	n, o := untimed(), &peerNode{number: 2, process: 5, lost: 1}
+	out := &o.out
+	out.buffering.Store(true)
+	if n.lose(o); !out.buffering.Load() {
+		t.Error("messages are held no more")
+	}
+	ends := func(known uint64) {
+		out.resend.missed, out.resend.told, out.resend.receipt = nil, map[string]struct{}{"t": {}}, 3
+		out.greeted, out.known = 3, known
+		n.lose(o)
+	}
+	if ends(2); len(out.resend.missed) != 1 || o.lost != 1 {
+		t.Errorf("without a receipt: topics %v are told again, and clients since %d", out.resend.missed, o.lost)
+	}
+	if ends(3); out.resend.missed != nil || o.lost == 1 {
+		t.Errorf("with a receipt: topics %v are told again, and clients since %d", out.resend.missed, o.lost)
+	}
+}
+
 // Too much for a node that is away is dropped, but not its topics: who subscribes to them is told.
 func TestTooMuchIsHeld(t *testing.T) {
 	var h resendBuffer
