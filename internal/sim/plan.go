@@ -107,6 +107,9 @@ func Make(seed uint64) *Plan {
 	if seed >= staggered {
 		p.stagger(r)
 	}
+	if seed >= crowded {
+		p.crowd(r)
+	}
 	return p
 }
 
@@ -116,7 +119,20 @@ const (
 	wider     = 10_000_000
 	varied    = 20_000_000
 	staggered = 30_000_000
+	crowded   = 40_000_000
 )
+
+// crowd adds two or three long faults of links. Links that end as soon as they are made take
+// several at a time, which chance seldom brings together.
+func (p *Plan) crowd(r *rand.Rand) {
+	for range 2 + r.IntN(2) {
+		f := fault(r, p)
+		f.Kind = []faultKind{lossy, lossy, slow, slow, flapping, cutLink, oneWay, smallOnly}[r.IntN(8)]
+		f.At = calm + (f.At-calm)/2
+		f.For, f.By = p.Length/2, time.Duration(1+r.IntN(500))*time.Millisecond
+		p.Faults = append(p.Faults, f)
+	}
+}
 
 // stagger has all nodes lose power in one plan of four, and a majority start without the rest:
 // where all come back at once, one that is needed is never missed.
