@@ -93,7 +93,7 @@ func (o *peerStream) endGreeting() {
 }
 
 // lose hears that the link has ended. Nobody waits for the node any more. A link may end before it
-// was used, or before anything has arrived by it: then the node is owed all that it was owed before.
+// was used, or before anything has come by it: then the node is owed all that it was owed before.
 func (n *PeerNodes) lose(node *peerNode) {
 	o := &node.out
 	o.mu.Lock()
