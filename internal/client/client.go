@@ -33,8 +33,9 @@ type Client struct {
 	ended   chan struct{} // closed when the connection is over; err says why
 	threads sync.WaitGroup
 
-	// writing guards the order of packets on the connection.
-	writing sync.Mutex
+	// writing has room for who writes to the connection. It is no mutex, since time stands still in
+	// a bubble of testing/synctest while somebody waits for one, and a write may take time.
+	writing chan struct{}
 
 	// mu guards what follows.
 	mu struct {
@@ -51,6 +52,7 @@ func newClient(conn net.Conn, reader *bufio.Reader, o Options) *Client {
 	c := &Client{
 		o: o, conn: conn, reader: reader,
 		messages: make(chan *mqtt.Publish, o.Buffer),
+		writing:  make(chan struct{}, 1),
 		pongs:    make(chan struct{}, 1),
 		sent:     make(chan struct{}, 1),
 		quit:     make(chan struct{}),
@@ -193,8 +195,8 @@ func (c *Client) write(packets ...[]byte) error {
 			return fmt.Errorf("packet of %d bytes: the broker takes %d", len(p), c.largest)
 		}
 	}
-	c.writing.Lock()
-	defer c.writing.Unlock()
+	c.writing <- struct{}{}
+	defer func() { <-c.writing }()
 	c.conn.SetWriteDeadline(time.Now().Add(c.o.Timeout))
 	if c.o.Trace != nil {
 		for _, p := range packets {

@@ -132,6 +132,7 @@ func TestKnownSeeds(t *testing.T) {
 		20122369: "a successor that was cut off had not heard that a node which stopped had published wills",
 		20202317: "a snapshot that a cut link held up kept all tables of the node from being written",
 		20405494: "a link that ended before it was used had a node hold no more messages for another one",
+		40001341: "time stood still while a client waited to write behind one of its own that was not read",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)
