@@ -210,22 +210,39 @@ func (p *tab) misses(texts ...string) {
 
 func (p *tab) text() string { return evaluate[string](p, `document.body.innerText`) }
 
-// within finds among what can be pressed, in the dialog if one is open.
-const within = `[...(document.querySelector('dialog[open]') ?? document).querySelectorAll('button, a')].find((e) => e.innerText.trim() === %q && !e.disabled)`
+// within is what the user can reach: the dialog, if one is open.
+const within = `(document.querySelector('dialog[open]') ?? document)`
+
+// acts waits until an expression finds an element, and runs statements on it as e. Both happen in
+// one turn of the page, which may draw itself anew between any two.
+func (p *tab) acts(finds, statements string) bool {
+	p.t.Helper()
+	return p.until(`((e) => { if (e) { %s } return e })(%s)`, statements, finds)
+}
 
 // presses presses the button, or follows the link, with a text.
 func (p *tab) presses(name string) {
 	p.t.Helper()
-	if !p.until(within, name) {
+	const named = `[...` + within + `.querySelectorAll('button, a')].find((e) => e.innerText.trim() === %q && !e.disabled)`
+	if !p.acts(fmt.Sprintf(named, name), `e.click()`) {
 		p.t.Fatalf("nothing to press is named %q:\n%s", name, p.text())
 	}
-	evaluate[chromedp.Void](p, within+`.click()`, name)
 }
 
-// types types a text into the field with a name, in the dialog if one is open.
+// clicks clicks what a selector finds.
+func (p *tab) clicks(selector string) {
+	p.t.Helper()
+	if !p.acts(fmt.Sprintf(`document.querySelector(%q)`, selector), `e.click()`) {
+		p.t.Fatalf("nothing to click is %q:\n%s", selector, p.text())
+	}
+}
+
+// types types a text into the field with a name.
 func (p *tab) types(field, text string) {
 	p.t.Helper()
-	evaluate[chromedp.Void](p, `{ const f = (document.querySelector('dialog[open]') ?? document).querySelector('[name=%s]'); f.focus(); f.select() }`, field)
+	if !p.acts(within+`.querySelector('[name=`+field+`]')`, `e.focus(); e.select()`) {
+		p.t.Fatalf("no field is named %q:\n%s", field, p.text())
+	}
 	p.do(chromedp.KeyEvent(text))
 }
 

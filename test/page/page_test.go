@@ -234,9 +234,10 @@ func TestViewer(t *testing.T) {
 	p.presses("Sign in")
 	p.sees("anna, operator", "Pause", "Purge…")
 	p.misses("Delete…")
+	// The page is loaded anew, so that nothing of anna is left. The old one may ask who is there too.
+	evaluate[chromedp.Void](p, `document.body.dataset.old = ''`)
 	p.presses("Sign out")
-	// the page is loaded anew, so that nothing of anna is left
-	p.do(chromedp.WaitVisible(chromedp.CSS("[name=password]")))
+	p.do(chromedp.WaitVisible(chromedp.CSS("body:not([data-old]) [name=password]")))
 	p.presses("With a token")
 	p.types("token", "look")
 	p.presses("Sign in")

@@ -20,13 +20,6 @@ func (p *tab) holds(expression string, args ...any) {
 	}
 }
 
-// clicks clicks what a selector finds.
-func (p *tab) clicks(selector string) {
-	p.t.Helper()
-	p.holds(`document.querySelector(%q)`, selector)
-	evaluate[chromedp.Void](p, `document.querySelector(%q).click()`, selector)
-}
-
 // copies presses a button, and gives what it puts on the clipboard, which all tabs would share.
 func (p *tab) copies(button string) string {
 	p.t.Helper()
