@@ -298,7 +298,7 @@ func (w *World) befriend(p *PlannedClient) {
 		// An attempt that was given up may have been accepted, and have its own will published.
 		c, node := w.dialEach(p, w.life, func() client.Options {
 			s = &presenceConnection{who: p, number: s.number + 1}
-			return p.session(client.Options{Will: &mqtt.Will{QoS: 1, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.gone())}})
+			return p.session(client.Options{Will: &mqtt.Will{QoS: p.QoS, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.gone())}})
 		})
 		if c == nil {
 			return

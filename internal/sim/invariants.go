@@ -382,7 +382,7 @@ func (w *World) judgeFriend(p *PlannedClient) {
 		}
 		for i, v := range w.visits {
 			if v.who.Topic == "is/#" && !v.since.IsZero() {
-				w.judgeWill(s, v, w.visits[i+1:])
+				w.judgeWill(s, v, w.visits[:i], w.visits[i+1:])
 			}
 		}
 	}
@@ -390,7 +390,7 @@ func (w *World) judgeFriend(p *PlannedClient) {
 
 // judgeWill looks at what somebody heard of a will, on one connection and, if the session is kept,
 // on those of the later visits.
-func (w *World) judgeWill(s *presenceConnection, v *subscriberConnection, later []*subscriberConnection) {
+func (w *World) judgeWill(s *presenceConnection, v *subscriberConnection, earlier, later []*subscriberConnection) {
 	p, n := s.who, 0
 	for _, text := range v.status {
 		if text == s.gone() {
@@ -399,10 +399,12 @@ func (w *World) judgeWill(s *presenceConnection, v *subscriberConnection, later 
 	}
 	waits := v.since.Before(s.until) && w.quiet(v.since) && (v.until.IsZero() || v.who.Kept)
 	afterwards := func(l *subscriberConnection) bool { return l.who == v.who && slices.Contains(l.status, s.gone()) }
+	// a session that moves loses its connection, and may get a will again
+	moved := v.who.Kept && slices.ContainsFunc(earlier, func(e *subscriberConnection) bool { return e.who == v.who })
 	switch {
 	case s.until.IsZero() && n > 0:
 		w.story.wrong(ruleWill, p.Name, fmt.Sprintf("%s is connected to %s, and its will is published", p.Name, nameOf(s.node)))
-	case n > 1 && !v.who.Kept: // a session that moves may get what is of QoS 1 again
+	case n > 1 && (!v.who.Kept || !moved && min(p.QoS, v.who.QoS) == 2):
 		w.story.wrong(ruleWill, p.Name+" "+v.who.Name, fmt.Sprintf("the will of %s's connection %d to %s is published %d times", p.Name, s.number, nameOf(s.node), n))
 	case n == 0 && waits && w.mourned(s) && !slices.ContainsFunc(later, afterwards):
 		w.story.wrong(ruleWill, p.Name+" "+v.who.Name, fmt.Sprintf("%s's connection %d to %s is lost, and %s never hears its will", p.Name, s.number, nameOf(s.node), v.who.Name))

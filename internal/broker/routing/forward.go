@@ -37,6 +37,7 @@ type remoteRecipients struct {
 	term    uint64                    // of place, where it matters: see overtaken
 	stamp   message.NodeTimestamp     // 0: the node is not told
 	asks    bool                      // see findMember
+	again   bool                      // it was sent before, and may have come
 }
 
 func (a *remoteRecipients) none() bool { return !a.clean && !a.stored() }
@@ -65,7 +66,12 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	for len(w.to) < len(all) {
 		w.to = append(w.to, remoteRecipients{})
 	}
-	shards := w.interested(p)
+	shards, single := w.interested(p), uint64(0)
+	if m.Will && m.QoS > 0 {
+		// To each by itself: a node that loses one shard answers so for all that a message was for,
+		// and they get it again.
+		shards, single = 0, shards
+	}
 	w.choice.away = w.choice.away[:0]
 	shared := false
 	for i, o := range all {
@@ -120,7 +126,7 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 			nodes++
 		}
 	}
-	if shards != 0 && m.QoS > 0 {
+	if shards |= single; shards != 0 && m.QoS > 0 {
 		nodes++
 		moved = w.wait(p, shards)
 	}
@@ -236,6 +242,7 @@ const (
 	toAsk                  // it is a question: see findMember
 	ofTerm                 // there is a term
 	stamped                // there is a stamp
+	sentAgain              // see remoteRecipients.again; older nodes ignore it
 )
 
 func appendDestination(b []byte, to *remoteRecipients) []byte {
@@ -251,6 +258,9 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 	}
 	if to.asks {
 		whom |= toAsk
+	}
+	if to.again {
+		whom |= sentAgain
 	}
 	if to.term != 0 {
 		whom |= ofTerm

@@ -87,6 +87,10 @@ func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 		a.answer(&done)
 		return
 	}
+	if m.Will && a.to.Shards != 0 {
+		done.wills, done.will = &a.n.wills.stored, hash(willKey(m)^a.to.Shards)
+		had = had || whom&sentAgain != 0 && done.wills.has(done.will)
+	}
 	if had {
 		done.end(broker.PeerDeliveryResult{})
 		return
@@ -119,6 +123,9 @@ type ackOwedToPeer struct {
 	refusing        *atomic.Uint64
 	shards, refused uint64 // that it is for, and of these those that it was not taken for
 	shares, stored  bool   // it is for members of groups; the node is told of it alone
+	// where a will for shards is noted once they have it, and as what; nil: it is none
+	wills *recentWills
+	will  uint64
 }
 
 // end tells the node what has become of the message.
@@ -127,6 +134,9 @@ func (d *ackOwedToPeer) end(o broker.PeerDeliveryResult) {
 	if lost {
 		a.left = d.shards
 		d.refusing.Or(d.shards)
+	}
+	if d.wills != nil && o.Err == nil && a.left == 0 {
+		d.wills.add(d.will)
 	}
 	a.unknown = o.Err != nil && (!lost || d.shares || d.shards == 0)
 	switch {

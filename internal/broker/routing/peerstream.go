@@ -244,7 +244,7 @@ func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoingMessage)
 	var b []byte
 	for _, list := range waits {
 		for _, l := range list {
-			to := remoteRecipients{shards: shard, place: l.place, asks: l.asks}
+			to := remoteRecipients{shards: shard, place: l.place, asks: l.asks, again: l.refusedBy != nil}
 			o.fence(&to)
 			to.stamp = o.stampOf(l.m)
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)

@@ -33,6 +33,8 @@ type remoteWills struct {
 
 	own   recentWills // of clients of this node
 	heard recentWills // of others, which have come for clients here whose sessions are not durable
+	// that shards here have stored, with the shard: the answer may be lost with its link
+	stored recentWills
 }
 
 type remoteWill struct {
@@ -252,8 +254,8 @@ func (o *peerNode) hadWill(m *message.Message) bool {
 // inherited is a bit of the Sender of a will that another node than the client's publishes.
 const inherited = 1 << (message.SenderBits - 1)
 
-// recentWills are the last wills that the nodes of their clients have published. A successor that
-// has not heard of that, as one of the two was cut off, publishes them too.
+// recentWills are the last wills of some kind, to know them when they come again. A successor that
+// has not heard that a client's node has published one, as either was cut off, publishes it too.
 type recentWills struct {
 	mu   sync.Mutex
 	keys [2]map[uint64]struct{} // guarded by mu; the newer ones first
@@ -264,15 +266,18 @@ const maxRecentWills = 50_000
 
 // note remembers a will, unless it is inherited.
 func (w *recentWills) note(m *message.Message) {
-	if m.Sender&inherited != 0 {
-		return
+	if m.Sender&inherited == 0 {
+		w.add(willKey(m))
 	}
+}
+
+func (w *recentWills) add(key uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.keys[0] == nil || len(w.keys[0]) == maxRecentWills {
 		w.keys[0], w.keys[1] = map[uint64]struct{}{}, w.keys[0]
 	}
-	w.keys[0][willKey(m)] = struct{}{}
+	w.keys[0][key] = struct{}{}
 }
 
 // willKey tells wills apart. Clients that connect in the same moment have the same Sender, and a
@@ -283,12 +288,12 @@ func willKey(m *message.Message) uint64 {
 
 // repeats tells whether a will is inherited, and one of them.
 func (w *recentWills) repeats(m *message.Message) bool {
-	if m.Sender&inherited == 0 {
-		return false
-	}
+	return m.Sender&inherited != 0 && w.has(willKey(m))
+}
+
+func (w *recentWills) has(key uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	key := willKey(m)
 	_, newer := w.keys[0][key]
 	_, older := w.keys[1][key]
 	return newer || older
