@@ -202,8 +202,18 @@ func (b *Broker) GiveMember(m *message.Message, with SharedGroupKey, place sessi
 }
 
 // Missed ends the connections of clients whose sessions are not durable and who subscribe to a
-// topic with QoS 1 or 2, as they lack a message: so they know. AllTopics stands for all.
-func (b *Broker) Missed(name string) {
+// topic with QoS 1 or 2, as they lack a message: so they know. AllTopics stands for all. It
+// returns when they have ended: the messages that follow would show them a gap.
+func (a *PeerReceiver) Missed(name string) {
+	a.turn.Flush()
+	a.b.endSubscribers(name)
+	for _, l := range a.b.loops {
+		a.awaitMail(l)
+	}
+}
+
+// endSubscribers sends the mail for Missed.
+func (b *Broker) endSubscribers(name string) {
 	end := func(s *subscription) bool {
 		if c := owner(s); s.QoS > 0 && !s.Shared() && lessorOf(s) == nil && !c.is(isDurable) {
 			c.mu.Lock()
@@ -289,11 +299,16 @@ func (a *PeerReceiver) Turn(deliver func()) {
 	a.b.poller.TurnOf(&a.turn, func(*netpoll.Turn) { deliver() })
 	for to, l := range a.b.loops {
 		if a.b.lane(a.w.index, to).Load() > maxMailed {
-			select {
-			case <-mailBarrier(l):
-			case <-a.b.stop:
-			}
+			a.awaitMail(l)
 		}
+	}
+}
+
+// awaitMail returns when a loop has taken what was mailed to it so far, or the broker stops.
+func (a *PeerReceiver) awaitMail(l *netpoll.Loop) {
+	select {
+	case <-mailBarrier(l):
+	case <-a.b.stop:
 	}
 }
 

@@ -191,7 +191,10 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}))
 	n.broker.Start()
 	if n.routing != nil {
-		n.routing.Start()
+		n.starting.step("waiting to hear from each node that lives what its clients subscribe to")
+		if err := n.routing.Start(ctx); err != nil {
+			return errors.Join(err, n.Stop(ctx))
+		}
 	}
 	if owners := n.store.Owners(); owners != nil {
 		owners.Begin(n.broker)

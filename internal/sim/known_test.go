@@ -28,6 +28,10 @@ func TestKnownFaults(t *testing.T) {
 	kept := several("kept", 6, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", Kept: true})
 	writers := several("writer", 3, PlannedClient{Role: writer, QoS: 1, Topic: "kept/", Pace: 100 * time.Millisecond, Stay: 6 * s})
 	friends := append(several("friend", 3, PlannedClient{Role: friend, QoS: 1, Topic: "is/"}), PlannedClient{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Node: 1})
+	mourners := several("mourner", 12, PlannedClient{Role: subscriber, QoS: 2, Topic: "is/#", Kept: true})
+	for i := range mourners {
+		mourners[i].Node = 2 // whose links hold
+	}
 	all := func(f Fault) (list []Fault) {
 		for i := range 3 {
 			f.From = i
@@ -72,6 +76,16 @@ func TestKnownFaults(t *testing.T) {
 			{Kind: cutNode, At: 5 * s, For: 958 * time.Millisecond, From: 1}, {Kind: cutNode, At: 6478 * time.Millisecond, For: 280 * time.Millisecond},
 			{Kind: cutNode, At: 10 * s, For: 958 * time.Millisecond, From: 1}, {Kind: cutNode, At: 11478 * time.Millisecond, For: 280 * time.Millisecond, From: 2},
 		}},
+		"a node starts while another is hardly reached": {Length: 25 * s, People: append(several("publisher", 6, PlannedClient{
+			Role: publisher, QoS: 2, Topic: "t/0", Pace: 300 * time.Millisecond, Kept: true,
+		}), subscribers[0], PlannedClient{Name: "member", Role: member, QoS: 1, Topic: "$share/group/t/#"}), Faults: []Fault{
+			{Kind: lossy, At: 3 * s, For: 20 * s, To: 1}, {Kind: cutLink, At: 5 * s, For: 18 * s, To: 2}, {Kind: restart, At: 5400 * time.Millisecond, For: 8 * s, From: 1},
+		}},
+		"a node has stored wills, and its answers are lost": {Length: 12 * s, People: append(several("friend", 9, PlannedClient{
+			Role: friend, QoS: 2, Topic: "is/", Stay: 100 * time.Millisecond, Away: 50 * time.Millisecond, Rude: true,
+		}), mourners...), Faults: append(
+			every(s, 8, Fault{Kind: oneWay, For: 250 * time.Millisecond, To: 1}), Fault{Kind: slow, At: 2 * s, For: 10 * s, By: 50 * time.Millisecond, To: 1},
+		)},
 		"each node comes back with another address": {Length: 20 * s, People: subscribers, Faults: []Fault{{Kind: move, At: 3 * s, For: s}, {Kind: move, At: 10 * s, For: s, From: 1}, {Kind: move, At: 17 * s, For: s, From: 2}}},
 		"a client comes back to a node that others may take for dead": {Length: 30 * s, People: several("friend", 1, PlannedClient{
 			Role: friend, QoS: 1, Topic: "is/", Rude: true, Stay: 3350 * time.Millisecond, Away: 1276 * time.Millisecond,
@@ -132,6 +146,7 @@ func TestKnownSeeds(t *testing.T) {
 		20122369: "a successor that was cut off had not heard that a node which stopped had published wills",
 		20202317: "a snapshot that a cut link held up kept all tables of the node from being written",
 		20405494: "a link that ended before it was used had a node hold no more messages for another one",
+		30002228: "a node that had started took a link that ended at once for having heard the other one",
 		40001341: "time stood still while a client waited to write behind one of its own that was not read",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -29,6 +29,7 @@ package routing
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"iter"
 	"log/slog"
@@ -53,6 +54,8 @@ type PeerNodes struct {
 	all   atomic.Pointer[[]*peerNode] // replaced when one comes
 	mu    sync.Mutex                  // guards that
 	ready chan struct{}               // closed by Start
+	// Start is over: messages may have been published that were held for nobody
+	serves atomic.Bool
 
 	self       uint64 // constant after Use
 	process    uint64 // a number of its own for each start
@@ -82,6 +85,8 @@ type peerNode struct {
 	number uint64
 	met    chan struct{} // closed by meet: what the node knows is known, or it knows nothing
 	meet   func()
+	// it has said that it starts: it had no clients when this node was there already
+	startsToo atomic.Bool
 	// when the last link ended that the node has taken anything by, as connections are numbered; 0:
 	// there was none. It belongs to the goroutine of the link
 	lost uint64
@@ -134,32 +139,46 @@ func (n *PeerNodes) Use(self uint64, keeps bool) {
 // allShards has a bit for each.
 const allShards = 1<<sessionstore.Shards - 1
 
-// Start has messages come and go: the broker has all that it had when it ended.
-// It returns when this node knows what the others do who were there before, or after firstTime.
-func (n *PeerNodes) Start() {
+// Start has messages come and go: the broker has all that it had when it ended. It returns when
+// this node knows what is subscribed to at all nodes that live, however long that takes: else it
+// would acknowledge messages as being for nobody. For the rest of what others know, such as what is
+// retained, it waits firstTime at most. It fails only when ctx ends.
+func (n *PeerNodes) Start(ctx context.Context) error {
 	close(n.ready)
-	late := time.After(firstTime)
-	for o := n.stranger(); o != nil; o = n.stranger() {
+	for began := time.Now(); ; {
+		unknown, unmet := n.strangers()
+		var met chan struct{}
+		switch {
+		case unmet != nil && time.Since(began) < firstTime:
+			met = unmet.met
+		case unknown:
+		default:
+			if unmet != nil {
+				n.log.Warn("another node has not said yet what is retained", "node", unmet.number)
+			}
+			n.serves.Store(true)
+			return nil
+		}
 		select {
-		case <-o.met:
+		case <-met:
 		case <-time.After(strangerPause): // it may count as dead by now
-		case <-late:
-			n.log.Warn("another node has not said yet what its clients subscribe to, and what is retained", "node", o.number)
-			return
+		case <-ctx.Done():
+			return context.Cause(ctx)
 		}
 	}
 }
 
-// stranger gives a node that lives, or is linked, and has not said yet what it knows; nil: there is
-// none.
-func (n *PeerNodes) stranger() *peerNode {
+// strangers tells whether a node lives whose subscribers are unknown. unmet is one that lives, or is
+// linked, and has not said all that it knows; nil: there is none.
+func (n *PeerNodes) strangers() (unknown bool, unmet *peerNode) {
 	var living []uint64
 	if l := n.living.Load(); l != nil {
 		living = *l
 	}
 	for _, number := range living {
 		if number != n.self {
-			n.node(number)
+			o := n.node(number)
+			unknown = unknown || o.now.Load() == nil && !o.startsToo.Load()
 		}
 	}
 	for _, o := range *n.all.Load() {
@@ -167,11 +186,11 @@ func (n *PeerNodes) stranger() *peerNode {
 		case <-o.met:
 		default:
 			if o.out.linked.Load() || slices.Contains(living, o.number) {
-				return o
+				return unknown, o
 			}
 		}
 	}
-	return nil
+	return unknown, nil
 }
 
 const (
@@ -237,11 +256,10 @@ func (n *PeerNodes) node(number uint64) *peerNode {
 // Linked implements cluster.StreamHandler.
 func (n *PeerNodes) Linked(number uint64, s *cluster.Stream) {
 	o := n.node(number)
+	o.served = n.serves.Load()
 	select {
 	case <-n.ready:
-		o.served = true
 	default:
-		o.served = false
 		s.Add(frameStarting, binary.AppendUvarint(nil, n.process))
 		s.Flush()
 	}
@@ -302,6 +320,7 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				if len(r.Rest) > 0 {
 					n.wills.starting(o, r.Uvarint())
 				}
+				o.startsToo.Store(true)
 				o.meet()
 			case frameComplete:
 				o.meet()
@@ -324,7 +343,7 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 			case frameDone:
 				n.done(o, r.Uvarint(), r.answer())
 			case frameMissed:
-				n.b.Missed(string(r.Rest))
+				o.inbound.Missed(string(r.Rest))
 			}
 			if r.Bad {
 				n.log.Error("another node sent what this one does not understand", "node", number, "kind", kind)

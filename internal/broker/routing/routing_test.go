@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -274,6 +275,39 @@ func TestLinkEndsUnused(t *testing.T) {
 	}
 	if ends(3); out.resend.missed != nil || o.lost == 1 {
 		t.Errorf("with a receipt: topics %v are told again, and clients since %d", out.resend.missed, o.lost)
+	}
+}
+
+// A node that starts does not serve while another lives whose subscribers it does not know, though
+// there was a link to it.
+func TestStartWaitsForFilters(t *testing.T) {
+	for what, happens := range map[string]func(n *PeerNodes, o *peerNode, stop func()){
+		"its filters come":    func(_ *PeerNodes, o *peerNode, _ func()) { o.now.Store(new(remoteFilters)) },
+		"it starts too":       func(_ *PeerNodes, o *peerNode, _ func()) { o.startsToo.Store(true) },
+		"it counts as dead":   func(n *PeerNodes, _ *peerNode, _ func()) { n.Living([]uint64{1}, 0) },
+		"this one is to stop": func(_ *PeerNodes, _ *peerNode, stop func()) { stop() },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n, o := untimed(), &peerNode{number: 2, met: make(chan struct{})}
+			close(o.met) // as by a link that ends
+			n.Use(1, true)
+			n.all.Store(&[]*peerNode{o})
+			n.Living([]uint64{1, 2}, 0)
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			result := make(chan error, 1)
+			go func() { result <- n.Start(ctx) }()
+			if time.Sleep(time.Minute); len(result) > 0 {
+				t.Fatalf("it serves before %s", what)
+			}
+			happens(n, o, stop)
+			if time.Sleep(time.Second); len(result) == 0 {
+				t.Fatalf("it waits on when %s", what)
+			}
+			if err := <-result; err != ctx.Err() || n.serves.Load() != (err == nil) {
+				t.Errorf("%s: %v, and it serves: %v", what, err, n.serves.Load())
+			}
+		})
 	}
 }
 
