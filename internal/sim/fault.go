@@ -51,6 +51,14 @@ func fault(r *rand.Rand, p *Plan) Fault {
 	return f
 }
 
+// faultOf makes one up that is of one of some kinds, and not setDate.
+func faultOf(r *rand.Rand, p *Plan, among ...faultKind) Fault {
+	f := fault(r, p)
+	f.Kind = among[r.IntN(len(among))]
+	f.By = time.Duration(1+r.IntN(500)) * time.Millisecond
+	return f
+}
+
 // String says what happens.
 func (f Fault) String() string {
 	from, to, long := nameOf(f.From), nameOf(f.To), f.For.Round(time.Millisecond)

@@ -107,8 +107,11 @@ func Make(seed uint64) *Plan {
 	if seed >= staggered {
 		p.stagger(r)
 	}
-	if seed >= crowded {
+	if crowded <= seed && seed < tangled {
 		p.crowd(r)
+	}
+	if seed >= tangled {
+		p.tangle(r)
 	}
 	return p
 }
@@ -120,16 +123,40 @@ const (
 	varied    = 20_000_000
 	staggered = 30_000_000
 	crowded   = 40_000_000
+	tangled   = 50_000_000
 )
+
+// tangle has a node end and come back while both links of one node, it or another, are bad: a new
+// process knows nothing of those that it does not meet. More publishers keep their
+// session, and so follow their shards to it, and wills are of QoS 2.
+func (p *Plan) tangle(r *rand.Rand) {
+	ends := faultOf(r, p, kill, restart)
+	ends.For = time.Duration(r.Int64N(int64(8*time.Second)))
+	at := r.IntN(p.Nodes)
+	for i := range 2 {
+		f := faultOf(r, p, lossy, lossy, lossy, flapping, cutLink, oneWay)
+		f.From, f.To = at, (at+1+i)%p.Nodes
+		f.At = max(calm, ends.At+time.Duration(r.IntN(6000)-4000)*time.Millisecond)
+		f.For = ends.For + time.Duration(2+r.IntN(12))*time.Second
+		p.Faults = append(p.Faults, f)
+	}
+	p.Faults = append(p.Faults, ends)
+	for i := range p.People {
+		switch one := &p.People[i]; {
+		case one.Role == publisher:
+			one.Kept = one.Kept || r.IntN(2) == 0
+		case one.Role == friend, one.Topic == "is/#":
+			one.QoS = 2
+		}
+	}
+}
 
 // crowd adds two or three long faults of links. Links that end as soon as they are made take
 // several at a time, which chance seldom brings together.
 func (p *Plan) crowd(r *rand.Rand) {
 	for range 2 + r.IntN(2) {
-		f := fault(r, p)
-		f.Kind = []faultKind{lossy, lossy, slow, slow, flapping, cutLink, oneWay, smallOnly}[r.IntN(8)]
-		f.At = calm + (f.At-calm)/2
-		f.For, f.By = p.Length/2, time.Duration(1+r.IntN(500))*time.Millisecond
+		f := faultOf(r, p, lossy, lossy, slow, slow, flapping, cutLink, oneWay, smallOnly)
+		f.At, f.For = calm+(f.At-calm)/2, p.Length/2
 		p.Faults = append(p.Faults, f)
 	}
 }

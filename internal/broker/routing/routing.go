@@ -168,8 +168,8 @@ func (n *PeerNodes) Start(ctx context.Context) error {
 	}
 }
 
-// strangers tells whether a node lives whose subscribers are unknown. unmet is one that lives, or is
-// linked, and has not said all that it knows; nil: there is none.
+// strangers tells whether a node lives whose subscribers are unknown. unmet is one that lives, or
+// is linked, and has not said all that it knows; nil: there is none.
 func (n *PeerNodes) strangers() (unknown bool, unmet *peerNode) {
 	var living []uint64
 	if l := n.living.Load(); l != nil {
