@@ -88,8 +88,8 @@ func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 		return
 	}
 	if m.Will && a.to.Shards != 0 {
-		done.wills, done.will = &a.n.wills.stored, hash(willKey(m)^a.to.Shards)
-		had = had || whom&sentAgain != 0 && done.wills.has(done.will)
+		done.wills, done.will = &a.n.wills.stored, storedKey(m, a.to.Shards)
+		had = had || done.wills.repeatsStored(done.will, whom&sentAgain != 0)
 	}
 	if had {
 		done.end(broker.PeerDeliveryResult{})

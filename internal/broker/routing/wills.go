@@ -291,6 +291,17 @@ func (w *recentWills) repeats(m *message.Message) bool {
 	return m.Sender&inherited != 0 && w.has(willKey(m))
 }
 
+// storedKey tells apart wills that are for shards. It has their bit inherited.
+func storedKey(m *message.Message, shards uint64) uint64 {
+	return hash(willKey(m)^shards)&^inherited | m.Sender&inherited
+}
+
+// repeatsStored tells whether shards have a will already: it is sent again, or it is inherited and
+// has come from its client's node too. Any other that looks the same is of another client.
+func (w *recentWills) repeatsStored(key uint64, again bool) bool {
+	return again && w.has(key) || key&inherited != 0 && w.has(key&^inherited)
+}
+
 func (w *recentWills) has(key uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

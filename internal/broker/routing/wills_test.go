@@ -86,6 +86,31 @@ func TestInheritedWillIsKnownAgain(t *testing.T) {
 	}
 }
 
+// A will is left out only for the shard that has it, and not for looking like another client's.
+func TestStoredWillIsKnownAgain(t *testing.T) {
+	key := func(sender, shards uint64) uint64 {
+		return storedKey(&message.Message{Will: true, Sender: sender, Topic: []byte("lost")}, shards)
+	}
+	var stored recentWills
+	stored.add(key(5, 1))
+	stored.add(key(6|inherited, 1))
+	for what, c := range map[string]struct {
+		key            uint64
+		again, repeats bool
+	}{
+		"sent again":                     {key(5, 1), true, true},
+		"sent again, for another shard":  {key(5, 2), true, false},
+		"of a client of the same moment": {key(5, 1), false, false},
+		"inherited as well":              {key(5|inherited, 1), false, true},
+		"inherited, and sent again":      {key(6|inherited, 1), true, true},
+		"inherited, of the same moment":  {key(6|inherited, 1), false, false},
+	} {
+		if got := stored.repeatsStored(c.key, c.again); got != c.repeats {
+			t.Errorf("%s: a repeat: %v, want %v", what, got, c.repeats)
+		}
+	}
+}
+
 // A CONNECT waits for all nodes that were asked, but for those that are lost, and for none after
 // the first that refuses it.
 func TestClaimIsAnsweredOnce(t *testing.T) {
