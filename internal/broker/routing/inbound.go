@@ -87,11 +87,7 @@ func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 		a.answer(&done)
 		return
 	}
-	if m.Will && a.to.Shards != 0 {
-		done.wills, done.will = &a.n.wills.stored, storedKey(m, a.to.Shards)
-		had = had || done.wills.repeatsStored(done.will, whom&sentAgain != 0)
-	}
-	if had {
+	if had || m.Will && a.to.Shards != 0 && a.repeatsWill(&done, whom&sentAgain != 0) {
 		done.end(broker.PeerDeliveryResult{})
 		return
 	}
@@ -103,6 +99,21 @@ func (a *inboundPeerStream) take(r *frameReader, counted bool) {
 	if !waits {
 		done.end(o)
 	}
+}
+
+// repeatsWill tells whether the will that was read is left out, as its shard has been given it.
+// While nobody knows whether the shard will keep it, it is refused: so it comes once more.
+func (a *inboundPeerStream) repeatsWill(done *ackOwedToPeer, again bool) bool {
+	wills, key := &a.n.wills.stored, storedKey(&a.m, done.shards)
+	switch wills.admit(key, again) {
+	case willIsNew:
+		done.wills, done.will = wills, key
+		return false
+	case willIsPending:
+		done.refused = done.shards
+		a.refusing.Or(done.shards)
+	}
+	return true
 }
 
 // deliver is Deliver of the message that was read, but for clients whose sessions are not durable
@@ -121,11 +132,10 @@ type ackOwedToPeer struct {
 	cumulative      *oldProtocolAcks
 	number          uint64
 	refusing        *atomic.Uint64
-	shards, refused uint64 // that it is for, and of these those that it was not taken for
-	shares, stored  bool   // it is for members of groups; the node is told of it alone
-	// where a will for shards is noted once they have it, and as what; nil: it is none
-	wills *recentWills
-	will  uint64
+	shards, refused uint64       // that it is for, and of these those that it was not taken for
+	shares, stored  bool         // it is for members of groups; the node is told of it alone
+	wills           *storedWills // are told what has become of a will for shards; nil: it is none
+	will            uint64       // its key
 }
 
 // end tells the node what has become of the message.
@@ -135,8 +145,8 @@ func (d *ackOwedToPeer) end(o broker.PeerDeliveryResult) {
 		a.left = d.shards
 		d.refusing.Or(d.shards)
 	}
-	if d.wills != nil && o.Err == nil && a.left == 0 {
-		d.wills.add(d.will)
+	if d.wills != nil {
+		d.wills.settle(d.will, o.Err == nil && a.left == 0)
 	}
 	a.unknown = o.Err != nil && (!lost || d.shares || d.shards == 0)
 	switch {

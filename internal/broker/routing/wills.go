@@ -31,10 +31,9 @@ type remoteWills struct {
 	of    map[string]remoteWill    // guarded by mu: by client
 	nodes map[*peerNode]*nodeWills // guarded by mu
 
-	own   recentWills // of clients of this node
-	heard recentWills // of others, which have come for clients here whose sessions are not durable
-	// that shards here have stored, with the shard: the answer may be lost with its link
-	stored recentWills
+	own    recentWills // of clients of this node
+	heard  recentWills // of others, which have come for clients here whose sessions are not durable
+	stored storedWills
 }
 
 type remoteWill struct {
@@ -291,23 +290,63 @@ func (w *recentWills) repeats(m *message.Message) bool {
 	return m.Sender&inherited != 0 && w.has(willKey(m))
 }
 
-// storedKey tells apart wills that are for shards. It has their bit inherited.
-func storedKey(m *message.Message, shards uint64) uint64 {
-	return hash(willKey(m)^shards)&^inherited | m.Sender&inherited
-}
-
-// repeatsStored tells whether shards have a will already: it is sent again, or it is inherited and
-// has come from its client's node too. Any other that looks the same is of another client.
-func (w *recentWills) repeatsStored(key uint64, again bool) bool {
-	return again && w.has(key) || key&inherited != 0 && w.has(key&^inherited)
-}
-
 func (w *recentWills) has(key uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, newer := w.keys[0][key]
 	_, older := w.keys[1][key]
 	return newer || older
+}
+
+// storedWills are the last wills of other nodes that shards here were given. The answer for one may
+// be lost with its link, and then it comes again.
+type storedWills struct {
+	recent  recentWills // that they have on disk
+	pending sync.Map    // keys of those on their way there, to struct{}
+}
+
+// storedKey tells apart wills that are for shards. It has their bit inherited.
+func storedKey(m *message.Message, shards uint64) uint64 {
+	return hash(willKey(m)^shards)&^inherited | m.Sender&inherited
+}
+
+// willProgress is how far shards are with a will.
+type willProgress int
+
+const (
+	willIsNew willProgress = iota
+	willIsPending
+	willIsStored
+)
+
+// admit looks for a will that is sent again, and for the original of one that is inherited. Any
+// other that looks the same is of another client. One that is new is pending until settle.
+func (w *storedWills) admit(key uint64, again bool) willProgress {
+	var same []uint64
+	if again {
+		same = append(same, key)
+	}
+	if key&inherited != 0 {
+		same = append(same, key&^inherited)
+	}
+	for _, k := range same {
+		if _, pending := w.pending.Load(k); pending {
+			return willIsPending
+		}
+		if w.recent.has(k) {
+			return willIsStored
+		}
+	}
+	w.pending.Store(key, struct{}{})
+	return willIsNew
+}
+
+// settle hears whether shards have a will that was pending.
+func (w *storedWills) settle(key uint64, stored bool) {
+	if stored {
+		w.recent.add(key)
+	}
+	w.pending.Delete(key)
 }
 
 func appendWill(b []byte, will *message.Message, now int64) []byte {

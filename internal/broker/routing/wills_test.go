@@ -91,22 +91,28 @@ func TestStoredWillIsKnownAgain(t *testing.T) {
 	key := func(sender, shards uint64) uint64 {
 		return storedKey(&message.Message{Will: true, Sender: sender, Topic: []byte("lost")}, shards)
 	}
-	var stored recentWills
-	stored.add(key(5, 1))
-	stored.add(key(6|inherited, 1))
 	for what, c := range map[string]struct {
-		key            uint64
-		again, repeats bool
+		key   uint64
+		again bool
+		want  willProgress
 	}{
-		"sent again":                     {key(5, 1), true, true},
-		"sent again, for another shard":  {key(5, 2), true, false},
-		"of a client of the same moment": {key(5, 1), false, false},
-		"inherited as well":              {key(5|inherited, 1), false, true},
-		"inherited, and sent again":      {key(6|inherited, 1), true, true},
-		"inherited, of the same moment":  {key(6|inherited, 1), false, false},
+		"sent again":                     {key(5, 1), true, willIsStored},
+		"sent again, for another shard":  {key(5, 2), true, willIsNew},
+		"of a client of the same moment": {key(5, 1), false, willIsNew},
+		"inherited as well":              {key(5|inherited, 1), false, willIsStored},
+		"inherited, and sent again":      {key(6|inherited, 1), true, willIsStored},
+		"inherited, of the same moment":  {key(6|inherited, 1), false, willIsNew},
+		"not on disk yet":                {key(7, 1), true, willIsPending},
+		"lost with its shard":            {key(8, 1), true, willIsNew},
 	} {
-		if got := stored.repeatsStored(c.key, c.again); got != c.repeats {
-			t.Errorf("%s: a repeat: %v, want %v", what, got, c.repeats)
+		var wills storedWills
+		wills.settle(key(5, 1), true)
+		wills.settle(key(6|inherited, 1), true)
+		wills.admit(key(7, 1), false)
+		wills.admit(key(8, 1), false)
+		wills.settle(key(8, 1), false)
+		if got := wills.admit(c.key, c.again); got != c.want {
+			t.Errorf("%s: %d, want %d", what, got, c.want)
 		}
 	}
 }
