@@ -190,11 +190,8 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		Log: n.store.WAL, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
 	}))
 	n.broker.Start()
-	if n.routing != nil {
-		n.starting.step("waiting to hear from each node that lives what its clients subscribe to")
-		if err := n.routing.Start(ctx); err != nil {
-			return errors.Join(err, n.Stop(ctx))
-		}
+	if err := n.startRouting(ctx); err != nil {
+		return errors.Join(err, n.Stop(ctx))
 	}
 	if owners := n.store.Owners(); owners != nil {
 		owners.Begin(n.broker)
@@ -226,6 +223,25 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 		},
 		Disk: o.disk, Runner: n.queueing, Routing: n.routing, Reading: n.starting.progress,
 	}
+}
+
+// startRouting waits for the other nodes of a cluster, unless the disk fails meanwhile: they may
+// need this node to agree that one of them is dead.
+func (n *Node) startRouting(ctx context.Context) error {
+	if n.routing == nil {
+		return nil
+	}
+	n.starting.step("waiting to hear from each node that lives what its clients subscribe to")
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() { // ends with startRouting
+		select {
+		case <-n.Failed():
+			cancel(n.Err())
+		case <-ctx.Done():
+		}
+	}()
+	return n.routing.Start(ctx)
 }
 
 // restore gives the broker what the disk has.

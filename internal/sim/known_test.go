@@ -147,8 +147,9 @@ func TestKnownSeeds(t *testing.T) {
 		20202317: "a snapshot that a cut link held up kept all tables of the node from being written",
 		20405494: "a link that ended before it was used had a node hold no more messages for another one",
 		30002228: "a node that had started took a link that ended at once for having heard the other one",
-		50000064: "a will was sent again before its shard had it on disk, and was stored twice",
 		40001341: "time stood still while a client waited to write behind one of its own that was not read",
+		50000064: "a will was sent again before its shard had it on disk, and was stored twice",
+		50100121: "a node whose disk failed while it waited for another one never ended",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)
