@@ -131,7 +131,7 @@ const (
 // session, and so follow their shards to it, and wills are of QoS 2.
 func (p *Plan) tangle(r *rand.Rand) {
 	ends := faultOf(r, p, kill, restart)
-	ends.For = time.Duration(r.Int64N(int64(8*time.Second)))
+	ends.For = time.Duration(r.Int64N(int64(8 * time.Second)))
 	at := r.IntN(p.Nodes)
 	for i := range 2 {
 		f := faultOf(r, p, lossy, lossy, lossy, flapping, cutLink, oneWay)
