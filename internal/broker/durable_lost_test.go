@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message"
 	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -43,6 +44,19 @@ func TestWillAcrossLostShard(t *testing.T) {
 		if m := h.resume("watcher").next(); string(m.Payload) != "gone" {
 			t.Errorf("%s got %s", filter, m.Payload)
 		}
+	}
+}
+
+// A member whose shard is lost is given nothing, also before the shard is closed: the message would
+// come back at once, again and again.
+func TestMemberOfLostShard(t *testing.T) {
+	h := newOwner(t)
+	member := h.dial(t, mqtt.V5, "member", keep)
+	member.subscribe("$share/g/a", 1)
+	h.leave("member", member).Close()
+	m := &message.Message{Topic: []byte("a"), QoS: 1}
+	if found := h.GiveMember(m.Keep(), SharedGroupKey{"g", "a"}, sessionstore.OutboxOrigin{}, nil); found != Later {
+		t.Errorf("the search for a member ends with %d, want Later", found)
 	}
 }
 

@@ -40,10 +40,15 @@ func (b *Broker) Serve(shards uint64, yes bool) {
 func (b *Broker) ServesShard(shard int) bool { return b.serving.Load().shards>>shard&1 != 0 }
 
 // serves tells whether the session of a client is served here, and not just coming or going with
-// its shard.
+// its shard. One that is lost may wait a second for CloseShards, and gives back at once what it is
+// given meanwhile.
 func (b *Broker) serves(c *Client) bool {
-	shards := b.serving.Load().shards
-	return shards == allShards || !c.is(isDurable) || shards>>sessionstore.ShardOf(c.id())&1 != 0
+	if !c.is(isDurable) || b.peers == nil && b.serving.Load().shards == allShards {
+		return true
+	}
+	shard := sessionstore.ShardOf(c.id())
+	s := b.sessions.Latest(shard)
+	return b.ServesShard(shard) && (s == nil || !s.Closed())
 }
 
 // UseShards is UseState on a node of a cluster. None of the shards of kept is open, and local has
