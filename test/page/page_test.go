@@ -234,7 +234,7 @@ func TestViewer(t *testing.T) {
 	p.presses("Sign in")
 	p.sees("anna, operator", "Pause", "Purge…")
 	p.misses("Delete…")
-	// The page is loaded anew, so that nothing of anna is left. The old one may ask who is there too.
+	// The page is loaded anew, so that nothing of anna is left. The old one may show a login too.
 	evaluate[chromedp.Void](p, `document.body.dataset.old = ''`)
 	p.presses("Sign out")
 	p.do(chromedp.WaitVisible(chromedp.CSS("body:not([data-old]) [name=password]")))
