@@ -109,6 +109,7 @@ func (a *absent) Closed(uint64)                                              { a
 func (*absent) Disconnected(string, uint64)                                  {}
 func (*absent) Restored(*message.Message, uint64) bool                       { return true }
 func (a *absent) Vouched() bool                                              { return !a.doubts.Load() }
+func (*absent) WillInherited(*message.Message) bool                          { return false }
 func (*absent) Leftovers() bool                                              { return false }
 func (*absent) KnowAuthors() bool                                            { return true }
 func (*absent) Expired([]byte) uint64                                        { return 0 }

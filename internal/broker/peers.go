@@ -55,6 +55,9 @@ type Peers interface {
 	// Vouched tells whether this node is sure that the others do not take it for dead: then they
 	// publish no wills of its clients.
 	Vouched() bool
+	// WillInherited tells whether the will of a client of this node has come from another one,
+	// which took this one for dead.
+	WillInherited(will *message.Message) bool
 	// Leftovers tells whether messages that members of groups have left behind are still on their
 	// way to others.
 	Leftovers() bool

@@ -18,6 +18,9 @@ import (
 // comes back: what it publishes then is newer. Without d, s waits until the will is on disk.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.kept()
+	if left.guarded != 0 && w.b.peers.WillInherited(m) { // a node that stops holds no wills
+		return
+	}
 	w.countWill(c.id(), m)
 	if d == nil {
 		w.publishLast(c.id(), m, s)

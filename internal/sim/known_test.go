@@ -150,6 +150,7 @@ func TestKnownSeeds(t *testing.T) {
 		40001341: "time stood still while a client waited to write behind one of its own that was not read",
 		50000064: "a will was sent again before its shard had it on disk, and was stored twice",
 		50100121: "a node whose disk failed while it waited for another one never ended",
+		50200389: "a node that stopped as it was linked again published a will that had just come to it",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)

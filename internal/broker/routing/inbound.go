@@ -122,6 +122,9 @@ func (a *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broke
 	if heard := &a.n.wills.heard; a.m.Will && a.to.Clean {
 		a.to.Clean = !heard.repeats(&a.m)
 		heard.note(&a.m)
+		if a.m.Sender&inherited != 0 {
+			a.n.wills.inherited.add(willKey(&a.m))
+		}
 	}
 	return a.Deliver(&a.m, &a.to, then)
 }

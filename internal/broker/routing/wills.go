@@ -31,9 +31,11 @@ type remoteWills struct {
 	of    map[string]remoteWill    // guarded by mu: by client
 	nodes map[*peerNode]*nodeWills // guarded by mu
 
-	own    recentWills // of clients of this node
-	heard  recentWills // of others, which have come for clients here whose sessions are not durable
-	stored storedWills
+	own   recentWills // of clients of this node
+	heard recentWills // of others, which have come for clients here whose sessions are not durable
+	// that successors have published, and that have come for such clients
+	inherited recentWills
+	stored    storedWills
 }
 
 type remoteWill struct {
@@ -248,6 +250,12 @@ func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 // the client, and counted as dead.
 func (o *peerNode) hadWill(m *message.Message) bool {
 	return m.Sender <= message.SenderOf(o.settled.Load())
+}
+
+// WillInherited implements broker.Peers. Where this node is sure that it lives, one that looks the
+// same was of another client.
+func (n *PeerNodes) WillInherited(will *message.Message) bool {
+	return !n.Vouched() && n.wills.inherited.has(willKey(will))
 }
 
 // inherited is a bit of the Sender of a will that another node than the client's publishes.
