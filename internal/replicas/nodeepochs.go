@@ -47,8 +47,8 @@ type DeadNodeHandler interface {
 	// Replaced tells whether this node has known a process of another one, and has met a later one.
 	Replaced(node, process uint64) bool
 	// Settle sees to those clients, and gives the number of the last connection that it knew of.
-	// It may put that off for some seconds, and is asked again: waited is since the first time.
-	Settle(node uint64, waited time.Duration) (last uint64, done bool)
+	// It may put that off, and is asked again.
+	Settle(node uint64) (last uint64, done bool)
 	// Settled says that some node has done it for another one.
 	Settled(node, last uint64)
 	// Vouch says, again and again, that the epoch of this node goes on.
@@ -291,7 +291,7 @@ func (e *nodeEpochTracker) own() {
 func (e *nodeEpochTracker) inherit(node uint64, is NodeEpoch) {
 	if is.Successor == e.self && is.SuccessorProcess == e.process {
 		settled := is
-		settled.Last, settled.Settled = e.d.o.Successor.Settle(node, time.Since(e.since[node]))
+		settled.Last, settled.Settled = e.d.o.Successor.Settle(node)
 		for settled.Settled && !e.set(node, is, settled) && e.d.stopping.Err() == nil {
 			if e.hear(); e.all[node] != is {
 				return

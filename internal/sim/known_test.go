@@ -151,6 +151,7 @@ func TestKnownSeeds(t *testing.T) {
 		50000064: "a will was sent again before its shard had it on disk, and was stored twice",
 		50100121: "a node whose disk failed while it waited for another one never ended",
 		50200389: "a node that stopped as it was linked again published a will that had just come to it",
+		50400071: "a successor gave up waiting for a node that lives, where the client was by then",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := Make(seed)

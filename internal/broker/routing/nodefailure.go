@@ -72,7 +72,7 @@ func (n *PeerNodes) Replaced(node, process uint64) bool {
 }
 
 // Settle implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Settle(node uint64, waited time.Duration) (last uint64, done bool) {
+func (n *PeerNodes) Settle(node uint64) (last uint64, done bool) {
 	o := n.known(node)
 	if o == nil {
 		return 0, true
@@ -80,7 +80,7 @@ func (n *PeerNodes) Settle(node uint64, waited time.Duration) (last uint64, done
 	n.wills.mu.Lock()
 	last = n.wills.ofNode(o).last
 	n.wills.mu.Unlock()
-	if n.listens(waited) && len(n.wills.clients(o, last)) > 0 {
+	if n.listens() && len(n.wills.clients(o, last)) > 0 {
 		return 0, false
 	}
 	n.publishWills(o, last)
@@ -104,23 +104,18 @@ func (n *PeerNodes) Settled(node, last uint64) {
 // than there is between two.
 const vouchedTime = 2 * time.Second
 
-// listenTime is how long wills wait for other nodes to say who is connected there.
-const listenTime = 5 * time.Second
-
 // listens tells whether wills that were held or inherited wait on. Their clients may have gone to
-// any other node, and said there that they are back: the will would come after that.
-func (n *PeerNodes) listens(waited time.Duration) bool {
+// any other node, and said there that they are back: the will would come after that. It needs no
+// time limit: a node that is not reached, even over a third one, soon counts as dead.
+func (n *PeerNodes) listens() bool {
 	unheard := func(node uint64) bool { return node != n.self && !n.wills.knowsClientsOf(n.known(node)) }
-	return waited <= listenTime && slices.ContainsFunc(*n.living.Load(), unheard)
+	return slices.ContainsFunc(*n.living.Load(), unheard)
 }
 
 // Vouch implements replicas.DeadNodeHandler.
 func (n *PeerNodes) Vouch() {
-	if !n.Vouched() {
-		n.vouchedSince = time.Now()
-	}
 	n.vouched.Store(int64(time.Since(n.connects.began)))
-	if !n.listens(time.Since(n.vouchedSince)) {
+	if !n.listens() {
 		n.b.PublishHeldWills()
 	}
 }

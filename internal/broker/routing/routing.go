@@ -73,11 +73,9 @@ type PeerNodes struct {
 	leftovers reassignedShareCounter
 	// when Vouch was called last, as a time since connects.began; 0: never
 	vouched atomic.Int64
-	// since when it has been called without a pause; it belongs to the goroutine that calls it
-	vouchedSince time.Time
-	living       atomic.Pointer[[]uint64] // nodes whose epochs go on, as the nodes have agreed
-	wills        remoteWills
-	claims       pendingClientIDClaims
+	living  atomic.Pointer[[]uint64] // nodes whose epochs go on, as the nodes have agreed
+	wills   remoteWills
+	claims  pendingClientIDClaims
 }
 
 // peerNode is another node. It stays when its link is lost.
