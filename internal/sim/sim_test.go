@@ -2,12 +2,14 @@ package sim
 
 import (
 	"bytes"
+	"context"
 	"flag"
 	"fmt"
 	"log/slog"
 	"os"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
@@ -40,16 +42,39 @@ func run(t *testing.T, p *Plan) (s *RunReport) {
 		log = slog.New(slog.NewTextHandler(&said, nil))
 		defer func() { os.Stderr.Write(said.text.Bytes()) }()
 	}
-	// Outside of the bubble, where time is real: in one that neither rests nor ends somebody waits
-	// for a lock whose owner sleeps, or runs for ever.
-	hangs := time.AfterFunc(3*time.Minute, func() {
-		debug.SetTraceback("all") // whoever is not "durable" is the one
-		panic(fmt.Sprintf("seed %d hangs", p.Seed))
-	})
-	defer hangs.Stop()
+	var seconds atomic.Int64
+	ctx, end := context.WithCancel(t.Context())
+	defer end()
+	go watch(ctx, p, &seconds)
 	cryptotest.SetGlobalRandom(t, p.Seed)
-	synctest.Test(t, func(*testing.T) { s = p.Run(log) })
+	synctest.Test(t, func(t *testing.T) {
+		go count(t.Context(), &seconds)
+		s = p.Run(log)
+	})
 	return s
+}
+
+// count counts simulated seconds, up to more than any plan takes.
+func count(ctx context.Context, seconds *atomic.Int64) {
+	for ctx.Err() == nil && seconds.Add(1) < 3600 {
+		wait(ctx, time.Second)
+	}
+}
+
+// watch is outside of the bubble, where time is real. It ends the process when simulated time
+// stands still, as when somebody waits for a lock whose owner sleeps, or runs for ever. A run on a
+// busy machine may take as long as it needs.
+func watch(ctx context.Context, p *Plan, seconds *atomic.Int64) {
+	for {
+		before := seconds.Load()
+		if wait(ctx, 3*time.Minute); ctx.Err() != nil {
+			return
+		}
+		if seconds.Load() == before {
+			debug.SetTraceback("all") // whoever is not "durable" is the one
+			panic(fmt.Sprintf("seed %d hangs", p.Seed))
+		}
+	}
 }
 
 // smaller gives the smallest plan that is found in a while and breaks the same promise, and its

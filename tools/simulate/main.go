@@ -84,10 +84,17 @@ func (t *tally) take(from uint64, program string, shrink time.Duration) {
 		out, err := c.CombinedOutput()
 		done := t.read(out)
 		if from += uint64(done); from < end {
-			t.note(from, 0, []string{"crash"}, fmt.Sprintf("%v\n%s", err, out[max(0, len(out)-20_000):]))
+			t.note(from, 0, []string{"crash"}, fmt.Sprintf("seed %d: %v\n%s", from, err, lastWords(out)))
 			from++
 		}
 	}
+}
+
+// lastWords gives what a process said behind the last seed that came to its end. Why it has crashed
+// stands first, and the stacks of thousands of goroutines are cut.
+func lastWords(out []byte) []byte {
+	out = out[max(0, bytes.LastIndex(out, []byte("\nseed "))):]
+	return out[:min(len(out), 20_000)]
 }
 
 // read takes what a process said, and gives how many seeds came to their end.
