@@ -28,13 +28,14 @@ type streamSet struct {
 	name connectionPurpose
 	with StreamHandler
 	mu   sync.Mutex
-	busy map[uint64]*sync.Mutex // guarded by mu: held while a link of the node is served
+	// guarded by mu: full while a link of the node is served. No mutex, as the handler may wait
+	busy map[uint64]chan struct{}
 }
 
 // HandleStreams has every link carry a stream, by a name of its own. It is called before Start, and
 // alike on all nodes.
 func (m *Mesh) HandleStreams(name string, with StreamHandler) {
-	m.streams = append(m.streams, &streamSet{name: connectionPurpose(name), with: with, busy: map[uint64]*sync.Mutex{}})
+	m.streams = append(m.streams, &streamSet{name: connectionPurpose(name), with: with, busy: map[uint64]chan struct{}{}})
 }
 
 // purposes are those of the connections that a link has.
@@ -46,11 +47,11 @@ func (m *Mesh) purposes() []connectionPurpose {
 	return list
 }
 
-func (c *streamSet) of(node uint64) *sync.Mutex {
+func (c *streamSet) of(node uint64) chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.busy[node] == nil {
-		c.busy[node] = new(sync.Mutex)
+		c.busy[node] = make(chan struct{}, 1)
 	}
 	return c.busy[node]
 }
@@ -58,8 +59,8 @@ func (c *streamSet) of(node uint64) *sync.Mutex {
 // converse serves a link to its end, after the one before.
 func (c *streamSet) converse(l *link, s *Stream) error {
 	busy := c.of(l.peer.number)
-	busy.Lock()
-	defer busy.Unlock()
+	busy <- struct{}{}
+	defer func() { <-busy }()
 	c.with.Linked(l.peer.number, s)
 	defer c.with.Lost(l.peer.number)
 	select {

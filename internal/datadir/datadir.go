@@ -29,6 +29,8 @@ const (
 
 	// PeersFile says how far the logs of other nodes had come, when the links to them ended.
 	PeersFile = "PEERS"
+	// UnsentFile says for the clients of which other nodes messages may be waiting in memory.
+	UnsentFile = "UNSENT"
 
 	FormatFile = "FORMAT"
 	ClockFile  = "CLOCK"

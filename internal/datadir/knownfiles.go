@@ -19,6 +19,7 @@ var Contents = []KnownFile{
 	{IdentityFile, "which node of which cluster this is", false},
 	{NodesFile, "the nodes of that cluster", false},
 	{PeersFile, "how far the logs of other nodes had come", false},
+	{UnsentFile, "for the clients of which other nodes messages may be waiting in memory", false},
 	{AccessFile, "what the files of users and rules said when they last were the same as the cluster's", false},
 	{LogEnd, "how far the log had reached when the node last started or stopped", false},
 	{BallastFile, "room that is given up when the disk is full", false},

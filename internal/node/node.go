@@ -231,6 +231,7 @@ func (n *Node) startRouting(ctx context.Context) error {
 	if n.routing == nil {
 		return nil
 	}
+	n.routing.UseFolder(n.store.Dir)
 	n.starting.step("waiting to hear from each node that lives what its clients subscribe to")
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -328,6 +329,9 @@ func (n *Node) Stop(ctx context.Context) error {
 		err := n.broker.Stop(ctx)
 		n.past.Load().Stop()
 		n.store.Replicas.Leave()
+		if n.routing != nil {
+			n.routing.Stop()
+		}
 		n.stopped = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 		n.access.Close()
 		n.tracer.Stop()

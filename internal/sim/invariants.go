@@ -176,6 +176,14 @@ func (w *World) alone(m *publishedMessage) bool {
 	return links && ends
 }
 
+// unnoted tells whether a message may have been lost so, and the next process of its node does not
+// know: the disk did not take in time that something was held. The caller holds mu.
+func (w *World) unnoted(m *publishedMessage) bool {
+	return w.alone(m) && slices.ContainsFunc(w.troubles, func(t *injectedFault) bool {
+		return t.touches(m) && (t.fault.Kind == slowDisk || t.fault.Kind == badDisk)
+	})
+}
+
 // touches tells whether a fault was there while a message was on its way.
 func (t *injectedFault) touches(m *publishedMessage) bool {
 	return !t.until.Before(m.sent) && !t.from.After(m.sent.Add(time.Minute))
@@ -239,7 +247,7 @@ func (w *World) judgeVisit(v *subscriberConnection, all []*publishedMessage, ear
 	quiet := w.quiet(v.since) || !slices.ContainsFunc(w.plan.Faults, sudden)
 	for _, m := range all {
 		from := fmt.Sprint(m.by.Name, m.connection)
-		if !m.acked || !p.wants(m) || had[m] || m.sent.Before(v.since) || w.alone(m) {
+		if !m.acked || !p.wants(m) || had[m] || m.sent.Before(v.since) || w.unnoted(m) {
 			continue
 		}
 		// else it may not have been known yet that it subscribes

@@ -48,6 +48,9 @@ func TestKnownFaults(t *testing.T) {
 	}
 	for name, p := range map[string]Plan{
 		"a link is cut for a moment": {People: append(subscribers, publishers...), Faults: []Fault{{Kind: cutNode, At: 3 * s, For: 300 * time.Millisecond}}},
+		"a node dies with what it holds for one that is cut off": {People: append(subscribers, publishers...), Faults: []Fault{
+			{Kind: cutNode, At: 3 * s, For: 2 * s, From: 2}, {Kind: kill, At: 4 * s, For: 2 * s},
+		}},
 		"members of a group come and go": {Length: 20 * s, People: append(publishers, several("member", 6, PlannedClient{
 			Role: member, QoS: 1, Topic: "$share/group/t/#", Stay: 3 * time.Millisecond, Away: time.Millisecond,
 		})...), Faults: far(2*time.Millisecond, 20*s)},
@@ -147,6 +150,7 @@ func TestKnownSeeds(t *testing.T) {
 		20202317: "a snapshot that a cut link held up kept all tables of the node from being written",
 		20405494: "a link that ended before it was used had a node hold no more messages for another one",
 		30002228: "a node that had started took a link that ended at once for having heard the other one",
+		30012796: "a node died with messages that it held for another, whose clients were never told",
 		40001341: "time stood still while a client waited to write behind one of its own that was not read",
 		50000064: "a will was sent again before its shard had it on disk, and was stored twice",
 		50100121: "a node whose disk failed while it waited for another one never ended",
@@ -157,6 +161,28 @@ func TestKnownSeeds(t *testing.T) {
 			p := Make(seed)
 			if s := run(t, p); len(s.Wrongs) > 0 {
 				t.Errorf("%s:\n%v%v", what, p, s)
+			}
+		})
+	}
+}
+
+// A node that comes back ends the connections of subscribers elsewhere only if it may have held
+// messages for them when it ended.
+func TestSubscriberStays(t *testing.T) {
+	const s = time.Second
+	for name, faults := range map[string][]Fault{
+		"another node loses power":                  {{Kind: kill, At: 3 * s, For: s}},
+		"the others are restarted":                  {{Kind: restart, At: 3 * s, For: s}, {Kind: restart, At: 8 * s, For: s, From: 1}},
+		"a cut is over before another node is lost": {{Kind: cutNode, At: 3 * s, For: s, From: 2}, {Kind: kill, At: 8 * s, For: s}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			connections := 0
+			p := &Plan{Seed: 1, Nodes: 3, Length: 12 * s, Faults: faults, People: []PlannedClient{
+				{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Pace: 20 * time.Millisecond},
+				{Name: "subscriber", Role: subscriber, QoS: 1, Topic: "t/#", Node: 2},
+			}, plant: func(w *World) { connections = len(w.visits) }}
+			if s := run(t, p); len(s.Wrongs) > 0 || connections != 1 {
+				t.Errorf("the subscriber had %d connections:\n%v%v", connections, p, s)
 			}
 		})
 	}

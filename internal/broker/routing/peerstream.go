@@ -131,8 +131,9 @@ func (n *PeerNodes) lose(node *peerNode) {
 
 // resume hears which process the node is now, which one of this node it knows, and how many
 // messages it had from that. What was held for clients of an earlier process is for nobody. What
-// this node has published before it met the process was held for nobody: if there are clients that
-// were connected then, as where the other node was cut off, they have to know.
+// this node has published before it met the process was held for nobody, and what an earlier
+// process of this node held is gone: if there are clients that were connected then, as where the
+// other node was cut off, they have to know.
 func (n *PeerNodes) resume(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
@@ -153,7 +154,8 @@ func (n *PeerNodes) resume(node *peerNode, process uint64, r *frameReader) {
 	} else {
 		o.resend.forget()
 		o.buffering.Store(false)
-		if node.served && o.stream != nil && o.stream.Version() >= cluster.ResumeProtocol {
+		lacks := node.served || n.unsent.has(node.number, process)
+		if lacks && o.stream != nil && o.stream.Version() >= cluster.ResumeProtocol {
 			o.resend.missed = map[string]struct{}{broker.AllTopics: {}}
 		}
 	}
@@ -177,6 +179,7 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 			}
 			if o.direct = o.resend.empty(); o.direct {
 				o.tellMissed()
+				node.caughtUp = o.receipt()
 				o.buffering.Store(false)
 			}
 			o.stream.Flush()

@@ -10,6 +10,7 @@
 //	peerstream.go           what another node is sent, and its acknowledgements
 //	inflight.go             what it has not acknowledged yet
 //	resendbuffer.go         what waits while the link to it is down
+//	unsentfile.go           what the next process must know of that
 //	sessionshardroute.go    the owners of durable sessions, and messages that wait for them
 //	waitingmessages.go      how many messages may wait, and for how long
 //	sharedsubscription.go   which node gets a message of a shared subscription
@@ -69,6 +70,7 @@ type PeerNodes struct {
 	heard   atomic.Uint64 // shards that somebody has served since this node was started, a bit each
 	waiting waitingMessageLimits
 	groups  unassignedShareQueue
+	unsent  unsentFile
 
 	leftovers reassignedShareCounter
 	// when Vouch was called last, as a time since connects.began; 0: never
@@ -103,6 +105,8 @@ type peerNode struct {
 	done    []outgoingMessage               // that it answers for
 	taken   uint64                          // see oldpeerprotocol.go, as for lacks
 	lacks   map[uint64]forwardResult
+	// the peerStream.receipt for all that was held; 0: none is waited for
+	caughtUp uint64
 }
 
 // New makes the nodes of a broker that has no clients yet. They are known when there are links to
@@ -283,6 +287,10 @@ func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
 	o.meet()
 	n.left(o, allShards)
+	if o.process != 0 {
+		n.unsent.add(number, o.process) // before anything that is held is acknowledged
+	}
+	o.caughtUp = 0
 	n.lose(o)
 	n.await(o)
 	n.entrustAll()
@@ -309,7 +317,11 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 			case frameResume:
 				o.inbound.refusing.And(^r.Uvarint())
 			case frameKnown:
-				o.out.knows(r.Uvarint())
+				known := r.Uvarint()
+				if o.out.knows(known); o.caughtUp != 0 && known >= o.caughtUp {
+					o.caughtUp = 0
+					n.unsent.remove(number)
+				}
 			case framePublish:
 				o.inbound.take(&r, true)
 			case frameRetained:
