@@ -216,9 +216,10 @@ func (c *coldSegmentWriter) write() error {
 	return nil
 }
 
-// close ends a cold segment.
+// close ends a cold segment. Its End record follows what is on disk: the next start would not know
+// if a sync of both had failed.
 func (c *coldSegmentWriter) close() error {
-	if err := c.write(); err != nil {
+	if err := c.finish(); err != nil {
 		return err
 	}
 	l := c.l

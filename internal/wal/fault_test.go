@@ -81,6 +81,45 @@ func TestSyncFailureBeforePowerLoss(t *testing.T) {
 	}
 }
 
+// The same whichever sync fails: also that of a write which ends a segment, hot or cold.
+func TestAnySyncFailsBeforePowerLoss(t *testing.T) {
+	// write appends entries three at a time, and gives the last that was acknowledged.
+	write := func(l *Log, last, to uint64) uint64 {
+		for ; last < to; last += 3 {
+			w := make(chanWaiter, 1)
+			if l.Append(&GroupUpdate{Group: 1, Entries: entries(1, last+1, last+3, 1, 3000)}, w) != nil || l.Flush() != nil || <-w != nil {
+				break
+			}
+			l.Reclaim(t.Context())
+		}
+		return last
+	}
+	for i := range 300 {
+		n, more := 1+i/2, uint64(1+i%2*40)
+		fs := memdisk.NewFaulty(uint64(i))
+		opt := small(fs)
+		l := mustOpen(t, opt)
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 1, 1, 3000)})
+		fs.FailSync(n)
+		last := write(l, 1, 400)
+		if err := l.Close(); !errors.Is(err, ErrFailed) {
+			t.Fatalf("sync %d: Close = %v", n, err)
+		}
+
+		l = mustOpen(t, opt)
+		last = write(l, last, last+more)
+		opt.FS = fs.Crash()
+		_ = l.Close()
+		l, err := Open(opt)
+		if err != nil {
+			t.Errorf("sync %d: %v", n, err)
+			continue
+		}
+		wantEntries(t, l, 1, 1, last, 1, 3000)
+		check(t, l.Close())
+	}
+}
+
 // filled makes a log of several segments and closes it, or crashes it.
 func filled(t *testing.T, clean bool) (*memdisk.Faulty, Options) {
 	t.Helper()
