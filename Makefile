@@ -147,8 +147,8 @@ storm: ## SESSIONS sessions of three nodes come back at once, as one is killed, 
 	$(GO) test ./test/cluster -v -count 1 -timeout 30m -run 'TestStorm$$' -sessions $(SESSIONS)
 
 CLIENTS ?= 1000000
-million: build ## CLIENTS subscribers of one node ping and get messages, while a tenth leaves and comes back (short: CLIENTS=10000, a minute)
-	scripts/million $(BIN) $(CLIENTS)
+million: build ## CLIENTS subscribers of one node ping and get messages, while a tenth leaves and comes back (short: CLIENTS=10000, a minute; PERIOD=30 seconds between messages)
+	scripts/million $(BIN) $(CLIENTS) $(PERIOD)
 
 MINUTES ?= 200
 simulate: ## three nodes in one process live through MINUTES with faults, of which a thousand take ten minutes of one processor (SEED=1)
