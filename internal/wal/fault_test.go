@@ -81,7 +81,7 @@ func TestSyncFailureBeforePowerLoss(t *testing.T) {
 	}
 }
 
-// The same whichever sync fails: also that of a write which ends a segment, hot or cold.
+// The same whichever sync fails: also that of a write which ends a segment.
 func TestAnySyncFailsBeforePowerLoss(t *testing.T) {
 	// write appends entries three at a time, and gives the last that was acknowledged.
 	write := func(l *Log, last, to uint64) uint64 {

@@ -124,7 +124,7 @@ func (l *Log) begin(r *recovery) error {
 			prev.batch--
 		}
 		l.mu.end.Epoch, l.mu.end.Offset = prev.epoch, prev.off
-		// Only Close writes the End record by itself: else it may be of a write whose sync failed.
+		// An End record that names a next segment may be of a write whose sync failed.
 		if !r.tail.sealed || r.tail.next != 0 {
 			if err := prev.rewrite(); err != nil {
 				return err
