@@ -15,7 +15,10 @@ type Clock struct {
 	// watches (Run).
 	running atomic.Int64
 	ahead   atomic.Int64 // of the date before node time, in milliseconds
-	mu      sync.Mutex   // held to replace counts
+
+	mu        sync.Mutex // held to replace counts, and guards the others
+	doubted   *SavedTime // the mark of ContinueAmongPeers, until another node is heard
+	overruled int64      // see Settle; in milliseconds
 }
 
 // clockOffsets converts the milliseconds since the start into node time and time awake.

@@ -136,6 +136,66 @@ func TestNextRun(t *testing.T) {
 	}
 }
 
+// After a new start of the machine a node of a cluster counts nothing before it has heard another.
+func TestNextRunAmongPeers(t *testing.T) {
+	const hour, silent = time.Hour, -1 // the node is away for an hour
+	for _, c := range []struct {
+		name        string
+		boot        string
+		set, theirs time.Duration // theirs and passed are since the mark
+		guess       bool
+		passed      time.Duration
+	}{
+		{"same boot", "first", year, 5 * hour, false, hour},
+		{"the date is confirmed", "second", 0, hour - 2*time.Second, false, hour},
+		{"the date is ahead", "second", year, hour, false, hour},
+		{"the date is behind", "second", -year, hour, false, hour},
+		{"the other guess is earlier", "second", year, hour, true, hour},
+		{"the other guess is later", "second", 0, year, true, hour},
+		{"the other is before the mark", "second", 0, -year, false, 0},
+		{"an earlier build says nothing", "second", 0, silent, false, hour},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			onMachine(t, func(m *machine) {
+				mark := m.Mark()
+				time.Sleep(hour)
+				m.set, m.boot = c.set, c.boot
+				m.start()
+				m.ContinueAmongPeers(mark)
+				if rebooted := c.boot != mark.Boot; m.Reading().Guess != rebooted || rebooted && m.Now() != mark.Node {
+					t.Errorf("before anybody is heard node time is %d after the mark, and told as %+v", m.Now()-mark.Node, m.Reading())
+				}
+				r := Reading{mark.Node + c.theirs.Milliseconds(), c.guess}
+				if c.theirs == silent {
+					r = Reading{}
+				}
+				m.Hear(r)
+				m.Hear(Reading{Node: mark.Node + 3*year.Milliseconds()}) // only the first counts
+				if want := (Reading{Node: mark.Node + c.passed.Milliseconds()}); m.Reading() != want {
+					t.Errorf("the time is %+v, want %+v", m.Reading(), want)
+				}
+				if got := m.Date(m.Now()); !got.Equal(m.date()) {
+					t.Errorf("the date is %s, want %s", got, m.date())
+				}
+			})
+		})
+	}
+}
+
+// A node that has lost its mark takes the time of the others whatever its date is.
+func TestNoMarkAmongPeers(t *testing.T) {
+	onMachine(t, func(m *machine) {
+		theirs := m.Reading()
+		m.set = year
+		m.start()
+		m.ContinueAmongPeers(SavedTime{})
+		m.Hear(theirs)
+		if by := m.Settle(); m.Now() != theirs.Node || by != year {
+			t.Errorf("node time is %d, want %d; the date was ahead by %s, want a year", m.Now(), theirs.Node, by)
+		}
+	})
+}
+
 // What is due is done in the order of the times, whatever the order of asking.
 func TestTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

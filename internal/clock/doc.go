@@ -18,5 +18,6 @@
 // A [SavedTime] is one moment told by node time, by the date, and by the time since the machine
 // started. A node keeps its last one on disk. If the machine has not started anew since, node time
 // goes on by what has passed on it, and again the date does not matter. Else it goes on by the
-// difference of the dates, or from the mark if the date is behind it.
+// difference of the dates, or from the mark if the date is behind it. A node of a cluster then has
+// somebody to ask, and goes by the [Reading] of the first node that it meets.
 package clock

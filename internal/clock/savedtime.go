@@ -20,16 +20,28 @@ func (c *Clock) Mark() SavedTime {
 func (c *Clock) Continue(m SavedTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	date := c.source.Wall().UnixMilli()
-	passed := date - m.Date
-	if m.Boot != "" && m.Boot == c.source.Boot {
+	c.moveTo(c.after(m), m)
+}
+
+// sameBoot tells whether the machine has run ever since a mark, and knows for how long.
+func (c *Clock) sameBoot(m SavedTime) bool { return m.Boot != "" && m.Boot == c.source.Boot }
+
+// after gives the node time that follows from a mark by what this machine knows.
+func (c *Clock) after(m SavedTime) int64 {
+	passed := c.source.Wall().UnixMilli() - m.Date
+	if c.sameBoot(m) {
 		passed = c.source.Up().Milliseconds() - m.Up
 	}
-	now := m.Node + max(0, passed)
+	return m.Node + max(0, passed)
+}
+
+// moveTo sets node time. Dates stay as they were at a mark unless the date was set since. The
+// caller holds mu.
+func (c *Clock) moveTo(now int64, m SavedTime) {
 	ms := time.Since(c.start).Milliseconds()
 	c.replace(ms, func(n *clockOffsets) { n.node = now - ms })
 	ahead := m.Date - m.Node
-	if by := date - now - ahead; by <= -step || by >= step {
+	if by := c.source.Wall().UnixMilli() - now - ahead; by <= -step || by >= step {
 		ahead += by
 	}
 	c.ahead.Store(ahead)

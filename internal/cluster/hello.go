@@ -11,6 +11,8 @@ import (
 	"net"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/clock"
 )
 
 // Versions of the protocol between nodes that this program speaks.
@@ -77,7 +79,9 @@ type hello struct {
 	Start   LogEnd `json:"start"` // where its log ended when it started
 	Known   LogEnd `json:"known"` // and what it knows of the other side
 	Waits   bool   `json:"waits"` // it has no links to a majority
-	Fill    string `json:"fill"`
+	// earlier builds leave it out
+	Time clock.Reading `json:"time,omitzero"`
+	Fill string        `json:"fill"`
 }
 
 // filling makes a hello longer than a packet: a way on which only short ones arrive is none, and is
@@ -96,7 +100,7 @@ func (m *Mesh) hello(to uint64) *hello {
 	id := &m.o.Self
 	return &hello{
 		Oldest: oldestProtocol, Newest: newestProtocol, Cluster: m.o.Cluster, Node: id.Number, Folder: id.Folder, Address: m.o.Where(),
-		Start: m.o.HighWater.start, Known: m.o.HighWater.of(to), Waits: !m.majority(), Fill: filling,
+		Start: m.o.HighWater.start, Known: m.o.HighWater.of(to), Waits: !m.majority(), Time: m.o.Clock.Reading(), Fill: filling,
 	}
 }
 
@@ -173,6 +177,7 @@ func (m *Mesh) greet(c net.Conn, p *peer, w connectRequest) error {
 		return fmt.Errorf("%w: %s", errRefused, why)
 	}
 	p.newest.Store(int32(theirs.Newest))
+	m.o.Clock.Hear(theirs.Time)
 	return c.SetDeadline(time.Time{})
 }
 
@@ -207,6 +212,7 @@ func (m *Mesh) welcome(c net.Conn, r io.Reader, stranger error) (*peer, *hello, 
 	p.setAddress(theirs.Address)
 	p.called(c.RemoteAddr(), theirs)
 	p.newest.Store(int32(theirs.Newest))
+	m.o.Clock.Hear(theirs.Time)
 	return p, theirs, c.SetDeadline(time.Time{})
 }
 

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/millrace-mq/millrace/internal/clock"
 )
 
 // Node is a node of a cluster, as the others know it.
@@ -57,6 +59,8 @@ type Options struct {
 	Log       *slog.Logger
 	HighWater *RollbackDetector // nil: nobody looks whether folders are old copies
 	Contacts  []string          // HOST:PORT where nodes may be, beside their addresses
+	// Clock is told to other nodes, and hears their time before there is a link; nil: the date.
+	Clock *clock.Clock
 	// Where gives where other nodes connect now; nil: Self.Address, for good.
 	Where func() string
 	// Visit serves a connection that another node has made with Connect, and returns when it is
@@ -89,6 +93,9 @@ func New(o Options) *Mesh {
 	}
 	if o.HighWater == nil {
 		o.HighWater = &RollbackDetector{}
+	}
+	if o.Clock == nil {
+		o.Clock = clock.New(clock.System())
 	}
 	if o.Where == nil {
 		o.Where = func() string { return o.Self.Address }

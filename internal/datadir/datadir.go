@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -230,6 +231,19 @@ func known(format int) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the data is of format %d, this program knows %d: use the millrace that wrote it, or a newer one", ErrFormat, format, Format)
+}
+
+// ReadJSON decodes a file in the folder into v, which stays as it is if there is no such file. An
+// error names the file.
+func (d *Dir) ReadJSON(name string, v any) error {
+	text, err := d.Read(name)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), v)
+	}
+	if err != nil && !errors.Is(err, vfs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
 }
 
 // Read gives what a file in the folder says, its first 64 MiB. Error: vfs.ErrNotExist.

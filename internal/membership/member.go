@@ -20,7 +20,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/vfs"
 	"github.com/millrace-mq/millrace/internal/wal"
 )
 
@@ -69,7 +68,7 @@ var errAlone = errors.New("the folder is that of a node with others: cluster.add
 func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*LocalMember, error) {
 	cfg := o.Config
 	m := &LocalMember{cfg: &cfg.Cluster, log: o.Log, dir: dir, id: id, clock: o.Clock, network: o.Network}
-	err := m.readNodes()
+	err := dir.ReadJSON(datadir.NodesFile, &m.nodes)
 	if err != nil {
 		return m, err
 	}
@@ -99,7 +98,7 @@ func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identit
 	}
 	m.mesh = cluster.New(cluster.Options{
 		Cluster: m.id.Cluster, Self: cluster.Node(m.self), Token: m.cfg.Token, TLS: m.caller.TLS, Network: m.network, Log: m.log, HighWater: m.past.RollbackDetector, Contacts: m.cfg.Join, Where: m.where,
-		Visit: func(node uint64, c net.Conn) {
+		Clock: m.clock, Visit: func(node uint64, c net.Conn) {
 			if m.visit != nil {
 				m.visit(node, c)
 			}
@@ -110,6 +109,9 @@ func Enter(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identit
 
 // ID gives the cluster and the number of this node in it.
 func (m *LocalMember) ID() datadir.Identity { return m.id }
+
+// Rejoins tells whether the node was one of several before this start.
+func (m *LocalMember) Rejoins() bool { return len(m.nodes) > 1 && !m.joins }
 
 // Mesh gives the links to the other nodes; nil: the node has no cluster.address.
 func (m *LocalMember) Mesh() *cluster.Mesh { return m.mesh }
@@ -188,20 +190,6 @@ func reachable(a net.Addr, before string) string {
 		return before
 	}
 	return append(now, net.JoinHostPort("localhost", port))[0]
-}
-
-func (m *LocalMember) readNodes() error {
-	text, err := m.dir.Read(datadir.NodesFile)
-	if errors.Is(err, vfs.ErrNotExist) {
-		return nil
-	}
-	if err == nil {
-		err = json.Unmarshal([]byte(text), &m.nodes)
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", datadir.NodesFile, err)
-	}
-	return nil
 }
 
 func (m *LocalMember) writeNodes(list []catalog.Node) error {

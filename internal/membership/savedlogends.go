@@ -3,7 +3,6 @@ package membership
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log/slog"
 
 	"github.com/millrace-mq/millrace/internal/cluster"
@@ -40,15 +39,8 @@ func openSavedLogEnds(o *Options, dir *datadir.Dir, w *wal.Log) (*savedLogEnds, 
 		}
 		o.Halt(why)
 	}
-	text, err := dir.Read(datadir.PeersFile)
-	if errors.Is(err, vfs.ErrNotExist) {
-		return p, nil
-	}
-	if err == nil {
-		err = json.Unmarshal([]byte(text), p.RollbackDetector)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", datadir.PeersFile, err)
+	if err := dir.ReadJSON(datadir.PeersFile, p.RollbackDetector); err != nil {
+		return nil, err
 	}
 	return p, nil
 }

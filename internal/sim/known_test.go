@@ -21,7 +21,8 @@ func several(name string, n int, p PlannedClient) (all []PlannedClient) {
 
 // What once went wrong between nodes: each of these broke a promise.
 func TestKnownFaults(t *testing.T) {
-	const s = time.Second
+	const s, year = time.Second, 365 * 24 * time.Hour
+	sleepers := several("sleeper", 12, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", Kept: true, Stay: s, Away: 20 * s})
 	publishers := several("publisher", 3, PlannedClient{Role: publisher, QoS: 1, Topic: "t/0", Pace: 10 * time.Millisecond})
 	exact := several("publisher", 6, PlannedClient{Role: publisher, QoS: 2, Topic: "t/0", Pace: 20 * time.Millisecond, Kept: true})
 	subscribers := several("subscriber", 3, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#"})
@@ -106,6 +107,12 @@ func TestKnownFaults(t *testing.T) {
 			{Name: "writer", Role: writer, QoS: 1, Topic: "kept/writer", Node: 2, Pace: 100 * time.Millisecond},
 			{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#"},
 		}, Faults: []Fault{{Kind: cutNode, At: 5 * s, For: 6100 * time.Millisecond, From: 1}, {Kind: badDisk, At: 6770 * time.Millisecond, From: 2}}},
+		"a machine comes back with a date that is a year ahead": {Length: 30 * s, People: sleepers, Faults: []Fault{
+			{Kind: kill, At: 3 * s, For: 2 * s}, {Kind: setDate, At: 4 * s, By: year}, {Kind: restart, At: 9 * s, For: s, From: 1}, {Kind: restart, At: 14 * s, For: s, From: 2},
+		}},
+		"all nodes lose power, and one of the two that come back is a year ahead": {Length: 30 * s, People: sleepers, Faults: []Fault{
+			{Kind: twoBack, At: 3 * s, For: 2 * s, From: 2}, {Kind: setDate, At: 4 * s, By: year},
+		}},
 		"all nodes come back with other addresses at once": {People: subscribers, Faults: all(Fault{Kind: move, At: 3 * s, For: s})},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -149,6 +156,7 @@ func TestKnownSeeds(t *testing.T) {
 		20122369: "a successor that was cut off had not heard that a node which stopped had published wills",
 		20202317: "a snapshot that a cut link held up kept all tables of the node from being written",
 		20405494: "a link that ended before it was used had a node hold no more messages for another one",
+		30001363: "a machine that started with a date 30 hours ahead had sessions expire",
 		30002228: "a node that had started took a link that ended at once for having heard the other one",
 		30012796: "a node died with messages that it held for another, whose clients were never told",
 		40001341: "time stood still while a client waited to write behind one of its own that was not read",

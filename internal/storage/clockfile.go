@@ -2,14 +2,12 @@ package storage
 
 import (
 	"encoding/json"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
 // clockFileWriter saves the node's time in its folder, so that it goes on from one run to the next
@@ -22,19 +20,25 @@ type clockFileWriter struct {
 	ended   chan struct{}
 }
 
-// keepTime has a clock go on from where it was when the folder was last used, and watches over it
-// until stop.
-func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockFileWriter {
+// continueTime has a clock go on from where it was when the folder was last used.
+func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bool) {
 	var m clock.SavedTime
-	text, err := dir.Read(datadir.ClockFile)
-	if err == nil {
-		err = json.Unmarshal([]byte(text), &m)
+	if err := dir.ReadJSON(datadir.ClockFile, &m); err != nil {
+		log.Warn("the time of the last run is not known, the node goes by the date", "error", err)
+		m = clock.SavedTime{}
 	}
-	switch {
-	case err == nil:
+	if rejoins {
+		c.ContinueAmongPeers(m)
+	} else if m.Node != 0 { // one that has just joined has the time of the others
 		c.Continue(m)
-	case !errors.Is(err, vfs.ErrNotExist):
-		log.Warn("the time of the last run is not known, the node goes by the date", "file", datadir.ClockFile, "error", err)
+	}
+}
+
+// keepTime watches over a clock until stop. It is called when the node has met a majority: a time
+// that may be wrong is not saved.
+func keepTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockFileWriter {
+	if by := c.Settle(); by != 0 {
+		log.Warn("the date of this machine and the time of another node disagree; this node goes by the other one: check the dates of all", "ahead", by.Round(time.Second).String())
 	}
 	k := &clockFileWriter{clock: c, dir: dir, log: log, ended: make(chan struct{})}
 	k.note(0)

@@ -75,7 +75,7 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 	if mesh := s.Member.Mesh(); mesh != nil && s.Sessions != nil {
 		s.Sessions.Owners = ownership.New(log, s.Sessions.Tables, s.Member.ID().Node, mesh.Connect)
 	}
-	s.time = keepTime(o.Clock, s.Dir, log)
+	continueTime(o.Clock, s.Dir, log, s.Member.Rejoins())
 	if err := s.openLogs(ctx, o); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -173,6 +173,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if err := s.Replicas.Live(ctx); err != nil {
 		return err
 	}
+	s.time = keepTime(o.Clock, s.Dir, o.Log)
 	s.Member.Serve(s.Replicas)
 	return s.Sessions.lead(ctx, o.Log, s.WAL)
 }

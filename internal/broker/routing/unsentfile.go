@@ -2,13 +2,12 @@ package routing
 
 import (
 	"encoding/json"
-	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
 // unsentFile says on disk for which processes of other nodes a resendBuffer may hold messages.
@@ -34,13 +33,11 @@ func (n *PeerNodes) UseFolder(dir *datadir.Dir) {
 	defer f.mu.Unlock()
 	f.dir, f.log, f.process, f.written = dir, n.log, map[uint64]uint64{}, make(chan struct{})
 	close(f.written)
-	text, err := dir.Read(datadir.UnsentFile)
-	if err == nil {
-		err = json.Unmarshal([]byte(text), &f.process)
+	var noted map[uint64]uint64
+	if err := dir.ReadJSON(datadir.UnsentFile, &noted); err != nil {
+		n.log.Warn("it is not known whether clients of other nodes have missed messages", "error", err)
 	}
-	if err != nil && !errors.Is(err, vfs.ErrNotExist) {
-		n.log.Warn("it is not known whether clients of other nodes have missed messages", "file", datadir.UnsentFile, "error", err)
-	}
+	maps.Copy(f.process, noted)
 }
 
 // Stop is called when nothing is published here any more, before the links and the folder are
