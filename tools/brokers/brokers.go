@@ -2,7 +2,7 @@
 // each at the settings that serve it best: small packets sent at once, queues and windows without
 // bounds, logs off. One function per broker says what these are.
 //
-// Mosquitto and RabbitMQ are Debian packages (the script deps installs them); NATS server and mochi
+// Mosquitto and RabbitMQ are packages (the script deps installs them); NATS server and mochi
 // are Go modules, built from the folders beside this file, which are modules of their own.
 package brokers
 
@@ -46,6 +46,8 @@ type Process struct {
 	name  string
 	port  int
 	dir   string
+
+	builder *Builder
 }
 
 // brokerSpec says how to build and start one broker.
@@ -55,7 +57,7 @@ type brokerSpec struct {
 	command func(h *Builder, dir string, port int) (*exec.Cmd, error)
 	version func(h *Builder) string
 	pid     func(r *Process) (int, error) // where it is not the started process itself
-	after   func()
+	after   func(h *Builder)
 }
 
 var all = map[string]brokerSpec{
@@ -66,8 +68,8 @@ var all = map[string]brokerSpec{
 	"nats":      {build: "./tools/brokers/nats", command: nats, version: module("github.com/nats-io/nats-server/v2")},
 	"mochi":     {build: "./tools/brokers/mochi", command: mochi, version: module("github.com/mochi-mqtt/server/v2")},
 	"jetstream": {build: "./tools/brokers/nats", client: "./tools/brokers/nats/jetstream", command: jetstream, version: module("github.com/nats-io/nats-server/v2")},
-	"quorum":    {client: "./tools/brokers/rabbitmq", command: quorum, version: debian("rabbitmq-server"), pid: rabbitmqPID, after: stopEpmd},
-	"rabbitmq":  {command: rabbitmq, version: debian("rabbitmq-server"), pid: rabbitmqPID, after: stopEpmd},
+	"quorum":    {client: "./tools/brokers/rabbitmq", command: quorum, version: rabbitmqVersion, pid: rabbitmqPID, after: stopEpmd},
+	"rabbitmq":  {command: rabbitmq, version: rabbitmqVersion, pid: rabbitmqPID, after: stopEpmd},
 }
 
 // Root finds the repository from the working directory.
@@ -206,7 +208,7 @@ func (h *Builder) Restart(ctx context.Context, r *Process) (*Process, error) {
 }
 
 func (h *Builder) launch(ctx context.Context, name string, p brokerSpec, dir string, port int) (*Process, error) {
-	r := &Process{Addr: fmt.Sprintf("127.0.0.1:%d", port), name: name, port: port, dir: dir, ended: make(chan struct{})}
+	r := &Process{Addr: fmt.Sprintf("127.0.0.1:%d", port), name: name, port: port, dir: dir, ended: make(chan struct{}), builder: h}
 	var err error
 	if r.cmd, err = p.command(h, dir, port); err != nil {
 		return nil, err
@@ -277,7 +279,7 @@ func (r *Process) kill() {
 	killGroup(r.cmd)
 	<-r.ended
 	if after := all[r.name].after; after != nil {
-		after()
+		after(r.builder)
 	}
 }
 

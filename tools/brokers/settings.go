@@ -97,8 +97,8 @@ func mochi(h *Builder, _ string, port int) (*exec.Cmd, error) {
 }
 
 // rabbitmq speaks MQTT alone.
-func rabbitmq(_ *Builder, dir string, port int) (*exec.Cmd, error) {
-	return erlang(dir, port, "[rabbitmq_mqtt].", fmt.Sprintf(`listeners.tcp = none
+func rabbitmq(h *Builder, dir string, port int) (*exec.Cmd, error) {
+	return erlang(h, dir, port, "[rabbitmq_mqtt].", fmt.Sprintf(`listeners.tcp = none
 mqtt.listeners.tcp.1 = 127.0.0.1:%d
 mqtt.allow_anonymous = true
 mqtt.prefetch = 65535
@@ -108,8 +108,8 @@ mqtt.tcp_listen_options.backlog = 4096
 }
 
 // quorum is RabbitMQ with AMQP alone, for its quorum queues, which sync before they confirm.
-func quorum(_ *Builder, dir string, port int) (*exec.Cmd, error) {
-	return erlang(dir, port, "[].", fmt.Sprintf(`listeners.tcp.1 = 127.0.0.1:%d
+func quorum(h *Builder, dir string, port int) (*exec.Cmd, error) {
+	return erlang(h, dir, port, "[].", fmt.Sprintf(`listeners.tcp.1 = 127.0.0.1:%d
 tcp_listen_options.nodelay = true
 tcp_listen_options.backlog = 4096
 `, port))
@@ -117,7 +117,7 @@ tcp_listen_options.backlog = 4096
 
 // erlang starts RabbitMQ, which keeps everything in the folder that it is given. Its node listens
 // for its own kind on a free port of loopback.
-func erlang(dir string, port int, plugins, listeners string) (*exec.Cmd, error) {
+func erlang(h *Builder, dir string, port int, plugins, listeners string) (*exec.Cmd, error) {
 	dist, err := freePort()
 	if err != nil {
 		return nil, err
@@ -132,9 +132,10 @@ log.console = false
 			return nil, err
 		}
 	}
-	c := exec.Command("/usr/lib/rabbitmq/bin/rabbitmq-server")
+	c := exec.Command(h.rabbitmqProgram("rabbitmq-server"))
 	in := func(name string) string { return filepath.Join(dir, name) }
 	c.Env = append(os.Environ(),
+		"PATH="+filepath.Dir(c.Path)+":"+os.Getenv("PATH"),
 		"HOME="+dir, "ERL_EPMD_ADDRESS=127.0.0.1", "RABBITMQ_NODENAME="+erlangName(port), "RABBITMQ_DIST_PORT="+strconv.Itoa(dist),
 		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1}",
 		"RABBITMQ_CONFIG_FILE="+in("rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE="+in("enabled_plugins"),
@@ -142,6 +143,26 @@ log.console = false
 		"RABBITMQ_GENERATED_CONFIG_DIR="+in("generated"),
 	)
 	return c, nil
+}
+
+// rabbitmqProgram finds a program of RabbitMQ or its Erlang. That of conda-forge comes first:
+// Debian 12 has 3.10, and only since 3.12 MQTT does not go through AMQP there.
+func (h *Builder) rabbitmqProgram(name string) string {
+	for _, dir := range []string{filepath.Join(h.root, "bin/conda/bin"), "/usr/lib/rabbitmq/bin"} {
+		if exe, err := exec.LookPath(filepath.Join(dir, name)); err == nil {
+			return exe
+		}
+	}
+	return name
+}
+
+// rabbitmqVersion is that of the package that rabbitmqProgram finds.
+func rabbitmqVersion(h *Builder) string {
+	records, _ := filepath.Glob(filepath.Join(h.root, "bin/conda/conda-meta/rabbitmq-server-*.json"))
+	if len(records) == 0 {
+		return debian("rabbitmq-server")(h)
+	}
+	return strings.Split(filepath.Base(records[0]), "-")[2] // rabbitmq-server-VERSION-BUILD
 }
 
 // erlangName is what a node of RabbitMQ is called whose clients connect to a port.
@@ -165,8 +186,8 @@ func rabbitmqPID(r *Process) (int, error) {
 
 // stopEpmd ends the name service that the first Erlang machine starts. It refuses as long as
 // another machine is registered.
-func stopEpmd() {
-	_ = exec.Command("epmd", "-kill").Run()
+func stopEpmd(h *Builder) {
+	_ = exec.Command(h.rabbitmqProgram("epmd"), "-kill").Run()
 }
 
 // sbin finds a program that Debian keeps out of a user's path.

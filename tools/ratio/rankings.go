@@ -10,11 +10,15 @@ import (
 // rankings are the workloads of the public comparisons that people cite, made smaller for a machine
 // of two cores. millrace bench has them at their own size.
 func rankings() []workload {
+	all := []string{"millrace", "mosquitto", "nats", "rabbitmq"}
 	return []workload{
-		enterprise("p2p-50K-50K-50K-50K", "5,000 pairs", nil),
-		enterprise("fanout-5-1000-5-250K", "5 topics to 100", nil),
+		enterprise("p2p-50K-50K-50K-50K", "5,000 pairs", 10, all),
+		enterprise("fanout-5-1000-5-250K", "5 topics to 100", 10, all),
 		// the others have no shared subscriptions
-		enterprise("sharedsub-50K-500-50K-50K", "5,000 to a group of 50", []string{"millrace", "mosquitto"}),
+		enterprise("sharedsub-50K-500-50K-50K", "5,000 to a group of 50", 10, all[:2]),
+		// so that those who cannot keep up with a tenth have a figure too
+		enterprise("p2p-50K-50K-50K-50K", "500 pairs", 100, all),
+		enterprise("fanout-5-1000-5-250K", "5 topics to ten", 100, all),
 		mqperf(),
 	}
 }
@@ -34,12 +38,9 @@ func smaller(name string, by int) bench.Scenario {
 	return s
 }
 
-// enterprise is a workload of the Open MQTT Benchmark Suite, with a tenth of its deliveries.
-func enterprise(scenario, name string, only []string) workload {
-	if only == nil {
-		only = []string{"millrace", "mosquitto", "nats", "rabbitmq"}
-	}
-	return workload{name: name, scenario: smaller(scenario, 10), only: only, figures: rankingFigures(name, "flow")}
+// enterprise is a workload of the Open MQTT Benchmark Suite, with so many times fewer deliveries.
+func enterprise(scenario, name string, by int, only []string) workload {
+	return workload{name: name, scenario: smaller(scenario, by), only: only, figures: rankingFigures(name, "flow")}
 }
 
 // mqperf is one of that comparison's eight senders, and one of its receivers.
