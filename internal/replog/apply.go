@@ -162,6 +162,8 @@ type snapshotter struct {
 	due         bool   // whatever bytes says
 	// persisting: a DurableMachine machine was asked for what a snapshot waits for.
 	persisting bool
+	// early: the last one was not due, and is for the next start alone; see storedMore.
+	early bool
 }
 
 func (g *Group) tookSnapshot(e *snapshotEnvelope, size int) {
@@ -189,6 +191,17 @@ func (g *Group) snapshotDue() bool {
 	return g.snap.bytes >= max(least, 32*g.snap.size) || g.snap.due || g.store.asked
 }
 
+// storedMore tells whether a DurableMachine has put on disk what a start would read from the log
+// for nothing. A snapshot of a few bytes spares it that, and asks nothing of the machine.
+func (g *Group) storedMore() bool {
+	m, ok := g.machine.(DurableMachine)
+	if !ok || g.snap.bytes < g.host.opt.SnapshotBytes/128 {
+		return false
+	}
+	d := m.Durable()
+	return d > g.snap.index && d >= g.conf().index
+}
+
 // recentBytes is how much of the newest log a busy group with other replicas
 // keeps in memory for them.
 const recentBytes = 256 << 10
@@ -197,8 +210,11 @@ const recentBytes = 256 << 10
 // needs and a snapshot covers. Both go to the disk with whatever is written
 // next: nothing depends on when.
 func (g *Group) upkeep() {
-	if g.snapshotDue() && !g.takeSnapshot() {
-		return
+	if due := g.snapshotDue(); due || g.storedMore() {
+		if !g.takeSnapshot() {
+			return
+		}
+		g.snap.early = !due
 	}
 	if g.dirty { // else raft needs what it needed before
 		g.compact()
@@ -215,6 +231,9 @@ func (g *Group) upkeep() {
 func (g *Group) compact() {
 	if g.snap.index <= g.store.base.Index || !g.store.worthCompacting(g.snap.index) {
 		return // whatever the others say
+	}
+	if g.snap.early && g.store.unbased < g.host.opt.SnapshotBytes {
+		return // a follower that is a little behind would need the whole state
 	}
 	base := min(g.snap.index, g.raft.BasicStatus().Applied, g.store.durable)
 	if f := g.machine.Floor(); f > 0 {

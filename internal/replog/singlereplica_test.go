@@ -67,6 +67,7 @@ func (s *storm) store(now bool) {
 		if n := s.nodes[id]; s.stored && !n.down && n.host.Group(1) != nil {
 			m := n.host.Group(1).machine.(*stored)
 			if m.prompt = false; now {
+				m.durable = m.applied // asked or not
 				m.store()
 			}
 		}

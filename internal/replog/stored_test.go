@@ -75,3 +75,34 @@ func TestSnapshotOfWhatIsStored(t *testing.T) {
 		}
 	}
 }
+
+// What a machine has stored unasked a start does not read again. The log keeps it all the same, for
+// followers that are behind, until there is as much as between two snapshots of others.
+func TestStartSkipsWhatIsStored(t *testing.T) {
+	c := newCluster(t, 1, 3)
+	c.stored = true
+	c.found(3)
+	g := c.leader(1).host.Group(1)
+	g.host.opt.SnapshotBytes = 16 << 10
+	m := g.machine.(*stored)
+	applyAndStore := func(entries int) {
+		for range entries {
+			c.propose(1, dropAll)
+		}
+		m.durable = m.applied
+		c.propose(1, dropAll)
+		c.idle()
+	}
+	base, asked := g.store.base.Index, m.asked
+	applyAndStore(150) // 64 bytes are counted beside each
+	if g.snap.index < m.durable || g.store.base.Index != base {
+		t.Errorf("stored up to %d: the snapshot is of %d, the log begins after %d", m.durable, g.snap.index, g.store.base.Index)
+	}
+	applyAndStore(150)
+	if g.snap.index < m.durable || g.store.base.Index == base {
+		t.Errorf("stored up to %d: the snapshot is of %d, and the log still begins after %d", m.durable, g.snap.index, g.store.base.Index)
+	}
+	if m.asked != asked {
+		t.Errorf("the machine was asked %d times", m.asked-asked)
+	}
+}
