@@ -28,11 +28,11 @@ func coldStart(partitions int) workload {
 		}
 		defer c.Stop()
 		s := queued{partitions: partitions}.scenario(o, broker)
-		s.Subscribers, s.Members, s.Messages = 0, 0, max(1, o.backlog/queuePublishers)
+		s.Subscribers, s.Members = 0, 0
 		if s.Queue, err = createQueue(ctx, c, partitions); err != nil {
 			return nil, err
 		}
-		r, err := drive(ctx, h, broker, c.Addr(), c.PIDs(), s)
+		r, err := fill(ctx, h, broker, c, s, o.backlog)
 		if err != nil || len(r.Problems) > 0 {
 			return r, err
 		}
@@ -50,6 +50,24 @@ func coldStart(partitions int) workload {
 		return r, nil
 	}
 	return w
+}
+
+// fill has a queue acknowledge so many messages, in portions. With gigabytes a disk may stall, so
+// that another replica leads and publishers lose their connections: the next portion makes up for
+// that. The result has problems if a portion got nowhere.
+func fill(ctx context.Context, h *brokers.Builder, broker string, c *brokers.Cluster, s bench.Scenario, messages int) (*bench.Result, error) {
+	const portion = 500_000
+	for {
+		s.Messages = max(1, min(messages, portion)/queuePublishers)
+		r, err := drive(ctx, h, broker, c.Addr(), c.PIDs(), s)
+		if err != nil || stage(r, "enqueue").Units == 0 {
+			return r, err
+		}
+		if messages -= int(stage(r, "enqueue").Units); messages < queuePublishers {
+			r.Problems = nil
+			return r, nil
+		}
+	}
 }
 
 // publishToEach returns when each partition of a queue has acknowledged a message. What is refused
