@@ -114,7 +114,7 @@ Where the load averages below are above the number of cores the machine was busy
 
 **Open MQTT Benchmark Suite**, its enterprise set at **a tenth** of the deliveries and for seconds instead of half an hour: 5,000 pairs with a message a second each; 5 topics with 50 a second to 100 subscribers;
 5,000 publishers with a message a second to a shared group of 50. All have QoS 1 and 16 bytes. The rates are given, so cost and latency tell brokers apart. NATS and RabbitMQ have no shared subscriptions in MQTT.
-As it comes NATS grants 1,000 subscriptions of QoS 1. Its limits are raised here. The first two are run at **a hundredth** too, 500 pairs and ten subscribers, for brokers that cannot keep up with a tenth on two cores.
+As it comes NATS grants 1,000 subscriptions of QoS 1. Its limits are raised here. The first two are run at **a hundredth** too, 500 pairs and ten subscribers, for brokers that cannot keep up with a tenth on two cores. At a tenth NATS takes all the processor time it gets and closes connections, whose messages are then missing: that is overload.
 
 **mqperf**, at **an eighth**: one sender of 25 threads and one receiver of 25, 100 characters, three nodes that acknowledge what is synced to the disks of two, set as for [replicated queues](../cluster/README.md).
 A thread is a connection here, and has 5 messages on their way at all times; the original sends batches of 1 to 10, and waits for each.
