@@ -1,5 +1,6 @@
 // Command simulate runs package internal/sim for so many simulated minutes, a process for each
-// processor, and says which promises were broken, how often, and with which seeds.
+// processor, and says which promises were broken, how often, and with which seeds. With -planted it
+// breaks the code instead, in one place at a time, and says how soon that is found.
 package main
 
 import (
@@ -36,22 +37,46 @@ func main() {
 	first := flag.Uint64("seed", 30_000_000, "the first seed")
 	workers := flag.Int("workers", runtime.NumCPU(), "processes")
 	shrink := flag.Duration("shrink", 10*time.Second, "how long a plan that breaks a promise is made smaller")
+	planted := flag.Bool("planted", false, "plant faults in the code, and count the seeds until each is found")
 	flag.Parse()
-	if err := simulate(*minutes, *first, *workers, *shrink); err != nil {
+	dir, err := os.MkdirTemp("", "simulate")
+	if err == nil {
+		if *planted {
+			err = findPlanted(dir, *first)
+		} else {
+			err = simulate(dir, *minutes, *first, *workers, *shrink)
+		}
+		_ = os.RemoveAll(dir)
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "simulate:", err)
 		os.Exit(1)
 	}
 }
 
-func simulate(minutes float64, first uint64, workers int, shrink time.Duration) error {
-	dir, err := os.MkdirTemp("", "simulate")
+// build makes the program that runs seeds, in dir. flags are for go test.
+func build(dir string, flags ...string) (program string, err error) {
+	program = filepath.Join(dir, "sim.test")
+	args := slices.Concat([]string{"test", "-c", "-o", program}, flags, []string{"./internal/sim"})
+	if out, err := exec.Command("go", args...).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w\n%s", err, out)
+	}
+	return program, nil
+}
+
+// runSeeds has one process run n seeds, and gives what it said.
+func runSeeds(program string, first, n uint64, shrink time.Duration, flags ...string) ([]byte, error) {
+	// One processor: what happens at the same moment happens in the same order more often.
+	c := exec.Command(program, append(flags, "-test.run", "TestSeeds", "-test.cpu", "1", "-test.timeout", "0",
+		"-seeds", fmt.Sprintf("%d-%d", first, first+n-1), "-shrink", shrink.String())...)
+	c.Env = append(os.Environ(), "GOGC=400") // a run leaves little behind
+	return c.CombinedOutput()
+}
+
+func simulate(dir string, minutes float64, first uint64, workers int, shrink time.Duration) error {
+	program, err := build(dir)
 	if err != nil {
 		return err
-	}
-	defer os.RemoveAll(dir)
-	program := filepath.Join(dir, "sim.test")
-	if out, err := exec.Command("go", "test", "-c", "-o", program, "./internal/sim").CombinedOutput(); err != nil {
-		return fmt.Errorf("%w\n%s", err, out)
 	}
 	t := &tally{broken: map[string][]uint64{}, shown: map[string]bool{}, began: time.Now()}
 	var next atomic.Uint64
@@ -78,12 +103,12 @@ func (t *tally) total() float64 {
 // take runs a batch of seeds, and the rest of it again where one ends the process.
 func (t *tally) take(from uint64, program string, shrink time.Duration) {
 	for end := from + batch; from < end; {
-		// One processor: what happens at the same moment happens in the same order more often.
-		c := exec.Command(program, "-test.run", "TestSeeds", "-test.cpu", "1", "-test.timeout", "0", "-seeds", fmt.Sprintf("%d-%d", from, end-1), "-shrink", shrink.String())
-		c.Env = append(os.Environ(), "GOGC=400") // a run leaves little behind
-		out, err := c.CombinedOutput()
-		done := t.read(out)
-		if from += uint64(done); from < end {
+		out, err := runSeeds(program, from, end-from, shrink)
+		ran := outcomes(out)
+		for _, o := range ran {
+			t.note(o.seed, o.took, o.rules, o.story)
+		}
+		if from += uint64(len(ran)); from < end {
 			t.note(from, 0, []string{"crash"}, fmt.Sprintf("seed %d: %v\n%s", from, err, lastWords(out)))
 			from++
 		}
@@ -97,20 +122,22 @@ func lastWords(out []byte) []byte {
 	return out[:min(len(out), 20_000)]
 }
 
-// read takes what a process said, and gives how many seeds came to their end.
-func (t *tally) read(out []byte) (done int) {
-	type one struct {
-		seed  uint64
-		took  float64
-		rules []string
-	}
-	var all []one
+// outcome is what came of a seed.
+type outcome struct {
+	seed  uint64
+	took  float64  // simulated seconds
+	rules []string // the promises that were broken
+	story string
+}
+
+// outcomes reads what a process said of the seeds that came to their end.
+func outcomes(out []byte) (all []outcome) {
 	stories := map[uint64]string{}
 	var story *strings.Builder
 	var of uint64
 	for s := bufio.NewScanner(bytes.NewReader(out)); s.Scan(); {
 		line := s.Text()
-		var o one
+		var o outcome
 		if n, _ := fmt.Sscanf(line, "seed %d took %f s, broke", &o.seed, &o.took); n == 2 {
 			_, list, _ := strings.Cut(line, "broke [")
 			o.rules = strings.Fields(strings.TrimSuffix(list, "]"))
@@ -131,10 +158,10 @@ func (t *tally) read(out []byte) (done int) {
 			stories[of] = story.String()
 		}
 	}
-	for _, o := range all {
-		t.note(o.seed, o.took, o.rules, stories[o.seed])
+	for i := range all {
+		all[i].story = stories[all[i].seed]
 	}
-	return len(all)
+	return all
 }
 
 // note counts a seed. The first story of each promise is shown.
