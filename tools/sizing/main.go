@@ -3,6 +3,8 @@
 // docs/sizing.md and plots beside it:
 //
 //	go run ./tools/sizing -binary bin/millrace -doc docs/sizing.md
+//
+// With -before it measures only what messages cost three nodes, for two builds in turn.
 package main
 
 import (
@@ -33,10 +35,17 @@ func main() {
 	flag.IntVar(&o.messages, "messages", 60_000, "messages of each kind in a round")
 	flag.IntVar(&o.rounds, "rounds", 3, "rounds, of which the median counts")
 	doc := flag.String("doc", "", "the page that gets the tables; default: standard output")
+	before := flag.String("before", "", "another build: only compare what messages cost three nodes")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := run(ctx, &o, *doc); err != nil {
+	var err error
+	if *before != "" {
+		err = compare(ctx, o, *before)
+	} else {
+		err = run(ctx, &o, *doc)
+	}
+	if err != nil {
 		log.Fatal("sizing: ", err)
 	}
 }

@@ -1,0 +1,48 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"slices"
+)
+
+// compare prints what messages cost three nodes with an earlier build and with this one. The builds
+// take turns, with a new cluster for each round, so that a busy minute falls on both.
+func compare(ctx context.Context, o options, before string) error {
+	rows := []string{"to a client of the same node", "to another node", "to a kept session at its owner", "to a kept session elsewhere"}
+	builds, rounds := []string{before, o.binary}, o.rounds
+	var found [4][2][]float64 // by row and build
+	o.rounds = 1
+	for round := range rounds {
+		for build, binary := range builds {
+			log.Printf("round %d of %d: %s", round+1, rounds, binary)
+			o.binary = binary
+			err := with(ctx, &o, 3, "100", func(r *testCluster) error {
+				kept, err := r.kept(ctx)
+				if err != nil {
+					return err
+				}
+				var all []sample
+				for row, to := range [][]receiver{receivers(0), receivers(100), at(kept, 0), at(kept, 1)} {
+					all = append(all, sample{to: to, result: func(us float64) { found[row][build] = append(found[row][build], us) }})
+				}
+				return r.sample(ctx, all)
+			})
+			if err != nil {
+				return fmt.Errorf("%s: %w", binary, err)
+			}
+		}
+	}
+	fmt.Println("| microseconds, median and range | before | now | change |\n| --- | ---: | ---: | ---: |")
+	for row, name := range rows {
+		was, is := found[row][0], found[row][1]
+		fmt.Printf("| %s | %s | %s | %+.0f %% |\n", name, spread(was), spread(is), 100*(median(is)/median(was)-1))
+	}
+	return nil
+}
+
+// spread gives the median and the range.
+func spread(of []float64) string {
+	return fmt.Sprintf("%.1f (%.1f-%.1f)", median(of), slices.Min(of), slices.Max(of))
+}
