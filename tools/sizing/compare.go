@@ -11,23 +11,25 @@ import (
 // take turns, with a new cluster for each round, so that a busy minute falls on both.
 func compare(ctx context.Context, o options, before string) error {
 	rows := []string{"to a client of the same node", "to another node", "to a kept session at its owner", "to a kept session elsewhere"}
-	builds, rounds := []string{before, o.binary}, o.rounds
+	builds := []string{before, o.binary}
 	var found [4][2][]float64 // by row and build
-	o.rounds = 1
-	for round := range rounds {
+	for round := range o.rounds {
 		for build, binary := range builds {
-			log.Printf("round %d of %d: %s", round+1, rounds, binary)
+			log.Printf("round %d of %d: %s", round+1, o.rounds, binary)
 			o.binary = binary
 			err := with(ctx, &o, 3, "100", func(r *testCluster) error {
 				kept, err := r.kept(ctx)
 				if err != nil {
 					return err
 				}
-				var all []sample
 				for row, to := range [][]receiver{receivers(0), receivers(100), at(kept, 0), at(kept, 1)} {
-					all = append(all, sample{to: to, result: func(us float64) { found[row][build] = append(found[row][build], us) }})
+					us, err := r.messages(ctx, to)
+					if err != nil {
+						return err
+					}
+					found[row][build] = append(found[row][build], us)
 				}
-				return r.sample(ctx, all)
+				return nil
 			})
 			if err != nil {
 				return fmt.Errorf("%s: %w", binary, err)
