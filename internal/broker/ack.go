@@ -5,7 +5,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// onAck takes one of the four acknowledgements. What one of them ends makes room for what waits.
+// onAck takes one of the four acknowledgements. What one of them ends makes room for what waits,
+// which is sent when those that came with it are taken too.
 func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 	a := &w.ack
 	a.Type = h.Type
@@ -33,9 +34,18 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 		if lessor != nil {
 			lessor.Settled(w, settled)
 		}
-		c.pump(w)
+		w.settled = true
 	}
 	return nil
+}
+
+// pumpSettled sends what the acknowledgements that were just taken have made room for.
+func (c *Connection) pumpSettled(w *Worker) {
+	if w.settled {
+		if w.settled = false; c.state == linkLive {
+			c.pump(w)
+		}
+	}
 }
 
 // settle tells the session, and answers. The caller holds the client's mutex.

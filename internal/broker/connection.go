@@ -86,6 +86,7 @@ func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w.reading = c
 	w.work = connectionWorkMeter{}
 	used, err := c.readPackets(w, b)
+	c.pumpSettled(w)
 	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != c.parts {
 		c.seen, c.parts = t.Awake(), parts
 	}
@@ -125,7 +126,9 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 			break
 		}
 		size := h.Size + int(h.Remaining)
-		if err = c.packet(w, h, b[used+h.Size:used+size]); err == session.ErrQuota {
+		body := b[used+h.Size : used+size]
+		w.current.burst.follows = false
+		if err = c.packet(w, h, body); err == session.ErrQuota {
 			c.PauseReading(stopQuota) // the packet comes again
 			break
 		}
@@ -136,6 +139,9 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		}
 		if err != nil {
 			return used, err
+		}
+		if w.current.burst.follows && used < len(b) && c.mayLeadBurst(w.current) {
+			used += c.takeBurst(w, body, b[used:])
 		}
 		w.turn.Cycle()
 		if w.work.spent() {
@@ -176,11 +182,13 @@ func (c *Connection) packet(w *Worker, h mqtt.Header, body []byte) error {
 		// [MQTT-3.1.2-30]
 		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "enhanced authentication is not over"}
 	}
+	if mqtt.PUBACK <= h.Type && h.Type <= mqtt.PUBCOMP {
+		return c.onAck(w, h, body)
+	}
+	c.pumpSettled(w)
 	switch h.Type {
 	case mqtt.PUBLISH:
 		return c.onPublish(w, h, body)
-	case mqtt.PUBACK, mqtt.PUBREC, mqtt.PUBREL, mqtt.PUBCOMP:
-		return c.onAck(w, h, body)
 	case mqtt.SUBSCRIBE:
 		return c.onSubscribe(w, h, body)
 	case mqtt.UNSUBSCRIBE:

@@ -51,6 +51,13 @@ func (w *Worker) remember(client string, m *message.Message, receivers int) {
 	}
 }
 
+// rememberAll is remember of the message with each of the payloads.
+func (w *Worker) rememberAll(client string, m *message.Message, payloads [][]byte, receivers int) {
+	if r := w.b.past.recorder; r != nil {
+		r.AddAll(w.index, w.turn.Now(), client, m, payloads, receivers)
+	}
+}
+
 // NextMoment gives a node time after that of the call, and returns when no loop is in a turn that
 // began before it: the recorder has all that is older.
 func (b *Broker) NextMoment(ctx context.Context) (int64, error) {

@@ -16,12 +16,13 @@ type Publication struct {
 	w *Worker
 	m *message.Message // may be borrowed
 
-	answered bool        // the publisher is told how it ended, and may send it again
-	last     bool        // nobody will: it is a will, or a member has left it behind
-	waits    bool        // the publisher waits for the disk
-	pending  *pendingAck // who waits; nil until something has to be waited for
-	posted   bool        // it is in the outbox, and is routed later
-	captured bool        // queues store it as well
+	answered  bool        // the publisher is told how it ended, and may send it again
+	last      bool        // nobody will: it is a will, or a member has left it behind
+	waits     bool        // the publisher waits for the disk
+	pending   *pendingAck // who waits; nil until something has to be waited for
+	posted    bool        // it is in the outbox, and is routed later
+	captured  bool        // queues store it as well
+	forwarded bool        // it is for other nodes too
 	// of a retained message, among those of its topic on all nodes; 0: it is not retained, or the
 	// node is alone
 	version uint64
@@ -48,6 +49,7 @@ type Publication struct {
 	learns  *matchCacheEntry // to be filled in; nil for most
 	merged  overlapMerger
 	plain   encodedPublishCache
+	burst   burstState
 	buckets [][]*subscription // receivers that get it by mail, by loop
 
 	// functions bound once
@@ -68,7 +70,7 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 	p.m = m
 	p.answered, p.waits, p.pending, p.posted, p.captured, p.version, p.seeks = false, false, nil, false, false, 0, false
 	p.origin, p.again, p.old, p.shards, p.durableOnly, p.avoid, p.delivered, p.matched = nil, false, false, allShards, false, nil, unclear, false
-	p.learns, p.last, p.retries = nil, false, nil
+	p.learns, p.last, p.retries, p.forwarded = nil, false, nil, false
 	p.plain.reset()
 	return p
 }

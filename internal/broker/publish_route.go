@@ -190,7 +190,7 @@ func (p *Publication) route() int {
 	if p.w.peers != nil {
 		var nodes int
 		nodes, groups, moved = p.w.peers.Forward(p, groups)
-		n += nodes
+		n, p.forwarded = n+nodes, p.forwarded || nodes > 0
 	}
 	for _, g := range groups {
 		if s := p.pick(g); s != nil {
@@ -403,6 +403,9 @@ func (p *Publication) deliverToClient(s *subscription) {
 		kept.waiter, kept.place, kept.blob = nil, nil, nil
 	}
 	w.apply(c, p.m, &d, &p.plain)
+	if len(p.burst.rest) > 0 {
+		p.sendRest(c, &d)
+	}
 	if p.m.Retain && d.Verdict != session.Dropped {
 		c.has().news.note(w.b, p.m.Topic)
 	}

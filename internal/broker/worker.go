@@ -41,6 +41,7 @@ type Worker struct {
 
 	reading *Connection // whose packets are taken
 	acks    []byte      // acknowledgements to it that are held, see sendAck
+	settled bool        // it has acknowledged something since it was pumped
 	work    connectionWorkMeter
 
 	current *Publication

@@ -180,9 +180,9 @@ func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, r
 		return
 	}
 	l := r.lane(loop)
-	slot, size := int(m.Sender*0x9E3779B97F4A7C15>>54), m.Size()
+	slot, size := senderSlot(m), m.Size()
 	s := &l.senders[slot]
-	if now+1 == s.mutedUntil && client != "" && bytes.Equal(m.Topic, s.mutedTopic) {
+	if client != "" && s.mutes(now, m.Topic) {
 		l.muted.Add(1)
 		return
 	}
@@ -207,6 +207,27 @@ func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, r
 		s.mutedUntil, s.mutedTopic = now+1, append(s.mutedTopic[:0], m.Topic...)
 	}
 	l.mu.Unlock()
+}
+
+// AddAll is Add of a borrowed message with each of the payloads, which it puts into m in turn.
+func (r *Recorder) AddAll(loop int, now int64, client string, m *message.Message, payloads [][]byte, receivers int) {
+	l := r.lane(loop)
+	for i, payload := range payloads {
+		if l.senders[senderSlot(m)].mutes(now, m.Topic) {
+			l.muted.Add(uint64(len(payloads) - i))
+			return
+		}
+		m.Payload = payload
+		r.Add(loop, now, client, m, receivers)
+	}
+}
+
+// senderSlot is the place of a message's publisher in recorderLane.senders.
+func senderSlot(m *message.Message) int { return int(m.Sender * 0x9E3779B97F4A7C15 >> 54) }
+
+// mutes tells whether a draft says already that messages to a topic are left out now.
+func (s *publisherBudget) mutes(now int64, name []byte) bool {
+	return now+1 == s.mutedUntil && bytes.Equal(name, s.mutedTopic)
 }
 
 func (r *Recorder) lane(loop int) *recorderLane { return &r.lanes[min(uint(loop), uint(r.o.Loops))] }

@@ -1,0 +1,137 @@
+package broker
+
+import (
+	"bytes"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// burstOf gives packets to two topics, with payloads of all lengths about those at which a packet's
+// length takes a second byte, and some that are not as their neighbours.
+func burstOf(v mqtt.Version) (packets [][]byte) {
+	for i := range 3 * burstMessages {
+		m := mqtt.Publish{Topic: []byte("a/1"), Payload: bytes.Repeat([]byte{byte(i)}, i)}
+		switch {
+		case i == 7:
+			m.Topic = []byte("a/2")
+		case i == 9:
+			m.Retain = true
+		case i > 20 && i < 30:
+			m.Properties.ContentType = []byte("text")
+			m.Properties.Has = m.Properties.Has.With(mqtt.PropContentType)
+		}
+		packets = append(packets, m.Append(nil, v))
+	}
+	return packets
+}
+
+// received gives the packets that are on their way to a client.
+func (p *peer) received() (packets []string) {
+	p.write((*mqtt.Pingreq)(nil).Append(nil, p.v))
+	for {
+		h, body, err := mqtt.ReadPacket(p.r, 1<<20)
+		if err != nil {
+			p.tb.Fatal(err)
+		}
+		if h.Type == mqtt.PINGRESP {
+			return packets
+		}
+		packets = append(packets, fmt.Sprintf("%v %x", h, body))
+	}
+}
+
+// burstReceivers connects clients that each want something else of a message.
+func burstReceivers(t *testing.T, r *rig, filter string) (all []*peer) {
+	for i, change := range []func(*mqtt.Properties){
+		func(*mqtt.Properties) {},
+		func(p *mqtt.Properties) { p.MaximumPacketSize, p.Has = 100, p.Has.With(mqtt.PropMaximumPacketSize) },
+		func(p *mqtt.Properties) { p.TopicAliasMaximum, p.Has = 1, p.Has.With(mqtt.PropTopicAliasMaximum) },
+		func(*mqtt.Properties) {},
+	} {
+		all = append(all, r.dial(t, mqtt.V5, fmt.Sprint("r", i), func(c *mqtt.Connect) { change(&c.Properties) }))
+	}
+	all = append(all, r.dial(t, mqtt.V311, "old", nil))
+	for _, p := range all {
+		p.subscribe(filter, 1)
+	}
+	return all
+}
+
+func TestABurstIsAsItsMessagesOneByOne(t *testing.T) {
+	for _, filter := range []string{"a/+", "$share/g/a/+", "nothing"} {
+		for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
+			play := func(writes [][]byte) (got [][]string, counts []uint64) {
+				r := newRig(t, nil)
+				receivers, publisher := burstReceivers(t, r, filter), r.dial(t, v, "publisher", nil)
+				for _, b := range writes {
+					publisher.write(b)
+					publisher.quiet()
+				}
+				for _, p := range receivers {
+					got = append(got, p.received())
+				}
+				for c := PublishReceived0; c < ConnectsAccepted; c++ {
+					counts = append(counts, r.Count(c))
+				}
+				return got, append(counts, r.Count(PacketsReceived)-uint64(len(writes)), r.Count(PacketsSent)-uint64(len(writes)))
+			}
+			want, wantCounts := play(burstOf(v))
+			got, counts := play([][]byte{bytes.Join(burstOf(v), nil)})
+			for i := range want {
+				if !slices.Equal(got[i], want[i]) {
+					t.Errorf("%s, %v: client %d got\n%s\nand one by one\n%s", filter, v, i, strings.Join(got[i], "\n"), strings.Join(want[i], "\n"))
+				}
+			}
+			if !reflect.DeepEqual(counts, wantCounts) {
+				t.Errorf("%s, %v: counts %v, one by one %v", filter, v, counts, wantCounts)
+			}
+		}
+	}
+}
+
+func TestABurstEndsAtAPacketThatIsRefused(t *testing.T) {
+	packet := func(n int) []byte {
+		return (&mqtt.Publish{Topic: []byte("a"), Payload: make([]byte, n)}).Append(nil, mqtt.V5)
+	}
+	for want, bad := range map[mqtt.ReasonCode][]byte{
+		mqtt.PacketTooLarge:  packet(1000),
+		mqtt.MalformedPacket: append([]byte{0x30, 0x85, 0}, packet(1)[2:]...), // a length in two bytes
+	} {
+		r := newRig(t, func(o *Options) { o.Limits.Session.MaxPacketSize = 1000 })
+		receiver, publisher := r.dial(t, mqtt.V5, "receiver", nil), r.dial(t, mqtt.V5, "publisher", nil)
+		receiver.subscribe("a", 0)
+		publisher.write(slices.Concat(packet(1), packet(1), bad, packet(1)))
+		if h, body := publisher.closed(); h.Type != mqtt.DISCONNECT || mqtt.ReasonCode(body[0]) != want {
+			t.Errorf("the publisher got %v %x, want DISCONNECT with %v", h.Type, body, want)
+		}
+		if got := receiver.received(); len(got) != 2 {
+			t.Errorf("%d messages were delivered, want the two before the one with %v", len(got), want)
+		}
+	}
+}
+
+// What a burst saves is guarded by a count: the router is walked for its first message alone.
+func TestABurstIsRoutedOnce(t *testing.T) {
+	r := newRig(t, nil)
+	receiver := r.dial(t, mqtt.V311, "receiver", nil)
+	receiver.subscribe("a/+", 0)
+	r.dial(t, mqtt.V311, "publisher", nil)
+	l, work := r.link("publisher"), make(chan int)
+	one := (&mqtt.Publish{Topic: []byte("a/1"), Payload: []byte("x")}).Append(nil, mqtt.V311)
+	take := func(n int) int {
+		l.do(func(turn *netpoll.Turn) {
+			l.Data(turn, bytes.Repeat(one, n))
+			work <- r.worker(turn).work.work
+		})
+		return <-work
+	}
+	if first, all := take(1), take(17); all != first+16 {
+		t.Errorf("work for 17 messages is %d, want the %d of one and a delivery for each other", all, first)
+	}
+}
