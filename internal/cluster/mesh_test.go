@@ -152,11 +152,15 @@ func TestLink(t *testing.T) {
 			t.Fatal("refused")
 		}
 	}
+	short := []byte(long[:ShortPost])
+	a.mesh.Post(2, short)
+	clear(short)
 	a.mesh.Post(2, []byte(long))
 	a.mesh.Send(2, 7, &raftpb.Message{Index: new(uint64(5)), To: new(uint64(3)), Entries: []*raftpb.Entry{{Data: []byte(long)}}})
 	for i := range 3 {
 		b.await(t, fmt.Sprintf("letter %d from 1", i))
 	}
+	b.await(t, "letter "+long[:ShortPost]+" from 1")
 	b.await(t, "letter "+long+" from 1")
 	b.await(t, "message 5 from 1 for 7: 1 entries, 0 bytes of snapshot")
 	a.mesh.peer(2).link.Load().end("a test")

@@ -332,7 +332,7 @@ func (m *Mesh) Send(node, group uint64, msg *raftpb.Message) {
 
 // Post sends a message to the MessageHandler of another node: whole, in order and once, or not at
 // all if it says false. What it sent may be lost, and then Lost tells. The caller must not change
-// the message afterwards.
+// a message of more than ShortPost bytes afterwards.
 func (m *Mesh) Post(node uint64, message []byte) bool {
 	p := m.peer(node)
 	if p == nil {

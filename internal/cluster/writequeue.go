@@ -12,6 +12,8 @@ const (
 	chunkSize = 32 << 10
 	// worthLending is the least length of bytes that are not copied.
 	worthLending = 2 << 10
+	// ShortPost is the length up to which Mesh.Post keeps nothing of a message, in bytes.
+	ShortPost = worthLending - 1
 )
 
 // chunks are for all outboxes.

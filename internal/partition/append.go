@@ -59,6 +59,9 @@ func (m *Machine) fits(n, bytes uint64) bool {
 	return (s.MaxDepth == 0 || m.depth()+n <= uint64(s.MaxDepth)) && (s.MaxBytes == 0 || m.bytes+bytes <= uint64(s.MaxBytes))
 }
 
+// HalfFull tells whether messages would be refused if it held twice as much.
+func (m *Machine) HalfFull() bool { return !m.fits(m.depth()+1, m.bytes) }
+
 // Refuses tells whether a batch would be answered with Full for each of its messages, as things
 // are: then it need not be written. One that would not is to be proposed, and what becomes of it
 // then decides.

@@ -139,19 +139,29 @@ func (d *Dispatcher) Lag(ms int64) { d.lag = ms }
 // Hold has Pump deliver nothing, or go on.
 func (d *Dispatcher) Hold(on bool) { d.held = on }
 
+// Held tells what Hold was told last.
+func (d *Dispatcher) Held() bool { return d.held }
+
 // Idle tells whether no message is with a member, and nothing is settled that was not proposed.
 func (d *Dispatcher) Idle() bool {
 	for _, c := range d.groups {
 		if c.dying.leased > 0 || slices.ContainsFunc(c.members, func(m *GroupMember) bool { return m.leased > 0 }) {
 			return false
 		}
+	}
+	return !d.Unproposed()
+}
+
+// Unproposed tells whether something was settled since the last Proposal.
+func (d *Dispatcher) Unproposed() bool {
+	for _, c := range d.groups {
 		for why := range c.done {
 			if len(c.done[why]) > 0 {
-				return false
+				return true
 			}
 		}
 	}
-	return true
+	return false
 }
 
 // Join adds a consumer to a group, with room for window messages at a time. The

@@ -41,6 +41,7 @@ type Partition struct {
 
 		// Settles that were proposed and are not committed; one command at a time.
 		settling bool
+		rested   int64           // when the next one is due, in node time; see settleRest
 		again    []byte          // one that was refused, to be proposed again
 		waiting  []func()        // to be called when what was settled is committed
 		told     []func()        // those that wait for the command under way
@@ -450,14 +451,46 @@ func (p *Partition) settles(now int64) []byte {
 	}
 	command := p.mu.again
 	p.mu.again = nil
-	if command == nil {
+	if command == nil && p.rests(now) {
+		p.wakeAt(p.mu.rested)
+	} else if command == nil {
 		var more bool
 		if command, more = p.mu.dispatcher.Proposal(nil, now); command != nil && !more {
 			p.mu.told, p.mu.waiting = append(p.mu.told, p.mu.waiting...), p.mu.waiting[:0]
+			p.mu.rested = now + settleRest
 		}
 	}
 	p.mu.settling = command != nil
 	return command
+}
+
+// settleRest is the time from one command of settles to the next, in milliseconds. Each costs every
+// replica a sync, whatever it holds. What was settled since comes again if the leader dies.
+const settleRest = 20
+
+// rests tells whether settles may wait for others: nobody waits for them, be it for their commit,
+// for the room that they make or to hand over. The caller holds the lock.
+func (p *Partition) rests(now int64) bool {
+	d := p.mu.dispatcher
+	return now < p.mu.rested && d.Unproposed() && len(p.mu.waiting) == 0 && !d.Held() && !p.mu.machine.HalfFull()
+}
+
+// flushSettles delivers no more, and proposes what was settled. It tells whether all of that is
+// committed.
+func (p *Partition) flushSettles() bool {
+	p.mu.Lock()
+	if p.mu.dispatcher == nil || p.mu.closed || p.log == nil || p.mu.again != nil {
+		p.mu.Unlock()
+		return true // or it cannot be
+	}
+	p.mu.dispatcher.Hold(true)
+	command := p.settles(p.set.clock.Now())
+	done := !p.mu.settling
+	p.mu.Unlock()
+	if command != nil {
+		p.settle(command)
+	}
+	return done
 }
 
 // forgetSettles is for a replica that does not lead: whoever does delivers again what is not

@@ -151,9 +151,23 @@ func (d *Set) Stop() {
 	}
 	d.stop()
 	d.running.Wait()
+	d.flushSettles()
 	d.readers.stop()
 	for _, w := range waiting {
 		w.done(nil, ErrStopped)
+	}
+}
+
+// flushSettles has what consumers have settled committed, if that takes no more than settleTime.
+func (d *Set) flushSettles() {
+	var left []*Partition
+	for _, q := range d.Queues() {
+		left = append(left, q.Partitions...)
+	}
+	for limit := time.Now().Add(settleTime); time.Now().Before(limit); time.Sleep(settlePause) {
+		if left = slices.DeleteFunc(left, (*Partition).flushSettles); len(left) == 0 {
+			return
+		}
 	}
 }
 

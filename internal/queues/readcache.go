@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"sort"
@@ -107,26 +108,19 @@ type logChunk struct {
 // newPiece copies the batches of entries, so that nothing else of what was read is held.
 func newPiece(entries []replog.Entry) *logChunk {
 	p := &logChunk{first: entries[0].Index, last: entries[len(entries)-1].Index}
-	n, bytes := 0, 0
-	for i := range entries {
-		for _, c := range entries[i].Commands {
-			if partition.IsBatch(c.Data) {
-				n++
-				bytes += len(c.Data)
-			}
-		}
-	}
-	p.list = make([]cachedBatch, 0, n)
-	p.bytes = bytes + n*storedSize
-	held := make([]byte, 0, bytes)
+	p.list = make([]cachedBatch, 0, len(entries))
+	batches := make([][]byte, 0, len(entries))
 	for i := range entries {
 		for k, c := range entries[i].Commands {
 			if partition.IsBatch(c.Data) {
-				from := len(held)
-				held = append(held, c.Data...)
-				p.list = append(p.list, cachedBatch{index: entries[i].Index, command: k, data: held[from:len(held):len(held)]})
+				p.list, batches = append(p.list, cachedBatch{index: entries[i].Index, command: k}), append(batches, c.Data)
 			}
 		}
+	}
+	held := bytes.Join(batches, nil) // unlike make, it does not clear the memory first
+	p.bytes = len(held) + cap(p.list)*storedSize
+	for i, b := range batches {
+		p.list[i].data, held = held[:len(b):len(b)], held[len(b):]
 	}
 	return p
 }

@@ -157,7 +157,9 @@ func (p *Partition) answered(i int, kind byte, r *wire.Decoder) {
 
 func (g *remoteConsumer) drop(t partition.LeaseToken) (oldest bool) {
 	i := slices.Index(g.out, t)
-	if i >= 0 {
+	if i == 0 { // nearly always, and nothing has to move
+		g.out = g.out[1:]
+	} else if i > 0 {
 		g.out = slices.Delete(g.out, i, i+1)
 	}
 	return i == 0
@@ -165,7 +167,9 @@ func (g *remoteConsumer) drop(t partition.LeaseToken) (oldest bool) {
 
 // deliver sends a message.
 func (g *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.OfferResult {
-	b := p.header(msgMessage, g.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
+	buf := shortBuffers.Get().(*shortBuffer)
+	defer shortBuffers.Put(buf)
+	b := p.appendHeader(buf[:0], msgMessage, g.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
 	if g.owed || !p.peers().Post(g.node, appendDelivery(slices.Grow(b, d.Message.Size()+32), d)) {
 		p.remotesStall()
 		return partition.NoRoom

@@ -3,7 +3,9 @@ package queues
 import (
 	"encoding/binary"
 	"slices"
+	"sync"
 
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/replicas"
 	"github.com/millrace-mq/millrace/internal/replog"
@@ -55,6 +57,7 @@ type messageFromLeader struct {
 	term   uint64
 	last   bool // it becomes a dead letter if it was begun with
 	partition.Delivery
+	buf *shortBuffer // that its bytes lie in; nil: they have memory of their own
 }
 
 const (
@@ -75,12 +78,21 @@ func (p *Partition) peers() *replicas.Peers { return p.set.peers }
 
 // header begins a message to the leader, or from it, about this partition.
 func (p *Partition) header(kind byte, numbers ...uint64) []byte {
-	b := binary.AppendUvarint(append(make([]byte, 0, 64), kind), p.group)
+	return p.appendHeader(make([]byte, 0, 64), kind, numbers...)
+}
+
+func (p *Partition) appendHeader(b []byte, kind byte, numbers ...uint64) []byte {
+	b = binary.AppendUvarint(append(b, kind), p.group)
 	for _, n := range numbers {
 		b = binary.AppendUvarint(b, n)
 	}
 	return b
 }
+
+// shortBuffer holds what is said between nodes for each message, which would be garbage else.
+type shortBuffer [cluster.ShortPost]byte
+
+var shortBuffers = sync.Pool{New: func() any { return new(shortBuffer) }}
 
 // remoteElected hears who leads. The caller of this and of all below holds the lock.
 func (p *Partition) remoteElected(l *replog.Leadership) {
@@ -177,7 +189,9 @@ func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement) {
 }
 
 func (p *Partition) remoteAnswer(number, term uint64, t partition.LeaseToken, how Settlement) {
-	p.peers().Post(p.mu.remote.leader, p.header(msgSettle, number, term, uint64(t), uint64(how)))
+	buf := shortBuffers.Get().(*shortBuffer)
+	defer shortBuffers.Put(buf)
+	p.peers().Post(p.mu.remote.leader, p.appendHeader(buf[:0], msgSettle, number, term, uint64(t), uint64(how)))
 }
 
 // remotePump hands out what the leader has sent, and gives the consumers that have lost their
@@ -187,7 +201,11 @@ func (p *Partition) remotePump(now int64, out DeliverySink) (lost []*Consumer) {
 	f.inbox = slices.DeleteFunc(f.inbox, func(a messageFromLeader) bool {
 		at, ok := p.numbered(a.number)
 		// ok is false if it has left, and the leader knows
-		return !ok || !p.remoteTake(at, &a, now, out)
+		done := !ok || !p.remoteTake(at, &a, now, out)
+		if done && a.buf != nil {
+			shortBuffers.Put(a.buf)
+		}
+		return done
 	})
 	lost, f.gone = f.gone, nil
 	return lost
@@ -278,6 +296,7 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 		if kind == msgLapsed {
 			a.last = r.Byte() != 0
 		} else {
+			a.keep(r)
 			readDelivery(r, &a.Delivery)
 		}
 		if r.Bad {
@@ -323,9 +342,18 @@ func appendDelivery(b []byte, d *partition.Delivery) []byte {
 	return append(append(b, m.Props...), m.Payload...)
 }
 
-// readDelivery decodes one, with bytes of its own.
+// keep has r go on in a copy, which lasts as long as the message waits.
+func (a *messageFromLeader) keep(r *wire.Decoder) {
+	if n := len(r.Rest); n < len(a.buf)/4 || n > len(a.buf) {
+		r.Rest = slices.Clone(r.Rest)
+		return
+	}
+	a.buf = shortBuffers.Get().(*shortBuffer)
+	r.Rest = append(a.buf[:0], r.Rest...)
+}
+
+// readDelivery decodes one, in place.
 func readDelivery(r *wire.Decoder, d *partition.Delivery) {
-	r.Rest = slices.Clone(r.Rest)
 	d.Time, d.Count = int64(r.Uvarint()), uint32(r.Uvarint())
 	m := &d.Message
 	m.Expires = int64(r.Uvarint())

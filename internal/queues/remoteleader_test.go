@@ -1,12 +1,15 @@
 package queues_test
 
 import (
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/replicas"
@@ -55,6 +58,9 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 		post := func(_ uint64, b []byte) bool {
 			if i == 1 && queues.Settles(b) {
 				answers.Add(1)
+			}
+			if len(b) <= cluster.ShortPost { // as the mesh does
+				b = slices.Clone(b)
 			}
 			wires[1-i].messages <- b
 			return true
@@ -248,4 +254,18 @@ func TestLapsesWhileItWaits(t *testing.T) {
 	if m := other.mu.got[0]; m.payload == "a" && m.count == 1 {
 		t.Error("it has what had lapsed")
 	}
+}
+
+// Messages of all lengths come whole to a consumer on another node, though their memory is used
+// again.
+func TestLengthsOnAnotherNode(t *testing.T) {
+	leader, other, q, _, _ := nodes(t)
+	other.consume(q[1], partition.GroupSpec{Name: "g"}, 100)
+	var want []string
+	for i := range 40 {
+		payload := strings.Repeat(string(rune('A'+i)), 1+i*cluster.ShortPost/32)
+		leader.store(q[0], "k", payload)
+		want = append(want, payload+"#1")
+	}
+	other.want("delivery", want...)
 }

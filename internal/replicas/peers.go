@@ -78,7 +78,7 @@ func (x *Peers) Node() uint64 { return x.node }
 func (x *Peers) Nodes() []catalog.Node { return *x.nodes.Load() }
 
 // Post sends a message for a PartitionMachine to a node: whole, in order and once, or not at all if
-// it gives false. It does not block.
+// it gives false. It does not block, and keeps no message of cluster.ShortPost bytes or less.
 func (x *Peers) Post(node uint64, message []byte) bool { return x.post(node, message) }
 
 // Stops gives how often this node stood still for so long that others may have taken it for dead.

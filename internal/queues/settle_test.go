@@ -1,0 +1,76 @@
+package queues_test
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/replog"
+)
+
+// countedLogs count what is proposed to them.
+type countedLogs struct {
+	replicas.ReplicatedLogs
+	proposals atomic.Int64
+}
+
+func (l *countedLogs) Open(group uint64, m replog.StateMachine, r replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
+	log, err := l.ReplicatedLogs.Open(group, m, r, at)
+	return countedLog{log, l}, err
+}
+
+type countedLog struct {
+	replicas.ReplicatedLog
+	of *countedLogs
+}
+
+func (l countedLog) Propose(data []byte, essential bool, to replog.Proposer) error {
+	l.of.proposals.Add(1)
+	return l.ReplicatedLog.Propose(data, essential, to)
+}
+
+// leased stores n messages in a queue, and has them delivered.
+func (r *rig) leased(q *queues.Queue, n int) []got {
+	for range n {
+		r.store(q, "k", "m")
+	}
+	r.consume(q, partition.GroupSpec{Name: "g"}, n)
+	return r.want("delivery", slices.Repeat([]string{"m#1"}, n)...)
+}
+
+func TestSettlesShareCommandsAndOutlastAStop(t *testing.T) {
+	r, logs := newRig(t, nil), new(countedLogs)
+	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { logs.ReplicatedLogs = l; return logs }
+	r.restart()
+	all := r.leased(r.use("orders"), 100)
+	before, began := logs.proposals.Load(), time.Now()
+	for _, g := range all {
+		r.settle(g, queues.Done)
+		time.Sleep(time.Millisecond)
+	}
+	if n, most := logs.proposals.Load()-before, 2+time.Since(began).Milliseconds()/queues.SettleRest; n > most {
+		t.Errorf("%d commands for %d settles, want %d at most: one in %d ms", n, len(all), most, queues.SettleRest)
+	}
+	r.restart()
+	r.unsettled(r.use("orders"), "g", 0)
+}
+
+// The room that a settle makes is there at once, where it is likely to be needed.
+func TestSettlesOfAFullQueueDoNotRest(t *testing.T) {
+	r, s := newRig(t, nil), catalog.DefaultSettings()
+	s.MaxDepth = 10
+	q, err := r.Create(context.Background(), "orders", s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	all := r.leased(q, 10)
+	q.Partitions[0].RestFor(time.Hour)
+	r.settle(all[0], queues.Done)
+	r.unsettled(q, "g", 9)
+}
