@@ -111,7 +111,7 @@ func compareOne(key [2]string, q comparedMetric, x, y []float64) Comparison {
 	slices.Sort(x)
 	slices.Sort(y)
 	c := Comparison{
-		Scenario: key[0], Stage: key[1], Quantity: q.name, A: median(x), B: median(y), Rounds: [2]int{len(x), len(y)},
+		Scenario: key[0], Stage: key[1], Quantity: q.name, A: Median(x), B: Median(y), Rounds: [2]int{len(x), len(y)},
 		Low: y[0] / x[len(x)-1], High: y[len(y)-1] / x[0], P: mannWhitney(x, y), show: q.show,
 	}
 	c.Ratio = c.B / c.A
@@ -128,12 +128,14 @@ func compareOne(key [2]string, q comparedMetric, x, y []float64) Comparison {
 	return c
 }
 
-// median of a sorted list.
-func median(v []float64) float64 {
-	if n := len(v); n%2 == 0 {
-		return (v[n/2-1] + v[n/2]) / 2
+// Median gives that of values in any order, which stays as it is; NaN of none.
+func Median(v []float64) float64 {
+	n := len(v)
+	if n == 0 {
+		return math.NaN()
 	}
-	return v[len(v)/2]
+	v = slices.Sorted(slices.Values(v))
+	return (v[(n-1)/2] + v[n/2]) / 2
 }
 
 func choose(n, k int) float64 {

@@ -6,6 +6,8 @@ import (
 	"math"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/bench"
 )
 
 // Places in the chart, in pixels.
@@ -84,5 +86,5 @@ func (x *row) shown(broker string) float64 {
 	if x.ratio && broker == "floor" {
 		return 1
 	}
-	return median(v) / x.by(broker)
+	return bench.Median(v) / x.by(broker)
 }

@@ -184,10 +184,10 @@ func TestNumbers(t *testing.T) {
 			t.Errorf("%v: %s, want %s", v, got, want)
 		}
 	}
-	if m := median([]float64{3, 1, 2, 10}); m != 2.5 {
+	if m := bench.Median([]float64{3, 1, 2, 10}); m != 2.5 {
 		t.Errorf("median %v", m)
 	}
-	if !math.IsNaN(median(nil)) {
+	if !math.IsNaN(bench.Median(nil)) {
 		t.Error("the median of nothing is a number")
 	}
 }

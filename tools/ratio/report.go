@@ -157,7 +157,7 @@ func (r *report) behind(b *strings.Builder) {
 	b.WriteString("\n## Where Millrace is behind\n\n")
 	var lines []string
 	for _, x := range r.rows {
-		mine := median(x.Values["millrace"])
+		mine := bench.Median(x.Values["millrace"])
 		if math.IsNaN(mine) {
 			if len(x.Failed["millrace"]) > 0 {
 				lines = append(lines, fmt.Sprintf("| %s | no figure: %s | |\n", x.Name, x.Failed["millrace"][0]))
@@ -167,7 +167,7 @@ func (r *report) behind(b *strings.Builder) {
 		mine /= x.by("millrace")
 		var better []string
 		for _, p := range r.brokers {
-			v := median(x.Values[p]) / x.by(p)
+			v := bench.Median(x.Values[p]) / x.by(p)
 			if p == "floor" || p == "millrace" || math.IsNaN(v) || x.against != "" {
 				continue
 			}

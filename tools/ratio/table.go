@@ -63,9 +63,9 @@ func (x *row) by(broker string) float64 {
 	case x.against != "" && x.base == nil:
 		return math.NaN()
 	case x.against != "":
-		by = median(x.base.Values[broker])
+		by = bench.Median(x.base.Values[broker])
 	case x.ratio && broker != "floor":
-		by = median(x.Values["floor"])
+		by = bench.Median(x.Values["floor"])
 	}
 	if math.IsNaN(by) && x.against == "" {
 		return 1
@@ -96,17 +96,6 @@ func line(w workload, r *bench.Result) string {
 	return b.String()
 }
 
-func median(v []float64) float64 {
-	if len(v) == 0 {
-		return math.NaN()
-	}
-	v = slices.Sorted(slices.Values(v))
-	if n := len(v); n%2 == 0 {
-		return (v[n/2-1] + v[n/2]) / 2
-	}
-	return v[len(v)/2]
-}
-
 // number with three digits.
 func number(v float64) string {
 	switch a := math.Abs(v); {
@@ -135,7 +124,7 @@ func (x *row) cell(broker string) string {
 		return "-"
 	}
 	by := x.by(broker)
-	s := number(median(v) / by)
+	s := number(bench.Median(v) / by)
 	if len(v) > 1 {
 		s += fmt.Sprintf(" (%s-%s)", number(slices.Min(v)/by), number(slices.Max(v)/by))
 	}
@@ -153,10 +142,13 @@ func (x *row) misses(v float64) bool {
 	return x.target > 0 && (x.higher() && v < x.target || !x.higher() && v > x.target)
 }
 
+// undivided tells whether the row has figures, and none of the floor that they are to be divided by.
+func (x *row) undivided() bool { return x.ratio && len(x.Values) > 0 && len(x.Values["floor"]) == 0 }
+
 // aim is the target in words.
 func (x *row) aim() string {
 	switch {
-	case x.target == 0:
+	case x.target == 0 || x.undivided():
 		return "-"
 	case x.higher():
 		return ">= " + number(x.target)
@@ -165,7 +157,7 @@ func (x *row) aim() string {
 }
 
 func (x *row) unitOf() string {
-	if x.ratio {
+	if x.ratio && !x.undivided() {
 		return "x floor"
 	}
 	return x.Unit

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log"
 	"slices"
+
+	"github.com/millrace-mq/millrace/internal/bench"
 )
 
 // compare prints what messages cost three nodes with an earlier build and with this one. The builds
@@ -39,12 +41,12 @@ func compare(ctx context.Context, o options, before string) error {
 	fmt.Println("| microseconds, median and range | before | now | change |\n| --- | ---: | ---: | ---: |")
 	for row, name := range rows {
 		was, is := found[row][0], found[row][1]
-		fmt.Printf("| %s | %s | %s | %+.0f %% |\n", name, spread(was), spread(is), 100*(median(is)/median(was)-1))
+		fmt.Printf("| %s | %s | %s | %+.0f %% |\n", name, spread(was), spread(is), 100*(bench.Median(is)/bench.Median(was)-1))
 	}
 	return nil
 }
 
 // spread gives the median and the range.
 func spread(of []float64) string {
-	return fmt.Sprintf("%.1f (%.1f-%.1f)", median(of), slices.Min(of), slices.Max(of))
+	return fmt.Sprintf("%.1f (%.1f-%.1f)", bench.Median(of), slices.Min(of), slices.Max(of))
 }

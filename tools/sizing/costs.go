@@ -3,9 +3,9 @@ package main
 import (
 	"context"
 	"os"
-	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/bench"
 	"github.com/millrace-mq/millrace/internal/chaos"
 )
 
@@ -127,15 +127,9 @@ func (r *testCluster) sample(ctx context.Context, all []sample) error {
 		}
 	}
 	for _, s := range all {
-		s.result(median(s.found))
+		s.result(bench.Median(s.found))
 	}
 	return nil
-}
-
-func median(of []float64) float64 {
-	slices.Sort(of)
-	n := len(of)
-	return (of[(n-1)/2] + of[n/2]) / 2
 }
 
 // mixture is what a node of a cluster served that was measured by itself, so that others can be

@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/bench"
 )
 
 // model is what one of each takes, whatever the number of nodes.
@@ -23,7 +25,7 @@ func (r *report) model() *model {
 		for _, c := range r.all[from:] {
 			all = append(all, of(c))
 		}
-		return median(all)
+		return bench.Median(all)
 	}
 	m.base = mid(func(c *costs) float64 { return c.base }, 1)
 	m.client = mid(func(c *costs) float64 { return c.client }, 0)
