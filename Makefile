@@ -7,6 +7,10 @@ COMMIT      ?= $(shell git describe --always --abbrev=40 --exclude "*" --dirty 2
 # Without tables for debuggers the binary is a third smaller; stack traces and profiles do not need them.
 LDFLAGS     := -s -w -X github.com/millrace-mq/millrace/internal/node.Version=$(VERSION:v%=%) -X main.commit=$(COMMIT)
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
+# The profile that the compiler optimizes releases by: see `make pgo`. Other builds have none, as it makes
+# the first one twice as long. `make build PGO=cmd/millrace/release.pgo` and `make release PGO=off` change that.
+PGO         ?= off
+release deb: PGO = cmd/millrace/release.pgo
 IMAGE       ?= millrace:dev
 # How long each fuzz target runs, and how long all of them may take together: 8 s each on two cores. `make ci`
 # has to end within 25 minutes on a machine that is busy with other things too; what it does up to `make test` takes 6 beside this.
@@ -21,14 +25,14 @@ export CGO_ENABLED ?= 0
 export PATH := $(PATH):$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate profile ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## build the one binary, bin/millrace
 	@test -e $(BIN) || echo "The first build compiles the libraries too: a minute or two, in which nothing more is said."
-	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
+	$(GO) build -trimpath -pgo $(PGO) -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
 
 run: build ## build and start a broker: MQTT on :1883, admin on 127.0.0.1:18083
 	$(BIN) serve
@@ -40,11 +44,11 @@ image: build ## a container image, without a daemon: bin/millrace-image.tar (IMA
 	$(GO) run ./tools/image -binary $(BIN) -tag $(IMAGE) -o bin/millrace-image.tar
 
 deb: ## a Debian package with a systemd unit, into bin
-	$(GO) run ./tools/release -deb -version "$$(scripts/debversion $(if $(filter file,$(origin VERSION)),,$(VERSION)))" -platforms linux/$(shell $(GO) env GOARCH) -o bin -ldflags '$(LDFLAGS)'
+	$(GO) run ./tools/release -pgo $(PGO) -deb -version "$$(scripts/debversion $(if $(filter file,$(origin VERSION)),,$(VERSION)))" -platforms linux/$(shell $(GO) env GOARCH) -o bin -ldflags '$(LDFLAGS)'
 
 RELEASES ?= bin/release
 release: ## all of a release, into RELEASES/vVERSION: make release VERSION=0.9.0 (PLATFORMS=linux/amd64,linux/arm64: for these; URL= of who has RELEASES)
-	$(GO) run ./tools/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -ldflags '$(LDFLAGS)' -o $(RELEASES) $(if $(PLATFORMS),-platforms $(PLATFORMS)) $(if $(URL),-url '$(URL)')
+	$(GO) run ./tools/release -pgo $(PGO) -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -ldflags '$(LDFLAGS)' -o $(RELEASES) $(if $(PLATFORMS),-platforms $(PLATFORMS)) $(if $(URL),-url '$(URL)')
 
 release-test: ## install releases on bare systems, upgrade them from commit OLD and go back, all with data
 	$(GO) test ./test/release -v -count 1 -timeout 60m -old $(OLD)
@@ -169,6 +173,9 @@ powerloss: ## cut the power in every write of a workload through a whole node (C
 SCENARIO ?= fanout
 profile: ## profiles of the broker under SCENARIO and a summary, into profiles/SCENARIO
 	$(GO) run ./tools/profile -scenario $(SCENARIO) $(ARGS)
+
+pgo: build ## take the profile anew that releases are optimized by, after the hot paths have changed (a minute)
+	scripts/pgo $(BIN) cmd/millrace/release.pgo
 
 ci: ## what continuous integration runs
 	bash .ci/run

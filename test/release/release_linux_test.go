@@ -64,6 +64,9 @@ func releases(t *testing.T) (dir, key string) {
 // build has make make a release of the sources in a folder.
 func build(sources, to, version, key string, more ...string) error {
 	args := append([]string{"release", "VERSION=" + version, "PLATFORMS=linux/" + runtime.GOARCH, "URL=http://127.0.0.1", "RELEASES=" + to}, more...)
+	if *old == "" { // the short form, in which the libraries are not compiled once more
+		args = append(args, "PGO=off")
+	}
 	c := exec.Command("make", args...)
 	c.Dir, c.Env = sources, append(os.Environ(), "RELEASE_KEY="+key)
 	if said, err := c.CombinedOutput(); err != nil {

@@ -114,7 +114,11 @@ func (h *Builder) Build(ctx context.Context, name string) error {
 		if source == "" || name == "millrace" && h.Binary != "" {
 			continue
 		}
-		cmd := exec.CommandContext(ctx, "go", "build", "-o", filepath.Join(h.dir, exe), ".")
+		profile := "off"
+		if name == "millrace" { // as a release is built
+			profile = "release.pgo"
+		}
+		cmd := exec.CommandContext(ctx, "go", "build", "-pgo", profile, "-o", filepath.Join(h.dir, exe), ".")
 		cmd.Dir = filepath.Join(h.root, source)
 		cmd.Stderr = os.Stderr
 		if err := cmd.Run(); err != nil {

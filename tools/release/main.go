@@ -29,6 +29,7 @@ type release struct {
 	version   string
 	url       string // where releases are: each in a folder v<version>
 	ldflags   string
+	pgo       string
 	platforms []platform
 	date      time.Time // of the commit: the time of everything in it
 	key       *signer   // nil: nothing is signed
@@ -48,6 +49,7 @@ func main() {
 	r := &release{}
 	flag.StringVar(&r.version, "version", "", "version, as 0.9.0 or 1.0.0-rc1")
 	flag.StringVar(&r.url, "url", "https://github.com/millrace-mq/millrace/releases/download", "where releases are to be had: each in a folder v<version>")
+	flag.StringVar(&r.pgo, "pgo", "off", "profile that the compiler optimizes by, as in the Makefile")
 	flag.StringVar(&r.ldflags, "ldflags", "-s -w", "for the linker, as in the Makefile")
 	platforms := flag.String("platforms", strings.Join(all, ","), "what to build for")
 	deb := flag.Bool("deb", false, "only a Debian package, of any version")

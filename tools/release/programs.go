@@ -47,7 +47,7 @@ func (r *release) programs(ctx context.Context) error {
 	for _, p := range r.platforms {
 		// 32 bits are for the first Raspberry Pi too, which has version 6 of ARM.
 		env := []string{"GOOS=" + p.os, "GOARCH=" + p.arch, "GOARM=6", "CGO_ENABLED=0"}
-		flags := []string{"build", "-trimpath", "-buildvcs=false", "-ldflags", r.ldflags, "-o", r.binary(p), "./cmd/millrace"}
+		flags := []string{"build", "-trimpath", "-buildvcs=false", "-pgo", r.pgo, "-ldflags", r.ldflags, "-o", r.binary(p), "./cmd/millrace"}
 		if err := run(ctx, env, "go", flags...); err != nil {
 			return err
 		}
