@@ -50,7 +50,7 @@ func (c *Connection) pumpSettled(w *Worker) {
 
 // settle tells the session, and answers. The caller holds the client's mutex.
 func (c *Connection) settle(w *Worker, a *mqtt.Ack) (settled session.SettledDelivery, err error) {
-	s := c.client.sess
+	s := &c.client.sess
 	switch a.Type {
 	case mqtt.PUBACK:
 		return s.Puback(a.PacketID, a.Code)

@@ -11,9 +11,6 @@ import (
 // It lives in the registry from the first CONNECT until its session has ended, across
 // any number of connections.
 type Client struct {
-	// sess is the client's session, the same for as long as the client is in the registry. Guarded
-	// by mu but for ClientID, Sender and Load.
-	sess *session.Session
 	// loop is the index of the loop that had the client's last connection. Messages mailed
 	// to that loop are the reason that it stays after the connection is gone (see lanes).
 	loop atomic.Int32
@@ -22,8 +19,7 @@ type Client struct {
 
 	mu sync.Mutex
 	// guarded by mu:
-	link   *Connection // nil while not connected
-	expiry int64       // when onExpiry is called next, in time awake; 0 for never
+	link *Connection // nil while not connected
 	// since numbers the last connection among those of all nodes, see WorkerPeers.Connected; 0 on a
 	// node alone.
 	since uint64
@@ -31,6 +27,8 @@ type Client struct {
 	rare *rareClientFields
 	// durable is nil unless the session outlives the process.
 	durable *durableSession
+	// sess needs no lock for ClientID, Sender and Load.
+	sess session.Session
 }
 
 // clientFlag is a bit in the flags of a Client.
@@ -117,7 +115,7 @@ func (c *Client) Lock() { c.mu.Lock() }
 func (c *Client) Unlock() { c.mu.Unlock() }
 
 // Session is the client's session. The caller holds the mutex, as of the following.
-func (c *Client) Session() *session.Session { return c.sess }
+func (c *Client) Session() *session.Session { return &c.sess }
 
 // Connection is that of the client, nil while it is away.
 func (c *Client) Connection() *Connection { return c.link }

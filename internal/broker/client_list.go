@@ -155,7 +155,7 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	if who := c.has().who; who != nil {
 		info.User = who.User
 	}
-	if q.User != "" && info.User != q.User || q.Lasting && info.Expiry == 0 || !subscribes(c.sess, q) {
+	if q.User != "" && info.User != q.User || q.Lasting && info.Expiry == 0 || !subscribes(&c.sess, q) {
 		return info, false
 	}
 	if info.InFlight, info.Waiting = c.sess.Outgoing(); info.Waiting < q.Waiting {

@@ -247,7 +247,8 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	}
 	r.adopt(c, n)
 	n.Shift(-b.clock.Lag())
-	c.sess = session.Restore(b.awake(), b.limitsOf(c.has().who, n.ClientID), n)
+	c.sess = session.New(b.limitsOf(c.has().who, n.ClientID), n.ClientID)
+	c.sess.Restore(b.awake(), n)
 	d := c.makeDurable(b, shard, sid)
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		r.messages.Add(int64(len(list)))

@@ -274,7 +274,7 @@ func (r *historyRewind) endRound(w *Worker) {
 
 // drain sends a step of what was held. None of it is to be dropped for lack of room.
 func (r *historyRewind) drain(w *Worker) {
-	s, n := owner(r.s).sess, 0
+	s, n := &owner(r.s).sess, 0
 	for ; n < min(len(r.held), rewindStep) && r.writable(w); n++ {
 		if _, waiting := s.Outgoing(); s.Room() == 0 && waiting >= min(rewindStep, s.Limits().MaxQueued/2) {
 			break

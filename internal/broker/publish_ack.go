@@ -363,7 +363,7 @@ func (c *Connection) failSoon(err error) {
 // answerPublish sends a PUBACK or PUBREC to w.emitFor, whose mutex the caller holds, with what its
 // note says where the client wants to know (3.1.2.11.7).
 func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.PublishAck) {
-	s := w.emitFor.sess
+	s := &w.emitFor.sess
 	if w.traced() {
 		w.noteAnswer(c, id, v)
 	}

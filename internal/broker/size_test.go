@@ -7,7 +7,7 @@ import (
 
 // Half a million idle clients are half a million of these.
 func TestClientIsSmall(t *testing.T) {
-	if n := unsafe.Sizeof(Client{}); n > 64 {
-		t.Errorf("a client takes %d bytes beside its session", n)
+	if n := unsafe.Sizeof(Client{}); n > 128 {
+		t.Errorf("a client with its session takes %d bytes, more than 128", n)
 	}
 }

@@ -180,21 +180,16 @@ func (b *Broker) scheduleExpiry(c *Client) {
 	if c.is(dead) || c.link != nil {
 		return
 	}
-	due, ok := c.sess.Due()
-	if !ok || c.expiry != 0 && c.expiry <= due {
-		return
+	if due, ok := c.sess.Schedule(); ok {
+		b.expiry.At(due, c)
 	}
-	c.expiry = due
-	b.expiry.At(due, c)
 }
 
 // onExpiry does what is due for a client, unless it has connected again.
 func (b *Broker) onExpiry(due int64, c *Client) {
 	now := b.awake()
 	c.mu.Lock()
-	if c.expiry == due {
-		c.expiry = 0
-	}
+	c.sess.Fired(due)
 	if c.is(dead) || c.link != nil {
 		c.mu.Unlock()
 		return

@@ -66,16 +66,23 @@ func (s *Session) Disconnect(d *mqtt.Disconnect) error {
 		if expiry != 0 && s.flags&expiryAskedZero != 0 {
 			return errExpiryFromZero
 		}
-		s.expiry = min(expiry, s.limits.MaxSessionExpiry)
+		s.setExpiry(min(expiry, s.limits.MaxSessionExpiry))
 	}
 	if d.Code == mqtt.NormalDisconnection { // as in every DISCONNECT of 3.1.1
-		s.will = nil // [MQTT-3.1.2-8]; 3.1.1: [MQTT-3.1.2-10], [MQTT-3.14.4-3]
+		s.DropWill() // [MQTT-3.1.2-8]; 3.1.1: [MQTT-3.1.2-10], [MQTT-3.14.4-3]
 	}
 	return nil
 }
 
 // DropWill forgets the will: somebody else has seen to it.
-func (s *Session) DropWill() { s.will = nil }
+func (s *Session) DropWill() { s.takeWill() }
+
+// setExpiry sets the session expiry interval, in seconds.
+func (s *Session) setExpiry(seconds uint32) {
+	if seconds != s.has().expiry {
+		s.gets().expiry = seconds
+	}
+}
 
 // CloseResult tells the owner what to do after a connection has ended.
 type CloseResult struct {
@@ -96,7 +103,7 @@ func (s *Session) Close(now int64, cause DisconnectCause) CloseResult {
 	s.state = offline
 	s.disconnected()
 	if cause == Removed {
-		s.expiry = 0
+		s.setExpiry(0)
 	}
 	s.beginEnd(now)
 	will, ends := s.Expire(now)
@@ -106,12 +113,13 @@ func (s *Session) Close(now int64, cause DisconnectCause) CloseResult {
 // beginEnd starts the times that run without a connection: until the session ends, and until the
 // will is published.
 func (s *Session) beginEnd(now int64) {
-	s.endsAt = endless
-	if s.expiry != Never {
-		s.endsAt = later(now, s.expiry)
+	r := s.gets()
+	r.endsAt = endless
+	if r.expiry != Never {
+		r.endsAt = later(now, r.expiry)
 	}
-	if w := s.will; w != nil {
-		w.at = min(later(now, w.Delay), s.endsAt)
+	if w := r.will; w != nil {
+		w.at = min(later(now, w.Delay), r.endsAt)
 	}
 }
 
@@ -120,7 +128,7 @@ func later(now int64, seconds uint32) int64 { return now + int64(seconds)*1000 }
 
 // disconnected drops what belongs to the connection and shrinks what belongs to the session.
 func (s *Session) disconnected() {
-	s.aliases = nil
+	s.dropAliases()
 	if o := s.out; o != nil {
 		o.disconnected()
 		if o.count == 0 && o.queue.n == 0 {
@@ -142,11 +150,29 @@ func (s *Session) Due() (at int64, ok bool) {
 	if s.state != offline {
 		return 0, false
 	}
-	at = s.endsAt
-	if s.will != nil {
-		at = min(at, s.will.at)
+	at = s.has().endsAt
+	if w := s.Will(); w != nil {
+		at = min(at, w.at)
 	}
 	return at, at != endless
+}
+
+// Schedule is Due for an owner that sets a timer. It is not ok either while a timer is set for that
+// time or an earlier one, so that one serves a client however often it comes and goes.
+func (s *Session) Schedule() (at int64, ok bool) {
+	at, ok = s.Due()
+	if set := s.has().scheduled; !ok || set != 0 && set <= at {
+		return 0, false
+	}
+	s.gets().scheduled = at
+	return at, true
+}
+
+// Fired tells that the timer has run out which was set for a time that Schedule gave.
+func (s *Session) Fired(at int64) {
+	if r := s.rare; r != nil && r.scheduled == at {
+		r.scheduled = 0
+	}
 }
 
 // Expire does what is due: gives the will when it is time to publish it, and tells whether the
@@ -155,19 +181,19 @@ func (s *Session) Expire(now int64) (will *Will, ends bool) {
 	if s.state != offline {
 		return nil, false
 	}
-	if s.will != nil && now >= s.will.at {
+	if w := s.Will(); w != nil && now >= w.at {
 		will = s.takeWill()
 	}
-	return will, now >= s.endsAt
+	return will, now >= s.has().endsAt
 }
 
 // Expires tells whether a session without a connection ends by itself, at the time that Head has.
-func (s *Session) Expires() bool { return s.endsAt != endless }
+func (s *Session) Expires() bool { return s.has().endsAt != endless }
 
 // Cut has a session without a connection end at the time now, whatever time it had.
 func (s *Session) Cut(now int64) {
 	if s.state == offline {
-		s.endsAt = now
+		s.gets().endsAt = now
 	}
 }
 
@@ -178,7 +204,7 @@ func (s *Session) Ended(now int64) bool {
 	case online:
 		return false
 	case offline:
-		return now >= s.endsAt
+		return now >= s.has().endsAt
 	}
 	return true
 }
@@ -192,7 +218,6 @@ func (s *Session) End() *Will {
 	if s.state == offline {
 		will = s.takeWill()
 	}
-	s.will = nil
 	if s.out != nil {
 		s.out.discard()
 		s.out = nil
@@ -200,7 +225,10 @@ func (s *Session) End() *Will {
 	if s.in != nil {
 		s.forgetInflow()
 	}
-	s.aliases, s.subs, s.index, s.journal = nil, nil, nil, nil
+	s.subs = nil
+	if r := s.rare; r != nil {
+		r.aliases, r.index, r.journal, r.will = nil, nil, nil, nil
+	}
 	if s.state != fresh {
 		s.state = ended
 	}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/millrace-mq/millrace/mqtt"
@@ -232,4 +233,21 @@ func TestCauseOf(t *testing.T) {
 			t.Errorf("%v is %q, want %q", code, got, c)
 		}
 	}
+}
+
+// One timer serves a client however often it comes and goes, unless something is due earlier.
+func TestScheduleAsksForOneTimer(t *testing.T) {
+	s := New(new(DefaultLimits()), "c")
+	leave := func(now int64, expiry uint32) string {
+		s.Connect(now, connect5(false, sessionExpiry(expiry)), true)
+		s.Close(now, Lost)
+		return fmt.Sprint(s.Schedule())
+	}
+	want(t, "the first", leave(1000, 100), "101000 true")
+	want(t, "a later one", leave(2000, 100), "0 false")
+	want(t, "an earlier one", leave(3000, 10), "13000 true")
+	s.Fired(101_000)
+	want(t, "after another has fired", leave(4000, 10), "0 false")
+	s.Fired(13_000)
+	want(t, "after it has fired", fmt.Sprint(s.Schedule()), "14000 true")
 }

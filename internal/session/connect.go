@@ -58,9 +58,9 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResu
 	if c.Bridge {
 		s.flags = bridge
 	}
-	s.will = nil // the delayed will of the last connection is off ([MQTT-3.1.3-9])
+	s.DropWill() // the delayed will of the last connection is off ([MQTT-3.1.3-9])
 	if c.HasWill {
-		s.will = newWill(&c.Will)
+		s.gets().will = newWill(&c.Will)
 	}
 	a := ConnectResult{SessionPresent: resumed, version: c.Version, limits: s.limits}
 	s.negotiate(c, &a)
@@ -75,13 +75,13 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResu
 func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	l, p := s.limits, &c.Properties
 	a.KeepAlive = c.KeepAlive
+	s.dropAliases()
 	if c.Version != mqtt.V5 {
-		s.window, s.maxPacket, s.aliases = l.window(maxPacketID), 0, nil
-		s.expiry = 0
+		s.window, s.maxPacket = l.window(maxPacketID), 0
 		if !c.CleanStart {
-			s.expiry = l.MaxSessionExpiry
+			a.SessionExpiry = l.MaxSessionExpiry
 		}
-		a.SessionExpiry = s.expiry
+		s.setExpiry(a.SessionExpiry)
 		return
 	}
 	if l.KeepAliveMax != 0 && (c.KeepAlive == 0 || c.KeepAlive > l.KeepAliveMax) {
@@ -97,8 +97,8 @@ func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	if expiry == 0 {
 		s.flags |= expiryAskedZero
 	}
-	s.expiry = min(expiry, l.MaxSessionExpiry)
-	a.SessionExpiry, a.tellExpiry = s.expiry, s.expiry != expiry
+	a.SessionExpiry, a.tellExpiry = min(expiry, l.MaxSessionExpiry), expiry > l.MaxSessionExpiry
+	s.setExpiry(a.SessionExpiry)
 	receive := uint16(maxPacketID)
 	if p.Has.Contains(mqtt.PropReceiveMaximum) {
 		receive = p.ReceiveMaximum
@@ -109,10 +109,9 @@ func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	if p.Has.Contains(mqtt.PropMaximumPacketSize) {
 		s.maxPacket = p.MaximumPacketSize
 	}
-	s.aliases = nil
 	if p.Has.Contains(mqtt.PropTopicAliasMaximum) {
 		if n := min(p.TopicAliasMaximum, l.TopicAliasMaximumOut); n > 0 {
-			s.aliases = &topicAliases{outMax: n}
+			s.gets().aliases = &topicAliases{outMax: n}
 		}
 	}
 	if p.Has.Contains(mqtt.PropRequestProblemInfo) && !p.RequestProblemInfo {

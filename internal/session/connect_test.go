@@ -71,7 +71,7 @@ func TestTermsOfTheLastConnectionAreOver(t *testing.T) {
 	r.connect(connect5(false, sessionExpiry(Never), maximumPacketSize(5), receiveMaximum(1), topicAliasMaximum(10)))
 	want(t, "with a limit", r.deliver("x", 0).Reason, TooLarge)
 	r.Close(r.now, Lost)
-	if r.aliases != nil {
+	if r.has().aliases != nil {
 		t.Error("a session without a connection has aliases")
 	}
 	r.connect(connect5(false, sessionExpiry(Never)))
@@ -114,7 +114,7 @@ func TestWillBeyondLimitsIsRefused(t *testing.T) {
 func TestConnackTellsWhatDiffersFromTheDefault(t *testing.T) {
 	l := DefaultLimits()
 	l.ReceiveMaximum, l.MaxPacketSize, l.TopicAliasMaximum = 0, 0, 0
-	s := New(&l, "assigned")
+	s := new(New(&l, "assigned"))
 	packet := connect5(true, sessionExpiry(100))
 	a, err := s.Connect(0, packet, false)
 	if err != nil {
@@ -125,7 +125,7 @@ func TestConnackTellsWhatDiffersFromTheDefault(t *testing.T) {
 	}
 
 	l = Limits{ReceiveMaximum: 5, MaxPacketSize: 1000, TopicAliasMaximum: 3, MaximumQoS: 1, MaxSessionExpiry: 50, KeepAliveMax: 60}
-	s = New(&l, "assigned")
+	s = new(New(&l, "assigned"))
 	packet.ClientID, packet.KeepAlive = nil, 61
 	if a, err = s.Connect(0, packet, false); err != nil {
 		t.Fatal(err)
@@ -152,7 +152,7 @@ func TestConnackTellsWhatDiffersFromTheDefault(t *testing.T) {
 		}
 		want(t, c.id.String(), c.got, c.want)
 	}
-	a, _ = New(&l, "x").Connect(0, connect4(true), false)
+	a, _ = new(New(&l, "x")).Connect(0, connect4(true), false)
 	if ack := a.Connack(); ack.Properties.Has != 0 {
 		t.Error("the CONNACK of 3.1.1 has properties")
 	}

@@ -204,8 +204,8 @@ func (s *Session) complete(now int64, m *message.Message, subscription uint32, m
 		case more != nil && len(more.IDs) > 0:
 			d.SubscriptionIDs = more.IDs
 		case subscription != 0:
-			s.one[0] = subscription
-			d.SubscriptionIDs = s.one[:]
+			d.SubscriptionIDs = s.gets().one[:]
+			d.SubscriptionIDs[0] = subscription
 		}
 	}
 	grown := 0
@@ -217,8 +217,8 @@ func (s *Session) complete(now int64, m *message.Message, subscription uint32, m
 		}
 		grown = size + aliasGrowth
 	}
-	if s.aliases != nil && (s.maxPacket == 0 || grown <= int(s.maxPacket)) {
-		d.Alias, d.OmitTopic = s.aliases.assign(m.Topic)
+	if a := s.has().aliases; a != nil && (s.maxPacket == 0 || grown <= int(s.maxPacket)) {
+		d.Alias, d.OmitTopic = a.assign(m.Topic)
 	}
 }
 

@@ -54,7 +54,7 @@ func TestRetainFlagOfDeliveries(t *testing.T) {
 func TestNoLocal(t *testing.T) {
 	r := newRig(t)
 	r.connect(connect5(true))
-	own, other := &message.Message{Sender: r.Sender()}, &message.Message{Sender: New(&r.limits, "other").Sender()}
+	own, other := &message.Message{Sender: r.Sender()}, &message.Message{Sender: new(New(&r.limits, "other")).Sender()}
 	o := &SubOptions{NoLocal: true}
 	want(t, "own message", r.Deliver(r.now, own, o, true).Reason, OwnMessage)
 	want(t, "own message, no local off", r.Deliver(r.now, own, &SubOptions{}, true).Verdict, Send)
@@ -340,7 +340,7 @@ func BenchmarkDeliverQoS0(b *testing.B) {
 	for _, version := range []mqtt.Version{mqtt.V311, mqtt.V5} {
 		b.Run(fmt.Sprint(version), func(b *testing.B) {
 			l := DefaultLimits()
-			s := New(&l, "c")
+			s := new(New(&l, "c"))
 			s.Connect(0, &mqtt.Connect{Version: version, CleanStart: true}, false)
 			m, o := &message.Message{Topic: []byte("some/topic"), Payload: make([]byte, 64)}, &SubOptions{}
 			for b.Loop() {
@@ -357,7 +357,7 @@ func BenchmarkDeliverAndAcknowledge(b *testing.B) {
 	for _, qos := range []byte{1, 2} {
 		b.Run(fmt.Sprint("QoS", qos), func(b *testing.B) {
 			l := DefaultLimits()
-			s := New(&l, "c")
+			s := new(New(&l, "c"))
 			s.Connect(0, &mqtt.Connect{Version: mqtt.V311, CleanStart: true}, false)
 			m := (&message.Message{Topic: []byte("some/topic"), Payload: make([]byte, 64), QoS: qos}).Keep()
 			o := &SubOptions{QoS: 2}
@@ -379,7 +379,7 @@ func BenchmarkPublishAndAcknowledge(b *testing.B) {
 	for _, qos := range []byte{1, 2} {
 		b.Run(fmt.Sprint("QoS", qos), func(b *testing.B) {
 			l := DefaultLimits()
-			s := New(&l, "c")
+			s := new(New(&l, "c"))
 			s.Connect(0, &mqtt.Connect{Version: mqtt.V5, CleanStart: true}, false)
 			p := &mqtt.Publish{QoS: qos, PacketID: 4711, Topic: []byte("some/topic")}
 			emit := func(mqtt.Type, uint16, PublishAck) {}

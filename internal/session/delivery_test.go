@@ -293,7 +293,7 @@ func TestBothSidesGetEverything(t *testing.T) {
 		w.limits.MaxInflight = uint16(rapid.IntRange(1, 4).Draw(t, "max inflight"))
 		w.peer.window = rapid.IntRange(1, 4).Draw(t, "window")
 		w.peer.taken = map[uint16]bool{}
-		w.s = New(&w.limits, "c")
+		w.s = new(New(&w.limits, "c"))
 		w.connect(t)
 		t.Repeat(map[string]func(*rapid.T){
 			"connect": w.connect, "lose": w.lose, "deliver": w.deliver, "publish": w.publish, "client": w.client, "client more": w.client,

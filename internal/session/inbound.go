@@ -47,7 +47,8 @@ func (s *Session) Publish(p *mqtt.Publish) (PublishVerdict, error) {
 		return PublishVerdict{}, nil
 	}
 	if s.in == nil {
-		s.in = &inboundWindow{first: s.arrivals, birth: s.arrivals}
+		next := s.has().arrivals
+		s.in = &inboundWindow{first: next, birth: next}
 	}
 	return s.arrive(p)
 }
@@ -231,6 +232,6 @@ func (s *Session) Pubrel(id uint16) mqtt.ReasonCode {
 
 // forgetInflow drops what came in. Tickets that are still out find nothing.
 func (s *Session) forgetInflow() {
-	s.arrivals = s.in.next()
+	s.gets().arrivals = s.in.next()
 	s.in = nil
 }

@@ -35,9 +35,10 @@ type Journal interface {
 // deliveries. So are those of QoS 1 that would overtake one. If the packet identifier could be
 // forgotten, another message might get it, which a client that has it would take for a duplicate.
 func (s *Session) SetJournal(j Journal) {
-	s.journal = nil
 	if j != nil {
-		s.journal = &journalState{j}
+		s.gets().journal = &journalState{j}
+	} else if s.rare != nil {
+		s.rare.journal = nil
 	}
 }
 
@@ -89,14 +90,14 @@ func (s *Session) hold(now int64, e *outboundMessage, token uint64, d *Delivery)
 // holds tells whether a message must not be sent before the journal is safe, or would overtake one
 // that must not.
 func (s *Session) holds(e *outboundMessage) bool {
-	return s.journal != nil && (e.qos == 2 || s.out != nil && s.out.held > 0)
+	return s.has().journal != nil && (e.qos == 2 || s.out != nil && s.out.held > 0)
 }
 
 // note tells the journal of a message that begins to wait, or is in flight with an identifier. What
 // somebody else keeps until it is settled (a token) is none of the journal's, but at QoS 2, where
 // the identifier must not be forgotten.
 func (s *Session) note(e *outboundMessage, id uint16, token uint64) {
-	j := s.journal
+	j := s.has().journal
 	switch {
 	case j == nil || token != 0 && e.qos != 2:
 	case e.number == 0:
@@ -118,22 +119,23 @@ func (s *Session) giveUp(e *outboundMessage, id uint16, why string) {
 
 // journalDrop tells the journal that a message is done.
 func (s *Session) journalDrop(e *outboundMessage, id uint16) {
-	if s.journal == nil || e.number == 0 {
+	if s.has().journal == nil || e.number == 0 {
 		return
 	}
 	if e.qos != 2 {
 		id = 0
 	}
-	s.journal.Drop(e.number, id, e.m == nil)
+	s.rare.journal.Drop(e.number, id, e.m == nil)
 }
 
 // Head is the session without its lists: no subscriptions, messages or received identifiers.
 func (s *Session) Head() Snapshot {
-	n := Snapshot{ClientID: s.id, Version: s.version, Bridge: s.flags&bridge != 0, Expiry: s.expiry, Will: s.will}
+	r := s.has()
+	n := Snapshot{ClientID: s.id, Version: s.version, Bridge: s.flags&bridge != 0, Expiry: r.expiry, Will: r.will}
 	if s.state != online {
-		n.EndsAt = s.endsAt
-		if s.will != nil {
-			n.WillAt = s.will.at
+		n.EndsAt = r.endsAt
+		if r.will != nil {
+			n.WillAt = r.will.at
 		}
 	}
 	return n

@@ -95,7 +95,7 @@ func TestJournalHearsOfEveryMessage(t *testing.T) {
 	if len(d.there) != 2 || d.there[3] != "d" || d.there[6] != "g" {
 		t.Errorf("a restart would find %v", d.there)
 	}
-	s := Restore(r.now, &r.limits, r.Snapshot())
+	s := restored(r.now, &r.limits, r.Snapshot())
 	t.Cleanup(func() { s.End() })
 	s.SetJournal(d)
 	s.Connect(r.now, connect5(false, sessionExpiry(100)), true)

@@ -35,14 +35,14 @@ func (s *Session) QueuedBytes() int {
 }
 
 // ExpiryInterval is the session expiry interval in force, in seconds; Never for none.
-func (s *Session) ExpiryInterval() uint32 { return s.expiry }
+func (s *Session) ExpiryInterval() uint32 { return s.has().expiry }
 
 // Journal is what SetJournal set, nil for none.
 func (s *Session) Journal() Journal {
-	if s.journal == nil {
+	if s.has().journal == nil {
 		return nil
 	}
-	return s.journal.Journal
+	return s.has().journal.Journal
 }
 
 // Running tells whether an authentication goes on.

@@ -74,7 +74,7 @@ func newModel(t *rapid.T) *model {
 	m.limits.MaxQueued = rapid.IntRange(0, 8).Draw(t, "max queued")
 	m.limits.Overflow = OverflowPolicy(rapid.IntRange(0, 1).Draw(t, "overflow"))
 	m.limits.ReceiveMaximum = uint16(rapid.IntRange(1, 6).Draw(t, "receive maximum"))
-	m.s = New(&m.limits, "c")
+	m.s = new(New(&m.limits, "c"))
 	m.shared = &SubOptions{QoS: 2, More: &RareSubOptions{Source: "group"}}
 	return m
 }
@@ -512,7 +512,7 @@ func (m *model) restore(t *rapid.T) {
 		t.Skip("not offline")
 	}
 	old := m.s
-	m.s = Restore(m.now, &m.limits, old.Snapshot())
+	m.s = restored(m.now, &m.limits, old.Snapshot())
 	old.End()
 	// The node has gone down in between: what was being stored was not.
 	m.tickets = nil

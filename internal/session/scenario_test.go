@@ -27,7 +27,7 @@ import (
 func TestScenarios(t *testing.T) {
 	datadriven.Walk(t, "testdata/scenarios", func(t *testing.T, path string) {
 		limits := session.DefaultLimits()
-		s := scenario{limits: &limits, now: 1_000_000, Session: session.New(&limits, "meter")}
+		s := scenario{limits: &limits, now: 1_000_000, Session: new(session.New(&limits, "meter"))}
 		datadriven.RunTest(t, path, s.run)
 	})
 }
@@ -112,7 +112,7 @@ func (s *scenario) connect(t *testing.T, d *datadriven.TestData) {
 	resumed := !c.CleanStart && !s.Ended(s.now)
 	if !resumed {
 		s.End()
-		s.Session = session.New(s.limits, "meter")
+		s.Session = new(session.New(s.limits, "meter"))
 	}
 	accept, err := s.Connect(s.now, c, resumed)
 	if err != nil {

@@ -27,28 +27,55 @@ type Session struct {
 	id     string
 	sender uint64 // see Sender
 
-	out     *outboundWindow    // in flight to the client, and what waits
-	in      *inboundWindow     // of QoS 1 and 2 from the client
-	aliases *topicAliases      // of the connection
-	journal *journalState      // of a session that outlives the process; nil for most
-	subs    *Subscription      // the first of the list; nil when the index has them
-	index   *subscriptionIndex // of sessions with many subscriptions
-	will    *Will
+	out  *outboundWindow // in flight to the client, and what waits
+	in   *inboundWindow  // of QoS 1 and 2 from the client
+	subs *Subscription   // the first of the list; nil when the index has them
+	rare *rareFields     // nil for a session that never had any of them
 
-	// endsAt is when a session without a connection ends, in Unix milliseconds; endless for never.
-	endsAt int64
-	// arrivals is the number that the next inbound PUBLISH of QoS 1 or 2 gets when in is nil.
-	arrivals uint64
-
-	expiry    uint32 // session expiry interval in seconds, as granted
 	maxPacket uint32 // the client's Maximum Packet Size; 0 for none
 	load      atomic.Int32
-	one       [1]uint32 // backs Delivery.SubscriptionIDs of a delivery with one identifier
 
 	window  uint16 // messages in flight to the client, at most
 	version mqtt.Version
 	state   lifecyclePhase
 	flags   flags
+}
+
+// rareFields holds what a connected client does without if it has no expiry interval, no will and
+// few subscriptions, and uses neither topic aliases nor subscription identifiers.
+type rareFields struct {
+	aliases *topicAliases      // of the connection
+	journal *journalState      // of a session that outlives the process
+	index   *subscriptionIndex // of sessions with many subscriptions
+	will    *Will
+
+	// endsAt is when a session without a connection ends, in Unix milliseconds; endless for never.
+	endsAt int64
+	// scheduled is when the owner calls Expire next, see Schedule; 0 for never.
+	scheduled int64
+	// arrivals is the number that the next inbound PUBLISH of QoS 1 or 2 gets when in is nil.
+	arrivals uint64
+
+	expiry uint32    // session expiry interval in seconds, as granted
+	one    [1]uint32 // backs Delivery.SubscriptionIDs of a delivery with one identifier
+}
+
+var noRareFields rareFields
+
+// has gives the rare fields to read.
+func (s *Session) has() *rareFields {
+	if s.rare == nil {
+		return &noRareFields
+	}
+	return s.rare
+}
+
+// gets gives the rare fields to write.
+func (s *Session) gets() *rareFields {
+	if s.rare == nil {
+		s.rare = new(rareFields)
+	}
+	return s.rare
 }
 
 type flags uint8
@@ -67,9 +94,10 @@ const (
 // endless is the time at which something happens that never does.
 const endless = 1<<63 - 1
 
-// New makes the session of a client identifier that has none. l must outlive it.
-func New(l *Limits, clientID string) *Session {
-	return &Session{limits: l, id: clientID, sender: SenderOf(clientID), version: mqtt.V5}
+// New makes the session of a client identifier that has none. l must outlive it. It is a value,
+// so that an owner can have it within what else it knows of the client; it is not copied once used.
+func New(l *Limits, clientID string) Session {
+	return Session{limits: l, id: clientID, sender: SenderOf(clientID), version: mqtt.V5}
 }
 
 // Sender is what the client's messages have as message.Message.Sender, so that No Local knows them

@@ -12,8 +12,11 @@ import (
 
 // A million idle clients have a million sessions.
 func TestIdleSessionIsSmall(t *testing.T) {
-	if n := unsafe.Sizeof(Session{}); n > 128 {
-		t.Errorf("an idle session is %d bytes, more than 128", n)
+	if n := unsafe.Sizeof(Session{}); n > 80 {
+		t.Errorf("an idle session is %d bytes, more than 80", n)
+	}
+	if n := unsafe.Sizeof(rareFields{}); n > 64 {
+		t.Errorf("a will or an expiry interval adds %d bytes to a session, more than 64", n)
 	}
 	if n := unsafe.Sizeof(Subscription{}); n > 64 {
 		t.Errorf("a subscription is %d bytes, more than 64", n)
@@ -37,7 +40,7 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	r := &rig{T: t, limits: DefaultLimits(), now: 1_000_000}
-	r.Session = New(&r.limits, "client")
+	r.Session = new(New(&r.limits, "client"))
 	// Every reference that the session took is given back when it ends, and no other.
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -74,8 +74,8 @@ func (s *Session) Pubrec(id uint16, code mqtt.ReasonCode) (Pubrel, SettledDelive
 	}
 	if sl.state == sent {
 		sl.state = received
-		if s.journal != nil && sl.number != 0 {
-			s.journal.Received(sl.number, id)
+		if s.has().journal != nil && sl.number != 0 {
+			s.rare.journal.Received(sl.number, id)
 		}
 		s.out.take(sl).Release()
 	}

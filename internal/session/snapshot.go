@@ -84,19 +84,19 @@ func (f *SnapshotMessage) entry() outboundMessage {
 	return e
 }
 
-// Restore makes a session of a snapshot, without a connection. It keeps the messages; subscriptions
-// and will become its own. Bounds that have been lowered since are not enforced on what is there.
-// The owner looks at Due, as after Close.
-func Restore(now int64, l *Limits, n *Snapshot) *Session {
-	s := New(l, n.ClientID)
-	s.version, s.state, s.expiry, s.endsAt, s.will = n.Version, offline, n.Expiry, n.EndsAt, n.Will
+// Restore makes a new session that of a snapshot, without a connection. It keeps the messages;
+// subscriptions and will become its own. Bounds that have been lowered since are not enforced on
+// what is there. The owner looks at Due, as after Close.
+func (s *Session) Restore(now int64, n *Snapshot) {
+	s.version, s.state = n.Version, offline
+	s.rare = &rareFields{expiry: n.Expiry, endsAt: n.EndsAt, will: n.Will}
 	if n.Bridge {
 		s.flags = bridge
 	}
 	if n.EndsAt == 0 {
 		s.beginEnd(now)
-	} else if s.will != nil {
-		s.will.at = n.WillAt
+	} else if n.Will != nil {
+		n.Will.at = n.WillAt
 	}
 	for _, sub := range n.Subscriptions {
 		s.add(sub)
@@ -112,7 +112,6 @@ func Restore(now int64, l *Limits, n *Snapshot) *Session {
 			s.in.ids.set(id, 0)
 		}
 	}
-	return s
 }
 
 // restore fills an empty outflow.

@@ -30,7 +30,7 @@ func TestRestoredSessionGoesOn(t *testing.T) {
 	r.deliver("waits", 2)
 	r.deliver("waits too", 1)
 
-	s := Restore(r.now+77, &r.limits, r.Snapshot())
+	s := restored(r.now+77, &r.limits, r.Snapshot())
 	want(t, "load", s.Load(), r.Load())
 	want(t, "bytes that wait", s.QueuedBytes(), r.QueuedBytes())
 	want(t, "subscriptions", s.Subscriptions(), subIndexFrom+3)
@@ -38,7 +38,7 @@ func TestRestoredSessionGoesOn(t *testing.T) {
 	want(t, "due", fmt.Sprint(at, ok), fmt.Sprint(r.now+10_000, true))
 	will, ends := s.Expire(at)
 	want(t, "will", fmt.Sprintf("%s %v", will.Payload, ends), "gone false")
-	r.will = nil // it went with the other one
+	r.DropWill() // it went with the other one
 	at, _ = s.Due()
 	want(t, "end", at, r.now+1_000_000)
 
@@ -72,7 +72,7 @@ func TestSnapshotOfAConnectedSession(t *testing.T) {
 	r.connect(willOf(mqtt.V5, 100, 10))
 	n := r.Snapshot()
 	want(t, "times", fmt.Sprint(n.EndsAt, n.WillAt), "0 0")
-	s := Restore(5000, &r.limits, n)
+	s := restored(5000, &r.limits, n)
 	at, _ := s.Due()
 	want(t, "will", at, 15_000)
 	if s.Online() || s.Ended(104_999) || !s.Ended(105_000) {
@@ -86,7 +86,14 @@ func TestSnapshotOfASessionWithoutEnd(t *testing.T) {
 	r.Close(r.now, Lost)
 	n := r.Snapshot()
 	want(t, "ends at", n.EndsAt, math.MaxInt)
-	if _, ok := Restore(1, &r.limits, n).Due(); ok {
+	if _, ok := restored(1, &r.limits, n).Due(); ok {
 		t.Error("something is due")
 	}
+}
+
+// restored makes the session of a snapshot.
+func restored(now int64, l *Limits, n *Snapshot) *Session {
+	s := New(l, n.ClientID)
+	s.Restore(now, n)
+	return &s
 }

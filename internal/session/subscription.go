@@ -132,11 +132,11 @@ func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subsc
 		old.SubOptions = sub.SubOptions
 		return mqtt.ReasonCode(sub.QoS), old, nil
 	}
-	switch {
+	switch x := s.has().index; {
 	case l.MaxSubscriptions > 0 && s.Subscriptions() >= l.MaxSubscriptions,
 		l.MaxSubscriptionBytes > 0 && s.FilterBytes()+len(sub.Filter) > l.MaxSubscriptionBytes,
 		l.MaxGroups > 0 && shared && s.groupsOn(sub.shares()) >= l.MaxGroups,
-		l.MaxFilterForms > 0 && s.index != nil && s.index.formsWith(sub) > max(l.MaxFilterForms, len(s.index.forms)):
+		l.MaxFilterForms > 0 && x != nil && x.formsWith(sub) > max(l.MaxFilterForms, len(x.forms)):
 		return mqtt.QuotaExceeded, nil, nil
 	}
 	s.add(sub)
@@ -145,7 +145,8 @@ func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subsc
 
 // add appends a subscription whose filter is not there.
 func (s *Session) add(sub *Subscription) {
-	if s.index == nil {
+	x := s.has().index
+	if x == nil {
 		n, end := 0, &s.subs
 		for *end != nil {
 			end = &(*end).next
@@ -155,16 +156,16 @@ func (s *Session) add(sub *Subscription) {
 			*end = sub
 			return
 		}
-		s.index = &subscriptionIndex{at: make(map[string]int, 2*n), forms: wildcardPatternCounts{}}
+		x = &subscriptionIndex{at: make(map[string]int, 2*n), forms: wildcardPatternCounts{}}
 		for e := s.subs; e != nil; {
 			next := e.next
 			e.next = nil
-			s.index.add(e)
+			x.add(e)
 			e = next
 		}
-		s.subs = nil
+		s.subs, s.gets().index = nil, x
 	}
-	s.index.add(sub)
+	x.add(sub)
 }
 
 func (x *subscriptionIndex) add(sub *Subscription) {
@@ -206,8 +207,8 @@ func (x *subscriptionIndex) formsWith(sub *Subscription) int {
 
 // groupsOn is the number of groups in which the session shares filter.
 func (s *Session) groupsOn(filter string) int {
-	if s.index != nil {
-		return s.index.groups[filter]
+	if x := s.has().index; x != nil {
+		return x.groups[filter]
 	}
 	n := 0
 	for e := s.subs; e != nil; e = e.next {
@@ -220,8 +221,8 @@ func (s *Session) groupsOn(filter string) int {
 
 // FilterBytes is the length of all filters that the session subscribes to.
 func (s *Session) FilterBytes() int {
-	if s.index != nil {
-		return s.index.bytes
+	if x := s.has().index; x != nil {
+		return x.bytes
 	}
 	n := 0
 	for e := s.subs; e != nil; e = e.next {
@@ -232,7 +233,7 @@ func (s *Session) FilterBytes() int {
 
 // find gives the place that holds the subscription to a filter, nil when there is none.
 func (s *Session) find(filter string) **Subscription {
-	if x := s.index; x != nil {
+	if x := s.has().index; x != nil {
 		if i, ok := x.at[filter]; ok {
 			return &x.list[i]
 		}
@@ -255,7 +256,7 @@ func (s *Session) Unsubscribe(filter string) *Subscription {
 		return nil
 	}
 	sub := *link
-	x := s.index
+	x := s.has().index
 	if x == nil {
 		*link, sub.next = sub.next, nil
 		return sub
@@ -269,7 +270,7 @@ func (s *Session) Unsubscribe(filter string) *Subscription {
 	delete(x.at, filter)
 	x.forget(sub)
 	if last == 0 {
-		s.index = nil
+		s.rare.index = nil
 	}
 	return sub
 }
@@ -284,8 +285,8 @@ func (s *Session) Subscription(filter string) *Subscription {
 
 // Subscriptions is the number of subscriptions.
 func (s *Session) Subscriptions() int {
-	if s.index != nil {
-		return len(s.index.list)
+	if x := s.has().index; x != nil {
+		return len(x.list)
 	}
 	n := 0
 	for e := s.subs; e != nil; e = e.next {
@@ -297,8 +298,8 @@ func (s *Session) Subscriptions() int {
 // All gives the subscriptions, which must not change meanwhile.
 func (s *Session) All() iter.Seq[*Subscription] {
 	return func(yield func(*Subscription) bool) {
-		if s.index != nil {
-			for _, e := range s.index.list {
+		if x := s.has().index; x != nil {
+			for _, e := range x.list {
 				if !yield(e) {
 					return
 				}

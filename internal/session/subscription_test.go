@@ -125,7 +125,7 @@ func TestSubscriptionsAgainstAMap(t *testing.T) {
 		delete(model, filter)
 		check()
 	}
-	if r.index != nil {
+	if r.has().index != nil {
 		t.Error("an index of nothing stays")
 	}
 	for s := range r.All() {

@@ -52,10 +52,11 @@ func (s *Session) resolve(p *mqtt.Publish) error {
 	if n == 0 || n > s.limits.TopicAliasMaximum {
 		return errAliasRange // [MQTT-3.3.2-8], [MQTT-3.3.2-9]
 	}
-	if s.aliases == nil {
-		s.aliases = new(topicAliases)
+	r := s.gets()
+	if r.aliases == nil {
+		r.aliases = new(topicAliases)
 	}
-	a := s.aliases
+	a := r.aliases
 	if len(p.Topic) == 0 {
 		if int(n) > len(a.in) || a.in[n-1] == nil {
 			return errAliasUnknown // 3.3.4: a Protocol Error
@@ -122,4 +123,11 @@ func hash(b []byte) uint32 {
 	}
 	hi, lo := bits.Mul64(h^tail, k)
 	return uint32(hi ^ lo)
+}
+
+// dropAliases forgets those of a connection.
+func (s *Session) dropAliases() {
+	if s.rare != nil {
+		s.rare.aliases = nil
+	}
 }

@@ -61,25 +61,29 @@ func (w *Will) Message(now int64, sender uint64) *message.Message {
 }
 
 // Will is that of the client, nil for none. It is not changed but by SignWill.
-func (s *Session) Will() *Will { return s.will }
+func (s *Session) Will() *Will { return s.has().will }
 
 // SignWill says whose will it is, if there is one; false: that was known.
 func (s *Session) SignWill(author string) bool {
-	if s.will == nil || s.will.Author == author {
+	w := s.Will()
+	if w == nil || w.Author == author {
 		return false
 	}
-	s.will.Author = author
+	w.Author = author
 	return true
 }
 
 // HasWillOn tells whether the client of the connection has a will on a topic.
 func (s *Session) HasWillOn(topic []byte) bool {
-	return s.will != nil && bytes.Equal(s.will.Topic, topic)
+	w := s.Will()
+	return w != nil && bytes.Equal(w.Topic, topic)
 }
 
 // takeWill gives the will away: it is published once.
 func (s *Session) takeWill() *Will {
-	w := s.will
-	s.will = nil
+	w := s.Will()
+	if w != nil {
+		s.rare.will = nil
+	}
 	return w
 }
