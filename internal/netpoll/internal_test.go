@@ -138,3 +138,22 @@ func FuzzProxyHeader(f *testing.F) {
 		}
 	})
 }
+
+// Connections that come and speak, while some others always wait, leave no garbage in the list of
+// silent ones.
+func TestSilentListLeavesNoGarbage(t *testing.T) {
+	var l Loop
+	conns := make([]Conn, 100)
+	for i := range conns {
+		conns[i].loop = &l
+	}
+	left := testing.AllocsPerRun(10, func() {
+		for i := range conns {
+			l.greet(&conns[i])
+			conns[(i+len(conns)-20)%len(conns)].Heard()
+		}
+	})
+	if left > 0 || len(l.silent) > 40 {
+		t.Errorf("%g allocations, and %d in the list for 20 that are silent", left, len(l.silent))
+	}
+}

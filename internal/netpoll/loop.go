@@ -44,6 +44,7 @@ type Loop struct {
 	attns   []*Conn            // taken from the mailbox
 	std     map[*Conn]struct{} // connections of the portable back end
 	silent  []silentConn       // the oldest first
+	heard   int                // so many at its beginning are known not to be silent any more
 	gens    uint32
 	ended   bool
 

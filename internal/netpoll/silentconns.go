@@ -38,16 +38,22 @@ func (c *Conn) Heard() {
 	c.loop.forgetHeard()
 }
 
-// forgetHeard has the list begin with a connection that is silent.
+// forgetHeard drops those at the beginning of the list that are not silent, when they are half of
+// it. The others move up, so that who connects leaves no garbage.
 func (l *Loop) forgetHeard() {
-	for len(l.silent) > 0 && l.silent[0].c.flags.Load()&(flagSilent|flagClosed) != flagSilent {
-		l.silent[0] = silentConn{}
-		l.silent = l.silent[1:]
+	for l.heard < len(l.silent) && l.silent[l.heard].c.flags.Load()&(flagSilent|flagClosed) != flagSilent {
+		l.heard++
 	}
-	if len(l.silent) == 0 {
+	if 2*l.heard >= len(l.silent) {
+		l.silent, l.heard = slices.Delete(l.silent, 0, l.heard), 0
+	}
+	if len(l.silent) == 0 && cap(l.silent) > silentKept {
 		l.silent = nil
 	}
 }
+
+// silentKept is for how many connections an empty list keeps its memory.
+const silentKept = 1024
 
 // evictionCandidate is the silent connection that is closed next when room is needed, and the
 // address that it counts for.
@@ -91,6 +97,7 @@ func (l *Loop) hadItsTime(s silentConn) bool {
 // who comes would be what a flood wants. It tells whether there are any.
 func (l *Loop) chooseYielding() bool {
 	l.silent = slices.DeleteFunc(l.silent, func(s silentConn) bool { return s.c.flags.Load()&(flagSilent|flagClosed) != flagSilent })
+	l.heard = 0
 	all := make([]evictionCandidate, len(l.silent))
 	l.silentFrom = make(map[netip.Addr]int)
 	for i, s := range l.silent {
