@@ -67,7 +67,7 @@ type CachingAccess interface {
 	// Recall is Connect on the event loop: what it can answer from memory, within microseconds. If
 	// it cannot, it gives false and leaves p as it was. A client without a name or rights of its
 	// own leaves nothing to remember: then p is used again for another one, and Recall must not
-	// have kept it.
+	// have kept it, nor its Remote.
 	Recall(p *ClientIdentity, password []byte) (r Rights, known bool, err error)
 }
 

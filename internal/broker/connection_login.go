@@ -58,7 +58,7 @@ func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 		return c.welcome(w, pending)
 	}
 	pending.asked = w.b.reviews.Load()
-	peer := c.introduce(w, pending.id(), string(p.Username))
+	peer := c.introduce(w, pending)
 	if c.proves(p) {
 		return c.welcome(w, pending)
 	}
@@ -77,7 +77,7 @@ func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 
 // introduce makes the ClientIdentity that Access is asked about. Most are forgotten when the client
 // is connected, and the next one has their room.
-func (c *Connection) introduce(w *Worker, clientID, user string) *ClientIdentity {
+func (c *Connection) introduce(w *Worker, pending *pendingConnect) *ClientIdentity {
 	if c.rare == nil {
 		c.rare, w.spare = w.spare, nil
 	}
@@ -85,19 +85,22 @@ func (c *Connection) introduce(w *Worker, clientID, user string) *ClientIdentity
 	if m.peer == nil {
 		m.peer = new(ClientIdentity)
 	}
-	c.describeAs(m.peer, clientID, user)
+	if pending.address, w.spareAddress = w.spareAddress, nil; pending.address == nil {
+		pending.address = new(netpoll.AddrRoom)
+	}
+	c.describeAs(m.peer, pending.id(), m.user, pending.address)
 	return m.peer
 }
 
 // describe makes the ClientIdentity of a connection.
 func (c *Connection) describe(clientID, user string) *ClientIdentity {
 	p := new(ClientIdentity)
-	c.describeAs(p, clientID, user)
+	c.describeAs(p, clientID, user, nil)
 	return p
 }
 
-func (c *Connection) describeAs(p *ClientIdentity, clientID, user string) {
-	*p = ClientIdentity{Listener: c.listener.Name, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: clientID, User: user}
+func (c *Connection) describeAs(p *ClientIdentity, clientID, user string, room *netpoll.AddrRoom) {
+	*p = ClientIdentity{Listener: c.listener.Name, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
 	if s := c.conn.TLS(); s != nil {
 		p.Certificates = s.PeerCertificates
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/base32"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/netpoll"
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -14,16 +15,18 @@ import (
 type pendingConnect struct {
 	packet    *mqtt.Connect
 	body      []byte
-	assigned  string           // the identifier that the server chose, "" when the client did
-	step      session.AuthStep // how enhanced authentication ended
-	rights    Rights           // what the client may do; nil: everything
-	asked     uint32           // Broker.reviews when that was asked
-	recalled  bool             // Access knew it by heart
-	paused    bool             // the connection is not read meanwhile
-	owned     bool             // body is its own
-	forwarded bool             // another node has let it in
-	local     bool             // no other node has a session that it would end
-	claimed   bool             // no other node has a connection of the client
+	assigned  string            // the identifier that the server chose, "" when the client did
+	chosen    string            // the identifier that the client chose, once id was asked for it
+	address   *netpoll.AddrRoom // where that of the client's identity may lie
+	step      session.AuthStep  // how enhanced authentication ended
+	rights    Rights            // what the client may do; nil: everything
+	asked     uint32            // Broker.reviews when that was asked
+	recalled  bool              // Access knew it by heart
+	paused    bool              // the connection is not read meanwhile
+	owned     bool              // body is its own
+	forwarded bool              // another node has let it in
+	local     bool              // no other node has a session that it would end
+	claimed   bool              // no other node has a connection of the client
 }
 
 // own gives the same CONNECT with its own bytes.
@@ -45,7 +48,10 @@ func (p *pendingConnect) id() string {
 	if p.assigned != "" {
 		return p.assigned
 	}
-	return string(p.packet.ClientID)
+	if p.chosen == "" {
+		p.chosen = string(p.packet.ClientID)
+	}
+	return p.chosen
 }
 
 // assignedPrefix begins the identifiers that the broker chooses.

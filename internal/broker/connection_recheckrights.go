@@ -33,7 +33,7 @@ func (c *Connection) identity(w *Worker, pending *pendingConnect) *ClientIdentit
 	// nobody else has them
 	if c.rare == nil && pending.recalled && pending.rights == nil && w.b.o.Quotas.Empty() {
 		*p, *m = ClientIdentity{}, rareConnectionFields{peer: p}
-		w.spare = m
+		w.spare, w.spareAddress = m, pending.address
 	}
 	return nil
 }

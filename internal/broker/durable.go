@@ -309,7 +309,7 @@ func (c *Client) unsubscribed(w *Worker, filter string) {
 // deferredSuback is the answer to a SUBSCRIBE or UNSUBSCRIBE that waits for the disk.
 type deferredSuback struct {
 	packet encodedPacket
-	then   func(w *Worker) // what goes on after it; nil for nothing
+	then   func(*Connection, *Worker) // what goes on after it; nil for nothing
 }
 
 // encodedPacket is a packet that is encoded already.
@@ -318,7 +318,7 @@ type encodedPacket []byte
 func (e encodedPacket) Append(dst []byte, _ mqtt.Version) []byte { return append(dst, e...) }
 
 // answerSaved answers a SUBSCRIBE or UNSUBSCRIBE when what it changed is on disk, and calls then.
-func (c *Connection) answerSaved(w *Worker, p encodablePacket, then func(w *Worker)) {
+func (c *Connection) answerSaved(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
 	client := c.client
 	if client.is(isDurable) {
 		client.mu.Lock()
@@ -339,6 +339,6 @@ func (c *Connection) answerSaved(w *Worker, p encodablePacket, then func(w *Work
 func (r *deferredSuback) send(w *Worker, l *Connection, p encodablePacket) {
 	l.sendPacket(w, p)
 	if r.then != nil {
-		r.then(w)
+		r.then(l, w)
 	}
 }

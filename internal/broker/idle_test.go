@@ -108,7 +108,7 @@ func liveHeap() uint64 {
 }
 
 // What a client leaves behind as it connects lies in memory until the heap has doubled: one that
-// nobody listens for, and that has no name, leaves its address alone.
+// nobody listens for, and that has no name, leaves nothing.
 func TestConnectLeavesLittle(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.SysInterval = time.Hour })
 	r.dial(t, mqtt.V311, "c", nil)
@@ -120,12 +120,13 @@ func TestConnectLeavesLittle(t *testing.T) {
 		l.Post(mailFunc(func(turn *netpoll.Turn) {
 			defer close(done)
 			w := r.worker(turn)
+			pending := &pendingConnect{assigned: "c", recalled: true}
 			left := testing.AllocsPerRun(100, func() {
-				l.introduce(w, "c", "")
-				l.identity(w, &pendingConnect{recalled: true})
+				l.introduce(w, pending)
+				l.identity(w, pending)
 				l.tellConnected(w, c, false)
 			})
-			if left > 1 {
+			if left > 0 {
 				t.Errorf("%g objects of garbage", left)
 			}
 		}))

@@ -511,7 +511,7 @@ func (m *resumeReading) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(Sto
 
 // answerKnown answers a SUBSCRIBE when the other nodes know of it, and it is on disk, and calls
 // then: what anybody publishes after the SUBACK comes.
-func (c *Connection) answerKnown(w *Worker, p encodablePacket, then func(w *Worker)) {
+func (c *Connection) answerKnown(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
 	if w.peers != nil {
 		m := &subackMail{l: c}
 		if w.peers.WhenKnown(func() { c.Post(m) }) {
@@ -527,7 +527,7 @@ func (c *Connection) answerKnown(w *Worker, p encodablePacket, then func(w *Work
 type subackMail struct {
 	l      *Connection
 	packet encodedPacket
-	then   func(w *Worker)
+	then   func(*Connection, *Worker)
 }
 
 func (m *subackMail) Mail(t *netpoll.Turn) {

@@ -53,13 +53,13 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		w.queues.Subscribe(c, p, ofQueues, slices.Clone(ack.Codes))
 		return nil
 	}
-	c.answerKnown(w, ack, c.pump)
+	c.answerKnown(w, ack, (*Connection).pump)
 	return nil
 }
 
 // Suback answers a SUBSCRIBE when its subscriptions are on disk, and calls then.
 func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, then func()) {
-	c.answerSaved(w, ack, func(w *Worker) {
+	c.answerSaved(w, ack, func(c *Connection, w *Worker) {
 		then()
 		c.pump(w)
 	})

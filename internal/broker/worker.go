@@ -67,6 +67,8 @@ type Worker struct {
 	noted  mqtt.Ack
 	events eventSubscriberScratch
 	spare  *rareConnectionFields // for the next CONNECT, with its peer; nil: there is none
+	// spareAddress is for the address of that peer; nil: there is none.
+	spareAddress *netpoll.AddrRoom
 }
 
 // outside is the index of a worker whose turn belongs to no loop.

@@ -229,7 +229,7 @@ func (r *listenerRetry) Alarm(t *Turn) {
 // welcome gives an accepted connection to a loop: this one, unless another has notably fewer.
 func (l *Loop) welcome(ln *Listener, fd int32) {
 	why, ok := ln.admit(int(fd))
-	if !ok && l.makeRoom(sysAddress(fd, true, ln.cfg.Network)) {
+	if !ok && l.makeRoom(sysAddress(fd, true, ln.cfg.Network, nil)) {
 		fd = lowest(fd)
 		why, ok = ln.admit(int(fd))
 	}

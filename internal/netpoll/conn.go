@@ -268,18 +268,28 @@ const readNow = 4
 
 // RemoteAddr returns the address of the peer: the one that a PROXY header named, if any. It asks
 // the kernel, and returns nil once the connection is gone.
-func (c *Conn) RemoteAddr() net.Addr {
+func (c *Conn) RemoteAddr() net.Addr { return c.RemoteAddrIn(nil) }
+
+// AddrRoom is the memory of an address of IPv4.
+type AddrRoom struct {
+	addr net.TCPAddr
+	ip   [4]byte
+}
+
+// RemoteAddrIn is RemoteAddr without garbage for most peers: the address may lie in room, unless
+// that is nil, and is then valid until room is used again.
+func (c *Conn) RemoteAddrIn(room *AddrRoom) net.Addr {
 	if c.ext != nil && c.ext.remote != nil {
 		return *c.ext.remote
 	}
-	return c.address(true)
+	return c.address(true, room)
 }
 
 // LocalAddr returns the address that the peer connected to, or nil once the connection is gone.
-func (c *Conn) LocalAddr() net.Addr { return c.address(false) }
+func (c *Conn) LocalAddr() net.Addr { return c.address(false, nil) }
 
 // address returns one of the two addresses of the socket.
-func (c *Conn) address(remote bool) net.Addr {
+func (c *Conn) address(remote bool, room *AddrRoom) net.Addr {
 	if c.ext != nil && c.ext.std != nil {
 		return c.ext.std.address(remote)
 	}
@@ -288,7 +298,7 @@ func (c *Conn) address(remote bool) net.Addr {
 	if c.fd < 0 {
 		return nil
 	}
-	return sysAddress(c.fd, remote, c.loop.poller.listener(c).cfg.Network)
+	return sysAddress(c.fd, remote, c.loop.poller.listener(c).cfg.Network, room)
 }
 
 // TLS returns the state of the TLS connection, or nil if it is none.

@@ -109,7 +109,7 @@ func sysClose(fd int32) { syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) 
 func sysShut(fd int32) { syscall.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0) }
 
 // sysAddress asks for the remote or the local address of a socket.
-func sysAddress(fd int32, remote bool, network string) net.Addr {
+func sysAddress(fd int32, remote bool, network string, room *AddrRoom) net.Addr {
 	call := uintptr(unix.SYS_GETSOCKNAME)
 	if remote {
 		call = unix.SYS_GETPEERNAME
@@ -122,12 +122,12 @@ func sysAddress(fd int32, remote bool, network string) net.Addr {
 		return nil
 	}
 	if four.Family == unix.AF_INET {
-		a := &struct {
-			net.TCPAddr
-			ip [4]byte
-		}{ip: four.Addr}
-		a.IP, a.Port = a.ip[:], int(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(&four.Port))[:]))
-		return &a.TCPAddr
+		if room == nil {
+			room = new(AddrRoom)
+		}
+		port := binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(&four.Port))[:])
+		room.ip, room.addr = four.Addr, net.TCPAddr{IP: room.ip[:], Port: int(port)}
+		return &room.addr
 	}
 	var sa unix.Sockaddr
 	var err error

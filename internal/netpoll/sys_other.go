@@ -33,10 +33,10 @@ func (ln *Listener) closeEpoll() {}
 // controlMode has no way to set the mode before bind; the chmod after it does alone.
 func controlMode(fs.FileMode) func(network, address string, raw syscall.RawConn) error { return nil }
 
-func sysRead(int32, []byte) (int, error)      { return 0, errors.ErrUnsupported }
-func sysWrite(int32, []byte) (int, error)     { return 0, errors.ErrUnsupported }
-func sysWritev(int32, [][]byte) (int, error)  { return 0, errors.ErrUnsupported }
-func sysAddress(int32, bool, string) net.Addr { return nil }
-func sysWatch(*Conn)                          {}
-func sysShut(int32)                           {}
-func sysClose(int32)                          {}
+func sysRead(int32, []byte) (int, error)                 { return 0, errors.ErrUnsupported }
+func sysWrite(int32, []byte) (int, error)                { return 0, errors.ErrUnsupported }
+func sysWritev(int32, [][]byte) (int, error)             { return 0, errors.ErrUnsupported }
+func sysAddress(int32, bool, string, *AddrRoom) net.Addr { return nil }
+func sysWatch(*Conn)                                     {}
+func sysShut(int32)                                      {}
+func sysClose(int32)                                     {}
