@@ -90,6 +90,9 @@ const (
 	// chunkSize is the size of a piece of a turn's arena: as a rule a turn has one, so that what is
 	// sent to one connection in a row is one run of bytes.
 	chunkSize = 256 << 10
+	// firstChunkSize is that of the piece which an arena begins with, until a turn needs more: it
+	// is enough for a loop whose clients only connect and ping.
+	firstChunkSize = 16 << 10
 	// maxSpare is how many empty chunks a turn keeps.
 	maxSpare = 2
 	// arenaLimit is how many bytes a turn encodes before it writes what is pending, between two

@@ -49,7 +49,7 @@ func (t *Turn) end(c *syscallCounter) {
 // arenaChunk is a piece of a turn's arena.
 type arenaChunk struct {
 	turn *Turn
-	mem  []byte // constant; chunkSize, or more for one large packet
+	mem  []byte // constant; firstChunkSize, chunkSize, or more for one large packet
 	used int    // owned by turn: others read no further than the segments that they were given
 }
 
@@ -132,7 +132,11 @@ func (t *Turn) extend(n int) *arenaChunk {
 		t.cur, t.spare = t.spare[last], t.spare[:last]
 		return t.cur
 	}
-	t.cur = &arenaChunk{turn: t, mem: make([]byte, max(n, chunkSize))}
+	size := chunkSize
+	if t.cur == nil && n <= firstChunkSize {
+		size = firstChunkSize
+	}
+	t.cur = &arenaChunk{turn: t, mem: make([]byte, max(n, size))}
 	return t.cur
 }
 
