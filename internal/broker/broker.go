@@ -201,15 +201,19 @@ func (b *Broker) Start() {
 	}
 }
 
-// ListenerInfo describes the listener that accepted a connection.
+// ListenerInfo is what the connections of one listener have in common.
 type ListenerInfo struct {
-	Name string
+	b        *Broker
+	listener string // its name
 }
+
+// Listener describes one by its name, for Accept.
+func (b *Broker) Listener(name string) *ListenerInfo { return &ListenerInfo{b, name} }
 
 // Accept is the handler of a new connection.
 func (b *Broker) Accept(c *netpoll.Conn, ln *ListenerInfo) netpoll.Handler {
 	b.links.Add(1)
-	return &Connection{b: b, conn: c, listener: ln, version: mqtt.V311}
+	return &Connection{ListenerInfo: ln, conn: c, version: mqtt.V311}
 }
 
 // Stop says goodbye to every client, waits until their connections are closed or ctx is

@@ -60,7 +60,7 @@ func startRig(tb testing.TB, change func(*Options), prepare func(*Broker)) *rig 
 	b := New(o, poller)
 	prepare(b)
 	b.Start()
-	door := &ListenerInfo{Name: "test"}
+	door := b.Listener("test")
 	ln, err := poller.Listen(netpoll.ListenConfig{
 		Network: "tcp", Address: "127.0.0.1:0",
 		Open: func(c *netpoll.Conn) netpoll.Handler { return b.Accept(c, door) },

@@ -27,7 +27,7 @@ type Client struct {
 	rare *rareClientFields
 	// durable is nil unless the session outlives the process.
 	durable *durableSession
-	// sess needs no lock for ClientID, Sender and Load.
+	// sess needs no lock for ClientID, Sender and Load, nor does the link for KeepAlive.
 	sess session.Session
 }
 

@@ -167,7 +167,8 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 		}
 		return info, !q.Address.IsValid()
 	}
-	info.Connected, info.Listener, info.KeepAlive, info.Since = true, l.listener.Name, l.keepAlive, l.since
+	info.Connected, info.Listener, info.KeepAlive = true, l.listener, c.sess.KeepAlive()
+	info.Since = int64(l.sinceSeconds)*1000 + int64(l.sinceMillis)
 	info.Remote = l.conn.RemoteAddr()
 	return info, !q.Address.IsValid() || info.Remote != nil && q.Address.Contains(fairshare.AddressOf(info.Remote))
 }

@@ -17,18 +17,17 @@ import (
 // Connection is one connection: the handler that its loop calls, from accept to close. All its
 // fields belong to that loop.
 type Connection struct {
-	b        *Broker
-	conn     *netpoll.Conn
-	listener *ListenerInfo
-	client   *Client // set when the CONNECT was accepted
-	rare     *rareConnectionFields
-	// seen is when the client last showed that it is there, in time awake: by a packet, or by a
-	// part of one, since it cannot send PINGREQ in the middle of a large packet. A part has
-	// partSize bytes; whoever sends fewer in all of the keep alive never finishes.
-	seen  int64
-	since int64 // when it was accepted, in node time
-	// keepAlive is what CONNECT or the server said, in seconds; 0 for ever.
-	keepAlive uint16
+	*ListenerInfo
+	conn   *netpoll.Conn
+	client *Client // set when the CONNECT was accepted
+	rare   *rareConnectionFields
+	// seen is when the client last showed that it is there, in time awake modulo 49 days: by a
+	// packet, or by a part of one, since it cannot send PINGREQ in the middle of a large packet. A
+	// part has partSize bytes; whoever sends fewer in all of the keep alive never finishes.
+	seen uint32
+	// When it was accepted, in node time. An int64 would make a Connection a third larger.
+	sinceSeconds uint32
+	sinceMillis  uint16
 	// parts are those that the unfinished packet had when the client was seen, modulo 65536.
 	parts   uint16
 	version mqtt.Version
@@ -88,7 +87,7 @@ func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	used, err := c.readPackets(w, b)
 	c.pumpSettled(w)
 	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != c.parts {
-		c.seen, c.parts = t.Awake(), parts
+		c.seen, c.parts = uint32(t.Awake()), parts
 	}
 	w.Count(BytesReceived, used)
 	w.Count(PacketsReceived, w.work.packets)
@@ -157,13 +156,15 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 // admit refuses a packet by its fixed header, before its body is waited for: what is
 // not a CONNECT first, and what is larger than allowed.
 func (c *Connection) admit(h mqtt.Header) error {
-	now := c.b.limits.Load()
-	limit := now.Session.MaxPacketSize
+	var limit uint32
 	switch c.state {
-	case linkNew, linkAuth:
-		limit = min(limit, now.MaxConnectSize)
 	case linkLive:
 		limit = c.client.sess.Limits().MaxPacketSize // what it was told
+	case linkNew, linkAuth:
+		now := c.b.limits.Load()
+		limit = min(now.Session.MaxPacketSize, now.MaxConnectSize)
+	default:
+		limit = c.b.limits.Load().Session.MaxPacketSize
 	}
 	if c.state == linkNew {
 		if h.Type != mqtt.CONNECT {
@@ -389,7 +390,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		return
 	}
 	was := c.state
-	if was != linkLive || c.keepAlive > 0 && c.left(t) <= 0 {
+	if was != linkLive || c.keepAlive() > 0 && c.left(t) <= 0 {
 		c.conn.ReadNow()
 	}
 	switch c.state {
@@ -410,7 +411,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		if c.stuck(w) {
 			return
 		}
-		if left := c.left(t); c.keepAlive == 0 || left > 0 {
+		if left := c.left(t); c.keepAlive() == 0 || left > 0 {
 			c.watch(t, max(0, left))
 			return
 		}
@@ -428,12 +429,20 @@ func (c *Connection) left(t *netpoll.Turn) int64 {
 	if c.stops != 0 {
 		return c.patience() // it is we who do not listen
 	}
-	return c.seen + c.patience() - t.Awake()
+	return c.patience() - int64(int32(uint32(t.Awake())-c.seen))
+}
+
+// keepAlive is what CONNECT or the server said, in seconds; 0 for ever, and without a client.
+func (c *Connection) keepAlive() uint16 {
+	if c.client == nil {
+		return 0
+	}
+	return c.client.sess.KeepAlive()
 }
 
 // patience is for how many milliseconds a client may be silent: one and a half times its keep alive
 // ([MQTT-3.1.2-24]); 0: for ever.
-func (c *Connection) patience() int64 { return int64(c.keepAlive) * 1500 }
+func (c *Connection) patience() int64 { return int64(c.keepAlive()) * 1500 }
 
 // Closed is the end of the connection, whoever ended it.
 func (c *Connection) Closed(t *netpoll.Turn, err error) {
@@ -457,7 +466,7 @@ func (c *Connection) Log(level slog.Level, msg string, args ...any) {
 	if !log.Enabled(context.Background(), level) {
 		return
 	}
-	attrs := []any{"listener", c.listener.Name, "peer", c.conn.RemoteAddr()}
+	attrs := []any{"listener", c.listener, "peer", c.conn.RemoteAddr()}
 	if c.client != nil {
 		attrs = append(attrs, "client", c.client.id())
 	}

@@ -76,7 +76,7 @@ func (c *Connection) onAuth(w *Worker, h mqtt.Header, body []byte) error {
 		x = c.rare.exchange
 	}
 	if c.state == linkLive && c.rest().peer == nil { // it proves anew who it is
-		c.rare.peer = &ClientIdentity{Listener: c.listener.Name, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: c.client.id()}
+		c.rare.peer = &ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: c.client.id()}
 	}
 	step, err := x.Continue(p, c.opener())
 	switch {

@@ -207,7 +207,8 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, now)
 		return true
 	}
-	c.client, c.state, c.seen, c.since, c.keepAlive = client, linkLive, now, w.turn.Now(), accept.KeepAlive
+	c.client, c.state, c.seen = client, linkLive, uint32(now)
+	c.sinceSeconds, c.sinceMillis = uint32(w.turn.Now()/1000), uint16(w.turn.Now()%1000)
 	client.loop.Store(int32(c.conn.Loop().Index()))
 	if who := c.identity(w, pending); who != nil || client.rare != nil {
 		client.gets().who = who

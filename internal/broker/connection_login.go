@@ -100,7 +100,7 @@ func (c *Connection) describe(clientID, user string) *ClientIdentity {
 }
 
 func (c *Connection) describeAs(p *ClientIdentity, clientID, user string, room *netpoll.AddrRoom) {
-	*p = ClientIdentity{Listener: c.listener.Name, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
+	*p = ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
 	if s := c.conn.TLS(); s != nil {
 		p.Certificates = s.PeerCertificates
 	}

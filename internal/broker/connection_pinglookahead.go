@@ -33,7 +33,7 @@ type pingLookahead struct {
 
 // watchPause has the link read on for its pings if it is not read for long.
 func (c *Connection) watchPause() {
-	if c.keepAlive == 0 || c.rest().ahead.timed {
+	if c.keepAlive() == 0 || c.rest().ahead.timed {
 		return
 	}
 	c.rare.ahead.timed = true
@@ -79,14 +79,14 @@ func (c *Connection) hear(w *Worker, b []byte, used int) {
 		return
 	}
 	c.conn.Pause()
-	if c.stops == stopRate && a.since == 0 && c.keepAlive > 0 {
+	if c.stops == stopRate && a.since == 0 && c.keepAlive() > 0 {
 		a.since = now
 		time.AfterFunc(c.halfKeepAlive(), func() { c.Post((*resumeAfterQuota)(c)) })
 	}
 }
 
 func (c *Connection) halfKeepAlive() time.Duration {
-	return time.Duration(c.keepAlive) * time.Second / 2
+	return time.Duration(c.keepAlive()) * time.Second / 2
 }
 
 // overdue tells whether pings have waited for too long.

@@ -70,7 +70,7 @@ type eventSubscriberScratch struct {
 }
 
 func (c *Connection) tell(w *Worker, client *Client, name []byte, who *ClientIdentity, e *clientEvent) {
-	e.Client, e.Listener, e.Node = client.id(), c.listener.Name, c.b.o.Node
+	e.Client, e.Listener, e.Node = client.id(), c.listener, c.b.o.Node
 	at := c.conn.RemoteAddr()
 	if at == nil && who != nil {
 		at = who.Remote

@@ -304,10 +304,10 @@ func (k *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 		b.o.Log.Warn("a client that another node has let in is not served", "error", err)
 		return nil
 	}
-	l := &Connection{b: b, conn: c, listener: &ListenerInfo{Name: "relay"}, version: packet.Version, state: linkWaiting}
+	l := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: linkWaiting}
 	l.rare = &rareConnectionFields{connect: pending}
 	if peer != nil {
-		l.listener.Name, l.rare.peer, l.rare.user = peer.Listener, peer, peer.User
+		l.listener, l.rare.peer, l.rare.user = peer.Listener, peer, peer.User
 		c.SetRemote(peer.Remote)
 	}
 	b.links.Add(1)

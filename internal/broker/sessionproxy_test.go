@@ -172,7 +172,7 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 // A CONNECT that no frame of a mux holds would garble the mux for all its clients.
 func TestLongConnectIsNotForwarded(t *testing.T) {
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
-		j := forwardedConnect{l: &Connection{b: &Broker{}}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
+		j := forwardedConnect{l: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
 		if _, err := j.tell(plainHellos); err != want {
 			t.Errorf("%d bytes: %v, want %v", size, err, want)
 		}

@@ -10,4 +10,7 @@ func TestClientIsSmall(t *testing.T) {
 	if n := unsafe.Sizeof(Client{}); n > 128 {
 		t.Errorf("a client with its session takes %d bytes, more than 128", n)
 	}
+	if n := unsafe.Sizeof(Connection{}); n > 48 {
+		t.Errorf("a connection takes %d bytes, more than 48", n)
+	}
 }

@@ -278,7 +278,7 @@ func (n *Node) listen(cfg *config.Config) (*listener.Set, error) {
 	for _, name := range names {
 		l := cfg.Listeners[name]
 		all = append(all, listenerOptions(name, &l, &cfg.Network))
-		doors[name] = &broker.ListenerInfo{Name: name}
+		doors[name] = n.broker.Listener(name)
 	}
 	return listener.Open(n.poller, all, listenerLimits(cfg), func(c *netpoll.Conn, l *listener.Listener) netpoll.Handler {
 		return n.broker.Accept(c, doors[l.Name()])
@@ -348,9 +348,9 @@ func (n *Node) enterAsConnector(name string) (net.Conn, error) {
 
 // enter gives a connection to this node that seems to come by a listener of that name.
 func (n *Node) enter(listener string) (net.Conn, error) {
-	door := &broker.ListenerInfo{Name: listener}
+	door := n.broker.Listener(listener)
 	loops := n.poller.Loops()
-	return loops[rand.IntN(len(loops))].Connect(&net.UnixAddr{Name: door.Name, Net: "unix"}, func(c *netpoll.Conn) netpoll.Handler {
+	return loops[rand.IntN(len(loops))].Connect(&net.UnixAddr{Name: listener, Net: "unix"}, func(c *netpoll.Conn) netpoll.Handler {
 		return n.broker.Accept(c, door)
 	})
 }

@@ -64,6 +64,7 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResu
 	}
 	a := ConnectResult{SessionPresent: resumed, version: c.Version, limits: s.limits}
 	s.negotiate(c, &a)
+	s.keepAlive = a.KeepAlive
 	if resumed {
 		s.flags |= wasResumed
 	}

@@ -35,10 +35,11 @@ type Session struct {
 	maxPacket uint32 // the client's Maximum Packet Size; 0 for none
 	load      atomic.Int32
 
-	window  uint16 // messages in flight to the client, at most
-	version mqtt.Version
-	state   lifecyclePhase
-	flags   flags
+	window    uint16 // messages in flight to the client, at most
+	keepAlive uint16 // of the last connection, in seconds
+	version   mqtt.Version
+	state     lifecyclePhase
+	flags     flags
 }
 
 // rareFields holds what a connected client does without if it has no expiry interval, no will and
@@ -122,6 +123,9 @@ func (s *Session) Limits() *Limits { return s.limits }
 // SetLimits changes them, between two connections: what CONNACK says holds until the connection
 // ends. l must outlive the session.
 func (s *Session) SetLimits(l *Limits) { s.limits = l }
+
+// KeepAlive is what CONNECT or the server said, in seconds; 0 for ever. Only Connect changes it.
+func (s *Session) KeepAlive() uint16 { return s.keepAlive }
 
 // ClientID is the client identifier, as the client chose or the server assigned it.
 func (s *Session) ClientID() string { return s.id }
