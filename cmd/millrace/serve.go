@@ -100,6 +100,7 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 		log.Info("who may connect", "clients", node.Admits())
 	}
 	log.Info("ready", "version", versionText(), "node", conf.Node.Name)
+	go memory.ReleaseAtRest(ended) // ends with serve
 	if wait(ctx, node, signals); node.Err() != nil {
 		log.Error("stopped by the disk", "error", node.Err())
 		return node.Err()

@@ -1,4 +1,5 @@
-// Package memory tells how much memory the process may use, and how much of it is in use.
+// Package memory tells how much memory the process may use, and how much of it is in use, and gives
+// back what is not.
 package memory
 
 import (
