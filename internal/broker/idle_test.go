@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"runtime"
@@ -12,8 +13,8 @@ import (
 )
 
 // What an idle client costs of the heap, on the broker's side: connection, link, client, session,
-// place in the registry. 500 bytes of resident memory are the aim; the heap's share of that
-// must leave room for what the collector lets lie.
+// place in the registry. 330 bytes of resident memory are the aim, and 500 with a subscription:
+// the limits fail when one of the objects grows into the next size class.
 func TestIdleClientBytes(t *testing.T) {
 	const clients = 8000
 	dialed := dialedBytes(t)
@@ -21,7 +22,7 @@ func TestIdleClientBytes(t *testing.T) {
 		name  string
 		topic bool
 		limit uint64
-	}{{"idle", false, 440}, {"subscribed", true, 620}} {
+	}{{"idle", false, 324}, {"subscribed", true, 495}} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, nil)
 			conns := make([]net.Conn, 0, clients)
@@ -121,7 +122,7 @@ func TestConnectLeavesLittle(t *testing.T) {
 			defer close(done)
 			w := r.worker(turn)
 			pending := &pendingConnect{assigned: "c", recalled: true}
-			left := testing.AllocsPerRun(100, func() {
+			left := testing.AllocsPerRun(5000, func() {
 				l.introduce(w, pending)
 				l.identity(w, pending)
 				l.tellConnected(w, c, false)
@@ -132,4 +133,36 @@ func TestConnectLeavesLittle(t *testing.T) {
 		}))
 	})
 	<-done
+}
+
+// openDoor is an Access that lets everybody do everything, and knows it by heart.
+type openDoor struct{}
+
+func (openDoor) Connect(context.Context, *ClientIdentity, []byte) (Rights, error) { return nil, nil }
+func (openDoor) Recall(*ClientIdentity, []byte) (Rights, bool, error)             { return nil, true, nil }
+
+// A client allocates what it keeps and nothing else. It comes and goes on one connection here.
+func TestAllocationsOfAVisit(t *testing.T) {
+	const (
+		connecting  = 2 // the client, its identifier
+		subscribing = 3 // the subscription, its filter, its node of the router
+		leaving     = 1 // when the session ends
+	)
+	r := newRig(t, func(o *Options) { o.Access, o.SysInterval = openDoor{}, time.Hour })
+	r.dial(t, mqtt.V311, "host", nil)
+	packets := (&mqtt.Connect{Version: mqtt.V311, CleanStart: true, KeepAlive: 60, ClientID: []byte("visitor")}).Append(nil, mqtt.V311)
+	packets = (&mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("a/b")}}}).Append(packets, mqtt.V311)
+	r.onLoop("host", func(l *Connection, turn *netpoll.Turn) {
+		// so many that what other goroutines allocate meanwhile does not count
+		got := testing.AllocsPerRun(5000, func() {
+			l.detach(r.worker(turn))
+			l.state = linkNew
+			if n, err := l.Data(turn, packets); n != len(packets) || err != nil || !l.Live() {
+				t.Errorf("%d bytes were taken: %v", n, err)
+			}
+		})
+		if want := connecting + subscribing + leaving; int(got) > want {
+			t.Errorf("%g allocations, at most %d wanted", got, want)
+		}
+	})
 }
