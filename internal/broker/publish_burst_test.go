@@ -52,7 +52,6 @@ func burstReceivers(t *testing.T, r *rig, filter string) (all []*peer) {
 		func(*mqtt.Properties) {},
 		func(p *mqtt.Properties) { p.MaximumPacketSize, p.Has = 100, p.Has.With(mqtt.PropMaximumPacketSize) },
 		func(p *mqtt.Properties) { p.TopicAliasMaximum, p.Has = 1, p.Has.With(mqtt.PropTopicAliasMaximum) },
-		func(*mqtt.Properties) {},
 	} {
 		all = append(all, r.dial(t, mqtt.V5, fmt.Sprint("r", i), func(c *mqtt.Connect) { change(&c.Properties) }))
 	}
@@ -60,14 +59,19 @@ func burstReceivers(t *testing.T, r *rig, filter string) (all []*peer) {
 	for _, p := range all {
 		p.subscribe(filter, 1)
 	}
-	return all
+	numbered := r.dial(t, mqtt.V5, "numbered", nil)
+	s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte(filter)}}}
+	s.Properties.SubscriptionIDs, s.Properties.Has = []uint32{7}, s.Properties.Has.With(mqtt.PropSubscriptionID)
+	numbered.write(s.Append(nil, mqtt.V5))
+	numbered.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
+	return append(all, numbered)
 }
 
 func TestABurstIsAsItsMessagesOneByOne(t *testing.T) {
 	for _, filter := range []string{"a/+", "$share/g/a/+", "nothing"} {
 		for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
 			play := func(writes [][]byte) (got [][]string, counts []uint64) {
-				r := newRig(t, nil)
+				r := newRig(t, func(o *Options) { o.Limits.Session.TopicAliasMaximumOut = 8 })
 				receivers, publisher := burstReceivers(t, r, filter), r.dial(t, v, "publisher", nil)
 				for _, b := range writes {
 					publisher.write(b)
