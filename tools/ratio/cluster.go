@@ -17,9 +17,9 @@ func clusters() []workload {
 			cost("one node, enqueue", "enqueue", false, 0), cost("one node, dequeue", "dequeue", false, 0)),
 		replicatedRow("queue", "fill a queue, empty it with 4 consumers of one group", queued{}, nil,
 			cost("enqueue", "enqueue", false, 9), rate("enqueue rate", "enqueue", 140_000), toAlone("enqueue", 3.5),
-			cost("dequeue", "dequeue", false, 13), rate("dequeue rate", "dequeue", 110_000), toAlone("dequeue", 3.5)),
+			cost("dequeue", "dequeue", false, 5), rate("dequeue rate", "dequeue", 110_000), toAlone("dequeue", 3.5)),
 		replicatedRow("latency", "one publisher with one message in flight", queued{single: true}, nil,
-			acknowledged("latency p50", "us", false, 700, 50), acknowledged("latency p99", "us", false, 0, 99)),
+			acknowledged("latency p50", "us", false, 350, 50), acknowledged("latency p99", "us", false, 1200, 99)),
 		replicatedRow("both", "16 publishers and 4 consumers at the same time", queued{both: true}, nil,
 			cost("both", "both", false, 0), rate("both rate", "both", 0)),
 	}
@@ -30,7 +30,7 @@ func clusters() []workload {
 		}
 		name := fmt.Sprintf("%d partitions", n)
 		all = append(all, replicatedRow(name, name, queued{partitions: n}, only, rate(name+", enqueue rate", "enqueue", 0), rate(name+", dequeue rate", "dequeue", 0),
-			toOne(name+", enqueue", "enqueue", 2), toOne(name+", dequeue", "dequeue", 2)))
+			toOne(name+", enqueue", "enqueue", 3), toOne(name+", dequeue", "dequeue", 1.5)))
 	}
 	return append(all, coldStart(10), coldStart(1000))
 }
