@@ -98,18 +98,7 @@ func (c *coldSegmentWriter) copyRuns(m *relocatedEntries, s *segment) error {
 }
 
 func (m *relocatedEntries) add(p recordLocation, rec *record) {
-	o := uint32(p.off / align)
-	if n := len(m.runs); n > 0 {
-		if r := &m.runs[n-1]; r.seg == p.seg && r.end() == rec.index {
-			if r.termAt(rec.index-1) != rec.term {
-				r.later = append(r.later, termStart{rec.index, rec.term})
-			}
-			r.offs = append(r.offs, o)
-			r.bytes += int64(padded(p.len))
-			return
-		}
-	}
-	m.runs = append(m.runs, entryRun{seg: p.seg, first: rec.index, term: rec.term, offs: []uint32{o}, bytes: int64(padded(p.len))})
+	m.runs = appendEntries(m.runs, p.seg, rec.index, rec.term, []uint32{uint32(p.off / align)}, int64(padded(p.len)))
 }
 
 // copySnapshot copies the newest snapshot of a group, all parts.

@@ -18,9 +18,10 @@
 //     group still needs of them moves to cold segments, so that it holds its own
 //     size on disk and not what others wrote at the same time.
 //   - One group may have a quota (quota.go), which bounds the files that it causes.
-//   - Recovery (recover.go, open.go) reads everything, verifies everything, cuts
-//     an interrupted write off and refuses any other damage with the file and
-//     the offset. Check does the same without writing.
+//   - Recovery (recover.go, open.go) reads the index of each full segment
+//     (segmentindex.go) and all of the others, verifies what it reads, cuts an
+//     interrupted write off and refuses any other damage with the file and the
+//     offset. Check does the same without indexes, and without writing.
 //   - A BackupImage (backupimage.go) is the log of a moment, for backups: segments that
 //     are not used again while they are copied.
 //

@@ -168,19 +168,23 @@ func (d *groupIndex) last() uint64 {
 func (d *groupIndex) add(seg *segment, index, term uint64, offs []uint32, bytes int64) (stale []*segment) {
 	d.exists = true
 	stale = d.cut(index)
-	if n := len(d.runs); n > 0 {
-		r := &d.runs[n-1]
-		if r.seg == seg && r.end() == index {
+	d.runs = appendEntries(d.runs, seg, index, term, offs, bytes)
+	return stale
+}
+
+// appendEntries adds such entries to the last of runs if they follow it, or else as a new one.
+func appendEntries(runs []entryRun, seg *segment, index, term uint64, offs []uint32, bytes int64) []entryRun {
+	if n := len(runs); n > 0 {
+		if r := &runs[n-1]; r.seg == seg && r.end() == index {
 			if r.termAt(index-1) != term {
 				r.later = append(r.later, termStart{index, term})
 			}
 			r.offs = append(r.offs, offs...)
 			r.bytes += bytes
-			return stale
+			return runs
 		}
 	}
-	d.runs = append(d.runs, entryRun{seg: seg, first: index, term: term, offs: slices.Clone(offs), bytes: bytes})
-	return stale
+	return append(runs, entryRun{seg: seg, first: index, term: term, offs: slices.Clone(offs), bytes: bytes})
 }
 
 // cut drops the entries from index i on.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"time"
 )
 
 // The reclaimer.
@@ -28,6 +29,10 @@ import (
 // runReclaimer is stopped by Close.
 func (l *Log) runReclaimer() {
 	defer l.done.Done()
+	var missed <-chan time.Time // on a quiet node nothing else would bring indexes about
+	if l.unindexed() != nil {
+		missed = time.After(indexPause)
+	}
 	for {
 		select {
 		case <-l.stop:
@@ -35,6 +40,7 @@ func (l *Log) runReclaimer() {
 		case <-l.failed:
 			return
 		case <-l.useless:
+		case <-missed:
 		}
 		if err := l.freeAwaited(); err != nil {
 			l.mu.Lock()

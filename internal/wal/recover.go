@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math"
 	"path"
 	"slices"
 
@@ -36,8 +35,10 @@ type recovery struct {
 	hotParts, coldParts map[snapshotPartKey]recordLocation
 	ends                []unverifiedSnapshot
 
-	view segmentReadBuffer
-	last *groupLog // of the last record, to save a look-up
+	view  segmentReadBuffer
+	index []byte     // of the segment in view
+	span  recordSpan // that is being replayed
+	last  *groupLog  // of the last record, to save a look-up
 	// problem is called with what is wrong. The recovery goes on as well as it
 	// can if it gives nil, or ends with the error that it gives.
 	problem  func(error) error
@@ -244,7 +245,7 @@ func (r *recovery) findNewest(used []*segment) (*segment, error) {
 // replayHot rebuilds the index from the chain, as the writer built it.
 func (r *recovery) replayHot() error {
 	for i, s := range r.hot {
-		res, err := r.eachRecord(s, func(off int64, rec *record) error { return r.replay(s, off, rec) })
+		res, err := r.eachSpan(s, func(p *recordSpan) error { return r.replay(s, p) })
 		if err != nil {
 			if err = r.problem(err); err != nil {
 				return err
@@ -265,8 +266,9 @@ func (r *recovery) replayHot() error {
 	return nil
 }
 
-// replay does what a record of the chain says.
-func (r *recovery) replay(s *segment, off int64, rec *record) error {
+// replay does what records of the chain say.
+func (r *recovery) replay(s *segment, p *recordSpan) error {
+	rec, off := &p.record, p.location(s).off
 	if rec.kind == kindOldest {
 		return nil
 	}
@@ -276,17 +278,17 @@ func (r *recovery) replay(s *segment, off int64, rec *record) error {
 	var stale []*segment
 	switch rec.kind {
 	case kindEntry, kindCarry:
-		if rec.index == 0 || rec.index == math.MaxUint64 {
+		if rec.index == 0 || p.end() < rec.index {
 			return r.problem(s.corrupt(off, fmt.Sprintf("group %d: entry %d", g.id, rec.index)))
 		}
 		if rec.kind == kindCarry {
-			d.carry(s, off, rec)
+			d.carry(s, p)
 			return nil
 		}
 		if last := d.last(); len(d.runs) > 0 && rec.index > last+1 {
 			return r.problem(s.corrupt(off, fmt.Sprintf("group %d: entry %d after %d", g.id, rec.index, last)))
 		}
-		stale = d.add(s, rec.index, rec.term, []uint32{uint32(off / align)}, int64(padded(rec.size)))
+		stale = d.add(s, rec.index, rec.term, p.offs, p.bytes)
 	case kindState:
 		if len(rec.payload) != voteSize {
 			return r.problem(s.corrupt(off, "hard state of a wrong length"))
@@ -307,8 +309,8 @@ func (r *recovery) replay(s *segment, off int64, rec *record) error {
 			stale = append(stale, s)
 		}
 	case kindChunk:
-		r.hotParts[snapshotPartKey{g.id, rec.index, rec.term}] = recordLocation{seg: s, off: off, len: rec.size}
-		d.addChunk(rec.index, int(rec.term), recordLocation{seg: s, off: off, len: rec.size})
+		r.hotParts[snapshotPartKey{g.id, rec.index, rec.term}] = p.location(s)
+		d.addChunk(rec.index, int(rec.term), p.location(s))
 	case kindSnapshot:
 		return r.endSnapshot(s, off, d, rec)
 	case kindRemove:
@@ -332,13 +334,10 @@ func (r *recovery) replay(s *segment, off int64, rec *record) error {
 
 // carry notes an entry that was appended again. The chain has it already, if the
 // segment where it first stood is still part of it.
-func (d *groupIndex) carry(s *segment, off int64, rec *record) {
-	if d.find(rec.index) < len(d.runs) {
-		return
+func (d *groupIndex) carry(s *segment, p *recordSpan) {
+	if d.find(p.index) == len(d.runs) {
+		d.carried = appendEntries(d.carried, s, p.index, p.term, p.offs, p.bytes)
 	}
-	m := relocatedEntries{runs: d.carried}
-	m.add(recordLocation{seg: s, off: off, len: rec.size}, rec)
-	d.carried = m.runs
 }
 
 // noteEpochs keeps epochs from being given out again that a horizon hides,
@@ -378,21 +377,16 @@ func (r *recovery) replayCold() error {
 	r.coldParts = make(map[snapshotPartKey]recordLocation)
 	older := make(map[*groupLog][]entryRun)
 	for _, s := range r.cold {
-		moves := make(map[*groupLog]*relocatedEntries)
-		res, err := r.eachRecord(s, func(off int64, rec *record) error {
-			g := r.groups[rec.group]
+		res, err := r.eachSpan(s, func(p *recordSpan) error {
+			rec, g := &p.record, r.groups[p.group]
 			if g == nil || !g.mu.exists {
 				return nil
 			}
-			p := recordLocation{seg: s, off: off, len: rec.size}
 			switch {
-			case rec.isEntry() && !g.app.horizon.hides(s) && rec.index > g.mu.base.Index:
-				if moves[g] == nil {
-					moves[g] = &relocatedEntries{g: g}
-				}
-				moves[g].add(p, rec)
+			case rec.isEntry() && !g.app.horizon.hides(s) && p.end()-1 > g.mu.base.Index:
+				older[g] = appendEntries(older[g], s, rec.index, rec.term, p.offs, p.bytes)
 			case rec.kind == kindChunk && !g.app.snapHorizon.hides(s):
-				r.coldParts[snapshotPartKey{rec.group, rec.index, rec.term}] = p
+				r.coldParts[snapshotPartKey{rec.group, rec.index, rec.term}] = p.location(s)
 			case rec.kind == kindSnapshot && !g.app.snapHorizon.hides(s):
 				r.collect(unverifiedSnapshot{g: g, seg: s, index: rec.index, parts: rec.term})
 			}
@@ -403,9 +397,6 @@ func (r *recovery) replayCold() error {
 				return err
 			}
 			continue
-		}
-		for g, m := range moves {
-			older[g] = append(older[g], m.runs...)
 		}
 		s.off, s.batch = res.end, res.batch
 		s.end.Store(res.end)
@@ -468,7 +459,7 @@ func (d *groupIndex) prepend(runs []entryRun) {
 		limit = d.runs[0].first
 	}
 	next := d.base.Index + 1
-	var out []entryRun
+	out := make([]entryRun, 0, len(runs)+len(d.runs))
 	for _, r := range runs {
 		if r.end() <= next || r.first >= limit || next >= limit {
 			continue

@@ -2,8 +2,13 @@ package wal
 
 import (
 	"errors"
+	"fmt"
+	"maps"
 	"path"
+	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 )
@@ -146,4 +151,140 @@ func TestIndexOfASegmentThatWentOn(t *testing.T) {
 		check(t, l.Close())
 	}
 	wantEntries(t, mustOpen(t, opt), 1, 1, 13, 1, 600)
+}
+
+// recovered reads the log of opt as a start does, or without its indexes.
+func recovered(t *testing.T, opt Options, indexes bool) *recovery {
+	t.Helper()
+	r := &recovery{fs: opt.FS, dir: opt.Dir, write: indexes, groups: map[uint64]*groupLog{}, problem: func(err error) error { return err }}
+	check(t, r.run(&ExpectedEnd{}))
+	t.Cleanup(func() { check(t, r.closeAll()) })
+	return r
+}
+
+// findings is what a recovery has found, by the names of segments.
+func (r *recovery) findings() (lines []string) {
+	say := func(what ...any) {
+		for i := range what {
+			if s, ok := what[i].(*segment); ok && s != nil {
+				what[i] = s.name
+			}
+		}
+		lines = append(lines, fmt.Sprintln(what...))
+	}
+	say(r.epoch, r.oldest, r.records, r.bytes, r.writes)
+	for _, s := range r.segs {
+		say(s, s.class, s.stale, s.off, s.batch)
+	}
+	for _, id := range slices.Sorted(maps.Keys(r.groups)) {
+		d, a := &r.groups[id].mu.groupIndex, &r.groups[id].app
+		say(id, a.exists, a.last, a.base, a.state, a.horizon, a.snapHorizon, a.stateSeg, a.baseSeg, a.horizonSeg)
+		say(id, d.commit, d.snap.index, d.snap.size, d.snap.end)
+		for _, p := range d.snap.parts {
+			say(id, p.seg, p.off, p.len)
+		}
+		for _, run := range d.runs {
+			for i := run.first; i < run.end(); i++ {
+				say(id, i, run.termAt(i), run.seg, run.offset(i))
+			}
+		}
+	}
+	return lines
+}
+
+// An index leaves records out and puts others together. A start finds by it just what it finds
+// without, whatever was replaced, reset, removed or copied.
+func TestIndexesSayWhatSegmentsSay(t *testing.T) {
+	for seed := range uint64(20) {
+		r := newRig(seed, func(r *rig) { r.opt.indexFrom = 1 })
+		check(t, r.open())
+		indexes := 0
+		for range 40 {
+			for range 25 {
+				check(t, r.step())
+			}
+			with := recovered(t, r.opt, true)
+			got, want := with.findings(), recovered(t, r.opt, false).findings()
+			if !slices.Equal(got, want) {
+				t.Fatalf("seed %d: by the indexes\n%v\nwithout\n%v", seed, got, want)
+			}
+			for _, s := range with.segs {
+				if s.indexed {
+					indexes++
+				}
+			}
+		}
+		if indexes < 40 {
+			t.Errorf("seed %d: %d indexes were read", seed, indexes)
+		}
+	}
+}
+
+// Entries do not close up over a reset, though the log goes on just where it ended.
+func TestIndexKeepsAResetBetweenEntries(t *testing.T) {
+	opt := small(memdisk.New())
+	opt.indexFrom = 1
+	l := mustOpen(t, opt)
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 5, 1, 100)})
+	put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: 5, Term: 1, Reset: true}})
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 6, 400, 1, 100)})
+	wantEntries(t, reopen(t, l), 1, 6, 400, 1, 100)
+}
+
+// Of a full segment a start has a few steps for each group, and four bytes for each entry, though
+// the groups took turns and each entry came with a hard state.
+func TestStartHasNoStepForEachEntry(t *testing.T) {
+	const groups, rounds = 10, 4000
+	opt := small(memdisk.New())
+	opt.SegmentSize, opt.FirstSegment, opt.indexFrom = 256<<10, 256<<10, 1
+	l := mustOpen(t, opt)
+	for i := uint64(1); i <= rounds; i++ {
+		for g := range uint64(groups) {
+			check(t, l.Append(&GroupUpdate{Group: g, Entries: entries(g, i, i, 1, 40), State: &HardState{Term: 1, Commit: i}}, nil))
+		}
+		check(t, l.Flush())
+	}
+	r, total := recovered(t, opt, true), 0
+	for _, s := range slices.Concat(r.cold, r.hot) {
+		if !s.indexed {
+			continue
+		}
+		steps, held := 0, 0
+		_, err := r.eachSpan(s, func(p *recordSpan) error {
+			if steps++; p.isEntry() {
+				held += len(p.offs)
+			}
+			return nil
+		})
+		check(t, err)
+		spans, _ := r.readIndex(s)
+		// Entries and a hard state, and both again behind what the reclaimer has put between.
+		if steps > 5*groups || len(spans) > 4*held+100*groups {
+			t.Errorf("%s, with %d entries: %d steps over %d bytes", s.name, held, steps, len(spans))
+		}
+		total += held
+	}
+	if total < groups*rounds*9/10 {
+		t.Errorf("indexes have %d entries of %d", total, groups*rounds)
+	}
+}
+
+// Indexes that a start has missed are written though nothing is appended.
+func TestQuietLogWritesIndexes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		opt := small(memdisk.New())
+		l := mustOpen(t, opt)
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 100, 1, 600)})
+		check(t, l.Close())
+		opt.Manual, opt.indexFrom, opt.HotSegments = false, 1, 8
+		l = mustOpen(t, opt)
+		time.Sleep(2 * indexPause)
+		check(t, l.Close())
+		hot := recovered(t, opt, true).hot
+		for _, s := range hot[:len(hot)-1] {
+			if !s.indexed {
+				t.Errorf("%s has no index", s.name)
+			}
+		}
+	})
 }
