@@ -119,6 +119,16 @@ func FuzzSnapshot(f *testing.F) {
 		if again := m.Snapshot(nil); !bytes.Equal(again, data) {
 			t.Fatalf("restored\n%x from\n%x", again, data)
 		}
+		if start, end := m.Offsets(); start < end { // runs are copied: tell them anew as well
+			c := m.head
+			told := c.run.append(nil, &offsetRun{})
+			for prev := c.run; m.index.next(&c); prev = c.run {
+				told = c.run.append(told, &prev)
+			}
+			if c.run != m.index.last || c.run.end() != end || !bytes.Equal(told, m.appendRuns(nil)) {
+				t.Fatalf("runs\n%x up to %+v from\n%x", told, c.run, data)
+			}
+		}
 		// It works.
 		start, end := m.Offsets()
 		for _, o := range []uint64{start, start + (end-start)/2, end - 1} {

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"encoding/binary"
+	"slices"
 	"sort"
 
 	"github.com/millrace-mq/millrace/internal/wire"
@@ -90,7 +91,7 @@ func (r *offsetRun) append(dst []byte, prev *offsetRun) []byte {
 }
 
 // decode reads the run that follows prev and gives its length. b was written by
-// append; a snapshot has runs in a form of its own, see decodeRuns.
+// append, or has passed readNext.
 func (r *offsetRun) decode(b []byte, prev offsetRun) int {
 	r.first, r.count, r.index, r.command, r.pos = prev.end(), 1, prev.index+1, 0, 0
 	flags, at := b[0], 1
@@ -195,6 +196,17 @@ func (x *offsetIndex) next(c *indexCursor) bool {
 	}
 	c.at += uint16(c.run.decode(p.data[c.at:p.used], c.run))
 	return true
+}
+
+// appendAfter appends the runs after that of c as they are encoded: each is told from the one
+// before, also across pages. The page of c must be kept.
+func (x *offsetIndex) appendAfter(dst []byte, c *indexCursor) []byte {
+	pages, at := x.pages[x.head+int(c.page-x.front):], c.at
+	dst = slices.Grow(dst, len(pages)*pageSize)
+	for _, p := range pages {
+		dst, at = append(dst, p.data[at:p.used]...), 0
+	}
+	return dst
 }
 
 // find gives the run that holds an offset. It must be among those kept.

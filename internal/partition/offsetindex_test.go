@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"bytes"
+	"math/rand/v2"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -79,6 +81,47 @@ func TestIndexAgainstAList(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A snapshot has the runs as the pages have them. It is what telling them one by one gives,
+// wherever the pages begin, and a machine that is restored from it has them all and goes on.
+func TestSnapshotOfManyPages(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	m, restored := New(), New()
+	var list []offsetRun
+	for round := range uint64(200) {
+		for range rng.IntN(300) {
+			r := offsetRun{first: m.end, count: 1 + rng.Uint32N(3), index: m.index.last.index + 1 + rng.Uint64N(2),
+				command: rng.Uint32N(2), pos: rng.Uint32N(2), time: m.now + rng.Int64N(300), bytes: rng.Uint64N(1 << rng.IntN(30))}
+			list = append(list, r)
+			for _, m := range []*Machine{m, restored} {
+				m.tick(r.time)
+				m.store(&r)
+			}
+		}
+		to := min(m.end, m.start+rng.Uint64N(550))
+		m.advance(to)
+		restored.advance(to)
+		var told []byte
+		prev := offsetRun{first: to}
+		for _, r := range list {
+			if r.end() > to {
+				gone := uint32(max(to, r.first) - r.first)
+				r.count, r.pos = r.count-gone, r.pos+gone
+				told, prev = r.append(told, &prev), r
+			}
+		}
+		if !bytes.Equal(m.appendRuns(nil), told) || !bytes.Equal(restored.appendRuns(nil), told) {
+			t.Fatalf("round %d: the runs are not those that were stored", round)
+		}
+		want(t, "restored", restored.Restore(round, m.Snapshot(nil)), nil)
+		want(t, "bytes", restored.Bytes(), m.Bytes())
+		for offset := m.start; offset <= m.end; offset += 1 + rng.Uint64N(50) {
+			got, _ := restored.Locate(offset)
+			at, _ := m.Locate(offset)
+			want(t, "position", got, at)
+		}
+	}
 }
 
 func firstAt(list []offsetRun, time int64) uint64 {

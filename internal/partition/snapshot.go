@@ -55,18 +55,11 @@ func (m *Machine) appendRuns(dst []byte) []byte {
 	if m.start == m.end {
 		return dst
 	}
-	c := m.head
-	r := c.run
+	r := m.head.run
 	gone := uint32(m.start - r.first)
 	r.first, r.count, r.pos = m.start, r.count-gone, r.pos+gone
 	dst = r.append(dst, &offsetRun{first: m.start})
-	for {
-		prev := c.run
-		if !m.index.next(&c) {
-			return dst
-		}
-		dst = c.run.append(dst, &prev)
-	}
+	return m.index.appendAfter(dst, &m.head)
 }
 
 func (g *consumerGroup) append(dst []byte, end uint64) []byte {
@@ -183,52 +176,75 @@ func (m *Machine) checkRemoved(d *wire.Decoder) {
 	}
 }
 
+// decodeRuns checks the runs, and takes their bytes over as they are, a page at a time.
 func (m *Machine) decodeRuns(d *wire.Decoder, messages uint64) {
-	m.index.reset(m.start)
-	m.end = m.start
-	for messages > 0 && !d.Bad {
-		prev := m.index.last
-		var r offsetRun
-		if !r.read(d, &prev) || uint64(r.count) > messages || r.time > m.now {
-			d.Fail()
-			return
+	x := &m.index
+	x.reset(m.start)
+	m.end = m.start // until all are there: what looks at the messages must not go by a wrong number
+	end := m.start + messages
+	for r := &x.last; r.end() < end && !d.Bad; {
+		p, used := x.grow(), 0
+		for r.end() < end && used+maxRun <= pageSize {
+			n := r.readNext(d.Rest[used:])
+			if n == 0 || r.end() > end || r.time > m.now {
+				d.Fail()
+				return
+			}
+			used += n
+			m.bytes += r.bytes
 		}
-		m.store(&r)
-		messages -= uint64(r.count)
+		p.used = uint16(copy(p.data[:], d.Take(uint64(used))))
+	}
+	if messages > 0 && !d.Bad {
+		m.head, m.end = x.find(m.start), end
 	}
 }
 
-// read is decode for bytes that may be anything.
-func (r *offsetRun) read(d *wire.Decoder, prev *offsetRun) bool {
-	*r = offsetRun{first: prev.end(), count: 1, index: prev.index + 1}
-	flags := d.Byte()
-	if flags&^(runMany|runApart|runInner) != 0 {
-		return false
+// readNext is decode for bytes that may be anything: r becomes the run after it. It gives the
+// length, 0 if there is none.
+func (r *offsetRun) readNext(b []byte) int {
+	if len(b) == 0 || b[0]&^(runMany|runApart|runInner) != 0 {
+		return 0
+	}
+	flags, at, bad := b[0], 1, false
+	next := func() uint64 { // a start comes here for each entry, so short numbers take no call
+		if at+1 < len(b) {
+			if v := uint64(b[at]); v < 0x80 {
+				at++
+				return v
+			} else if w := uint64(b[at+1]); w-1 < 0x7f {
+				at += 2
+				return v&0x7f | w<<7
+			}
+		}
+		v, n := wire.Uvarint(b[at:])
+		at, bad = at+n, bad || n == 0
+		return v
 	}
 	var count, apart, command, pos uint64 = 1, 1, 0, 0
 	if flags&runMany != 0 {
-		count = d.Uvarint()
+		count = next()
 	}
 	if flags&runApart != 0 {
-		apart, command = d.Uvarint(), d.Uvarint()
+		apart, command = next(), next()
 	}
 	if flags&runInner != 0 {
-		pos = d.Uvarint()
+		pos = next()
 	}
-	later, bytes := d.Number(), d.Number()
+	later, bytes := next(), next()
 	switch {
-	case d.Bad, count == 0, count > MaxBatch, pos+count > MaxBatch, command > math.MaxUint32, bytes > maxSetting:
-		return false
+	case bad, count == 0, count > MaxBatch, pos > MaxBatch-count, command > math.MaxUint32, bytes > maxSetting:
+		return 0
 	case flags&runMany != 0 && count == 1, flags&runInner != 0 && pos == 0, flags&runApart != 0 && apart == 1 && command == 0:
-		return false
-	case apart > maxSetting, prev.index > maxSetting, later > maxTime:
-		return false
-	case apart == 0 && (command < uint64(prev.command) || command == uint64(prev.command) && pos < uint64(prev.pos)+uint64(prev.count)):
-		return false // not behind the one before
+		return 0
+	case apart > maxSetting, r.index > maxSetting, later > maxTime:
+		return 0
+	case apart == 0 && (command < uint64(r.command) || command == uint64(r.command) && pos < uint64(r.pos)+uint64(r.count)):
+		return 0 // not behind the one before
 	}
-	r.count, r.index, r.command, r.pos = uint32(count), prev.index+apart, uint32(command), uint32(pos)
-	r.time, r.bytes = prev.time+later, uint64(bytes)
-	return true
+	r.first, r.count, r.index, r.command, r.pos = r.end(), uint32(count), r.index+apart, uint32(command), uint32(pos)
+	r.time, r.bytes = r.time+int64(later), bytes
+	return at
 }
 
 func (g *consumerGroup) decode(d *wire.Decoder, m *Machine) {
