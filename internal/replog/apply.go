@@ -191,15 +191,21 @@ func (g *Group) snapshotDue() bool {
 	return g.snap.bytes >= max(least, 32*g.snap.size) || g.snap.due || g.store.asked
 }
 
+// earlyShare is the part of Options.SnapshotBytes, as its denominator, that is applied at least
+// between two snapshots that storedMore asks for.
+const earlyShare = 128
+
 // storedMore tells whether a DurableMachine has put on disk what a start would read from the log
 // for nothing. A snapshot of a few bytes spares it that, and asks nothing of the machine.
 func (g *Group) storedMore() bool {
 	m, ok := g.machine.(DurableMachine)
-	if !ok || g.snap.bytes < g.host.opt.SnapshotBytes/128 {
-		return false
-	}
-	d := m.Durable()
-	return d > g.snap.index && d >= g.conf().index
+	return ok && g.snap.bytes >= g.host.opt.SnapshotBytes/earlyShare && g.maySnapshotAt(m.Durable())
+}
+
+// maySnapshotAt tells whether an entry that was applied is newer than the last snapshot, and knows
+// the members.
+func (g *Group) maySnapshotAt(index uint64) bool {
+	return index > g.snap.index && index >= g.conf().index
 }
 
 // recentBytes is how much of the newest log a busy group with other replicas
@@ -313,7 +319,7 @@ func (g *Group) snapshotIndex() (uint64, bool) {
 	switch d := m.Durable(); {
 	case d >= g.handedIndex:
 		return g.appliedIndex, true // the entries since are not the machine's
-	case d > g.snap.index && d >= g.conf().index:
+	case g.maySnapshotAt(d):
 		return d, true
 	}
 	if !g.snap.persisting {
