@@ -179,16 +179,24 @@ const (
 	tailBytes  = 64 << 10
 )
 
+// A tail is also at least so many times as long as the snapshot before it, which bounds what
+// snapshots add to the log: tailTimes as a rule, and shortTailTimes beyond tailsBytes. The snapshot
+// of a partition grows with its backlog, and so does its tail.
+const (
+	tailTimes      = 32
+	shortTailTimes = 8
+)
+
 // snapshotDue tells whether the machine's next snapshot is.
 func (g *Group) snapshotDue() bool {
-	least := g.host.opt.SnapshotBytes
+	least, times := g.host.opt.SnapshotBytes, tailTimes
 	if _, durable := g.machine.(DurableMachine); !durable && g.host.tails.Load() > tailsBytes {
-		least = min(least, tailBytes)
+		least, times = min(least, tailBytes), shortTailTimes
 	}
 	if g.snap.bytes >= tailBytes && g.host.opt.Log.HasQuota(g.id) && g.machine.Floor() > g.snap.index+1 {
 		return true // the last one keeps entries on the disk that the machine has given up
 	}
-	return g.snap.bytes >= max(least, 32*g.snap.size) || g.snap.due || g.store.asked
+	return g.snap.bytes >= max(least, times*g.snap.size) || g.snap.due || g.store.asked
 }
 
 // earlyShare is the part of Options.SnapshotBytes, as its denominator, that is applied at least

@@ -38,7 +38,8 @@ type Options struct {
 	MaxUncommitted int
 	// SnapshotBytes is how much log is applied, at least, between two
 	// snapshots of a machine; default 8 MiB. A machine with a large snapshot
-	// is asked less often, so that they are at most a thirtieth of the log.
+	// is asked less often, so that they are at most a thirtieth of the log,
+	// or an eighth while a start would have much to apply: see tailsBytes.
 	// A DurableMachine is asked sooner, and keeps as much log: see storedMore.
 	SnapshotBytes int
 	// PaceFrom is the number of busy groups from which on they are paced, see

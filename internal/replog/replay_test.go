@@ -101,3 +101,26 @@ func TestStartReadsTheLogOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// What a start has to apply is bounded by the size of the snapshots, and more tightly once all
+// groups together have much of it.
+func TestTailsAreShortWhenThereAreMany(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	c.found(1)
+	g := c.leader(1).host.Group(1)
+	g.host.opt.SnapshotBytes = 8 << 20
+	for _, c := range []struct{ all, snapshot, tail int }{
+		{32 << 20, 1 << 10, 8 << 20},
+		{32 << 20, 1 << 20, 32 << 20},
+		{33 << 20, 1 << 10, 64 << 10},
+		{33 << 20, 32 << 10, 256 << 10},
+	} {
+		g.host.tails.Store(int64(c.all))
+		for _, bytes := range []int{c.tail - 1, c.tail} {
+			g.snap.size, g.snap.bytes = c.snapshot, bytes
+			if due := g.snapshotDue(); due != (bytes == c.tail) {
+				t.Errorf("%+v: due after %d bytes: %t", c, bytes, due)
+			}
+		}
+	}
+}
