@@ -160,15 +160,20 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if owners := s.Owners(); owners != nil {
 		ro.Sessions, visit = owners.Machines(), owners.Visit
 	}
+	const majority = "waiting for a majority of the nodes"
 	if s.Member.Connect(s.logs, o.Routing, visit, &ro); ro.Peers != nil {
-		o.Step("waiting for a majority of the nodes")
+		o.Step(majority)
 	}
 	if s.Replicas, err = replicas.Open(ctx, ro); err != nil {
 		return err
 	}
 	qo.Replicas = s.Replicas
+	o.Step("applying the log")
 	if s.Queues, err = queues.Open(ctx, qo); err != nil {
 		return err
+	}
+	if ro.Peers != nil {
+		o.Step(majority)
 	}
 	if err := s.Replicas.Live(ctx); err != nil {
 		return err
