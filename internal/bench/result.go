@@ -30,6 +30,9 @@ type Result struct {
 	Problems []string `json:"problems,omitempty"`
 }
 
+// ProcessEnded is among the Problems if one of Options.PIDs has.
+const ProcessEnded = "the broker's process ended"
+
 // SetupResult is what came of the connections that were there before what is measured began.
 type SetupResult struct {
 	Established uint64         `json:"established"`

@@ -357,6 +357,6 @@ func (c *coordinator) judge() {
 		c.problem("%d x %s", e.Count, e.Text)
 	}
 	if c.gone {
-		c.problem("the broker's process ended")
+		c.problem(ProcessEnded)
 	}
 }

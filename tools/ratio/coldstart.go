@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -54,14 +56,17 @@ func coldStart(partitions int) workload {
 
 // fill has a queue acknowledge so many messages, in portions. With gigabytes a disk may stall, so
 // that another replica leads and publishers lose their connections: the next portion makes up for
-// that. The result has problems if a portion got nowhere.
+// that, and it is only said. The result has problems if a portion got nowhere, or a node has ended.
 func fill(ctx context.Context, h *brokers.Builder, broker string, c *brokers.Cluster, s bench.Scenario, messages int) (*bench.Result, error) {
 	const portion = 500_000
 	for {
 		s.Messages = max(1, min(messages, portion)/queuePublishers)
 		r, err := drive(ctx, h, broker, c.Addr(), c.PIDs(), s)
-		if err != nil || stage(r, "enqueue").Units == 0 {
+		if err != nil || stage(r, "enqueue").Units == 0 || slices.Contains(r.Problems, bench.ProcessEnded) {
 			return r, err
+		}
+		for _, p := range r.Problems {
+			fmt.Fprintln(os.Stderr, "while the queue is filled:", p)
 		}
 		if messages -= int(stage(r, "enqueue").Units); messages < queuePublishers {
 			r.Problems = nil
