@@ -58,7 +58,7 @@ func (c *Connection) takeBurst(w *Worker, body, b []byte) (used int) {
 	b = b[:min(len(b), burstBytes)]
 	payloads, size := p.burst.all[:0], 0
 	for len(payloads) < burstMessages && used < len(b) && b[used] == byte(mqtt.PUBLISH)<<4 {
-		h, ok, _ := mqtt.ParseHeader(b[used:]) // what is wrong with a packet is found when it is taken
+		h, ok, _ := mqtt.ParseHeader(b[used:]) // a bad one is refused in its turn
 		end := used + int(h.Len())
 		if !ok || end > len(b) || end-used > limit || h.Size > 2 && h.Check(c.version) != nil {
 			break

@@ -120,7 +120,7 @@ func TestABurstEndsAtAPacketThatIsRefused(t *testing.T) {
 	}
 }
 
-// What a burst saves is guarded by a count: the router is walked for its first message alone.
+// The router is walked for the message before a burst, and for none of it.
 func TestABurstIsRoutedOnce(t *testing.T) {
 	r := newRig(t, nil)
 	receiver := r.dial(t, mqtt.V311, "receiver", nil)

@@ -142,7 +142,7 @@ func (x *row) misses(v float64) bool {
 	return x.target > 0 && (x.higher() && v < x.target || !x.higher() && v > x.target)
 }
 
-// undivided tells whether the row has figures, and none of the floor that they are to be divided by.
+// undivided tells whether the row has figures, and no floor to divide them by.
 func (x *row) undivided() bool { return x.ratio && len(x.Values) > 0 && len(x.Values["floor"]) == 0 }
 
 // aim is the target in words.
