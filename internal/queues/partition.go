@@ -103,6 +103,7 @@ func (p *Partition) Apply(entries []replog.Entry) {
 	p.mu.Lock()
 	m := p.mu.machine
 	_, had := m.Offsets()
+	before := had
 	for i := range entries {
 		e := &entries[i]
 		for n := range e.Commands {
@@ -124,7 +125,14 @@ func (p *Partition) Apply(entries []replog.Entry) {
 	if p.mu.dispatcher != nil && !wake && p.mu.alarm == 0 && m.Settings().MaxAge > 0 {
 		p.setAlarm() // messages get old without consumers too
 	}
+	var settles []byte
+	if had != before {
+		settles = p.endRest()
+	}
 	p.mu.Unlock()
+	if settles != nil {
+		p.settle(settles)
+	}
 	if wake {
 		p.Wake()
 	}
@@ -473,6 +481,17 @@ const settleRest = 20
 func (p *Partition) rests(now int64) bool {
 	d := p.mu.dispatcher
 	return now < p.mu.rested && d.Unproposed() && len(p.mu.waiting) == 0 && !d.Held() && !p.mu.machine.HalfFull()
+}
+
+// endRest gives the settles that rest, when messages were stored: more are likely to come, whose
+// sync they can share. So they are in the log before whatever is published in answer to an
+// acknowledgement. The caller holds the lock.
+func (p *Partition) endRest() []byte {
+	p.mu.rested = 0
+	if d := p.mu.dispatcher; d == nil || p.log == nil || p.mu.again != nil || !d.Unproposed() {
+		return nil
+	}
+	return p.settles(p.set.clock.Now())
 }
 
 // flushSettles delivers no more, and proposes what was settled. It tells whether all of that is

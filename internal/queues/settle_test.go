@@ -74,3 +74,13 @@ func TestSettlesOfAFullQueueDoNotRest(t *testing.T) {
 	r.settle(all[0], queues.Done)
 	r.unsettled(q, "g", 9)
 }
+
+func TestSettlesGoWithMessagesThatAreStored(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	all := r.leased(q, 2)
+	q.Partitions[0].RestFor(time.Hour)
+	r.settle(all[0], queues.Done)
+	r.store(q, "k", "m")
+	r.unsettled(q, "g", 2)
+}
