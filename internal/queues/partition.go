@@ -326,10 +326,24 @@ func (p *Partition) takes(batch []byte) error {
 	if p.queue.settingsPending.Load() {
 		return replog.ErrTooFewInSync
 	}
-	if s := p.queue.limits.Load(); (s.MaxDepth > 0 || s.MaxBytes > 0) && p.refuses(batch) && !p.makeRoom() {
+	if s := p.queue.limits.Load(); s.MaxDepth == 0 && s.MaxBytes == 0 {
+		return nil
+	}
+	p.settleAhead()
+	if p.refuses(batch) && !p.makeRoom() {
 		return partition.ErrFull
 	}
 	return nil
+}
+
+// settleAhead proposes the settles that rest, so that a batch behind them finds their room.
+func (p *Partition) settleAhead() {
+	p.mu.Lock()
+	command := p.endRest()
+	p.mu.Unlock()
+	if command != nil {
+		p.settle(command)
+	}
 }
 
 // First implements replicas.PartitionMachine: a machine has no limits before it has the queue's

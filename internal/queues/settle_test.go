@@ -84,3 +84,42 @@ func TestSettlesGoWithMessagesThatAreStored(t *testing.T) {
 	r.store(q, "k", "m")
 	r.unsettled(q, "g", 2)
 }
+
+// behindSettles has a queue of depth 10 hold some messages, settles all but the oldest, and stores
+// a batch while those settles rest.
+func behindSettles(t *testing.T, overflow string, held, batch int) (*queues.Queue, partition.CommandResult) {
+	r, s := newRig(t, nil), catalog.DefaultSettings()
+	s.MaxDepth, s.Overflow = 10, overflow
+	q, err := r.Create(context.Background(), "orders", s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, p := r.leased(q, held), q.Partitions[0]
+	p.RestFor(time.Hour)
+	for _, g := range all[1:] {
+		p.Settle(g.token, queues.Done, time.Now().UnixMilli())
+	}
+	var b partition.Batch
+	p.Begin(&b, nil, time.Now().UnixMilli())
+	for range batch {
+		b.Add(&partition.Message{Topic: []byte("k"), Payload: []byte("n"), QoS: 1})
+	}
+	results := make(chan partition.CommandResult, 1)
+	if err := p.Propose(b.Command(), replog.ProposerFunc(func(o replog.Outcome) { results <- replicas.ResultOf(&o) })); err != nil {
+		t.Fatal(err)
+	}
+	return q, wait(t, "an outcome", results)
+}
+
+func TestNothingIsDroppedForRoomThatSettlesHaveMade(t *testing.T) {
+	q, _ := behindSettles(t, "drop_oldest", 10, 2)
+	if g := q.Status()[0].Groups[0]; g.Floor != 0 {
+		t.Errorf("with 3 of 10 places needed, the message that nobody has settled was dropped: %+v", g.GroupInfo)
+	}
+}
+
+func TestNothingIsRefusedForRoomThatSettlesHaveMade(t *testing.T) {
+	if _, r := behindSettles(t, "reject", 5, 8); r.Outcomes != nil {
+		t.Errorf("with 9 of 10 places needed: %+v", r.Outcomes)
+	}
+}
