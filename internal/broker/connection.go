@@ -426,8 +426,8 @@ const answerPatience = 10 * time.Second
 
 // left is for how many milliseconds the client may still be silent.
 func (c *Connection) left(t *netpoll.Turn) int64 {
-	if c.stops != 0 {
-		return c.patience() // it is we who do not listen
+	if c.stops != 0 || c.keepAlive() == 0 {
+		return c.patience() // it is we who do not listen, or nobody counts
 	}
 	return c.patience() - int64(int32(uint32(t.Awake())-c.seen))
 }

@@ -62,3 +62,16 @@ func TestDribbleIsSilence(t *testing.T) {
 	r.onLoop("dribble", (*Connection).Alarm)
 	p.closed()
 }
+
+func TestWithoutKeepAliveNoTimeIsLeftHoweverLongTheSilence(t *testing.T) {
+	r := newRig(t, nil)
+	r.dial(t, mqtt.V5, "c", nil)
+	l, left := r.link("c"), make(chan int64)
+	l.do(func(turn *netpoll.Turn) {
+		l.seen = uint32(turn.Awake() - 25*24*3600*1000)
+		left <- l.left(turn)
+	})
+	if ms := <-left; ms > 0 {
+		t.Errorf("after 25 days of silence the next look is in %d hours", ms/3600_000)
+	}
+}

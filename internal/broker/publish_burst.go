@@ -57,7 +57,8 @@ func (c *Connection) takeBurst(w *Worker, body, b []byte) (used int) {
 	head, limit := body[:len(body)-len(p.m.Payload)], int(c.client.sess.Limits().MaxPacketSize)
 	b = b[:min(len(b), burstBytes)]
 	payloads, size := p.burst.all[:0], 0
-	for len(payloads) < burstMessages && used < len(b) && b[used] == byte(mqtt.PUBLISH)<<4 {
+	most := min(burstMessages, burstBytes/len(p.m.Topic)) // with an alias no packet has the topic
+	for len(payloads) < most && used < len(b) && b[used] == byte(mqtt.PUBLISH)<<4 {
 		h, ok, _ := mqtt.ParseHeader(b[used:]) // a bad one is refused in its turn
 		end := used + int(h.Len())
 		if !ok || end > len(b) || end-used > limit || h.Size > 2 && h.Check(c.version) != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -137,5 +138,38 @@ func TestABurstIsRoutedOnce(t *testing.T) {
 	}
 	if first, all := take(1), take(17); all != first+16 {
 		t.Errorf("work for 17 messages is %d, want the %d of one and a delivery for each other", all, first)
+	}
+}
+
+// An alias makes packets of a few bytes long ones for those who get them.
+func TestABurstByAliasKeepsToTheOutboundBuffer(t *testing.T) {
+	const limit, receivers = 16 << 10, 16
+	r := newRig(t, func(o *Options) { o.Limits.MaxOutboundBuffer = limit })
+	for i := range receivers {
+		p := r.dial(t, mqtt.V5, fmt.Sprint("r", i), nil)
+		s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("#")}}}
+		s.Properties.SubscriptionIDs, s.Properties.Has = []uint32{7}, s.Properties.Has.With(mqtt.PropSubscriptionID)
+		p.write(s.Append(nil, mqtt.V5))
+		p.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
+		defer p.c.Close()
+	}
+	publisher := r.dial(t, mqtt.V5, "publisher", nil)
+	m := mqtt.Publish{Topic: bytes.Repeat([]byte("t"), 60_000)}
+	m.Properties.TopicAlias, m.Properties.Has = 1, m.Properties.Has.With(mqtt.PropTopicAlias)
+	publisher.write(m.Append(nil, mqtt.V5))
+	publisher.quiet()
+	m.Topic = nil
+	in, l, made := bytes.Repeat(m.Append(nil, mqtt.V5), 1+burstMessages), r.link("publisher"), make(chan uint64)
+	l.do(func(turn *netpoll.Turn) {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		l.Data(turn, in)
+		runtime.ReadMemStats(&after)
+		made <- after.HeapSys - before.HeapSys
+	})
+	grown := <-made
+	t.Logf("%d bytes of input have grown the heap by %d KiB", len(in), grown>>10)
+	if grown > 32<<20 {
+		t.Error("that is more than a few messages for each receiver")
 	}
 }
