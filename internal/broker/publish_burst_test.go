@@ -106,7 +106,7 @@ func TestABurstEndsAtAPacketThatIsRefused(t *testing.T) {
 	}
 	for want, bad := range map[mqtt.ReasonCode][]byte{
 		mqtt.PacketTooLarge:  packet(1000),
-		mqtt.MalformedPacket: append([]byte{0x30, 0x85, 0}, packet(1)[2:]...), // a length in two bytes
+		mqtt.MalformedPacket: append([]byte{0x30, 0x85, 0}, packet(1)[2:]...), // a padded length
 	} {
 		r := newRig(t, func(o *Options) { o.Limits.Session.MaxPacketSize = 1000 })
 		receiver, publisher := r.dial(t, mqtt.V5, "receiver", nil), r.dial(t, mqtt.V5, "publisher", nil)
