@@ -1,9 +1,7 @@
 package broker
 
 import (
-	"math/bits"
 	"sync/atomic"
-	"unsafe"
 
 	"github.com/millrace-mq/millrace/internal/session"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -62,23 +60,16 @@ const (
 	counters     = Disconnects + Counter(session.Causes)
 )
 
-// workerStats are the counts of one worker. Only that one writes; anybody may read.
+// Stats are the counts of one worker. Only the worker that owns them writes, so a
+// count costs a load and a store; anybody may read.
 type workerStats struct {
 	counts [counters]atomic.Uint64
 	_      [64]byte
 }
 
-// add writes without a barrier where a count is one machine word, of which Go's memory model
-// promises a reader some value that was written. An atomic store waits for all stores before it,
-// and a message has six counts.
-//
-//go:norace
 func (s *workerStats) add(c Counter, n uint64) {
-	if v := &s.counts[c]; bits.UintSize == 64 {
-		*(*uint64)(unsafe.Pointer(v)) += n
-	} else {
-		v.Add(n)
-	}
+	v := &s.counts[c]
+	v.Store(v.Load() + n)
 }
 
 // refusedBy is the count of CONNECTs that were refused for the same reason.
