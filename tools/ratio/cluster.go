@@ -24,13 +24,13 @@ func clusters() []workload {
 			cost("both", "both", false, 0), rate("both rate", "both", 0)),
 	}
 	for _, n := range []int{10, 1000} {
-		only := []string{"millrace"}
+		only, enqueue := []string{"millrace"}, 3.0
 		if n == 10 {
-			only = nil
+			only, enqueue = nil, 2
 		}
 		name := fmt.Sprintf("%d partitions", n)
 		all = append(all, replicatedRow(name, name, queued{partitions: n}, only, rate(name+", enqueue rate", "enqueue", 0), rate(name+", dequeue rate", "dequeue", 0),
-			toOne(name+", enqueue", "enqueue", 3), toOne(name+", dequeue", "dequeue", 1.5)))
+			toOne(name+", enqueue", "enqueue", enqueue), toOne(name+", dequeue", "dequeue", 1.5)))
 	}
 	return append(all, coldStart(10), coldStart(1000))
 }
