@@ -34,17 +34,8 @@ func burstOf(v mqtt.Version) (packets [][]byte) {
 
 // received gives the packets that are on their way to a client.
 func (p *peer) received() (packets []string) {
-	p.write((*mqtt.Pingreq)(nil).Append(nil, p.v))
-	for {
-		h, body, err := mqtt.ReadPacket(p.r, 1<<20)
-		if err != nil {
-			p.tb.Fatal(err)
-		}
-		if h.Type == mqtt.PINGRESP {
-			return packets
-		}
-		packets = append(packets, fmt.Sprintf("%v %x", h, body))
-	}
+	p.untilPong(func(h mqtt.Header, body []byte) { packets = append(packets, fmt.Sprintf("%v %x", h, body)) })
+	return packets
 }
 
 // burstReceivers connects clients that each want something else of a message.
@@ -159,13 +150,13 @@ func TestABurstByAliasKeepsToTheOutboundBuffer(t *testing.T) {
 	publisher.write(m.Append(nil, mqtt.V5))
 	publisher.quiet()
 	m.Topic = nil
-	in, l, made := bytes.Repeat(m.Append(nil, mqtt.V5), 1+burstMessages), r.link("publisher"), make(chan uint64)
+	in, l, made := bytes.Repeat(m.Append(nil, mqtt.V5), 1+burstMessages), r.link("publisher"), make(chan int64)
 	l.do(func(turn *netpoll.Turn) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		l.Data(turn, in)
 		runtime.ReadMemStats(&after)
-		made <- after.HeapSys - before.HeapSys
+		made <- int64(after.HeapSys) - int64(before.HeapSys) // it may shrink too
 	})
 	grown := <-made
 	t.Logf("%d bytes of input have grown the heap by %d KiB", len(in), grown>>10)

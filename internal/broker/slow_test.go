@@ -135,8 +135,8 @@ func TestUnsubscribeEndsReplay(t *testing.T) {
 	}
 }
 
-// quietOr waits for the answer to a ping; messages before it go to visit and are acknowledged.
-func (p *peer) quietOr(visit func(*mqtt.Publish)) {
+// untilPong sends a ping, and gives visit the packets before its answer.
+func (p *peer) untilPong(visit func(h mqtt.Header, body []byte)) {
 	p.tb.Helper()
 	p.write((*mqtt.Pingreq)(nil).Append(nil, p.v))
 	for {
@@ -147,13 +147,21 @@ func (p *peer) quietOr(visit func(*mqtt.Publish)) {
 		if h.Type == mqtt.PINGRESP {
 			return
 		}
+		visit(h, body)
+	}
+}
+
+// quietOr waits for the answer to a ping; messages before it go to visit and are acknowledged.
+func (p *peer) quietOr(visit func(*mqtt.Publish)) {
+	p.tb.Helper()
+	p.untilPong(func(h mqtt.Header, body []byte) {
 		var m mqtt.Publish
 		if err := m.Decode(p.v, h.Flags, body); err != nil {
 			p.tb.Fatal(err)
 		}
 		p.write(mqtt.AppendAck(nil, p.v, mqtt.PUBACK, m.PacketID, mqtt.Success))
 		visit(&m)
-	}
+	})
 }
 
 // A message that waited, and is too long for the client as it has come back, is lost to it and to
