@@ -77,6 +77,24 @@ func (a *Ack) Decode(v Version, flags byte, body []byte) error {
 	return nil
 }
 
+// ShortAckSize is the number of bytes of an acknowledgement that has only its packet identifier.
+const ShortAckSize = 4
+
+// DecodeShort reads the whole packet, Type too, if b begins with a valid acknowledgement of
+// ShortAckSize bytes, which is the same in all versions. Else it gives false and leaves a alone.
+func (a *Ack) DecodeShort(b []byte) bool {
+	if len(b) < ShortAckSize || b[1] != 2 {
+		return false
+	}
+	t, id := Type(b[0]>>4), binary.BigEndian.Uint16(b[2:])
+	if t < PUBACK || t > PUBCOMP || b[0]&0xF != t.reservedFlags() || id == 0 {
+		return false
+	}
+	a.Type, a.PacketID, a.Code = t, id, Success
+	a.Properties.Reset()
+	return true
+}
+
 // Append writes the packet in its shortest form.
 func (a *Ack) Append(dst []byte, v Version) []byte {
 	if v != V5 || a.Properties.Has&answerProperties == 0 {

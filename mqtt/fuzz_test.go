@@ -174,3 +174,20 @@ func FuzzHeader(f *testing.F) {
 		}
 	})
 }
+
+// DecodeShort takes what the header and Decode take, in each version, and nothing else.
+func TestDecodeShortIsDecode(t *testing.T) {
+	for n := range 256 * 4 * 2 {
+		b := []byte{byte(n), byte(n >> 8 & 3), 0, byte(n >> 10)}
+		var short Ack
+		taken := short.DecodeShort(b)
+		for _, v := range []Version{V311, V5} {
+			h, ok, _ := ParseHeader(b)
+			a := Ack{Type: h.Type}
+			valid := ok && h.Remaining == 2 && h.Type >= PUBACK && h.Type <= PUBCOMP && a.Decode(v, h.Flags, b[2:]) == nil
+			if taken != valid || valid && (a.Type != short.Type || a.PacketID != short.PacketID) {
+				t.Errorf("%x in %v: %+v, taken %v; want %+v, %v", b, v, short, taken, a, valid)
+			}
+		}
+	}
+}

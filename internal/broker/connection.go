@@ -139,8 +139,12 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		if err != nil {
 			return used, err
 		}
-		if w.current.burst.follows && used < len(b) && c.mayLeadBurst(w.current) {
+		switch {
+		case used == len(b) || c.state != linkLive || c.stops != 0:
+		case w.current.burst.follows && c.mayLeadBurst(w.current):
 			used += c.takeBurst(w, body, b[used:])
+		case isAck(h.Type):
+			used += c.takeAcks(w, b[used:])
 		}
 		w.turn.Cycle()
 		if w.work.spent() {
@@ -183,7 +187,7 @@ func (c *Connection) packet(w *Worker, h mqtt.Header, body []byte) error {
 		// [MQTT-3.1.2-30]
 		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "enhanced authentication is not over"}
 	}
-	if mqtt.PUBACK <= h.Type && h.Type <= mqtt.PUBCOMP {
+	if isAck(h.Type) {
 		return c.onAck(w, h, body)
 	}
 	c.pumpSettled(w)

@@ -81,7 +81,7 @@ func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.Publi
 		p.captured = capture != nil
 	}
 	answer := c.accept(p, packet.PacketID)
-	p.burst.follows = packet.QoS == 0
+	p.burst.follows = !answer.Code.IsError()
 	unsaved := p.unsaved()
 	stored := p.captured && !p.posted && !answer.Code.IsError()
 	if stored {

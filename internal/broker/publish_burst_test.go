@@ -2,30 +2,35 @@ package broker
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
-	"reflect"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // burstOf gives packets to two topics, with payloads of all lengths about those at which a packet's
 // length takes a second byte, and some that are not as their neighbours.
-func burstOf(v mqtt.Version) (packets [][]byte) {
+func burstOf(v mqtt.Version, qos byte) (packets [][]byte) {
 	for i := range 3 * burstMessages {
-		m := mqtt.Publish{Topic: []byte("a/1"), Payload: bytes.Repeat([]byte{byte(i)}, i)}
+		m := mqtt.Publish{Topic: []byte("area/1"), QoS: qos, PacketID: uint16(i + 1), Payload: bytes.Repeat([]byte{byte(i)}, i)}
 		switch {
 		case i == 7:
-			m.Topic = []byte("a/2")
+			m.Topic = []byte("area/2")
 		case i == 9:
 			m.Retain = true
 		case i > 20 && i < 30:
 			m.Properties.ContentType = []byte("text")
 			m.Properties.Has = m.Properties.Has.With(mqtt.PropContentType)
+		case i == 40 || i == 50: // of QoS 2 these are duplicates
+			m.PacketID = 39
+		case i == 60:
+			m.QoS = (qos + 1) % 3
 		}
 		packets = append(packets, m.Append(nil, v))
 	}
@@ -33,60 +38,164 @@ func burstOf(v mqtt.Version) (packets [][]byte) {
 }
 
 // received gives the packets that are on their way to a client.
-func (p *peer) received() (packets []string) {
-	p.untilPong(func(h mqtt.Header, body []byte) { packets = append(packets, fmt.Sprintf("%v %x", h, body)) })
-	return packets
+func (p *peer) received() []string { return p.converse(nil, nil) }
+
+// converse sends packets, if any, and then what the packets that come ask for, until none does. It
+// gives these. batch says which packets go in one write; nil: nothing is answered.
+func (p *peer) converse(packets [][]byte, batch func([][]byte) [][]byte) (got []string) {
+	for first := true; first || len(packets) > 0; first = false {
+		writes := [][]byte{nil}
+		if len(packets) > 0 {
+			writes, packets = batch(packets), nil
+		}
+		for _, b := range writes {
+			p.write(b)
+			p.untilPong(func(h mqtt.Header, body []byte) {
+				if answer := answerTo(p.v, h, body); answer != nil && batch != nil {
+					packets = append(packets, answer)
+				}
+				if h.Type == mqtt.PUBLISH && h.Flags&6 != 0 { // any free identifier is right
+					clear(body[2+binary.BigEndian.Uint16(body):][:2])
+				}
+				got = append(got, fmt.Sprintf("%v %x", h, body))
+			})
+		}
+	}
+	return got
 }
 
-// burstReceivers connects clients that each want something else of a message.
-func burstReceivers(t *testing.T, r *rig, filter string) (all []*peer) {
-	for i, change := range []func(*mqtt.Properties){
-		func(*mqtt.Properties) {},
-		func(p *mqtt.Properties) { p.MaximumPacketSize, p.Has = 100, p.Has.With(mqtt.PropMaximumPacketSize) },
-		func(p *mqtt.Properties) { p.TopicAliasMaximum, p.Has = 1, p.Has.With(mqtt.PropTopicAliasMaximum) },
-	} {
-		all = append(all, r.dial(t, mqtt.V5, fmt.Sprint("r", i), func(c *mqtt.Connect) { change(&c.Properties) }))
+// answerTo gives what a client answers to a packet, nil for nothing.
+func answerTo(v mqtt.Version, h mqtt.Header, body []byte) []byte {
+	var m mqtt.Publish
+	switch {
+	case h.Type == mqtt.PUBREC || h.Type == mqtt.PUBREL:
+		return mqtt.AppendAck(nil, v, h.Type+1, binary.BigEndian.Uint16(body), mqtt.Success)
+	case h.Type == mqtt.PUBLISH && m.Decode(v, h.Flags, body) == nil && m.QoS > 0:
+		return mqtt.AppendAck(nil, v, mqtt.PUBLISH+mqtt.Type(m.QoS), m.PacketID, mqtt.Success)
 	}
-	all = append(all, r.dial(t, mqtt.V311, "old", nil))
-	for _, p := range all {
-		p.subscribe(filter, 1)
+	return nil
+}
+
+// burstReceivers each want something else of a message.
+var burstReceivers = []struct {
+	v       mqtt.Version
+	qos     byte
+	id      uint32 // of the subscription
+	connect mqtt.Properties
+}{
+	{v: mqtt.V5, qos: 2}, {v: mqtt.V311, qos: 1}, {v: mqtt.V5}, {v: mqtt.V5, qos: 2, id: 7}, {v: mqtt.V5, id: 7},
+	{v: mqtt.V5, qos: 2, connect: mqtt.Properties{MaximumPacketSize: 100, Has: 1 << mqtt.PropMaximumPacketSize}},
+	{v: mqtt.V5, qos: 2, connect: mqtt.Properties{TopicAliasMaximum: 1, Has: 1 << mqtt.PropTopicAliasMaximum}},
+	{v: mqtt.V5, qos: 2, connect: mqtt.Properties{ReceiveMaximum: 15, Has: 1 << mqtt.PropReceiveMaximum}},
+}
+
+// playBurst has burstOf published to burstReceivers from and up to an index. It gives what each
+// client got, the publisher first, and at the end the counts of the broker.
+func playBurst(t *testing.T, v mqtt.Version, qos byte, filter string, from, to int, batch func([][]byte) [][]byte) (got [][]string) {
+	r := newRig(t, func(o *Options) { o.Limits.Session.TopicAliasMaximumOut = 8 })
+	var receivers []*peer
+	for i, k := range burstReceivers[from:to] {
+		p := r.dial(t, k.v, fmt.Sprint("r", i), func(c *mqtt.Connect) { c.Properties = k.connect })
+		s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte(filter), QoS: k.qos}}}
+		if k.id != 0 {
+			s.Properties.SubscriptionIDs, s.Properties.Has = []uint32{k.id}, 1<<mqtt.PropSubscriptionID
+		}
+		p.write(s.Append(nil, k.v))
+		p.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
+		receivers = append(receivers, p)
 	}
-	numbered := r.dial(t, mqtt.V5, "numbered", nil)
-	s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte(filter)}}}
-	s.Properties.SubscriptionIDs, s.Properties.Has = []uint32{7}, s.Properties.Has.With(mqtt.PropSubscriptionID)
-	numbered.write(s.Append(nil, mqtt.V5))
-	numbered.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
-	return append(all, numbered)
+	got = append(got, r.dial(t, v, "publisher", nil).converse(burstOf(v, qos), batch))
+	for i, p := range receivers {
+		// messages may overtake acknowledgements
+		got = append(got, slices.DeleteFunc(p.converse(nil, batch), func(s string) bool { return strings.Contains(s, "PUBREL") }))
+		if n := r.find(fmt.Sprint("r", i)).load(); n > 0 {
+			t.Errorf("receiver %d has acknowledged all, and %d are in flight", i, n)
+		}
+	}
+	counts := []uint64{r.Count(PacketsReceived) - r.Count(PacketsSent)} // pings cancel out
+	for c := PublishReceived0; c < ConnectsAccepted; c++ {
+		counts = append(counts, r.Count(c))
+	}
+	return append(got, []string{fmt.Sprint(counts)})
 }
 
 func TestABurstIsAsItsMessagesOneByOne(t *testing.T) {
-	for _, filter := range []string{"a/+", "$share/g/a/+", "nothing"} {
-		for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
-			play := func(writes [][]byte) (got [][]string, counts []uint64) {
-				r := newRig(t, func(o *Options) { o.Limits.Session.TopicAliasMaximumOut = 8 })
-				receivers, publisher := burstReceivers(t, r, filter), r.dial(t, v, "publisher", nil)
-				for _, b := range writes {
-					publisher.write(b)
-					publisher.quiet()
-				}
-				for _, p := range receivers {
-					got = append(got, p.received())
-				}
-				for c := PublishReceived0; c < ConnectsAccepted; c++ {
-					counts = append(counts, r.Count(c))
-				}
-				return got, append(counts, r.Count(PacketsReceived)-uint64(len(writes)), r.Count(PacketsSent)-uint64(len(writes)))
+	compare := func(filter string, from, to int) {
+		for qos := range byte(3) {
+			for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
+				t.Run(fmt.Sprintf("%s, receivers %d to %d, QoS %d, %v", filter, from, to, qos, v), func(t *testing.T) {
+					want := playBurst(t, v, qos, filter, from, to, func(b [][]byte) [][]byte { return b })
+					got := playBurst(t, v, qos, filter, from, to, func(b [][]byte) [][]byte { return [][]byte{slices.Concat(b...)} })
+					for i := range want {
+						if !slices.Equal(got[i], want[i]) {
+							t.Errorf("%d: got\n%s\nand one by one\n%s", i, strings.Join(got[i], "\n"), strings.Join(want[i], "\n"))
+						}
+					}
+				})
 			}
-			want, wantCounts := play(burstOf(v))
-			got, counts := play([][]byte{bytes.Join(burstOf(v), nil)})
-			for i := range want {
-				if !slices.Equal(got[i], want[i]) {
-					t.Errorf("%s, %v: client %d got\n%s\nand one by one\n%s", filter, v, i, strings.Join(got[i], "\n"), strings.Join(want[i], "\n"))
-				}
+		}
+	}
+	for _, filter := range []string{"area/+", "$share/g/area/+", "nothing"} {
+		compare(filter, 0, len(burstReceivers))
+	}
+	for i := range burstReceivers {
+		compare("area/+", i, i+1)
+	}
+}
+
+// The publisher is told of a message when the session that gets it has it on disk, and of a refusal
+// too: also where the message before went to a member that keeps nothing.
+func TestABurstIsAcknowledgedWhenItIsOnDisk(t *testing.T) {
+	const messages = 8
+	for filter, stored := range map[string]int{"a": messages, "$share/g/a": messages / 2} {
+		r, logs := keptRig(t)
+		r.dial(t, mqtt.V5, "kept", keep).subscribe(filter, 1)
+		if stored < messages {
+			r.dial(t, mqtt.V5, "clean", nil).subscribe(filter, 1)
+		}
+		publisher, log := r.dial(t, mqtt.V5, "publisher", nil), &logs[sessionstore.ShardOf("kept")]
+		log.hold()
+		publisher.write(burst(mqtt.V5, "a", messages))
+		early := len(publisher.received())
+		log.release(sessionstore.ErrRefused)
+		refused := 0
+		for range messages - early {
+			ack := mqtt.NewPuback(0, 0)
+			if publisher.read(mqtt.PUBACK, ack.Decode); ack.Code.IsError() {
+				refused++
 			}
-			if !reflect.DeepEqual(counts, wantCounts) {
-				t.Errorf("%s, %v: counts %v, one by one %v", filter, v, counts, wantCounts)
-			}
+		}
+		if refused != stored {
+			t.Errorf("%s: %d were acknowledged at once and %d refused, want all %d of the kept session refused", filter, early, refused, stored)
+		}
+	}
+}
+
+// A client that does not wait for acknowledgements is stopped in a burst as anywhere else.
+func TestABurstKeepsToReceiveMaximum(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.Limits.Session.ReceiveMaximum = 4 })
+	receiver, publisher := r.dial(t, mqtt.V5, "receiver", nil), r.dial(t, mqtt.V5, "publisher", nil)
+	receiver.subscribe("area/1", 0)
+	publisher.write(slices.Concat(burstOf(mqtt.V5, 2)[:6]...))
+	if h, body := publisher.closed(); h.Type != mqtt.DISCONNECT || mqtt.ReasonCode(body[0]) != mqtt.ReceiveMaximumExceeded {
+		t.Errorf("the publisher got %v %x, want DISCONNECT with Receive Maximum exceeded", h.Type, body)
+	}
+	if got := receiver.received(); len(got) != 4 {
+		t.Errorf("%d messages were delivered, want 4", len(got))
+	}
+}
+
+func TestAcknowledgementsEndAtOneThatIsRefused(t *testing.T) {
+	for name, bad := range map[string][]byte{"another QoS": {0x50, 2, 0, 3}, "flags": {0x42, 2, 0, 3}, "no identifier": {0x40, 2, 0, 0}} {
+		r := newRig(t, nil)
+		receiver := r.dial(t, mqtt.V5, "receiver", keep)
+		receiver.subscribe("a", 1)
+		publisher := r.dial(t, mqtt.V5, "publisher", nil)
+		publisher.write(burst(mqtt.V5, "a", 4))
+		publisher.expectAcks(4)
+		receiver.write(slices.Concat([]byte{0x40, 2, 0, 1, 0x40, 2, 0, 2}, bad, []byte{0x40, 2, 0, 4}))
+		if h, _ := receiver.closed(); h.Type != mqtt.DISCONNECT || r.find("receiver").load() != 2 {
+			t.Errorf("%s: %v, and %d messages are in flight; want DISCONNECT and 2", name, h.Type, r.find("receiver").load())
 		}
 	}
 }
@@ -116,19 +225,21 @@ func TestABurstEndsAtAPacketThatIsRefused(t *testing.T) {
 func TestABurstIsRoutedOnce(t *testing.T) {
 	r := newRig(t, nil)
 	receiver := r.dial(t, mqtt.V311, "receiver", nil)
-	receiver.subscribe("a/+", 0)
+	receiver.subscribe("area/+", 0)
 	r.dial(t, mqtt.V311, "publisher", nil)
 	l, work := r.link("publisher"), make(chan int)
-	one := (&mqtt.Publish{Topic: []byte("a/1"), Payload: []byte("x")}).Append(nil, mqtt.V311)
-	take := func(n int) int {
-		l.do(func(turn *netpoll.Turn) {
-			l.Data(turn, bytes.Repeat(one, n))
-			work <- r.worker(turn).work.work
-		})
-		return <-work
-	}
-	if first, all := take(1), take(17); all != first+16 {
-		t.Errorf("work for 17 messages is %d, want the %d of one and a delivery for each other", all, first)
+	for qos := range byte(3) {
+		take := func(packets [][]byte) int {
+			l.do(func(turn *netpoll.Turn) {
+				l.Data(turn, slices.Concat(packets...))
+				work <- r.worker(turn).work.work
+			})
+			return <-work
+		}
+		packets := burstOf(mqtt.V311, qos)[100:]
+		if first, all := take(packets[:1]), take(packets[1:18]); all != first+16 {
+			t.Errorf("QoS %d: work for 17 messages is %d, want the %d of one and a delivery for each other", qos, all, first)
+		}
 	}
 }
 

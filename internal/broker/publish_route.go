@@ -404,7 +404,7 @@ func (p *Publication) deliverToClient(s *subscription) {
 	}
 	w.apply(c, p.m, &d, &p.plain)
 	if len(p.burst.rest) > 0 {
-		p.sendRest(c, &d)
+		p.sendRest(c, s, &d)
 	}
 	if p.m.Retain && d.Verdict != session.Dropped {
 		c.has().news.note(w.b, p.m.Topic)

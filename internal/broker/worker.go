@@ -43,6 +43,7 @@ type Worker struct {
 	acks    []byte      // acknowledgements to it that are held, see sendAck
 	settled bool        // it has acknowledged something since it was pumped
 	work    connectionWorkMeter
+	leases  []session.SettledDelivery // that it has settled, until afterAcks
 
 	current *Publication
 	inbound message.Message // one just received

@@ -95,11 +95,17 @@ func (m *Message) Keep() *Message {
 		k.refs.Add(1)
 		return k
 	}
-	k := acquire(len(m.Topic) + len(m.Props) + len(m.Payload))
-	k.fill(m)
+	k := m.copyWith(m.Payload)
 	// One reference is the borrowed message's own, until Return.
 	k.refs.Store(2)
 	m.kept = k
+	return k
+}
+
+// KeepWith gives a kept message, with one reference, that is m but for its payload.
+func (m *Message) KeepWith(payload []byte) *Message {
+	k := m.copyWith(payload)
+	k.refs.Store(1)
 	return k
 }
 
@@ -150,16 +156,18 @@ func (m *Message) Remaining(now int64) int64 {
 	return max(0, (m.Expires-now+999)/1000)
 }
 
-// fill copies what m says into the kept message k, whose buffer is large enough.
-func (k *Message) fill(m *Message) {
+// copyWith copies what m says, and a payload, into a message that has no references yet.
+func (m *Message) copyWith(payload []byte) *Message {
+	k := acquire(len(m.Topic) + len(m.Props) + len(payload))
 	b := append(k.buf[:0], m.Topic...)
 	t := len(b)
 	b = append(b, m.Props...)
 	p := len(b)
-	b = append(b, m.Payload...)
+	b = append(b, payload...)
 	k.buf = b
 	// The capacities end where the slices do: appending to one never writes into the next.
 	k.Topic, k.Props, k.Payload = b[:t:t], b[t:p:p], b[p:len(b):len(b)]
 	k.Stamp = m.Stamp
 	k.Expires, k.Sender, k.Author, k.QoS, k.Retain, k.Will = m.Expires, m.Sender, m.Author, m.QoS, m.Retain, m.Will
+	return k
 }

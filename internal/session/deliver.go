@@ -112,6 +112,22 @@ func (s *Session) Deliver(now int64, m *message.Message, o *SubOptions, ready bo
 	return d
 }
 
+// DeliverLike puts messages in flight that differ by their payloads alone from m, which Deliver has
+// just sent at QoS 1 or 2, and appends their packet identifiers to ids. It ends when the window is
+// full. The session has no journal, and the caller knows that the client takes their sizes.
+func (s *Session) DeliverLike(m *message.Message, o *SubOptions, payloads [][]byte, ids []uint16) []uint16 {
+	e := s.entry(m, o)
+	for _, payload := range payloads {
+		if s.out.full(s.window, s.limits.MaxQueuedBytes) {
+			break
+		}
+		e.m = m.KeepWith(payload)
+		ids = append(ids, s.out.push(&e, 0))
+	}
+	s.updateLoad()
+	return ids
+}
+
 // Lease is Deliver for a message that somebody else keeps until it is settled: it is sent at once
 // or not at all (NoRoom), and token comes back with the client's acknowledgement or with
 // TakeShared. At QoS 0 there is no acknowledgement, and it is settled when it was sent.
@@ -178,7 +194,7 @@ func (s *Session) assignPacketID(now int64, e *outboundMessage, token uint64) ui
 	if s.out.count == 0 {
 		s.out.quiet = now
 	}
-	id := s.out.push(*e, token)
+	id := s.out.push(e, token)
 	s.note(&s.out.slots[id-1].outboundMessage, id, token)
 	s.updateLoad()
 	return id

@@ -68,25 +68,38 @@ func (s *Session) arrive(p *mqtt.Publish) (PublishVerdict, error) {
 	} else if i.n >= maxPacketID {
 		return PublishVerdict{}, s.exceeded()
 	}
-	a := inboundPublish{id: p.PacketID, qos2: p.QoS == 2}
+	qos2 := p.QoS == 2
 	var in PublishVerdict
 	switch {
-	case !a.qos2 && known && f&(idPending|idSeen) == 0:
+	case !qos2 && known && f&(idPending|idSeen) == 0:
 		// A device without memory that was switched off before its PUBREL counts from 1 again. It
 		// will never release the identifier.
 		i.ids.remove(p.PacketID)
 		in.Freed = true
-	case !a.qos2 && known:
+	case !qos2 && known:
 		in.Refuse = mqtt.PacketIdentifierInUse
-	case a.qos2 && known: // [MQTT-4.3.3-10], whatever DUP says
-		a.repeats, a.waiting = true, f&idPending != 0
+	case qos2 && known: // [MQTT-4.3.3-10], whatever DUP says
 		i.ids.set(p.PacketID, f|idSeen)
 		in.Duplicate = true
-	case a.qos2:
+	case qos2:
 		i.ids.set(p.PacketID, idPending|idSeen)
 	}
-	in.Ticket = i.push(a)
+	in.Ticket = i.push(p.PacketID, qos2, in.Duplicate, in.Duplicate && f&idPending != 0)
 	return in, nil
+}
+
+// PublishLike takes a PUBLISH of QoS 1 or 2 that differs from the last one, which Publish has let
+// pass, by its packet identifier and payload alone. It gives false, and changes nothing, where
+// Publish would have more to say than a ticket.
+func (s *Session) PublishLike(qos byte, id uint16) (AckTicket, bool) {
+	i := s.in
+	if _, known := i.ids.find(id); known || id == 0 || i.n+i.held >= s.limits.receiveMaximum() {
+		return 0, false
+	}
+	if qos == 2 {
+		i.ids.set(id, idPending|idSeen)
+	}
+	return i.push(id, qos == 2, false, false), true
 }
 
 // ErrQuota is the answer to a PUBLISH that came too early: the client has as many without an
@@ -188,7 +201,7 @@ func (i *inboundWindow) stored(id uint16, v PublishAck) (duplicates bool) {
 func (s *Session) leave(emit SendAckFunc) {
 	i := s.in
 	for i.n > 0 {
-		a := *i.at(i.first)
+		a := i.at(i.first)
 		if !a.done || a.answer.Code.IsError() && s.version != mqtt.V5 {
 			return
 		}

@@ -14,7 +14,7 @@ const (
 	ticketShift   = 18
 )
 
-func newTicket(number uint64, a inboundPublish) AckTicket {
+func newTicket(number uint64, a *inboundPublish) AckTicket {
 	t := AckTicket(number<<ticketShift | uint64(a.id))
 	if a.qos2 {
 		t |= ticketQoS2
@@ -59,13 +59,14 @@ type inboundWindow struct {
 }
 
 // push adds an arrival and gives its ticket.
-func (i *inboundWindow) push(a inboundPublish) AckTicket {
+func (i *inboundWindow) push(id uint16, qos2, repeats, waiting bool) AckTicket {
 	if i.n == len(i.ring) {
 		i.grow()
 	}
 	number := i.first + uint64(i.n)
 	i.n++
-	*i.at(number) = a
+	a := i.at(number)
+	a.id, a.qos2, a.done, a.repeats, a.waiting = id, qos2, false, repeats, waiting
 	return newTicket(number, a)
 }
 

@@ -81,7 +81,7 @@ func (o *outboundWindow) at(id uint16) *inflightSlot {
 
 // push puts a message in flight behind the others and gives its identifier. The caller has seen to
 // the window.
-func (o *outboundWindow) push(e outboundMessage, token uint64) uint16 {
+func (o *outboundWindow) push(e *outboundMessage, token uint64) uint16 {
 	if o.freeFirst == 0 {
 		o.grow(min(maxPacketID, max(4, 2*len(o.slots))))
 	}
@@ -90,7 +90,10 @@ func (o *outboundWindow) push(e outboundMessage, token uint64) uint16 {
 	if o.freeFirst = sl.next; o.freeFirst == 0 {
 		o.freeLast = 0
 	}
-	*sl = inflightSlot{outboundMessage: e, token: token, state: sent, live: true}
+	// Field by field, into a slot that is all zero: a copy of the whole would wait for the stores
+	// that have just made e.
+	sl.m, sl.more, sl.number, sl.id, sl.qos, sl.retain, sl.stored = e.m, e.more, e.number, e.id, e.qos, e.retain, e.stored
+	sl.token, sl.next, sl.state, sl.live = token, 0, sent, true
 	o.append(id, sl)
 	o.used++
 	if e.stored {

@@ -74,11 +74,11 @@ func TestLeases(t *testing.T) {
 	want(t, "nothing waits", r.Queued(), 0)
 
 	done, _ := r.Puback(1, mqtt.QuotaExceeded)
-	want(t, "PUBACK", done, SettledDelivery{Done: true, Code: mqtt.QuotaExceeded, Token: 100, Source: "queue", Oldest: true})
+	want(t, "PUBACK", done, SettledDelivery{Outcome{Done: true, Code: mqtt.QuotaExceeded, Oldest: true}, 100, "queue"})
 	rel, done, _ := r.Pubrec(2, mqtt.Success)
 	want(t, "PUBREC settles nothing", fmt.Sprint(rel.Send, done.Done), "true false")
 	done, _ = r.Pubcomp(2, mqtt.Success)
-	want(t, "PUBCOMP", done, SettledDelivery{Done: true, Token: 101, Source: "queue", Oldest: true})
+	want(t, "PUBCOMP", done, SettledDelivery{Outcome{Done: true, Oldest: true}, 101, "queue"})
 	want(t, "QoS 0", r.Lease(r.now, r.message("x", 0), queue, 1).Verdict, Send)
 
 	r.Lease(r.now, r.message("m5", 2), queue, 105)

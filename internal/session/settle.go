@@ -3,13 +3,18 @@ package session
 import "github.com/millrace-mq/millrace/mqtt"
 
 // SettledDelivery reports the end of a delivery to the message's source: what Lease and
-// RareSubOptions.Source said of it, and the client's verdict. Done is false when the
-// acknowledgement ended nothing.
+// RareSubOptions.Source said of it, and the client's verdict. With no more than four fields and
+// four words the compiler keeps it in registers.
 type SettledDelivery struct {
-	Done   bool
-	Code   mqtt.ReasonCode
+	Outcome
 	Token  uint64 // of Lease; 0: of none, or it has run out
 	Source any
+}
+
+// Outcome is what an acknowledgement has done to a delivery.
+type Outcome struct {
+	Done bool // it has ended it
+	Code mqtt.ReasonCode
 	// Oldest: it was the oldest message that the client had by Lease, so that the client goes on
 	// with the next one.
 	Oldest bool
@@ -22,7 +27,7 @@ var (
 
 // settle ends a delivery.
 func (s *Session) settle(id uint16, sl *inflightSlot, code mqtt.ReasonCode) SettledDelivery {
-	done := SettledDelivery{Done: true, Code: code, Token: sl.lease(), Source: sl.more.source()}
+	done := SettledDelivery{Outcome: Outcome{Done: true, Code: code}, Token: sl.lease(), Source: sl.more.source()}
 	done.Oldest = done.Token != 0 && (sl.prev == 0 || s.out.oldestLease() == id)
 	if code.IsError() {
 		s.giveUp(&sl.outboundMessage, id, "rejected")
