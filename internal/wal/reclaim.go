@@ -49,9 +49,7 @@ func (l *Log) runReclaimer() {
 			}
 			l.mu.Unlock()
 		}
-		if l.indexNext() {
-			notify(l.useless) // there may be more, and something to free first
-		}
+		l.indexAll()
 	}
 }
 

@@ -182,6 +182,21 @@ func (l *Log) indexNext() bool {
 	return true
 }
 
+// indexAll writes the indexes that are missing, since several segments fill while the reclaimer
+// copies one. It gives way to whoever waits for the reclaimer.
+func (l *Log) indexAll() {
+	for l.indexNext() {
+		l.mu.Lock()
+		awaited := l.mu.closed || l.mu.quota.freed != nil || l.full.Load()
+		outrun := len(l.mu.hot) > 2*l.opt.HotSegments // they fill faster than they are indexed
+		l.mu.Unlock()
+		if awaited || outrun {
+			notify(l.useless) // there may be more
+			return
+		}
+	}
+}
+
 // distrust has the next start read a segment in which something is damaged: it names the damage,
 // and says what can be done.
 func (l *Log) distrust(err error) error {

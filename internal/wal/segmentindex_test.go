@@ -288,3 +288,22 @@ func TestQuietLogWritesIndexes(t *testing.T) {
 		}
 	})
 }
+
+// With one index after each round of copying, a busy log had none for the segments of its chain.
+func TestIndexesCatchUp(t *testing.T) {
+	opt := small(memdisk.New())
+	opt.HotSegments = 8
+	l := mustOpen(t, opt)
+	defer l.Close()
+	for i := uint64(1); i <= 150; i++ {
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000)})
+	}
+	l.opt.indexFrom, l.mu.quota.freed = 1, make(chan struct{})
+	if l.indexAll(); l.unindexed() != l.mu.hot[1] {
+		t.Error("who waits for the reclaimer has not waited for just one index")
+	}
+	l.mu.quota.freed = nil
+	if l.indexAll(); l.unindexed() != nil {
+		t.Errorf("%s has no index", l.unindexed().name)
+	}
+}
