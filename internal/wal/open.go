@@ -124,9 +124,10 @@ func (l *Log) begin(r *recovery) error {
 			prev.batch--
 		}
 		l.mu.end.Epoch, l.mu.end.Offset = prev.epoch, prev.off
-		// An End record that names a next segment may be of a write whose sync failed.
+		// An End record that names a next segment may be of a write whose sync failed. Only
+		// the last one can be: the writer begins none before the one before is on disk.
 		if !r.tail.sealed || r.tail.next != 0 {
-			if err := prev.rewrite(); err != nil {
+			if err := prev.rewrite(r.tail.written); err != nil {
 				return err
 			}
 		}
@@ -136,7 +137,7 @@ func (l *Log) begin(r *recovery) error {
 	}
 	for _, s := range l.mu.cold {
 		if !r.coldEnd[s].sealed {
-			if err := errors.Join(s.rewrite(), l.seal(s, 0)); err != nil {
+			if err := errors.Join(s.rewrite(0), l.seal(s, 0)); err != nil {
 				return err
 			}
 		}

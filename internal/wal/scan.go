@@ -19,6 +19,7 @@ type scanResult struct {
 	next    uint64        // where the log goes on after the End record; 0 nowhere
 	fault   decodeFailure // if it was not sealed
 	batch   uint16        // of the last sound record
+	written int64         // where the last write begins; 0: there is none
 	records int
 	writes  int64 // that they came by; batch begins anew after 65536
 }
@@ -44,12 +45,13 @@ func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off in
 		} else if err := each(res.end, &r); err != nil {
 			return res, err
 		}
+		if r.first {
+			res.written = res.end
+			res.writes++
+		}
 		res.end += int64(n)
 		res.batch = r.batch
 		res.records++
-		if r.first {
-			res.writes++
-		}
 		if res.sealed {
 			return res, nil
 		}

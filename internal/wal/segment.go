@@ -160,12 +160,12 @@ func (s *segment) overwrite(b []byte, off int64) error {
 	return s.file.Sync()
 }
 
-// rewrite writes what a segment has once more. The process before may have ended because a sync
-// failed: then the system has bytes in memory that it takes for written, and no other sync brings
-// them to the disk.
-func (s *segment) rewrite() error {
-	b := make([]byte, min(s.off, 1<<20))
-	for off := int64(0); off < s.off; off += int64(len(b)) {
+// rewrite writes what a segment has from an offset on once more. The process before may have ended
+// because a sync failed: then the system has bytes in memory that it takes for written, and no
+// other sync brings them to the disk.
+func (s *segment) rewrite(from int64) error {
+	b := make([]byte, min(s.off-from, 1<<20))
+	for off := from; off < s.off; off += int64(len(b)) {
 		b = b[:min(int64(len(b)), s.off-off)]
 		if _, err := s.file.ReadAt(b, off); err != nil {
 			return err

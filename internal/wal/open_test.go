@@ -1,0 +1,53 @@
+package wal
+
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
+)
+
+// meteredFS counts what is done with the files that were there before. It is for manual logs.
+type meteredFS struct {
+	vfs.FS
+	reads, read, written int
+}
+
+func (m *meteredFS) OpenWrite(name string) (vfs.File, error) {
+	f, err := m.FS.OpenWrite(name)
+	return &meteredFile{f, m}, err
+}
+
+type meteredFile struct {
+	vfs.File
+	m *meteredFS
+}
+
+func (f *meteredFile) ReadAt(b []byte, off int64) (int, error) {
+	f.m.reads++
+	f.m.read += len(b)
+	return f.File.ReadAt(b, off)
+}
+
+func (f *meteredFile) WriteAt(b []byte, off int64) (int, error) {
+	f.m.written += len(b)
+	return f.File.WriteAt(b, off)
+}
+
+// Only the last write of a process can be one whose sync has failed.
+func TestStartRewritesOnlyTheLastWrite(t *testing.T) {
+	fs := memdisk.NewFaulty(1)
+	opt := small(fs)
+	l := mustOpen(t, opt)
+	for i := uint64(1); i <= 20; i++ {
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000)})
+	}
+	m := &meteredFS{FS: fs.Crash()}
+	opt.FS = m
+	l = mustOpen(t, opt)
+	defer l.Close()
+	if m.written < 1000 || m.written >= 2000 {
+		t.Errorf("a start has written %d bytes, want one entry of 1,000 and some headers", m.written)
+	}
+	wantEntries(t, l, 1, 1, 20, 1, 1000)
+}
