@@ -57,9 +57,14 @@ type replayProgress struct {
 type segmentRange struct {
 	seg      *segment
 	from, to int64 // offsets of records, both included
+	wanted   int64 // bytes of it, roughly
 }
 
-// pass goes over the log once, unless the little that is wanted stands far apart.
+// sparse tells whether it is cheaper to read each entry by itself than all that stands between.
+func (t *segmentRange) sparse() bool { return t.to-t.from > 4*t.wanted }
+
+// pass goes over the log once, but for segments in which the little that is wanted stands far
+// apart: a few quiet groups have their entries all over the log, and the busy ones at its end.
 func (r *replayState) pass() error {
 	todo, err := r.survey()
 	defer func() {
@@ -70,23 +75,24 @@ func (r *replayState) pass() error {
 	if err != nil {
 		return err
 	}
-	total, wanted := int64(0), int64(0)
+	total, sparse := int64(0), make(map[*segment]bool)
 	for _, t := range todo {
-		total += t.to - t.from
-	}
-	for id, s := range r.open {
-		wanted += r.l.Size(id, s.First)
-	}
-	if total > 4*wanted {
-		return nil
+		if sparse[t.seg] = t.sparse(); !t.sparse() {
+			total += t.to - t.from
+		}
 	}
 	r.view.read = metered(total, r.l.opt.Progress)
 	for _, id := range slices.Sorted(maps.Keys(r.open)) {
-		if err := r.nextRun(r.open[id]); err != nil {
+		s := r.open[id]
+		s.runs = slices.DeleteFunc(s.runs, func(run entryRun) bool { return sparse[run.seg] })
+		if err := r.nextRun(s); err != nil {
 			return err
 		}
 	}
 	for _, t := range todo {
+		if t.sparse() {
+			continue
+		}
 		if err := r.scan(t); err != nil {
 			return err
 		}
@@ -113,6 +119,7 @@ func (r *replayState) survey() ([]*segmentRange, error) {
 			}
 			from, to := s.offsets(run)
 			t.from, t.to = min(t.from, from), max(t.to, to)
+			t.wanted += run.bytes * int64(min(run.end(), s.End)-max(run.first, s.First)) / int64(len(run.offs))
 		}
 		_, err := s.g.mu.term(s.First) // why there is none
 		s.g.mu.RUnlock()

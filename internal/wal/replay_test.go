@@ -48,3 +48,40 @@ func TestReplayGoesOverTheLogOnce(t *testing.T) {
 		t.Errorf("%d passes gave %v entries, want one and %d of each group", passes, had, rounds)
 	}
 }
+
+// A quiet group has its few entries all over the log. For its sake those of the busy ones, which
+// stand close together at the end, were once read one by one.
+func TestReplayPassesOverWhatIsDense(t *testing.T) {
+	const groups, rounds, tail, size, quiet = 20, 200, 20, 6000, 99
+	fs := &meteredFS{FS: memdisk.New()}
+	opt := small(fs)
+	opt.SegmentSize, opt.FirstSegment, opt.HotSegments = 1<<20, 1<<20, 100
+	l := mustOpen(t, opt)
+	spans := []EntryRange{{quiet, 1, rounds/4 + 1}}
+	for i := uint64(1); i <= rounds; i++ {
+		for g := range uint64(groups) {
+			put(t, l, GroupUpdate{Group: g, Entries: entries(g, i, i, 1, size)})
+			if i == rounds-tail+1 {
+				spans = append(spans, EntryRange{g, i, rounds + 1})
+			}
+		}
+		if i%4 == 0 {
+			put(t, l, GroupUpdate{Group: quiet, Entries: entries(quiet, i/4, i/4, 1, size)})
+		}
+	}
+	l = reopen(t, l)
+	defer l.Close()
+	fs.reads, fs.read = 0, 0
+	last, handed := map[uint64]uint64{}, 0
+	check(t, l.Replay(spans, func(g uint64, e *Entry) bool {
+		if last[g] != 0 && e.Index != last[g]+1 || string(e.Data) != string(data(g, e.Index, 1, size)) {
+			t.Fatalf("group %d: entry %d after %d, %.20q", g, e.Index, last[g], e.Data)
+		}
+		last[g] = e.Index
+		handed++
+		return true
+	}))
+	if handed != groups*tail+rounds/4 || fs.reads > handed/3 || fs.read > 2*handed*size {
+		t.Errorf("%d entries took %d reads of %d bytes in all", handed, fs.reads, fs.read)
+	}
+}
