@@ -3,6 +3,8 @@ package wal
 import (
 	"errors"
 	"io"
+
+	"github.com/millrace-mq/millrace/internal/vfs"
 )
 
 // segmentReadBuffer reads a segment from its beginning to its end, piece by piece: a start should
@@ -25,6 +27,15 @@ func (v *segmentReadBuffer) show(s *segment) (err error) {
 	v.seg, v.buf, v.from = s, v.buf[:0], 0
 	v.size, err = s.file.Size()
 	return err
+}
+
+// dataEnd is an offset from which on the segment has only zeros: most of a new one, which the
+// system would take memory for, and clear it, to show that.
+func (v *segmentReadBuffer) dataEnd() int64 {
+	if end, known := vfs.DataEnd(v.seg.file); known {
+		return end
+	}
+	return v.size
 }
 
 // at gives n bytes from an offset on, or more, or as many as there are up to the end of the file.

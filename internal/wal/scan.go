@@ -70,7 +70,7 @@ func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off in
 // The error names what a bad record in the middle is: corruption.
 func (sc segmentScanner) judgeTail(v *segmentReadBuffer, res scanResult) error {
 	epoch := v.seg.epoch32()
-	for at := res.end + align; ; {
+	for at, end := res.end+align, v.dataEnd(); at < end; {
 		b, err := v.at(at, recordHeader)
 		if err != nil {
 			return err
@@ -99,4 +99,5 @@ func (sc segmentScanner) judgeTail(v *segmentReadBuffer, res scanResult) error {
 		}
 		at = next + align
 	}
+	return nil
 }
