@@ -38,7 +38,7 @@ type recoveredReplica struct {
 func Survey(log *wal.Log, first uint64, machineOf func(group uint64) StateMachine) (*DisasterRecovery, error) {
 	a := &DisasterRecovery{log: log, groups: map[uint64]*recoveredReplica{}}
 	for _, id := range log.Groups() {
-		store, env, err := openStorage(log, id, log.Snapshot)
+		store, env, err := openStorage(log, id, new(wal.Reader), log.ReadSnapshot)
 		if err != nil {
 			return nil, err
 		}

@@ -100,7 +100,9 @@ type receivedMessage struct {
 
 // newGroup restores a replica from the newest snapshot in the log; see replay.go.
 func newGroup(h *Host, cfg GroupConfig) (*Group, error) {
-	store, env, err := openStorage(h.opt.Log, cfg.ID, h.opt.Log.Snapshot)
+	r := readers.Get().(*wal.Reader)
+	defer readers.Put(r)
+	store, env, err := openStorage(h.opt.Log, cfg.ID, r, h.opt.Log.ReadSnapshot)
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,9 @@ func (h *Host) Kept() []uint64 { return h.opt.Log.Groups() }
 // KeptReplica tells which replica of a group the log of this node has. known is false if it has
 // none, or one that has joined and heard nothing yet.
 func (h *Host) KeptReplica(group uint64) (replica uint64, known bool, err error) {
-	_, env, err := openStorage(h.opt.Log, group, h.opt.Log.SnapshotStart)
+	r := readers.Get().(*wal.Reader)
+	defer readers.Put(r)
+	_, env, err := openStorage(h.opt.Log, group, r, h.opt.Log.SnapshotStart)
 	if errors.Is(err, wal.ErrNoGroup) {
 		return 0, false, nil
 	}

@@ -53,14 +53,14 @@ type raftStorage struct {
 
 var _ raft.Storage = (*raftStorage)(nil)
 
-// openStorage finds out what the log has of a group. snapshot is log.Snapshot or, where the
-// machine's state is not wanted, log.SnapshotStart.
-func openStorage(log *wal.Log, group uint64, snapshot func(group uint64) (wal.Snapshot, error)) (*raftStorage, snapshotEnvelope, error) {
+// openStorage finds out what the log has of a group. snapshot is log.ReadSnapshot or, where the
+// machine's state is not wanted, log.SnapshotStart. That state is good until the next use of r.
+func openStorage(log *wal.Log, group uint64, r *wal.Reader, snapshot func(*wal.Reader, uint64) (wal.Snapshot, error)) (*raftStorage, snapshotEnvelope, error) {
 	info, err := log.Info(group)
 	if err != nil {
 		return nil, snapshotEnvelope{}, err
 	}
-	snap, err := snapshot(group)
+	snap, err := snapshot(r, group)
 	if err != nil {
 		return nil, snapshotEnvelope{}, fmt.Errorf("replog: group %d: %w", group, err)
 	}

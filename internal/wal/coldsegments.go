@@ -108,7 +108,7 @@ func (c *coldSegmentWriter) copySnapshot(m *relocatedEntries) error {
 		return nil
 	}
 	defer s.unpin()
-	data, err := readSnapshot(c.l.salt, m.g.id, s)
+	data, err := c.from.readSnapshot(c.l.salt, m.g.id, s)
 	if err != nil {
 		return err
 	}

@@ -244,13 +244,19 @@ func (l *Log) entryAt(r *Reader, w recordToRead, b []byte, id uint64) (Entry, er
 
 // Snapshot reads the newest snapshot of a group. Error: ErrNoSnapshot,
 // ErrNoGroup, CorruptError.
-func (l *Log) Snapshot(id uint64) (Snapshot, error) { return l.snapshot(id, math.MaxInt) }
+func (l *Log) Snapshot(id uint64) (Snapshot, error) { return l.ReadSnapshot(new(Reader), id) }
+
+// ReadSnapshot is Snapshot for who keeps nothing of it: the data may lie in r, and is good until
+// its next use.
+func (l *Log) ReadSnapshot(r *Reader, id uint64) (Snapshot, error) {
+	return l.snapshot(r, id, math.MaxInt)
+}
 
 // SnapshotStart reads the same, and of its data only the first part: a quarter of a
 // segment, a megabyte at most.
-func (l *Log) SnapshotStart(id uint64) (Snapshot, error) { return l.snapshot(id, 1) }
+func (l *Log) SnapshotStart(r *Reader, id uint64) (Snapshot, error) { return l.snapshot(r, id, 1) }
 
-func (l *Log) snapshot(id uint64, parts int) (Snapshot, error) {
+func (l *Log) snapshot(r *Reader, id uint64, parts int) (Snapshot, error) {
 	g := l.lookup(id)
 	if g == nil {
 		return Snapshot{}, ErrNoGroup
@@ -261,9 +267,9 @@ func (l *Log) snapshot(id uint64, parts int) (Snapshot, error) {
 	}
 	defer s.unpin() // all of it
 	if parts < len(s.parts) {
-		s.parts, s.size = s.parts[:parts], 0
+		s.parts = s.parts[:parts]
 	}
-	data, err := readSnapshot(l.salt, id, s)
+	data, err := r.readSnapshot(l.salt, id, s)
 	return Snapshot{Index: s.index, Data: data}, l.distrust(err)
 }
 
@@ -284,12 +290,13 @@ func (s snapshotLocation) unpin() {
 	}
 }
 
-func readSnapshot(salt uint32, id uint64, s snapshotLocation) ([]byte, error) {
-	data := make([]byte, 0, s.size)
+func (r *Reader) readSnapshot(salt uint32, id uint64, s snapshotLocation) ([]byte, error) {
+	var data []byte
 	for i, p := range s.parts {
-		b := make([]byte, padded(p.len))
-		if _, err := p.seg.file.ReadAt(b, p.off); err != nil && !errors.Is(err, io.EOF) {
-			return nil, p.seg.unreadable(p.off, err)
+		r.used = 0
+		b, err := r.read(p.seg, p.off, p.off+int64(padded(p.len)))
+		if err != nil {
+			return nil, err
 		}
 		rec, _, f := decodeRecord(b, salt, p.seg.epoch32())
 		if f == sound && (rec.kind != kindChunk || rec.group != id || rec.index != s.index || rec.term != uint64(i)) {
@@ -298,7 +305,10 @@ func readSnapshot(salt uint32, id uint64, s snapshotLocation) ([]byte, error) {
 		if f != sound {
 			return nil, p.seg.corrupt(p.off, string(f))
 		}
-		data = append(data, rec.payload...)
+		if len(s.parts) == 1 {
+			return rec.payload, nil
+		}
+		data = append(slices.Grow(data, int(s.size)-len(data)), rec.payload...)
 	}
 	return data, nil
 }

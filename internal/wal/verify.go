@@ -74,7 +74,7 @@ func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s S
 		if each == nil || len(d.snap.parts) == 0 {
 			continue
 		}
-		data, err := readSnapshot(r.sc.salt, id, d.snap)
+		data, err := new(Reader).readSnapshot(r.sc.salt, id, d.snap)
 		if err == nil {
 			after := func(func(Entry, error) bool) {}
 			if len(rep.Problems) == 0 {

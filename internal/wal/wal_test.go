@@ -183,7 +183,7 @@ func TestSnapshotAndReset(t *testing.T) {
 		if err != nil || s.Index != 90 || !bytes.Equal(s.Data, state) {
 			t.Fatalf("Snapshot: index %d, %d bytes, %v", s.Index, len(s.Data), err)
 		}
-		if s, err := l.SnapshotStart(1); err != nil || s.Index != 90 || !bytes.Equal(s.Data, state[:l.opt.SegmentSize/4]) {
+		if s, err := l.SnapshotStart(new(Reader), 1); err != nil || s.Index != 90 || !bytes.Equal(s.Data, state[:l.opt.SegmentSize/4]) {
 			t.Fatalf("SnapshotStart: index %d, %d bytes, %v", s.Index, len(s.Data), err)
 		}
 		if _, err := l.Term(1, 5); !errors.Is(err, ErrCompacted) {
@@ -458,5 +458,22 @@ func TestReadingAllocatesNothing(t *testing.T) {
 		if n > 0 {
 			t.Errorf("reading 20 entries of %d bytes allocates %v times", size, n)
 		}
+	}
+}
+
+// A start reads the snapshots of all groups, and keeps none.
+func TestReadingSnapshotsAllocatesNothing(t *testing.T) {
+	l := mustOpen(t, small(memdisk.New()))
+	defer l.Close()
+	state := data(1, 1, 1, 5000)
+	put(t, l, GroupUpdate{Group: 1, Entries: entries(1, 1, 1, 1, 10), Snapshot: &Snapshot{Index: 1, Data: state}})
+	var r Reader
+	allocs := testing.AllocsPerRun(10, func() {
+		if s, err := l.ReadSnapshot(&r, 1); err != nil || !bytes.Equal(s.Data, state) {
+			t.Fatalf("%d bytes, %v", len(s.Data), err)
+		}
+	})
+	if allocs > 0 {
+		t.Errorf("%v allocations", allocs)
 	}
 }
