@@ -117,6 +117,7 @@ func (l *ClusterLog) join() error {
 	}
 	c := replog.GroupConfig{ID: l.group, Replica: mine.ID, Machine: leaderAwareMachine{l.machine, l}, Settings: how.settings()}
 	c.Prompt = l.group == catalog.Group // each node acts on what it has applied of it
+	_, c.Borrows = l.machine.(PartitionMachine)
 	if m, ok := l.machine.(sessionMachine); ok {
 		c.Machine = leaderAwareDurableMachine{m, l}
 	}

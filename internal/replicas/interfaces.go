@@ -55,7 +55,7 @@ type replicatedMachine interface {
 }
 
 // PartitionMachine is the state machine of a queue's partition. It exchanges messages with the same
-// partition on other nodes. It speaks with its like on other nodes.
+// partition on other nodes. It keeps no bytes of commands unless it leads.
 type PartitionMachine interface {
 	replicatedMachine
 	handoverPreparer

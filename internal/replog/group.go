@@ -25,6 +25,7 @@ type Group struct {
 	machine    StateMachine
 	maxCommand int
 	prompt     bool
+	borrows    bool
 	ended      chan struct{} // closed when the group has stopped
 
 	// shown to others, set by the worker
@@ -109,7 +110,7 @@ func newGroup(h *Host, cfg GroupConfig) (*Group, error) {
 	g := &Group{
 		host: h, id: cfg.ID, replica: cfg.Replica, machine: cfg.Machine, store: store,
 		ended: make(chan struct{}), appliedIndex: env.applied,
-		maxCommand: h.MaxCommand(), prompt: cfg.Prompt,
+		maxCommand: h.MaxCommand(), prompt: cfg.Prompt, borrows: cfg.Borrows,
 	}
 	store.g = g
 	g.settings.Store(&cfg.Settings)

@@ -154,6 +154,9 @@ type GroupConfig struct {
 	// Prompt keeps the group from being paced: its followers apply an entry two ticks
 	// after the leader at most, also where the host has much to do.
 	Prompt bool
+	// Borrows says that the machine keeps no Command.Data before it was told that it leads. So a
+	// start need not copy what it applies.
+	Borrows bool
 }
 
 // GroupSettings of a group; they can change while it runs.

@@ -136,8 +136,11 @@ func (g *Group) replay(e *wal.Entry) (more bool) {
 	case s.changed > 0 || e.Index > g.committed():
 		return true
 	case raftpb.EntryType(e.Tag) == raftpb.EntryNormal && hasCommands(e.Data):
-		// The machine may keep the commands.
-		if !g.addEntry(e.Index, e.Term, bytes.Clone(e.Data)) || !g.applyToMachine() {
+		data := e.Data
+		if !g.borrows {
+			data = bytes.Clone(data)
+		}
+		if !g.addEntry(e.Index, e.Term, data) || !g.applyToMachine() {
 			return false
 		}
 	}

@@ -124,3 +124,30 @@ func TestTailsAreShortWhenThereAreMany(t *testing.T) {
 		}
 	}
 }
+
+// A start copies what it applies for a machine that may keep it, and for no other.
+func TestStartCopiesNothingForWhoBorrows(t *testing.T) {
+	e := wal.Entry{Index: 2, Data: appendCommand(nil, []byte("command"))}
+	for _, borrows := range []bool{false, true} {
+		c := newCluster(t, 1, 1)
+		c.found(1)
+		m := &lastCommand{}
+		g, err := c.leader(1).host.Open(GroupConfig{ID: 2, Replica: 1, Members: three()[:1], Machine: m, Borrows: borrows})
+		if err != nil {
+			t.Fatal(err)
+		}
+		g.store.last = e.Index
+		g.replay(&e)
+		if same := &m.data[len(m.data)-1] == &e.Data[len(e.Data)-1]; same != borrows {
+			t.Errorf("borrows %t: was given the buffer of the log: %t", borrows, same)
+		}
+	}
+}
+
+// lastCommand keeps the last command that it was given.
+type lastCommand struct {
+	list
+	data []byte
+}
+
+func (m *lastCommand) Apply(es []Entry) { m.data = es[0].Commands[0].Data }
