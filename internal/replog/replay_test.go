@@ -151,3 +151,18 @@ type lastCommand struct {
 }
 
 func (m *lastCommand) Apply(es []Entry) { m.data = es[0].Commands[0].Data }
+
+// What a start does not know to be committed raft reads entry by entry.
+func TestCommitOnDiskIsRecent(t *testing.T) {
+	c := newCluster(t, 1, 3)
+	c.found(3)
+	for range 50 {
+		c.propose(1, make([]byte, 1000))
+		c.idle()
+	}
+	for _, n := range c.nodes {
+		if info, err := n.host.opt.Log.Info(1); err != nil || info.Last < 50 || info.Last-info.State.Commit > 10 {
+			t.Errorf("the log has %+v, %v", info, err)
+		}
+	}
+}

@@ -301,12 +301,15 @@ func (s *raftStorage) compact(index uint64) error {
 const (
 	worthEntries = 64
 	worthBytes   = 64 << 10
+	// commitBytes is less, since a start applies what is known to be committed with one pass over
+	// the log, and has raft read each of the other entries by itself while the groups elect.
+	commitBytes = 8 << 10
 )
 
 // worthWriting tells whether a hard state that nobody waits for says enough.
 func (s *raftStorage) worthWriting(st *wal.HardState) bool {
 	return st.Term != s.state.Term || st.Vote != s.state.Vote ||
-		st.Commit >= s.state.Commit+worthEntries || s.unwritten >= worthBytes
+		st.Commit >= s.state.Commit+worthEntries || s.unwritten >= commitBytes
 }
 
 // worthCompacting tells whether dropping everything up to an index gives enough
