@@ -19,3 +19,10 @@ func (p *Partition) RestFor(d time.Duration) {
 	defer p.mu.Unlock()
 	p.mu.rested = p.set.clock.Now() + d.Milliseconds()
 }
+
+// Reads tells whether the log is being read for the partition, or is to be.
+func (p *Partition) Reads() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.read.reading || len(p.mu.read.wanted) > 0
+}

@@ -105,6 +105,8 @@ type logChunk struct {
 	bytes       int
 }
 
+func (p *logChunk) has(index uint64) bool { return p.first <= index && index <= p.last }
+
 // newPiece copies the batches of entries, so that nothing else of what was read is held.
 func newPiece(entries []replog.Entry) *logChunk {
 	p := &logChunk{first: entries[0].Index, last: entries[len(entries)-1].Index}
@@ -129,7 +131,7 @@ func newPiece(entries []replog.Entry) *logChunk {
 func (ps *readCache) find(index uint64, command int) ([]byte, error) {
 	for i := len(ps.list) - 1; i >= 0; i-- {
 		p := ps.list[i]
-		if index < p.first || index > p.last {
+		if !p.has(index) {
 			continue
 		}
 		if i < len(ps.list)-1 {
@@ -171,6 +173,7 @@ func (ps *readCache) add(m *cacheBudget, p *logChunk) {
 	ps.list = append(ps.list, p)
 	ps.bytes += p.bytes
 	m.take(p.bytes)
+	ps.wanted = slices.DeleteFunc(ps.wanted, p.has) // by each Pump while it was being read
 }
 
 func (ps *readCache) trim(m *cacheBudget, share int) {

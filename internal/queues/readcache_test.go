@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/partition"
@@ -47,5 +48,48 @@ func TestReadFails(t *testing.T) {
 	r.want("delivery", "m#1")
 	if f.left.Load() >= 0 {
 		t.Error("the disk did not fail")
+	}
+}
+
+// slow are logs whose reads are counted, and wait for leave.
+type slow struct {
+	replicas.ReplicatedLogs
+	reads atomic.Int32
+	leave chan struct{}
+}
+
+func (s *slow) Open(group uint64, m replog.StateMachine, r replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
+	l, err := s.ReplicatedLogs.Open(group, m, r, at)
+	return slowLog{l, s}, err
+}
+
+type slowLog struct {
+	replicas.ReplicatedLog
+	of *slow
+}
+
+func (l slowLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry, error) {
+	l.of.reads.Add(1)
+	<-l.of.leave
+	return l.ReplicatedLog.Read(r, lo, maxBytes)
+}
+
+// Acknowledgements have a partition pumped while it waits for a piece. That is read once.
+func TestPieceIsReadOnce(t *testing.T) {
+	s := &slow{leave: make(chan struct{})}
+	r := newRig(t, nil)
+	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs { s.ReplicatedLogs = logs; return s }
+	r.restart()
+	q := r.use("orders")
+	r.store(q, "k", "m")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
+	r.unguarded("the log is read", func() bool { return s.reads.Load() > 0 })
+	p := q.Partition(partition.KeyOf([]byte("k")))
+	p.Pump(time.Now().UnixMilli(), r)
+	close(s.leave)
+	r.want("delivery", "m#1")
+	r.unguarded("nothing is to be read", func() bool { return !p.Reads() })
+	if n := s.reads.Load(); n != 1 {
+		t.Errorf("the log was read %d times", n)
 	}
 }
