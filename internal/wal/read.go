@@ -151,20 +151,35 @@ func (g *groupLog) locate(r *Reader, lo, hi uint64, maxBytes int) error {
 // want notes where the entries of a run stand, from lo up to, not including, hi,
 // as many as have about budget bytes, and pins its segment. next is where to go on.
 func (r *Reader) want(s *entryRun, lo, hi uint64, budget int64) (next uint64, left int64) {
-	each := s.bytes / int64(len(s.offs))
-	for ; lo < min(hi, s.end()) && (budget > 0 || len(r.wants) == 0); lo++ {
+	for ; lo < min(hi, s.end()); lo++ {
+		likely, safe := s.length(lo)
+		if budget -= likely - recordHeader; budget < 0 && len(r.wants) > 0 {
+			break // it would be read for nothing
+		}
 		s.seg.refs.Add(1)
 		off := s.offset(lo)
-		// Its length is not in the index: it ends before the next one of the
-		// group, and is most likely as long as the others.
-		end := off + each + each/4 + readFirst
-		if lo+1 < s.end() && s.offset(lo+1) > off {
-			end = min(end, s.offset(lo+1))
-		}
-		r.wants = append(r.wants, recordToRead{seg: s.seg, off: off, end: end, index: lo})
-		budget -= each - recordHeader
+		r.wants = append(r.wants, recordToRead{seg: s.seg, off: off, end: off + safe, index: lo})
 	}
 	return lo, budget
+}
+
+// length guesses how long the record of an entry is, which the index does not say, and how much is
+// to be read to have all of it as a rule. It ends before the next one of the group. Where little
+// else is in the log it ends there; otherwise it is most likely as long as the others.
+func (r *entryRun) length(index uint64) (likely, safe int64) {
+	likely = r.bytes / int64(len(r.offs))
+	safe = likely + likely/4 + readFirst
+	if index+1 == r.end() {
+		return likely, safe
+	}
+	gap, span := r.offset(index+1)-r.offset(index), r.offset(r.end()-1)-r.offset(r.first)
+	switch {
+	case gap <= 0:
+		return likely, safe
+	case gap <= span && span <= r.bytes+r.bytes/4:
+		return gap, gap
+	}
+	return min(likely, gap), min(safe, gap)
 }
 
 func (r *Reader) release() {
