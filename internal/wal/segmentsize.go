@@ -17,6 +17,8 @@ const (
 	// over before it is used: what the first write to a block costs more than later ones shows in
 	// each of many small writes, and not in a few long ones.
 	smallWrite = 4 << 10
+	// shortZeroPiece takes a disk little longer than such a write, in bytes.
+	shortZeroPiece = 256 << 10
 	// mostSegments bounds how many files a large log has, whatever time it took to become large.
 	mostSegments = 32
 )
@@ -56,6 +58,19 @@ func (l *Log) filled() {
 	syncs := l.stats.syncs.Load()
 	l.mu.small = l.mu.active.off < smallWrite*(syncs-l.mu.syncs)
 	l.mu.began, l.mu.syncs = time.Now(), syncs
+}
+
+// zeroPiece is how many bytes of a new segment are written over at a time; 0: it is not. A batch
+// that is synced meanwhile waits for the piece, and these are the slowest of a lone publisher. A
+// start has no batches, and waits for all pieces. l.mu is held.
+func (l *Log) zeroPiece() int {
+	switch {
+	case !l.mu.small:
+		return 0
+	case l.mu.syncs == 0: // no segment was filled since the start
+		return len(zeros)
+	}
+	return shortZeroPiece
 }
 
 // spares is how many free segments are kept. While one is filled after the other there are more:

@@ -104,3 +104,20 @@ func TestStartKnowsHowLongWritesAre(t *testing.T) {
 		check(t, l.Close())
 	}
 }
+
+// A start writes segments over in long pieces, and a log at work in short ones.
+func TestSmallWritesWaitForShortPieces(t *testing.T) {
+	disk := &meteredDisk{FS: memdisk.New()}
+	l := mustOpen(t, Options{FS: disk, Dir: "wal", SegmentSize: 4 << 20, FirstSegment: 1 << 20, Reserve: 1, Manual: true})
+	if disk.longestWrite != len(zeros) {
+		t.Errorf("the start wrote %d bytes at a time", disk.longestWrite)
+	}
+	disk.longestWrite = 0
+	for i := uint64(1); i <= 1500; i++ {
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1<<10)})
+	}
+	if disk.longestWrite != shortZeroPiece {
+		t.Errorf("%d bytes were written at a time", disk.longestWrite)
+	}
+	check(t, l.Close())
+}
