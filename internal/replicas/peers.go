@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/catalog"
 	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/replog"
 	"github.com/millrace-mq/millrace/internal/wire"
 )
@@ -19,7 +20,7 @@ import (
 type Peers struct {
 	node uint64
 	// post sends a message to the Peers of a node: whole, in order and once, or not at all if it
-	// gives false.
+	// gives false. It keeps no message of cluster.ShortPost bytes or less.
 	post func(node uint64, message []byte) bool
 	// stops gives how often this node stood still for so long that others may have taken it for
 	// dead.
@@ -80,6 +81,12 @@ func (x *Peers) Nodes() []catalog.Node { return *x.nodes.Load() }
 // Post sends a message for a PartitionMachine to a node: whole, in order and once, or not at all if
 // it gives false. It does not block, and keeps no message of cluster.ShortPost bytes or less.
 func (x *Peers) Post(node uint64, message []byte) bool { return x.post(node, message) }
+
+// shortBuffer holds what is said between nodes for each proposal, which would be garbage else. What
+// outgrows it has memory of its own, and only that may be kept by post.
+type shortBuffer [cluster.ShortPost]byte
+
+var shortBuffers = sync.Pool{New: func() any { return new(shortBuffer) }}
 
 // Stops gives how often this node stood still for so long that others may have taken it for dead.
 func (x *Peers) Stops() uint64 { return x.stops() }
@@ -280,7 +287,12 @@ func (x *Peers) ask(node, group uint64, p *proposal, follows bool) bool {
 			flags |= proposeEssential << i
 		}
 	}
-	b := make([]byte, 0, 24+len(p.data))
+	buf := shortBuffers.Get().(*shortBuffer)
+	defer shortBuffers.Put(buf)
+	b := buf[:0]
+	if size := 24 + len(p.data); size > len(buf) {
+		b = make([]byte, 0, size)
+	}
 	b = binary.AppendUvarint(binary.AppendUvarint(append(b, msgPropose), id), group)
 	if x.post(node, append(append(b, flags), p.data...)) {
 		return true
@@ -334,7 +346,9 @@ func (a remoteProposalReply) Proposed(o replog.Outcome) {
 	if o.Err != nil {
 		a.fence.close(o.Err)
 	}
-	b := binary.AppendUvarint([]byte{msgOutcome}, a.id)
+	buf := shortBuffers.Get().(*shortBuffer)
+	defer shortBuffers.Put(buf)
+	b := binary.AppendUvarint(append(buf[:0], msgOutcome), a.id)
 	// if it cannot be sent, the other side hears that it is lost
 	a.x.post(a.node, appendOutcome(b, &o))
 }

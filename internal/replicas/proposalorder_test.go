@@ -45,7 +45,8 @@ func newNetwork(nodes uint64, refused string) *network {
 	for node := uint64(1); node <= nodes; node++ {
 		x := NewPeers(node, func(to uint64, message []byte) bool {
 			if message[0] == msgPropose || message[0] == msgOutcome {
-				n.letters = append(n.letters, letter{node, to, message})
+				// a copy, as the mesh makes
+				n.letters = append(n.letters, letter{node, to, slices.Clone(message)})
 			}
 			return true
 		}, nil)
