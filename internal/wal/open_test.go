@@ -7,20 +7,28 @@ import (
 	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 )
 
-// meteredFS counts what is done with the files that were there before. It is for manual logs.
+// meteredFS counts what is done with files. It is for manual logs.
 type meteredFS struct {
 	vfs.FS
-	reads, read, written int
+	reads              int
+	read, longestWrite int // in bytes
+	written            int // bytes, to files that were there before
+}
+
+func (m *meteredFS) Create(name string) (vfs.File, error) {
+	f, err := m.FS.Create(name)
+	return &meteredFile{f, m, true}, err
 }
 
 func (m *meteredFS) OpenWrite(name string) (vfs.File, error) {
 	f, err := m.FS.OpenWrite(name)
-	return &meteredFile{f, m}, err
+	return &meteredFile{f, m, false}, err
 }
 
 type meteredFile struct {
 	vfs.File
-	m *meteredFS
+	m       *meteredFS
+	created bool
 }
 
 func (f *meteredFile) ReadAt(b []byte, off int64) (int, error) {
@@ -30,7 +38,10 @@ func (f *meteredFile) ReadAt(b []byte, off int64) (int, error) {
 }
 
 func (f *meteredFile) WriteAt(b []byte, off int64) (int, error) {
-	f.m.written += len(b)
+	if !f.created {
+		f.m.written += len(b)
+	}
+	f.m.longestWrite = max(f.m.longestWrite, len(b))
 	return f.File.WriteAt(b, off)
 }
 

@@ -4,40 +4,13 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/vfs"
 	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 )
-
-// meteredDisk counts what a manual log does with the files that it makes.
-type meteredDisk struct {
-	vfs.FS
-	read, longestWrite int // in bytes
-}
-
-func (d *meteredDisk) Create(name string) (vfs.File, error) {
-	f, err := d.FS.Create(name)
-	return meteredFile{f, d}, err
-}
-
-type meteredFile struct {
-	vfs.File
-	of *meteredDisk
-}
-
-func (f meteredFile) ReadAt(b []byte, off int64) (int, error) {
-	f.of.read += len(b)
-	return f.File.ReadAt(b, off)
-}
-
-func (f meteredFile) WriteAt(b []byte, off int64) (int, error) {
-	f.of.longestWrite = max(f.of.longestWrite, len(b))
-	return f.File.WriteAt(b, off)
-}
 
 // Who reads the long entries of a busy group piece by piece takes each from the disk once.
 func TestBacklogIsReadOnce(t *testing.T) {
 	const last, piece = 60, 256 << 10
-	disk := &meteredDisk{FS: memdisk.New()}
+	disk := &meteredFS{FS: memdisk.New()}
 	l := mustOpen(t, Options{FS: disk, Dir: "wal", SegmentSize: 16 << 20, FirstSegment: 16 << 20, Reserve: 1, Manual: true})
 	rng, stored := rand.New(rand.NewPCG(1, 1)), 0
 	for i := uint64(1); i <= last; i++ {

@@ -107,7 +107,7 @@ func TestStartKnowsHowLongWritesAre(t *testing.T) {
 
 // A start writes segments over in long pieces, and a log at work in short ones.
 func TestSmallWritesWaitForShortPieces(t *testing.T) {
-	disk := &meteredDisk{FS: memdisk.New()}
+	disk := &meteredFS{FS: memdisk.New()}
 	l := mustOpen(t, Options{FS: disk, Dir: "wal", SegmentSize: 4 << 20, FirstSegment: 1 << 20, Reserve: 1, Manual: true})
 	if disk.longestWrite != len(zeros) {
 		t.Errorf("the start wrote %d bytes at a time", disk.longestWrite)
