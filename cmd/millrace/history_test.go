@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -52,6 +53,22 @@ func TestHistoryCommand(t *testing.T) {
 	}
 	if _, err := command(t, "", "history", "#", "-a", broker(t, "history.enabled=false").admin); err == nil || !strings.Contains(err.Error(), "history.enabled") {
 		t.Errorf("without a history: %v", err)
+	}
+}
+
+// A device that connects for each message may be on two loops within a millisecond.
+func TestHistoryKeepsOrderOverConnections(t *testing.T) {
+	b := broker(t, "node.loops=2")
+	var want strings.Builder
+	for i := range 200 {
+		if _, err := command(t, "", "pub", "-b", b.url, "-i", "sensor", "-q", "1", "count", fmt.Sprint(i)); err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprintf(&want, ".*  %d\n", i)
+	}
+	out, err := command(t, "", "history", "count", "-n", "200", "-a", b.admin)
+	if err != nil || !regexp.MustCompile(`^`+want.String()+`$`).MatchString(out) {
+		t.Errorf("%v\n%s", err, out)
 	}
 }
 

@@ -190,6 +190,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, now)
 		return true
 	}
+	w.recordArrival(client)
 	var left disconnectLeftovers
 	if !resumed {
 		left = w.endSession(client)

@@ -18,6 +18,13 @@ func (w *Worker) recordSubscription(kind history.ClientEventKind, s *subscriptio
 	}
 }
 
+// recordArrival comes before all that is recorded of a client's new connection.
+func (w *Worker) recordArrival(c *Client) {
+	if r := w.b.past.recorder; r != nil {
+		r.Connected(w.index, w.turn.Now(), c.id())
+	}
+}
+
 // recordConnection records that a client has gone or come back, if it has subscriptions.
 func (w *Worker) recordConnection(kind history.ClientEventKind, c *Client) {
 	if r := w.b.past.recorder; r != nil && c.sess.Subscriptions() > 0 {

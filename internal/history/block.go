@@ -84,10 +84,26 @@ type blockDraft struct {
 	flags       byte
 	losses      []lossRecord
 	data        []byte
-	client      string
 	topic       []byte          // of the last message, in data
 	keys        map[uint32]bool // of the topics, and of what they begin with
 	head, block []byte          // memory for encode
+	authors     []blockAuthor   // in the order of their messages
+}
+
+// blockAuthor is a client that has one or more messages in a row, with the time of the last.
+type blockAuthor struct {
+	client string
+	last   int64
+}
+
+// hasSince tells whether it has something of a client from a time on.
+func (d *blockDraft) hasSince(client string, since int64) bool {
+	for _, a := range slices.Backward(d.authors) {
+		if a.last < since || a.client == client {
+			return a.last >= since
+		}
+	}
+	return false
 }
 
 // reset makes it empty, and keeps its memory unless a long message has made that large.
@@ -96,7 +112,8 @@ func (d *blockDraft) reset() {
 		d.data, d.block = nil, nil
 	}
 	clear(d.keys)
-	*d = blockDraft{data: d.data[:0], keys: d.keys, head: d.head, block: d.block}
+	clear(d.authors)
+	*d = blockDraft{data: d.data[:0], keys: d.keys, head: d.head, block: d.block, authors: d.authors[:0]}
 }
 
 // add appends a message, which is not older than the one before.
@@ -115,14 +132,19 @@ func (d *blockDraft) add(now int64, client string, m *message.Message, receivers
 	if !sameTopic {
 		d.note(m.Topic)
 	}
-	old := sameTopic && client == d.client
+	sameClient := d.count > 0 && client == d.authors[len(d.authors)-1].client
+	if !sameClient {
+		d.authors = append(d.authors, blockAuthor{client: client})
+	}
+	d.authors[len(d.authors)-1].last = now
+	old := sameTopic && sameClient
 	if !old {
 		flags |= flagNew
 	}
 	b := binary.AppendUvarint(append(d.data, flags), uint64(now-d.last))
 	if !old {
 		b = wire.AppendBytes(wire.AppendBytes(b, client), m.Topic)
-		d.client, d.topic = client, b[len(b)-len(m.Topic):]
+		d.topic = b[len(b)-len(m.Topic):]
 	}
 	d.data = wire.AppendBytes(wire.AppendBytes(b, m.Props), m.Payload)
 	d.last = now

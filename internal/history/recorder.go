@@ -101,7 +101,7 @@ type flushResult struct {
 }
 
 // recorderLane holds what a loop has published since its last block. Nobody else wants its mutex
-// but once a second.
+// but once a second, and for a moment when a client connects.
 type recorderLane struct {
 	mu      sync.Mutex
 	draft   *blockDraft // guarded by mu, as is the rest; nil: nothing
@@ -222,6 +222,21 @@ func (r *Recorder) AddAll(loop int, now int64, client string, m *message.Message
 	}
 }
 
+// Connected keeps the order of a client that is on this loop from now on. Messages of one
+// millisecond stand as their blocks do: so what it has left in another lane within this one, its
+// will for example, goes to the log first.
+func (r *Recorder) Connected(loop int, now int64, client string) {
+	for i := range r.lanes {
+		if l := &r.lanes[i]; l != r.lane(loop) {
+			l.mu.Lock()
+			if l.draft != nil && l.draft.hasSince(client, now) {
+				r.endDraft(l)
+			}
+			l.mu.Unlock()
+		}
+	}
+}
+
 // senderSlot is the place of a message's publisher in recorderLane.senders.
 func senderSlot(m *message.Message) int { return int(m.Sender * 0x9E3779B97F4A7C15 >> 54) }
 
@@ -265,6 +280,15 @@ func (r *Recorder) nextDraft(l *recorderLane, now int64) *blockDraft {
 	}
 	d.first, d.last, l.draft = now, now, d
 	return d
+}
+
+// endDraft has that of a lane wait, if there is one. The caller holds the lane's mutex.
+func (r *Recorder) endDraft(l *recorderLane) {
+	if l.draft != nil {
+		r.queue(l.draft)
+		r.spare.Put(l.draft)
+		l.draft = nil
+	}
 }
 
 func signal(c chan<- struct{}) {
@@ -396,11 +420,7 @@ func (r *Recorder) flush(ctx context.Context, flags byte) error {
 	for i := range r.lanes {
 		l := &r.lanes[i]
 		l.mu.Lock()
-		if l.draft != nil {
-			r.queue(l.draft)
-			r.spare.Put(l.draft)
-			l.draft = nil
-		}
+		r.endDraft(l)
 		l.mu.Unlock()
 	}
 	r.mark(flags)

@@ -142,6 +142,36 @@ func TestRecorder(t *testing.T) {
 	})
 }
 
+// A client that is on another loop within the same millisecond keeps its order. One that comes
+// later, or for the first time, ends no block.
+func TestOrderOverConnections(t *testing.T) {
+	inRig(t, func(g *rig) {
+		r := g.start(1, Options{})
+		publish := func(loop int, client, payload string) {
+			r.Connected(loop, now(), client)
+			r.Add(loop, now(), client, &message.Message{Topic: []byte(client), Payload: []byte(payload)}, 0)
+		}
+		publish(1, "c", "1")
+		publish(1, "other", "x")
+		publish(0, "c", "2")
+		publish(1, "c", "3")
+		publish(0, "c", "4")
+		time.Sleep(time.Millisecond)
+		g.want("c", 0, "1 2 3 4")
+
+		before := len(g.log.blocks)
+		for i := range 100 {
+			publish(i%2, "c", "x")
+			publish(1-i%2, fmt.Sprint(i), "x")
+			time.Sleep(time.Millisecond)
+		}
+		g.Cut(g.t.Context())
+		if n := len(g.log.blocks) - before; n != 2 {
+			t.Errorf("two lanes have made %d blocks", n)
+		}
+	})
+}
+
 // A client that floods loses some of its past, which its readers are told, and others nothing.
 func TestFloodIsLeftOut(t *testing.T) {
 	inRig(t, func(g *rig) {
