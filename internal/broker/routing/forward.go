@@ -122,7 +122,7 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 				w.n.offer(p, with, o.number) // it was lost just now
 			}
 		}
-		if sent && to.shards != 0 {
+		if to.shards != 0 { // also if it was dropped: what follows it in a burst is counted too
 			nodes++
 		}
 	}
