@@ -15,10 +15,12 @@ const stored = "\x01" + `{"next_id":3,"next_group":4294967299,
 "sessions":{"id":0,"name":"","settings":{},"groups":[65536]},"documents":{"users":{"form":"x","text":"anna","version":7}}}`
 
 func TestStoredTableStays(t *testing.T) {
-	s, err := Restore([]byte(stored))
+	lent := []byte(stored)
+	s, err := Restore(lent)
 	if err != nil {
 		t.Fatal(err)
 	}
+	clear(lent) // a start uses its buffer again
 	q := s.Queues[0]
 	got := fmt.Sprintln(s.NextID, s.NextGroup, q.ID, q.Name, q.Settings.Partitions, q.Settings.Capture, q.Groups, q.Maker, q.Places,
 		s.Nodes, s.NextNode, s.Voters, s.Leaving, s.Drained, s.Sessions.Groups, s.Documents)

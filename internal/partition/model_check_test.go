@@ -16,11 +16,15 @@ func (s *simulation) crash() {
 	if s.snapshotAt > 0 {
 		at = s.order[s.snapshotAt-1]
 	}
-	if err := m.Restore(at.index, s.snapshot); err != nil {
+	lent := bytes.Clone(s.snapshot) // a start uses its buffer again, so nothing of it may be kept
+	if err := m.Restore(at.index, lent); err != nil {
 		s.t.Fatal(err)
 	}
+	clear(lent)
 	for _, w := range s.order[s.snapshotAt:] {
-		m.Apply(w.index, w.n, s.log[w])
+		lent = append(lent[:0], s.log[w]...)
+		m.Apply(w.index, w.n, lent)
+		clear(lent)
 	}
 	was := s.m.Snapshot(nil)
 	if !bytes.Equal(was, m.Snapshot(nil)) {
