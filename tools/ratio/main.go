@@ -21,7 +21,9 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -46,8 +48,8 @@ func main() {
 	flag.DurationVar(&o.within, "within", 0, "begin no further round that would not end within this time; 0: no limit")
 	flag.Float64Var(&o.seconds, "seconds", 0, "measured time of one run (default: the suite's)")
 	flag.StringVar(&o.format, "o", "table", "output: table, markdown or json")
-	flag.StringVar(&o.millrace, "millrace", "", "this binary instead of one built from the tree")
-	flag.StringVar(&o.before, "before", "", "the binary of an earlier build, which takes part as \"before\"")
+	flag.Func("millrace", "this `binary` instead of one built from the tree", program(&o.millrace))
+	flag.Func("before", "the `binary` of an earlier build, which takes part as \"before\"", program(&o.before))
 	flag.StringVar(&o.args, "args", "", "more arguments for millrace serve, separated by spaces")
 	flag.StringVar(&o.report, "report", "", "folder for README.md, results.json and charts")
 	flag.BoolVar(&o.add, "add", false, "add to the results that the folder of -report holds")
@@ -75,6 +77,18 @@ func main() {
 	if err := run(ctx, o); err != nil {
 		fmt.Fprintln(os.Stderr, "ratio:", err)
 		os.Exit(1)
+	}
+}
+
+// program takes a flag that names one. Its path is made absolute, as brokers start in folders of
+// their own.
+func program(path *string) func(string) error {
+	return func(name string) error {
+		found, err := exec.LookPath(name)
+		if err == nil {
+			*path, err = filepath.Abs(found)
+		}
+		return err
 	}
 }
 

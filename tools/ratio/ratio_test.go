@@ -191,3 +191,22 @@ func TestNumbers(t *testing.T) {
 		t.Error("the median of nothing is a number")
 	}
 }
+
+// A binary is found from any folder, and one that is missing is told before anything runs.
+func TestProgram(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("old", nil, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	var path string
+	if program(&path)("./older") == nil {
+		t.Error("a binary that is not there was taken")
+	}
+	if err := program(&path)("./old"); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(t.TempDir())
+	if _, err := os.Stat(path); err != nil {
+		t.Error(err)
+	}
+}
