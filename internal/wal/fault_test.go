@@ -5,6 +5,7 @@ import (
 	"path"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
 
@@ -447,5 +448,44 @@ func TestNoHoleAtTheEnd(t *testing.T) {
 	l.mu.Unlock()
 	if err := l.retire(oldest, false); !errors.Is(err, ErrClosed) || l.mu.active.off != before {
 		t.Errorf("retiring a segment of a closed log: %v, and its end moves from %d to %d", err, before, l.mu.active.off)
+	}
+}
+
+// The disk fails while the notifier is as far behind as it can be. The writer then waits for it
+// with the last waiters, and must not keep it from the log's lock.
+func TestFailureWhileTheNotifierIsBehind(t *testing.T) {
+	opt := small(memdisk.NewFaulty(1))
+	opt.Manual = false
+	l := mustOpen(t, opt)
+	await := func(what string, so func() bool) {
+		t.Helper()
+		for end := time.Now().Add(30 * time.Second); !so(); time.Sleep(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("waited in vain until", what)
+			}
+		}
+	}
+	slow, last := make(chanWaiter), make(chanWaiter, 1)
+	for range cap(l.notify) + 1 {
+		l.inFlight.Add(1)
+		l.notify <- &writeBatch{waiters: []SyncWaiter{slow}}
+	}
+	behind := l.inFlight.Load()
+	l.mu.Lock()
+	l.mu.cur.waiters = append(l.mu.cur.waiters, last)
+	l.fail(errors.New("no power"))
+	l.mu.Unlock()
+	await("the writer gives up", func() bool { return l.inFlight.Load() > behind })
+	go func() {
+		for range behind {
+			<-slow
+		}
+	}()
+	await("the last waiter is told", func() bool { return len(last) > 0 })
+	if err := <-last; !errors.Is(err, ErrFailed) {
+		t.Errorf("the last waiter was told %v", err)
+	}
+	if err := l.Close(); !errors.Is(err, ErrFailed) {
+		t.Errorf("Close: %v", err)
 	}
 }

@@ -41,8 +41,9 @@ func (l *Log) runWriter() {
 			l.work.Wait()
 		}
 		if l.mu.closed && len(l.mu.cur.buf) == 0 && len(l.mu.dirty) == 0 || l.mu.err != nil {
-			l.abandon()
+			b := l.abandon()
 			l.mu.Unlock()
+			l.handOver(b)
 			return
 		}
 		b := l.swap()
@@ -60,19 +61,22 @@ func (l *Log) runNotifier() {
 	}
 }
 
-// abandon tells those who wait in the current batch that it will not be
-// written. l.mu is held.
-func (l *Log) abandon() {
+// handOver leaves the waiters of a batch to the notifier, and waits while that is behind. l.mu must
+// not be held: the notifier takes it after each batch.
+func (l *Log) handOver(b *writeBatch) {
+	l.inFlight.Add(1)
+	l.notify <- b
+}
+
+// abandon takes the current batch, with the reason why it will not be written. l.mu is held.
+func (l *Log) abandon() *writeBatch {
 	b := l.mu.cur
 	l.mu.cur = &writeBatch{}
 	b.err = l.mu.err
 	if b.err == nil {
 		b.err = ErrClosed
 	}
-	if len(b.waiters) > 0 {
-		l.inFlight.Add(1)
-		l.notify <- b
-	}
+	return b
 }
 
 // flush does a turn of the writer in the caller's goroutine.
@@ -151,8 +155,7 @@ func (l *Log) commit(b *writeBatch) {
 		l.finish(b)
 		return
 	}
-	l.inFlight.Add(1)
-	l.notify <- b
+	l.handOver(b)
 }
 
 // keepBuf takes the bytes of a batch that has no more use for them.
