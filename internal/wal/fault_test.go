@@ -376,7 +376,7 @@ func TestInterruptedReuseKeepsTheEpoch(t *testing.T) {
 		fs := memdisk.NewFaulty(seed)
 		check(t, fs.MkdirAll("wal"))
 		check(t, fs.SyncDir("/"))
-		s, err := createSegment(fs, "wal", 1, 16<<10, 0)
+		s, err := createSegment(fs, "wal", 1, 16<<10, nil)
 		check(t, err)
 		for epoch := uint64(1); epoch < 4; epoch++ {
 			check(t, s.begin(segmentHeader{epoch: epoch}))

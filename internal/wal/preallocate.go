@@ -157,7 +157,7 @@ func (l *Log) newSegment(most int64) (*segment, error) {
 	l.mu.Lock()
 	l.mu.num++
 	num := l.mu.num
-	used, size, zero := l.usedBytes(), min(l.mu.size, most), l.zeroPiece()
+	used, size, zero := l.usedBytes(), min(l.mu.size, most), l.zeroPieces()
 	l.mu.Unlock()
 	if l.opt.MaxBytes > 0 && used+size > l.opt.MaxBytes {
 		return nil, errNoRoom

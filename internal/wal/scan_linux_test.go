@@ -12,7 +12,7 @@ import (
 func TestStartSkipsWhatWasNeverWritten(t *testing.T) {
 	const size, far = 64 << 20, 48 << 20
 	dir := t.TempDir()
-	s, err := createSegment(vfs.OS{}, dir, 1, size, 0)
+	s, err := createSegment(vfs.OS{}, dir, 1, size, nil)
 	check(t, err)
 	defer s.file.Close()
 	if end, known := vfs.DataEnd(s.file); !known || end == size {

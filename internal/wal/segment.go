@@ -68,10 +68,10 @@ func segmentNumber(name string) (num uint64, ok bool) {
 }
 
 // createSegment makes a file for a segment and reserves its blocks; the
-// directory is synced, so that records in it can be relied on. Unless zeroPiece is 0 it
-// is also written once, so many bytes at a time: the first write to a reserved block
-// costs a journal commit, which the fdatasync of a batch then need not wait for.
-func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece int) (s *segment, err error) {
+// directory is synced, so that records in it can be relied on. Unless zeroPiece is nil it
+// is also written once, so many bytes at a time as that says: the first write to a reserved
+// block costs a journal commit, which the fdatasync of a batch then need not wait for.
+func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece func() int) (s *segment, err error) {
 	name := segmentName(num)
 	f, err := fs.Create(path.Join(dir, name))
 	if err != nil {
@@ -85,7 +85,7 @@ func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece int)
 	if err = f.Allocate(size); err != nil {
 		return nil, err
 	}
-	if zeroPiece > 0 {
+	if zeroPiece != nil {
 		if err = zeroFile(f, 0, size, zeroPiece); err != nil {
 			return nil, err
 		}
@@ -105,16 +105,16 @@ func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece int)
 // a restart: what an interrupted write has left there would become part of the log again, if a new
 // record happened to end where it begins. It takes no room on the disk.
 func (s *segment) wipe() error {
-	return zeroFile(s.file, s.off, s.size, len(zeros))
+	return zeroFile(s.file, s.off, s.size, func() int { return len(zeros) })
 }
 
 // zeros is only read, so the system needs no memory for it.
 var zeros [1 << 20]byte
 
 // zeroFile syncs each piece, so that no batch that is synced meanwhile waits for much of it.
-func zeroFile(f vfs.File, off, size int64, piece int) error {
+func zeroFile(f vfs.File, off, size int64, piece func() int) error {
 	for off < size {
-		n, err := f.WriteAt(zeros[:min(int64(piece), size-off)], off)
+		n, err := f.WriteAt(zeros[:min(int64(piece()), size-off)], off)
 		if err == nil {
 			err = f.Sync()
 		}

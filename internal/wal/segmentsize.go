@@ -18,7 +18,10 @@ const (
 	// each of many small writes, and not in a few long ones.
 	smallWrite = 4 << 10
 	// shortZeroPiece takes a disk little longer than such a write, in bytes.
-	shortZeroPiece = 256 << 10
+	shortZeroPiece = 32 << 10
+	// littleWritten is the most bytes that the log may write during each short piece, for the next
+	// segment and a spare to be ready before the active one is full.
+	littleWritten = shortZeroPiece / (2 * growth)
 	// mostSegments bounds how many files a large log has, whatever time it took to become large.
 	mostSegments = 32
 )
@@ -60,17 +63,27 @@ func (l *Log) filled() {
 	l.mu.began, l.mu.syncs = time.Now(), syncs
 }
 
-// zeroPiece is how many bytes of a new segment are written over at a time; 0: it is not. A batch
-// that is synced meanwhile waits for the piece, and these are the slowest of a lone publisher. A
-// start has no batches, and waits for all pieces. l.mu is held.
-func (l *Log) zeroPiece() int {
-	switch {
-	case !l.mu.small:
-		return 0
-	case l.mu.syncs == 0: // no segment was filled since the start
-		return len(zeros)
+// zeroPieces gives the lengths, in bytes, of the pieces in which a new segment is written over; nil
+// if it is not. A batch that is synced meanwhile waits for the piece, and these are the slowest of
+// a lone publisher, so pieces are short while small writes go on. Otherwise they grow: a log that
+// writes much needs the segment soon, and one that writes nothing may be waiting for it, as a start
+// does. l.mu is held, but not for the function that is returned.
+func (l *Log) zeroPieces() func() int {
+	if !l.mu.small {
+		return nil
 	}
-	return shortZeroPiece
+	piece, before := shortZeroPiece, l.stats.written.Load()
+	if l.mu.syncs == 0 { // no segment was filled since the start
+		piece = len(zeros)
+	}
+	return func() int {
+		now := l.stats.written.Load()
+		if piece = min(2*piece, len(zeros)); now > before && now-before <= littleWritten {
+			piece = shortZeroPiece
+		}
+		before = now
+		return piece
+	}
 }
 
 // spares is how many free segments are kept. While one is filled after the other there are more:

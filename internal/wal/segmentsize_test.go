@@ -105,19 +105,32 @@ func TestStartKnowsHowLongWritesAre(t *testing.T) {
 	}
 }
 
-// A start writes segments over in long pieces, and a log at work in short ones.
+// Segments are written over in short pieces only while small writes go on, which wait for them.
 func TestSmallWritesWaitForShortPieces(t *testing.T) {
 	disk := &meteredFS{FS: memdisk.New()}
 	l := mustOpen(t, Options{FS: disk, Dir: "wal", SegmentSize: 4 << 20, FirstSegment: 1 << 20, Reserve: 1, Manual: true})
 	if disk.longestWrite != len(zeros) {
 		t.Errorf("the start wrote %d bytes at a time", disk.longestWrite)
 	}
-	disk.longestWrite = 0
-	for i := uint64(1); i <= 1500; i++ {
-		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1<<10)})
+	var index uint64
+	write := func(bytes int) {
+		index++
+		put(t, l, GroupUpdate{Group: 1, Entries: entries(1, index, index, 1, bytes)})
 	}
-	if disk.longestWrite != shortZeroPiece {
-		t.Errorf("%d bytes were written at a time", disk.longestWrite)
+	for range 1500 {
+		write(1 << 10)
+	}
+	l.mu.Lock()
+	next := l.zeroPieces()
+	l.mu.Unlock()
+	// KiB that the log writes during a piece, and those of the piece that follows
+	for i, step := range [][2]int{{1, 32}, {1, 32}, {0, 64}, {16, 128}, {0, 256}, {0, 512}, {0, 1024}, {0, 1024}, {1, 32}} {
+		if step[0] > 0 {
+			write(step[0] << 10)
+		}
+		if got := next() >> 10; got != step[1] {
+			t.Errorf("step %d: a piece of %d KiB behind a write of %d, want %d", i, got, step[0], step[1])
+		}
 	}
 	check(t, l.Close())
 }
