@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"syscall"
@@ -16,8 +17,9 @@ const (
 	// maxAccepts is how many connections a loop takes from one listener before it looks at the
 	// others again.
 	maxAccepts = 64
-	// listenBacklog is the length of the kernel's queue; it cuts it to net.core.somaxconn.
-	listenBacklog = 4096
+	// listenBacklog leaves the length of the kernel's queue to net.core.somaxconn, which it is cut
+	// to: those who come while a loop is busy wait there.
+	listenBacklog = math.MaxInt32
 )
 
 // listenEpoll opens the sockets of a listener and waits for connections at them.
