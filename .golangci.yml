@@ -1,4 +1,5 @@
-# For golangci-lint v2. `make lint` runs it where it is installed; staticcheck and internal/lint run everywhere.
+# Configuration for golangci-lint v2. `make lint` runs it only if it is installed; staticcheck and test/lint
+# always run.
 version: "2"
 run:
   timeout: 10m
@@ -32,18 +33,19 @@ linters:
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
-        # Keeps the first error for Flush.
+        # bufio.Writer stores the first write error and returns it from Flush.
         - (*bufio.Writer).Write
         - (*bufio.Writer).WriteByte
         - (*bufio.Writer).WriteString
-        # Closing a socket that is done with: there is nobody to tell.
+        # The caller cannot act on an error from closing a socket that it no longer uses.
         - golang.org/x/sys/unix.Close
         - (*os.File).SetReadDeadline
         - syscall.RawSyscall
-        # What was written is checked by Sync or Flush before.
+        # Write errors are caught earlier, by Sync or Flush.
         - (*os.File).Close
     errorlint:
-      # Errors straight from a system call or a reader are never wrapped, and compared on hot paths.
+      # Errors returned directly by a system call or a reader are never wrapped, so hot paths compare them
+      # with ==.
       comparison: false
       asserts: false
       errorf: true

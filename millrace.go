@@ -1,162 +1,218 @@
-// Package millrace runs a Millrace node, an MQTT broker with durable queues, inside another Go
-// program. `millrace serve` is made of it too.
-//
-//	cfg := millrace.Defaults() // or LoadConfig
-//	node, err := millrace.Start(ctx, cfg, slog.Default())
-//	...
-//	err = node.Stop(ctx)
-//
-// A node needs no outside service. Several may run in one process, on different addresses.
-//
-// # What is stable
-//
-// This package, and the packages mqtt and topic, are what other programs may use. Before version
-// 1.0 a minor version may change them, and the changelog says so; from then on they follow semantic
-// versioning. Everything below internal changes without notice.
 package millrace
 
 import (
 	"context"
-	"io"
+	"errors"
+	"fmt"
 	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/storage"
 )
 
-// Config holds all settings; docs/configuration.md describes each.
-type Config = config.Config
+// ErrStopped is returned by operations on a node after [Node.Stop] has been called.
+var ErrStopped = errors.New("millrace: node stopped")
 
-// Listener is one address that clients connect to, an entry of Config.Listeners.
-type Listener = config.Listener
+// InProcessListener is the listener name of connections from [Node.InProcessConn]. It appears in
+// [Peer] and [ClientEvent], and can be used in ACL rules and quotas.
+const InProcessListener = node.InProcessListener
 
-// ListenerType is what a listener speaks.
-type ListenerType = config.ListenerType
+// An Option customizes a node in a way that a [Config] cannot express. Pass options to [Start]. If
+// an option is given twice, the last one applies.
+type Option func(*options)
 
-// The types of listeners. Both versions of the protocol are served on each.
-const (
-	MQTT  = config.TypeMQTT  // TCP
-	MQTTS = config.TypeMQTTS // TLS
-	WS    = config.TypeWS    // WebSocket
-	WSS   = config.TypeWSS   // WebSocket over TLS
-	Unix  = config.TypeUnix  // a socket in the file system
-)
-
-// TLS is what a listener of type MQTTS or WSS needs, see Listener.
-type TLS = config.TLS
-
-// Queue is what a durable queue is made with, an entry of Config.Queues.
-type Queue = config.Queue
-
-// Quota says what some clients may take, and the others what each of them, each user, and all
-// together may.
-type (
-	Quota       = config.Quota
-	ClientQuota = config.ClientQuota
-	UserQuota   = config.UserQuota
-	SharedQuota = config.SharedQuota
-)
-
-// Defaults gives the settings of a node that was told nothing.
-func Defaults() *Config { return config.Default() }
-
-// LoadConfig gives the settings of a YAML file laid over the defaults; docs/configuration.md
-// describes it. The error names all that is wrong with it, each with its line.
-func LoadConfig(file string) (*Config, error) { return config.Load(config.Source{File: file}) }
-
-// Check says for what a node would refuse to start with cfg: all of it at once, without changing
-// anything. A node that runs with the same addresses and the same folder is no reason.
-func Check(cfg *Config) error { return node.Check(cfg) }
-
-// Node is a running broker. Its methods may be called by any goroutine.
-type Node = node.Node
-
-// Option changes what Start makes, beyond what a configuration can say.
-type Option = node.Option
-
-// Start runs a node with the settings of cfg, which it does not change, and returns when every
-// listener accepts connections. After an error nothing is left running. ctx bounds the start alone.
-// The node never waits for log: a goroutine gives it the records, and what comes too fast is
-// counted and left out.
-func Start(ctx context.Context, cfg *Config, log *slog.Logger, opts ...Option) (*Node, error) {
-	return node.Start(ctx, cfg, log, opts...)
+type options struct {
+	node      []node.Option
+	callbacks callbacks
 }
 
-// Access decides who may connect, and what they may do. See WithAccess.
-type Access = broker.Access
-
-// Rights are what one client may do, as Access says when it connects.
-type Rights = broker.Rights
-
-// Peer is who Access is asked about.
-type Peer = broker.ClientIdentity
-
-// Redirect is the error with which Access.Connect sends a client to another server.
-type Redirect = session.Redirect
-
-// WithAccess has a decide about every CONNECT, and what it gives about every PUBLISH and SUBSCRIBE.
-func WithAccess(a Access) Option { return node.WithAccess(a) }
-
-// Mechanism is the server's side of one run of an enhanced authentication method of MQTT 5.0.
-type Mechanism = session.Mechanism
-
-// WithMechanisms offers enhanced authentication (MQTT 5.0, 4.12): open begins a run of the
-// method with a name, and gives an error where there is no such method.
-func WithMechanisms(open func(method string) (Mechanism, error)) Option {
-	return node.WithMechanisms(open)
+func nodeOption(opts ...node.Option) Option {
+	return func(o *options) { o.node = append(o.node, opts...) }
 }
 
-// WithSettings says where the settings come from, for when they are to be read again: by
-// Node.ReloadFiles, or the admin API.
-func WithSettings(load func() (*Config, error)) Option { return node.WithSettings(load) }
+// InMemory makes the node store its data in memory instead of Config.Node.DataDir. All queues,
+// sessions and retained messages are lost when the node stops.
+func InMemory() Option { return nodeOption(node.InMemory()) }
 
-// InMemory has the node use memory in place of node.data_dir: nothing is kept when it stops. For
-// tests, and for nodes without a disk.
-func InMemory() Option { return node.InMemory() }
+// WithSettings sets the function that loads the configuration again for [Node.ReloadFiles] and for
+// a reload through the admin API. Without it, they reread only the files that the configuration
+// names.
+func WithSettings(load func() (*Config, error)) Option { return nodeOption(node.WithSettings(load)) }
 
-// ErrBackupRuns is what Node.Backup gives while another backup is made of the node.
-var ErrBackupRuns = storage.ErrBackupRuns
+// A Node is a running broker, created by [Start]. Its methods are safe for concurrent use.
+type Node struct {
+	inner     *node.Node
+	log       *slog.Logger
+	publisher publisher
+	events    *eventQueue // nil if there are no connection callbacks
 
-// BackupInfo says what a backup is of.
-type BackupInfo = storage.BackupInfo
+	mu       sync.Mutex
+	stopping bool           // guarded by mu
+	running  atomic.Int32   // the counter of handlers, which a WaitGroup does not expose
+	handlers sync.WaitGroup // goroutines that run message handlers and connection callbacks
 
-// VerifyBackup reads a backup to its end and verifies all of it, as Restore does, and writes
-// nothing. progress may be nil.
-func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, error) {
-	return storage.VerifyBackup(r, progress)
+	stop    sync.Once
+	stopErr error
 }
 
-// Restore writes a backup to a folder, from which a node with node.data_dir set to it goes on. The
-// folder must be empty or not exist; after an error nothing is left in it. progress may be nil.
+// Start starts a node and returns once all listeners accept connections. If it returns an error,
+// nothing is left running. ctx limits only the startup; call [Node.Stop] to stop the node.
 //
-// That of a node in a cluster becomes the first node of a new one. What that node kept no copy of
-// is taken from the backups of others; ErrIncomplete: something is in none of them.
-func Restore(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
-	return storage.Restore(r, dir, progress, others...)
+// Start does not modify cfg, but the node keeps references to its maps and slices, so do not modify
+// those afterwards. To change settings, pass a new Config to [Node.Reload].
+//
+// If log is nil, the node uses [slog.Default]. Clients never wait for log: records that it cannot
+// write fast enough are counted and dropped.
+func Start(ctx context.Context, cfg *Config, log *slog.Logger, opts ...Option) (*Node, error) {
+	if cfg == nil {
+		return nil, errors.New("millrace: cfg is nil; use Defaults or LoadConfig")
+	}
+	if log == nil {
+		log = slog.Default()
+	}
+	var o options
+	for _, apply := range opts {
+		apply(&o)
+	}
+	n := &Node{log: log, publisher: publisher{sending: make(chan struct{}, 1)}}
+	if o.callbacks.connect != nil || o.callbacks.disconnect != nil {
+		n.events = newEventQueue(o.callbacks, maxQueuedEvents)
+		o.node = append(o.node, node.WithConnectionEvents(n.events.push))
+	}
+	var err error
+	if n.inner, err = node.Start(ctx, cfg, log, o.node...); err != nil {
+		return nil, err
+	}
+	if n.events != nil {
+		n.startHandler(func() { n.events.dispatch(n) })
+	}
+	return n, nil
 }
 
-// ErrIncomplete is what Recover gives where only nodes that are lost had some of the queues, or of
-// the sessions.
-var ErrIncomplete = storage.ErrIncomplete
+// Stop shuts the node down. It closes the listeners, disconnects all clients with Server shutting
+// down (0x8B), and closes the data directory. It then waits until message handlers have processed
+// the messages that their subscriptions had already received, and connection callbacks have
+// processed all events, including the disconnects caused by Stop.
+//
+// From the moment Stop is called, Publish, Subscribe and InProcessConn return [ErrStopped], also in
+// handlers and callbacks. Durable queues and persistent sessions keep their unacknowledged messages
+// for the next start. Other undelivered messages are discarded. If a Publish is still blocked by
+// back pressure after 30 seconds, Stop closes its connection and returns an error.
+//
+// If ctx is done first, Stop still closes everything, but no longer waits for clients, handlers or
+// callbacks, and returns an error that wraps the context's error. Handlers and callbacks then
+// finish in the background. Because Stop waits for them, they must call it on a new goroutine.
+//
+// Later calls wait for the first one and return the same error.
+func (n *Node) Stop(ctx context.Context) error {
+	n.stop.Do(func() {
+		n.mu.Lock()
+		n.stopping = true
+		n.mu.Unlock()
+		// Disconnect first, so that the broker reads the QoS 0 messages that Publish has written.
+		if n.publisher.used.Load() {
+			flush, cancel := context.WithTimeout(ctx, publishFlushTimeout)
+			n.stopErr = wait(flush, "in-process publishes", n.publisher.close)
+			cancel()
+		}
+		n.stopErr = errors.Join(n.stopErr, n.inner.Stop(ctx))
+		if n.events != nil {
+			n.events.close()
+		}
+		if n.running.Load() > 0 {
+			n.stopErr = errors.Join(n.stopErr, wait(ctx, "message handlers and connection callbacks", n.handlers.Wait))
+		}
+	})
+	return n.stopErr
+}
 
-// Recover makes the data folder of a node that does not run, and whose others are lost for good,
-// that of the first node of a new cluster. What others had acknowledged and this one had not got
-// yet is lost. Where it does not have everything Recover gives ErrIncomplete and changes nothing,
-// unless incomplete says that the rest may be lost.
-func Recover(dir string, incomplete bool) error { return storage.Recover(dir, incomplete) }
+// startHandler runs f on a goroutine that Stop waits for.
+func (n *Node) startHandler(f func()) {
+	n.running.Add(1)
+	n.handlers.Go(func() {
+		defer n.running.Add(-1)
+		f()
+	})
+}
 
-// DataReport is what CheckData looked at, and what is wrong with it.
-type DataReport = storage.DataReport
+// wait runs f on a new goroutine and waits until it returns or ctx is done.
+func wait(ctx context.Context, what string, f func()) error {
+	done := make(chan struct{})
+	go func() { // exits when f returns
+		defer close(done)
+		f()
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("millrace: waiting for %s: %w", what, ctx.Err())
+	}
+}
 
-// StateReport is the part of a DataReport on sessions and retained messages.
-type StateReport = storage.StateReport
+func (n *Node) isStopping() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.stopping
+}
 
-// DataProblem is one damage that CheckData found.
-type DataProblem = storage.DataProblem
+// InProcessConn returns a connection to the node that needs no listener. Pass it to an MQTT client
+// library to use features that [Node.Publish] and [Node.Subscribe] lack, such as persistent
+// sessions and will messages.
+//
+// The node treats it like a connection from the local machine to a listener named
+// [InProcessListener]: the client must send CONNECT, and authentication, authorization, quotas and
+// connection callbacks apply. The caller must close the connection. Stop closes the node's end.
+func (n *Node) InProcessConn() (net.Conn, error) {
+	if n.isStopping() {
+		return nil, ErrStopped
+	}
+	conn, err := n.inner.InProcessConn()
+	return conn, n.publicError(err)
+}
 
-// CheckData reads everything in the data folder of a node that does not run, and says what is
-// damaged. Nothing is changed. The error says why it could not look.
-func CheckData(dir string) (*DataReport, error) { return storage.Check(dir) }
+// Addr returns the address of the listener with the given key in Config.Listeners, or nil if there
+// is none. Use it to find the port of a listener configured with port 0.
+func (n *Node) Addr(listener string) net.Addr { return n.inner.Addr(listener) }
+
+// AdminAddr returns the address of the admin API and dashboard, or nil if Config.Admin.Address is
+// empty.
+func (n *Node) AdminAddr() net.Addr { return n.inner.AdminAddr() }
+
+// AccessSummary describes which clients may connect, such as "3 users". The text is meant for logs
+// and may change.
+func (n *Node) AccessSummary() string { return n.inner.Admits() }
+
+// Failed returns a channel that is closed when the node cannot continue: its disk has failed, or
+// its cluster has committed data that this version cannot apply. The node does not stop by itself.
+// Call [Node.Err] for the reason, and then [Node.Stop]. If a cluster member has failed because of
+// damaged data, the next [Start] rebuilds it from its peers.
+func (n *Node) Failed() <-chan struct{} { return n.inner.Failed() }
+
+// Err returns the error that closed the [Node.Failed] channel, or nil if the node has not failed.
+func (n *Node) Err() error { return n.inner.Err() }
+
+// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors and the log
+// level. It rereads the password and ACL files. Other changed settings are logged and require a
+// restart. Limits that a client received when it connected apply until it reconnects. As with
+// [Start], do not modify cfg afterwards.
+//
+// If cfg or one of the files is invalid, Reload returns an error and applies nothing. If a
+// connector's queue cannot be created or updated, it returns an error and leaves all connectors
+// unchanged.
+func (n *Node) Reload(cfg *Config) error { return n.inner.Reload(cfg) }
+
+// ReloadFiles rereads the TLS certificates and the password and ACL files, and reloads the settings
+// if the node was started with [WithSettings]. Certificates and settings are reloaded
+// independently; all errors are logged and returned joined. Clients stay connected unless their
+// user was removed or their certificate was revoked.
+func (n *Node) ReloadFiles() error { return n.inner.ReloadFiles() }
+
+// ReloadCertificates rereads the TLS certificates and keys, and returns the names of the updated
+// listeners. A listener whose new certificate is unusable keeps the previous one and is named in
+// the error. Existing connections are not affected.
+func (n *Node) ReloadCertificates() (listeners []string, err error) {
+	return n.inner.ReloadCertificates()
+}

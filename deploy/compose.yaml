@@ -1,10 +1,13 @@
-# Three nodes on one machine that keep queues together. The image comes from this repository:
+# A three-node cluster with replicated queues on one machine. Build the image from this repository and start
+# it:
 #
 #     make image && docker load -i bin/millrace-image.tar
 #     MILLRACE_ADMIN_TOKEN=$(openssl rand -hex 16) docker compose -f deploy/compose.yaml up -d
 #
-# Clients connect to ports 1883, 1884 and 1885. Everybody may (access.anonymous): docs/access.md has users and rules, which then go into a file at /etc/millrace.
-# The admin page is on 127.0.0.1:18083 and asks for the token.
+# Clients connect to ports 1883, 1884 and 1885. Authentication is disabled (access.anonymous). To add users
+# and ACL rules, see docs/authentication.md and docs/authorization.md, and mount the file under
+# /etc/millrace. The dashboard is at
+# 127.0.0.1:18083 and requires the admin token.
 name: millrace
 
 x-node: &node
@@ -19,9 +22,9 @@ x-node: &node
 
 x-environment: &environment
   MILLRACE_ACCESS__ANONYMOUS: "true"
-  MILLRACE_QUEUES__AUTO_CREATE: "true" # also for clients without a name
+  MILLRACE_QUEUES__AUTO_CREATE: "true" # lets anonymous clients create queues too
   MILLRACE_ADMIN__ADDRESS: ":18083"
-  MILLRACE_ADMIN__TOKEN: ${MILLRACE_ADMIN_TOKEN:?choose a token for the admin page}
+  MILLRACE_ADMIN__TOKEN: ${MILLRACE_ADMIN_TOKEN:?set MILLRACE_ADMIN_TOKEN to a secret token for the dashboard and admin API}
   MILLRACE_CLUSTER__ADDRESS: ":7946"
   MILLRACE_CLUSTER__JOIN: millrace1:7946,millrace2:7946,millrace3:7946
   MILLRACE_CLUSTER__TLS__CERT: /certificates/certs/node.pem
@@ -29,7 +32,7 @@ x-environment: &environment
   MILLRACE_CLUSTER__TLS__CA: /certificates/certs/ca.pem
 
 services:
-  certificates: # made once, and kept in a volume of their own
+  certificates: # generates the cluster certificates once and stores them in a separate volume
     image: millrace:dev
     command: [cluster, init, /data/certs]
     volumes: ["certificates:/data"]

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# aedes 1.2.0 (npm): a client that subscribes to `alarm/#` at QoS 1, and to `#` at QoS 0 beside it, gets alarms at QoS 0: sent once, without an
-# acknowledgement. MQTT has the highest QoS of all matching subscriptions count [MQTT-3.3.5-1]. With `alarm/+` in place of `#`, and for messages that
-# wait while the client is away, it does.
-# Who adds a subscription "just to log everything" makes the important messages less safe. Use a client of its own for it.
+# aedes 1.2.0 (npm): a client that subscribes to `alarm/#` at QoS 1 and also to `#` at QoS 0 receives alarms
+# at QoS 0, sent once and not acknowledged. MQTT requires the highest QoS of all matching subscriptions
+# [MQTT-3.3.5-1]. The QoS is correct with `alarm/+` instead of `#`, and for messages queued while the client
+# is offline.
+#
+# Adding a catch-all subscription for logging therefore weakens the delivery of important messages.
+# Workaround: use a separate client for logging.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# autopaho of github.com/eclipse/paho.golang v0.24.0 waits 10 s after a connection that failed, and not at all after one that was accepted: a server that
-# accepts a client and then sends it away (DISCONNECT 0x97) sees it again at once, hundreds of times a second. One client is a storm.
-# So refuse in the CONNACK, never after it; ReconnectBackoff does not help, it counts failed attempts only.
+# autopaho in github.com/eclipse/paho.golang v0.24.0 waits 10 s after a failed connection attempt, but does
+# not wait after an accepted connection closes. If a server accepts a client and then disconnects it with
+# Quota exceeded (0x97), the client reconnects hundreds of times per second.
+#
+# A server should therefore refuse a client in the CONNACK, never after it. ReconnectBackoff does not help,
+# because it counts only failed attempts.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -27,7 +30,7 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 )
 
-// connections counts how often a client connects in two seconds to a server that answers like this.
+// connections counts a client's connections in two seconds to a server that sends the given response.
 func connections(answer func(net.Conn)) int64 {
 	listener, _ := net.Listen("tcp", "127.0.0.1:0")
 	defer listener.Close()

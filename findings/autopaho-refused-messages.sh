@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# autopaho of github.com/eclipse/paho.golang v0.24.0: a message from its queue that the server refuses for now (PUBACK 0x97, quota exceeded) is taken
-# out of the queue as if it had been delivered. Nobody is told: PublishViaQueue returned before, and OnClientError is not called.
-# The queue is there for messages that must not be lost, and a full disk or a rate limit passes. Who needs them publishes with Publish, which
-# returns the code, and keeps the message until that is a success.
+# autopaho in github.com/eclipse/paho.golang v0.24.0: if the server temporarily rejects a queued message with
+# PUBACK Quota exceeded (0x97), the client removes it from the queue as if it had been delivered. No error is
+# reported: PublishViaQueue has already returned, and OnClientError is not called.
+#
+# The queue is meant for messages that must not be lost, and a full disk or a rate limit is temporary.
+# Workaround: use Publish, which returns the reason code, and retry the message until it succeeds.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# github.com/TheThingsNetwork/go-cayenne-lib v1.2.0: the encoder cuts where it should round, so a value that the format holds exactly comes back one step lower,
-# and some lower again when a gateway decodes and encodes them anew.
+# github.com/TheThingsNetwork/go-cayenne-lib v1.2.0: the encoder truncates instead of rounding. A value that
+# the format can represent exactly can be decoded one step too low, and some values drop further when a
+# gateway decodes and re-encodes them.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# franz-go 1.22.4 (Go): when Kafka refuses a batch with MESSAGE_TOO_LARGE, every record of it fails, also those that are small enough. Kafka's own client splits
-# such a batch and sends the records one by one (KIP-126). The next batch goes out all the same: a program that produces the failed ones again has them behind
-# later ones, though the producer is idempotent.
+# franz-go 1.22.4 (Go): when Kafka rejects a batch with MESSAGE_TOO_LARGE, every record in it fails, including
+# records that are small enough. Kafka's own client splits such a batch and resends the records (KIP-126).
+# franz-go still sends the next batch, so records that the application retries are stored after later records,
+# even though the producer is idempotent.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'chmod -R u+w "$dir" && rm -rf "$dir"' EXIT

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# github.com/grafana/grafana-foundation-sdk/go v0.0.22: UnmarshalJSONStrict of a dashboard gives an error that is not nil for a dashboard without a fault. It holds
-# an empty list, and its text is empty. Who checks `err != nil`, as everywhere in Go, refuses every dashboard.
+# github.com/grafana/grafana-foundation-sdk/go v0.0.22: UnmarshalJSONStrict returns a non-nil error for a
+# valid dashboard. The error is an empty list with an empty message. Code that uses the usual `err != nil`
+# check rejects every dashboard.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# homie-device 3.0.1 (npm): a device that ends in good order says `disconnected` without the retain flag, so its retained $state stays `ready`: who looks later
-# takes it for alive, for ever. After a lost connection the will does set `lost`. The Homie convention has every message of a device retained.
+# homie-device 3.0.1 (npm): on a clean shutdown, a device publishes `disconnected` without the retain flag.
+# Its retained $state stays `ready`, so later subscribers see the device as online indefinitely. After a lost
+# connection, the will message correctly sets `lost`. The Homie convention requires all device messages to be
+# retained.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# github.com/danielgtaylor/huma/v2 v2.39.1: parameters in an embedded struct whose type is not exported are passed over in silence. They are missing in the
-# OpenAPI description, and empty in each request. encoding/json takes exported fields of such a struct, and huma takes them if the type is exported.
+# github.com/danielgtaylor/huma/v2 v2.39.1: parameters in an embedded struct of an unexported type are
+# silently ignored. They are missing from the OpenAPI description and empty in every request. encoding/json
+# accepts the exported fields of such a struct; huma accepts them only if the type is exported.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

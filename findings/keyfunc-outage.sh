@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# github.com/MicahParks/keyfunc/v3 v3.9.2: while the server of a JWK Set answers 502, a token with a key that was not fetched yet fails with the same error as
-# a token whose key does not exist, jwkset.ErrKeyNotFound. The failed fetch is told to RefreshErrorHandler alone. A server that refuses logins on
-# that error for good refuses all devices whose tokens were signed after a change of keys, for as long as the other server is down.
+# github.com/MicahParks/keyfunc/v3 v3.9.2: while the JWK Set server returns 502, a token whose key has not
+# been fetched yet fails with jwkset.ErrKeyNotFound, the same error as for a key that does not exist. The
+# failed fetch is reported only to RefreshErrorHandler.
+#
+# A server that treats this error as a permanent authentication failure refuses every device whose token was
+# signed after a key rotation, for as long as the JWK Set server is down.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -39,7 +42,7 @@ func main() {
 			fmt.Fprint(w, `{"keys":[]}`)
 		}))
 		ctx, cancel := context.WithCancel(context.Background())
-		keys, err := keyfunc.NewDefaultCtx(ctx, []string{server.URL}) // asks again for a key that it does not know
+		keys, err := keyfunc.NewDefaultCtx(ctx, []string{server.URL}) // fetches the set again when a key is unknown
 		if err != nil {
 			log.Fatal(err)
 		}

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Four libraries (npm) that find the handlers of a topic let `#` and `+/...` match topics that begin with `$`, which MQTT keeps from them (4.7.2): mqtt-match
-# 3.0.0, mqtt-wildcard 3.0.9, mqtt-emitter 4.1.0, qlobber 8.0.1 with MQTT's separators. A program that subscribes to `#` and to `$SYS/#` gets the
-# messages of `$SYS` for the second one alone, and hands them to the handler of the first one too.
+# Four npm libraries for topic matching let `#` and `+/...` match topics that begin with `$`, which MQTT
+# forbids (4.7.2): mqtt-match 3.0.0, mqtt-wildcard 3.0.9, mqtt-emitter 4.1.0, and qlobber 8.0.1 configured
+# with MQTT separators. An application that subscribes to `#` and `$SYS/#` receives `$SYS` messages only
+# through the second subscription, but also passes them to the handler of the first.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

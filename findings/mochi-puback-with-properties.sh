@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# github.com/mochi-mqtt/server/v2 v2.7.9 acknowledges a QoS 1 message that has user properties with reason code 0x01, which PUBACK does not have
-# (MQTT 5.0, table 3-4), and sends the properties back. MQTT.js 5.17.0 takes that for a malformed packet and ends the connection, so a
-# program that begins to send user properties, for tracing for example, cannot publish at QoS 1 to this broker any more.
+# github.com/mochi-mqtt/server/v2 v2.7.9 acknowledges a QoS 1 message that has user properties with reason
+# code 0x01, which is not valid in PUBACK (MQTT 5.0, table 3-4), and echoes the properties. MQTT.js 5.17.0
+# treats this as a malformed packet and closes the connection. An application that starts sending user
+# properties, for example for tracing, can no longer publish to this broker at QoS 1.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

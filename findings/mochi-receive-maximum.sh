@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# github.com/mochi-mqtt/server/v2 v2.7.9: a subscriber with a Receive Maximum gets the first messages of a burst, then a few in no order, and then nothing
-# more while it stays connected, though it has acknowledged everything. The rest waits for a reconnect. Without the property all arrive in order.
-# Small devices set a small Receive Maximum, and look as if they had lost messages.
+# github.com/mochi-mqtt/server/v2 v2.7.9: a subscriber that sets Receive Maximum receives the first messages
+# of a burst, then a few out of order, and then no more, although it has acknowledged all of them. The rest
+# are delivered only after a reconnect. Without the property, all messages arrive in order. Constrained
+# devices set a low Receive Maximum and therefore appear to lose messages.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -43,7 +44,7 @@ const mqtt = require('mqtt'), { setTimeout: sleep } = require('timers/promises')
 const version = { protocolVersion: 5 }
 async function burst(receiveMaximum) {
   const subscriber = await mqtt.connectAsync(process.argv[2], { ...version, properties: { receiveMaximum } })
-  subscriber.handleMessage = (packet, acknowledge) => setTimeout(acknowledge, 10) // it has something to do with each
+  subscriber.handleMessage = (packet, acknowledge) => setTimeout(acknowledge, 10) // simulates processing time
   const arrived = []
   subscriber.on('message', (topic, payload) => arrived.push(Number(payload)))
   await subscriber.subscribeAsync('t', { qos: 1 })

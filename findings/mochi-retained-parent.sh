@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# github.com/mochi-mqtt/server/v2 v2.7.9: a subscription to `pump/#` has the messages of `pump` too (4.7.1.2), and is given them as they are published; but what is
-# retained at `pump` itself is left out when somebody subscribes, while that of the levels below comes. State on the parent (`pump`: on) is missing after
-# each restart of the one who watches it.
+# github.com/mochi-mqtt/server/v2 v2.7.9: the filter `pump/#` also matches the topic `pump` (4.7.1.2), and the
+# broker delivers live messages accordingly. On subscribe, however, it sends only the retained messages below
+# `pump` and omits the one on `pump` itself. A subscriber therefore misses state retained on the parent topic
+# (`pump`: on) after each restart.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

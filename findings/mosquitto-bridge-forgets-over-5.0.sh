@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# mosquitto 2.0.11 (Debian 12): a bridge with `cleansession false` keeps its session at the other broker with MQTT 3.1.1, and loses it with
-# `bridge_protocol_version mqttv50`: its CONNECT has no Session Expiry Interval, so the session ends with the connection (MQTT 5.0, 3.1.2.11.2).
-# What is published there while the bridge is away never arrives. Bridges that must not lose messages stay with mqttv311, the default.
+# mosquitto 2.0.11 (Debian 12): a bridge with `cleansession false` keeps its session on the remote broker with
+# MQTT 3.1.1, but loses it with `bridge_protocol_version mqttv50`. Its CONNECT has no Session Expiry Interval,
+# so the session ends with the connection (MQTT 5.0, 3.1.2.11.2). Messages published on the remote broker
+# while the bridge is offline are never delivered. Workaround: keep the default, mqttv311.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
-chmod 755 "$dir" # mosquitto gives up root
+chmod 755 "$dir" # mosquitto drops root privileges
 cd "$dir"
 apt-get download mosquitto=2.0.11-1.2+deb12u2 libdlt2 libwrap0 libcjson1 >/dev/null 2>log || { cat log; exit 1; }
 for package in *.deb; do dpkg -x "$package" .; done
@@ -15,7 +16,7 @@ cat >want <<'EOF'
 mqttv311: clean start false, session expiry not in this version
 mqttv50: clean start false, session expiry none
 EOF
-# The other broker: prints the CONNECT of the bridge that it starts, and ends it.
+# A stub remote broker: starts the bridge, prints its CONNECT packet and stops it.
 cat >show.js <<'EOF'
 const { spawn } = require('child_process'), fs = require('fs'), net = require('net'), { parser } = require('mqtt-packet')
 const version = process.argv[2]

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# mosquitto 2.0.11 (Debian 12) takes a will from a client that may not publish to its topic: CONNACK is 0, in 5.0 too, and not a line of the log, with
-# `log_type all`, says then or later that the will is dropped. A plain publish of the same client to the same topic is named there. So a device
-# whose rule is missing looks well until the day on which its will is wanted.
+# mosquitto 2.0.11 (Debian 12) accepts a will message from a client that is not authorized to publish to the
+# will topic. CONNACK reports success (0), also in MQTT 5.0, and the will is later dropped without a log
+# entry, even with `log_type all`. A normal publish by the same client to the same topic is logged as denied.
+# A missing ACL rule therefore goes unnoticed until the will is needed.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
-chmod 755 "$dir" # mosquitto gives up root
+chmod 755 "$dir" # mosquitto drops root privileges
 cd "$dir"
 apt-get download mosquitto=2.0.11-1.2+deb12u2 libdlt2 libwrap0 libcjson1 >/dev/null 2>log || { cat log; exit 1; }
 for package in *.deb; do dpkg -x "$package" .; done
@@ -43,7 +44,7 @@ const free = net.createServer().listen(0, '127.0.0.1', async () => {
     console.log(`publish to status/1: reason ${error?.code ?? 0}`)
     resolve()
   }))
-  device.stream.destroy() // a lost connection
+  device.stream.destroy() // simulates a lost connection
   await pause(1500)
   console.log(`heard on status/1: ${heard}`)
   console.log(`lines of the log with "Denied": ${log.split('\n').filter(line => line.includes('Denied')).length}`)

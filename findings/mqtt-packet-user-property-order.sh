@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# mqtt-packet 10.0.0 (npm; the codec of MQTT.js, Node-RED and Aedes) does not keep the order of user properties: a=1, b=2, a=3 is read as
-# {a: [1, 3], b: 2} and written as a=1, a=3, b=2. MQTT 5.0 has servers keep the order [MQTT-3.3.2-18], since applications may give it a meaning.
-# Whoever relays messages through a program with this codec, and needs the order, has to put it into one property or into the payload.
+# mqtt-packet 10.0.0 (npm; the codec of MQTT.js, Node-RED and Aedes) does not preserve the order of user
+# properties: a=1, b=2, a=3 is decoded as {a: [1, 3], b: 2} and encoded as a=1, a=3, b=2. MQTT 5.0 requires
+# servers to preserve the order [MQTT-3.3.2-18], because applications may depend on it.
+#
+# Workaround: if messages are relayed through this codec, put ordered data in a single property or in the
+# payload.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -18,7 +21,7 @@ const { parser, generate } = require('mqtt-packet')
 const version = { protocolVersion: 5 }
 const text = s => Buffer.concat([Buffer.from([0, s.length]), Buffer.from(s)])
 const property = pair => Buffer.concat([Buffer.from([0x26]), ...pair.split('=').map(text)])
-// pairs reads the user properties of a PUBLISH to a topic of one letter: 2 bytes of header, 3 of topic, 1 of length, 7 for each pair
+// pairs reads the user properties of a PUBLISH with a one-letter topic. Layout in bytes: header 2, topic 3, property length 1, each pair 7.
 const pairs = packet => Array.from({ length: packet[5] / 7 }, (_, i) => packet.subarray(6 + 7 * i, 13 + 7 * i)).map(p => `${p.toString('latin1', 3, 4)}=${p.toString('latin1', 6)}`).join(' ')
 
 const properties = Buffer.concat(['a=1', 'b=2', 'a=3'].map(property))

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# mqtt-pattern 2.1.1 and mqtt-regex 1.1.0 (npm; programs choose the handler of a message with them): `+` does not match an empty level. MQTT has it
-# match one level of any content, so a broker delivers `/finance` to `+/+` (the example of the standard, 4.7.1.3) and `line//temperature` to
-# `line/+/temperature`; the program acknowledges them and calls no handler. With mqtt-regex `a/b` also takes what belongs to `a/b/`.
-# Keep empty levels out of topics when subscribers may use these, or compare with mqtt-match 3.0.0, which has it right.
+# mqtt-pattern 2.1.1 and mqtt-regex 1.1.0 (npm; used to route messages to handlers): `+` does not match an
+# empty topic level. In MQTT it matches any single level, so a broker delivers `/finance` to `+/+` (the
+# example in 4.7.1.3) and `line//temperature` to `line/+/temperature`. The application acknowledges these
+# messages but calls no handler. In mqtt-regex, `a/b` also matches the topic `a/b/`.
+#
+# Workaround: avoid empty topic levels, or use mqtt-match 3.0.0, which handles them correctly.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

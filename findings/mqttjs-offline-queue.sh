@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# MQTT.js 5.17.0 (npm) sends what was published before it had a connection one message at a time, each after the acknowledgement of the one before, and
-# says `connect` when the last one has been acknowledged. What is published with a connection goes out at once. So a backlog takes a round trip for each
-# message, 10,000 of them over 100 ms a quarter of an hour, and a program that subscribes on `connect` hears nothing until then.
+# MQTT.js 5.17.0 (npm) sends messages that were published before it connected one at a time, waiting for each
+# acknowledgement, and emits `connect` only after the last one. Messages published while connected are sent
+# immediately. A backlog therefore costs one round trip per message: 10,000 messages at 100 ms take about a
+# quarter of an hour. An application that subscribes on `connect` receives no messages until then.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -22,7 +23,7 @@ async function run (when) {
       if (cmd === 'connect') socket.write(generate({ cmd: 'connack', returnCode: 0, sessionPresent: false }))
       if (cmd !== 'publish') return
       most = Math.max(most, ++under)
-      setTimeout(() => { // a round trip
+      setTimeout(() => { // simulates the round-trip time
         under--
         acknowledged++
         socket.write(generate({ cmd: 'puback', messageId }))

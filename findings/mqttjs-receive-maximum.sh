@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# MQTT.js 5.17.0 (npm) sends more messages than the server takes at a time: after a CONNACK with Receive Maximum 2 it has 6 of QoS 1 under way. It
-# does obey Maximum Packet Size, Maximum QoS and Retain Available of the same CONNACK, so one expects this too. A server may end such a connection
-# with 0x93 [MQTT-3.3.4-7], and the client comes back with the same messages.
+# MQTT.js 5.17.0 (npm) ignores the server's Receive Maximum: after a CONNACK with Receive Maximum 2, it has 6
+# QoS 1 messages in flight. It does honor Maximum Packet Size, Maximum QoS and Retain Available from the same
+# CONNACK. A server may close such a connection with Receive Maximum exceeded (0x93) [MQTT-3.3.4-7], and the
+# client then reconnects and resends the same messages.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

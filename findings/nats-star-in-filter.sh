@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# github.com/nats-io/nats-server/v2 v2.15.2: in a filter of MQTT, `*` and `>` are ordinary characters (4.7.1), and its gateway takes them as the wildcards of
-# NATS: who subscribes to `rating/*/hotel`, the name of one topic, is given those of all other ratings too. A subscription to `rating/>` has the whole tree.
+# github.com/nats-io/nats-server/v2 v2.15.2: `*` and `>` are ordinary characters in an MQTT topic filter
+# (4.7.1), but the MQTT gateway treats them as NATS wildcards. A subscription to the literal topic
+# `rating/*/hotel` also receives the messages of all other ratings, and a subscription to `rating/>` receives
+# the whole subtree.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# github.com/nats-io/nats-server/v2 v2.15.2: as it comes, a server grants 1,000 MQTT subscriptions of QoS 1, of all clients together. Each is a consumer of one
-# stream of JetStream, and a stream has 1,000 consumers at most; the next SUBACK says 0x80. At QoS 0 there is no such end. `default_max_consumers` among the
-# limits of JetStream moves it.
+# github.com/nats-io/nats-server/v2 v2.15.2: by default, a server grants only 1,000 MQTT subscriptions at QoS
+# 1 across all clients. Each subscription is a consumer of the same JetStream stream, and a stream is limited
+# to 1,000 consumers. The next SUBACK returns Failure (0x80). QoS 0 has no such limit. To raise it, set
+# `default_max_consumers` in the JetStream limits.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# github.com/nats-io/nats-server/v2 v2.15.2: when a second connection takes over a client id, the will of the first is not published. It is when the network
-# ends the first one: both are an end without DISCONNECT, after which the will is due (3.1.1, 3.1.2.5). A device that comes back before its
-# old connection is noticed leaves no trace of its absence, and who waits for `offline` to start anew misses it.
+# github.com/nats-io/nats-server/v2 v2.15.2: when a second connection takes over a client ID, the will message
+# of the first connection is not published. It is published if the first connection fails on the network. In
+# both cases the connection closes without DISCONNECT, so the will is required (MQTT 3.1.1, 3.1.2.5).
+#
+# If a device reconnects before the server detects the dead connection, subscribers that rely on its `offline`
+# will message to reset their state never receive it.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# @nestjs/microservices 12.6.3 (npm), MQTT: of the handlers whose filters match a topic one alone is called, though the client has subscribed for all of them: a
-# logger for `pump/#` misses what a handler for `pump/speed` takes. And a JSON object with a field `data`, as many devices send, reaches the handler as the
-# value of that field; the fields beside it, as its time, are gone.
+# @nestjs/microservices 12.6.3 (npm), MQTT transport: if the filters of several handlers match a topic, only
+# one handler is called, although the client subscribes to all of the filters. A logger for `pump/#` misses
+# the messages that a handler for `pump/speed` receives.
+#
+# In addition, if the payload is a JSON object with a `data` field, as many devices send, the handler receives
+# only the value of that field. Other fields, such as a timestamp, are lost.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

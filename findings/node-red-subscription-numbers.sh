@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Node-RED 4.1.18 numbers its subscriptions anew at each start, in the order of the nodes, and drops what comes with another number (subscription
-# identifier, MQTT 5.0). What the broker kept while Node-RED was away has the numbers of before: if a node was added meanwhile in front of others, their
-# waiting messages are acknowledged and reach no flow, without a word in the log. With 3.1.1 there are no numbers, and they arrive.
+# Node-RED 4.1.18 reassigns its MQTT 5.0 subscription identifiers at each start, in the order of the flow's
+# nodes, and drops messages whose identifier does not match. Messages that the broker queued while Node-RED
+# was offline carry the old identifiers. If a node was inserted before existing nodes in the meantime, their
+# queued messages are acknowledged but reach no flow, and no error is logged. MQTT 3.1.1 has no subscription
+# identifiers and is not affected.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
-chmod 755 "$dir" # mosquitto gives up root
+chmod 755 "$dir" # mosquitto drops root privileges
 cd "$dir"
 apt-get download mosquitto=2.0.11-1.2+deb12u2 libdlt2 libwrap0 libcjson1 >/dev/null 2>log || { cat log; exit 1; }
 for package in *.deb; do dpkg -x "$package" .; done
@@ -27,7 +29,7 @@ const port = async () => {
   return port
 }
 
-// run starts Node-RED with a flow that tells what comes, ends it as a power cut does when `until` was told or `wait` has passed since it connected.
+// run starts Node-RED with a flow that logs received messages, kills it `wait` ms after it connects, and returns the first logged payload.
 async function run(broker, protocolVersion, clientid, filters, wait) {
   const flow = [{ id: 'tab', type: 'tab' },
     { id: 'broker', type: 'mqtt-broker', broker: '127.0.0.1', port: broker, clientid, autoConnect: true, protocolVersion, keepalive: 60, cleansession: false, sessionExpiry: 3600 },

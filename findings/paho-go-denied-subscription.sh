@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# github.com/eclipse/paho.mqtt.golang v1.5.1: a subscription that the server denies (SUBACK 0x80) completes without an error. Error() is nil; the 128 is
-# only in SubscribeToken.Result(), which few programs read. They wait for messages that nobody may send them.
-# A refused login costs two attempts: after "not authorized" the client tries again at once with MQTT 3.1, so limits for failed logins count double.
+# github.com/eclipse/paho.mqtt.golang v1.5.1: a subscription that the server denies with SUBACK Failure (0x80)
+# completes without an error. Error() returns nil. The code 128 appears only in SubscribeToken.Result(), which
+# few applications check, so they wait for messages that will never arrive.
+#
+# In addition, a refused login causes two attempts: after "not authorized", the client immediately retries
+# with MQTT 3.1. It therefore counts twice against limits on failed logins.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -25,7 +28,7 @@ import (
 	"github.com/eclipse/paho.mqtt.golang/packets"
 )
 
-// serve refuses the first login, with both versions, and every subscription.
+// serve refuses the first login, under both protocol versions, and denies every subscription.
 func serve(listener net.Listener) {
 	for n := 1; ; n++ {
 		conn, _ := listener.Accept()

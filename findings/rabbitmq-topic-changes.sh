@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# RabbitMQ 4.2.5, MQTT plugin: a topic does not arrive as it was sent. `.` becomes `/`, which its pages mention, and `*` becomes `+`: the subscriber gets a
-# PUBLISH whose topic name holds a wildcard, which MQTT forbids (4.7.1), and which strict clients end the connection for. Behind the gateway topics are
-# routing keys of AMQP, where `.` parts the words and `*` stands for one. And `#` has topics that begin with `$`, against 4.7.2.
-# Needs micromamba, as RabbitMQ needs Erlang.
+# RabbitMQ 4.2.5, MQTT plugin: topic names are altered in transit. `.` becomes `/`, which is documented, and
+# `*` becomes `+`. The subscriber then receives a PUBLISH with a wildcard in its topic name, which MQTT
+# forbids (4.7.1) and which makes strict clients disconnect. The cause is that the plugin maps topics to AMQP
+# routing keys, where `.` separates words and `*` matches one word. In addition, `#` matches topics that begin
+# with `$`, which violates 4.7.2.
+#
+# This script requires micromamba, because RabbitMQ needs Erlang.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'kill $(cat pid) && wait; epmd -kill >/dev/null; rm -rf "$dir"' EXIT

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# go.etcd.io/raft/v3 v3.7.0 gives no error for a change of members that it does not take. While one change is under way, ProposeConfChange of another one
-# returns nil, and an empty normal entry is replicated in its place. ErrProposalDropped would be expected, as for other proposals that are not taken.
-# Who counts the entries that come back to tell proposers what became of theirs has one more than there were.
+# go.etcd.io/raft/v3 v3.7.0 returns no error when it drops a membership change. While one change is pending,
+# ProposeConfChange for a second change returns nil, and an empty normal entry is replicated in its place.
+# Other dropped proposals return ErrProposalDropped. Code that counts committed entries to match them with
+# their proposals sees one entry too many.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -48,7 +49,7 @@ func main() {
 	})
 }
 
-// step does what a node has to do until it rests, and shows the entries that are committed.
+// step processes Ready updates until the node is idle, and prints the committed entries.
 func step(node *raft.RawNode, store *raft.MemoryStorage, show func(*raftpb.Entry)) {
 	for node.HasReady() {
 		r := node.Ready()

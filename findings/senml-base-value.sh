@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# github.com/mainflux/senml v1.0.1: Normalize adds a base value (`bv`) to the record that holds it alone; by RFC 8428, 4.1 it counts for all that follow, as the
-# base name and time do. It also writes the sums into the pack that it was given, so normalizing that again adds once more. Neither gives an error: the
-# readings of a batch are wrong.
+# github.com/mainflux/senml v1.0.1: Normalize adds a base value (`bv`) only to the record that contains it.
+# According to RFC 8428, section 4.1, it applies to all following records, like the base name and base time.
+# Normalize also writes the sums into its input pack, so normalizing the same pack again adds the base value
+# twice. Both bugs produce wrong readings without an error.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# sparkplug-client 3.2.4 (npm) numbers every session alike: birth and death certificates have bdSeq 0 after each reconnect, and the death certificate
-# still has the time of the first connect. Sparkplug 3.0 has the number grow with each CONNECT, so that a host application can tell a late death
-# of an old session from the death of this one.
-# Who sees devices "die" right after they came back should look at this number before looking at the broker's wills.
+# sparkplug-client 3.2.4 (npm) uses the same sequence number for every session: birth and death certificates
+# have bdSeq 0 after each reconnect, and the death certificate keeps the timestamp of the first connection.
+# Sparkplug 3.0 requires bdSeq to increase with each CONNECT, so that a host application can distinguish a
+# late death certificate of an old session from that of the current session.
+#
+# If devices appear to go offline right after reconnecting, check bdSeq before you suspect the broker's will
+# messages.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -31,7 +34,7 @@ Aedes.createBroker().then(broker => {
     if (kind !== 'NBIRTH' && kind !== 'NDEATH') return
     console.log(kind, 'bdSeq', String(decodePayload(payload).metrics.find(m => m.name === 'bdSeq').value))
     if (kind === 'NDEATH') deaths.push(payload)
-    else if (++births < 3) setTimeout(() => Object.values(broker.clients).forEach(c => c.conn.destroy()), 50) // the network fails
+    else if (++births < 3) setTimeout(() => Object.values(broker.clients).forEach(c => c.conn.destroy()), 50) // simulates a network failure
     else {
       console.log('the deaths are', deaths[0].equals(deaths[1]) ? 'byte-equal' : 'different')
       process.exit()

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# sparkplug-payload 1.0.3 (npm) cannot read what it wrote itself: a DataSet with a column of Int8, Int16, Int32 or DateTime makes decodePayload throw,
-# and with it every other metric of the message is lost. UInt32, Int64 and Double are fine, and so is an Int32 as a metric of its own.
-# A subscriber that logs "Invalid DataSetValue" got the payload from the broker as it was published.
+# sparkplug-payload 1.0.3 (npm) cannot decode its own output: decodePayload throws on a DataSet with an Int8,
+# Int16, Int32 or DateTime column, and all other metrics in the message are lost too. UInt32, Int64 and Double
+# columns work, as does a standalone Int32 metric. If a subscriber logs "Invalid DataSetValue", the cause is
+# this library and not a payload corrupted by the broker.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# sparkplug-payload 1.0.3 (npm): a UInt64 given as BigInt and a DateTime given as Date are encoded as 0. Nobody is told.
-# JavaScript has BigInt for just these numbers, and the same value as a plain number arrives. A counter, or the time of a reading, that reads 0 at
-# every subscriber was lost by the publisher, not by the broker between them.
+# sparkplug-payload 1.0.3 (npm): a UInt64 passed as a BigInt and a DateTime passed as a Date are silently
+# encoded as 0. The same values are encoded correctly as plain numbers, although BigInt is the natural
+# JavaScript type for 64-bit integers. If a counter or a timestamp is 0 at every subscriber, the value was
+# lost in the publisher and not in the broker.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# github.com/gdamore/tcell/v3 v3.6.0: with NO_COLOR set, which asks for text without colours, a cell with a dark foreground is drawn in reverse video. Green
-# text, as a terminal view marks what is well, comes out as a bright block; bright green as plain text. To get plain text a program has to leave the colour
-# away by itself when Colors() is 0.
+# github.com/gdamore/tcell/v3 v3.6.0: when NO_COLOR is set, a cell with a dark foreground color is drawn in
+# reverse video instead of as plain text. Green text, commonly used for a healthy status, appears as a bright
+# block, while bright green appears as plain text. Workaround: do not set colors when Colors() returns 0.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

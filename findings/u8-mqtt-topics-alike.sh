@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# u8-mqtt 0.6.7 (npm): a handler is also given messages of topics that differ from its own in upper and lower case or by a slash at the beginning. The
-# broker keeps the three topics apart, as MQTT does (4.7.3), and delivers each message once; the client's router does not. A program that listens to two of
-# them handles each message twice.
+# u8-mqtt 0.6.7 (npm): a handler also receives messages for topics that differ from its own only in letter
+# case or by a leading slash. The broker treats the three topics as distinct, as MQTT requires (4.7.3), and
+# delivers each message once, but the client's router does not distinguish them. An application that
+# subscribes to two of these topics handles each message twice.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -36,5 +37,5 @@ await new Promise(resolve => setTimeout(resolve, 500))
 console.log(seen.sort().join('\n'))
 process.exit()
 EOF
-timeout 60 node show.mjs | grep ' has ' | tee got # the client also tells of its connection
+timeout 60 node show.mjs | grep ' has ' | tee got # filters out the client's connection log lines
 diff want got && echo 'as described'

@@ -2,29 +2,30 @@ package mqtt
 
 import "encoding/binary"
 
-// Ack is PUBACK (3.4), PUBREC (3.5), PUBREL (3.6) or PUBCOMP (3.7): four packets of one form.
+// Ack is a PUBACK (3.4), PUBREC (3.5), PUBREL (3.6) or PUBCOMP (3.7) packet. All four have the same
+// layout:
 //
 //	| type | reserved flags | remaining length |
 //	| packet identifier, two bytes |
 //	| reason code: V5; absent when it is Success and there are no properties |
 //	| property length | properties: V5; absent when there are none |
 type Ack struct {
-	Type       Type // set it before Decode and Append
-	PacketID   uint16
-	Code       ReasonCode // Success in V311
-	Properties Properties // Reason String and User Property
+	Type       Type       // must be set before calling Decode or Append
+	PacketID   uint16     // identifier of the PUBLISH; never 0
+	Code       ReasonCode // always Success before MQTT 5.0
+	Properties Properties // may contain Reason String and User Property
 }
 
-// NewPuback answers a PUBLISH of QoS 1.
+// NewPuback returns a PUBACK, the response to a QoS 1 PUBLISH.
 func NewPuback(id uint16, code ReasonCode) Ack { return Ack{Type: PUBACK, PacketID: id, Code: code} }
 
-// NewPubrec answers a PUBLISH of QoS 2.
+// NewPubrec returns a PUBREC, the response to a QoS 2 PUBLISH.
 func NewPubrec(id uint16, code ReasonCode) Ack { return Ack{Type: PUBREC, PacketID: id, Code: code} }
 
-// NewPubrel answers a PUBREC.
+// NewPubrel returns a PUBREL, the response to a PUBREC.
 func NewPubrel(id uint16, code ReasonCode) Ack { return Ack{Type: PUBREL, PacketID: id, Code: code} }
 
-// NewPubcomp answers a PUBREL.
+// NewPubcomp returns a PUBCOMP, the response to a PUBREL.
 func NewPubcomp(id uint16, code ReasonCode) Ack { return Ack{Type: PUBCOMP, PacketID: id, Code: code} }
 
 var (
@@ -35,7 +36,7 @@ var (
 	releasedCodes = newReasonCodeSet(Success, PacketIdentifierNotFound)
 )
 
-// allows tells whether the packet may carry the code.
+// allows reports whether code is a valid reason code for the packet's type.
 func (a *Ack) allows(code ReasonCode) bool {
 	if a.Type == PUBACK || a.Type == PUBREC {
 		return receivedCodes.contains(code)
@@ -43,14 +44,16 @@ func (a *Ack) allows(code ReasonCode) bool {
 	return releasedCodes.contains(code)
 }
 
-// Decode reads the packet behind its fixed header. Type says which of the four it is.
+// Decode parses body, the bytes after the fixed header, as the packet type in the Type field.
+// Decoded properties alias body. It returns an [*Error] if the packet is invalid, for example if
+// the packet identifier is zero or the reason code is not allowed for the type.
 func (a *Ack) Decode(v Version, flags byte, body []byte) error {
 	a.Code = Success
 	a.Properties.Reset()
 	if err := checkFlags(v, a.Type, flags); err != nil {
 		return err
 	}
-	id, rest, err := takePacketID(body)
+	id, rest, err := consumePacketID(body)
 	if err != nil {
 		return err
 	}
@@ -68,7 +71,7 @@ func (a *Ack) Decode(v Version, flags byte, body []byte) error {
 	if len(rest) == 0 {
 		return nil
 	}
-	if rest, err = a.Properties.take(rest, answerProperties); err != nil {
+	if rest, err = a.Properties.consume(rest, ackProperties); err != nil {
 		return err
 	}
 	if len(rest) > 0 {
@@ -77,11 +80,14 @@ func (a *Ack) Decode(v Version, flags byte, body []byte) error {
 	return nil
 }
 
-// ShortAckSize is the number of bytes of an acknowledgement that has only its packet identifier.
+// ShortAckSize is the size in bytes of an acknowledgement that consists of only the fixed header
+// and the packet identifier.
 const ShortAckSize = 4
 
-// DecodeShort reads the whole packet, Type too, if b begins with a valid acknowledgement of
-// ShortAckSize bytes, which is the same in all versions. Else it gives false and leaves a alone.
+// DecodeShort is a fast path for acknowledgements of [ShortAckSize] bytes, which are encoded
+// identically in all protocol versions. If b starts with a valid one, fixed header included,
+// DecodeShort sets all fields, including Type, and returns true. Otherwise it returns false and
+// leaves the receiver unchanged.
 func (a *Ack) DecodeShort(b []byte) bool {
 	if len(b) < ShortAckSize || b[1] != 2 {
 		return false
@@ -95,20 +101,21 @@ func (a *Ack) DecodeShort(b []byte) bool {
 	return true
 }
 
-// Append writes the packet in its shortest form.
+// Append appends the shortest encoding of the packet to dst and returns the extended slice. Before
+// MQTT 5.0, Code and Properties are omitted.
 func (a *Ack) Append(dst []byte, v Version) []byte {
-	if v != V5 || a.Properties.Has&answerProperties == 0 {
+	if v != V5 || a.Properties.Has&ackProperties == 0 {
 		return AppendAck(dst, v, a.Type, a.PacketID, a.Code)
 	}
-	propertySize := a.Properties.size(answerProperties)
+	propertySize := a.Properties.size(ackProperties)
 	dst = appendHeader(dst, a.Type, a.Type.reservedFlags(), 2+1+varintSize(propertySize)+propertySize)
 	dst = binary.BigEndian.AppendUint16(dst, a.PacketID)
 	dst = append(dst, byte(a.Code))
-	return a.Properties.append(dst, answerProperties, propertySize)
+	return a.Properties.append(dst, ackProperties, propertySize)
 }
 
-// AppendAck writes a PUBACK, PUBREC, PUBREL or PUBCOMP without properties: 4 bytes, or 5 in V5 with
-// a code that is not Success.
+// AppendAck appends a PUBACK, PUBREC, PUBREL or PUBCOMP without properties to dst and returns the
+// extended slice. The packet is 4 bytes long, or 5 bytes if v is V5 and code is not Success.
 func AppendAck(dst []byte, v Version, t Type, id uint16, code ReasonCode) []byte {
 	first := byte(t)<<4 | t.reservedFlags()
 	if v != V5 || code == Success {

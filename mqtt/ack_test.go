@@ -17,14 +17,14 @@ func TestAckForms(t *testing.T) {
 		if got := string(test.ack.Append(nil, V5)); got != test.v5 {
 			t.Errorf("%v, 5.0: %x, want %x", test.ack.Type, got, test.v5)
 		}
-		test.ack.Properties.AddUser("k", "v") // which V311 does not have
+		test.ack.Properties.AddUser("k", "v") // must be omitted for V311
 		if got := string(test.ack.Append(nil, V311)); got != test.v311 {
 			t.Errorf("%v, 3.1.1: %x, want %x", test.ack.Type, got, test.v311)
 		}
 	}
 }
 
-// A reason code and an empty list of properties is a longer way to say the same.
+// An explicit reason code and an empty property list decode to the same packet as the short form.
 func TestAckLongForms(t *testing.T) {
 	for _, body := range []string{"\x00\x01\x00", "\x00\x01\x00\x00"} {
 		ack := Ack{Type: PUBACK}

@@ -1,20 +1,25 @@
 package mqtt
 
-// Auth is a step of an enhanced authentication exchange (3.15). V311 does not have it.
+// Auth is an AUTH packet, one step of an enhanced authentication exchange (3.15). It exists only in
+// MQTT 5.0.
 //
 //	| 1111 0000 | remaining length |
 //	| reason code | property length | properties |   all absent for Success without properties
 type Auth struct {
-	Code       ReasonCode // Success, ContinueAuthentication or ReAuthenticate
-	Properties Properties // Authentication Method and Data, Reason String, User Property
+	Code ReasonCode // Success, ContinueAuthentication or ReAuthenticate
+	// May contain Authentication Method, Authentication Data, Reason String and User Property.
+	Properties Properties
 }
 
-// authCodes are what an AUTH may carry. [MQTT-3.15.2-1]
+// authCodes is the set of reason codes allowed in AUTH [MQTT-3.15.2-1].
 var authCodes = newReasonCodeSet(Success, ContinueAuthentication, ReAuthenticate)
 
-// Decode reads the packet behind its fixed header. [MQTT-3.15.1-1] An Authentication Method is
-// there whenever there are properties; only the form without any, which the specification allows
-// for Success, lacks it (3.15.2.1, 3.15.2.2.2).
+// Decode parses body, the bytes after the fixed header. Decoded properties alias body. It returns
+// an [*Error] if the packet is invalid, if a reserved flag is set [MQTT-3.15.1-1], or if v is not
+// V5.
+//
+// Authentication Method is required unless body is empty, a form that the specification allows for
+// Success (3.15.2.1, 3.15.2.2.2).
 func (a *Auth) Decode(v Version, flags byte, body []byte) (err error) {
 	a.Code = Success
 	a.Properties.Reset()
@@ -31,7 +36,7 @@ func (a *Auth) Decode(v Version, flags byte, body []byte) (err error) {
 	if !authCodes.contains(a.Code) {
 		return errReasonCode
 	}
-	rest, err := a.Properties.take(body[1:], authProperties)
+	rest, err := a.Properties.consume(body[1:], authProperties)
 	if err != nil {
 		return err
 	}
@@ -44,7 +49,8 @@ func (a *Auth) Decode(v Version, flags byte, body []byte) (err error) {
 	return nil
 }
 
-// Append writes the packet in its shortest form. In V311, which has no AUTH, it writes nothing.
+// Append appends the shortest encoding of the packet to dst and returns the extended slice. If v is
+// not V5, it returns dst unchanged, because earlier versions have no AUTH packet.
 func (a *Auth) Append(dst []byte, v Version) []byte {
 	if v != V5 {
 		return dst

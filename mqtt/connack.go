@@ -1,24 +1,26 @@
 package mqtt
 
-// Connack answers CONNECT (3.2).
+// Connack is a CONNACK packet, the server's response to CONNECT (3.2).
 //
 //	| 0010 0000 | remaining length |
 //	| 0000000 session-present | reason code (V5) or return code (V311) |
 //	| property length | properties: V5 |
 type Connack struct {
-	SessionPresent bool
-	Code           ReasonCode // in V311 one of the six that have a return code; see ConnackV311
-	Properties     Properties
+	SessionPresent bool // the server resumed an existing session
+	// Before MQTT 5.0, sent as one of six return codes; see ReasonCode.ConnackV311.
+	Code       ReasonCode
+	Properties Properties // MQTT 5.0 only (3.2.2.3)
 }
 
-// connackCodes are what a CONNACK may carry. [MQTT-3.2.2-8]
+// connackCodes is the set of reason codes allowed in CONNACK [MQTT-3.2.2-8].
 var connackCodes = newReasonCodeSet(Success, UnspecifiedError, MalformedPacket, ProtocolError, ImplementationSpecificError,
 	UnsupportedProtocolVersion, ClientIdentifierNotValid, BadUserNameOrPassword, NotAuthorized, ServerUnavailable, ServerBusy,
 	Banned, BadAuthenticationMethod, TopicNameInvalid, PacketTooLarge, QuotaExceeded, PayloadFormatInvalid,
 	RetainNotSupported, QoSNotSupported, UseAnotherServer, ServerMoved, ConnectionRateExceeded)
 
-// Decode reads the packet behind its fixed header. The return code of V311 becomes the reason code
-// that means the same.
+// Decode parses body, the bytes after the fixed header. Decoded properties alias body. An MQTT 3.1
+// or 3.1.1 return code is converted to the equivalent reason code. Decode returns an [*Error] if
+// the packet is invalid.
 func (c *Connack) Decode(v Version, flags byte, body []byte) error {
 	c.Properties.Reset()
 	if err := checkFlags(v, CONNACK, flags); err != nil {
@@ -29,10 +31,10 @@ func (c *Connack) Decode(v Version, flags byte, body []byte) error {
 	}
 	present := body[0]
 	if v == V31 {
-		present = 0 // the whole byte is reserved
+		present = 0 // MQTT 3.1 reserves the whole byte
 	}
 	if present > 1 { // [MQTT-3.2.2-1]
-		return malformed("reserved acknowledge flag is set")
+		return malformed("a reserved Connect Acknowledge flag is set")
 	}
 	c.SessionPresent, c.Code = present == 1, ReasonCode(body[1])
 	rest := body[2:]
@@ -46,7 +48,7 @@ func (c *Connack) Decode(v Version, flags byte, body []byte) error {
 			return errReasonCode
 		}
 		var err error
-		if rest, err = c.Properties.take(rest, connackProperties); err != nil {
+		if rest, err = c.Properties.consume(rest, connackProperties); err != nil {
 			return err
 		}
 		if err := c.Properties.checkAuth(); err != nil {
@@ -57,13 +59,14 @@ func (c *Connack) Decode(v Version, flags byte, body []byte) error {
 		return errTrailing
 	}
 	if c.SessionPresent && c.Code != Success { // [MQTT-3.2.2-6]
-		return protocolError("session present on a refused connection")
+		return protocolError("Session Present is set although the connection was refused")
 	}
 	return nil
 }
 
-// Append writes the packet. Session present goes out with Success only [MQTT-3.2.2-6], and not in
-// V31, where it is reserved; V311 writes Code.ConnackV311.
+// Append appends the encoded packet to dst and returns the extended slice. The Session Present flag
+// is set only if Code is Success [MQTT-3.2.2-6], and never for V31, which reserves that bit. Before
+// MQTT 5.0, Code is converted with [ReasonCode.ConnackV311].
 func (c *Connack) Append(dst []byte, v Version) []byte {
 	present := bit(c.SessionPresent && c.Code == Success && v != V31, 0)
 	if v != V5 {

@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 )
 
-// Connect opens a session (3.1). It is the first packet of a client and the only one that says
-// which version follows.
+// Connect is a CONNECT packet (3.1). It is the first packet that a client sends, and it determines
+// the protocol version of the connection.
 //
 //	| 0001 0000 | remaining length |
 //	| 0 | 4 | M | Q | T | T | protocol level |     V31: | 0 | 6 | M | Q | I | s | d | p | 3 |
@@ -17,21 +17,24 @@ import (
 //	| username |                                            when its flag is set
 //	| password |                                            when its flag is set
 type Connect struct {
-	// of the packet, or, after an Error, of the CONNACK that may answer it; 0: nobody can tell
-	Version    Version
-	Bridge     bool   // the protocol level is marked, as bridges do: see bridgeMark
-	CleanStart bool   // Clean Session in V311
-	KeepAlive  uint16 // seconds; 0: none
-	Properties Properties
-	ClientID   []byte // empty: the server assigns one
+	// Version is the protocol version of the packet. If Decode fails, it is the version in which to
+	// encode the CONNACK, or 0 if the version could not be determined.
+	Version Version
+	// Bridge reports whether the high bit of the protocol level is set. Bridges such as Mosquitto's
+	// set it to request No Local and Retain As Published behavior before MQTT 5.0.
+	Bridge     bool
+	CleanStart bool       // called Clean Session in MQTT 3.1.1
+	KeepAlive  uint16     // in seconds; 0 disables keep alive
+	Properties Properties // MQTT 5.0 only (3.1.2.11)
+	ClientID   []byte     // if empty, the server assigns an identifier
 
 	HasWill bool
-	Will    Will // valid when HasWill
+	Will    Will // valid only if HasWill is set
 
 	HasUsername bool
-	Username    []byte // valid when HasUsername
+	Username    []byte // valid only if HasUsername is set
 	HasPassword bool
-	Password    []byte // valid when HasPassword; binary
+	Password    []byte // binary data; valid only if HasPassword is set
 }
 
 // The bits of the connect flags (3.1.2.3).
@@ -45,12 +48,13 @@ const (
 	flagUsername   = 1 << 7
 )
 
-// bridgeMark is the bit of the protocol level with which bridges of mosquitto, and others after it,
-// say before 5.0 what a 5.0 client says with its subscriptions: that they want no copy of their own
-// messages, and the retain flag as it was published.
+// bridgeMark is the bit of the protocol level that marks the client as a bridge, a convention
+// introduced by Mosquitto. Before MQTT 5.0 it replaces the No Local and Retain As Published
+// subscription options: the bridge does not receive its own messages, and the retain flag is
+// forwarded unchanged.
 const bridgeMark = 1 << 7
 
-// The protocol names, with their lengths.
+// The protocol names, including their two-byte length prefixes.
 const (
 	protocolName    = "\x00\x04MQTT"
 	protocolNameV31 = "\x00\x06MQIsdp"
@@ -58,34 +62,36 @@ const (
 
 var (
 	errProtocolName  = &Error{UnsupportedProtocolVersion, "protocol name is neither MQTT nor MQIsdp"}
-	errProtocolLevel = &Error{UnsupportedProtocolVersion, "protocol level is none of 3 (3.1, with the name MQIsdp), 4 (3.1.1) and 5 (5.0)"}
-	errClientIDV311  = &Error{ClientIdentifierNotValid, "client identifier is empty and Clean Session is 0"}
+	errProtocolLevel = &Error{UnsupportedProtocolVersion, "protocol level must be 3 (MQTT 3.1, protocol name MQIsdp), 4 (MQTT 3.1.1) or 5 (MQTT 5.0)"}
+	errClientIDV311  = &Error{ClientIdentifierNotValid, "an empty client identifier requires Clean Session to be set"}
 )
 
-// Decode reads the packet behind its fixed header, whose flags ParseHeader has checked, and finds
-// the version by itself.
+// Decode parses body, the bytes after the fixed header, and sets Version from the packet. It takes
+// no flags argument because [ParseHeader] has already validated them. Decoded byte slices alias
+// body. Decode returns an [*Error] if the packet is invalid.
 //
-// A protocol that it does not speak gives the code UnsupportedProtocolVersion; Version is then the
-// one whose CONNACK the client is most likely to understand: V311 for a level below 5, V5 above.
-// [MQTT-3.1.2-1] [MQTT-3.1.2-2]
+// For an unsupported protocol name or level, the error code is UnsupportedProtocolVersion
+// [MQTT-3.1.2-1] [MQTT-3.1.2-2]. Version is then set to the version whose CONNACK the client is
+// most likely to understand: V311 for a level below 5 or the protocol name MQIsdp, and V5
+// otherwise.
 func (c *Connect) Decode(body []byte) error {
 	c.reset()
-	rest, err := c.takeProtocol(body)
+	rest, err := c.consumeProtocol(body)
 	if err != nil {
 		return err
 	}
-	flags, rest, ok := takeByte(rest)
+	flags, rest, ok := consumeByte(rest)
 	if !ok {
 		return errTruncated
 	}
 	if err := c.applyFlags(flags); err != nil {
 		return err
 	}
-	if c.KeepAlive, rest, ok = takeUint16(rest); !ok {
+	if c.KeepAlive, rest, ok = consumeUint16(rest); !ok {
 		return errTruncated
 	}
 	if c.Version == V5 {
-		if rest, err = c.Properties.take(rest, connectProperties); err != nil {
+		if rest, err = c.Properties.consume(rest, connectProperties); err != nil {
 			return err
 		}
 		if err := c.Properties.checkAuth(); err != nil {
@@ -103,19 +109,19 @@ func (c *Connect) reset() {
 	c.Properties.Reset()
 }
 
-// takeProtocol reads protocol name and level.
-func (c *Connect) takeProtocol(body []byte) (rest []byte, err error) {
+// consumeProtocol parses the protocol name and level, and sets Version and Bridge.
+func (c *Connect) consumeProtocol(body []byte) (rest []byte, err error) {
 	name := protocolName
 	if !bytes.HasPrefix(body, []byte(name)) {
 		if name = protocolNameV31; !bytes.HasPrefix(body, []byte(name)) {
-			if _, _, ok := takeBinary(body); !ok {
+			if _, _, ok := consumeBinary(body); !ok {
 				return nil, errTruncated
 			}
 			c.Version = V5
 			return nil, errProtocolName
 		}
 	}
-	level, rest, ok := takeByte(body[len(name):])
+	level, rest, ok := consumeByte(body[len(name):])
 	if !ok {
 		return nil, errTruncated
 	}
@@ -129,8 +135,9 @@ func (c *Connect) takeProtocol(body []byte) (rest []byte, err error) {
 	return nil, errProtocolLevel
 }
 
-// applyFlags reads the connect flags. [MQTT-3.1.2-3] [MQTT-3.1.2-11] to [MQTT-3.1.2-13]; 3.1.1:
-// [MQTT-3.1.2-22]. In V31 nobody looks at those that mean nothing.
+// applyFlags validates the connect flags and sets the corresponding fields. For V31, flags that
+// have no meaning are ignored instead of rejected. [MQTT-3.1.2-3] [MQTT-3.1.2-11] to
+// [MQTT-3.1.2-13]; 3.1.1: [MQTT-3.1.2-22].
 func (c *Connect) applyFlags(flags byte) error {
 	if c.Version == V31 {
 		flags &^= flagReserved
@@ -149,24 +156,24 @@ func (c *Connect) applyFlags(flags byte) error {
 	c.Will.Retain = flags&flagWillRetain != 0
 	switch {
 	case c.Will.QoS == 3:
-		return malformed("will QoS is 3")
+		return malformed("will QoS must be 0, 1 or 2")
 	case !c.HasWill && (c.Will.QoS != 0 || c.Will.Retain):
 		return malformed("will QoS or will retain is set without a will")
 	case c.HasPassword && !c.HasUsername && c.Version != V5:
-		return malformed("password without a username")
+		return malformed("password is set without a username")
 	}
 	return nil
 }
 
-// decodePayload reads the fields that the flags have announced, in their order. [MQTT-3.1.3-1] In
-// V31 a user name and a password may be announced and missing, since clients of the version before
-// it did so.
+// decodePayload parses, in order, the payload fields that the connect flags announce
+// [MQTT-3.1.3-1]. For compatibility with its predecessor, MQTT 3.1 allows the username and password
+// to be missing even if their flags are set.
 func (c *Connect) decodePayload(rest []byte) (err error) {
-	if c.ClientID, rest, err = takeString(rest); err != nil { // [MQTT-3.1.3-3] [MQTT-3.1.3-4]
+	if c.ClientID, rest, err = consumeString(rest); err != nil { // [MQTT-3.1.3-3] [MQTT-3.1.3-4]
 		return err
 	}
 	if c.HasWill {
-		if rest, err = c.Will.take(c.Version, rest); err != nil {
+		if rest, err = c.Will.consume(c.Version, rest); err != nil {
 			return err
 		}
 	}
@@ -174,7 +181,7 @@ func (c *Connect) decodePayload(rest []byte) (err error) {
 		c.HasUsername = false
 	}
 	if c.HasUsername {
-		if c.Username, rest, err = takeString(rest); err != nil { // [MQTT-3.1.3-12]
+		if c.Username, rest, err = consumeString(rest); err != nil { // [MQTT-3.1.3-12]
 			return err
 		}
 	}
@@ -183,7 +190,7 @@ func (c *Connect) decodePayload(rest []byte) (err error) {
 	}
 	if c.HasPassword {
 		var ok bool
-		if c.Password, rest, ok = takeBinary(rest); !ok {
+		if c.Password, rest, ok = consumeBinary(rest); !ok {
 			return errTruncated
 		}
 	}
@@ -197,7 +204,8 @@ func (c *Connect) decodePayload(rest []byte) (err error) {
 	return nil
 }
 
-// Append writes the packet for the version v; Version is not looked at.
+// Append appends the packet, encoded for version v, to dst and returns the extended slice. It
+// ignores the Version field. It panics if a field is longer than 65,535 bytes.
 func (c *Connect) Append(dst []byte, v Version) []byte {
 	name := protocolName
 	if v == V31 {
@@ -258,10 +266,11 @@ func (c *Connect) flags() byte {
 	return flags
 }
 
-// checkAuth refuses authentication data without a method (3.1.2.11.10).
+// checkAuth returns an error if Authentication Data is present without an Authentication Method
+// (3.1.2.11.10).
 func (p *Properties) checkAuth() error {
 	if p.Has.Contains(PropAuthData) && !p.Has.Contains(PropAuthMethod) {
-		return protocolError("Authentication Data without an Authentication Method")
+		return protocolError("Authentication Data is present without an Authentication Method")
 	}
 	return nil
 }

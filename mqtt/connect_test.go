@@ -23,7 +23,8 @@ func TestConnectFields(t *testing.T) {
 	}
 }
 
-// The version after a refusal is that of the CONNACK which the client may understand.
+// After a decoding error, Version is the version whose CONNACK the client is most likely to
+// understand.
 func TestConnectVersion(t *testing.T) {
 	for _, test := range []struct {
 		name, body string
@@ -58,8 +59,8 @@ func TestConnectVersion(t *testing.T) {
 	}
 }
 
-// What a client may well send, though it looks odd.
-func TestConnectAccepts(t *testing.T) {
+// Unusual but valid CONNECT packets are accepted.
+func TestConnectAcceptsUnusualValidPackets(t *testing.T) {
 	for name, body := range map[string]string{
 		"no client id, 5.0":                     "\x00\x04MQTT\x05\x00\x00\x00\x00\x00\x00",
 		"no client id but clean, 3.1.1":         "\x00\x04MQTT\x04\x02\x00\x00\x00\x00",
@@ -103,7 +104,7 @@ func TestConnackV311(t *testing.T) {
 	}
 }
 
-func TestSubackV311SaysOnlyThatItFailed(t *testing.T) {
+func TestSubackV311UsesSingleFailureCode(t *testing.T) {
 	suback := Suback{PacketID: 1, Codes: []ReasonCode{GrantedQoS2, NotAuthorized, QuotaExceeded}}
 	if got := string(suback.Append(nil, V311)); got != "\x90\x05\x00\x01\x02\x80\x80" {
 		t.Errorf("%x", got)
@@ -136,7 +137,7 @@ func TestSubscribeFields(t *testing.T) {
 	}
 }
 
-// Each packet has the reason codes of its table (3.2.2.2, 3.4.2.1 and so on), and no others.
+// Each packet type accepts exactly the reason codes in its table (3.2.2.2, 3.4.2.1 and so on).
 func TestReasonCodesOfEachPacket(t *testing.T) {
 	for _, test := range []struct {
 		v      Version

@@ -1,18 +1,19 @@
 package mqtt
 
-// Disconnect is the last packet of a connection: from the client, and in V5 also from the server
-// (3.14).
+// Disconnect is a DISCONNECT packet, the last packet on a connection (3.14). Clients can send it in
+// every protocol version, servers only in MQTT 5.0.
 //
 //	| 1110 0000 | remaining length |
 //	| reason code: V5; absent when it is NormalDisconnection and there are no properties |
 //	| property length | properties: V5; absent when there are none |
 type Disconnect struct {
-	Code ReasonCode // NormalDisconnection in V311
-	// Session Expiry (client only), Server Reference (server only), Reason String, User Property
+	Code ReasonCode // always NormalDisconnection before MQTT 5.0
+	// Properties may contain Session Expiry Interval (sent by clients only), Server Reference (sent
+	// by servers only), Reason String and User Property.
 	Properties Properties
 }
 
-// disconnectCodes are what a DISCONNECT may carry. [MQTT-3.14.2-1]
+// disconnectCodes is the set of reason codes allowed in DISCONNECT [MQTT-3.14.2-1].
 var disconnectCodes = newReasonCodeSet(NormalDisconnection, DisconnectWithWill, UnspecifiedError, MalformedPacket, ProtocolError,
 	ImplementationSpecificError, NotAuthorized, ServerBusy, ServerShuttingDown, KeepAliveTimeout, SessionTakenOver,
 	TopicFilterInvalid, TopicNameInvalid, ReceiveMaximumExceeded, TopicAliasInvalid, PacketTooLarge, MessageRateTooHigh,
@@ -20,7 +21,8 @@ var disconnectCodes = newReasonCodeSet(NormalDisconnection, DisconnectWithWill, 
 	ServerMoved, SharedSubscriptionsNotSupported, ConnectionRateExceeded, MaximumConnectTime,
 	SubscriptionIdentifiersNotSupported, WildcardSubscriptionsNotSupported)
 
-// Decode reads the packet behind its fixed header. [MQTT-3.14.1-1]
+// Decode parses body, the bytes after the fixed header. Decoded properties alias body. It returns
+// an [*Error] if the packet is invalid or a reserved flag is set [MQTT-3.14.1-1].
 func (d *Disconnect) Decode(v Version, flags byte, body []byte) (err error) {
 	d.Code = NormalDisconnection
 	d.Properties.Reset()
@@ -39,7 +41,7 @@ func (d *Disconnect) Decode(v Version, flags byte, body []byte) (err error) {
 	}
 	rest := body[1:]
 	if len(rest) > 0 {
-		if rest, err = d.Properties.take(rest, disconnectProperties); err != nil {
+		if rest, err = d.Properties.consume(rest, disconnectProperties); err != nil {
 			return err
 		}
 	}
@@ -49,7 +51,8 @@ func (d *Disconnect) Decode(v Version, flags byte, body []byte) (err error) {
 	return nil
 }
 
-// Append writes the packet in its shortest form.
+// Append appends the shortest encoding of the packet to dst and returns the extended slice. Before
+// MQTT 5.0, Code and Properties are omitted.
 func (d *Disconnect) Append(dst []byte, v Version) []byte {
 	switch {
 	case v != V5 || d.Code == NormalDisconnection && d.Properties.Has&disconnectProperties == 0:

@@ -1,39 +1,56 @@
-// Package mqtt is the wire codec of MQTT 3.1.1 and MQTT 5.0: bytes to packets and packets to bytes,
-// for servers and for clients, without I/O, goroutines or clocks (ReadPacket, a convenience for
-// blocking clients, is the one exception).
+// Package mqtt encodes and decodes MQTT 3.1, 3.1.1 and 5.0 packets, for both servers and clients.
+// It starts no goroutines, reads no clock and performs no I/O, except in [ReadPacket] and
+// [ReadPacketInto], which are conveniences for blocking clients.
 //
-// There is one struct per packet and one file per struct, and each has two methods:
+// Each packet type is a struct with two methods:
 //
 //	func (p *X) Decode(v Version, flags byte, body []byte) error
 //	func (p *X) Append(dst []byte, v Version) []byte
 //
-// Decode takes the low four bits of the first byte and the bytes behind the fixed header, which
-// ParseHeader has found. It is strict: what the specification calls a Malformed Packet or a
-// Protocol Error comes back as an *Error that carries the reason code for the DISCONNECT or
-// CONNACK. After an error the packet's fields mean nothing, except Connect.Version.
+// # Decoding
 //
-// # Who owns the bytes
+// Call [ParseHeader] to parse the fixed header and [Header.Check] to validate it for the
+// connection's protocol version. Then call Decode on the struct for [Header.Type], passing
+// [Header.Flags] and the [Header.Remaining] bytes after the fixed header. [Connect.Decode] takes
+// only the body, because CONNECT itself determines the version.
 //
-// Decoded strings, payloads and user properties alias the body. They are good for as long as the
-// caller leaves the body alone and does not decode into the same struct again. A struct may be used
-// for any number of packets, one after the other: Decode resets it and keeps its capacity, so that
-// decoding PUBLISH and the four acknowledgements allocates nothing.
+// Decoding is strict. A packet that the specification classifies as a Malformed Packet or Protocol
+// Error results in an [*Error], which carries the reason code to send in DISCONNECT or CONNACK; for
+// exceptions, see "Checks left to the caller". After an error, all fields of the packet except
+// [Connect.Version] are undefined.
 //
-// # What Append writes
+// # Ownership of byte slices
 //
-// Append writes a whole packet, fixed header included, and leaves out what the version does not
-// have: properties and reason codes for V311. It writes properties in ascending order of identifier
-// and only those which the packet may carry. A packet that cannot be written at all, because a
-// string is longer than 65,535 bytes or the packet is longer than MaxRemaining, makes Append panic:
-// both are errors in the caller, which must bound what it sends.
+// Decoded strings, payloads and user properties alias the body. They remain valid until the caller
+// modifies the body or decodes into the same struct again; copy them to keep them longer. A struct
+// can be reused for any number of packets. Decode resets it but keeps the capacity of its slices,
+// so decoding PUBLISH, PUBACK, PUBREC, PUBREL and PUBCOMP does not allocate.
 //
-// # What is not checked here
+// # Encoding
 //
-// The codec knows one packet at a time and neither the direction nor the connection. Sessions check
-// the rest: negotiated limits (Receive Maximum, Topic Alias Maximum, Maximum Packet Size), packets
-// that only one side may send, the syntax of topic filters (package topic), No Local on shared
-// subscriptions, and subscription identifiers in a client's PUBLISH.
+// Append appends a complete packet, including the fixed header, to dst. It omits features that the
+// version lacks, such as properties and reason codes before MQTT 5.0. It writes only the properties
+// allowed in the packet type, in ascending order of identifier.
 //
-// Clauses are cited as [MQTT-x.y.z-n], the numbers of the MQTT 5.0 statements unless they say
-// 3.1.1.
+// Append does not validate field values. It panics if a string is longer than 65,535 bytes or the
+// remaining length exceeds [MaxRemaining], so the caller must limit the size of the data it sends.
+//
+// # Concurrency
+//
+// The package has no mutable global state. A packet struct must not be used concurrently while it
+// is being decoded into or modified. Append does not modify its receiver.
+//
+// # Checks left to the caller
+//
+// The codec handles one packet at a time and has no connection state. The caller must check:
+//   - negotiated limits (Receive Maximum, Topic Alias Maximum, Maximum Packet Size)
+//   - packet types that only the client or only the server may send
+//   - the syntax of topic filters (see package topic)
+//   - No Local on shared subscriptions
+//   - subscription identifiers in a PUBLISH from a client
+//
+// # Specification references
+//
+// Numbers in parentheses, such as (3.3), are sections of the specification, and [MQTT-x.y.z-n] are
+// its normative statements. Both refer to MQTT 5.0 unless marked 3.1.1.
 package mqtt

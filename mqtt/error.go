@@ -1,34 +1,36 @@
 package mqtt
 
-// Error is what every decoder returns: why a packet is refused, and the reason code that says so to
-// the peer. The connection must be closed in every case (4.13).
+// Error describes an invalid packet. All Decode methods return errors of type *Error. After any
+// such error, the network connection must be closed (4.13). Error values may be shared and must not
+// be modified.
 type Error struct {
-	Code ReasonCode
-	// for logs and the Reason String property; names the field, never quotes the peer's bytes
+	Code ReasonCode // reason code to send in CONNACK or DISCONNECT
+	// Reason describes the problem, for logs and the Reason String property. It never includes
+	// bytes received from the peer.
 	Reason string
 }
 
-// Error returns the name of the code and the reason.
+// Error returns a message of the form "mqtt: <reason code name>: <Reason>".
 func (e *Error) Error() string { return "mqtt: " + e.Code.String() + ": " + e.Reason }
 
-// Errors without a detail are made once, so that refusing a packet costs nothing.
+// Errors with fixed text are preallocated so that rejecting a packet does not allocate.
 var (
 	errReservedType     = &Error{MalformedPacket, "packet type 0 is reserved"}
-	errReservedFlags    = &Error{MalformedPacket, "reserved bits of the fixed header are not as required"}
-	errLengthTooLong    = &Error{MalformedPacket, "remaining length of more than four bytes"}
-	errLengthNotMinimal = &Error{MalformedPacket, "remaining length is not encoded in the fewest bytes"}
-	errTruncated        = &Error{MalformedPacket, "packet ends inside a field"}
-	errTrailing         = &Error{MalformedPacket, "bytes behind the last field"}
-	errString           = &Error{MalformedPacket, "string is not well-formed UTF-8 or holds U+0000"}
-	errDisallowed       = &Error{MalformedPacket, "string holds a control character or a non-character"}
-	errVarint           = &Error{MalformedPacket, "variable byte integer of more than four bytes or not in the fewest bytes"}
-	errPropertyLength   = &Error{MalformedPacket, "property length is beyond the end of the packet"}
+	errReservedFlags    = &Error{MalformedPacket, "invalid reserved flags in the fixed header"}
+	errLengthTooLong    = &Error{MalformedPacket, "remaining length is encoded in more than four bytes"}
+	errLengthNotMinimal = &Error{MalformedPacket, "remaining length is not minimally encoded"}
+	errTruncated        = &Error{MalformedPacket, "packet is truncated"}
+	errTrailing         = &Error{MalformedPacket, "unexpected bytes after the last field"}
+	errString           = &Error{MalformedPacket, "string is not valid UTF-8 or contains U+0000"}
+	errDisallowed       = &Error{MalformedPacket, "string contains a control character or a Unicode non-character"}
+	errVarint           = &Error{MalformedPacket, "variable byte integer is longer than four bytes or not minimally encoded"}
+	errPropertyLength   = &Error{MalformedPacket, "property length extends beyond the end of the packet"}
 	errPacketIDZero     = &Error{ProtocolError, "packet identifier is zero"}
-	errReasonCode       = &Error{ProtocolError, "reason code is not one that this packet may carry"}
+	errReasonCode       = &Error{ProtocolError, "reason code is not allowed in this packet type"}
 	errNotInV311        = &Error{ProtocolError, "packet type does not exist in MQTT 3.1.1"}
 	errTopicEmpty       = &Error{ProtocolError, "topic is empty"}
-	errTopicWildcard    = &Error{TopicNameInvalid, "topic name holds a wildcard character"}
-	errTooLarge         = &Error{PacketTooLarge, "packet is larger than the limit"}
+	errTopicWildcard    = &Error{TopicNameInvalid, "topic name contains a wildcard character"}
+	errTooLarge         = &Error{PacketTooLarge, "packet exceeds the size limit"}
 )
 
 func malformed(reason string) error { return &Error{MalformedPacket, reason} }

@@ -7,12 +7,11 @@ import (
 	"unsafe"
 )
 
-// fuzzDecoder feeds one packet decoder, for all versions (3.1 where flags has a bit too many), and
-// checks of what it accepts that
-//   - Append writes a packet that decodes to the same fields and is written the same again;
-//   - it is never longer than the input, since Append knows the shortest form, and is the input if
-//     the input was canonical;
-//   - the packet owns no more memory than a small multiple of the input.
+// fuzzDecoder fuzzes the decoders of the given packet types in all versions; an extra bit in flags
+// selects MQTT 3.1. For every accepted input, it checks that:
+//   - Append produces a packet that decodes to the same fields and encodes to the same bytes again.
+//   - The encoding is no longer than the input, and equals the input if the input was canonical.
+//   - The packet allocates at most a small multiple of the input size.
 func fuzzDecoder(f *testing.F, types ...Type) {
 	for _, test := range canonical {
 		h, _, _ := ParseHeader([]byte(test.bytes))
@@ -41,9 +40,9 @@ func fuzzDecoder(f *testing.F, types ...Type) {
 	})
 }
 
-// maxOwned is the greatest number of bytes that a packet may own for each byte of input: a
-// Subscription of 32 bytes for a filter of one letter, which is four bytes on the wire, and the
-// allocator's size classes.
+// maxOwned is the most memory that a packet may allocate per input byte. The worst case is a
+// 32-byte Subscription for a one-letter filter, which takes four bytes on the wire, rounded up to
+// the allocator's size classes.
 const maxOwned = 12
 
 func checkDecoder(t *testing.T, kind Type, v Version, flags byte, body []byte) {
@@ -83,7 +82,7 @@ func checkDecoder(t *testing.T, kind Type, v Version, flags byte, body []byte) {
 	}
 }
 
-// fields shows what a packet says, without what it only keeps for reuse.
+// fields formats a packet's valid fields, omitting stale values and buffers kept for reuse.
 func fields(p packet) string {
 	for _, properties := range propertiesOf(p) {
 		properties.joined = nil
@@ -117,7 +116,7 @@ func propertiesOf(p packet) []*Properties {
 	return nil
 }
 
-// ownedBytes is the memory behind a packet that is not the input's.
+// ownedBytes returns the memory that a packet refers to, excluding the input.
 func ownedBytes(p packet) int {
 	owned := 0
 	for _, properties := range propertiesOf(p) {
@@ -148,8 +147,8 @@ func FuzzPing(f *testing.F)        { fuzzDecoder(f, PINGREQ, PINGRESP) }
 func FuzzDisconnect(f *testing.F)  { fuzzDecoder(f, DISCONNECT) }
 func FuzzAuth(f *testing.F)        { fuzzDecoder(f, AUTH) }
 
-// FuzzHeader parses what may or may not be a fixed header, whole and byte by byte, with the same
-// result.
+// FuzzHeader checks that ParseHeader returns the same result for the whole input as when fed byte
+// by byte.
 func FuzzHeader(f *testing.F) {
 	for _, seed := range []string{"", "\x10", "\x30\x80\x80\x80\x01", "\x30\xff\xff\xff\xff", "\xf0\x81\x00"} {
 		f.Add([]byte(seed))
@@ -175,8 +174,9 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// DecodeShort takes what the header and Decode take, in each version, and nothing else.
-func TestDecodeShortIsDecode(t *testing.T) {
+// In every version, DecodeShort accepts exactly the short packets that ParseHeader and Decode
+// accept.
+func TestDecodeShortMatchesDecode(t *testing.T) {
 	for n := range 256 * 4 * 2 {
 		b := []byte{byte(n), byte(n >> 8 & 3), 0, byte(n >> 10)}
 		var short Ack

@@ -1,7 +1,7 @@
 package mqtt
 
-// MaxRemaining is the greatest remaining length that four bytes can say: 268,435,455 bytes, 256 MiB
-// less one (2.1.4).
+// MaxRemaining is the largest remaining length that a fixed header can encode: 268,435,455 bytes,
+// one byte less than 256 MiB (2.1.4).
 const MaxRemaining = 1<<28 - 1
 
 // MaxHeaderSize is the size of the longest fixed header in bytes.
@@ -17,19 +17,24 @@ const MaxHeaderSize = 5
 type Header struct {
 	Type      Type
 	Flags     byte   // the low four bits of the first byte
-	Remaining uint32 // bytes that follow the fixed header
-	Size      int    // bytes of the fixed header itself, 2 to 5
+	Remaining uint32 // number of bytes after the fixed header
+	Size      int    // size of the fixed header in bytes, 2 to 5
 }
 
-// Len returns the length of the whole packet in bytes, the number that Maximum Packet Size limits
-// (3.1.2.11.4).
+// Len returns the size of the whole packet in bytes. This is the size to compare with Maximum
+// Packet Size (3.1.2.11.4).
 func (h Header) Len() uint32 { return uint32(h.Size) + h.Remaining }
 
-// ParseHeader reads the fixed header at the start of b. ok is false when b ends before the header
-// does: call again with more bytes. It refuses what no version allows, as soon as the bytes are
-// there: type 0, reserved flags that are set [MQTT-2.1.3-1], and a remaining length of more than
-// four bytes. The caller compares Len with its limit before it reads on, above all before the peer
-// is authenticated.
+// ParseHeader parses the fixed header at the start of b, and does not retain b. If b holds only
+// part of the header, ok is false and err is nil; call ParseHeader again when more bytes have
+// arrived.
+//
+// It returns an [*Error], as early as possible, for headers that are invalid in every protocol
+// version: packet type 0, invalid reserved flags [MQTT-2.1.3-1], or a remaining length encoded in
+// more than four bytes. Use [Header.Check] for version-specific checks.
+//
+// Compare [Header.Len] with a size limit before buffering the body, especially if the peer is not
+// yet authenticated.
 func ParseHeader(b []byte) (h Header, ok bool, err error) {
 	if len(b) == 0 {
 		return Header{}, false, nil
@@ -54,10 +59,14 @@ func ParseHeader(b []byte) (h Header, ok bool, err error) {
 	return Header{}, false, errLengthTooLong
 }
 
-// Check refuses what the version of the connection does not allow and ParseHeader, which does not
-// know it, lets pass: an AUTH before V5, reserved flags that only V31 has a use for, and in V5 a
-// remaining length that is not in the fewest bytes [MQTT-1.5.5-1]. MQTT 3.1.1 has no such rule and
-// some of its small clients always send four bytes.
+// Check performs the version-specific validation that [ParseHeader] cannot. It returns an [*Error]
+// for:
+//   - an AUTH packet before MQTT 5.0
+//   - reserved flags that are valid only in MQTT 3.1, if v is a later version
+//   - a remaining length that is not minimally encoded, in MQTT 5.0 [MQTT-1.5.5-1]
+//
+// MQTT 3.1.1 does not require minimal encoding, and some embedded clients always send four length
+// bytes.
 func (h Header) Check(v Version) error {
 	if err := checkFlags(v, h.Type, h.Flags); err != nil {
 		return err
@@ -74,7 +83,7 @@ func (h Header) Check(v Version) error {
 	return nil
 }
 
-// appendHeader starts a packet. It panics when remaining is more than MaxRemaining.
+// appendHeader appends a fixed header to dst. It panics if remaining exceeds MaxRemaining.
 func appendHeader(dst []byte, t Type, flags byte, remaining int) []byte {
 	if remaining < 0x80 {
 		return append(dst, byte(t)<<4|flags, byte(remaining))

@@ -20,7 +20,8 @@ func TestParseHeader(t *testing.T) {
 		{"\x30\xff\xff\xff\x7f", Header{PUBLISH, 0, MaxRemaining, 5}},
 		{"\x62\x02", Header{PUBREL, 2, 2, 2}},
 		{"\xf0\x00", Header{AUTH, 0, 0, 2}},
-		{"\x30\x81\x80\x80\x00", Header{PUBLISH, 0, 1, 5}}, // not in the fewest bytes: Check tells
+		// Not minimally encoded; only Check rejects it.
+		{"\x30\x81\x80\x80\x00", Header{PUBLISH, 0, 1, 5}},
 	} {
 		for cut := range test.bytes {
 			if h, ok, err := ParseHeader([]byte(test.bytes[:cut])); ok || err != nil {
@@ -39,7 +40,8 @@ func TestParseHeader(t *testing.T) {
 	}
 }
 
-// Every first byte: the flags that table 2-2 reserves are checked as soon as the byte is there.
+// For every possible first byte, the reserved flags of table 2-2 are checked as soon as that byte
+// arrives.
 func TestReservedFlags(t *testing.T) {
 	for first := range 256 {
 		kind, flags := Type(first>>4), byte(first&0x0F)
@@ -47,9 +49,9 @@ func TestReservedFlags(t *testing.T) {
 		switch kind {
 		case 0:
 		case PUBLISH:
-			want = true // QoS 3 is Publish.Decode's to refuse
+			want = true // QoS 3 is rejected later, by Publish.Decode
 		case PUBREL, SUBSCRIBE, UNSUBSCRIBE:
-			want = flags == 2 || flags == 2|flagDup // which Check leaves to 3.1
+			want = flags == 2 || flags == 2|flagDup // Check allows DUP only for MQTT 3.1
 		default:
 			want = flags == 0
 		}
@@ -69,7 +71,7 @@ func TestReservedFlags(t *testing.T) {
 	}
 }
 
-// A variable byte integer of five bytes is refused when the fourth byte says that a fifth follows.
+// A five-byte remaining length is rejected as soon as the fourth byte has its continuation bit set.
 func TestRemainingLengthOfFiveBytes(t *testing.T) {
 	for _, bytes := range []string{"\x10\xff\xff\xff\xff", "\x10\x80\x80\x80\x80\x01", "\x30\x80\x80\x80\x80\x00"} {
 		if _, ok, err := ParseHeader([]byte(bytes)); ok || err == nil || codeOf(t, err) != MalformedPacket {
@@ -87,17 +89,17 @@ func TestHeaderCheck(t *testing.T) {
 		{"\x30\x7f", V5, ""},
 		{"\x30\x80\x01", V5, ""},
 		{"\x30\xff\xff\xff\x7f", V5, ""},
-		{"\x30\xff\x00", V5, "fewest"},
-		{"\x30\x80\x00", V5, "fewest"},
-		{"\x30\x81\x80\x80\x00", V5, "fewest"},
+		{"\x30\xff\x00", V5, "not minimally encoded"},
+		{"\x30\x80\x00", V5, "not minimally encoded"},
+		{"\x30\x81\x80\x80\x00", V5, "not minimally encoded"},
 		{"\x30\x81\x80\x80\x00", V311, ""},
 		{"\xf0\x00", V5, ""},
 		{"\xf0\x00", V311, "3.1.1"},
 		{"\x8a\x00", V31, ""},
 		{"\x6a\x00", V31, ""},
-		{"\x8a\x00", V311, "reserved bits"},
-		{"\x6a\x00", V5, "reserved bits"},
-		{"\xaa\x00", V5, "reserved bits"},
+		{"\x8a\x00", V311, "invalid reserved flags"},
+		{"\x6a\x00", V5, "invalid reserved flags"},
+		{"\xaa\x00", V5, "invalid reserved flags"},
 	} {
 		h, ok, err := ParseHeader([]byte(test.bytes))
 		if !ok || err != nil {
@@ -116,12 +118,12 @@ func TestVarint(t *testing.T) {
 		if len(encoded) != varintSize(int(n)) {
 			t.Errorf("%d: %d bytes, varintSize says %d", n, len(encoded), varintSize(int(n)))
 		}
-		got, rest, err := takeVarint(append(encoded, "rest"...))
+		got, rest, err := consumeVarint(append(encoded, "rest"...))
 		if err != nil || got != n || string(rest) != "rest" {
 			t.Errorf("%d: %d, %q, %v", n, got, rest, err)
 		}
 		for cut := range encoded {
-			if _, _, err := takeVarint(encoded[:cut]); err == nil {
+			if _, _, err := consumeVarint(encoded[:cut]); err == nil {
 				t.Errorf("%d: accepted %d of %d bytes", n, cut, len(encoded))
 			}
 		}
@@ -142,7 +144,7 @@ func TestNames(t *testing.T) {
 		ReasonCode(0x7F).String():                  "Reason 0x7F",
 		PropTopicAlias.String():                    "Topic Alias",
 		Property(200).String():                     "Property 200",
-		errTopicOrAlias.Error():                    "mqtt: Protocol Error: neither a topic nor a topic alias",
+		errTopicOrAlias.Error():                    "mqtt: Protocol Error: topic is empty and no topic alias is set",
 		WildcardSubscriptionsNotSupported.String(): "Wildcard Subscriptions not supported",
 	} {
 		if got != want {

@@ -2,18 +2,18 @@ package mqtt
 
 import "strconv"
 
-// Version is the protocol level, as CONNECT carries it.
+// Version is an MQTT protocol version. Its value is the protocol level sent in CONNECT.
 type Version byte
 
-// The versions this package speaks. V31, which old devices still send, is V311 but for what
-// Connect, Connack and Header.Check say.
+// The supported protocol versions. V31, which older devices still use, is handled like V311 except
+// in [Connect], [Connack] and [Header.Check].
 const (
 	V31  Version = 3 // MQTT 3.1
 	V311 Version = 4 // MQTT 3.1.1
 	V5   Version = 5 // MQTT 5.0
 )
 
-// String returns the version as people write it: "3.1", "3.1.1" or "5.0".
+// String returns "3.1", "3.1.1" or "5.0", or "level N" for an unknown protocol level.
 func (v Version) String() string {
 	switch v {
 	case V31:
@@ -26,10 +26,10 @@ func (v Version) String() string {
 	return "level " + strconv.Itoa(int(v))
 }
 
-// Type is the kind of a control packet, the high four bits of its first byte (2.1.2).
+// Type is a control packet type, stored in the high four bits of the packet's first byte (2.1.2).
 type Type byte
 
-// The control packet types. AUTH exists in V5 only.
+// The control packet types. AUTH exists only in MQTT 5.0.
 const (
 	CONNECT     Type = 1
 	CONNACK     Type = 2
@@ -53,7 +53,7 @@ var typeNames = [16]string{
 	"SUBSCRIBE", "SUBACK", "UNSUBSCRIBE", "UNSUBACK", "PINGREQ", "PINGRESP", "DISCONNECT", "AUTH",
 }
 
-// String returns the name of the type in the capitals of the specification.
+// String returns the name of the packet type as written in the specification, such as "PUBLISH".
 func (t Type) String() string {
 	if int(t) < len(typeNames) {
 		return typeNames[t]
@@ -61,8 +61,8 @@ func (t Type) String() string {
 	return "TYPE " + strconv.Itoa(int(t))
 }
 
-// reservedFlags returns the only value that the low four bits of the first byte may have. PUBLISH,
-// which keeps DUP, QoS and RETAIN there, has none.
+// reservedFlags returns the required value of the low four bits of the first byte. It does not
+// apply to PUBLISH, which uses these bits for DUP, QoS and RETAIN.
 func (t Type) reservedFlags() byte {
 	switch t {
 	case PUBREL, SUBSCRIBE, UNSUBSCRIBE:
@@ -71,11 +71,12 @@ func (t Type) reservedFlags() byte {
 	return 0
 }
 
-// checkFlags refuses reserved bits that are not as the specification has them. [MQTT-2.1.3-1],
-// 3.1.1: [MQTT-2.2.2-2]
+// checkFlags returns an error if the reserved flags do not have their required value.
+// [MQTT-2.1.3-1], 3.1.1: [MQTT-2.2.2-2]
 //
-// In V31 three packets have a QoS of 1, which became the reserved bits, and so DUP when they are
-// sent again: its clients do that.
+// In MQTT 3.1, PUBREL, SUBSCRIBE and UNSUBSCRIBE are sent with QoS 1, which is the origin of their
+// reserved flags. MQTT 3.1 clients set DUP when they retransmit these packets, so DUP is accepted
+// for V31.
 func checkFlags(v Version, t Type, flags byte) error {
 	want := t.reservedFlags()
 	if flags == want || t == PUBLISH || v == V31 && want != 0 && flags == want|flagDup {

@@ -1,29 +1,29 @@
 package mqtt
 
-// Pingreq keeps a connection alive (3.12).
+// Pingreq is a PINGREQ packet, which a client sends to keep the connection alive (3.12).
 //
 //	| 1100 0000 | 0 |
 type Pingreq struct{}
 
-// Pingresp answers Pingreq (3.13).
+// Pingresp is a PINGRESP packet, the server's response to PINGREQ (3.13).
 //
 //	| 1101 0000 | 0 |
 type Pingresp struct{}
 
-// Decode checks that there is nothing behind the fixed header.
+// Decode returns an [*Error] if a reserved flag is set or body is not empty.
 func (*Pingreq) Decode(v Version, flags byte, body []byte) error {
 	return decodeEmpty(v, PINGREQ, flags, body)
 }
 
-// Append writes the packet.
+// Append appends the two-byte packet to dst and returns the extended slice.
 func (*Pingreq) Append(dst []byte, _ Version) []byte { return append(dst, byte(PINGREQ)<<4, 0) }
 
-// Decode checks that there is nothing behind the fixed header.
+// Decode returns an [*Error] if a reserved flag is set or body is not empty.
 func (*Pingresp) Decode(v Version, flags byte, body []byte) error {
 	return decodeEmpty(v, PINGRESP, flags, body)
 }
 
-// Append writes the packet.
+// Append appends the two-byte packet to dst and returns the extended slice.
 func (*Pingresp) Append(dst []byte, _ Version) []byte { return append(dst, byte(PINGRESP)<<4, 0) }
 
 func decodeEmpty(v Version, t Type, flags byte, body []byte) error {

@@ -5,18 +5,21 @@ import (
 	"math/bits"
 )
 
-// Properties holds the properties of any packet (2.2.2). A field is valid only when Has contains
-// its identifier; the others hold what an earlier packet left there. Byte slices alias the decoded
-// body.
+// Properties holds the MQTT 5.0 properties of any packet type (2.2.2). The zero value is an empty
+// set.
 //
-// To send a property, set the field and add the identifier:
+// A field is valid only if Has contains its identifier. Other fields may hold stale values from a
+// previously decoded packet, and Decode does not fill in the defaults noted below. Decoded byte
+// slices alias the packet body.
+//
+// To send a property, set the field and add its identifier to Has:
 //
 //	p.ReceiveMaximum = 100
 //	p.Has = p.Has.With(mqtt.PropReceiveMaximum)
 type Properties struct {
-	Has PropertySet
+	Has PropertySet // the properties that are present
 
-	PayloadFormat           byte   // 0: unspecified bytes, 1: UTF-8 text
+	PayloadFormat           byte   // 0 for unspecified bytes, 1 for UTF-8 text
 	MaximumQoS              byte   // 0 or 1
 	RequestProblemInfo      bool   // absent means true
 	RequestResponseInfo     bool   // absent means false
@@ -24,33 +27,35 @@ type Properties struct {
 	WildcardAvailable       bool   // absent means true
 	SubscriptionIDAvailable bool   // absent means true
 	SharedAvailable         bool   // absent means true
-	ServerKeepAlive         uint16 // seconds
+	ServerKeepAlive         uint16 // in seconds
 	ReceiveMaximum          uint16 // never 0; absent means 65,535
-	TopicAliasMaximum       uint16 // absent means 0: no aliases
+	TopicAliasMaximum       uint16 // absent means 0, which disables topic aliases
 	TopicAlias              uint16 // never 0
-	MessageExpiry           uint32 // seconds
-	SessionExpiry           uint32 // seconds; 0xFFFFFFFF: never
-	WillDelay               uint32 // seconds
-	MaximumPacketSize       uint32 // bytes, never 0; absent means no limit
+	MessageExpiry           uint32 // in seconds
+	SessionExpiry           uint32 // in seconds; 0xFFFFFFFF means never
+	WillDelay               uint32 // in seconds
+	MaximumPacketSize       uint32 // in bytes, never 0; absent means no limit
 
-	ContentType      []byte
-	ResponseTopic    []byte
-	CorrelationData  []byte
-	AssignedClientID []byte
-	AuthMethod       []byte
-	AuthData         []byte
-	ResponseInfo     []byte
-	ServerReference  []byte
-	ReasonString     []byte
+	ContentType      []byte // UTF-8, such as a MIME type
+	ResponseTopic    []byte // topic name for the response to a request
+	CorrelationData  []byte // binary; links a response to its request
+	AssignedClientID []byte // UTF-8; client identifier chosen by the server
+	AuthMethod       []byte // UTF-8; name of the enhanced authentication method
+	AuthData         []byte // binary; requires AuthMethod
+	ResponseInfo     []byte // UTF-8; basis for building a response topic
+	ServerReference  []byte // UTF-8; another server for the client to use
+	ReasonString     []byte // UTF-8; human-readable diagnostic text
 
-	// 1 to 268,435,455 each; one in SUBSCRIBE, any number in PUBLISH; capacity is reused
+	// SubscriptionIDs holds the Subscription Identifiers, each from 1 to 268,435,455. SUBSCRIBE has
+	// at most one; PUBLISH can have any number. Decode reuses the backing array.
 	SubscriptionIDs []uint32
-	User            UserProperties // in order
+	User            UserProperties // in packet order
 
-	joined []byte // holds User when the user properties did not stand side by side
+	joined []byte // backs User if the user properties were not contiguous in the packet
 }
 
-// Reset empties the set. The fields keep their old values, which no longer mean anything.
+// Reset removes all properties by clearing Has, SubscriptionIDs and User. The other fields keep
+// stale values.
 func (p *Properties) Reset() {
 	if p.Has != 0 {
 		p.Has = 0
@@ -59,7 +64,8 @@ func (p *Properties) Reset() {
 	}
 }
 
-// AddUser appends a user property.
+// AddUser appends a user property and adds PropUser to Has. The restrictions of
+// [UserProperties.Append] apply to key and value.
 func (p *Properties) AddUser(key, value string) {
 	if !p.Has.Contains(PropUser) {
 		p.Has, p.User = p.Has.With(PropUser), nil
@@ -67,17 +73,17 @@ func (p *Properties) AddUser(key, value string) {
 	p.User = p.User.Append(key, value)
 }
 
-// take decodes the properties at the front of b, length included, and returns what follows them.
+// consume decodes the length-prefixed properties at the start of b and returns the remaining bytes.
 //
 //	| property length, varint | identifier | value | identifier | value | ... |
 //
-// An identifier is a varint too, but all of them fit one byte.
-func (p *Properties) take(b []byte, allowed PropertySet) (rest []byte, err error) {
-	if len(b) > 0 && b[0] == 0 { // nothing, as mostly
+// Identifiers are varints too, but every defined identifier fits in one byte.
+func (p *Properties) consume(b []byte, allowed PropertySet) (rest []byte, err error) {
+	if len(b) > 0 && b[0] == 0 { // fast path: no properties
 		p.Reset()
 		return b[1:], nil
 	}
-	length, rest, err := takeVarint(b)
+	length, rest, err := consumeVarint(b)
 	if err != nil {
 		return nil, err
 	}
@@ -88,29 +94,31 @@ func (p *Properties) take(b []byte, allowed PropertySet) (rest []byte, err error
 	return rest[length:], p.decode(rest[:length:length], allowed)
 }
 
-// decode reads all, the properties without their length.
+// decode parses a sequence of properties that has no length prefix.
 func (p *Properties) decode(all []byte, allowed PropertySet) error {
 	repeatable := PropertySet(0).With(PropUser)
-	// it may match several subscriptions (3.3.2.3.8); SUBSCRIBE has one identifier
+	// A PUBLISH can match several subscriptions, so it may repeat the identifier (3.3.2.3.8). A
+	// SUBSCRIBE may not.
 	if allowed == publishProperties {
 		repeatable = repeatable.With(PropSubscriptionID)
 	}
-	take := takeString
+	take := consumeString
 	if allowed&forwardProperties == forwardProperties {
-		take = takeText
+		take = consumeText
 	}
 	var users userPropertySpan
 	for at := 0; at < len(all); {
 		id := Property(all[at])
 		if id >= propertyLimit || !allowed.Contains(id) {
-			// An identifier that is unknown or not for this packet type is malformed (2.2.2.2).
+			// An identifier that is unknown or not allowed in this packet type makes the packet
+			// malformed (2.2.2.2).
 			return malformed(id.String() + " is not allowed in this packet")
 		}
 		if p.Has.Contains(id) && !repeatable.Contains(id) {
-			return protocolError(id.String() + " is there more than once")
+			return protocolError(id.String() + " appears more than once")
 		}
 		p.Has = p.Has.With(id)
-		rest, err := p.takeValue(id, all[at+1:], take)
+		rest, err := p.consumeValue(id, all[at+1:], take)
 		if err != nil {
 			return err
 		}
@@ -123,15 +131,16 @@ func (p *Properties) decode(all []byte, allowed PropertySet) error {
 	return nil
 }
 
-// takeValue decodes the value of a property, its strings with take, and checks its range.
-func (p *Properties) takeValue(id Property, b []byte, take func([]byte) (value, rest []byte, err error)) (rest []byte, err error) {
-	var number uint32 // of properties that are numbers
+// consumeValue decodes the value of property id from the start of b and checks its range. Strings
+// are decoded with the given function.
+func (p *Properties) consumeValue(id Property, b []byte, take func([]byte) (value, rest []byte, err error)) (rest []byte, err error) {
+	var number uint32 // value of a numeric property
 	ok := true
 	switch propertyTable[id].kind {
 	case kindByte, kindBool:
 		var value byte
-		if value, rest, ok = takeByte(b); value > 1 {
-			return nil, protocolError(id.String() + " is neither 0 nor 1")
+		if value, rest, ok = consumeByte(b); value > 1 {
+			return nil, protocolError(id.String() + " must be 0 or 1")
 		}
 		if propertyTable[id].kind == kindByte {
 			*p.byteField(id) = value
@@ -140,14 +149,14 @@ func (p *Properties) takeValue(id Property, b []byte, take func([]byte) (value, 
 		}
 	case kindUint16:
 		field := p.uint16Field(id)
-		*field, rest, ok = takeUint16(b)
+		*field, rest, ok = consumeUint16(b)
 		number = uint32(*field)
 	case kindUint32:
 		field := p.uint32Field(id)
-		*field, rest, ok = takeUint32(b)
+		*field, rest, ok = consumeUint32(b)
 		number = *field
 	case kindVarint:
-		if number, rest, err = takeVarint(b); err != nil {
+		if number, rest, err = consumeVarint(b); err != nil {
 			return nil, err
 		}
 		p.SubscriptionIDs = append(p.SubscriptionIDs, number)
@@ -158,7 +167,7 @@ func (p *Properties) takeValue(id Property, b []byte, take func([]byte) (value, 
 		}
 		return rest, err
 	case kindBinary:
-		*p.bytesField(id), rest, ok = takeBinary(b)
+		*p.bytesField(id), rest, ok = consumeBinary(b)
 	case kindPair:
 		_, rest, err = take(b)
 		if err == nil {
@@ -170,36 +179,37 @@ func (p *Properties) takeValue(id Property, b []byte, take func([]byte) (value, 
 		return nil, errTruncated
 	}
 	if number == 0 && propertyTable[id].zeroForbidden {
-		return nil, zeroValue(id)
+		return nil, zeroValueError(id)
 	}
 	return rest, nil
 }
 
-// zeroValue is the error for a number that must not be zero.
-func zeroValue(id Property) error {
-	if id == PropTopicAlias { // the one that has a reason code of its own [MQTT-3.3.2-8]
-		return &Error{TopicAliasInvalid, "Topic Alias is zero"}
+// zeroValueError returns the error for a numeric property that must not be zero.
+func zeroValueError(id Property) error {
+	if id == PropTopicAlias { // has a dedicated reason code [MQTT-3.3.2-8]
+		return &Error{TopicAliasInvalid, "Topic Alias must not be zero"}
 	}
-	return protocolError(id.String() + " is zero")
+	return protocolError(id.String() + " must not be zero")
 }
 
-// checkResponseTopic refuses what is not a topic name. [MQTT-3.3.2-13] [MQTT-3.3.2-14]
+// checkResponseTopic returns an error if topic is not a valid topic name. [MQTT-3.3.2-13]
+// [MQTT-3.3.2-14]
 func checkResponseTopic(topic []byte) error {
 	if len(topic) == 0 || !plainName(topic) && checkTopicName(topic) != nil {
-		return protocolError("Response Topic is not a topic name")
+		return protocolError("Response Topic is not a valid topic name")
 	}
 	return nil
 }
 
-// userPropertySpan is where the user properties that were found so far stand in the input.
+// userPropertySpan is the range of the input that holds the user properties decoded so far.
 type userPropertySpan struct {
 	from, to int
 	found    bool
-	joined   bool // they did not stand side by side and were copied to Properties.joined
+	joined   bool // the properties were not contiguous and were copied to Properties.joined
 }
 
-// addEncodedUser adds the user property all[at:end] to User, which grows over the input while one
-// stands behind the other.
+// addEncodedUser adds the user property all[at:end] to User. As long as the user properties are
+// contiguous, User aliases the input; otherwise they are copied.
 func (p *Properties) addEncodedUser(run *userPropertySpan, all []byte, at, end int) {
 	switch {
 	case !run.found:
@@ -212,32 +222,39 @@ func (p *Properties) addEncodedUser(run *userPropertySpan, all []byte, at, end i
 		return
 	case !run.joined:
 		run.joined = true
-		p.joined = append(emptied(p.joined, len(all)), p.User...)
+		p.joined = append(resetWithCapacity(p.joined, len(all)), p.User...)
 	}
 	p.joined = append(p.joined, all[at:end]...)
 	p.User = p.joined[:len(p.joined):len(p.joined)]
 }
 
-// AppendForward writes the properties that a server passes on unchanged with a message, without
-// their length: payload format, content type, response topic, correlation data [MQTT-3.3.2-4]
-// [MQTT-3.3.2-15] [MQTT-3.3.2-16] [MQTT-3.3.2-20] and user properties in order [MQTT-3.3.2-17]
-// [MQTT-3.3.2-18]. It is what AppendPublish takes as props.
+// AppendForward appends to dst the properties that a server forwards unchanged with a message, and
+// returns the extended slice. These are Payload Format Indicator, Content Type, Response Topic,
+// Correlation Data [MQTT-3.3.2-4] [MQTT-3.3.2-15] [MQTT-3.3.2-16] [MQTT-3.3.2-20] and the user
+// properties in their original order [MQTT-3.3.2-17] [MQTT-3.3.2-18].
+//
+// The encoding has no length prefix. Pass it to [AppendPublish] as props, or parse it with
+// [Properties.DecodeForward].
 func (p *Properties) AppendForward(dst []byte) []byte {
 	return p.appendSet(dst, p.Has&forwardProperties)
 }
 
-// DecodeForward reads what AppendForward wrote. The slices lie in b.
+// DecodeForward replaces the properties with the ones encoded in b by [Properties.AppendForward].
+// Decoded byte slices alias b. It returns an [*Error] if b is malformed or contains any other
+// property.
 func (p *Properties) DecodeForward(b []byte) error {
 	p.Reset()
 	return p.decode(b, forwardProperties)
 }
 
-// append writes the length and those properties that the packet may carry.
+// append appends size as the length prefix, followed by the properties that are present and in the
+// set allowed.
 func (p *Properties) append(dst []byte, allowed PropertySet, size int) []byte {
 	return p.appendSet(appendVarint(dst, uint32(size)), p.Has&allowed)
 }
 
-// size returns the length of the encoded properties in bytes, without the length itself.
+// size returns the encoded size in bytes of the properties that are present and in the set allowed,
+// excluding the length prefix.
 func (p *Properties) size(allowed PropertySet) int {
 	total := 0
 	for set := p.Has & allowed; set != 0; set &= set - 1 {
@@ -260,7 +277,7 @@ func (p *Properties) size(allowed PropertySet) int {
 	return total
 }
 
-// appendSet writes the properties of the set in ascending order of identifier.
+// appendSet appends the properties in set, in ascending order of identifier.
 func (p *Properties) appendSet(dst []byte, set PropertySet) []byte {
 	for ; set != 0; set &= set - 1 {
 		id := Property(bits.TrailingZeros64(uint64(set)))
@@ -299,7 +316,8 @@ func appendSubscriptionIDs(dst []byte, ids []uint32) []byte {
 	return dst
 }
 
-// The fields by identifier and data type.
+// The following methods return a pointer to the field that stores property id, or nil if the
+// property has a different data type.
 
 func (p *Properties) byteField(id Property) *byte {
 	switch id {

@@ -5,7 +5,7 @@ import "strconv"
 // Property is the identifier of an MQTT 5.0 property (2.2.2.2, table 2-4).
 type Property byte
 
-// The properties, by the names of the specification.
+// The property identifiers. [Property.String] returns the full name used in the specification.
 const (
 	PropPayloadFormat           Property = 0x01
 	PropMessageExpiry           Property = 0x02
@@ -38,7 +38,8 @@ const (
 	propertyLimit = 0x2B // one more than the last identifier
 )
 
-// String returns the name that the specification gives the property.
+// String returns the name of the property in the specification, or "Property N" for an unknown
+// identifier.
 func (p Property) String() string {
 	if p < propertyLimit && propertyTable[p].name != "" {
 		return propertyTable[p].name
@@ -46,16 +47,17 @@ func (p Property) String() string {
 	return "Property " + strconv.Itoa(int(p))
 }
 
-// PropertySet is a set of properties: the bit with the number of the identifier is set.
+// PropertySet is a bit set of property identifiers: bit n is set if the set contains identifier n.
+// The zero value is the empty set.
 type PropertySet uint64
 
-// With returns the set with p added.
+// With returns a copy of the set with p added.
 func (s PropertySet) With(p Property) PropertySet { return s | 1<<p }
 
-// Without returns the set with p taken out.
+// Without returns a copy of the set with p removed.
 func (s PropertySet) Without(p Property) PropertySet { return s &^ (1 << p) }
 
-// Contains tells whether p is in the set.
+// Contains reports whether p is in the set.
 func (s PropertySet) Contains(p Property) bool { return s>>p&1 != 0 }
 
 func setOf(properties ...Property) PropertySet {
@@ -70,9 +72,9 @@ func setOf(properties ...Property) PropertySet {
 type propertyKind byte
 
 const (
-	kindUnknown propertyKind = iota // not an identifier
-	kindByte                        // one byte that is 0 or 1, kept as a number
-	kindBool                        // one byte that is 0 or 1, kept as a bool
+	kindUnknown propertyKind = iota // undefined identifier
+	kindByte                        // one byte, 0 or 1, stored as a byte
+	kindBool                        // one byte, 0 or 1, stored as a bool
 	kindUint16
 	kindUint32
 	kindVarint // subscription identifiers only
@@ -117,7 +119,7 @@ var propertyTable = [propertyLimit]struct {
 	PropSharedAvailable:         {name: "Shared Subscription Available", kind: kindBool},
 }
 
-// Which properties a packet may carry (table 2-4). Each packet refuses the others.
+// The properties allowed in each packet type (table 2-4). Decode rejects all other properties.
 var (
 	forwardProperties = setOf(PropPayloadFormat, PropContentType, PropResponseTopic, PropCorrelationData, PropUser)
 
@@ -129,8 +131,8 @@ var (
 		PropMaximumPacketSize, PropAssignedClientID, PropTopicAliasMaximum, PropReasonString, PropUser,
 		PropWildcardAvailable, PropSubscriptionIDAvailable, PropSharedAvailable, PropServerKeepAlive, PropResponseInfo,
 		PropServerReference, PropAuthMethod, PropAuthData)
-	// PUBACK, PUBREC, PUBREL, PUBCOMP, SUBACK, UNSUBACK
-	answerProperties      = setOf(PropReasonString, PropUser)
+	// ackProperties applies to PUBACK, PUBREC, PUBREL, PUBCOMP, SUBACK and UNSUBACK.
+	ackProperties         = setOf(PropReasonString, PropUser)
 	subscribeProperties   = setOf(PropSubscriptionID, PropUser)
 	unsubscribeProperties = setOf(PropUser)
 	disconnectProperties  = setOf(PropSessionExpiry, PropReasonString, PropUser, PropServerReference)

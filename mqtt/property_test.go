@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// properties is table 2-4 of the specification, written out again: the identifier, the packets that
-// may carry it (W is the will inside CONNECT), an encoded value, and encoded values that must be
-// refused with ProtocolError.
+// properties is an independent copy of table 2-4 of the specification. Each row has the identifier,
+// the packets that may carry it (W is the will in CONNECT), a valid encoded value, and encoded
+// values that must be rejected with ProtocolError.
 var properties = []struct {
 	id      Property
 	packets string
@@ -34,7 +34,7 @@ var properties = []struct {
 	{0x1F, "CONNACK PUBACK PUBREC PUBREL PUBCOMP SUBACK UNSUBACK DISCONNECT AUTH", "\x00\x03why", nil},
 	{0x21, "CONNECT CONNACK", "\xff\xff", []string{"\x00\x00"}},
 	{0x22, "CONNECT CONNACK", "\x00\x00", nil},
-	{0x23, "PUBLISH", "\x00\x01", nil}, // zero is TopicAliasInvalid: see refusals
+	{0x23, "PUBLISH", "\x00\x01", nil}, // zero is TopicAliasInvalid, tested separately
 	{0x24, "CONNACK", "\x00", []string{"\x02"}},
 	{0x25, "CONNACK", "\x00", []string{"\x02"}},
 	{0x26, "CONNECT CONNACK PUBLISH W PUBACK PUBREC PUBREL PUBCOMP SUBSCRIBE SUBACK UNSUBSCRIBE UNSUBACK DISCONNECT AUTH", "\x00\x01k\x00\x02vv", nil},
@@ -48,7 +48,7 @@ var properties = []struct {
 var carriers = []struct {
 	name   string
 	first  byte
-	before string // of the property length
+	before string // bytes that precede the property length
 	after  string
 	props  func(packet) *Properties
 }{
@@ -68,8 +68,8 @@ var carriers = []struct {
 	{"AUTH", 0xf0, "\x18", "", func(p packet) *Properties { return &p.(*Auth).Properties }},
 }
 
-// carry puts properties into a packet and adds what they need to be lawful: authentication data
-// wants a method, and AUTH always has one.
+// carry builds a packet with the given properties. It adds an Authentication Method where one is
+// required: with Authentication Data, and in every AUTH packet.
 func carry(before, after, packetName string, props string, id Property) []byte {
 	if id == PropAuthData || packetName == "AUTH" && id != PropAuthMethod {
 		props += "\x15\x00\x01m"
@@ -78,9 +78,9 @@ func carry(before, after, packetName string, props string, id Property) []byte {
 	return append(append(body, props...), after...)
 }
 
-// Every property in every packet: accepted exactly where table 2-4 has it, otherwise malformed
-// (2.2.2.2); a second one is a protocol error unless it is a user property, or a subscription
-// identifier in PUBLISH.
+// Each property is accepted in exactly the packets listed in table 2-4, and is malformed elsewhere
+// (2.2.2.2). A repeated property is a protocol error, except for user properties and for
+// subscription identifiers in PUBLISH.
 func TestEveryPropertyInEveryPacket(t *testing.T) {
 	for _, property := range properties {
 		for _, carrier := range carriers {
@@ -161,8 +161,8 @@ func TestPropertyTableIsComplete(t *testing.T) {
 	}
 }
 
-// The fields that one packet sets are not in the next, whatever they were.
-func TestReuseForgetsTheLastPacket(t *testing.T) {
+// Decoding into a reused struct leaves no fields from the previous packet.
+func TestDecodeResetsReusedPacket(t *testing.T) {
 	for _, first := range canonical {
 		for _, second := range canonical {
 			h1, _, _ := ParseHeader([]byte(first.bytes))
@@ -177,7 +177,7 @@ func TestReuseForgetsTheLastPacket(t *testing.T) {
 			if err := p.Decode(second.version, h2.Flags, []byte(second.bytes)[h2.Size:]); err != nil {
 				t.Fatal(second.name, err)
 			}
-			// Append for V5 would show what a packet of V311 has left over.
+			// Compare with a fresh struct to detect fields left over from the first packet.
 			fresh := newPacket(h2.Type)
 			if err := fresh.Decode(second.version, h2.Flags, []byte(second.bytes)[h2.Size:]); err != nil {
 				t.Fatal(err)
@@ -207,7 +207,7 @@ func TestUserPropertiesKeepTheirOrder(t *testing.T) {
 			body := []byte("\x00\x01t" + string([]byte{byte(len(test.props))}) + test.props + "payload")
 			input := bytes.Clone(body)
 			var p Publish
-			for range 2 { // the second time the buffer of the first is there
+			for range 2 { // the second Decode reuses the buffer of the first
 				if err := p.Decode(V5, 0, body); err != nil {
 					t.Fatal(err)
 				}
@@ -242,8 +242,8 @@ func TestUserPropertiesKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// A decoded run ends where it ends: adding to it must not write over the property behind it.
-func TestAddUserToADecodedRun(t *testing.T) {
+// Appending to decoded user properties must not overwrite the next property in the packet.
+func TestAddUserDoesNotOverwritePacket(t *testing.T) {
 	body := []byte("\x00\x01t\x0b\x26\x00\x01k\x00\x01v\x03\x00\x01cpayload")
 	input := bytes.Clone(body)
 	var p Publish
@@ -271,7 +271,7 @@ func TestAddUserAfterReset(t *testing.T) {
 	}
 }
 
-func TestUserPropertiesStopAtADamagedRun(t *testing.T) {
+func TestUserPropertiesStopAtMalformedData(t *testing.T) {
 	whole := UserProperties{}.Append("key", "value")
 	for cut := range whole {
 		if n := whole[:cut].Len(); n != 0 {
@@ -280,11 +280,11 @@ func TestUserPropertiesStopAtADamagedRun(t *testing.T) {
 	}
 	twice := whole.Append("second", "x")
 	for range twice.All() {
-		break // All must allow it
+		break // the iterator must support stopping early
 	}
 }
 
-func TestAppendForwardTakesWhatAServerPassesOn(t *testing.T) {
+func TestAppendForwardEncodesOnlyForwardedProperties(t *testing.T) {
 	const head = "\x00\x01t"
 	const forwarded = "\x01\x01\x03\x00\x01c\x08\x00\x01r\x09\x00\x01d\x26\x00\x01k\x00\x01v\x26\x00\x01k\x00\x01w"
 	const own = "\x02\x00\x00\x00\x09\x0b\x05\x23\x00\x01"
@@ -297,7 +297,7 @@ func TestAppendForwardTakesWhatAServerPassesOn(t *testing.T) {
 	}
 }
 
-func TestAppendLeavesOutWhatThePacketMayNotCarry(t *testing.T) {
+func TestAppendOmitsDisallowedProperties(t *testing.T) {
 	puback := NewPuback(1, Success)
 	puback.Properties.Has = setOf(PropTopicAlias, PropMessageExpiry)
 	if got := string(puback.Append(nil, V5)); got != "\x40\x02\x00\x01" {

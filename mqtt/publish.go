@@ -5,7 +5,7 @@ import (
 	"math"
 )
 
-// Publish carries a message (3.3).
+// Publish is a PUBLISH packet, which carries an application message (3.3).
 //
 //	| 0011 DUP QoS QoS RETAIN | remaining length |
 //	| topic length, two bytes | topic |
@@ -13,25 +13,28 @@ import (
 //	| property length | properties: V5 only |
 //	| payload, up to the end |
 type Publish struct {
-	Dup        bool
-	QoS        byte // 0, 1 or 2
-	Retain     bool
-	Topic      []byte // empty in V5 when the topic alias stands for it
-	PacketID   uint16 // 0 for QoS 0
-	Properties Properties
-	Payload    []byte
+	Dup        bool       // set on a retransmission; must be false for QoS 0
+	QoS        byte       // 0, 1 or 2
+	Retain     bool       // the RETAIN flag (3.3.1.3)
+	Topic      []byte     // in MQTT 5.0, may be empty if a Topic Alias is present
+	PacketID   uint16     // 0 for QoS 0
+	Properties Properties // MQTT 5.0 only (3.3.2.3)
+	Payload    []byte     // may be empty
 }
 
 var (
-	errQoS3           = &Error{MalformedPacket, "QoS is 3"}
-	errDupQoS0        = &Error{MalformedPacket, "DUP is set on QoS 0"}
-	errTopicOrAlias   = &Error{ProtocolError, "neither a topic nor a topic alias"}
+	errQoS3           = &Error{MalformedPacket, "QoS must be 0, 1 or 2"}
+	errDupQoS0        = &Error{MalformedPacket, "DUP flag is set on a QoS 0 message"}
+	errTopicOrAlias   = &Error{ProtocolError, "topic is empty and no topic alias is set"}
 	errTopicEmptyV311 = &Error{MalformedPacket, "topic is empty"}
 )
 
-// Decode reads the packet behind its fixed header. Topic and Payload alias body. The topic is
-// well-formed and holds no wildcard; it is empty only with a topic alias. [MQTT-3.3.1-2]
-// [MQTT-3.3.1-4] [MQTT-3.3.2-1] [MQTT-3.3.2-2]
+// Decode parses the flags and body, the bytes after the fixed header. Topic, Payload and the
+// properties alias body. It returns an [*Error] if the packet is invalid.
+//
+// On success, Topic is valid UTF-8 without wildcards, control characters or non-characters, and is
+// empty only if a Topic Alias is present. [MQTT-3.3.1-2] [MQTT-3.3.1-4] [MQTT-3.3.2-1]
+// [MQTT-3.3.2-2]
 func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	p.Dup, p.QoS, p.Retain, p.PacketID = flags&0b1000 != 0, flags>>1&3, flags&1 != 0, 0
 	if p.QoS == 3 {
@@ -40,7 +43,7 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	if p.QoS == 0 && p.Dup {
 		return errDupQoS0
 	}
-	topic, rest, ok := takeBinary(body)
+	topic, rest, ok := consumeBinary(body)
 	if !ok {
 		return errTruncated
 	}
@@ -52,7 +55,7 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	p.Topic = topic
 	var err error
 	if p.QoS > 0 {
-		if p.PacketID, rest, err = takePacketID(rest); err != nil {
+		if p.PacketID, rest, err = consumePacketID(rest); err != nil {
 			return err
 		}
 	}
@@ -64,7 +67,7 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 		}
 		return nil
 	}
-	if rest, err = p.Properties.take(rest, publishProperties); err != nil {
+	if rest, err = p.Properties.consume(rest, publishProperties); err != nil {
 		return err
 	}
 	if len(topic) == 0 && !p.Properties.Has.Contains(PropTopicAlias) {
@@ -74,7 +77,8 @@ func (p *Publish) Decode(v Version, flags byte, body []byte) error {
 	return nil
 }
 
-// Append writes the packet.
+// Append appends the encoded packet to dst and returns the extended slice. It panics if the topic
+// or a property is longer than 65,535 bytes, or if the remaining length exceeds [MaxRemaining].
 func (p *Publish) Append(dst []byte, v Version) []byte {
 	remaining := 2 + len(p.Topic) + len(p.Payload)
 	if p.QoS > 0 {
@@ -96,22 +100,29 @@ func (p *Publish) Append(dst []byte, v Version) []byte {
 	return append(dst, p.Payload...)
 }
 
-// PublishHead is what differs between the receivers of one message.
+// PublishHead holds the fields of a PUBLISH that can differ between the receivers of one message.
+// It is an argument to [AppendPublish] and [PublishSize]. Set Expiry to -1 for a message that does
+// not expire; the zero value encodes an expiry interval of 0.
 type PublishHead struct {
 	Dup             bool
 	QoS             byte
 	Retain          bool
-	PacketID        uint16   // written when QoS is 1 or 2
-	Alias           uint16   // topic alias; 0: none
-	Expiry          int64    // message expiry interval in seconds; -1: none
-	SubscriptionIDs []uint32 // 1 to 268,435,455 each
+	PacketID        uint16   // encoded only if QoS is 1 or 2
+	Alias           uint16   // Topic Alias; 0 omits it
+	Expiry          int64    // Message Expiry Interval in seconds; -1 omits it
+	SubscriptionIDs []uint32 // each from 1 to 268,435,455
 }
 
-// AppendPublish writes a whole PUBLISH for a server that holds the properties in encoded form:
-// props are V5 properties without their length, as Properties.AppendForward makes them; expiry,
-// alias and subscription identifiers of the head are added. V311 ignores all of these. The topic
-// may be empty when there is an alias. It panics when the topic is longer than 65,535 bytes or the
-// packet longer than PublishSize can say.
+// AppendPublish appends a complete PUBLISH packet to dst and returns the extended slice. It is
+// intended for servers that store properties in encoded form.
+//
+// props holds MQTT 5.0 properties without a length prefix, as produced by
+// [Properties.AppendForward]. The expiry interval, topic alias and subscription identifiers in h
+// are added to them. Before MQTT 5.0, all properties are omitted. topic may be empty if h has an
+// alias.
+//
+// AppendPublish panics if topic is longer than 65,535 bytes or the remaining length exceeds
+// [MaxRemaining]. Use [PublishSize] to check first.
 func AppendPublish(dst []byte, v Version, h PublishHead, topic, props, payload []byte) []byte {
 	remaining := 2 + len(topic) + len(payload)
 	if h.QoS > 0 {
@@ -135,9 +146,9 @@ func AppendPublish(dst []byte, v Version, h PublishHead, topic, props, payload [
 	return append(dst, payload...)
 }
 
-// PublishSize returns how many bytes AppendPublish writes for parts of these lengths, the number
-// that Maximum Packet Size limits. A packet that cannot be encoded has the size math.MaxInt, which
-// no limit allows.
+// PublishSize returns the number of bytes that [AppendPublish] appends for a topic, properties and
+// payload of the given lengths. This is the size to compare with Maximum Packet Size. If the packet
+// is too large to encode, PublishSize returns math.MaxInt, which exceeds every limit.
 func PublishSize(v Version, h PublishHead, topic, props, payload int) int {
 	remaining := 2 + uint64(topic) + uint64(payload)
 	if h.QoS > 0 {

@@ -26,8 +26,7 @@ func TestPublishFields(t *testing.T) {
 	}
 }
 
-// AppendPublish writes what Publish.Append writes for the same message, PublishSize says how long
-// it is.
+// AppendPublish produces the same bytes as Publish.Append, and PublishSize returns their length.
 func TestAppendPublish(t *testing.T) {
 	for _, v := range []Version{V311, V5} {
 		for _, qos := range []byte{0, 1, 2} {
@@ -77,7 +76,7 @@ func comparePublish(t *testing.T, v Version, head PublishHead, payload int) {
 	}
 }
 
-func TestPublishSizeOfWhatCannotBeSent(t *testing.T) {
+func TestPublishSizeOfUnencodablePacket(t *testing.T) {
 	none := PublishHead{Expiry: -1}
 	for _, test := range []struct {
 		name                  string
@@ -98,14 +97,14 @@ func TestPublishSizeOfWhatCannotBeSent(t *testing.T) {
 	}
 }
 
-func TestExpiryIsCutToFourBytes(t *testing.T) {
+func TestExpiryIsClampedToUint32(t *testing.T) {
 	got := AppendPublish(nil, V5, PublishHead{Expiry: 1<<32 + 5}, []byte("t"), nil, nil)
 	if want := "\x30\x09\x00\x01t\x05\x02\xff\xff\xff\xff"; string(got) != want {
 		t.Errorf("got %x", got)
 	}
 }
 
-func TestAppendRefusesWhatDoesNotFit(t *testing.T) {
+func TestAppendPanicsOnOversizedInput(t *testing.T) {
 	long := []byte(strings.Repeat("x", 0x10000))
 	for name, write := range map[string]func(){
 		"topic":          func() { (&Publish{Topic: long}).Append(nil, V311) },
@@ -132,7 +131,7 @@ func TestHotPathsDoNotAllocate(t *testing.T) {
 	dst := make([]byte, 0, 1024)
 	check := func(name string, work func()) {
 		t.Helper()
-		work() // what is allocated once, for all packets, is allocated now
+		work() // warm up to exclude one-time allocations
 		if n := testing.AllocsPerRun(100, work); n != 0 {
 			t.Errorf("%s: %v allocations", name, n)
 		}

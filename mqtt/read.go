@@ -6,21 +6,26 @@ import (
 	"slices"
 )
 
-// readStep bounds how much is allocated before the bytes for it have arrived.
+// readStep is the most buffer space requested ahead of the data received, so that a forged length
+// cannot force a large allocation.
 const readStep = 64 << 10
 
-// ReadPacket reads one packet for a client that blocks. The body belongs to the caller. A packet of
-// more than limit bytes, fixed header included, is refused with the code PacketTooLarge before its
-// body is read; 0 means no limit.
+// ReadPacket reads one packet from r, blocking until it is complete, and returns its fixed header
+// and body. The body is newly allocated and belongs to the caller.
 //
-// It returns io.EOF when the connection ended between packets and io.ErrUnexpectedEOF when it ended
-// inside one.
+// If the packet, including its fixed header, is larger than limit bytes, ReadPacket returns an
+// [*Error] with code PacketTooLarge without reading the body. A limit of 0 means no limit. An
+// invalid fixed header also results in an [*Error].
+//
+// ReadPacket returns io.EOF if the input ends between packets and io.ErrUnexpectedEOF if it ends
+// inside a packet. Other read errors are returned unchanged.
 func ReadPacket(r *bufio.Reader, limit uint32) (Header, []byte, error) {
 	return ReadPacketInto(r, limit, nil)
 }
 
-// ReadPacketInto is ReadPacket with the caller's buffer: the body is read to buf[:0], which grows
-// if it must. It is for loops that are done with one packet before they read the next.
+// ReadPacketInto is like [ReadPacket] but reads the body into buf[:0], allocating a larger buffer
+// if needed. The returned body may alias buf, so finish processing a packet before reusing buf for
+// the next one.
 func ReadPacketInto(r *bufio.Reader, limit uint32, buf []byte) (Header, []byte, error) {
 	h, err := readHeader(r)
 	if err != nil {
@@ -43,7 +48,7 @@ func ReadPacketInto(r *bufio.Reader, limit uint32, buf []byte) (Header, []byte, 
 	return h, body, nil
 }
 
-// readHeader reads the fixed header and leaves the reader behind it.
+// readHeader reads the fixed header and leaves the reader at the start of the body.
 func readHeader(r *bufio.Reader) (Header, error) {
 	for size := 2; ; size++ {
 		b, err := r.Peek(size)
@@ -62,7 +67,7 @@ func readHeader(r *bufio.Reader) (Header, error) {
 	}
 }
 
-// unexpectedEOF says that the end came inside a packet.
+// unexpectedEOF converts io.EOF to io.ErrUnexpectedEOF, for input that ends inside a packet.
 func unexpectedEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

@@ -42,7 +42,7 @@ func TestReadPacket(t *testing.T) {
 	}
 }
 
-func TestReadPacketCutAtEveryByte(t *testing.T) {
+func TestReadPacketTruncatedAtEveryByte(t *testing.T) {
 	const packet = "\x30\x85\x01\x00\x01t"
 	whole := packet + strings.Repeat("x", 5+128-3)
 	for cut := 1; cut < len(whole); cut++ {
@@ -75,8 +75,8 @@ func TestReadPacketLimit(t *testing.T) {
 	}
 }
 
-// A header that announces 256 MiB does not get them before they come.
-func TestReadPacketAllocatesWhatArrives(t *testing.T) {
+// A header that announces 256 MiB does not cause that much to be allocated before the data arrives.
+func TestReadPacketAllocatesOnlyForReceivedData(t *testing.T) {
 	stream := "\x30\xff\xff\xff\x7f\x00\x01t and no more"
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -107,8 +107,8 @@ func TestReadPacketIntoReusesTheBuffer(t *testing.T) {
 	}
 }
 
-// No packet makes the decoder allocate more than a small multiple of its length, garbage of growing
-// slices included.
+// No packet makes the decoder allocate more than a small multiple of its length, including garbage
+// from growing slices.
 func TestWorstInputsAllocateLittle(t *testing.T) {
 	repeat := func(before, unit, after string) []byte {
 		return []byte(before + strings.Repeat(unit, 100_000/len(unit)) + after)

@@ -2,12 +2,13 @@ package mqtt
 
 import "fmt"
 
-// ReasonCode is the result of an operation (2.4). Values from 0x80 up are failures. MQTT 3.1.1
-// knows few of them: see ConnackV311, Connack and Suback.
+// ReasonCode is the result of an operation (2.4). Values of 0x80 and above indicate failure. MQTT
+// 3.1.1 can represent only a few reason codes; see [ReasonCode.ConnackV311], [Connack] and [Suback]
+// for the conversions.
 type ReasonCode byte
 
-// The reason codes of MQTT 5.0 by the names of the specification. 0x00 has three names, one for
-// each place where it is used.
+// The MQTT 5.0 reason codes, named as in the specification. 0x00 has three names because its
+// meaning depends on the packet type.
 const (
 	Success             ReasonCode = 0x00
 	NormalDisconnection ReasonCode = 0x00
@@ -103,8 +104,8 @@ var reasonNames = map[ReasonCode]string{
 	WildcardSubscriptionsNotSupported:   "Wildcard Subscriptions not supported",
 }
 
-// String returns the name that the specification gives the code, or "Reason 0x.." for a code that
-// it does not know.
+// String returns the name of the code in the specification, or "Reason 0xNN" for an unknown code.
+// The name of 0x00 is always "Success".
 func (c ReasonCode) String() string {
 	if name, ok := reasonNames[c]; ok {
 		return name
@@ -112,13 +113,15 @@ func (c ReasonCode) String() string {
 	return fmt.Sprintf("Reason 0x%02X", byte(c))
 }
 
-// IsError tells whether the code is a failure: 0x80 or greater.
+// IsError reports whether the code indicates failure, that is, whether it is 0x80 or greater.
 func (c ReasonCode) IsError() bool { return c >= 0x80 }
 
-// ConnackV311 returns the return code of a 3.1.1 CONNACK (3.1.1: 3.2.2.3, table 3.1) that says most
-// nearly the same: 0 to 5. Codes without a counterpart give 3, Server unavailable; a server that
-// refuses a CONNECT as malformed closes the connection without a CONNACK and does not ask. 3.1.1:
-// [MQTT-3.2.2-6]
+// ConnackV311 returns the MQTT 3.1.1 CONNACK return code, from 0 to 5, that is closest in meaning
+// to the reason code (3.1.1: 3.2.2.3, table 3.1). Codes without an equivalent map to 3, Server
+// unavailable.
+//
+// Do not use it for a malformed CONNECT: the server must then close the connection without sending
+// a CONNACK. 3.1.1: [MQTT-3.2.2-6]
 func (c ReasonCode) ConnackV311() byte {
 	switch c {
 	case Success:
@@ -135,7 +138,7 @@ func (c ReasonCode) ConnackV311() byte {
 	return 3
 }
 
-// connackFromV311 is the way back: return code to reason code.
+// connackFromV311 maps MQTT 3.1.1 return codes to reason codes.
 var connackFromV311 = [6]ReasonCode{
 	Success, UnsupportedProtocolVersion, ClientIdentifierNotValid, ServerUnavailable, BadUserNameOrPassword, NotAuthorized,
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// packet is what all packets can do; Connect and Ack are adapted to it.
+// packet is the common interface of all packet types. Connect and Ack have adapters.
 type packet interface {
 	Decode(v Version, flags byte, body []byte) error
 	Append(dst []byte, v Version) []byte
@@ -57,7 +57,7 @@ func decodeWhole(v Version, whole []byte) (packet, error) {
 	return p, p.Decode(v, h.Flags, whole[h.Size:])
 }
 
-// canonical are packets in the form in which Append writes them.
+// canonical lists packets in the exact encoding that Append produces.
 var canonical = []struct {
 	name    string
 	version Version
@@ -110,7 +110,7 @@ var canonical = []struct {
 	{"auth with all", V5, "\xf0\x10\x18\x0e\x15\x00\x01m\x16\x00\x03abc\x1f\x00\x01r"},
 }
 
-func TestDecodeThenAppendGivesTheSameBytes(t *testing.T) {
+func TestDecodeAppendRoundTrip(t *testing.T) {
 	for _, test := range canonical {
 		t.Run(test.name, func(t *testing.T) {
 			p, err := decodeWhole(test.version, []byte(test.bytes))

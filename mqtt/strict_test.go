@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// codeOf returns the reason code of a decoder's error; every one of them must be an *Error.
+// codeOf returns the reason code of a decoding error, and fails the test if it is not an *Error.
 func codeOf(t *testing.T, err error) ReasonCode {
 	t.Helper()
 	var refused *Error
@@ -18,8 +18,8 @@ func codeOf(t *testing.T, err error) ReasonCode {
 	return refused.Code
 }
 
-// refusals are packets that must not be accepted, with the code that says why. The remaining length
-// is put in by the test; the first byte is followed by the body.
+// refusals lists invalid packets with their expected reason codes. Each has the first byte followed
+// by the body; the test inserts the remaining length.
 var refusals = []struct {
 	name  string
 	v     Version
@@ -178,7 +178,7 @@ var refusals = []struct {
 	{"auth trailing byte", V5, 0xf0, "\x18\x04\x15\x00\x01mx", MalformedPacket},
 }
 
-func TestRefusals(t *testing.T) {
+func TestInvalidPacketsAreRejected(t *testing.T) {
 	for _, test := range refusals {
 		t.Run(test.name, func(t *testing.T) {
 			p := newPacket(Type(test.first >> 4))
@@ -193,11 +193,11 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// Each canonical packet cut at every byte: what is left is either refused or a shorter packet that
-// means just what it says.
-func TestCutAtEveryByte(t *testing.T) {
-	// The lengths of body at which a packet may end, besides its full length. All other cuts must
-	// be refused.
+// A canonical packet truncated at any byte is either rejected or decodes correctly as a shorter
+// valid packet.
+func TestDecodeTruncatedAtEveryByte(t *testing.T) {
+	// The body lengths, besides the full length, at which a packet is still valid. All other
+	// truncations must be rejected.
 	shorter := map[string][]int{
 		"publish 3.1.1":                     {3, 4},
 		"publish 3.1.1 qos 2":               {5, 6},

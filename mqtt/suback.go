@@ -2,16 +2,18 @@ package mqtt
 
 import "encoding/binary"
 
-// Suback answers SUBSCRIBE with one code for each filter, in the order of the filters (3.9).
+// Suback is a SUBACK packet, the response to SUBSCRIBE (3.9). It has one reason code per topic
+// filter, in the order of the filters.
 //
 //	| 1001 0000 | remaining length |
 //	| packet identifier, two bytes |
 //	| property length | properties: V5 |
 //	| code | code | ...
 type Suback struct {
-	PacketID   uint16
-	Properties Properties   // Reason String and User Property
-	Codes      []ReasonCode // granted QoS 0 to 2 or a failure, of which V311 knows only 0x80
+	PacketID   uint16     // identifier of the SUBSCRIBE; never 0
+	Properties Properties // may contain Reason String and User Property
+	// The granted QoS or a failure code; MQTT 3.1.1 has only the failure code 0x80.
+	Codes []ReasonCode
 }
 
 var (
@@ -21,13 +23,15 @@ var (
 	// 3.1.1: [MQTT-3.9.3-2]
 	subackCodesV311 = newReasonCodeSet(GrantedQoS0, GrantedQoS1, GrantedQoS2, UnspecifiedError)
 
-	errNoCodes = &Error{ProtocolError, "no reason code"}
+	errNoCodes = &Error{ProtocolError, "packet contains no reason codes"}
 )
 
-// Decode reads the packet behind its fixed header.
+// Decode parses body, the bytes after the fixed header. Decoded properties alias body, and the
+// backing array of Codes is reused. It returns an [*Error] if the packet is invalid, has no reason
+// codes, or has a code that is not allowed in SUBACK [MQTT-3.9.3-2].
 func (s *Suback) Decode(v Version, flags byte, body []byte) error {
 	s.Codes = s.Codes[:0]
-	rest, err := takeVariableHeader(v, SUBACK, flags, body, &s.PacketID, &s.Properties, answerProperties)
+	rest, err := consumeVariableHeader(v, SUBACK, flags, body, &s.PacketID, &s.Properties, ackProperties)
 	if err != nil {
 		return err
 	}
@@ -35,16 +39,16 @@ func (s *Suback) Decode(v Version, flags byte, body []byte) error {
 	if v == V5 {
 		allowed = &subackCodes
 	}
-	s.Codes, err = takeCodes(s.Codes, rest, allowed)
+	s.Codes, err = decodeReasonCodes(s.Codes, rest, allowed)
 	return err
 }
 
-// takeCodes reads reason codes up to the end of b.
-func takeCodes(codes []ReasonCode, b []byte, allowed *reasonCodeSet) ([]ReasonCode, error) {
+// decodeReasonCodes decodes all of b as reason codes, reusing the backing array of codes.
+func decodeReasonCodes(codes []ReasonCode, b []byte, allowed *reasonCodeSet) ([]ReasonCode, error) {
 	if len(b) == 0 {
 		return codes, errNoCodes
 	}
-	codes = emptied(codes, len(b))
+	codes = resetWithCapacity(codes, len(b))
 	for _, code := range b {
 		if !allowed.contains(ReasonCode(code)) {
 			return codes, errReasonCode
@@ -54,18 +58,19 @@ func takeCodes(codes []ReasonCode, b []byte, allowed *reasonCodeSet) ([]ReasonCo
 	return codes, nil
 }
 
-// Append writes the packet. In V311 every failure is 0x80.
+// Append appends the encoded packet to dst and returns the extended slice. Before MQTT 5.0, every
+// failure code is encoded as 0x80.
 func (s *Suback) Append(dst []byte, v Version) []byte {
 	remaining := 2 + len(s.Codes)
 	propertySize := 0
 	if v == V5 {
-		propertySize = s.Properties.size(answerProperties)
+		propertySize = s.Properties.size(ackProperties)
 		remaining += varintSize(propertySize) + propertySize
 	}
 	dst = appendHeader(dst, SUBACK, 0, remaining)
 	dst = binary.BigEndian.AppendUint16(dst, s.PacketID)
 	if v == V5 {
-		dst = s.Properties.append(dst, answerProperties, propertySize)
+		dst = s.Properties.append(dst, ackProperties, propertySize)
 	}
 	for _, code := range s.Codes {
 		if v != V5 && code.IsError() {

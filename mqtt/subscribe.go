@@ -2,16 +2,16 @@ package mqtt
 
 import "encoding/binary"
 
-// Subscribe asks for messages (3.8).
+// Subscribe is a SUBSCRIBE packet, which creates one or more subscriptions (3.8).
 //
 //	| 1000 0010 | remaining length |
 //	| packet identifier, two bytes |
 //	| property length | properties: V5 |
 //	| filter length, two bytes | filter | options |   once or more
 type Subscribe struct {
-	PacketID      uint16
-	Properties    Properties     // Subscription Identifier and User Property
-	Subscriptions []Subscription // one at least
+	PacketID      uint16         // never 0
+	Properties    Properties     // may contain Subscription Identifier and User Property
+	Subscriptions []Subscription // at least one
 }
 
 // Subscription is one topic filter with its options (3.8.3.1).
@@ -19,37 +19,40 @@ type Subscribe struct {
 //	  7 6      5 4              3                     2         1 0
 //	| 0 0 | retain handling | retain as published | no local | QoS |    V311 has the QoS only
 type Subscription struct {
-	// well-formed UTF-8, not empty; the caller checks its syntax and answers in SUBACK
+	// Filter is the topic filter. Decode checks only that it is non-empty, valid UTF-8. The caller
+	// must validate its syntax and report errors in the SUBACK.
 	Filter            []byte
-	QoS               byte // the greatest the client wants: 0, 1 or 2
-	NoLocal           bool
-	RetainAsPublished bool
-	// 0: send retained messages; 1: only if the subscription is new; 2: do not
+	QoS               byte // maximum QoS requested by the client: 0, 1 or 2
+	NoLocal           bool // do not deliver the client's own messages
+	RetainAsPublished bool // forward the publisher's RETAIN flag unchanged
+	// RetainHandling controls whether retained messages are sent on subscribing: 0 means always, 1
+	// only if the subscription is new, and 2 never.
 	RetainHandling byte
 }
 
-// Options returns the options byte.
+// Options returns the MQTT 5.0 subscription options byte (3.8.3.1).
 func (s *Subscription) Options() byte {
 	return s.QoS | bit(s.NoLocal, 2) | bit(s.RetainAsPublished, 3) | s.RetainHandling<<4
 }
 
-var errNoFilters = &Error{ProtocolError, "no topic filter"}
+var errNoFilters = &Error{ProtocolError, "packet contains no topic filters"}
 
-// Decode reads the packet behind its fixed header. Filters alias body. [MQTT-3.8.1-1]
-// [MQTT-3.8.3-1] [MQTT-3.8.3-2]
+// Decode parses body, the bytes after the fixed header. Filters and properties alias body, and the
+// backing array of Subscriptions is reused. It returns an [*Error] if the packet is invalid or
+// contains no filter. [MQTT-3.8.1-1] [MQTT-3.8.3-1] [MQTT-3.8.3-2]
 func (s *Subscribe) Decode(v Version, flags byte, body []byte) error {
 	s.Subscriptions = s.Subscriptions[:0]
-	rest, err := takeVariableHeader(v, SUBSCRIBE, flags, body, &s.PacketID, &s.Properties, subscribeProperties)
+	rest, err := consumeVariableHeader(v, SUBSCRIBE, flags, body, &s.PacketID, &s.Properties, subscribeProperties)
 	if err != nil {
 		return err
 	}
 	if len(rest) == 0 {
 		return errNoFilters
 	}
-	s.Subscriptions = emptied(s.Subscriptions, countFilters(rest, 1))
+	s.Subscriptions = resetWithCapacity(s.Subscriptions, countFilters(rest, 1))
 	for len(rest) > 0 {
 		var subscription Subscription
-		if rest, err = subscription.take(v, rest); err != nil {
+		if rest, err = subscription.consume(v, rest); err != nil {
 			return err
 		}
 		s.Subscriptions = append(s.Subscriptions, subscription)
@@ -57,11 +60,11 @@ func (s *Subscribe) Decode(v Version, flags byte, body []byte) error {
 	return nil
 }
 
-func (s *Subscription) take(v Version, b []byte) (rest []byte, err error) {
-	if s.Filter, rest, err = takeFilter(b); err != nil {
+func (s *Subscription) consume(v Version, b []byte) (rest []byte, err error) {
+	if s.Filter, rest, err = consumeFilter(b); err != nil {
 		return nil, err
 	}
-	options, rest, ok := takeByte(rest)
+	options, rest, ok := consumeByte(rest)
 	if !ok {
 		return nil, errTruncated
 	}
@@ -75,27 +78,27 @@ func (s *Subscription) take(v Version, b []byte) (rest []byte, err error) {
 	case options>>6 != 0: // [MQTT-3.8.3-5]
 		return nil, malformed("reserved subscription option is set")
 	case s.QoS == 3:
-		return nil, protocolError("subscription QoS is 3")
+		return nil, protocolError("subscription QoS must be 0, 1 or 2")
 	case s.RetainHandling == 3:
-		return nil, protocolError("retain handling is 3")
+		return nil, protocolError("Retain Handling must be 0, 1 or 2")
 	}
 	return rest, nil
 }
 
-// takeFilter cuts off a topic filter, which has at least one character. [MQTT-4.7.3-1]
-func takeFilter(b []byte) (filter, rest []byte, err error) {
-	if filter, rest, err = takeString(b); err == nil && len(filter) == 0 {
+// consumeFilter parses a topic filter, which must not be empty [MQTT-4.7.3-1].
+func consumeFilter(b []byte) (filter, rest []byte, err error) {
+	if filter, rest, err = consumeString(b); err == nil && len(filter) == 0 {
 		return nil, nil, errTopicEmpty
 	}
 	return filter, rest, err
 }
 
-// countFilters returns how many filters stand in b, each with so many bytes of options behind it,
-// up to where b is malformed.
+// countFilters returns the number of filters in b, where each filter is followed by the given
+// number of option bytes. It stops counting at the first malformed filter.
 func countFilters(b []byte, options int) int {
 	count := 0
 	for {
-		filter, rest, ok := takeBinary(b)
+		filter, rest, ok := consumeBinary(b)
 		if !ok || len(filter) == 0 || len(rest) < options {
 			return count
 		}
@@ -104,16 +107,19 @@ func countFilters(b []byte, options int) int {
 	}
 }
 
-// emptied returns the slice without elements but with room for so many. Making it once, as long as
-// it will be, keeps a packet of 64 KiB from allocating a megabyte of slices that were outgrown.
-func emptied[T any](slice []T, room int) []T {
+// resetWithCapacity returns an empty slice with at least the given capacity, reusing slice if it is
+// large enough. Allocating the final size up front avoids repeated growth, which could allocate a
+// megabyte for a 64 KiB packet.
+func resetWithCapacity[T any](slice []T, room int) []T {
 	if cap(slice) < room {
 		return make([]T, 0, room)
 	}
 	return slice[:0]
 }
 
-// Append writes the packet.
+// Append appends the encoded packet to dst and returns the extended slice. Before MQTT 5.0, the
+// properties and all options except QoS are omitted. It panics if a filter is longer than 65,535
+// bytes.
 func (s *Subscribe) Append(dst []byte, v Version) []byte {
 	remaining := 2
 	propertySize := 0

@@ -2,33 +2,34 @@ package mqtt
 
 import "encoding/binary"
 
-// Unsubscribe ends subscriptions (3.10).
+// Unsubscribe is an UNSUBSCRIBE packet, which removes one or more subscriptions (3.10).
 //
 //	| 1010 0010 | remaining length |
 //	| packet identifier, two bytes |
 //	| property length | properties: V5 |
 //	| filter length, two bytes | filter |   once or more
 type Unsubscribe struct {
-	PacketID   uint16
-	Properties Properties // User Property
-	Filters    [][]byte   // one at least; well-formed UTF-8, not empty
+	PacketID   uint16     // never 0
+	Properties Properties // may contain User Property
+	Filters    [][]byte   // at least one; each is non-empty, valid UTF-8
 }
 
-// Decode reads the packet behind its fixed header. Filters alias body. [MQTT-3.10.1-1]
-// [MQTT-3.10.3-1] [MQTT-3.10.3-2]
+// Decode parses body, the bytes after the fixed header. Filters and properties alias body, and the
+// backing array of Filters is reused. It returns an [*Error] if the packet is invalid or contains
+// no filter. [MQTT-3.10.1-1] [MQTT-3.10.3-1] [MQTT-3.10.3-2]
 func (u *Unsubscribe) Decode(v Version, flags byte, body []byte) error {
 	u.Filters = u.Filters[:0]
-	rest, err := takeVariableHeader(v, UNSUBSCRIBE, flags, body, &u.PacketID, &u.Properties, unsubscribeProperties)
+	rest, err := consumeVariableHeader(v, UNSUBSCRIBE, flags, body, &u.PacketID, &u.Properties, unsubscribeProperties)
 	if err != nil {
 		return err
 	}
 	if len(rest) == 0 {
 		return errNoFilters
 	}
-	u.Filters = emptied(u.Filters, countFilters(rest, 0))
+	u.Filters = resetWithCapacity(u.Filters, countFilters(rest, 0))
 	for len(rest) > 0 {
 		var filter []byte
-		if filter, rest, err = takeFilter(rest); err != nil {
+		if filter, rest, err = consumeFilter(rest); err != nil {
 			return err
 		}
 		u.Filters = append(u.Filters, filter)
@@ -36,7 +37,8 @@ func (u *Unsubscribe) Decode(v Version, flags byte, body []byte) error {
 	return nil
 }
 
-// Append writes the packet.
+// Append appends the encoded packet to dst and returns the extended slice. It panics if a filter is
+// longer than 65,535 bytes.
 func (u *Unsubscribe) Append(dst []byte, v Version) []byte {
 	remaining := 2
 	propertySize := 0

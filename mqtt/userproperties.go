@@ -2,31 +2,32 @@ package mqtt
 
 import "iter"
 
-// UserProperties is a run of encoded user properties, as it stands in a packet: nothing is unpacked
-// that nobody asks for, and a server passes the run on as it is. Decoded runs are well-formed; so
-// is what Append makes.
+// UserProperties is a list of user properties in wire format. They are parsed only on access, so a
+// server can forward them without decoding them. Values produced by Decode and
+// [UserProperties.Append] are well-formed. The zero value is an empty list.
 //
 //	| 0x26 | key length, two bytes | key | value length, two bytes | value | 0x26 | ...
 type UserProperties []byte
 
-// Append returns the run with one property more. It panics when the key or the value is longer than
-// 65,535 bytes; both must be strings that ValidUTF8 accepts [MQTT-1.5.7-1]. A decoded run is
-// copied, never extended in the bytes that it aliases.
+// Append adds a property to the end of the list and returns the extended list. It panics if key or
+// value is longer than 65,535 bytes. Both must satisfy [ValidUTF8] [MQTT-1.5.7-1], which Append
+// does not check. Appending to a decoded list copies it, so the packet body is never overwritten.
 func (u UserProperties) Append(key, value string) UserProperties {
 	u = append(u, byte(PropUser))
 	u = append(appendLength(u, len(key)), key...)
 	return append(appendLength(u, len(value)), value...)
 }
 
-// All returns the properties in order, keys may repeat. The slices alias the run.
+// All returns an iterator over the keys and values, in order. Keys may repeat. The yielded slices
+// alias the list.
 func (u UserProperties) All() iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		for run := []byte(u); len(run) > 0; {
-			key, rest, ok := takeBinary(run[1:])
+			key, rest, ok := consumeBinary(run[1:])
 			if !ok {
 				return
 			}
-			value, rest, ok := takeBinary(rest)
+			value, rest, ok := consumeBinary(rest)
 			if !ok || !yield(key, value) {
 				return
 			}
@@ -35,7 +36,8 @@ func (u UserProperties) All() iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// Get returns the value of the first property with that key.
+// Get returns the value of the first property with the given key, and reports whether there is one.
+// The value aliases the list. Get takes linear time.
 func (u UserProperties) Get(key string) (value []byte, ok bool) {
 	for k, v := range u.All() {
 		if string(k) == key {
@@ -45,7 +47,7 @@ func (u UserProperties) Get(key string) (value []byte, ok bool) {
 	return nil, false
 }
 
-// Len returns the number of properties.
+// Len returns the number of properties. It takes linear time.
 func (u UserProperties) Len() int {
 	n := 0
 	for range u.All() {

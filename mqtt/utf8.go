@@ -6,25 +6,29 @@ import (
 	"unicode/utf8"
 )
 
-// Masks for looking at eight bytes at a time.
+// Masks for checking eight bytes at a time.
 const (
 	lowBits   = 0x0101010101010101 // the lowest bit of each byte
 	highBits  = 0x8080808080808080 // the highest bit of each byte
 	hashSigns = 0x2323232323232323 // '#' in each byte
-	// ' ' in each byte, the lowest character that is no control character
+	// ' ' in each byte; all lower values are control characters
 	spaces  = 0x2020202020202020
 	letters = 0x6161616161616161 // 'a' in each byte
 	plusBit = 0x0808080808080808 // the one bit in which '+' (0x2B) differs from '#' (0x23)
 )
 
-// ValidUTF8 tells whether b may stand in a UTF-8 Encoded String: well-formed, without surrogates
-// [MQTT-1.5.4-1] and without U+0000 [MQTT-1.5.4-2]. U+FEFF is a character like any other
-// [MQTT-1.5.4-3]; what only strings that are passed on must not hold, passes: see checkText.
+// ValidUTF8 reports whether b is valid as an MQTT UTF-8 Encoded String: it must be well-formed
+// UTF-8 without surrogates [MQTT-1.5.4-1] and without U+0000 [MQTT-1.5.4-2]. U+FEFF is treated as
+// an ordinary character [MQTT-1.5.4-3]. The length is not checked.
+//
+// ValidUTF8 accepts control characters and non-characters. Decode additionally rejects them in
+// strings that a server forwards to other clients: topic names and the properties of PUBLISH
+// packets and will messages.
 func ValidUTF8(b []byte) bool {
 	return plainASCII(b) || utf8.Valid(b) && bytes.IndexByte(b, 0) < 0
 }
 
-// plainASCII tells whether all bytes are 0x01 to 0x7F.
+// plainASCII reports whether all bytes are in the range 0x01 to 0x7F.
 func plainASCII(b []byte) bool {
 	if len(b) < 8 {
 		return isPlainASCII(shortWord(b))
@@ -34,10 +38,10 @@ func plainASCII(b []byte) bool {
 			return false
 		}
 	}
-	return isPlainASCII(binary.LittleEndian.Uint64(b[len(b)-8:])) // overlaps the last but one
+	return isPlainASCII(binary.LittleEndian.Uint64(b[len(b)-8:])) // may overlap the previous word
 }
 
-// plainText tells whether all bytes are 0x20 to 0x7E: ASCII without control characters.
+// plainText reports whether b consists of printable ASCII characters (0x20 to 0x7E).
 func plainText(b []byte) bool {
 	if len(b) < 8 {
 		return isPlainText(shortWord(b))
@@ -50,7 +54,7 @@ func plainText(b []byte) bool {
 	return isPlainText(binary.LittleEndian.Uint64(b[len(b)-8:]))
 }
 
-// plainName tells the same, and that no byte is a wildcard character.
+// plainName reports whether b consists of printable ASCII characters other than the wildcards.
 func plainName(b []byte) bool {
 	if len(b) < 8 {
 		return isPlainName(shortWord(b))
@@ -63,24 +67,27 @@ func plainName(b []byte) bool {
 	return isPlainName(binary.LittleEndian.Uint64(b[len(b)-8:]))
 }
 
-// isPlainASCII looks at the eight bytes of a word: one that is not ASCII has its high bit set, and
-// subtracting one from each sets the high bit where a byte was zero.
+// isPlainASCII reports whether all eight bytes of word are in the range 0x01 to 0x7F. A non-ASCII
+// byte has its high bit set, and subtracting 1 from each byte sets the high bit of a zero byte.
 func isPlainASCII(word uint64) bool {
 	return (word|(word-lowBits))&highBits == 0
 }
 
-// isPlainText does the same with a greater number, and adds one to find 0x7F.
+// isPlainText reports whether all eight bytes of word are printable ASCII. Subtracting 0x20 sets
+// the high bit of a byte below 0x20, and adding 1 sets the high bit of 0x7F.
 func isPlainText(word uint64) bool {
 	return (word|(word-spaces)|(word+lowBits))&highBits == 0
 }
 
-// isPlainName does the same, and finds zeros also in a word that has them where a wildcard stands.
+// isPlainName is like isPlainText but also rejects '#' and '+'. It maps both wildcards to zero
+// bytes and then tests for a zero byte.
 func isPlainName(word uint64) bool {
 	wildcards := word&^plusBit ^ hashSigns
 	return (word|(word-spaces)|(word+lowBits)|(wildcards-lowBits))&highBits == 0
 }
 
-// shortWord packs up to seven bytes into a word, some of them twice, and fills it up with letters.
+// shortWord packs up to seven bytes into a word for validation. It fills the word by repeating some
+// of the bytes or padding with the letter 'a'.
 func shortWord(b []byte) uint64 {
 	switch {
 	case len(b) >= 4:
@@ -91,9 +98,9 @@ func shortWord(b []byte) uint64 {
 	return letters
 }
 
-// checkText refuses what no string may hold that a server passes on to others: bad UTF-8, and the
-// code points that any of them may refuse, by closing its connection (1.5.4 and 5.4.9; 3.1.1:
-// 1.5.3).
+// checkText validates a string that the server forwards to other clients. It rejects invalid UTF-8,
+// and also control characters and non-characters, because a receiver may close its connection when
+// it gets one (1.5.4 and 5.4.9; 3.1.1: 1.5.3).
 func checkText(b []byte) error {
 	switch {
 	case plainText(b):
@@ -106,7 +113,8 @@ func checkText(b []byte) error {
 	return nil
 }
 
-// hasDisallowed looks for control characters and non-characters in valid UTF-8.
+// hasDisallowed reports whether b, which must be valid UTF-8, contains a control character or a
+// non-character.
 func hasDisallowed(b []byte) bool {
 	for len(b) > 0 {
 		r, size := utf8.DecodeRune(b)
@@ -118,9 +126,8 @@ func hasDisallowed(b []byte) bool {
 	return false
 }
 
-// checkTopicName refuses what no topic name may hold: what checkText does, and wildcard characters.
-// [MQTT-3.3.2-1] [MQTT-3.3.2-2] An empty name is left to the caller, since PUBLISH has a use for
-// it.
+// checkTopicName applies checkText and also rejects wildcard characters [MQTT-3.3.2-1]
+// [MQTT-3.3.2-2]. It accepts an empty name, which is valid in a PUBLISH with a topic alias.
 func checkTopicName(b []byte) error {
 	if plainName(b) {
 		return nil

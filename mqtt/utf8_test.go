@@ -9,9 +9,9 @@ import (
 	"unicode/utf8"
 )
 
-// Every code point alone, and every one of 0 to 0x10FFFF written with the bits of UTF-8 whether it
-// may be or not.
-func TestValidUTF8KnowsEveryCodePoint(t *testing.T) {
+// ValidUTF8 is checked against the UTF-8 bit pattern of every value from 0 to 0x10FFFF, including
+// invalid ones.
+func TestValidUTF8ForEveryCodePoint(t *testing.T) {
 	for r := rune(0); r <= 0x10FFFF; r++ {
 		want := r != 0 && (r < 0xD800 || r > 0xDFFF)
 		if got := ValidUTF8(bitsOf(r)); got != want {
@@ -20,7 +20,7 @@ func TestValidUTF8KnowsEveryCodePoint(t *testing.T) {
 	}
 }
 
-// bitsOf encodes r without caring for surrogates, which utf8.AppendRune replaces.
+// bitsOf encodes r as UTF-8 even if it is a surrogate, which utf8.AppendRune would replace.
 func bitsOf(r rune) []byte {
 	if r >= 0xD800 && r <= 0xDFFF {
 		return []byte{0xE0 | byte(r>>12), 0x80 | byte(r>>6)&0x3F, 0x80 | byte(r)&0x3F}
@@ -28,9 +28,9 @@ func bitsOf(r rune) []byte {
 	return utf8.AppendRune(nil, r)
 }
 
-// What only strings that are passed on must not hold, by the ranges of 1.5.4 and the 66
-// non-characters of Unicode.
-func TestCheckTextKnowsEveryCodePoint(t *testing.T) {
+// checkText rejects exactly the control character ranges of 1.5.4 and the 66 Unicode
+// non-characters.
+func TestCheckTextForEveryCodePoint(t *testing.T) {
 	disallowed := 0
 	for r := rune(1); r <= 0x10FFFF; r++ {
 		if r >= 0xD800 && r <= 0xDFFF {
@@ -52,7 +52,7 @@ func TestCheckTextKnowsEveryCodePoint(t *testing.T) {
 	}
 }
 
-// naiveNameError says what is wrong with a topic name, one character at a time.
+// naiveNameError validates a topic name one character at a time, as a reference implementation.
 func naiveNameError(name []byte) error {
 	if !utf8.Valid(name) || strings.ContainsRune(string(name), 0) {
 		return errString
@@ -68,8 +68,8 @@ func naiveNameError(name []byte) error {
 	return nil
 }
 
-// The checks that look at eight bytes at a time against the naive ones: each special byte at each
-// place of names of each length.
+// The word-at-a-time checks agree with the reference for every special byte at every position in
+// names of every length.
 func TestNameChecksAgainstNaive(t *testing.T) {
 	check := func(name []byte) {
 		t.Helper()
@@ -101,7 +101,7 @@ func TestNameChecksAgainstNaive(t *testing.T) {
 	}
 }
 
-// [MQTT-1.5.4-3] 0xEF 0xBB 0xBF is U+FEFF wherever it stands, and is not stripped.
+// [MQTT-1.5.4-3] 0xEF 0xBB 0xBF is U+FEFF in any position, and is not stripped.
 func TestByteOrderMarkIsACharacter(t *testing.T) {
 	var p Publish
 	if err := p.Decode(V5, 0, []byte("\x00\x04\xef\xbb\xbfa\x00")); err != nil || string(p.Topic) != "\ufeffa" {

@@ -1,17 +1,18 @@
 package mqtt
 
-// Will is the message that the server publishes when the client is lost (3.1.2.5, 3.1.3.2). It
-// stands inside CONNECT.
+// Will is the will message in a CONNECT packet. The server publishes it if the connection closes
+// without a normal DISCONNECT (3.1.2.5, 3.1.3.2). Decoded byte slices alias the body of the
+// CONNECT.
 //
 //	| property length | properties: V5 |
 //	| topic length | topic |
 //	| payload length, two bytes | payload |
 type Will struct {
-	QoS        byte
-	Retain     bool
-	Properties Properties
-	Topic      []byte
-	Payload    []byte // 65,535 bytes at most
+	QoS        byte       // 0, 1 or 2
+	Retain     bool       // publish the will as a retained message
+	Properties Properties // MQTT 5.0 only (3.1.3.2)
+	Topic      []byte     // a non-empty topic name
+	Payload    []byte     // at most 65,535 bytes
 }
 
 func (w *Will) reset() {
@@ -19,16 +20,17 @@ func (w *Will) reset() {
 	w.Properties.Reset()
 }
 
-// take reads the will at the front of b. The topic is one that a message can have. [MQTT-3.1.3-11]
-func (w *Will) take(v Version, b []byte) (rest []byte, err error) {
+// consume decodes the will at the start of b and returns the remaining bytes. The topic must be a
+// valid topic name [MQTT-3.1.3-11].
+func (w *Will) consume(v Version, b []byte) (rest []byte, err error) {
 	rest = b
 	if v == V5 {
-		if rest, err = w.Properties.take(rest, willProperties); err != nil {
+		if rest, err = w.Properties.consume(rest, willProperties); err != nil {
 			return nil, err
 		}
 	}
 	var ok bool
-	if w.Topic, rest, ok = takeBinary(rest); !ok {
+	if w.Topic, rest, ok = consumeBinary(rest); !ok {
 		return nil, errTruncated
 	}
 	if len(w.Topic) == 0 {
@@ -37,7 +39,7 @@ func (w *Will) take(v Version, b []byte) (rest []byte, err error) {
 	if err := checkTopicName(w.Topic); err != nil {
 		return nil, err
 	}
-	if w.Payload, rest, ok = takeBinary(rest); !ok {
+	if w.Payload, rest, ok = consumeBinary(rest); !ok {
 		return nil, errTruncated
 	}
 	return rest, nil

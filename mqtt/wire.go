@@ -2,38 +2,38 @@ package mqtt
 
 import "encoding/binary"
 
-// The data types of section 1.5. A take function cuts a value off the front of b and returns what
-// is left; ok is false when b ends first.
+// This file implements the data types of section 1.5. Each consume function parses one value from
+// the start of b and returns it with the remaining bytes; ok is false if b is too short.
 //
 //	two byte integer    | high | low |
 //	four byte integer   | high | ... | low |
 //	string and binary   | length, two bytes | length bytes |
 //	variable integer    | 1xxxxxxx | ... | 0xxxxxxx |   lowest seven bits first, 4 bytes at most
 
-func takeByte(b []byte) (value byte, rest []byte, ok bool) {
+func consumeByte(b []byte) (value byte, rest []byte, ok bool) {
 	if len(b) < 1 {
 		return 0, nil, false
 	}
 	return b[0], b[1:], true
 }
 
-func takeUint16(b []byte) (value uint16, rest []byte, ok bool) {
+func consumeUint16(b []byte) (value uint16, rest []byte, ok bool) {
 	if len(b) < 2 {
 		return 0, nil, false
 	}
 	return binary.BigEndian.Uint16(b), b[2:], true
 }
 
-func takeUint32(b []byte) (value uint32, rest []byte, ok bool) {
+func consumeUint32(b []byte) (value uint32, rest []byte, ok bool) {
 	if len(b) < 4 {
 		return 0, nil, false
 	}
 	return binary.BigEndian.Uint32(b), b[4:], true
 }
 
-// takeBinary cuts off length-prefixed bytes. The capacity ends with the value, so that appending to
-// it cannot overwrite what follows in the packet.
-func takeBinary(b []byte) (value, rest []byte, ok bool) {
+// consumeBinary parses length-prefixed bytes. The capacity of value equals its length, so appending
+// to it cannot overwrite the rest of the packet.
+func consumeBinary(b []byte) (value, rest []byte, ok bool) {
 	if len(b) < 2 {
 		return nil, nil, false
 	}
@@ -44,9 +44,10 @@ func takeBinary(b []byte) (value, rest []byte, ok bool) {
 	return b[2:end:end], b[end:], true
 }
 
-// takeString cuts off a string and checks it. [MQTT-1.5.4-1] [MQTT-1.5.4-2]
-func takeString(b []byte) (value, rest []byte, err error) {
-	value, rest, ok := takeBinary(b)
+// consumeString parses a length-prefixed string and validates it with ValidUTF8. [MQTT-1.5.4-1]
+// [MQTT-1.5.4-2]
+func consumeString(b []byte) (value, rest []byte, err error) {
+	value, rest, ok := consumeBinary(b)
 	if !ok {
 		return nil, nil, errTruncated
 	}
@@ -56,18 +57,19 @@ func takeString(b []byte) (value, rest []byte, err error) {
 	return value, rest, nil
 }
 
-// takeText cuts off a string that is passed on to others.
-func takeText(b []byte) (value, rest []byte, err error) {
-	value, rest, ok := takeBinary(b)
+// consumeText parses a string that will be forwarded to other clients and validates it with
+// checkText.
+func consumeText(b []byte) (value, rest []byte, err error) {
+	value, rest, ok := consumeBinary(b)
 	if !ok {
 		return nil, nil, errTruncated
 	}
 	return value, rest, checkText(value)
 }
 
-// takePacketID cuts off a packet identifier, which is never zero. [MQTT-2.2.1-3] [MQTT-2.2.1-4]
-func takePacketID(b []byte) (id uint16, rest []byte, err error) {
-	id, rest, ok := takeUint16(b)
+// consumePacketID parses a packet identifier, which must not be zero. [MQTT-2.2.1-3] [MQTT-2.2.1-4]
+func consumePacketID(b []byte) (id uint16, rest []byte, err error) {
+	id, rest, ok := consumeUint16(b)
 	if !ok {
 		return 0, nil, errTruncated
 	}
@@ -77,22 +79,21 @@ func takePacketID(b []byte) (id uint16, rest []byte, err error) {
 	return id, rest, nil
 }
 
-// takeVariableHeader begins to decode SUBSCRIBE, UNSUBSCRIBE or their answers: it checks the flags,
-// and cuts off the packet identifier and, for V5, the properties.
-func takeVariableHeader(v Version, t Type, flags byte, b []byte, id *uint16, p *Properties, allowed PropertySet) (rest []byte, err error) {
+// consumeVariableHeader parses the variable header of SUBSCRIBE, SUBACK, UNSUBSCRIBE or UNSUBACK:
+// the packet identifier and, for V5, the properties. It also validates the fixed header flags.
+func consumeVariableHeader(v Version, t Type, flags byte, b []byte, id *uint16, p *Properties, allowed PropertySet) (rest []byte, err error) {
 	p.Reset()
 	if err := checkFlags(v, t, flags); err != nil {
 		return nil, err
 	}
-	if *id, rest, err = takePacketID(b); err != nil || v != V5 {
+	if *id, rest, err = consumePacketID(b); err != nil || v != V5 {
 		return rest, err
 	}
-	return p.take(rest, allowed)
+	return p.consume(rest, allowed)
 }
 
-// takeVarint cuts off a variable byte integer, which must be in the fewest bytes possible.
-// [MQTT-1.5.5-1]
-func takeVarint(b []byte) (value uint32, rest []byte, err error) {
+// consumeVarint parses a variable byte integer, which must be minimally encoded [MQTT-1.5.5-1].
+func consumeVarint(b []byte) (value uint32, rest []byte, err error) {
 	for i := range 4 {
 		if i >= len(b) {
 			return 0, nil, errTruncated
@@ -129,7 +130,7 @@ func appendVarint(dst []byte, n uint32) []byte {
 	return append(dst, byte(n))
 }
 
-// appendBytes writes a string or binary data with its length. It panics when that does not fit two
+// appendBytes appends value with a two-byte length prefix. It panics if value is longer than 65,535
 // bytes.
 func appendBytes(dst, value []byte) []byte {
 	dst = appendLength(dst, len(value))
@@ -143,7 +144,7 @@ func appendLength(dst []byte, n int) []byte {
 	return binary.BigEndian.AppendUint16(dst, uint16(n))
 }
 
-// bit returns the given bit when set, for building flags.
+// bit returns 1<<position if set is true, and 0 otherwise.
 func bit(set bool, position uint) byte {
 	if set {
 		return 1 << position

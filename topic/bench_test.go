@@ -8,7 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// shapes are filters of a fleet of devices, and a name that the i-th of them matches.
+// shapes lists typical filters for a fleet of devices, each with a name that the i-th filter
+// matches.
 var shapes = []struct {
 	name            string
 	filter, publish func(i int) string
@@ -29,8 +30,8 @@ var shapes = []struct {
 
 var sizes = []int{100, 1_000, 10_000, 1_000_000}
 
-// BenchmarkMatch matches names with one subscriber each in turn, so at a million filters every look
-// is a cache miss.
+// BenchmarkMatch cycles through names with one subscriber each, so with a million filters every
+// lookup is a cache miss.
 func BenchmarkMatch(b *testing.B) {
 	for _, shape := range shapes {
 		for _, n := range sizes {
@@ -61,7 +62,7 @@ func BenchmarkMatch(b *testing.B) {
 	}
 }
 
-// BenchmarkMatchNobody publishes where nobody listens, beside a million filters.
+// BenchmarkMatchNobody matches a name without subscribers in a router with a million filters.
 func BenchmarkMatchNobody(b *testing.B) {
 	r := topic.NewRouter[sub]()
 	subs := make([]sub, 1_000_000)
@@ -94,7 +95,7 @@ func BenchmarkMatchDeep(b *testing.B) {
 	}
 }
 
-// BenchmarkFanout visits the subscribers of one filter; the figure is for each subscriber.
+// BenchmarkFanout iterates over the subscribers of one filter. The result is per subscriber.
 func BenchmarkFanout(b *testing.B) {
 	for _, n := range []int{1, 10, 100, 500, 1000, 100_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
@@ -117,8 +118,8 @@ func BenchmarkFanout(b *testing.B) {
 	}
 }
 
-// BenchmarkSubscribe subscribes and unsubscribes beside a million others, and on one filter that
-// has 100,000 subscribers already.
+// BenchmarkSubscribe subscribes and unsubscribes in a router with a million filters, and on a
+// filter that already has 100,000 subscribers.
 func BenchmarkSubscribe(b *testing.B) {
 	for _, shape := range shapes {
 		b.Run(shape.name+"/1000000", func(b *testing.B) {
@@ -171,7 +172,7 @@ func BenchmarkMatchParallel(b *testing.B) {
 				r.Subscribe(shapes[i%len(shapes)].filter(i), &subs[i])
 			}
 			stop, stopped := make(chan struct{}), make(chan struct{})
-			go func() { // ends when stop is closed, below
+			go func() { // exits when stop is closed below
 				defer close(stopped)
 				for i := 0; churn; i++ {
 					select {
@@ -206,7 +207,7 @@ func BenchmarkValidateName(b *testing.B) {
 	}
 }
 
-// TestNoAllocation: matching, walking a set and validating cost no garbage.
+// Matching, iterating over a set and validating do not allocate.
 func TestNoAllocation(t *testing.T) {
 	r := topic.NewRouter[sub]()
 	for i := range 2000 {

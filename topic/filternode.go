@@ -2,68 +2,74 @@ package topic
 
 import "sync/atomic"
 
-// filterNode is an exact filter, or a node of the trie: it holds the subscribers of the filter that
-// ends here.
+// filterNode holds the subscribers of one filter. It represents either an exact filter (one without
+// wildcards) or a node of the wildcard trie.
 //
-// What few nodes need is behind branch, so that one with a single subscriber takes 48 bytes.
+// Rarely needed fields are in branch, so a node with a single subscriber takes only 48 bytes.
 type filterNode[S any] struct {
-	key    string         // the filter, or the level
-	parent *filterNode[S] // nil: an exact filter
+	key    string         // the whole exact filter, or one level in the trie
+	parent *filterNode[S] // nil for an exact filter
 	set    Set[S]
-	branch atomic.Pointer[filterNodeChildren[S]] // never taken away once it is there
+	branch atomic.Pointer[filterNodeChildren[S]] // allocated on demand and never cleared
 }
 
-// filterNodeChildren holds what few nodes have: children in the trie, and shared groups.
+// filterNodeChildren holds the optional parts of a filterNode: its trie children and its shared
+// subscription groups.
 type filterNodeChildren[S any] struct {
 	plus atomic.Pointer[filterNode[S]] // the child "+"
 	hash atomic.Pointer[filterNode[S]] // the child "#"
-	kids atomic.Int32                  // literal children; they are in the table
-	// the hash of the levels from the root to here: what the hashes of the children start from
+	// Number of non-wildcard children, which are stored in the nodeTable.
+	literalChildren atomic.Int32
+	// path is the hash of the levels from the root to this node. The hashes of the children are
+	// derived from it.
 	path   uint64
 	groups atomic.Pointer[sharedGroups[S]]
 }
 
-// grown returns the branch of e, made when there is none. The caller holds the lock of e.
-func (e *filterNode[S]) grown(path uint64) *filterNodeChildren[S] {
-	b := e.branch.Load()
-	if b == nil {
-		b = &filterNodeChildren[S]{path: path}
-		e.branch.Store(b)
+// ensureBranch returns the node's branch, allocating it if necessary. It is safe for concurrent
+// use.
+func (n *filterNode[S]) ensureBranch(path uint64) *filterNodeChildren[S] {
+	if n.branch.Load() == nil {
+		n.branch.CompareAndSwap(nil, &filterNodeChildren[S]{path: path})
 	}
-	return b
+	return n.branch.Load()
 }
 
-// idle tells whether nothing holds e in place: no subscriber, no group, no child.
-func (e *filterNode[S]) idle() bool {
-	if !e.set.empty() {
+// isUnused reports whether the node has no subscribers, groups or children and can be removed.
+func (n *filterNode[S]) isUnused() bool {
+	if !n.set.empty() {
 		return false
 	}
-	b := e.branch.Load()
-	return b == nil || (b.plus.Load() == nil && b.hash.Load() == nil && b.kids.Load() == 0 && b.groups.Load() == nil)
+	b := n.branch.Load()
+	return b == nil || (b.plus.Load() == nil && b.hash.Load() == nil && b.literalChildren.Load() == 0 && b.groups.Load() == nil)
 }
 
-// Group is the members that share the messages of one filter: each message goes to one of them
-// [MQTT-4.8.2-4].
+// Group is a shared subscription group: a set of subscribers that share the messages matching one
+// filter. The caller must deliver each message to only one member [MQTT-4.8.2-4], for example by
+// using [Set.Pick].
 //
-// A group lives from its first member to its last; one that comes later gets a new group.
+// The router creates a group when its first member subscribes and discards it when its last member
+// unsubscribes. Subscribing again with the same name creates a new Group. A Group is safe for
+// concurrent use; callers must not modify Name, Filter or Members.
 type Group[S any] struct {
-	Name    string
+	Name    string // the <group> in $share/<group>/<filter>
 	Filter  string // without the prefix $share/<group>/
 	Members Set[S]
-	// State and Last are the caller's: a cursor for taking turns, and the member that it chose
-	// last. The router does not touch Last when that one leaves.
+	// State and Last are reserved for the caller's load balancing, typically a round-robin counter
+	// and the member selected last. The router never accesses them, so Last may point to a member
+	// that has unsubscribed.
 	State atomic.Uint64
 	Last  atomic.Pointer[S]
 }
 
-// sharedGroups are the shared groups on one filter: a set for delivering, and for joining an index
-// by name once there are many.
+// sharedGroups holds the shared subscription groups of one filter: a set that Match reads without
+// locking and, if there are many groups, an index by name.
 type sharedGroups[S any] struct {
 	set    Set[Group[S]]
-	byName map[string]*Group[S] // from indexFrom groups on; under the lock of the entry
+	byName map[string]*Group[S] // built once there are indexFrom groups; guarded by the node's lock
 }
 
-// find returns the group of that name, or nil. The caller holds the lock of the entry.
+// find returns the group with the given name, or nil. The caller must hold the node's lock.
 func (g *sharedGroups[S]) find(name string) *Group[S] {
 	if g.byName != nil {
 		return g.byName[name]
@@ -94,10 +100,10 @@ func (g *sharedGroups[S]) remove(group *Group[S]) {
 	delete(g.byName, group.Name)
 }
 
-// join adds a member to the group of that name on e. The caller holds the lock of e; path is its
-// hash.
-func (e *filterNode[S]) join(name, filter string, path uint64, s *S) (group *Group[S], created, added bool) {
-	b := e.grown(path)
+// join adds a member to the named group, creating the group if necessary. path is the node's hash.
+// The caller must hold the node's lock.
+func (n *filterNode[S]) join(name, filter string, path uint64, s *S) (group *Group[S], created, added bool) {
+	b := n.ensureBranch(path)
 	g := b.groups.Load()
 	if g == nil {
 		g = new(sharedGroups[S])
@@ -114,10 +120,11 @@ func (e *filterNode[S]) join(name, filter string, path uint64, s *S) (group *Gro
 	return group, true, true
 }
 
-// leave takes a member out of the group of that name on e, and gives the group, nil when s was not
-// in it. The caller holds the lock of e.
-func (e *filterNode[S]) leave(name string, s *S) (group *Group[S], ended bool) {
-	b := e.branch.Load()
+// leave removes a member from the named group and returns the group, or nil if s was not a member.
+// ended reports whether the group became empty and was removed. The caller must hold the node's
+// lock.
+func (n *filterNode[S]) leave(name string, s *S) (group *Group[S], ended bool) {
+	b := n.branch.Load()
 	if b == nil {
 		return nil, false
 	}

@@ -17,7 +17,7 @@ func seeds(f *testing.F) {
 	f.Add([]byte("+a/#/"), []byte(strings.Repeat("/", 100)))
 }
 
-// valid says in the words of section 4.7 what a name, or a filter, is.
+// valid is a reference implementation of the rules for names and filters in section 4.7.
 func valid(s string, wildcards bool) bool {
 	if s == "" || len(s) > topic.MaxLength || !utf8.ValidString(s) || strings.ContainsRune(s, 0) {
 		return false
@@ -55,7 +55,7 @@ func FuzzValidate(f *testing.F) {
 	})
 }
 
-// expression says what a filter matches as a regular expression.
+// expression converts a filter to an equivalent regular expression.
 func expression(filter string) *regexp.Regexp {
 	var b strings.Builder
 	b.WriteString(`(?s)\A`)
@@ -80,14 +80,14 @@ func expression(filter string) *regexp.Regexp {
 	return regexp.MustCompile(b.String())
 }
 
-// FuzzMatch holds Match and the router to a regular expression.
+// FuzzMatch compares Match and the router with a regular expression.
 func FuzzMatch(f *testing.F) {
 	seeds(f)
 	f.Fuzz(func(t *testing.T, filter, name []byte) {
 		if len(filter) > 500 || len(name) > 500 {
-			return // regular expressions have a limit of their own
+			return // too large for a regular expression
 		}
-		got := topic.Match(filter, name) // must end well, whatever it is given
+		got := topic.Match(filter, name) // must not panic on any input
 		if !valid(string(filter), true) || !valid(string(name), false) {
 			return
 		}

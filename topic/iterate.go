@@ -5,11 +5,28 @@ import (
 	"strings"
 )
 
-// Each calls visit for every filter that has subscribers (with members 1), and for every group with
-// the number of its members. group is "" for ordinary subscribers. visit is called under the lock
-// of the filter, and must not call the router. A filter that comes or goes meanwhile is visited or
-// not; what is visited is true at that moment, under the same lock.
+// Each calls visit once for every filter that has non-shared subscribers, and once for every shared
+// subscription group. For a non-shared filter, group is "" and members is 1. For a group, they are
+// its name and its number of members. The order is unspecified.
+//
+// visit runs with the filter's lock held, so its arguments are current during the call, and it must
+// not call methods of the router. A filter that is added or removed concurrently may or may not be
+// visited.
 func (r *Router[S]) Each(visit func(group, filter string, members int)) {
+	r.eachNode(func(filter string, e *filterNode[S]) { e.visit(filter, visit) })
+}
+
+// EachSubscriber calls visit for every non-shared subscription, under the same rules as Each.
+func (r *Router[S]) EachSubscriber(visit func(filter string, s *S)) {
+	r.eachNode(func(filter string, e *filterNode[S]) {
+		for s := range e.set.Each {
+			visit(filter, s)
+		}
+	})
+}
+
+// eachNode calls visit for every node, with the node's lock held.
+func (r *Router[S]) eachNode(visit func(string, *filterNode[S])) {
 	r.eachBelow(&r.root, visit)
 	for i := range r.table.shards {
 		s := &r.table.shards[i]
@@ -20,22 +37,22 @@ func (r *Router[S]) Each(visit func(group, filter string, members int)) {
 				switch e := (*slots)[i].entry.Load(); {
 				case e == nil:
 				case e.parent == nil:
-					e.visit(e.key, visit)
+					visit(e.key, e)
 				default:
 					nodes = append(nodes, e)
 				}
 			}
 		}
 		s.mu.Unlock()
-		for _, e := range nodes { // their locks come before that of the shard
+		for _, e := range nodes { // after unlocking: trie locks are acquired before shard locks
 			r.eachFrom(e, visit)
 		}
 	}
 }
 
-// eachBelow visits the children "+" and "#" of a node, which are not in the table, and such
-// children of these.
-func (r *Router[S]) eachBelow(e *filterNode[S], visit func(group, filter string, members int)) {
+// eachBelow recursively visits the "+" and "#" children of a node, which are not stored in the
+// table.
+func (r *Router[S]) eachBelow(e *filterNode[S], visit func(string, *filterNode[S])) {
 	b := e.branch.Load()
 	if b == nil {
 		return
@@ -47,36 +64,37 @@ func (r *Router[S]) eachBelow(e *filterNode[S], visit func(group, filter string,
 	}
 }
 
-// eachFrom visits a node of the trie, and what eachBelow finds below it.
-func (r *Router[S]) eachFrom(e *filterNode[S], visit func(group, filter string, members int)) {
+// eachFrom visits a trie node and then its wildcard descendants.
+func (r *Router[S]) eachFrom(e *filterNode[S], visit func(string, *filterNode[S])) {
 	path := e.path()
 	lock := r.trieLock(path)
 	lock.Lock()
-	e.visit(path, visit)
+	visit(path, e)
 	lock.Unlock()
 	r.eachBelow(e, visit)
 }
 
-// trieLock is the lock of a filter with wildcards, or of a node on its way.
+// trieLock returns the lock that guards a wildcard filter and every trie node on its path.
 func (r *Router[S]) trieLock(filter string) *trieLock {
 	first, _, _ := strings.Cut(filter, "/")
 	return &r.trie[maphash.String(r.seed, first)%trieLocks]
 }
 
-// path is the filter that ends at a node of the trie.
-func (e *filterNode[S]) path() string {
-	if e.parent == nil || e.parent.parent == nil { // below the root
-		return e.key
+// path returns the filter that ends at this trie node.
+func (n *filterNode[S]) path() string {
+	if n.parent == nil || n.parent.parent == nil { // first level
+		return n.key
 	}
-	return e.parent.path() + "/" + e.key
+	return n.parent.path() + "/" + n.key
 }
 
-// visit visits what hangs on an entry. The caller holds its lock.
-func (e *filterNode[S]) visit(filter string, visit func(group, filter string, members int)) {
-	if !e.set.empty() {
+// visit calls the callback for the node's non-shared subscribers and for each of its groups. The
+// caller must hold the node's lock.
+func (n *filterNode[S]) visit(filter string, visit func(group, filter string, members int)) {
+	if !n.set.empty() {
 		visit("", filter, 1)
 	}
-	if b := e.branch.Load(); b != nil {
+	if b := n.branch.Load(); b != nil {
 		if g := b.groups.Load(); g != nil {
 			for group := range g.set.Each {
 				visit(group.Name, filter, group.Members.Len())

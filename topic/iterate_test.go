@@ -7,10 +7,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// told is what Each says: members by group and filter.
-type told map[[2]string]int
+// memberCounts records the calls made by Each: the number of members by group and filter.
+type memberCounts map[[2]string]int
 
-// Whoever asks Each knows the filters and groups that have subscribers.
+// Each visits every filter and group that has subscribers.
 func TestEach(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r, want := NewRouter[int](), map[[2]string]map[*int]bool{}
@@ -50,7 +50,7 @@ func TestEach(t *testing.T) {
 				delete(want[key], s)
 			}
 		}
-		there, expected := told{}, told{}
+		there, expected := memberCounts{}, memberCounts{}
 		r.Each(func(group, filter string, members int) {
 			if _, twice := there[[2]string{group, filter}]; twice {
 				t.Fatalf("%s %s was visited twice", group, filter)

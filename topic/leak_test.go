@@ -8,10 +8,10 @@ import (
 	"testing"
 )
 
-// remains describes what a router without subscribers still holds beside its fixed size.
+// remains describes any memory that a router without subscribers still holds beyond its fixed size.
 func remains[S any](r *Router[S]) string {
 	b := r.root.branch.Load()
-	if b.kids.Load() != 0 || b.plus.Load() != nil || b.hash.Load() != nil || b.groups.Load() != nil {
+	if b.literalChildren.Load() != 0 || b.plus.Load() != nil || b.hash.Load() != nil || b.groups.Load() != nil {
 		return "the root has children"
 	}
 	for i := range r.table.shards {
@@ -26,8 +26,8 @@ func remains[S any](r *Router[S]) string {
 	return ""
 }
 
-// TestNothingRemains: when the last subscriber goes, nodes, groups and slots go with it.
-func TestNothingRemains(t *testing.T) {
+// Nodes, groups and slots are freed when the last subscriber is removed.
+func TestEmptyRouterHoldsNoMemory(t *testing.T) {
 	r := NewRouter[member]()
 	type one struct {
 		group, filter string
@@ -63,9 +63,9 @@ func TestNothingRemains(t *testing.T) {
 	}
 }
 
-// TestGroupsComeAndGo: with few and with many groups on a filter, one that ended is made anew when
-// somebody joins it.
-func TestGroupsComeAndGo(t *testing.T) {
+// A removed group is recreated when a member joins it, both with few and with many groups on the
+// filter.
+func TestRemovedGroupIsRecreated(t *testing.T) {
 	for _, n := range []int{1, 5, 2 * indexFrom} {
 		r := NewRouter[member]()
 		m := &member{}
@@ -96,8 +96,8 @@ func TestGroupsComeAndGo(t *testing.T) {
 	}
 }
 
-// TestUnsubscribeFromNothing leaves no trace either.
-func TestUnsubscribeFromNothing(t *testing.T) {
+// Unsubscribing from a filter that does not exist leaves no nodes behind.
+func TestUnsubscribeUnknownFilterCreatesNoNodes(t *testing.T) {
 	r := NewRouter[member]()
 	m := &member{}
 	for _, f := range []string{"a", "a/+", "#", "a/b/c/+/d"} {
@@ -115,8 +115,8 @@ func TestUnsubscribeFromNothing(t *testing.T) {
 	}
 }
 
-// TestDepthBomb: filters and names of as many levels as a packet can carry.
-func TestDepthBomb(t *testing.T) {
+// The router handles filters and names with as many levels as a packet can carry.
+func TestMaximumDepthFilters(t *testing.T) {
 	r := NewRouter[member]()
 	for _, levels := range []int{1000, MaxLength/2 + 1} {
 		literal := strings.Repeat("a/", levels-1) + "a"
@@ -143,7 +143,7 @@ func TestDepthBomb(t *testing.T) {
 	}
 }
 
-// heap is the number of bytes in use on the heap.
+// heap returns the number of heap bytes in use.
 func heap() uint64 {
 	runtime.GC()
 	runtime.GC()
@@ -152,10 +152,10 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// TestMillionFilters: a million exact filters, a subscriber each, and what they cost beside the
-// filters' own bytes.
+// TestMillionFilters checks the memory overhead of a million exact filters with one subscriber
+// each.
 func TestMillionFilters(t *testing.T) {
-	const limit = 110 // bytes for each
+	const limit = 110 // bytes per filter
 	n := 1_000_000
 	if testing.Short() {
 		n = 100_000
@@ -193,9 +193,9 @@ func TestMillionFilters(t *testing.T) {
 	}
 }
 
-// TestMillionWildcards is the same with a wildcard in each filter.
+// TestMillionWildcards checks the memory overhead of a million wildcard filters.
 func TestMillionWildcards(t *testing.T) {
-	const limit = 400 // bytes for each: two nodes of its own, and their levels
+	const limit = 400 // bytes per filter, for two trie nodes and their level names
 	n := 1_000_000
 	if testing.Short() {
 		n = 100_000

@@ -1,36 +1,37 @@
 package topic
 
-// Matches is what [Router.Match] found: the subscribers of every ordinary filter that matches, and
-// every shared group.
+// Matches is the result of [Router.Match]. Sets has the subscribers of each matching non-shared
+// filter, and Groups has the matching shared subscription groups. Both point into the router, so
+// they reflect later changes to their subscribers.
 //
-// A client may be in several sets; who merges overlapping subscriptions is the caller. A Matches is
-// reused from match to match and then needs no allocation. It is for one goroutine at a time. The
-// zero value is ready.
+// A client with overlapping subscriptions appears in several sets; the caller must merge them.
+// Reuse a Matches across calls to avoid allocation. It is not safe for concurrent use. The zero
+// value is ready to use.
 type Matches[S any] struct {
 	Sets   []*Set[S]
 	Groups []*Group[S]
-	// Steps is the number of nodes that were looked at to find them.
+	// Steps is the number of trie nodes that Match visited, a measure of its cost.
 	Steps int
 
-	stack []pendingMatchStep[S] // of the walk down the trie
+	stack []pendingMatchStep[S] // reused by the trie traversal
 }
 
-// pendingMatchStep is a place in the walk that is still to be visited: a node, and where in the
-// name its children's level begins.
+// pendingMatchStep is a trie node that Match has yet to visit, with the offset of the next level in
+// the topic name.
 type pendingMatchStep[S any] struct {
 	node *filterNode[S]
 	at   int
 }
 
-// Reset forgets what was found, so that sets and groups that are gone can be collected. Match
-// begins with it.
+// Reset clears the result, so that removed sets and groups can be garbage collected. [Router.Match]
+// calls it before matching.
 func (m *Matches[S]) Reset() {
 	clear(m.Sets)
 	clear(m.Groups)
 	m.Sets, m.Groups, m.Steps = m.Sets[:0], m.Groups[:0], 0
 }
 
-// add takes over what hangs on an entry.
+// add appends the node's subscriber set and groups to the result.
 func (m *Matches[S]) add(e *filterNode[S]) {
 	if !e.set.empty() {
 		m.Sets = append(m.Sets, &e.set)

@@ -5,54 +5,55 @@ import (
 	"sync/atomic"
 )
 
-// nodeTable is a hash table of entries that is read without locks: open addressing with linear
-// probing, in shards that grow one by one, so that no subscribe pays for more than a shard.
+// nodeTable is a hash table of filter nodes with lock-free reads. It uses open addressing with
+// linear probing. Its shards are resized independently, so a subscribe copies at most one shard.
 //
-// A key is (parent, key): exact filters have no parent and their whole text as the key; a node of
-// the trie has the node above it and its level. So a node with 100,000 children is no different
-// from one with two, and nothing is copied when a child comes.
+// Entries are keyed by (parent, key). An exact filter has no parent and uses the whole filter as
+// its key; a trie node uses its parent node and its level. Adding a child therefore costs the same
+// whether the parent has two children or 100,000.
 //
-// A reader loads the slots of a shard once and probes from the place its hash says until it meets a
-// slot that was never used. The writer holds the shard's mutex. It stores an entry before its hash,
-// so that whoever sees the hash finds the entry. When an entry is removed its hash stays as a
-// tombstone for the probes that pass it, unless the next slot was never used. A tombstone may be
-// given to another entry: a reader that sees the old hash and the new entry, or the reverse,
-// compares keys and goes on. A shard that is too full, or too empty, is copied to new slots; the
-// old ones are left as they are to those who still read them.
+// A reader loads the shard's slots once and probes from the hash position until it reaches an
+// unused slot. A writer holds the shard's mutex. It stores the entry before the hash, so a reader
+// that sees the hash also sees the entry. Removing an entry leaves its hash as a tombstone, unless
+// the next slot is unused. A tombstone can be reused for another entry; a reader that sees a
+// mismatched hash and entry compares keys and continues probing. A shard that is too full or too
+// sparse is copied to a new array, and the old array is left unchanged for concurrent readers.
 type nodeTable[S any] struct {
 	shards [shardCount]nodeTableShard[S]
 }
 
 const (
 	shardBits  = 8
-	shardCount = 1 << shardBits // at a million entries a shard copies 4,000 slots when it grows
+	shardCount = 1 << shardBits // so that a resize copies only about 4,000 of a million entries
 	slotsMin   = 8
 )
 
 type nodeTableShard[S any] struct {
 	slots atomic.Pointer[[]nodeTableSlot[S]]
 
-	mu   sync.Mutex // guards all below, the writes to slots, and the subscribers of exact entries
-	live int        // entries
-	used int        // entries and tombstones
+	mu   sync.Mutex // guards live, used, writes to slots, and the subscribers of exact filters
+	live int        // number of entries
+	used int        // number of entries plus tombstones
 
-	changes atomic.Uint64 // of exact filters, see Router.Version
+	changes atomic.Uint64 // counts changes to exact filters; see Router.Version
 
-	_ [64 - 8 - 8 - 16 - 8]byte // one cache line each
+	_ [64 - 8 - 8 - 16 - 8]byte // pads the shard to one cache line
 }
 
-// nodeTableSlot is one slot: hash 0 was never used, an entry of nil is a tombstone.
+// nodeTableSlot is a slot of the table. It is unused if hash is 0, and a tombstone if hash is set
+// but entry is nil.
 type nodeTableSlot[S any] struct {
 	hash  atomic.Uint64
 	entry atomic.Pointer[filterNode[S]]
 }
 
-// shard finds the shard by the top bits of a hash; the place in it is found by the bottom bits.
+// shard returns the shard selected by the high bits of hash. The low bits select the slot within
+// the shard.
 func (t *nodeTable[S]) shard(hash uint64) *nodeTableShard[S] {
 	return &t.shards[hash>>(64-shardBits)]
 }
 
-// find returns the entry of a key, or nil. It is safe with and without the lock.
+// find returns the entry for (parent, key), or nil. It does not require the shard's lock.
 func find[S any, K []byte | string](s *nodeTableShard[S], hash uint64, parent *filterNode[S], key K) *filterNode[S] {
 	slots := s.slots.Load()
 	if slots == nil {
@@ -73,7 +74,7 @@ func find[S any, K []byte | string](s *nodeTableShard[S], hash uint64, parent *f
 	}
 }
 
-// insert adds an entry whose key is not there. The caller holds the lock.
+// insert adds an entry whose key is not yet in the table. The caller must hold mu.
 func (s *nodeTableShard[S]) insert(hash uint64, e *filterNode[S]) {
 	if slots := s.slots.Load(); slots == nil || (s.used+1)*4 > len(*slots)*3 {
 		s.resize(s.live + 1)
@@ -86,7 +87,8 @@ func (s *nodeTableShard[S]) insert(hash uint64, e *filterNode[S]) {
 	s.live++
 }
 
-// put places an entry in the first slot that is free, and tells whether it was never used before.
+// put stores an entry in the first free slot and reports whether that slot was unused rather than a
+// tombstone.
 func put[S any](slots []nodeTableSlot[S], hash uint64, e *filterNode[S]) bool {
 	mask := uint64(len(slots) - 1)
 	for i := hash & mask; ; i = (i + 1) & mask {
@@ -99,7 +101,7 @@ func put[S any](slots []nodeTableSlot[S], hash uint64, e *filterNode[S]) bool {
 	}
 }
 
-// remove takes an entry out, if it is there. The caller holds the lock.
+// remove deletes an entry if it is present. The caller must hold mu.
 func (s *nodeTableShard[S]) remove(hash uint64, e *filterNode[S]) {
 	loaded := s.slots.Load()
 	if loaded == nil {
@@ -116,7 +118,8 @@ func (s *nodeTableShard[S]) remove(hash uint64, e *filterNode[S]) {
 	slots[i].entry.Store(nil)
 	s.live--
 	if slots[(i+1)&mask].hash.Load() == 0 {
-		// No probe goes beyond, so this tombstone, and those right before it, serve nobody.
+		// Probes stop at the next slot, so this tombstone and any directly before it are not
+		// needed.
 		for slots[i].hash.Load() != 0 && slots[i].entry.Load() == nil {
 			slots[i].hash.Store(0)
 			s.used--
@@ -128,8 +131,7 @@ func (s *nodeTableShard[S]) remove(hash uint64, e *filterNode[S]) {
 	}
 }
 
-// resize copies the entries to new slots of which at most half are taken, and forgets the
-// tombstones.
+// resize copies the entries to a new array that is at most half full, dropping the tombstones.
 func (s *nodeTableShard[S]) resize(entries int) {
 	if entries == 0 {
 		s.slots.Store(nil)
@@ -152,7 +154,7 @@ func (s *nodeTableShard[S]) resize(entries int) {
 	s.slots.Store(&fresh)
 }
 
-// nonZero keeps the hash that marks an unused slot out of use.
+// nonZero maps the hash 0, which marks an unused slot, to 1.
 func nonZero(hash uint64) uint64 {
 	if hash == 0 {
 		return 1

@@ -10,9 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// TestMatchWhileChanging matches while others subscribe and unsubscribe all around: on the same
-// filters, on filters that share nodes, and on so many that the tables grow and shrink. Whoever
-// stays is found exactly once by every match, and nobody is found by a filter that does not match.
+// TestMatchWhileChanging matches while other goroutines subscribe and unsubscribe: on the same
+// filters, on filters that share nodes, and on enough filters to resize the tables. Every match
+// finds each permanent subscriber exactly once, and never finds a subscriber whose filter does not
+// match.
 func TestMatchWhileChanging(t *testing.T) {
 	const matchers, changers = 4, 4
 	rounds := 100_000
@@ -25,10 +26,10 @@ func TestMatchWhileChanging(t *testing.T) {
 	type client struct {
 		filter string
 		stays  bool
-		seen   [matchers]int // by matcher: the number of its last match that found this client
+		seen   [matchers]int // per matcher, the number of the last match that found this client
 	}
 	r := topic.NewRouter[client]()
-	// Those who stay stand between those who will go, so that gaps open before and after them.
+	// Interleave permanent and temporary subscribers, so that removals leave gaps on both sides.
 	var staying []*client
 	var leaving [changers][]*client
 	for _, p := range patterns {
@@ -115,8 +116,8 @@ func TestMatchWhileChanging(t *testing.T) {
 	}
 }
 
-// TestMembersWhileChanging picks members of a group that others join and leave. A member that stays
-// is found whenever it is the only one that will do.
+// TestMembersWhileChanging picks from a group while other members join and leave. A permanent
+// member is always found if it is the only acceptable one.
 func TestMembersWhileChanging(t *testing.T) {
 	r := topic.NewRouter[sub]()
 	stays := &sub{-1}

@@ -9,23 +9,30 @@ import (
 	"sync/atomic"
 )
 
-// Router finds the subscribers of a name. S is one subscription, the caller's own type.
+// Router maps topic filters to subscribers and finds the subscribers that match a topic name. S is
+// the caller's subscription type; subscribers are identified by pointer. Create a Router with
+// [NewRouter]. All methods are safe for concurrent use.
 //
-// Matching takes no lock and allocates nothing. It costs one look in a hash table for the exact
-// filters, and for those with wildcards one per node of the trie that agrees with the name so far,
-// however many others there are. Subscribing and unsubscribing cost one look per level of the
-// filter; they wait only for others that change the same shard of the exact filters, or a wildcard
-// filter with the same first level.
+// Matching takes no locks and, with a reused [Matches], does not allocate. It costs one hash table
+// lookup for all exact filters (filters without wildcards), plus one for each node of the wildcard
+// trie that matches a prefix of the name, regardless of the number of other filters. Subscribing
+// and unsubscribing cost one lookup per filter level. They contend with changes to the same hash
+// table shard. Unsubscribing from a wildcard filter also excludes changes to the wildcard filters
+// whose first level maps to the same lock.
 //
-// Exact filters and the nodes of the trie stand in one [nodeTable]. A node leads to its literal
-// children by the table, to "+" and "#" by pointers. Nodes and groups go when their last subscriber
-// goes.
+// Filters must be valid; see [ValidateFilter], which can also limit their depth. Each trie level
+// that no other filter shares uses about 150 bytes.
 //
-// Locks: trie[hash of the first level], then the shard of the table. An exact entry is guarded by
-// its shard, a node by its trie lock.
+// # Implementation
 //
-// Filters must be valid (see [ValidateFilter]), which also bounds their depth: a level costs about
-// 150 bytes when no other filter has it.
+// Exact filters and trie nodes are stored in one sharded hash table. A node finds its literal
+// children through the table and its "+" and "#" children through pointers. Nodes and groups are
+// removed with their last subscriber.
+//
+// An exact filter is guarded by the lock of its table shard. A trie node is guarded by the trie
+// lock selected by the hash of its first level. Subscribing never removes nodes, so it holds that
+// lock only for reading, together with the shard lock for the node's path. A trie lock is acquired
+// before a shard lock.
 type Router[S any] struct {
 	seed  maphash.Seed
 	root  filterNode[S]
@@ -40,26 +47,27 @@ type Router[S any] struct {
 const trieLocks = 64
 
 type trieLock struct {
-	sync.Mutex
-	changes atomic.Uint64 // see Version
-	_       [48]byte
+	sync.RWMutex
+	changes atomic.Uint64 // counts changes made under this lock; see Router.Version
+	_       [32]byte
 }
 
-// Counts says how much a router holds.
+// Counts holds the number of filters, subscriptions and shared subscription groups in a [Router].
 type Counts struct {
-	Filters       int // different filters; a group counts as one
-	Subscriptions int // members of groups included
-	Groups        int
+	Filters       int // distinct filters; each group counts as one
+	Subscriptions int // includes group members
+	Groups        int // shared subscription groups
 }
 
 // NewRouter returns an empty router.
 func NewRouter[S any]() *Router[S] {
 	r := &Router[S]{seed: maphash.MakeSeed()}
-	r.root.grown(0)
+	r.root.ensureBranch(0)
 	return r
 }
 
-// Counts returns the sizes, each for itself right.
+// Counts returns the router's current counts. Each is read atomically, but together they are not a
+// consistent snapshot.
 func (r *Router[S]) Counts() Counts {
 	return Counts{
 		Filters:       int(r.filters.Load()),
@@ -68,10 +76,13 @@ func (r *Router[S]) Counts() Counts {
 	}
 }
 
-// Subscribe adds s to the subscribers of filter, and tells whether it was not there; once it has
-// returned, every match finds s. The router keeps filter, without a copy, if it has no wildcard.
+// Subscribe adds s, which must not be nil, to the subscribers of filter. It returns false if s was
+// already subscribed. Every Match that starts after Subscribe returns finds s.
+//
+// filter must be valid (see [ValidateFilter]). If it has no wildcard, the router retains the string
+// without copying it.
 func (r *Router[S]) Subscribe(filter string, s *S) (added bool) {
-	r.with(filter, true, func(e *filterNode[S], _ uint64) {
+	r.updateFilter(filter, true, func(e *filterNode[S], _ uint64) {
 		fresh := e.set.empty()
 		if added = e.set.add(s); added {
 			r.subscriptions.Add(1)
@@ -83,10 +94,10 @@ func (r *Router[S]) Subscribe(filter string, s *S) (added bool) {
 	return added
 }
 
-// Unsubscribe removes s from the subscribers of filter and tells whether it was there. A match that
-// began before may still find s.
+// Unsubscribe removes s from the subscribers of filter and reports whether it was subscribed. A
+// Match that started earlier may still find s.
 func (r *Router[S]) Unsubscribe(filter string, s *S) (found bool) {
-	r.with(filter, false, func(e *filterNode[S], _ uint64) {
+	r.updateFilter(filter, false, func(e *filterNode[S], _ uint64) {
 		if found = e.set.remove(s); found {
 			r.subscriptions.Add(-1)
 			if e.set.empty() {
@@ -97,10 +108,11 @@ func (r *Router[S]) Unsubscribe(filter string, s *S) (found bool) {
 	return found
 }
 
-// SubscribeShared adds s to the members of a group on filter (without its prefix) and returns the
-// group.
+// SubscribeShared adds s, which must not be nil, to the named shared subscription group on filter
+// and returns the group. It creates the group if necessary, and adds nothing if s is already a
+// member. filter must be valid and must not include the $share/<group>/ prefix; see [ParseShared].
 func (r *Router[S]) SubscribeShared(group, filter string, s *S) (g *Group[S]) {
-	r.with(filter, true, func(e *filterNode[S], path uint64) {
+	r.updateFilter(filter, true, func(e *filterNode[S], path uint64) {
 		var created, added bool
 		g, created, added = e.join(group, filter, path, s)
 		if added {
@@ -114,9 +126,10 @@ func (r *Router[S]) SubscribeShared(group, filter string, s *S) (g *Group[S]) {
 	return g
 }
 
-// UnsubscribeShared removes s from the members of a group on filter and tells whether it was there.
+// UnsubscribeShared removes s from the named shared subscription group on filter and reports
+// whether it was a member. The group is removed with its last member.
 func (r *Router[S]) UnsubscribeShared(group, filter string, s *S) (found bool) {
-	r.with(filter, false, func(e *filterNode[S], _ uint64) {
+	r.updateFilter(filter, false, func(e *filterNode[S], _ uint64) {
 		left, ended := e.leave(group, s)
 		if found = left != nil; found {
 			r.subscriptions.Add(-1)
@@ -129,8 +142,9 @@ func (r *Router[S]) UnsubscribeShared(group, filter string, s *S) (found bool) {
 	return found
 }
 
-// Match finds the sets and groups whose filters match name, in place of what into held before. name
-// must be valid and is not kept.
+// Match replaces the contents of into with the subscriber sets and groups whose filters match name.
+// A filter that starts with a wildcard does not match a name that starts with '$' [MQTT-4.7.2-1].
+// name must be valid (see [ValidateName]) and is not retained.
 func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 	into.Reset()
 	hash := maphash.Bytes(r.seed, name)
@@ -138,7 +152,7 @@ func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 		into.add(e)
 	}
 	b := r.root.branch.Load()
-	if b.kids.Load() == 0 && b.plus.Load() == nil && b.hash.Load() == nil {
+	if b.literalChildren.Load() == 0 && b.plus.Load() == nil && b.hash.Load() == nil {
 		return
 	}
 	stack := append(into.stack[:0], pendingMatchStep[S]{node: &r.root})
@@ -146,13 +160,14 @@ func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 		last := len(stack) - 1
 		here := stack[last]
 		into.Steps++
-		stack[last].node = nil // a node that goes must not be held by what the stack once was
+		stack[last].node = nil // so the reused stack does not keep removed nodes alive
 		stack = r.descend(name, here, stack[:last], into)
 	}
 	into.stack = stack
 }
 
-// descend collects what matches at one node and pushes the children that may.
+// descend adds the matches at one trie node to into and pushes the children that match the next
+// level onto the stack.
 func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendingMatchStep[S], into *Matches[S]) []pendingMatchStep[S] {
 	b := here.node.branch.Load()
 	wild := here.at > 0 || len(name) == 0 || name[0] != '$' // [MQTT-4.7.2-1]
@@ -161,7 +176,7 @@ func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendi
 			into.add(e)
 		}
 	}
-	if here.at > len(name) { // all levels are used up
+	if here.at > len(name) { // all levels of the name are consumed
 		into.add(here.node)
 		return stack
 	}
@@ -177,8 +192,8 @@ func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendi
 			stack = append(stack, pendingMatchStep[S]{e, next})
 		}
 	}
-	if b.kids.Load() > 0 {
-		hash := extend(b.path, maphash.Bytes(r.seed, level))
+	if b.literalChildren.Load() > 0 {
+		hash := extendHash(b.path, maphash.Bytes(r.seed, level))
 		if e := find(r.table.shard(hash), hash, here.node, level); e != nil {
 			stack = append(stack, pendingMatchStep[S]{e, next})
 		}
@@ -186,11 +201,12 @@ func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendi
 	return stack
 }
 
-// with calls change on the entry of filter, under its lock, and removes what is idle afterwards.
-// When there is no entry it is made, or, without create, change is not called.
-func (r *Router[S]) with(filter string, create bool, change func(e *filterNode[S], path uint64)) {
+// updateFilter calls change on the node for filter with the node's lock held, then removes nodes
+// that have become unused. If the node does not exist, updateFilter creates it if create is set,
+// and otherwise does nothing. If create is set, change must leave the node in use.
+func (r *Router[S]) updateFilter(filter string, create bool, change func(e *filterNode[S], path uint64)) {
 	if hasWildcard(filter) {
-		r.withNode(filter, create, change)
+		r.updateWildcardFilter(filter, create, change)
 		return
 	}
 	hash := maphash.String(r.seed, filter)
@@ -210,16 +226,21 @@ func (r *Router[S]) with(filter string, create bool, change func(e *filterNode[S
 	switch {
 	case fresh:
 		s.insert(hash, e)
-	case e.idle():
+	case e.isUnused():
 		s.remove(hash, e)
 	}
 }
 
-// withNode is with for a filter that ends in the trie.
-func (r *Router[S]) withNode(filter string, create bool, change func(e *filterNode[S], path uint64)) {
+// updateWildcardFilter implements updateFilter for filters stored in the trie.
+func (r *Router[S]) updateWildcardFilter(filter string, create bool, change func(e *filterNode[S], path uint64)) {
 	lock := r.trieLock(filter)
-	lock.Lock()
-	defer lock.Unlock()
+	if create {
+		lock.RLock()
+		defer lock.RUnlock()
+	} else {
+		lock.Lock()
+		defer lock.Unlock()
+	}
 	node, path := &r.root, uint64(0)
 	for rest, more := filter, true; more; {
 		var level string
@@ -233,13 +254,20 @@ func (r *Router[S]) withNode(filter string, create bool, change func(e *filterNo
 		}
 		node, path = child, childPath
 	}
+	s := r.table.shard(path)
+	s.mu.Lock()
 	change(node, path)
-	r.prune(node)
+	s.mu.Unlock()
+	if !create {
+		r.prune(node)
+	}
 	lock.changes.Add(1)
 }
 
-// Version is another one after each change of a filter that may match name. Who asks for it before
-// Match may go by what he found for as long as it stays the same.
+// Version returns a value that changes whenever the subscribers of a filter that may match name
+// change. Unrelated changes can also affect it. To cache a result, call Version before
+// [Router.Match]; the result is valid as long as Version returns the same value. Version takes no
+// locks.
 func (r *Router[S]) Version(name []byte) uint64 {
 	first, _, _ := bytes.Cut(name, []byte{'/'})
 	version := r.table.shard(maphash.Bytes(r.seed, name)).changes.Load()
@@ -249,15 +277,17 @@ func (r *Router[S]) Version(name []byte) uint64 {
 	return version
 }
 
-// Touch changes [Router.Version] for the names that filter matches: its subscribers are to be
-// looked at again.
+// Touch changes [Router.Version] for the names that filter matches, which invalidates cached match
+// results. Call it after modifying a subscriber in place. It may do nothing if filter has no
+// subscribers.
 func (r *Router[S]) Touch(filter string) {
-	r.with(filter, false, func(*filterNode[S], uint64) {})
+	r.updateFilter(filter, false, func(*filterNode[S], uint64) {})
 }
 
-// child finds the child of a node, and the hash of the path to it. The caller holds the trie lock.
+// child returns the node's child for level, or nil, and the hash of the path to that child. The
+// caller must hold the trie lock.
 func (r *Router[S]) child(node *filterNode[S], path uint64, level string) (*filterNode[S], uint64) {
-	hash := extend(path, maphash.String(r.seed, level))
+	hash := extendHash(path, maphash.String(r.seed, level))
 	b := node.branch.Load()
 	switch {
 	case b == nil:
@@ -270,29 +300,34 @@ func (r *Router[S]) child(node *filterNode[S], path uint64, level string) (*filt
 	return find(r.table.shard(hash), hash, node, level), hash
 }
 
-// addChild makes the child of a node. The caller holds the trie lock.
+// addChild creates the node's child for level, or returns the one that a concurrent call has
+// created. The caller must hold the trie lock, at least for reading.
 func (r *Router[S]) addChild(node *filterNode[S], path, childPath uint64, level string) *filterNode[S] {
-	b := node.grown(path)
-	// A copy of the level: the node may outlive the filter that made it.
+	b := node.ensureBranch(path)
+	// Copy the level, because the node may outlive the filter that created it.
 	child := &filterNode[S]{key: strings.Clone(level), parent: node}
+	s := r.table.shard(childPath)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if other, _ := r.child(node, path, level); other != nil {
+		return other
+	}
 	switch level {
 	case "+":
 		b.plus.Store(child)
 	case "#":
 		b.hash.Store(child)
 	default:
-		s := r.table.shard(childPath)
-		s.mu.Lock()
+		b.literalChildren.Add(1) // first, so that Match sees every child that a subscriber can see
 		s.insert(childPath, child)
-		s.mu.Unlock()
-		b.kids.Add(1)
 	}
 	return child
 }
 
-// prune removes node, and those above it, as far as they are idle. The caller holds the trie lock.
+// prune removes node and then its ancestors, stopping at the first that is still in use. The caller
+// must hold the trie lock.
 func (r *Router[S]) prune(node *filterNode[S]) {
-	for node != &r.root && node.idle() {
+	for node != &r.root && node.isUnused() {
 		parent := node.parent
 		b := parent.branch.Load()
 		switch node.key {
@@ -301,8 +336,8 @@ func (r *Router[S]) prune(node *filterNode[S]) {
 		case "#":
 			b.hash.Store(nil)
 		default:
-			hash := extend(b.path, maphash.String(r.seed, node.key))
-			b.kids.Add(-1)
+			hash := extendHash(b.path, maphash.String(r.seed, node.key))
+			b.literalChildren.Add(-1)
 			s := r.table.shard(hash)
 			s.mu.Lock()
 			s.remove(hash, node)
@@ -312,9 +347,9 @@ func (r *Router[S]) prune(node *filterNode[S]) {
 	}
 }
 
-// extend is the hash of a path with one more level. The parts are hashes under a secret seed, so
-// nobody can choose what collides.
-func extend(path, level uint64) uint64 {
+// extendHash combines the hash of a path with the hash of one more level. Both use a secret seed,
+// so clients cannot force collisions.
+func extendHash(path, level uint64) uint64 {
 	hi, lo := bits.Mul64(path^0x9e3779b97f4a7c15, level^0xd1b54a32d192ed03)
 	return hi ^ lo
 }

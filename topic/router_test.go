@@ -12,7 +12,8 @@ import (
 
 type sub struct{ id int }
 
-// found lists what a match brings: plain subscribers as "id", groups as "name(ids)", sorted.
+// found returns the sorted result of a match, with subscribers formatted as "id" and groups as
+// "name(ids)".
 func found(r *topic.Router[sub], name string, m *topic.Matches[sub]) []string {
 	r.Match([]byte(name), m)
 	var all []string
@@ -51,10 +52,10 @@ func TestRouterMatch(t *testing.T) {
 	}
 }
 
-// model is the router as a list.
+// model is a list-based reference implementation of the router.
 type model struct {
-	plain  map[string]map[*sub]bool            // filter
-	shared map[string]map[string]map[*sub]bool // filter, group
+	plain  map[string]map[*sub]bool            // by filter
+	shared map[string]map[string]map[*sub]bool // by filter, then by group name
 }
 
 func (m *model) found(name string) []string {
@@ -111,8 +112,8 @@ var (
 	}).Filter(func(s string) bool { return s != "" })
 )
 
-// TestRouterAgainstModel does the same to a router and to a list, and compares what they find, and
-// what they count.
+// TestRouterAgainstModel applies the same operations to a router and the model, and compares
+// matches and counts.
 func TestRouterAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := topic.NewRouter[sub]()

@@ -5,24 +5,26 @@ import (
 	"sync/atomic"
 )
 
-// Set holds the subscribers of one filter, or the members of one group.
+// Set holds the subscribers of one filter or the members of one shared subscription group. Only the
+// router modifies a Set, while holding the filter's lock.
 //
-// Reading takes no lock and may go on while the set changes: a subscriber that is there during the
-// whole of a reading is visited exactly once, one that comes or goes meanwhile may or may not be,
-// and one that goes and comes back may be visited twice. Changes are the router's alone, under the
-// lock of the filter.
+// All methods are lock-free and safe to call while the set changes. An iteration visits a
+// subscriber exactly once if it is present throughout. It may or may not visit a subscriber that is
+// added or removed concurrently, and may visit one twice if it is removed and added again.
 //
-// The first subscriber stands in the set itself, so that a lone one costs nothing more. The others
-// stand in a [subscriberChunks]. A subscriber never moves between the two, nor from slot to slot
-// within a crowd: a reader that has gone past the new place and not yet come to the old one would
-// miss it. Slots that fall free stay empty until the next subscriber takes them, and when too many
-// are empty a new crowd takes the place of the old one, which readers may finish in peace.
+// # Implementation
+//
+// The first subscriber is stored inline, so a set of one needs no extra memory. The rest are stored
+// in chunks of slots. A subscriber never moves to another slot, because a concurrent reader could
+// then miss it. Freed slots are reused for new subscribers. When too many slots are empty, the
+// chunks are replaced by a compacted copy, and concurrent readers finish on the old chunks.
 type Set[S any] struct {
 	first atomic.Pointer[S]
 	rest  atomic.Pointer[subscriberChunks[S]]
 }
 
-// NewSet is a set that belongs to no router, and does not change.
+// NewSet returns an immutable set of the given subscribers that is not part of any router.
+// Duplicates are ignored, and the slice is not retained.
 func NewSet[S any](subscribers []*S) *Set[S] {
 	set := new(Set[S])
 	for _, s := range subscribers {
@@ -31,7 +33,7 @@ func NewSet[S any](subscribers []*S) *Set[S] {
 	return set
 }
 
-// Len is the number of subscribers.
+// Len returns the number of subscribers, in constant time.
 func (s *Set[S]) Len() int {
 	n := 0
 	if s.first.Load() != nil {
@@ -43,8 +45,8 @@ func (s *Set[S]) Len() int {
 	return n
 }
 
-// Each calls visit for every subscriber until it returns false. The order is roughly that of
-// subscribing. Each fits a range statement.
+// Each calls visit for every subscriber, roughly in subscription order, until visit returns false.
+// It can be used as an iterator in a range statement.
 func (s *Set[S]) Each(visit func(*S) bool) {
 	if p := s.first.Load(); p != nil && !visit(p) {
 		return
@@ -62,9 +64,39 @@ func (s *Set[S]) Each(visit func(*S) bool) {
 	}
 }
 
-// Pick returns the first subscriber at or after place n, counted round and round, that accept is
-// content with; nil when there is none. With n going up by one each time, the subscribers take
-// turns. It does not walk the ones before n. accept may be asked twice about the same subscriber.
+// SetCursor is an iteration over a Set that can be suspended. It has the guarantees of [Set.Each].
+// The zero value has no subscribers. A SetCursor is not safe for concurrent use.
+type SetCursor[S any] struct {
+	first  *S
+	slots  []subscriberSlot[S]
+	chunks [][]subscriberSlot[S]
+}
+
+// Cursor returns a cursor at the start of the set.
+func (s *Set[S]) Cursor() SetCursor[S] {
+	c := SetCursor[S]{first: s.first.Load()}
+	if rest := s.rest.Load(); rest != nil {
+		c.chunks = *rest.chunks.Load()
+	}
+	return c
+}
+
+// Next returns the next subscriber, or nil at the end of the set.
+func (c *SetCursor[S]) Next() (next *S) {
+	next, c.first = c.first, nil
+	for next == nil && len(c.slots)+len(c.chunks) > 0 {
+		if len(c.slots) == 0 {
+			c.slots, c.chunks = c.chunks[0], c.chunks[1:]
+		}
+		next, c.slots = c.slots[0].Load(), c.slots[1:]
+	}
+	return next
+}
+
+// Pick returns the first subscriber for which accept returns true, or nil if there is none. The
+// search starts directly at position n, modulo the number of positions, and wraps around.
+// Incrementing n on each call therefore selects subscribers round-robin. accept may be called twice
+// for the same subscriber.
 func (s *Set[S]) Pick(n uint64, accept func(*S) bool) *S {
 	first, c := s.first.Load(), s.rest.Load()
 	if c == nil {
@@ -73,7 +105,7 @@ func (s *Set[S]) Pick(n uint64, accept func(*S) bool) *S {
 		}
 		return nil
 	}
-	// The first subscriber has place 0, if there is one, and the slots of the crowd follow.
+	// The inline subscriber, if any, has position 0, followed by the slots of the chunks.
 	places := uint64(c.used.Load())
 	if first != nil {
 		places++
@@ -94,12 +126,12 @@ func (s *Set[S]) Pick(n uint64, accept func(*S) bool) *S {
 	return c.pick(0, accept)
 }
 
-// empty tells, without counting, that there is no subscriber.
+// empty reports whether the set has no subscribers.
 func (s *Set[S]) empty() bool {
 	return s.first.Load() == nil && s.rest.Load() == nil
 }
 
-// add puts p into the set and tells whether it was not there before.
+// add inserts p and reports whether it was newly added.
 func (s *Set[S]) add(p *S) bool {
 	first, c := s.first.Load(), s.rest.Load()
 	if first == p || (c != nil && c.find(p) != nil) {
@@ -110,7 +142,7 @@ func (s *Set[S]) add(p *S) bool {
 		return true
 	}
 	if c == nil {
-		c = newCrowd[S]()
+		c = newSubscriberChunks[S]()
 		c.add(p)
 		s.rest.Store(c)
 		return true
@@ -119,7 +151,7 @@ func (s *Set[S]) add(p *S) bool {
 	return true
 }
 
-// remove takes p out of the set and tells whether it was there.
+// remove deletes p and reports whether it was present.
 func (s *Set[S]) remove(p *S) bool {
 	if s.first.Load() == p {
 		s.first.Store(nil)
@@ -131,47 +163,49 @@ func (s *Set[S]) remove(p *S) bool {
 	}
 	if c.count.Load() == 0 {
 		s.rest.Store(nil)
-	} else if c.sparse() {
-		s.rest.Store(c.rebuilt())
+	} else if c.needsCompaction() {
+		s.rest.Store(c.compacted())
 	}
 	return true
 }
 
-// subscriberSlot is a subscriber's place; nil while it is free.
+// subscriberSlot holds one subscriber, or nil if the slot is free.
 type subscriberSlot[S any] = atomic.Pointer[S]
 
-// subscriberChunks holds the subscribers of a set beyond the first, in chunks of slots: adding one
-// never copies the others.
+// subscriberChunks holds all subscribers of a Set except the first. Slots are allocated in chunks,
+// so adding a subscriber never copies existing slots.
 type subscriberChunks[S any] struct {
-	// sizes by chunkSize; replaced as a whole when one is added
+	// chunks are sized by chunkSize. The outer slice is replaced when a chunk is added.
 	chunks atomic.Pointer[[][]subscriberSlot[S]]
-	count  atomic.Uint32 // subscribers
-	// slots that are or were in use; the free ones among them are in free
+	count  atomic.Uint32 // number of subscribers
+	// used is the number of slots allocated so far, including slots that have been freed again.
 	used atomic.Uint32
 
-	// For the writer alone, under the lock of the filter.
+	// The remaining fields are accessed only by writers, with the filter's lock held.
 	free []*subscriberSlot[S]
-	// from indexFrom subscribers on; a Go map grows a table of 1024 at a time
+	// index maps each subscriber to its slot. It is built once there are indexFrom subscribers. A
+	// Go map grows one 1024-entry table at a time, so inserts stay cheap.
 	index map[*S]*subscriberSlot[S]
 }
 
 const (
-	chunkMin  = 4    // slots of the first two chunks; then each is as big as all before it,
-	chunkMax  = 1024 // up to this
-	indexFrom = 32   // subscribers from which on a search uses the index
-	// slots up to which each removal closes the gap, so that small groups take turns evenly
+	chunkMin  = 4    // slots in each of the first two chunks; later chunks double in size
+	chunkMax  = 1024 // maximum slots per chunk
+	indexFrom = 32   // number of subscribers at which a lookup index is built
+	// Sets of up to compactTo slots are compacted on every removal, which keeps round-robin
+	// selection even in small groups.
 	compactTo  = 32
-	sparseness = 8 // a bigger crowd is rebuilt when one slot in this many is taken
+	sparseness = 8 // larger sets are compacted when fewer than 1 in this many slots is occupied
 )
 
-func newCrowd[S any]() *subscriberChunks[S] {
+func newSubscriberChunks[S any]() *subscriberChunks[S] {
 	c := new(subscriberChunks[S])
 	chunks := [][]subscriberSlot[S]{make([]subscriberSlot[S], chunkMin)}
 	c.chunks.Store(&chunks)
 	return c
 }
 
-// chunkSize is the number of slots of chunk i: 4, 4, 8, 16 ... 512, 1024, 1024 ...
+// chunkSize returns the number of slots in chunk i: 4, 4, 8, 16 ... 512, 1024, 1024 ...
 func chunkSize(i int) int {
 	if i == 0 {
 		return chunkMin
@@ -179,12 +213,12 @@ func chunkSize(i int) int {
 	return min(chunkMin<<min(i-1, 16), chunkMax)
 }
 
-// locate turns the number of a slot into its chunk and its place there.
+// locate converts a slot position to a chunk index and an offset within that chunk.
 func locate(pos int) (chunk, offset int) {
 	if pos >= 2*chunkMax {
-		// The chunks before the first that starts at a multiple of chunkMax and has chunkMax slots
-		// hold 2*chunkMax.
-		return doubling + (pos-2*chunkMax)/chunkMax, pos % chunkMax
+		// The first doublingChunks chunks hold 2*chunkMax slots in total. Every later chunk holds
+		// chunkMax slots.
+		return doublingChunks + (pos-2*chunkMax)/chunkMax, pos % chunkMax
 	}
 	for i := 0; ; i++ {
 		if n := chunkSize(i); pos < n {
@@ -195,10 +229,10 @@ func locate(pos int) (chunk, offset int) {
 	}
 }
 
-// doubling is the number of chunks that hold the first 2*chunkMax slots.
-const doubling = 10
+// doublingChunks is the number of chunks that hold the first 2*chunkMax slots.
+const doublingChunks = 10
 
-// pick returns the first subscriber at or after slot pos that accept is content with.
+// pick returns the first subscriber at or after slot pos for which accept returns true, or nil.
 func (c *subscriberChunks[S]) pick(pos int, accept func(*S) bool) *S {
 	at, offset := locate(pos)
 	chunks := *c.chunks.Load()
@@ -227,9 +261,9 @@ func (c *subscriberChunks[S]) find(p *S) *subscriberSlot[S] {
 	return nil
 }
 
-// add takes the free slot or the next one. p must not be there.
+// add stores p in a free slot or in the next unused one. p must not be present already.
 func (c *subscriberChunks[S]) add(p *S) {
-	at := c.take()
+	at := c.allocSlot()
 	at.Store(p)
 	n := c.count.Add(1)
 	switch {
@@ -247,7 +281,7 @@ func (c *subscriberChunks[S]) add(p *S) {
 	}
 }
 
-func (c *subscriberChunks[S]) take() *subscriberSlot[S] {
+func (c *subscriberChunks[S]) allocSlot() *subscriberSlot[S] {
 	if n := len(c.free); n > 0 {
 		at := c.free[n-1]
 		c.free = c.free[:n-1]
@@ -279,16 +313,16 @@ func (c *subscriberChunks[S]) remove(p *S) bool {
 	return true
 }
 
-// sparse tells whether a walk over the crowd meets too many free slots.
-func (c *subscriberChunks[S]) sparse() bool {
+// needsCompaction reports whether the chunks should be compacted after a removal.
+func (c *subscriberChunks[S]) needsCompaction() bool {
 	used := c.used.Load()
 	return used <= compactTo || c.count.Load() < used/sparseness
 }
 
-// rebuilt is a crowd of the same subscribers without gaps. Its cost is paid by the removals that
-// made the gaps, or is that of compactTo slots.
-func (c *subscriberChunks[S]) rebuilt() *subscriberChunks[S] {
-	fresh := newCrowd[S]()
+// compacted returns a copy of the chunks without free slots. Its cost is amortized over the
+// removals that freed the slots, or bounded by compactTo.
+func (c *subscriberChunks[S]) compacted() *subscriberChunks[S] {
+	fresh := newSubscriberChunks[S]()
 	for _, slots := range *c.chunks.Load() {
 		for i := range slots {
 			if p := slots[i].Load(); p != nil {

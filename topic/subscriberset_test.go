@@ -15,8 +15,8 @@ func content(s *Set[member]) map[*member]int {
 	return seen
 }
 
-// TestSetGrowsAndShrinks fills a set to sizes around every change of its layout, takes members out
-// in random order, and compares with a map.
+// TestSetGrowsAndShrinks fills a set to sizes around each layout change, removes members in random
+// order, and compares the set with a map.
 func TestSetGrowsAndShrinks(t *testing.T) {
 	for _, size := range []int{1, 2, 3, 5, 6, 31, 32, 33, 34, 100, 1024, 1025, 1026, 2049, 2050, 5000} {
 		var s Set[member]
@@ -48,7 +48,7 @@ func TestSetGrowsAndShrinks(t *testing.T) {
 			}
 			if i%max(size/20, 1) == 0 {
 				check(all[i+1:])
-				// One comes back and goes again, into a slot that fell free.
+				// Add the subscriber again, which reuses a freed slot, and then remove it.
 				s.add(m)
 				check(all[i:])
 				s.remove(m)
@@ -58,7 +58,7 @@ func TestSetGrowsAndShrinks(t *testing.T) {
 	}
 }
 
-// TestSetStaysDense: after most have gone, a walk does not go on paying for them.
+// After most members are removed, the set is compacted so that iteration stays cheap.
 func TestSetStaysDense(t *testing.T) {
 	var s Set[member]
 	all := make([]*member, 10_000)
@@ -78,8 +78,8 @@ func TestSetStaysDense(t *testing.T) {
 	}
 }
 
-// TestSetReusesPlaces: with as many coming as going, a set takes no more room.
-func TestSetReusesPlaces(t *testing.T) {
+// A set does not grow when members are added and removed at the same rate.
+func TestSetReusesSlots(t *testing.T) {
 	var s Set[member]
 	old := make([]*member, 1000)
 	for i := range old {
@@ -98,7 +98,7 @@ func TestSetReusesPlaces(t *testing.T) {
 	}
 }
 
-// TestSetNeverCopies: adding one to a big set leaves every slot where it is.
+// Adding a member to a large set does not move existing slots.
 func TestSetNeverCopies(t *testing.T) {
 	var s Set[member]
 	places := map[*subscriberSlot[member]]*member{}
@@ -128,8 +128,8 @@ func TestLocate(t *testing.T) {
 	}
 }
 
-// TestPickTakesTurns: counting up visits every member equally often, whoever has left before.
-func TestPickTakesTurns(t *testing.T) {
+// Incrementing n selects every member equally often, regardless of earlier removals.
+func TestPickIsRoundRobin(t *testing.T) {
 	for size := 1; size <= 20; size++ {
 		for gone := range size {
 			var s Set[member]
@@ -155,9 +155,9 @@ func TestPickTakesTurns(t *testing.T) {
 	}
 }
 
-// TestPickAsksEverybody: from whatever place, the only one that will do is found, and nobody when
-// none will.
-func TestPickAsksEverybody(t *testing.T) {
+// From any starting position, Pick finds the only acceptable member, or returns nil if there is
+// none.
+func TestPickConsidersEveryMember(t *testing.T) {
 	for _, size := range []int{1, 2, 5, 6, 40, 1100, 2100} {
 		var s Set[member]
 		for i := range size {

@@ -1,13 +1,16 @@
-// Package topic knows the names and filters of MQTT (sections 4.7 and 4.8.2 of both specifications)
-// and holds the router that finds, for a name, everyone who subscribed to a filter that matches it.
+// Package topic validates and matches MQTT topic names and topic filters (sections 4.7 and 4.8.2 of
+// the specification). It also provides [Router], a concurrent index that finds all subscriptions
+// matching a topic name.
 //
-// A name ("sport/tennis/player1") is what a message is published to; its levels are separated by
-// '/', and a level may be empty. A filter may hold wildcards: '+' stands for exactly one level, '#'
-// for its parent and every level below. A name that begins with '$' is not matched by a filter that
-// begins with a wildcard.
+// Messages are published to a topic name, such as "sport/tennis/player1". A name consists of levels
+// separated by '/', and a level may be empty. Subscriptions use a topic filter, which may contain
+// wildcards: '+' matches exactly one level, and '#' matches its parent level and any number of
+// levels below it. A filter that starts with a wildcard does not match a name that starts with '$'.
 //
-// The package knows nothing of packets, clients or qualities of service: a subscriber is whatever
-// the caller says it is.
+// The package is independent of packets, clients and QoS; the caller defines the subscriber type.
+// Its functions are safe for concurrent use and neither modify nor retain the byte slices passed to
+// them. References of the form [MQTT-x.y.z-n] are normative statements of the MQTT 5.0
+// specification.
 package topic
 
 import (
@@ -19,38 +22,45 @@ import (
 	"unicode/utf8"
 )
 
-// MaxLength is the length in bytes that the two-byte length prefix of MQTT strings allows a name or
-// a filter [MQTT-4.7.3-3].
+// MaxLength is the maximum length of a topic name or filter in bytes, set by the two-byte length
+// prefix of MQTT strings [MQTT-4.7.3-3].
 const MaxLength = 65535
 
-// What is wrong with a name or a filter. ErrEncoding means a malformed packet, the others an
-// invalid name or filter.
+// Errors returned by [ValidateName], [ValidateFilter] and [ParseShared]. In MQTT terms, ErrEncoding
+// indicates a Malformed Packet; the other errors indicate an invalid topic name or filter.
 var (
-	// [MQTT-4.7.3-1]
-	ErrEmpty = errors.New("topic: empty")
-	// [MQTT-4.7.3-3]
+	// ErrEmpty means that the name or filter is empty [MQTT-4.7.3-1].
+	ErrEmpty = errors.New("topic: name or filter is empty")
+	// ErrTooLong means that the name or filter is longer than MaxLength [MQTT-4.7.3-3].
 	ErrTooLong = errors.New("topic: longer than 65535 bytes")
-	// the caller's limit
+	// ErrTooDeep means that the name or filter has more levels than the caller's limit.
 	ErrTooDeep = errors.New("topic: too many levels")
-	// [MQTT-1.5.4-1], [MQTT-4.7.3-2]
-	ErrEncoding = errors.New("topic: not UTF-8, or holds U+0000")
-	// [MQTT-3.3.2-2]
-	ErrWildcard = errors.New("topic: wildcard in a name")
-	// [MQTT-4.7.1-1], [MQTT-4.7.1-2]
-	ErrPlacement = errors.New("topic: + must fill its level, # the last one")
-	// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
-	ErrShare = errors.New("topic: shared filter without a valid group or filter")
+	// ErrEncoding means that the name or filter is not valid UTF-8 or contains U+0000
+	// [MQTT-1.5.4-1] [MQTT-4.7.3-2].
+	ErrEncoding = errors.New("topic: not valid UTF-8 or contains U+0000")
+	// ErrWildcard means that a topic name contains '+' or '#' [MQTT-3.3.2-2].
+	ErrWildcard = errors.New("topic: wildcards are not allowed in a topic name")
+	// ErrPlacement means that a wildcard in a filter does not occupy a whole level, or that '#' is
+	// not the last level [MQTT-4.7.1-1] [MQTT-4.7.1-2].
+	ErrPlacement = errors.New("topic: a wildcard must occupy a whole level, and # must be the last level")
+	// ErrShare means that a filter starts with "$share/" but lacks a valid group name or a filter
+	// after it [MQTT-4.8.2-1] [MQTT-4.8.2-2].
+	ErrShare = errors.New("topic: shared subscription must have the form $share/<group>/<filter>, with no wildcards in the group")
 )
 
-// ValidateName tells whether b may be published to. maxLevels bounds the number of levels; zero or
-// less means no bound.
+// ValidateName checks that b is a valid topic name with at most maxLevels levels. A maxLevels of
+// zero or less means no limit. It returns nil, [ErrEmpty], [ErrTooLong], [ErrEncoding],
+// [ErrWildcard] or [ErrTooDeep].
 func ValidateName(b []byte, maxLevels int) error {
 	return validate(b, maxLevels, false)
 }
 
-// ValidateFilter tells whether b may be subscribed to. maxLevels bounds the number of levels, '#'
-// included; zero or less means no bound. The prefix of a shared filter counts as two ordinary
-// levels here: see [ParseShared].
+// ValidateFilter checks that b is a valid topic filter with at most maxLevels levels, counting '#'
+// as a level. A maxLevels of zero or less means no limit. It returns nil, [ErrEmpty], [ErrTooLong],
+// [ErrEncoding], [ErrPlacement] or [ErrTooDeep].
+//
+// The $share/<group>/ prefix of a shared subscription is treated as two ordinary levels; use
+// [ParseShared] to validate it.
 func ValidateFilter(b []byte, maxLevels int) error {
 	return validate(b, maxLevels, true)
 }
@@ -64,7 +74,7 @@ func validate(b []byte, maxLevels int, wildcards bool) error {
 	}
 	levels, plain := scan(b)
 	if !plain {
-		if err := inspect(b, wildcards); err != nil {
+		if err := validateSlow(b, wildcards); err != nil {
 			return err
 		}
 	}
@@ -74,14 +84,15 @@ func validate(b []byte, maxLevels int, wildcards bool) error {
 	return nil
 }
 
-// Eight bytes at a time: a word of eight ones, and of eight top bits.
+// Masks for checking eight bytes at a time: the lowest and the highest bit of each byte.
 const (
 	ones = 0x0101010101010101
 	tops = 0x8080808080808080
 )
 
-// scan counts the levels of b and tells whether it is plain: ASCII without U+0000 and without
-// wildcards, which most names are. Every publish pays for it, so it takes eight bytes at a time.
+// scan counts the levels of b and reports whether b is plain, that is, ASCII without U+0000 or
+// wildcards. Most names are plain. scan runs for every publish, so it processes eight bytes at a
+// time.
 func scan(b []byte) (levels int, plain bool) {
 	levels = 1
 	var odd uint64
@@ -101,22 +112,23 @@ func scan(b []byte) (levels int, plain bool) {
 	return levels, odd&tops == 0
 }
 
-// scanWord counts the slashes in eight bytes; a top bit of odd is set when any of them is not
-// plain.
+// scanWord counts the slashes in eight bytes. odd is nonzero if any of the bytes is non-ASCII, zero
+// or a wildcard.
 func scanWord(w uint64) (slashes int, odd uint64) {
-	// A byte of x is zero where w has a slash; adding 0x7f to its lower bits sets the top bit of
-	// every other byte.
+	// Each slash in w becomes a zero byte in x. Adding 0x7f to the low seven bits of each byte and
+	// ORing with x sets the high bit of every nonzero byte.
 	x := w ^ ones*'/'
 	slashes = 8 - bits.OnesCount64(((x&^tops)+(tops-ones)|x)&tops)
-	// '#' and '+' differ in one bit, which is set here. (y-ones)&^y&tops is not zero when a byte of
-	// y is.
+	// '#' and '+' differ in one bit, so setting that bit lets one XOR turn both into zero bytes.
+	// (y-ones)&^y&tops is nonzero if any byte of y is zero.
 	y := (w | ones*('+'^'#')) ^ ones*'+'
 	odd = w | (w-ones)&^w | (y-ones)&^y
 	return slashes, odd & tops
 }
 
-// inspect looks at every byte of what is not plain. Malformed counts more than invalid.
-func inspect(b []byte, wildcards bool) error {
+// validateSlow checks a name or filter that is not plain, byte by byte. Encoding errors take
+// precedence over wildcard errors.
+func validateSlow(b []byte, wildcards bool) error {
 	misplaced := false
 	for i, c := range b {
 		switch c {
@@ -138,9 +150,12 @@ func inspect(b []byte, wildcards bool) error {
 	return nil
 }
 
-// Match tells whether filter matches name, the rule about '$' included [MQTT-4.7.2-1]. Both must be
-// valid; for others the answer is of no meaning. It walks both once, allocates nothing and does not
-// recurse. For many filters use a [Router].
+// Match reports whether filter matches name. A filter that starts with a wildcard does not match a
+// name that starts with '$' [MQTT-4.7.2-1]. The result is undefined unless both arguments are
+// valid.
+//
+// Match runs in linear time and does not allocate or recurse. To match a name against many filters,
+// use a [Router].
 func Match(filter, name []byte) bool {
 	if len(filter) == 0 || len(name) == 0 {
 		return false
@@ -170,14 +185,16 @@ func Match(filter, name []byte) bool {
 
 var slash = []byte{'/'}
 
-// sharePrefix begins every shared filter [MQTT-4.8.2-1].
+// sharePrefix is the prefix of every shared subscription filter [MQTT-4.8.2-1].
 const sharePrefix = "$share/"
 
-// ParseShared splits the filter of a shared subscription, $share/<group>/<filter>. An ordinary
-// filter comes back as rest, with shared false. The error is [ErrShare] when the prefix is there
-// and what must follow it is not: a group of at least one character without wildcards, and a filter
-// [MQTT-4.8.2-1] [MQTT-4.8.2-2]. That the filter itself is valid is for [ValidateFilter] to say, of
-// the whole or of rest.
+// ParseShared splits a shared subscription filter of the form $share/<group>/<filter> into the
+// group name and the remaining filter. If filter does not start with "$share/", it is returned
+// unchanged as rest and shared is false.
+//
+// ParseShared returns [ErrShare] if the group name is empty or contains a wildcard, or if no filter
+// follows it [MQTT-4.8.2-1] [MQTT-4.8.2-2]. It does not validate the remaining filter; call
+// [ValidateFilter] on filter or rest.
 func ParseShared(filter string) (group, rest string, shared bool, err error) {
 	after, ok := strings.CutPrefix(filter, sharePrefix)
 	if !ok {
@@ -190,7 +207,7 @@ func ParseShared(filter string) (group, rest string, shared bool, err error) {
 	return group, rest, true, nil
 }
 
-// hasWildcard tells whether a valid filter holds a wildcard.
+// hasWildcard reports whether a valid filter contains a wildcard.
 func hasWildcard(filter string) bool {
 	return strings.IndexByte(filter, '+') >= 0 || strings.IndexByte(filter, '#') >= 0
 }

@@ -44,7 +44,7 @@ func TestValidate(t *testing.T) {
 		{"#/", 0, topic.ErrWildcard, topic.ErrPlacement},
 		{"a#", 0, topic.ErrWildcard, topic.ErrPlacement},
 		{"a/#b", 0, topic.ErrWildcard, topic.ErrPlacement},
-		{"a+\xff", 0, topic.ErrEncoding, topic.ErrEncoding}, // malformed counts more than invalid
+		{"a+\xff", 0, topic.ErrEncoding, topic.ErrEncoding}, // encoding errors take precedence
 		{"a/b/c", 3, nil, nil},
 		{"a/b/c", 2, topic.ErrTooDeep, topic.ErrTooDeep},
 		{"a/b/#", 3, topic.ErrWildcard, nil},
@@ -61,7 +61,7 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// matchCases are the examples of section 4.7 and the edges around them; the router is held to them
+// matchCases lists the examples of section 4.7 and related edge cases. The router tests use them
 // too.
 var matchCases = []struct {
 	filter, name string

@@ -1,4 +1,5 @@
-# A tag such as v0.9.0 makes a release: the same files that `make release VERSION=0.9.0` makes anywhere.
+# Publishes a release when a tag such as v0.9.0 is pushed. The files are identical to the output of
+# `make release VERSION=0.9.0` on any machine.
 name: release
 
 on:
@@ -11,23 +12,32 @@ jobs:
   release:
     runs-on: ubuntu-24.04
     permissions:
-      contents: write # the release page
-      packages: write # the container image
+      contents: write # to create the GitHub release
+      packages: write # to push the container image
     env:
       VERSION: ${{ github.ref_name }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6 # v6 is the first version that reads the toolchain line of go.mod
         with:
           go-version-file: go.mod
-          cache: false # nothing that another workflow has left gets into a release
-      - name: Make it
+          cache: false # keeps files cached by other workflows out of the release
+      - name: Check the toolchain
+        run: |
+          want=$(sed -n 's/^toolchain //p' go.mod)
+          have=$(go env GOVERSION)
+          test "$have" = "$want" || { echo "go.mod requires toolchain $want, but $have is installed" >&2; exit 1; }
+      - name: Check for known vulnerabilities
+        env:
+          CGO_ENABLED: "0" # matches the release build
+        run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./cmd/millrace
+      - name: Build the release
         env:
           RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
         run: |
-          test -n "$RELEASE_KEY" || { echo "the secret RELEASE_KEY is missing: docs/deployment.md" >&2; exit 1; }
+          test -n "$RELEASE_KEY" || { echo "the secret RELEASE_KEY is not set; see docs/install.md" >&2; exit 1; }
           make release VERSION="$VERSION"
       - name: Publish the image
         env:

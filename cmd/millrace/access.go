@@ -11,26 +11,26 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 func accessCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "access",
-		Short: "Find out who may do what, and why",
-		Args:  takes(0, 0),
+		Short: "Test authorization (ACL) rules",
+		Args:  argRange(0, 0),
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(accessTestCommand())
 	return c
 }
 
-// accessTestOptions is a question to the rules.
+// accessTestOptions holds the flags of `millrace access test`.
 type accessTestOptions struct {
 	configFlags
 	node  adminFlags
-	rules string // file
+	rules string // path of the ACL file, from --rules
 	from  string
 	access.PermissionQuery
 }
@@ -39,36 +39,40 @@ func accessTestCommand() *cobra.Command {
 	var t accessTestOptions
 	c := &cobra.Command{
 		Use:   "test",
-		Short: "Ask whether a client may publish or subscribe, and which rule says so",
-		Long: `Ask whether a client may publish or subscribe, and which rule says so. The rules are those of the
-node that runs on this machine, unless --config or --rules say another file: a new one can be tried
-before the node has it. The exit status is 1 if the answer is no.`,
+		Short: "Check whether the ACL rules allow a client to publish or subscribe",
+		Long: `Check whether a client is authorized to publish, subscribe or receive a message, and show
+the ACL rule that decides.
+
+By default, the command uses the rules of the node running on this machine. To test a rules
+file before you deploy it, pass --rules or --config.
+
+The exit status is 1 if the operation is denied.`,
 		Example: `  millrace access test --user anna --publish home/lamp
   millrace access test --rules new.yaml --client sensor-7 --subscribe 'sensors/#'
   millrace access test --user billing --subscribe '$queue/orders' --consumer-group billing`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 	}
 	f := c.Flags()
-	t.place(f)
-	t.node.flags(f)
-	f.StringVar(&t.rules, "rules", "", "`file` of rules, in place of the node's")
-	f.StringVarP(&t.Client.User, "user", "u", "", "user `name`; without it the client is nobody in particular")
-	f.StringVarP(&t.Client.ID, "client", "i", "client", "client `identifier`")
-	f.StringSliceVarP(&t.Client.Groups, "group", "g", nil, "`groups` of the user, beside those in the password file")
-	f.StringSliceVar(&t.Client.Names, "certificate", nil, "`names` in the client's certificate")
-	f.StringVar(&t.from, "address", "127.0.0.1", "`address` that the client comes from")
-	f.StringVar(&t.Client.Listener, "listener", "mqtt", "`name` of the listener that it comes to")
-	f.StringToStringVar(&t.Client.Attributes, "attribute", nil, "`NAME=VALUE`, as a token has it")
-	f.StringVar(&t.Publish, "publish", "", "`topic` that it publishes to")
-	f.StringVar(&t.Subscribe, "subscribe", "", "`filter` that it subscribes to")
-	f.StringVar(&t.Receive, "receive", "", "`topic` of a message that it would be given")
-	f.StringVar(&t.ConsumerGroup, "consumer-group", "default", "consumer `group` of a subscription to a queue")
-	f.Uint8VarP(&t.QoS, "qos", "q", 0, "quality of service")
-	f.BoolVarP(&t.Retain, "retain", "r", false, "the message is to be retained")
+	t.addLocationFlags(f)
+	t.node.addFlags(f)
+	f.StringVar(&t.rules, "rules", "", "ACL rules `file` to test instead of the node's rules")
+	f.StringVarP(&t.Client.User, "user", "u", "", "`username` of the client (default: an anonymous client)")
+	f.StringVarP(&t.Client.ID, "client", "i", "client", "client `ID`")
+	f.StringSliceVarP(&t.Client.Groups, "group", "g", nil, "`groups` of the user, in addition to its groups in the password file")
+	f.StringSliceVar(&t.Client.Names, "certificate", nil, "`names` in the client's TLS certificate")
+	f.StringVar(&t.from, "address", "127.0.0.1", "IP `address` that the client connects from")
+	f.StringVar(&t.Client.Listener, "listener", "mqtt", "`name` of the listener that the client connects to")
+	f.StringToStringVar(&t.Client.Attributes, "attribute", nil, "client attributes, such as token claims, as `NAME=VALUE`")
+	f.StringVar(&t.Publish, "publish", "", "test publishing to this `topic`")
+	f.StringVar(&t.Subscribe, "subscribe", "", "test subscribing to this topic `filter`")
+	f.StringVar(&t.Receive, "receive", "", "test receiving a message on this `topic`")
+	f.StringVar(&t.ConsumerGroup, "consumer-group", "default", "consumer `group` to use when testing a queue subscription")
+	f.Uint8VarP(&t.QoS, "qos", "q", 0, "QoS level: 0, 1 or 2")
+	f.BoolVarP(&t.Retain, "retain", "r", false, "test with the retain flag set")
 	c.MarkFlagsMutuallyExclusive("publish", "subscribe", "receive")
 	c.MarkFlagsOneRequired("publish", "subscribe", "receive")
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		answer, err := t.ask(c.Context(), c.Flags().Changed("admin"))
+		answer, err := t.evaluate(c.Context(), c.Flags().Changed("admin"))
 		if err == nil {
 			fmt.Fprintln(c.OutOrStdout(), answer)
 		}
@@ -77,39 +81,41 @@ before the node has it. The exit status is 1 if the answer is no.`,
 	return c
 }
 
-// deniedError is the result of millrace access test when the rules say no, with the reason.
+// deniedError reports that the ACL rules deny an operation. Its value is the reason.
 type deniedError string
 
-func (d deniedError) Error() string { return "no: " + string(d) }
+func (d deniedError) Error() string { return "denied: " + string(d) }
 
-// ask gives the answer if it is yes, and an error otherwise: a denial, if it is no.
-func (t *accessTestOptions) ask(ctx context.Context, told bool) (string, error) {
+// evaluate tests the operation against the ACL rules. It returns the text to print if the operation
+// is allowed, and a deniedError if it is denied. The bool argument is true if the user selected a
+// node with --admin.
+func (t *accessTestOptions) evaluate(ctx context.Context, told bool) (string, error) {
 	var err error
 	if t.Client.Address, err = netip.ParseAddr(t.from); err != nil {
-		return "", fmt.Errorf("--address %s: an address like 10.0.0.7 is wanted", t.from)
+		return "", fmt.Errorf("invalid --address %s: must be an IP address, such as 10.0.0.7", t.from)
 	}
-	users, file, err := t.files(ctx, told)
+	users, file, err := t.locateFiles(ctx, told)
 	if err != nil {
 		return "", err
 	}
-	if err := t.Join(users); err != nil {
+	if err := t.LoadUser(users); err != nil {
 		return "", err
 	}
-	d, err := t.Ask(file)
+	d, err := t.Evaluate(file)
 	switch {
 	case err != nil:
 		return "", err
 	case !d.Allowed:
 		return "", deniedError(d.Why)
 	case d.Part:
-		return "yes, in part: " + d.Why + " (--receive asks about a topic)", nil
+		return "partly allowed: " + d.Why + " (use --receive to test a specific topic)", nil
 	}
-	return "yes: " + d.Why, nil
+	return "allowed: " + d.Why, nil
 }
 
-// files finds the password file and the rules: of the configuration that was named, else of the
-// node that runs here.
-func (t *accessTestOptions) files(ctx context.Context, told bool) (users, file string, err error) {
+// locateFiles returns the paths of the password file and the ACL file. It takes them from the flags
+// and the configuration if possible, and otherwise queries the running node.
+func (t *accessTestOptions) locateFiles(ctx context.Context, told bool) (users, file string, err error) {
 	conf, err := t.load()
 	if err != nil {
 		return "", "", err
@@ -122,13 +128,13 @@ func (t *accessTestOptions) files(ctx context.Context, told bool) (users, file s
 		return users, file, nil
 	}
 	if !told && os.Getenv("MILLRACE_ADMIN_URL") == "" {
-		t.node.url, t.node.token = reachable(conf.Admin.Address), conf.Admin.Token
+		t.node.url, t.node.token = dialAddress(conf.Admin.Address), conf.Admin.Token
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	var info admin.AccessInfo
 	if err = t.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info); err != nil {
-		return "", "", fmt.Errorf("%w; -c or --rules names a file to look into", err)
+		return "", "", fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
 	}
 	if t.rules != "" {
 		info.Rules = t.rules

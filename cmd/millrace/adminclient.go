@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,42 +19,43 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// adminFlags holds the flags that say which node's admin listener is asked.
+// adminFlags holds the flags that select a node's admin API and authenticate to it.
 type adminFlags struct {
 	url, tokenFile, ca string
-	token              string // where neither the file nor the environment says one
-	// client trusts the authorities of ca, and is made once; nil: those of the system count.
+	token              string // fallback if --token-file and MILLRACE_ADMIN_TOKEN are unset
+	// client returns an HTTP client, created once, that trusts the CA certificates in the
+	// --admin-ca file. If client is nil, http.DefaultClient is used.
 	client func() (*http.Client, error)
 }
 
-func (o *adminFlags) flags(f *pflag.FlagSet) {
+func (a *adminFlags) addFlags(f *pflag.FlagSet) {
 	address := os.Getenv("MILLRACE_ADMIN_URL")
 	if address == "" {
 		address = "http://127.0.0.1:18083"
 	}
-	f.StringVarP(&o.url, "admin", "a", address, "`URL` or HOST:PORT of the node's admin listener; also MILLRACE_ADMIN_URL")
-	f.StringVar(&o.ca, "admin-ca", os.Getenv("MILLRACE_ADMIN_CA"), "`file` with the authorities of the admin listener's certificate, PEM; also MILLRACE_ADMIN_CA; those of the system unless given")
-	o.client = sync.OnceValues(func() (*http.Client, error) { return trusting(o.ca) })
-	f.StringVar(&o.tokenFile, "token-file", "", "`file` whose first line is the node's admin.token; or MILLRACE_ADMIN_TOKEN")
+	f.StringVarP(&a.url, "admin", "a", address, "`URL` or HOST:PORT of the node's admin API (env: MILLRACE_ADMIN_URL)")
+	f.StringVar(&a.ca, "admin-ca", os.Getenv("MILLRACE_ADMIN_CA"), "PEM `file` with CA certificates to verify the admin API (env: MILLRACE_ADMIN_CA; default: system CAs)")
+	a.client = sync.OnceValues(func() (*http.Client, error) { return newHTTPClient(a.ca) })
+	f.StringVar(&a.tokenFile, "token-file", "", "read the admin token from the first line of this `file` (or set MILLRACE_ADMIN_TOKEN to the token)")
 }
 
-// request asks the node, and gives the answer if it is one of success. Whoever calls closes its
-// body.
-func (o *adminFlags) request(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
-	address := o.url
-	if !strings.Contains(address, "://") { // HOST:PORT, as admin.address has it
+// request sends a request to the admin API. It returns the response if the status is 2xx, and an
+// error otherwise. The caller must close the response body.
+func (a *adminFlags) request(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
+	address := a.url
+	if !strings.Contains(address, "://") { // accept HOST:PORT, the form of admin.address
 		address = "http://" + address
 	}
 	base, err := url.Parse(address)
 	if err != nil || base.Scheme != "http" && base.Scheme != "https" || base.Host == "" {
-		return nil, fmt.Errorf("--admin %s: write HOST:PORT, or http://HOST:PORT", o.url)
+		return nil, fmt.Errorf("invalid --admin %s: must be HOST:PORT or http://HOST:PORT", a.url)
 	}
-	token := cmp.Or(os.Getenv("MILLRACE_ADMIN_TOKEN"), o.token)
-	if o.tokenFile != "" {
-		text, err := os.ReadFile(o.tokenFile)
+	token := cmp.Or(os.Getenv("MILLRACE_ADMIN_TOKEN"), a.token)
+	if a.tokenFile != "" {
+		text, err := os.ReadFile(a.tokenFile)
 		if err != nil {
 			return nil, err
 		}
@@ -71,17 +73,20 @@ func (o *adminFlags) request(ctx context.Context, method, path string, body io.R
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
 	client := http.DefaultClient
-	if o.client != nil {
-		if client, err = o.client(); err != nil {
+	if a.client != nil {
+		if client, err = a.client(); err != nil {
 			return nil, err
 		}
 	}
 	answer, err := client.Do(r)
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		return nil, fmt.Errorf("no node listens at %s: is it running, and is that its admin.address? --admin says another", o.url)
+		return nil, fmt.Errorf("connection refused by %s: check that the node is running, or pass its admin address with --admin", a.url)
+	}
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return nil, fmt.Errorf("%s: server certificate is signed by an unknown CA; pass the CA certificate with --admin-ca FILE", a.url)
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return nil, fmt.Errorf("what listens at %s is no admin listener; --admin says where that is, port 18083 unless admin.address says otherwise", o.url)
+		return nil, fmt.Errorf("%s closed the connection without a response: if the node has stopped, the outcome of the command is unknown; otherwise, pass its admin.address (port 18083 by default) with --admin", a.url)
 	}
 	if err != nil {
 		return nil, err
@@ -91,50 +96,51 @@ func (o *adminFlags) request(ctx context.Context, method, path string, body io.R
 	}
 	defer answer.Body.Close()
 	f := &apiError{status: answer.Status}
-	text, _ := io.ReadAll(io.LimitReader(answer.Body, 64<<10)) // what there is of it
+	text, _ := io.ReadAll(io.LimitReader(answer.Body, 64<<10)) // a partial body is still useful
 	if json.Unmarshal(text, f) != nil || f.Message == "" {
 		f.Message = strings.TrimSpace(string(text))
 	}
 	if strings.Contains(f.Message, "HTTP request to an HTTPS server") {
-		return nil, fmt.Errorf("the admin listener speaks HTTPS: --admin https://%s", base.Host)
+		return nil, fmt.Errorf("the admin API requires HTTPS: use --admin https://%s", base.Host)
 	}
 	if answer.StatusCode == http.StatusUnauthorized {
-		f.Message += "; give it with --token-file or MILLRACE_ADMIN_TOKEN"
+		f.Message += "; pass the admin token with --token-file or MILLRACE_ADMIN_TOKEN"
 	}
 	return nil, f
 }
 
-// trusting gives a client that trusts the authorities in a file; "": those of the system.
-func trusting(ca string) (*http.Client, error) {
+// newHTTPClient returns an HTTP client that trusts the CA certificates in the file ca, or the
+// system CAs if ca is empty.
+func newHTTPClient(ca string) (*http.Client, error) {
 	if ca == "" {
 		return http.DefaultClient, nil
 	}
-	pool, err := authorities("--admin-ca", ca)
+	pool, err := loadCertPool("--admin-ca", ca)
 	if err != nil {
 		return nil, err
 	}
 	return &http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: pool}}}, nil
 }
 
-// apiError is the node's answer to a request that failed.
+// apiError is an error response from the admin API.
 type apiError struct {
 	status  string
 	Message string          `json:"error"`
 	Code    string          `json:"code"`
-	Done    json.RawMessage `json:"done"` // what had been done before
+	Done    json.RawMessage `json:"done"` // result of the work done before the failure
 }
 
-func (f *apiError) Error() string {
-	if f.Code != "" {
-		return f.Message
+func (e *apiError) Error() string {
+	if e.Code != "" {
+		return e.Message
 	}
-	return strings.TrimSuffix(f.status+": "+f.Message, ": ")
+	return strings.TrimSuffix(e.status+": "+e.Message, ": ")
 }
 
-// done reads what had been done before.
-func (f *apiError) done(into any) error { return json.Unmarshal(f.Done, into) }
+// decodePartialResult decodes the result of the work that was done before the request failed.
+func (e *apiError) decodePartialResult(into any) error { return json.Unmarshal(e.Done, into) }
 
-// jsonBody is the body of a request that says in, nil for nothing.
+// jsonBody encodes in as a JSON request body. It returns nil if in is nil.
 func jsonBody(in any) (io.Reader, error) {
 	if in == nil {
 		return nil, nil
@@ -143,13 +149,14 @@ func jsonBody(in any) (io.Reader, error) {
 	return bytes.NewReader(b), err
 }
 
-// call sends in as JSON, unless it is nil, and reads the answer into out, unless that is nil.
-func (o *adminFlags) call(ctx context.Context, method, path string, in, out any) error {
+// call sends a request with in as its JSON body and decodes the JSON response into out. Both in and
+// out may be nil.
+func (a *adminFlags) call(ctx context.Context, method, path string, in, out any) error {
 	body, err := jsonBody(in)
 	if err != nil {
 		return err
 	}
-	answer, err := o.request(ctx, method, path, body)
+	answer, err := a.request(ctx, method, path, body)
 	if err != nil {
 		return err
 	}
@@ -158,13 +165,14 @@ func (o *adminFlags) call(ctx context.Context, method, path string, in, out any)
 		return nil
 	}
 	if err := json.NewDecoder(answer.Body).Decode(out); err != nil {
-		return fmt.Errorf("the answer of %s: %w", o.url, err)
+		return fmt.Errorf("invalid response from %s: %w", a.url, err)
 	}
 	return nil
 }
 
-// eachPage calls each with one page of a list after the other, until it wants no more. cursor is
-// the parameter that names the next one.
+// eachPage fetches a paginated list and passes every page to the callback, until the list ends or
+// the callback returns false or an error. cursor is the name of the query parameter that selects
+// the next page.
 func eachPage[T any](ctx context.Context, o *adminFlags, path, cursor string, parameters url.Values, each func([]T) (more bool, err error)) error {
 	v := url.Values{}
 	for key, values := range parameters {

@@ -9,13 +9,15 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
 func backupCommand() *cobra.Command {
@@ -24,36 +26,40 @@ func backupCommand() *cobra.Command {
 	var partial bool
 	c := &cobra.Command{
 		Use:   "backup",
-		Short: "Write a backup of a running node to a file",
-		Long: `Have a running node write a backup of all that it keeps: queues, sessions, retained messages, users and rules, as they were at one moment after the
-command began. Clients are served meanwhile.
+		Short: "Back up a running node to a file",
+		Long: `Back up the queues, sessions, retained messages, users and ACL rules of a running node.
+The backup is a consistent snapshot from a point in time after the command started. The
+node keeps serving clients during the backup.
 
-Of a cluster it has everything, as long as the node keeps a copy of all queues and sessions. Where none does, have each write one with --partial, and restore them together.
+In a cluster, one backup is enough if the node has a replica of every queue and session.
+If no node does, back up each node with --partial and restore the backups together.
 
-The backup is verified as it comes. The file gets its name when it is complete and on the disk; until then it is called FILE.part.`,
+The backup is verified while it downloads. It is written to FILE.part and renamed to FILE
+once it is complete and synced to disk.`,
 		Example: `  millrace backup -f millrace.backup
   millrace backup -a http://10.0.0.7:18083 --token-file admin.token -f millrace.backup
   millrace backup -f - | ssh vault 'cat > millrace.backup'`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error {
 			ctx, stop := interruptible(c)
 			defer stop()
 			return backup(ctx, &o, file, partial, c.OutOrStdout(), newProgressLine(c.ErrOrStderr(), "backup"))
 		},
 	}
-	o.flags(c.Flags())
-	c.Flags().StringVarP(&file, "file", "f", "", "`file` to write, which must not exist; - is standard output")
-	_ = c.MarkFlagRequired("file") // there is such a flag
-	c.Flags().BoolVar(&partial, "partial", false, "also if the node keeps no copy of some queues or sessions of its cluster")
+	o.addFlags(c.Flags())
+	c.Flags().StringVarP(&file, "file", "f", "", "output `file`, which must not exist; use - for standard output")
+	_ = c.MarkFlagRequired("file") // cannot fail: the flag is defined above
+	c.Flags().BoolVar(&partial, "partial", false, "allow a backup from a node that lacks replicas of some queues or sessions, or while some have no quorum")
 	return c
 }
 
-// backup copies the node's answer to a file, and reads it as a restore would.
+// backup downloads a backup to file, or to out if file is "-". It verifies the data while
+// downloading.
 func backup(ctx context.Context, o *adminFlags, file string, partial bool, out io.Writer, p *progressLine) error {
 	var f *os.File
 	if file != "-" {
 		if _, err := os.Lstat(file); !errors.Is(err, os.ErrNotExist) {
-			return errors.Join(err, fmt.Errorf("--file %s: exists already", file))
+			return errors.Join(err, fmt.Errorf("backup file %s already exists; remove it or choose another --file", file))
 		}
 		var err error
 		if f, err = os.OpenFile(file+".part", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600); err != nil {
@@ -63,14 +69,17 @@ func backup(ctx context.Context, o *adminFlags, file string, partial bool, out i
 	}
 	info, err := copyBackup(ctx, o, partial, out, p)
 	if f != nil {
-		err = finish(f, file, err)
+		err = commitFile(f, file, err)
 	}
 	if err != nil {
 		return err
 	}
-	p.say("backup of %s at %s: %d files, %s when restored", info.Node, info.Time.Format(time.RFC3339), info.Files, readable(info.Bytes))
+	p.printLine("backed up node %s at %s: %d files, %s when restored", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes))
+	if info.Unconfirmed > 0 {
+		p.printLine("partial backup: %d Raft groups have no quorum; their latest writes may be missing", info.Unconfirmed)
+	}
 	if info.Lacks > 0 {
-		p.say("the node keeps no copy of %d of its cluster's logs: to restore it takes backups of other nodes as well", info.Lacks)
+		p.printLine("partial backup: this node has no replica of %d Raft groups; a restore also needs backups of other nodes", info.Lacks)
 	}
 	return nil
 }
@@ -81,21 +90,25 @@ func copyBackup(ctx context.Context, o *adminFlags, partial bool, out io.Writer,
 		path += "?partial=true"
 	}
 	answer, err := o.request(ctx, http.MethodPost, path, nil)
+	if e, ok := errors.AsType[*apiError](err); ok && e.Code == admin.CodePartialBackup {
+		return nil, fmt.Errorf("%s; back up each node with --partial and restore the backups together", strings.TrimPrefix(e.Message, "queue: "))
+	}
 	if err != nil {
 		return nil, err
 	}
 	defer answer.Body.Close()
 	w := bufio.NewWriterSize(out, 256<<10)
-	info, err := millrace.VerifyBackup(io.TeeReader(answer.Body, w), p.show)
+	info, err := millrace.VerifyBackup(io.TeeReader(answer.Body, w), p.showBytes)
 	if err == nil {
-		// What the verification has not needed to read belongs to it all the same.
+		// Copy any trailing bytes that verification did not read. They are part of the backup.
 		_, err = io.Copy(w, answer.Body)
 	}
 	return info, errors.Join(err, w.Flush())
 }
 
-// finish gives a file its name once it is on the disk, or removes it.
-func finish(f *os.File, name string, err error) error {
+// commitFile syncs and closes f and renames it to name. If err is not nil or one of these steps
+// fails, it removes the file instead.
+func commitFile(f *os.File, name string, err error) error {
 	if err == nil {
 		err = f.Sync()
 	}
@@ -118,17 +131,21 @@ func restoreCommand() *cobra.Command {
 	var verify bool
 	c := &cobra.Command{
 		Use:   "restore FILE...",
-		Short: "Write a backup to a folder that a node can then use",
-		Long: `Write a backup to the folder of a node that does not run: one that does not exist yet, or is empty. Everything is verified and on the
-disk before the folder can be used; a backup that is damaged or cut short leaves nothing. FILE may be - for standard input.
+		Short: "Restore a backup to a data directory",
+		Long: `Restore a backup to the data directory of a stopped node. The directory must be empty or
+not exist. Use - as FILE to read from standard input.
 
-That of a node of a cluster becomes the first node of a new cluster, which others then join with empty folders. Several backups are those of nodes of one cluster: what the first
-does not have is taken from the others.`,
+All data is verified and synced to disk before the directory becomes usable. A corrupt or
+truncated backup leaves no data behind.
+
+A backup of a cluster node is restored as the first node of a new cluster. Other nodes then
+join it with empty data directories. To restore partial backups, pass the backups of several
+nodes of the same cluster. Data missing from the first backup is taken from the others.`,
 		Example: `  millrace restore millrace.backup --data millrace-data
   millrace restore millrace.backup --verify
   millrace restore n1.backup n2.backup n3.backup --data millrace-data
   ssh vault cat millrace.backup | millrace restore - -c /etc/millrace/millrace.yaml`,
-		Args: takes(1, 100),
+		Args: argRange(1, 100),
 		RunE: func(c *cobra.Command, args []string) error {
 			conf, err := s.load()
 			if err != nil {
@@ -150,103 +167,108 @@ does not have is taken from the others.`,
 			if verify {
 				p := newProgressLine(c.ErrOrStderr(), "verify")
 				for i, in := range backups {
-					if err := restored(p, "sound")(millrace.VerifyBackup(in, p.show)); err != nil {
+					if err := reportRestore(p, "verified")(millrace.VerifyBackup(in, p.showBytes)); err != nil {
 						return fmt.Errorf("%s: %w", args[i], err)
 					}
 				}
 				return nil
 			}
 			p := newProgressLine(c.ErrOrStderr(), "restore")
-			info, err := millrace.Restore(backups[0], conf.Node.DataDir, p.show, backups[1:]...)
+			info, err := millrace.Restore(backups[0], conf.Node.DataDir, p.showBytes, backups[1:]...)
 			if errors.Is(err, millrace.ErrIncomplete) {
-				err = fmt.Errorf("%w. Name the backups of other nodes, too", err)
+				err = fmt.Errorf("%w; also pass the backups of the other nodes", err)
 			}
 			if errors.Is(err, vfs.ErrLocked) {
-				err = cannotUse(conf.Node.DataDir, err)
+				err = dataDirError(conf.Node.DataDir, err)
 			}
-			err = restored(p, "restored to "+conf.Node.DataDir)(info, err)
+			err = reportRestore(p, "restored to "+conf.Node.DataDir)(info, err)
 			if err == nil {
-				sayAccess(p, conf)
+				warnUnusedAccessFiles(p, conf)
 			}
 			return err
 		},
 	}
-	s.place(c.Flags())
-	c.Flags().BoolVar(&verify, "verify", false, "read and verify the backup, and write nothing")
+	s.addLocationFlags(c.Flags())
+	c.Flags().BoolVar(&verify, "verify", false, "verify the backup without restoring it")
 	return c
 }
 
-// restored says how it ended.
-func restored(p *progressLine, how string) func(info *millrace.BackupInfo, err error) error {
+// reportRestore returns a function that handles the result of a restore or verification. On
+// success, that function prints a summary of the backup that ends with the given status text, such
+// as "verified". Otherwise it returns the error unchanged.
+func reportRestore(p *progressLine, how string) func(info *millrace.BackupInfo, err error) error {
 	return func(info *millrace.BackupInfo, err error) error {
 		if err != nil {
 			return err
 		}
-		p.say("backup of %s at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, readable(info.Bytes), how)
+		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), how)
 		if !info.Access {
-			p.say("it is of a millrace that saved no users and no rules: nobody is let in until there are some (`millrace user add NAME`)")
+			p.printLine("this backup is from a version that did not save users or ACL rules; clients cannot connect until you add a user with `millrace user add NAME`")
 		}
 		return nil
 	}
 }
 
-// sayAccess says where users and rules are that were restored, if the settings name other files.
-func sayAccess(p *progressLine, conf *millrace.Config) {
+// warnUnusedAccessFiles prints a warning if access.users or access.rules points to a file other
+// than the restored one.
+func warnUnusedAccessFiles(p *progressLine, conf *millrace.Config) {
 	own := *conf
 	own.Access.Users, own.Access.Rules = "", ""
 	for _, f := range []struct{ key, named, restored string }{
 		{"access.users", conf.Access.Users, accessfiles.Users(&own, true)}, {"access.rules", conf.Access.Rules, accessfiles.Rules(&own, true)},
 	} {
 		if f.named != "" && f.restored != "" {
-			p.say("%s is %s, and that file counts; what was restored is in %s: copy it there, or remove the setting", f.key, f.named, f.restored)
+			p.printLine("%s is set to %s, so the node will ignore the restored file %s; copy the restored file to the configured path, or remove the setting", f.key, f.named, f.restored)
 		}
 	}
 }
 
-// progressLine shows on a terminal how far something is, and at the end how it went.
+// progressLine prints the progress and the result of a long operation. Progress appears only on a
+// terminal, on one line that is overwritten.
 type progressLine struct {
 	w        io.Writer
-	what     string
+	label    string
 	terminal bool
 	last     time.Time
-	line     bool // one stands there unfinished
+	showing  bool // whether a progress line is on the screen
 }
 
 func newProgressLine(w io.Writer, what string) *progressLine {
-	return &progressLine{w: w, what: what, terminal: terminal(w) && os.Getenv("TERM") != "dumb"}
+	return &progressLine{w: w, label: what, terminal: isTerminal(w) && os.Getenv("TERM") != "dumb"}
 }
 
-// show may be called as often as anything changes.
-func (p *progressLine) show(done, total int64) {
+// showBytes displays progress in bytes. It redraws at most every 200 ms, so it is cheap to call
+// often.
+func (p *progressLine) showBytes(done, total int64) {
 	const each = 200 * time.Millisecond
 	now := time.Now()
 	if !p.terminal || now.Sub(p.last) < each {
 		return
 	}
-	p.last, p.line = now, true
-	fmt.Fprintf(p.w, "\r%s: %s of %s, %d %%\x1b[K", p.what, readable(done), readable(total), 100*done/max(total, 1))
+	p.last, p.showing = now, true
+	fmt.Fprintf(p.w, "\r%s: %s of %s, %d %%\x1b[K", p.label, formatBytes(done), formatBytes(total), 100*done/max(total, 1))
 }
 
-// count shows how many of so many are done.
-func (p *progressLine) count(done, total int64) { p.note("%s: %d of %d", p.what, done, total) }
+// showCount displays progress as a number of items.
+func (p *progressLine) showCount(done, total int64) { p.showText("%s: %d of %d", p.label, done, total) }
 
-// note shows a text.
-func (p *progressLine) note(format string, args ...any) {
+// showText replaces the progress line with the formatted text.
+func (p *progressLine) showText(format string, args ...any) {
 	if p.terminal {
-		p.line = true
+		p.showing = true
 		fmt.Fprintf(p.w, "\r"+format+"\x1b[K", args...)
 	}
 }
 
-// end takes away what is shown.
-func (p *progressLine) end() {
-	if p.line {
+// erase removes the progress line from the screen.
+func (p *progressLine) erase() {
+	if p.showing {
 		fmt.Fprint(p.w, "\r\x1b[K")
-		p.line = false
+		p.showing = false
 	}
 }
 
-func (p *progressLine) say(format string, args ...any) {
-	p.end()
+func (p *progressLine) printLine(format string, args ...any) {
+	p.erase()
 	fmt.Fprintf(p.w, format+"\n", args...)
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A running node is saved to a file, and another one starts from what it is restored to.
+// A backup of a running node can be restored to a data directory that a new node starts from.
 func TestBackupAndRestore(t *testing.T) {
 	b := broker(t, "admin.token=s3cret")
 	for i, args := range [][]string{{"-r", "lamp", "on"}, {"$queue/jobs", "one"}} {
@@ -30,7 +30,7 @@ func TestBackupAndRestore(t *testing.T) {
 	if _, err := command(t, "", "backup", "--token-file", token, "-f", file); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := command(t, "", "backup", "--token-file", token, "-f", file); err == nil || !strings.Contains(err.Error(), "exists already") {
+	if _, err := command(t, "", "backup", "--token-file", token, "-f", file); err == nil || !strings.Contains(err.Error(), "already exists") {
 		t.Errorf("over another: %v", err)
 	}
 	t.Setenv("MILLRACE_ADMIN_TOKEN", "s3cret")

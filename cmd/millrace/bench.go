@@ -13,13 +13,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
 // benchOptions holds the flags and the state of `millrace bench`.
 type benchOptions struct {
 	flags    *pflag.FlagSet
-	scenario bench.Scenario // what the flags say
+	scenario bench.Scenario // flag values that override the named scenario
 	clients  int
 	broker   string
 	target   bench.Target
@@ -30,80 +30,88 @@ type benchOptions struct {
 	output   string
 	report   string
 	quiet    bool
+
+	skipCleanup bool
 }
 
 func benchCommand() *cobra.Command {
 	o := new(benchOptions)
 	c := &cobra.Command{
 		Use:   "bench SCENARIO",
-		Short: "Drive load at a broker and measure what comes of it",
-		Long: `Drive load at any MQTT broker and measure what comes of it: rates, latency from the moment a message
-was due, losses, duplicates and order of every message, and, with --pid, what the broker's process
-used. "millrace bench list" shows the scenarios; one can also be a YAML file. Flags change it, and what
-none of them says is as the scenario has it.
+		Short: "Benchmark and load test an MQTT broker",
+		Long: `Run a load test against any MQTT broker. The result shows throughput, latency, and lost,
+duplicated or reordered messages. Latency is measured from the time a message was scheduled
+to be sent. With --pid, the result also shows the broker's CPU and memory usage.
 
-Ctrl-C ends the load and shows the result so far.`,
+SCENARIO is a built-in scenario (see "millrace bench list") or a YAML file. Flags override
+the settings of the scenario.
+
+Press Ctrl-C to stop early and print the result so far.`,
 		Example: `  millrace bench fanout --pid $(pgrep -nf 'millrace serve')
   millrace bench pairs --clients 200 --qos 1 --message-rate 50 --duration 30s --report out
   millrace bench idle --clients 100000 --connect-rate 2000 --broker wss://broker.example.com/mqtt
-  millrace bench list fanout > mine.yaml                   # change it, then: millrace bench mine.yaml
-  millrace bench fanout --rounds 5 -o json > a.json        # then the same for b.json, in turn with it
+  millrace bench fleet --clients 4000 --persistent --events disconnect,reconnect
+  millrace bench list fanout > mine.yaml                   # edit it, then run: millrace bench mine.yaml
+  millrace bench fanout --rounds 5 -o json > a.json        # repeat with another broker for b.json
   millrace bench compare a.json b.json`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return errors.New("name one scenario; `millrace bench list` shows them")
+				return errors.New("expected exactly one scenario; run `millrace bench list` to list them")
 			}
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error { return o.run(c, args[0]) },
 	}
-	o.add(c.Flags())
+	o.addFlags(c.Flags())
 	c.AddCommand(benchListCommand(), benchCompareCommand(), benchWorkerCommand())
 	return c
 }
 
-func (o *benchOptions) add(f *pflag.FlagSet) {
+func (o *benchOptions) addFlags(f *pflag.FlagSet) {
 	o.flags = f
 	f.SortFlags = false
-	f.StringVarP(&o.broker, "broker", "b", "127.0.0.1:1883", "`address` or URL of the broker: mqtt://, mqtts://, ws://, wss://, and further nodes of its cluster, with commas in front")
-	f.IntSliceVar(&o.pids, "pid", nil, "process `number` of a broker on this machine, to measure its CPU and memory; may be repeated")
+	f.StringVarP(&o.broker, "broker", "b", "127.0.0.1:1883", "broker `address` or URL (mqtt://, mqtts://, ws:// or wss://); for a cluster, list all nodes, separated by commas")
+	f.IntSliceVar(&o.pids, "pid", nil, "`PID` of a local broker process whose CPU and memory usage to measure (repeatable)")
 	s := &o.scenario
-	f.IntVar(&o.clients, "clients", 0, "clients: of the population, or publishers and subscribers where the scenario has as many of both, or subscribers")
-	f.IntVar(&s.Publishers, "publishers", 0, "publishing clients")
-	f.IntVar(&s.Subscribers, "subscribers", 0, "subscribing clients")
-	f.IntVar(&s.Topics, "topics", 0, "topics; 0: one per publisher")
-	f.IntVar(&s.Members, "members", 0, "subscribers of each shared group")
-	f.IntVar(&s.Keys, "keys", 0, "topics below a queue that each publisher's messages go to in turn; 0: one")
-	f.Float64Var(&s.ConnectRate, "connect-rate", 0, "connections per second; 0: as fast as possible")
-	f.Float64Var(&s.Rate, "message-rate", 0, "messages per second and publisher; 0: as the window allows")
-	f.IntVar(&s.Window, "window", 0, "unconfirmed messages per publisher")
-	f.IntVar(&s.Messages, "messages", 0, "messages per publisher, instead of a duration")
-	f.IntVar(&s.Payload, "payload-size", 0, "bytes of a message, 16 at least")
-	f.Uint8VarP(&s.QoS, "qos", "q", 0, "quality of service: 0, 1 or 2")
-	spanVar(f, &s.Duration, "duration", "", 0, "how long to measure")
-	spanVar(f, &s.WarmUp, "warm-up", "", 0, "how long to run before that")
-	spanVar(f, &s.Drain, "drain", "", 0, "how long to wait for what is missing after the last sign of life")
-	f.Float64Var(&s.ChurnRate, "churn-rate", 0, "connections per second beside the messages of churn")
-	f.BoolVar(&s.Subscribed, "subscribed", false, "give each client of the population a subscription")
-	f.StringVar(&s.Queue, "queue", "", "`name` of the queue; default: a new one per run")
-	f.StringVarP(&s.Version, "mqtt-version", "V", "", "protocol version: 3.1.1 or 5")
-	f.IntVarP(&s.KeepAlive, "keep-alive", "k", 0, "seconds without a packet after which a client pings, and the broker may end its connection")
-	f.StringVarP(&o.target.Username, "username", "u", "", "user `name`; the password comes from MILLRACE_PASSWORD")
-	f.StringVar(&o.target.CA, "ca", "", "`file` with the authorities to trust, PEM")
-	f.StringVar(&o.target.Cert, "cert", "", "`file` with the clients' certificate, PEM")
-	f.StringVar(&o.target.Key, "key", "", "`file` with its private key, PEM")
-	f.BoolVar(&o.target.Insecure, "insecure", false, "do not check the broker's certificate")
-	f.StringSliceVar(&o.target.Locals, "local", nil, "local `addresses` to connect from, in turn; default on loopback: 64 of 127.0.0.0/8")
-	spanVar(f, &o.target.Timeout, "timeout", "", 20*time.Second, "how long a connection may take to be established")
-	f.IntVar(&o.workers, "workers", 0, "processes that drive the load; 0: as many as the limit of open files asks for")
-	f.IntVar(&o.rounds, "rounds", 1, "times to run the scenario")
-	f.StringVar(&o.label, "label", "", "what to call the broker in the result")
-	f.StringVarP(&o.output, "output", "o", "table", "result: table or json")
-	f.StringVar(&o.report, "report", "", "`folder` for a page with plots, index.html")
-	f.BoolVar(&o.quiet, "quiet", false, "show nothing while it runs")
+	f.IntVar(&o.clients, "clients", 0, "number of clients. If the scenario has only publishers and subscribers, this flag replaces the larger of the two counts, or both if they are equal")
+	f.IntVar(&s.Publishers, "publishers", 0, "number of publishers")
+	f.IntVar(&s.Subscribers, "subscribers", 0, "number of subscribers")
+	f.IntVar(&s.Topics, "topics", 0, "number of topics (0 means one per publisher)")
+	f.IntVar(&s.Members, "members", 0, "number of subscribers in each shared subscription group")
+	f.IntVar(&s.Keys, "keys", 0, "number of queue subtopics that each publisher cycles through (0 means one)")
+	f.Float64Var(&s.ConnectRate, "connect-rate", 0, "new connections per second (0 means unlimited)")
+	f.Float64Var(&s.Rate, "message-rate", 0, "messages per second per publisher (0 means limited only by --window)")
+	f.IntVar(&s.Window, "window", 0, "maximum unacknowledged messages per publisher")
+	f.IntVar(&s.Messages, "messages", 0, "send this many messages per publisher instead of running for --duration")
+	f.IntVar(&s.Payload, "payload-size", 0, "payload size in bytes (minimum 16)")
+	f.Uint8VarP(&s.QoS, "qos", "q", 0, "QoS level: 0, 1 or 2")
+	durationVar(f, &s.Duration, "duration", "", 0, "length of the measurement")
+	durationVar(f, &s.WarmUp, "warm-up", "", 0, "warm-up time before the measurement starts")
+	durationVar(f, &s.Drain, "drain", "", 0, "at the end of a run, stop waiting for missing messages after this long without activity")
+	f.Float64Var(&s.ChurnRate, "churn-rate", 0, "extra connections to open per second while messages are being sent (churn scenario)")
+	f.BoolVar(&s.Subscribed, "subscribed", false, "give each idle client (neither publisher nor subscriber) a subscription to its own topic")
+	f.StringVar(&s.Events, "events", "", "comma-separated `sequence` of broadcast, disconnect and reconnect (fleet scenario)")
+	f.BoolVar(&s.Persistent, "persistent", false, "use persistent sessions (for the devices of a fleet, or for pairs, fanout and other flow scenarios)")
+	f.BoolVar(&o.skipCleanup, "skip-cleanup", false, "leave the run's persistent sessions and retained wills on the broker")
+	f.StringVar(&s.Queue, "queue", "", "queue `name` (default: a new queue for each run)")
+	f.StringVarP(&s.Version, "mqtt-version", "V", "", "MQTT protocol version: 3.1.1 or 5")
+	f.IntVarP(&s.KeepAlive, "keep-alive", "k", 0, "MQTT keep-alive interval in seconds (0 means 60)")
+	f.StringVarP(&o.target.Username, "username", "u", "", "`username` for authentication, in which {n} stands for the client's number; set the password in MILLRACE_PASSWORD")
+	f.StringVar(&o.target.CA, "ca", "", "PEM `file` with CA certificates to verify the broker")
+	f.StringVar(&o.target.Cert, "cert", "", "PEM `file` with the client certificate for mutual TLS (mTLS)")
+	f.StringVar(&o.target.Key, "key", "", "PEM `file` with the private key for --cert")
+	f.BoolVar(&o.target.Insecure, "insecure", false, "skip verification of the broker's TLS certificate")
+	f.StringSliceVar(&o.target.Locals, "local", nil, "source IP `addresses` to use round-robin (default on loopback: 64 addresses in 127.0.0.0/8)")
+	durationVar(f, &o.target.Timeout, "timeout", "", 20*time.Second, "timeout for establishing a connection")
+	f.IntVar(&o.workers, "workers", 0, "number of load generator processes (0 means as many as the open file limit requires)")
+	f.IntVar(&o.rounds, "rounds", 1, "number of times to run the scenario")
+	f.StringVar(&o.label, "label", "", "name to show for the broker in the result")
+	f.StringVarP(&o.output, "output", "o", "table", "output format: table or json")
+	f.StringVar(&o.report, "report", "", "write an HTML report with charts to index.html in this `directory`")
+	f.BoolVar(&o.quiet, "quiet", false, "do not show progress")
 }
 
-// apply lets the flags that were given change the scenario.
+// apply overrides the fields of s for which a flag was set.
 func (o *benchOptions) apply(s *bench.Scenario) {
 	given, from := o.flags.Changed, &o.scenario
 	if given("clients") {
@@ -129,6 +137,7 @@ func (o *benchOptions) apply(s *bench.Scenario) {
 		"duration": func() { s.Duration = from.Duration }, "warm-up": func() { s.WarmUp = from.WarmUp },
 		"drain": func() { s.Drain = from.Drain }, "churn-rate": func() { s.ChurnRate = from.ChurnRate },
 		"subscribed": func() { s.Subscribed = from.Subscribed }, "queue": func() { s.Queue = from.Queue },
+		"events": func() { s.Events = from.Events }, "persistent": func() { s.Persistent = from.Persistent },
 		"mqtt-version": func() { s.Version = from.Version }, "keep-alive": func() { s.KeepAlive = from.KeepAlive },
 	} {
 		if given(name) {
@@ -153,7 +162,7 @@ func (o *benchOptions) run(c *cobra.Command, name string) error {
 	user, password := target.Username, target.Password
 	address := target
 	target = o.target
-	target.Transport, target.Host, target.Others, target.Path = address.Transport, address.Host, address.Others, address.Path
+	target.Transport, target.Host, target.OtherHosts, target.Path = address.Transport, address.Host, address.OtherHosts, address.Path
 	target.Password = os.Getenv("MILLRACE_PASSWORD")
 	if user != "" {
 		target.Username, target.Password = user, password
@@ -163,10 +172,10 @@ func (o *benchOptions) run(c *cobra.Command, name string) error {
 		return err
 	}
 	if o.output != "table" && o.output != "json" {
-		return fmt.Errorf("output %q is neither table nor json", o.output)
+		return fmt.Errorf("invalid --output %q: must be table or json", o.output)
 	}
-	if len(o.pids) > 0 && bench.UseOf(o.pids).Gone {
-		return fmt.Errorf("--pid %v: there is no such process on this machine", o.pids)
+	if len(o.pids) > 0 && bench.UsageOf(o.pids).Exited {
+		return fmt.Errorf("invalid --pid %v: no such process on this machine", o.pids)
 	}
 	ctx, stop := interruptible(c)
 	defer stop()
@@ -179,6 +188,7 @@ func (o *benchOptions) run(c *cobra.Command, name string) error {
 		screen := bench.NewProgressDisplay(os.Stderr, title)
 		options := bench.Options{
 			Scenario: s, Target: target, Workers: o.workers, Command: []string{self, "bench", "worker"}, PIDs: o.pids, Label: o.label,
+			SkipCleanup: o.skipCleanup,
 		}
 		if !o.quiet {
 			options.Progress = screen.Show
@@ -190,25 +200,26 @@ func (o *benchOptions) run(c *cobra.Command, name string) error {
 		}
 		r.Command = "millrace " + strings.Join(os.Args[1:], " ")
 		results = append(results, r)
-		if err := o.show(c, r); err != nil {
+		if err := o.printResult(c, r); err != nil {
 			return err
 		}
 		if ctx.Err() != nil {
 			break
 		}
 	}
-	return o.end(ctx, c, results)
+	return o.finish(ctx, c, results)
 }
 
-func (o *benchOptions) show(c *cobra.Command, r *bench.Result) error {
+func (o *benchOptions) printResult(c *cobra.Command, r *bench.Result) error {
 	if o.output == "json" {
 		return bench.WriteResults(c.OutOrStdout(), r)
 	}
 	return bench.WriteTable(c.OutOrStdout(), r)
 }
 
-// end writes the report. Problems make the exit status 1, so that scripts notice.
-func (o *benchOptions) end(ctx context.Context, c *cobra.Command, results []*bench.Result) error {
+// finish writes the HTML report, if requested. It returns an error if the run was interrupted or
+// found problems, so that the exit status is 1.
+func (o *benchOptions) finish(ctx context.Context, c *cobra.Command, results []*bench.Result) error {
 	if o.report != "" {
 		if err := bench.WriteReport(o.report, results...); err != nil {
 			return err
@@ -220,7 +231,7 @@ func (o *benchOptions) end(ctx context.Context, c *cobra.Command, results []*ben
 	}
 	for _, r := range results {
 		if len(r.Problems) > 0 {
-			return errors.New("there were problems, see the result")
+			return errors.New("the benchmark found problems; see the result for details")
 		}
 	}
 	return nil
@@ -228,7 +239,7 @@ func (o *benchOptions) end(ctx context.Context, c *cobra.Command, results []*ben
 
 func benchListCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "list [SCENARIO]", Short: "Name the scenarios, or show one as the file that it is", Args: takes(0, 1),
+		Use: "list [SCENARIO]", Short: "List the built-in scenarios, or print one as YAML", Args: argRange(0, 1),
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) == 1 {
 				s, err := bench.FindScenario(args[0])
@@ -253,11 +264,13 @@ func benchListCommand() *cobra.Command {
 func benchCompareCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "compare A.json B.json",
-		Short: "Compare two sets of results",
-		Long: `Compare two files of results (-o json), of several rounds each that were run in turn: A B A B A B A B.
-Ratios are of B to A. A difference counts as real when chance makes one like it in fewer than one of
-twenty comparisons, which needs four rounds of each.`,
-		Args: takes(2, 2),
+		Short: "Compare two sets of benchmark results",
+		Long: `Compare two result files written with -o json. Ratios are B divided by A.
+
+Each file should contain several rounds, run in alternating order: A B A B A B A B. A
+difference is reported as statistically significant at p < 0.05, which requires at least
+four rounds in each file.`,
+		Args: argRange(2, 2),
 		RunE: func(c *cobra.Command, files []string) error {
 			a, err := bench.ReadResults(files[0])
 			if err != nil {
@@ -274,10 +287,11 @@ twenty comparisons, which needs four rounds of each.`,
 	}
 }
 
-// benchWorkerCommand is what bench starts when one process has too few descriptors.
+// benchWorkerCommand returns the hidden command that `millrace bench` runs in child processes. They
+// are needed when one process cannot open enough file descriptors for all clients.
 func benchWorkerCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "worker", Hidden: true, Args: takes(0, 0),
+		Use: "worker", Hidden: true, Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return bench.Work(c.InOrStdin(), c.OutOrStdout()) },
 	}
 }

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -10,7 +12,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
+	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestBenchFlagsChangeTheScenario(t *testing.T) {
@@ -38,7 +42,7 @@ func TestBenchFlagsChangeTheScenario(t *testing.T) {
 			c.want(&want)
 			o := new(benchOptions)
 			flags := pflag.NewFlagSet("bench", pflag.ContinueOnError)
-			o.add(flags)
+			o.addFlags(flags)
 			if err := flags.Parse(strings.Fields(c.flags)); err != nil {
 				t.Fatal(err)
 			}
@@ -87,7 +91,7 @@ func TestBench(t *testing.T) {
 	}
 }
 
-// A broker that refuses makes the command fail, with a result that says why.
+// If the broker rejects the load, bench fails and its result lists the problems.
 func TestBenchReportsFailure(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("driving load needs Linux")
@@ -99,5 +103,38 @@ func TestBenchReportsFailure(t *testing.T) {
 	}
 	if _, err := command(t, "", "bench", "nonsense"); err == nil {
 		t.Error("an unknown scenario is accepted")
+	}
+}
+
+// Every event of a fleet reaches every device, and the run leaves no retained will behind.
+func TestBenchFleet(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("driving load needs Linux")
+	}
+	t.Setenv(asProgram, "1") // for the worker processes
+	dir, address := t.TempDir(), wire.FreeAddress(t)
+	cert, key := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
+	if err := testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), cert, key); err != nil {
+		t.Fatal(err)
+	}
+	b := broker(t, "listeners.tls.type=mqtts", "listeners.tls.address="+address, "listeners.tls.tls.cert="+cert, "listeners.tls.tls.key="+key)
+	out, err := command(t, "", "bench", "fleet", "-b", "mqtts://"+address, "--ca", cert, "--quiet", "-o", "json", "--clients", "31", "--workers", "2",
+		"--persistent", "--duration", "50ms", "--drain", "1m", "--events", "broadcast,disconnect,reconnect,broadcast")
+	var r bench.Result
+	if err := errors.Join(err, json.Unmarshal([]byte(out), &r)); err != nil {
+		t.Fatalf("%v: %q", err, r.Problems)
+	}
+	var names []string
+	for _, s := range r.Stages {
+		names = append(names, s.Name)
+		if s.Event != bench.EventRest && s.Units != 31 || s.Latency.Count == 0 {
+			t.Errorf("%s: %d %s and %d bystander messages", s.Name, s.Units, s.Unit, s.Latency.Count)
+		}
+	}
+	if got := strings.Join(names, ","); got != "connect,rest,broadcast,disconnect,reconnect,broadcast 2" {
+		t.Errorf("stages: %s", got)
+	}
+	if out, err := command(t, "", "retained", "#", "--admin", b.admin); err != nil || strings.Contains(out, "/status") {
+		t.Errorf("retained messages after the run: %v\n%s", err, out)
 	}
 }

@@ -1,52 +1,60 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 func clusterCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "cluster",
-		Short: "Make certificates for a cluster, and look after one",
-		Long: `Make certificates for a cluster, and look after one. docs/clustering.md tells how nodes find each other, and what
-survives the loss of one. A new node joins by itself: start it with --join.`,
+		Short: "Set up and manage a high-availability cluster",
+		Long: `Create TLS certificates for a cluster, check its status, and manage its nodes.
+
+To add a node, start it with "millrace serve --join". See docs/clustering.md for node
+discovery, and docs/failover.md for failover.`,
 		Example: `  millrace cluster init certs
   millrace cluster status
   millrace cluster drain n3`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(
 		clusterInitCommand(), clusterStatusCommand(), clusterCheckCommand(), clusterRebalanceCommand(), clusterTransferCommand(),
-		clusterDrainCommand(), clusterUndrainCommand(), clusterReplaceCommand(), clusterRemoveCommand(), clusterRecoverCommand(),
+		clusterDrainCommand(), clusterUndrainCommand(), clusterReplaceCommand(), clusterRemoveCommand(), clusterRepairCommand(), clusterRecoverCommand(),
 	)
 	return c
 }
 
 func clusterInitCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "init FOLDER",
-		Short: "Make an authority for a new cluster, and a certificate that all its nodes can use",
-		Long: `Make an authority for a new cluster, and a certificate that all its nodes can use, good for ten years.
-With an authority in the folder already, it gets a new certificate for a node.
+		Use:   "init DIRECTORY",
+		Short: "Create a CA and a node certificate for a new cluster",
+		Long: `Create a certificate authority (CA) for a new cluster and a TLS certificate that all nodes
+can share. The certificates are valid for ten years. If DIRECTORY already contains a CA,
+the command issues a new node certificate from it.
 
-Nodes need ` + cluster.FileCert + `, ` + cluster.FileKey + ` and ` + cluster.FileCA + `. Keep ` + cluster.FileCAKey + ` elsewhere: whoever has it can add nodes.`,
+Each node needs ` + mesh.FileCert + `, ` + mesh.FileKey + ` and ` + mesh.FileCA + `. Store ` + mesh.FileCAKey + ` securely and do not
+copy it to the nodes: anyone who has it can add nodes to the cluster.`,
 		Example: "  millrace cluster init certs",
-		Args:    takes(1, 1),
+		Args:    argRange(1, 1),
 		RunE: func(c *cobra.Command, args []string) error {
-			if err := cluster.MakeCertificates(args[0], time.Now()); err != nil {
+			if err := mesh.MakeCertificates(args[0], time.Now()); err != nil {
 				return err
 			}
-			fmt.Fprintf(c.OutOrStdout(), `Copy the folder to each node, without %[5]s, and start it with these settings:
+			fmt.Fprintf(c.OutOrStdout(), `Copy the directory to each node, except for %[5]s, and start the node with these settings:
 
 cluster:
   address: :7946
@@ -55,37 +63,86 @@ cluster:
     cert: %[1]s/%[2]s
     key: %[1]s/%[3]s
     ca: %[1]s/%[4]s
-`, args[0], cluster.FileCert, cluster.FileKey, cluster.FileCA, cluster.FileCAKey)
+`, args[0], mesh.FileCert, mesh.FileKey, mesh.FileCA, mesh.FileCAKey)
 			return nil
 		},
 	}
 }
 
 func clusterStatusCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "status",
-		Short: "List the nodes of a cluster, as one of them sees them",
-		Args:  takes(0, 0),
+		Short: "Show the cluster's nodes and fault tolerance, as seen by the queried node",
+		Args:  argRange(0, 0),
 	}, func([]string) error {
 		var s admin.Cluster
-		if err := q.call(q.ctx, http.MethodGet, "/api/v1/cluster", nil, &s); err != nil {
+		err := q.call(q.ctx, http.MethodGet, clusterPath+"?fault_tolerance=true", nil, &s)
+		if e, ok := errors.AsType[*apiError](err); ok && e.Code == "invalid" {
+			// Earlier versions reject the parameter.
+			err = q.call(q.ctx, http.MethodGet, clusterPath, nil, &s)
+		}
+		if err != nil {
 			return err
 		}
 		if q.json() {
 			return json.NewEncoder(q.out).Encode(&s)
 		}
-		rows := make([][]string, len(s.Nodes))
-		for i, n := range s.Nodes {
-			state := "down"
-			if n.Up {
-				state = "up"
-			}
-			if n.Drained {
-				state += ", drained"
-			}
-			rows[i] = []string{strconv.FormatUint(n.Number, 10), n.Name, n.Address, state, strconv.Itoa(n.Replicas), strconv.Itoa(n.Leads)}
-		}
-		return newTextTable(q.out, "NODE", "NAME", "ADDRESS", "STATE", "REPLICAS", "LEADS").write(rows)
+		return printClusterStatus(q.out, &s)
 	})
+}
+
+// printClusterStatus prints a table of the nodes and the cluster's fault tolerance. Zones appear
+// only if a node has one.
+func printClusterStatus(out io.Writer, s *admin.Cluster) error {
+	hasZones := slices.ContainsFunc(s.Nodes, func(n admin.ClusterNode) bool { return n.Zone != "" })
+	head := []string{"NODE", "NAME", "ADDRESS", "STATE", "REPLICAS", "LEADERS"}
+	if hasZones {
+		head = append(head, "ZONE")
+	}
+	rows := make([][]string, len(s.Nodes))
+	for i, n := range s.Nodes {
+		rows[i] = []string{strconv.FormatUint(n.Number, 10), n.Name, n.Address, describeNodeState(&n), strconv.Itoa(n.Replicas), strconv.Itoa(n.Leads), cmp.Or(n.Zone, "-")}[:len(head)]
+	}
+	if err := newTextTable(out, head...).write(rows); err != nil || s.ReplicationFactor == 0 {
+		return err // earlier versions report no replication factor
+	}
+	fmt.Fprintf(out, "\nReplication factor: %d\n", s.ReplicationFactor)
+	if s.WithoutQuorum > 0 {
+		fmt.Fprintf(out, "Raft groups without a quorum: %d\n", s.WithoutQuorum)
+	}
+	t := s.Tolerance
+	if t == nil {
+		fmt.Fprintf(out, "Node failures tolerated now: unknown (%s)\n", s.ToleranceError)
+		return nil
+	}
+	limit := ""
+	if t.Nodes < s.ReplicationFactor/2 {
+		limit = " (limited by " + t.LimitedBy + ")"
+	}
+	fmt.Fprintf(out, "Node failures tolerated now: %d%s\n", t.Nodes, limit)
+	if hasZones {
+		fmt.Fprintf(out, "Zone failures tolerated now: %d\n", t.Zones)
+	}
+	return nil
+}
+
+func describeNodeState(n *admin.ClusterNode) string {
+	state := "down"
+	if n.Up {
+		state = "up"
+	}
+	if n.Drained {
+		state += ", drained"
+	}
+	if n.DiskLow {
+		state += ", low disk"
+	}
+	if n.DiskSlow {
+		state += ", slow disk"
+	}
+	if n.Lagging {
+		state += ", lagging"
+	}
+	return state
 }

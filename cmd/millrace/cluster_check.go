@@ -9,22 +9,27 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 func clusterCheckCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "check",
-		Short: "Compare what the nodes keep, byte by byte",
-		Long: `Compare the replicas of all queues and sessions, byte by byte, while the nodes run: the entries of each log that all its replicas have. It reads what they keep from their disks.
-Retained messages are on all nodes: it names the topics for which one has something else than the newest.
-The status is 1 if one is not as the leader of the log has it, or could not be compared. What a node has not got yet is named, and is no fault.`,
+		Short: "Check that replicas are consistent across nodes",
+		Long: `Compare the replicas of all queues and sessions byte by byte while the cluster is running.
+The nodes read each Raft log from disk. Only entries that every replica has are compared.
+
+Retained messages are stored on every node. The command lists the topics for which a node
+does not have the newest retained message.
+
+The exit status is 1 if a replica differs from its leader or could not be compared. A
+replica that is only lagging is reported, but is not an error.`,
 		Example: "  millrace cluster check",
-		Args:    takes(0, 0),
+		Args:    argRange(0, 0),
 	}, func([]string) error {
-		r, err := q.compared()
+		r, err := q.checkReplicas()
 		if err != nil {
 			return err
 		}
@@ -33,38 +38,40 @@ The status is 1 if one is not as the leader of the log has it, or could not be c
 		} else {
 			r.write(&q)
 		}
-		if r.Wrong > 0 {
-			err = errors.Join(err, fmt.Errorf("%d of %d logs are not the same on all nodes, or could not be compared", r.Wrong, len(r.Logs)))
+		if r.FailedLogs > 0 {
+			err = errors.Join(err, fmt.Errorf("%d of %d Raft logs differ between nodes or could not be compared", r.FailedLogs, len(r.Logs)))
 		}
 		if !r.retainedSame() {
-			err = errors.Join(err, errors.New("retained messages are not the same on all nodes, or could not be compared"))
+			err = errors.Join(err, errors.New("retained messages differ between nodes or could not be compared"))
 		}
 		return err
 	})
 }
 
-// clusterCheckResult is what came of comparing all logs.
+// clusterCheckResult is the result of `millrace cluster check`.
 type clusterCheckResult struct {
 	Logs    []replicas.ReplicaComparison `json:"logs"`
 	Entries uint64                       `json:"entries"`
 	Bytes   int64                        `json:"bytes"`
-	Wrong   int                          `json:"wrong"` // logs
-	// Retained is what came of comparing retained messages.
+	// Number of Raft logs that differ between replicas or could not be compared.
+	FailedLogs int `json:"wrong"`
+	// Retained is the result of comparing retained messages between nodes.
 	Retained admin.RetainedCheck `json:"retained"`
 }
 
 func (r *clusterCheckResult) retainedSame() bool {
-	return r.Retained.Parts+len(r.Retained.Problems) == 0
+	return r.Retained.DifferingBuckets+len(r.Retained.Problems) == 0
 }
 
-// compared asks for page after page.
-func (q *queueOptions) compared() (*clusterCheckResult, error) {
+// checkReplicas runs the consistency check through the admin API and merges all pages of the
+// result.
+func (a *adminCommand) checkReplicas() (*clusterCheckResult, error) {
 	r := &clusterCheckResult{Logs: []replicas.ReplicaComparison{}}
-	p := newProgressLine(q.errs, "")
-	defer p.end()
+	p := newProgressLine(a.errs, "")
+	defer p.erase()
 	for path := clusterPath + "/check"; ; {
 		var page admin.Page[replicas.ReplicaComparison]
-		if err := q.call(q.ctx, http.MethodGet, path, nil, &page); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, path, nil, &page); err != nil {
 			return nil, err
 		}
 		for i := range page.Items {
@@ -73,18 +80,19 @@ func (q *queueOptions) compared() (*clusterCheckResult, error) {
 		if page.Next == "" {
 			break
 		}
-		p.note("compared %s of %d logs", readable(r.Bytes), len(r.Logs))
+		p.showText("compared %s in %d Raft logs", formatBytes(r.Bytes), len(r.Logs))
 		path = clusterPath + "/check?after=" + url.QueryEscape(page.Next)
 	}
 	for i := range r.Logs {
 		if !r.Logs[i].Same() {
-			r.Wrong++
+			r.FailedLogs++
 		}
 	}
-	return r, q.call(q.ctx, http.MethodGet, clusterPath+"/check/retained", nil, &r.Retained)
+	return r, a.call(a.ctx, http.MethodGet, clusterPath+"/check/retained", nil, &r.Retained)
 }
 
-// add takes a log, or more of the last one.
+// add appends the comparison of one log. If the log continues from the previous page, add merges
+// the two comparisons.
 func (r *clusterCheckResult) add(c *replicas.ReplicaComparison) {
 	r.Entries, r.Bytes = r.Entries+c.Entries, r.Bytes+c.Bytes
 	if last := len(r.Logs) - 1; last >= 0 && r.Logs[last].Log == c.Log {
@@ -101,7 +109,7 @@ func (r *clusterCheckResult) add(c *replicas.ReplicaComparison) {
 	r.Logs = append(r.Logs, *c)
 }
 
-func (r *clusterCheckResult) write(q *queueOptions) {
+func (r *clusterCheckResult) write(q *adminCommand) {
 	for i := range r.Logs {
 		l := &r.Logs[i]
 		if l.Problem != "" {
@@ -109,25 +117,29 @@ func (r *clusterCheckResult) write(q *queueOptions) {
 		}
 		for _, c := range l.Replicas {
 			if c.Differs > 0 {
-				fmt.Fprintf(q.out, "%s: node %d has something else than the leader from entry %d on\n", l.Log, c.Node, c.Differs)
-			} else if c.Lacks > 0 {
-				fmt.Fprintf(q.out, "%s: node %d has %d entries less so far\n", l.Log, c.Node, c.Lacks)
+				fmt.Fprintf(q.out, "%s: node %d differs from the leader starting at entry %d\n", l.Log, c.Node, c.Differs)
+			} else if c.Lag > 0 {
+				unit := "entries"
+				if c.Lag == 1 {
+					unit = "entry"
+				}
+				fmt.Fprintf(q.out, "%s: node %d is %d %s behind\n", l.Log, c.Node, c.Lag, unit)
 			}
 		}
 	}
-	fmt.Fprintf(q.out, "compared %d logs: %d entries, %s\n", len(r.Logs), r.Entries, readable(r.Bytes))
+	fmt.Fprintf(q.out, "compared %d logs: %d entries, %s\n", len(r.Logs), r.Entries, formatBytes(r.Bytes))
 	for _, p := range r.Retained.Problems {
 		fmt.Fprintf(q.out, "retained messages: %s\n", p)
 	}
 	for _, d := range r.Retained.Differ {
 		for _, node := range d.Nodes {
-			fmt.Fprintf(q.out, "retained %s: node %d has not got the newest message\n", d.Topic, node)
+			fmt.Fprintf(q.out, "retained topic %s: node %d does not have the newest message\n", d.Topic, node)
 		}
 	}
-	if r.Retained.Parts > admin.ComparedParts {
-		fmt.Fprintln(q.out, "retained messages: there are more such topics")
+	if r.Retained.DifferingBuckets > admin.MaxComparedBuckets {
+		fmt.Fprintln(q.out, "retained messages: more topics differ than are listed here")
 	}
-	if r.Wrong == 0 && r.retainedSame() {
-		fmt.Fprintln(q.out, "the nodes keep the same")
+	if r.FailedLogs == 0 && r.retainedSame() {
+		fmt.Fprintln(q.out, "all replicas are consistent")
 	}
 }

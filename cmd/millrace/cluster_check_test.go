@@ -3,11 +3,11 @@ package main
 import (
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 )
 
-// A log that goes on with the next page is one, and a difference on an earlier page is not
-// forgotten.
+// The results for a log that spans several pages are merged, and a difference found on an earlier
+// page is preserved.
 func TestClusterCheckJoinsPages(t *testing.T) {
 	var r clusterCheckResult
 	for _, c := range []replicas.ReplicaComparison{

@@ -5,41 +5,49 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 const clusterPath = "/api/v1/cluster"
 
-var errNoNode = errors.New("there is no node")
+var errNoNode = errors.New("unknown node")
 
-// node finds a node of the cluster by its number or its name.
-func (q *queueOptions) node(word string) (*admin.ClusterNode, error) {
+// findNode returns the cluster node with the given number or name.
+func (a *adminCommand) findNode(word string) (*admin.ClusterNode, error) {
+	return a.lookUpNode(word, false)
+}
+
+// lookUpNode implements findNode. With preferDown, a name that a lost node shares with its running
+// replacement refers to the lost node.
+func (a *adminCommand) lookUpNode(word string, preferDown bool) (*admin.ClusterNode, error) {
 	var s admin.Cluster
-	if err := q.call(q.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
+	if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
 		return nil, err
 	}
+	skipUp := preferDown && slices.ContainsFunc(s.Nodes, func(n admin.ClusterNode) bool { return n.Name == word && !n.Up })
 	var found *admin.ClusterNode
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
 		if strconv.FormatUint(n.Number, 10) == word {
 			return n, nil
 		}
-		if n.Name == word {
+		if n.Name == word && (!skipUp || !n.Up) {
 			if found != nil {
-				return nil, fmt.Errorf("nodes %d and %d are both called %s: say which by its number", found.Number, n.Number, word)
+				return nil, fmt.Errorf("nodes %d and %d are both named %s; specify the node by number", found.Number, n.Number, word)
 			}
 			found = n
 		}
 	}
 	if found == nil {
-		return nil, fmt.Errorf("%w %s; see millrace cluster status", errNoNode, word)
+		return nil, fmt.Errorf("%w %s; run millrace cluster status to list the nodes", errNoNode, word)
 	}
 	return found, nil
 }
@@ -48,208 +56,243 @@ func nodePath(n *admin.ClusterNode, below string) string {
 	return fmt.Sprint(clusterPath, "/nodes/", n.Number, below)
 }
 
-// movesPause is the time between two looks at what is left to be moved.
-const movesPause = 200 * time.Millisecond
+// movesPollInterval is how often waitForMoves polls the admin API.
+const movesPollInterval = 200 * time.Millisecond
 
-// moved waits until everything is where it is to be, and shows how far that is. Who interrupts it
-// changes nothing: the nodes go on.
-func (q *queueOptions) moved() error {
-	p := newProgressLine(q.errs, "")
-	defer p.end()
-	for {
+// movesReportInterval is how often waitForMoves prints its progress if there is no terminal.
+const movesReportInterval = 10 * time.Second
+
+// waitForMoves shows progress until no leadership transfers or replica moves are pending.
+// It fails if a move stays blocked and no other completes. The moves are never canceled.
+func (a *adminCommand) waitForMoves() error {
+	p := newProgressLine(a.errs, "")
+	defer p.erase()
+	var timer replicas.BlockTimer
+	var previous replicas.PendingMoves
+	for reported := time.Now(); ; {
 		var m replicas.PendingMoves
-		if err := q.call(q.ctx, http.MethodGet, clusterPath+"/moves", nil, &m); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, clusterPath+"/moves", nil, &m); err != nil {
 			return err
 		}
 		if m == (replicas.PendingMoves{}) {
 			return nil
 		}
-		p.note("left to move: %d leaderships, %d replicas", m.Leaderships, m.Replicas)
+		if m != previous {
+			previous, timer = m, replicas.BlockTimer{}
+		}
+		if timer.HasExpired(m.Blocked) {
+			return fmt.Errorf("%s. The operation then continues in the background", m.Blocked)
+		}
+		const pending = "pending: %d leadership transfers, %d replica moves"
+		if p.showText(pending, m.Leaderships, m.Replicas); !p.terminal && time.Since(reported) >= movesReportInterval {
+			p.printLine(pending, m.Leaderships, m.Replicas)
+			reported = time.Now()
+		}
 		select {
-		case <-q.ctx.Done():
-			return errors.New("the nodes go on by themselves")
-		case <-time.After(movesPause):
+		case <-a.ctx.Done():
+			return errors.New("interrupted; the operation continues in the background")
+		case <-time.After(movesPollInterval):
 		}
 	}
 }
 
-// move makes a request that has something moved, and waits for that.
-func (q *queueOptions) move(method, path string) error {
-	if err := q.call(q.ctx, method, path, nil, nil); err != nil {
+// callAndWait sends a request that moves leaders or replicas, and waits until the moves are
+// complete.
+func (a *adminCommand) callAndWait(method, path string) error {
+	if err := a.call(a.ctx, method, path, nil, nil); err != nil {
 		return err
 	}
-	return q.moved()
+	return a.waitForMoves()
 }
 
 func clusterRebalanceCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "rebalance",
-		Short: "Spread replicas and leaderships evenly over the nodes",
-		Long: `Spread replicas and leaderships evenly over the nodes, and wait until that is done. It happens by itself when nodes join, leave, or are back; this also
-ends what "millrace cluster transfer" has asked for.`,
+		Short: "Rebalance replicas and leaders across the nodes",
+		Long: `Distribute replicas and leaders evenly across the nodes, and wait for completion.
+
+The cluster rebalances automatically when a node joins, leaves or recovers. This command
+also undoes manual placements made with "millrace cluster transfer".`,
 		Example: "  millrace cluster rebalance",
-		Args:    takes(0, 0),
+		Args:    argRange(0, 0),
 	}, func([]string) error {
-		if err := q.move(http.MethodPost, clusterPath+"/rebalance"); err != nil {
+		if err := q.callAndWait(http.MethodPost, clusterPath+"/rebalance"); err != nil {
 			return err
 		}
-		return q.say(map[string]bool{"balanced": true}, "replicas and leaderships are spread evenly")
+		return q.printResult(map[string]bool{"balanced": true}, "replicas and leaders are balanced")
 	})
 }
 
 func clusterTransferCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "transfer QUEUE/PARTITION|NODE [NODE]",
-		Short: "Have a node lead a partition, or all that another one leads",
-		Long: `Have a node lead a partition, or all that another one leads: those that it has replicas of. Without a second NODE all others take them in turn. Nodes are
-called by number or name, as in "millrace cluster status". It lasts until leaderships are evened out: by "millrace cluster rebalance", and when nodes join or leave.`,
+		Short: "Transfer partition leadership to another node",
+		Long: `Transfer the leadership of one partition, or of all partitions led by the first NODE, to
+the second NODE. The target takes over only partitions of which it has a replica. If you omit
+the second NODE, leadership is distributed among all other nodes.
+
+Specify nodes by the number or name shown by "millrace cluster status". The transfer lasts
+until you run "millrace cluster rebalance", or until a node joins or leaves.`,
 		Example: `  millrace cluster transfer orders/0 n2
   millrace cluster transfer n3 n1`,
-		Args: takes(1, 2),
+		Args: argRange(1, 2),
 	}, func(args []string) error {
 		body, what := map[string]any{}, args[0]
 		if queue, number, ok := strings.Cut(args[0], "/"); ok {
 			partition, err := strconv.Atoi(number)
 			if err != nil || len(args) < 2 {
-				return fmt.Errorf("%s: write QUEUE/PARTITION and the NODE that is to lead it, such as orders/0 n2", strings.Join(args, " "))
+				return fmt.Errorf("invalid arguments %s: expected QUEUE/PARTITION and the target NODE, such as orders/0 n2", strings.Join(args, " "))
 			}
 			body["queue"], body["partition"] = queue, partition
 		} else {
-			from, err := q.node(args[0])
+			from, err := q.findNode(args[0])
 			if err != nil {
 				return err
 			}
-			body["from"], what = from.Number, "all that "+from.Name+" led"
+			body["from"], what = from.Number, "partitions led by "+from.Name
 		}
-		heir := "others"
+		heir := "other nodes"
 		if len(args) > 1 {
-			to, err := q.node(args[1])
+			to, err := q.findNode(args[1])
 			if err != nil {
 				return err
+			}
+			if !to.Up || to.DiskLow || to.DiskSlow {
+				return fmt.Errorf("node %s cannot take over (state: %s); choose another node", to.Name, describeNodeState(to))
 			}
 			body["node"], heir = to.Number, to.Name
 		}
 		if err := q.call(q.ctx, http.MethodPost, clusterPath+"/transfer", body, nil); err != nil {
 			return fmt.Errorf("%s: %w", args[0], err)
 		}
-		if err := q.moved(); err != nil {
+		if err := q.waitForMoves(); err != nil {
 			return err
 		}
-		return q.say(body, "%s: led by %s now", what, heir)
+		return q.printResult(body, "%s: leadership transferred to %s", what, heir)
 	})
 }
 
 func clusterDrainCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "drain NODE",
-		Short: "Have a node lead nothing, so that it can be stopped for a while",
-		Long: `Have a node lead nothing, and wait until others lead in its place. It keeps its replicas, and gets no new ones unless there are too few other nodes. That lasts, also over
-restarts, until "millrace cluster undrain".
+		Short: "Move leadership off a node before maintenance",
+		Long: `Move all leadership off a node, and wait until other nodes have taken over. The node keeps
+its replicas. It receives no new replicas unless there are too few other nodes. The node
+stays drained across restarts until you run "millrace cluster undrain".
 
-A node that is only restarted needs none of this: when it is asked to stop it hands over by itself, and gets its leaderships back when it has caught up.`,
+If node.drain_rate is set, the node also disconnects its clients at that rate. The command does
+not wait for this.
+
+You do not need to drain a node for a rolling restart. A node transfers leadership during a
+graceful shutdown, and takes it back after it has caught up.`,
 		Example: "  millrace cluster drain n3",
-		Args:    takes(1, 1),
+		Args:    argRange(1, 1),
 	}, func(args []string) error {
-		n, err := q.node(args[0])
+		n, err := q.findNode(args[0])
 		if err == nil {
-			err = q.move(http.MethodPut, nodePath(n, "/drain"))
+			err = q.callAndWait(http.MethodPut, nodePath(n, "/drain"))
 		}
 		if err != nil {
 			return err
 		}
-		if n, err = q.node(strconv.FormatUint(n.Number, 10)); err != nil {
+		if n, err = q.findNode(strconv.FormatUint(n.Number, 10)); err != nil {
 			return err
 		}
 		left := ""
 		if n.Leads > 0 {
-			left = fmt.Sprintf(", but for %d partitions that no other node could lead: they stand still while it is down", n.Leads)
+			left = fmt.Sprintf(", but still leads %d partitions that no other node can take over; they will be unavailable while it is down", n.Leads)
 		}
-		return q.say(n, "node %s is drained%s", n.Name, left)
+		return q.printResult(n, "node %s is drained%s", n.Name, left)
 	})
 }
 
 func clusterUndrainCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:     "undrain NODE",
-		Short:   "Have a drained node lead its share again",
+		Short:   "Allow a drained node to lead partitions again",
 		Example: "  millrace cluster undrain n3",
-		Args:    takes(1, 1),
+		Args:    argRange(1, 1),
 	}, func(args []string) error {
-		n, err := q.node(args[0])
+		n, err := q.findNode(args[0])
 		if err == nil {
-			err = q.move(http.MethodDelete, nodePath(n, "/drain"))
+			err = q.callAndWait(http.MethodDelete, nodePath(n, "/drain"))
 		}
 		if err != nil {
 			return err
 		}
-		return q.say(map[string]uint64{"undrained": n.Number}, "node %s leads its share again", n.Name)
+		return q.printResult(map[string]uint64{"undrained": n.Number}, "node %s is no longer drained", n.Name)
 	})
 }
 
 func clusterRemoveCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "remove NODE",
-		Short: "Take a node out of a cluster, once others have what it keeps",
-		Long: `Take a node out of a cluster, once others have what it keeps. It may be dead; if a new one is to take its place, see "millrace cluster replace". Ask another node than
-the one that is to go.`,
+		Short: "Decommission a node and remove it from the cluster",
+		Long: `Move a node's replicas to other nodes, then remove it from the cluster. The node can be up
+or down. Point --admin at a node that stays in the cluster.
+
+To move the replicas to a new node instead, use "millrace cluster replace".`,
 		Example: "  millrace cluster remove n3",
-		Args:    takes(1, 1),
+		Args:    argRange(1, 1),
 	}, func(args []string) error {
-		n, err := q.node(args[0])
+		n, err := q.findNode(args[0])
 		if err == nil {
-			err = q.remove(n, "")
+			err = q.removeNode(n, "")
 		}
 		if err != nil {
 			return err
 		}
-		return q.say(map[string]uint64{"removed": n.Number}, "removed node %s", n.Name)
+		return q.printResult(map[string]uint64{"removed": n.Number}, "removed node %s", n.Name)
 	})
 }
 
 func clusterReplaceCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
+	var q adminCommand
+	return q.bind(&cobra.Command{
 		Use:   "replace OLD NEW",
-		Short: "Put a new node in the place of one that is lost",
-		Long: `Put a new node in the place of one that is lost, or is to go: NEW gets what OLD keeps, and then OLD is no node of the cluster any more. Start the new node before, with an empty folder and
-cluster.join: it joins by itself.`,
+		Short: "Replace a failed or retiring node with a new one",
+		Long: `Move the replicas of node OLD to node NEW, then remove OLD from the cluster.
+
+Before you run this command, start the new node with an empty data directory and with
+cluster.join set, so that it joins the cluster.`,
 		Example: "  millrace cluster replace n3 n4",
-		Args:    takes(2, 2),
+		Args:    argRange(2, 2),
 	}, func(args []string) error {
-		from, err := q.node(args[0])
+		from, err := q.findNode(args[0])
 		if err != nil {
 			return err
 		}
-		to, err := q.node(args[1])
+		to, err := q.findNode(args[1])
 		if err == nil {
-			err = q.remove(from, fmt.Sprint("?heir=", to.Number))
+			err = q.removeNode(from, fmt.Sprint("?heir=", to.Number))
 		}
 		if err != nil {
 			return err
 		}
-		return q.say(map[string]uint64{"removed": from.Number, "heir": to.Number}, "node %s has taken the place of %s", to.Name, from.Name)
+		return q.printResult(map[string]uint64{"removed": from.Number, "heir": to.Number}, "node %s replaced node %s", to.Name, from.Name)
 	})
 }
 
-// remove takes a node out, and shows how far that is. A request ends before a large move does: it
-// is made again as long as something moves.
-func (q *queueOptions) remove(n *admin.ClusterNode, parameters string) error {
-	ctx := q.ctx
+// removeNode removes a node from the cluster and shows progress. Moving large replicas can take
+// longer than the request timeout, so it repeats the request as long as the number of pending
+// replica moves keeps changing.
+func (a *adminCommand) removeNode(n *admin.ClusterNode, parameters string) error {
+	ctx := a.ctx
 	for before := -1; ; {
 		watching, stop := context.WithCancel(ctx)
 		done := make(chan struct{})
-		go func() { // ends with watching
+		go func() { // exits when watching is canceled
 			defer close(done)
-			q := *q
+			q := *a
 			q.ctx = watching
-			_ = q.moved() // the request itself says what is wrong
+			_ = q.waitForMoves() // progress only; the DELETE request reports errors
 		}()
-		err := q.call(ctx, http.MethodDelete, nodePath(n, parameters), nil, nil)
+		err := a.call(ctx, http.MethodDelete, nodePath(n, parameters), nil, nil)
 		stop()
 		<-done
 		var f *apiError
@@ -257,7 +300,7 @@ func (q *queueOptions) remove(n *admin.ClusterNode, parameters string) error {
 			return err
 		}
 		var m replicas.PendingMoves
-		if q.call(ctx, http.MethodGet, clusterPath+"/moves", nil, &m) != nil || m.Replicas == 0 || m.Replicas == before {
+		if a.call(ctx, http.MethodGet, clusterPath+"/moves", nil, &m) != nil || m.Replicas == 0 || m.Replicas == before || m.Blocked != "" {
 			return err
 		}
 		before = m.Replicas

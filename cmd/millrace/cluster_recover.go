@@ -14,13 +14,18 @@ func clusterRecoverCommand() *cobra.Command {
 	var incomplete bool
 	c := &cobra.Command{
 		Use:   "recover",
-		Short: "Begin anew with what one node has, when most of the nodes are lost for good",
-		Long: `Begin anew with what one node has, when most of the nodes are lost for good, so that the rest waits for a majority that never comes. The folder of a node that does not run becomes that of the first
-node of a new cluster, which new nodes then join with empty folders. What the lost nodes had acknowledged and this one had not got yet is lost.
+		Short: "Recover from permanent quorum loss using one surviving node",
+		Long: `Disaster recovery for a cluster that has permanently lost a majority of its nodes and cannot
+reach quorum. The command converts the data directory of one stopped node into the first
+node of a new cluster. New nodes then join it with empty data directories.
 
-If any of the others can be started again, do that instead. Use the folder of one node only, and copy it before.`,
+Writes that the lost nodes acknowledged but had not replicated to this node are lost. If you
+can restart any of the lost nodes, do that instead. If a majority of the nodes survives,
+use "millrace cluster repair".
+
+Run this command on only one node, and copy its data directory first.`,
 		Example: `  millrace cluster recover --data millrace-data`,
-		Args:    takes(0, 0),
+		Args:    argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error {
 			conf, err := s.load()
 			if err != nil {
@@ -29,16 +34,16 @@ If any of the others can be started again, do that instead. Use the folder of on
 			dir := conf.Node.DataDir
 			err = millrace.Recover(dir, incomplete)
 			if errors.Is(err, millrace.ErrIncomplete) {
-				return fmt.Errorf("%s: %w. Take the folder of a node that has them, or give them up with --incomplete", dir, err)
+				return fmt.Errorf("%s: %w; use the data directory of a node that has the missing data, or pass --incomplete to accept the loss", dir, err)
 			}
 			if err != nil {
-				return cannotUse(dir, err)
+				return dataDirError(dir, err)
 			}
-			fmt.Fprintf(c.OutOrStdout(), "%s is that of the first node of a new cluster now: start it, and then others with its address in cluster.join and empty folders\n", dir)
+			fmt.Fprintf(c.OutOrStdout(), "recovered %s as the first node of a new cluster; start this node first. Then start the other nodes with empty data directories and with cluster.join set to this node's address\n", dir)
 			return nil
 		},
 	}
-	s.place(c.Flags())
-	c.Flags().BoolVar(&incomplete, "incomplete", false, "go on without the queues and sessions that only the lost nodes had")
+	s.addLocationFlags(c.Flags())
+	c.Flags().BoolVar(&incomplete, "incomplete", false, "accept the loss of queues and sessions that were stored only on the lost nodes")
 	return c
 }

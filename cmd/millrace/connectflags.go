@@ -18,17 +18,17 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// connectFlags holds the flags that say how to connect; pub and sub share them.
+// connectFlags holds the MQTT connection flags that pub and sub share.
 type connectFlags struct {
 	flags *pflag.FlagSet
 
-	urls                             []string // of the broker, or its nodes
+	urls                             []string // one per broker node
 	version, clientID                string
 	username, password, passwordFile string
 	ca, cert, key, serverName        string
@@ -41,7 +41,7 @@ type connectFlags struct {
 	sessionExpiry     time.Duration
 	keepAlive         time.Duration
 	timeout           time.Duration
-	user              []string
+	userProperties    []string
 	willTopic         string
 	willMessage       string
 	willQoS           uint8
@@ -52,24 +52,26 @@ type connectFlags struct {
 	debug             bool
 }
 
-// add completes a command whose own flags there are by those that say how to connect.
-func (o *connectFlags) add(c *cobra.Command) {
+// addTo adds the connection flags to c and lists them in a separate section of its help. It must be
+// called after the command's own flags are defined.
+func (cf *connectFlags) addTo(c *cobra.Command) {
 	own, f := pflag.NewFlagSet("", 0), pflag.NewFlagSet("", 0)
 	own.SortFlags, f.SortFlags = false, false
 	own.AddFlagSet(c.Flags())
-	o.connecting(f)
-	c.Flags().SetNormalizeFunc(mosquitto)
+	cf.defineFlags(f)
+	addVersionFlag(c, f)
+	c.Flags().SetNormalizeFunc(normalizeMosquittoFlag)
 	c.Flags().AddFlagSet(f)
-	o.flags = c.Flags()
-	c.Version = versionText()
+	cf.flags = c.Flags()
 	c.SetUsageFunc(func(c *cobra.Command) error {
-		_, err := fmt.Fprintf(c.OutOrStdout(), "Usage:\n  %s\n\nExamples:\n%s\n\nFlags:\n%s\nConnecting:\n%s", c.UseLine(), c.Example, own.FlagUsages(), f.FlagUsages())
+		_, err := fmt.Fprintf(c.OutOrStdout(), "Usage:\n  %s\n\nExamples:\n%s\n\nFlags:\n%s\nConnection Flags:\n%s", c.UseLine(), c.Example, own.FlagUsages(), f.FlagUsages())
 		return err
 	})
 }
 
-// mosquitto has the flags of mosquitto_pub and mosquitto_sub mean those that do the same here.
-func mosquitto(_ *pflag.FlagSet, name string) pflag.NormalizedName {
+// normalizeMosquittoFlag maps the flag names of mosquitto_pub and mosquitto_sub to their Millrace
+// equivalents.
+func normalizeMosquittoFlag(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 	if here := map[string]string{
 		"cafile": "ca", "disconnect-after": "for", "id": "client-id", "keepalive": "keep-alive", "null-message": "empty", "protocol-version": "mqtt-version",
 		"pw": "password", "repeat": "count", "repeat-delay": "interval", "session-expiry-interval": "session-expiry", "stdin-line": "lines", "will-payload": "will-message",
@@ -79,69 +81,70 @@ func mosquitto(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 	return pflag.NormalizedName(name)
 }
 
-// connecting adds the flags that say how to connect.
-func (o *connectFlags) connecting(f *pflag.FlagSet) {
+// defineFlags defines the connection flags in f.
+func (cf *connectFlags) defineFlags(f *pflag.FlagSet) {
 	broker := cmp.Or(os.Getenv("MILLRACE_BROKER"), "mqtt://localhost:1883")
-	f.StringSliceVarP(&o.urls, "broker", "b", strings.Split(broker, ","), "`URL` of the broker: mqtt://, mqtts://, ws://, wss:// or unix:///path; also MILLRACE_BROKER. Several, with commas or by repeating the flag, are the nodes of one, and the next is tried when one is gone")
-	f.StringVarP(&o.host, "host", "h", "", "`HOST` of the broker, in place of --broker")
-	f.Uint16VarP(&o.port, "port", "p", 0, "`PORT` of the broker, in place of --broker")
-	// without -h, which is the host as Mosquitto's users type it
-	f.Bool("help", false, "show this text")
-	f.Bool("version", false, "show the version") // -v is another one's
-	f.StringVarP(&o.version, "mqtt-version", "V", "5", "protocol version: 5 or 3.1.1")
-	f.StringVarP(&o.clientID, "client-id", "i", "", "client `identifier` (default: the broker assigns one)")
-	f.StringVarP(&o.username, "username", "u", "", "user `name`")
-	f.StringVarP(&o.password, "password", "P", "", "password; better from MILLRACE_PASSWORD or --password-file, where nobody sees it. Without any a terminal is asked, if there is a user name")
-	f.StringVar(&o.passwordFile, "password-file", "", "`file` whose first line is the password")
-	f.StringVar(&o.ca, "ca", "", "`file` with the authorities to trust, PEM (default: the system's)")
-	f.StringVar(&o.cert, "cert", "", "`file` with the client's certificate, PEM")
-	f.StringVar(&o.key, "key", "", "`file` with the client's private key, PEM")
-	f.StringVar(&o.serverName, "server-name", "", "`name` to look for in the broker's certificate (default: the host of the URL)")
-	f.BoolVar(&o.insecure, "insecure", false, "do not check the broker's certificate")
-	f.StringArrayVar(&o.headers, "header", nil, "HTTP `header` of the WebSocket handshake, as name: value")
-	f.BoolVar(&o.cleanStart, "clean-start", true, "begin a new session (3.1.1: clean session)")
-	spanVar(f, &o.sessionExpiry, "session-expiry", "x", 0, "how long the broker keeps the session (5.0)")
-	spanVar(f, &o.keepAlive, "keep-alive", "k", time.Minute, "silence after which a ping is sent; 0: none")
-	spanVar(f, &o.timeout, "timeout", "", 10*time.Second, "how long connecting and each answer may take")
-	f.StringArrayVar(&o.user, "connect-user", nil, "user property of CONNECT, as `key=value` (5.0)")
-	f.StringVar(&o.willTopic, "will-topic", "", "`topic` of the will")
-	f.StringVar(&o.willMessage, "will-message", "", "payload of the will")
-	f.Uint8Var(&o.willQoS, "will-qos", 0, "QoS of the will")
-	f.BoolVar(&o.willRetain, "will-retain", false, "retain the will")
-	spanVar(f, &o.willDelay, "will-delay", "", 0, "how long after the connection is lost the will is published (5.0)")
-	f.BoolVarP(&o.debug, "debug", "d", false, "show the packets on standard error")
+	f.StringSliceVarP(&cf.urls, "broker", "b", strings.Split(broker, ","), "broker `URL`: mqtt://, mqtts://, ws://, wss:// or unix:///path (env: MILLRACE_BROKER); for failover, repeat the flag or separate URLs with commas")
+	f.StringVarP(&cf.host, "host", "h", "", "broker `HOST`, as an alternative to --broker")
+	f.Uint16VarP(&cf.port, "port", "p", 0, "broker `PORT`, as an alternative to --broker")
+	// --help has no shorthand because -h is the host, as in mosquitto_pub.
+	f.Bool("help", false, "show this help")
+	f.StringVarP(&cf.version, "mqtt-version", "V", "5", "MQTT protocol version: 5 or 3.1.1")
+	f.StringVarP(&cf.clientID, "client-id", "i", "", "client `ID` (default: assigned by the broker)")
+	f.StringVarP(&cf.username, "username", "u", "", "`username` for authentication; if no password is set, the command prompts for one on a terminal")
+	f.StringVarP(&cf.password, "password", "P", "", "password; visible to other local users, so prefer MILLRACE_PASSWORD or --password-file")
+	f.StringVar(&cf.passwordFile, "password-file", "", "read the password from the first line of this `file`")
+	f.StringVar(&cf.ca, "ca", "", "PEM `file` with CA certificates to verify the broker (default: system CAs)")
+	f.StringVar(&cf.cert, "cert", "", "PEM `file` with the client certificate for mutual TLS (mTLS)")
+	f.StringVar(&cf.key, "key", "", "PEM `file` with the private key for --cert")
+	f.StringVar(&cf.serverName, "server-name", "", "TLS server `name` (SNI) to verify in the broker's certificate (default: the host in the URL)")
+	f.BoolVar(&cf.insecure, "insecure", false, "skip verification of the broker's TLS certificate")
+	f.StringArrayVar(&cf.headers, "header", nil, "HTTP `header` for the WebSocket handshake, as \"Name: value\" (repeatable)")
+	f.BoolVar(&cf.cleanStart, "clean-start", true, "discard any existing session on connect (Clean Session in MQTT 3.1.1)")
+	durationVar(f, &cf.sessionExpiry, "session-expiry", "x", 0, "how long the broker keeps the session after a disconnect (MQTT 5)")
+	durationVar(f, &cf.keepAlive, "keep-alive", "k", time.Minute, "keep-alive interval (0 disables keep-alive)")
+	durationVar(f, &cf.timeout, "timeout", "", 10*time.Second, "timeout for connecting and for each response from the broker")
+	f.StringArrayVar(&cf.userProperties, "connect-user", nil, "user property for the CONNECT packet, as `key=value` (repeatable; MQTT 5)")
+	f.StringVar(&cf.willTopic, "will-topic", "", "`topic` of the will message (Last Will and Testament)")
+	f.StringVar(&cf.willMessage, "will-message", "", "payload of the will message")
+	f.Uint8Var(&cf.willQoS, "will-qos", 0, "QoS level of the will message")
+	f.BoolVar(&cf.willRetain, "will-retain", false, "retain the will message")
+	durationVar(f, &cf.willDelay, "will-delay", "", 0, "delay between losing the connection and publishing the will message (MQTT 5)")
+	f.BoolVarP(&cf.debug, "debug", "d", false, "print sent and received MQTT packets to standard error")
 }
 
-// address makes the URL of --host and --port. As with mosquitto_pub, port 8883 or --ca mean TLS.
-func (o *connectFlags) address() error {
-	if o.host == "" && o.port == 0 {
+// applyHostAndPort builds the broker URL from --host and --port, if either is set. As in
+// mosquitto_pub, port 8883 or --ca selects TLS.
+func (cf *connectFlags) applyHostAndPort() error {
+	if cf.host == "" && cf.port == 0 {
 		return nil
 	}
-	if o.flags.Changed("broker") {
-		return errors.New("--broker says host and port already: leave out --host and --port")
+	if cf.flags.Changed("broker") {
+		return errors.New("--broker cannot be combined with --host or --port")
 	}
-	if strings.Contains(o.host, ":") && net.ParseIP(o.host) == nil {
-		return fmt.Errorf("--host %s: a name or an IP address is wanted; the port is --port, and a URL goes to --broker", o.host)
+	if strings.Contains(cf.host, ":") && net.ParseIP(cf.host) == nil {
+		return fmt.Errorf("invalid --host %s: must be a hostname or IP address; use --port for the port, or --broker for a URL", cf.host)
 	}
 	scheme, port := "mqtt", 1883
-	if o.port == 8883 || o.ca != "" {
+	if cf.port == 8883 || cf.ca != "" {
 		scheme, port = "mqtts", 8883
 	}
-	if o.port != 0 {
-		port = int(o.port)
+	if cf.port != 0 {
+		port = int(cf.port)
 	}
-	o.urls = []string{scheme + "://" + net.JoinHostPort(cmp.Or(o.host, "localhost"), strconv.Itoa(port))}
+	cf.urls = []string{scheme + "://" + net.JoinHostPort(cmp.Or(cf.host, "localhost"), strconv.Itoa(port))}
 	return nil
 }
 
-// brokers are those that the flags name, once options has been called.
-func (o *connectFlags) brokers(errs io.Writer) *brokerAddresses {
-	return &brokerAddresses{urls: o.urls, wait: firstWait, errs: errs}
+// brokers returns the broker addresses to dial. It must be called after the options method, which
+// builds the URL from --host and --port.
+func (cf *connectFlags) brokers(errs io.Writer) *brokerAddresses {
+	return &brokerAddresses{urls: cf.urls, backoff: initialBackoff, errs: errs}
 }
 
-// protocol is the version that was asked for, or 0 for none that there is.
-func (o *connectFlags) protocol() mqtt.Version {
-	switch o.version {
+// protocol returns the MQTT version selected by --mqtt-version, or 0 if the value is invalid.
+func (cf *connectFlags) protocol() mqtt.Version {
+	switch cf.version {
 	case "5", "5.0", "mqttv5":
 		return mqtt.V5
 	case "3.1.1", "311", "4", "mqttv311":
@@ -150,95 +153,96 @@ func (o *connectFlags) protocol() mqtt.Version {
 	return 0
 }
 
-// options are what the flags say. debug goes to errs.
-func (o *connectFlags) options(errs io.Writer) (client.Options, error) {
-	if err := o.address(); err != nil {
+// options validates the flags and converts them to client options. With --debug, packets are traced
+// to errs.
+func (cf *connectFlags) options(errs io.Writer) (client.Options, error) {
+	if err := cf.applyHostAndPort(); err != nil {
 		return client.Options{}, err
 	}
 	c := client.Options{
-		ClientID: o.clientID, CleanStart: o.cleanStart, Username: o.username,
-		KeepAlive: o.keepAlive, Timeout: o.timeout,
+		ClientID: cf.clientID, CleanStart: cf.cleanStart, Username: cf.username,
+		KeepAlive: cf.keepAlive, Timeout: cf.timeout,
 	}
-	if c.Version = o.protocol(); c.Version == 0 {
-		return c, fmt.Errorf("--mqtt-version %s: accepted are 5 and 3.1.1", o.version)
+	if c.Version = cf.protocol(); c.Version == 0 {
+		return c, fmt.Errorf("invalid --mqtt-version %s: must be 5 or 3.1.1", cf.version)
 	}
 	if c.Version == mqtt.V311 {
-		if err := o.refuse("session-expiry", "connect-user", "will-delay", "receive-maximum", "topic-alias-maximum"); err != nil {
+		if err := cf.rejectV5Flags("session-expiry", "connect-user", "will-delay", "receive-maximum", "topic-alias-maximum"); err != nil {
 			return c, err
 		}
 	}
-	for _, url := range o.urls {
+	for _, url := range cf.urls {
 		if err := client.CheckURL(url); err != nil {
 			return c, err
 		}
 	}
-	if err := o.secrets(&c); err != nil {
+	if err := cf.setPassword(&c); err != nil {
 		return c, err
 	}
-	conf, err := o.tls()
+	conf, err := cf.tlsConfig()
 	if err != nil {
 		return c, err
 	}
 	c.TLS = conf
-	if c.Header, err = o.header(); err != nil {
+	if c.Header, err = cf.header(); err != nil {
 		return c, err
 	}
-	if err := o.properties(&c); err != nil {
+	if err := cf.setProperties(&c); err != nil {
 		return c, err
 	}
-	if o.debug {
-		c.Trace = func(sent bool, packet []byte) { trace(errs, sent, packet) }
+	if cf.debug {
+		c.Trace = func(sent bool, packet []byte) { tracePacket(errs, sent, packet) }
 	}
-	return c, o.will(&c)
+	return c, cf.setWill(&c)
 }
 
-// ofQueue tells whether a topic or filter is that of a durable queue, or of a stream.
-func ofQueue(filter string) bool {
+// isQueueTopic reports whether a topic or filter addresses a durable queue or a stream.
+func isQueueTopic(filter string) bool {
 	_, rest, _, err := topic.ParseShared(filter)
 	return err == nil && (strings.HasPrefix(rest, queues.Prefix) || strings.HasPrefix(rest, queues.StreamPrefix))
 }
 
-// qosFor is the quality of service for a topic or filter: what --qos says, or else 1 for a queue,
-// as a message that is consumed with 0 is settled whether it arrives or not, and nobody hears when
-// one that is published with 0 is refused.
-func (o *connectFlags) qosFor(filter string, said uint8) uint8 {
-	if !o.flags.Changed("qos") && ofQueue(filter) {
+// qosFor returns the QoS to use for a topic or filter. That is the value of --qos, except that
+// queues default to QoS 1. QoS 0 is a poor default for queues: the queue counts a message as
+// consumed even if it never arrives, and a publisher is not notified of a rejection.
+func (cf *connectFlags) qosFor(filter string, said uint8) uint8 {
+	if !cf.flags.Changed("qos") && isQueueTopic(filter) {
 		return 1
 	}
 	return said
 }
 
-// refuse fails for flags that only 5.0 has a place for.
-func (o *connectFlags) refuse(names ...string) error {
+// rejectV5Flags returns an error if any of the named MQTT 5 flags is set.
+func (cf *connectFlags) rejectV5Flags(names ...string) error {
 	for _, name := range names {
-		if o.flags.Changed(name) {
-			return fmt.Errorf("--%s: MQTT 3.1.1 does not have it", name)
+		if cf.flags.Changed(name) {
+			return fmt.Errorf("--%s requires MQTT 5 and cannot be used with MQTT 3.1.1", name)
 		}
 	}
 	return nil
 }
 
-func (o *connectFlags) secrets(c *client.Options) error {
-	password := o.password
+func (cf *connectFlags) setPassword(c *client.Options) error {
+	password := cf.password
 	if password == "" {
 		password = os.Getenv("MILLRACE_PASSWORD")
 	}
-	if o.passwordFile != "" {
-		text, err := os.ReadFile(o.passwordFile)
+	if cf.passwordFile != "" {
+		text, err := os.ReadFile(cf.passwordFile)
 		if err != nil {
 			return err
 		}
 		password, _, _ = strings.Cut(string(text), "\n")
 		password = strings.TrimSuffix(password, "\r")
 	}
-	if password == "" && o.username != "" {
-		a, err := openAsking(os.Stdin, os.Stderr)
+	if password == "" && cf.username != "" {
+		a, err := openPasswordPrompt(os.Stdin, os.Stderr)
 		if err != nil {
 			return err
 		}
 		if a != nil {
 			defer a.close()
-			answer, err := a.read("Password for " + o.username + " (none: Enter): ")
+			answer, err := a.read("Password for " + cf.username + " (press Enter for none): ")
 			if err != nil {
 				return err
 			}
@@ -248,39 +252,40 @@ func (o *connectFlags) secrets(c *client.Options) error {
 	if password == "" {
 		return nil
 	}
-	if c.Version == mqtt.V311 && o.username == "" { // [MQTT-3.1.2-22]
-		return errors.New("--password: MQTT 3.1.1 has no password without a user name")
+	if c.Version == mqtt.V311 && cf.username == "" { // [MQTT-3.1.2-22]
+		return errors.New("MQTT 3.1.1 does not allow a password without a username; add --username")
 	}
 	c.Password = []byte(password)
 	return nil
 }
 
-// authorities reads the certificates of a file. what says where its name is from.
-func authorities(what, file string) (*x509.CertPool, error) {
+// loadCertPool reads PEM CA certificates from file. The first argument names the source of the
+// path, such as a flag, for error messages.
+func loadCertPool(what, file string) (*x509.CertPool, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%s %s: no certificate in it", what, file)
+		return nil, fmt.Errorf("%s %s: the file contains no PEM certificate", what, file)
 	}
 	return pool, nil
 }
 
-func (o *connectFlags) tls() (*tls.Config, error) {
-	conf := &tls.Config{ServerName: o.serverName, InsecureSkipVerify: o.insecure}
-	if o.ca != "" {
+func (cf *connectFlags) tlsConfig() (*tls.Config, error) {
+	conf := &tls.Config{ServerName: cf.serverName, InsecureSkipVerify: cf.insecure}
+	if cf.ca != "" {
 		var err error
-		if conf.RootCAs, err = authorities("--ca", o.ca); err != nil {
+		if conf.RootCAs, err = loadCertPool("--ca", cf.ca); err != nil {
 			return nil, err
 		}
 	}
-	if (o.cert == "") != (o.key == "") {
-		return nil, errors.New("--cert and --key belong together")
+	if (cf.cert == "") != (cf.key == "") {
+		return nil, errors.New("--cert and --key must be used together")
 	}
-	if o.cert != "" {
-		pair, err := tls.LoadX509KeyPair(o.cert, o.key)
+	if cf.cert != "" {
+		pair, err := tls.LoadX509KeyPair(cf.cert, cf.key)
 		if err != nil {
 			return nil, err
 		}
@@ -289,51 +294,51 @@ func (o *connectFlags) tls() (*tls.Config, error) {
 	return conf, nil
 }
 
-func (o *connectFlags) header() (http.Header, error) {
+func (cf *connectFlags) header() (http.Header, error) {
 	h := http.Header{}
-	for _, line := range o.headers {
+	for _, line := range cf.headers {
 		name, value, ok := strings.Cut(line, ":")
 		if !ok {
-			return nil, fmt.Errorf("--header %q: write name: value", line)
+			return nil, fmt.Errorf("invalid --header %q: must be \"Name: value\"", line)
 		}
 		h.Add(strings.TrimSpace(name), strings.TrimSpace(value))
 	}
 	return h, nil
 }
 
-func (o *connectFlags) properties(c *client.Options) error {
+func (cf *connectFlags) setProperties(c *client.Options) error {
 	p := &c.Properties
-	if o.flags.Changed("session-expiry") {
-		seconds, err := wholeSeconds("session-expiry", o.sessionExpiry)
+	if cf.flags.Changed("session-expiry") {
+		seconds, err := wholeSeconds("session-expiry", cf.sessionExpiry)
 		if err != nil {
 			return err
 		}
 		p.SessionExpiry, p.Has = seconds, p.Has.With(mqtt.PropSessionExpiry)
 	}
-	if o.receiveMaximum > 0 {
-		p.ReceiveMaximum, p.Has = o.receiveMaximum, p.Has.With(mqtt.PropReceiveMaximum)
+	if cf.receiveMaximum > 0 {
+		p.ReceiveMaximum, p.Has = cf.receiveMaximum, p.Has.With(mqtt.PropReceiveMaximum)
 	}
-	if o.topicAliasMaximum > 0 {
-		p.TopicAliasMaximum, p.Has = o.topicAliasMaximum, p.Has.With(mqtt.PropTopicAliasMaximum)
+	if cf.topicAliasMaximum > 0 {
+		p.TopicAliasMaximum, p.Has = cf.topicAliasMaximum, p.Has.With(mqtt.PropTopicAliasMaximum)
 	}
-	return addUser(p, "connect-user", o.user)
+	return addUserProperties(p, "connect-user", cf.userProperties)
 }
 
-func (o *connectFlags) will(c *client.Options) error {
-	if o.willTopic == "" {
+func (cf *connectFlags) setWill(c *client.Options) error {
+	if cf.willTopic == "" {
 		for _, name := range []string{"will-message", "will-qos", "will-retain", "will-delay"} {
-			if o.flags.Changed(name) {
-				return fmt.Errorf("--%s: there is no will without --will-topic", name)
+			if cf.flags.Changed(name) {
+				return fmt.Errorf("--%s requires --will-topic", name)
 			}
 		}
 		return nil
 	}
-	if o.willQoS > 2 {
-		return fmt.Errorf("--will-qos %d: accepted are 0, 1 and 2", o.willQoS)
+	if cf.willQoS > 2 {
+		return fmt.Errorf("invalid --will-qos %d: must be 0, 1 or 2", cf.willQoS)
 	}
-	w := &mqtt.Will{Topic: []byte(o.willTopic), Payload: []byte(o.willMessage), QoS: o.willQoS, Retain: o.willRetain}
-	if o.flags.Changed("will-delay") {
-		seconds, err := wholeSeconds("will-delay", o.willDelay)
+	w := &mqtt.Will{Topic: []byte(cf.willTopic), Payload: []byte(cf.willMessage), QoS: cf.willQoS, Retain: cf.willRetain}
+	if cf.flags.Changed("will-delay") {
+		seconds, err := wholeSeconds("will-delay", cf.willDelay)
 		if err != nil {
 			return err
 		}
@@ -343,33 +348,34 @@ func (o *connectFlags) will(c *client.Options) error {
 	return nil
 }
 
-// wholeSeconds is a duration as the protocol counts them.
+// wholeSeconds converts the duration of a flag to the 32-bit number of seconds that MQTT uses. It
+// returns an error if d is fractional or out of range.
 func wholeSeconds(flag string, d time.Duration) (uint32, error) {
 	if d < 0 || d%time.Second != 0 || d/time.Second > math.MaxUint32 {
-		return 0, fmt.Errorf("--%s %v: whole seconds are wanted", flag, d)
+		return 0, fmt.Errorf("invalid --%s %v: must be a whole number of seconds", flag, d)
 	}
 	return uint32(d / time.Second), nil
 }
 
-// addUser adds key=value pairs to the user properties.
-func addUser(p *mqtt.Properties, flag string, pairs []string) error {
+// addUserProperties parses key=value pairs and adds them to p as user properties.
+func addUserProperties(p *mqtt.Properties, flag string, pairs []string) error {
 	for _, pair := range pairs {
 		key, value, ok := strings.Cut(pair, "=")
 		if !ok {
-			return fmt.Errorf("--%s %q: write key=value", flag, pair)
+			return fmt.Errorf("invalid --%s %q: must be key=value", flag, pair)
 		}
 		p.AddUser(key, value)
 	}
 	return nil
 }
 
-// trace shows a packet: its direction, type, size and first bytes.
-func trace(w io.Writer, sent bool, packet []byte) {
+// tracePacket prints the direction, type, size and first bytes of a packet.
+func tracePacket(w io.Writer, sent bool, packet []byte) {
 	arrow := "<-"
 	if sent {
 		arrow = "->"
 	}
-	head, _, _ := mqtt.ParseHeader(packet) // it went over the wire
+	head, _, _ := mqtt.ParseHeader(packet) // valid: the packet was already sent or parsed
 	const shown = 48
 	more := ""
 	if len(packet) > shown {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/connect"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 const connectorsPath = "/api/v1/connectors"
@@ -17,27 +17,29 @@ const connectorsPath = "/api/v1/connectors"
 func connectorCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "connector",
-		Short: "Look after what a running node sends to other brokers and webhooks, and fetches",
-		Long: `Look after what a running node sends to other brokers and webhooks, and fetches from them, over its admin listener. They are set up in the section connectors of the
-settings; docs/connectors.md tells how.
+		Short: "Manage connectors (MQTT bridges, Kafka and webhooks)",
+		Long: `Manage the connectors of a running node through its admin API. Connectors exchange messages
+with remote systems. Define them in the connectors section of the configuration; see
+docs/connectors.md.
 
-What waits is in the queue connector.NAME, and what the other side refused for good in connector.NAME.dlq: millrace queue shows, sends again
-and drops that.`,
+A connector's backlog is stored in the queue connector.NAME. Messages that the remote system
+rejects permanently go to the dead-letter queue connector.NAME.dlq. Use "millrace queue" to
+inspect, redrive or purge these queues.`,
 		Example: "  millrace connector list\n  millrace connector test cloud",
-		Args:    takes(0, 0),
+		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(connectorListCommand(), connectorShowCommand(), connectorTryCommand(), connectorSyncCommand(), connectorPauseCommand(true), connectorPauseCommand(false))
+	c.AddCommand(connectorListCommand(), connectorShowCommand(), connectorTestCommand(), connectorSyncCommand(), connectorPauseCommand(true), connectorPauseCommand(false))
 	return c
 }
 
 func connectorListCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
-		Use: "list", Aliases: []string{"ls"}, Short: "List the connectors", Args: takes(0, 0),
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "list", Aliases: []string{"ls"}, Short: "List connectors", Args: argRange(0, 0),
 		Example: "  millrace connector list\n  millrace connector list -o json | jq .waiting",
 	}, func([]string) error {
-		t := newTextTable(q.out, "NAME", "TO", "STATE", "BEHIND", "WAITING", "SET ASIDE", "ERROR")
+		t := newTextTable(q.out, "NAME", "ENDPOINT", "STATE", "LAG", "QUEUED", "DEAD LETTERS", "ERROR")
 		return eachPage(q.ctx, &q.adminFlags, connectorsPath, "after", nil, func(list []admin.ConnectorState) (bool, error) {
 			var rows [][]string
 			for i := range list {
@@ -52,7 +54,7 @@ func connectorListCommand() *cobra.Command {
 				if len(c.Nodes) > 0 {
 					state += " (" + strings.Join(c.Nodes, ", ") + ")"
 				}
-				rows = append(rows, []string{c.Name, c.To, state, behind(c), fmt.Sprint(c.Waiting), fmt.Sprint(c.SetAside), c.Error})
+				rows = append(rows, []string{c.Name, c.To, state, formatLag(c), fmt.Sprint(c.Waiting), fmt.Sprint(c.SetAside), c.Error})
 			}
 			if q.json() {
 				return true, nil
@@ -63,9 +65,9 @@ func connectorListCommand() *cobra.Command {
 }
 
 func connectorShowCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
-		Use: "show CONNECTOR", Short: "Show a connector with its connections", Args: takes(1, 1),
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "show CONNECTOR", Short: "Show the status and connections of a connector", Args: argRange(1, 1),
 		Example: "  millrace connector show cloud\n  millrace connector show cloud -o json | jq .connections",
 	}, func(args []string) error {
 		var d admin.ConnectorDetail
@@ -76,9 +78,9 @@ func connectorShowCommand() *cobra.Command {
 			return writeJSON(q.out, &d)
 		}
 		fmt.Fprintf(q.out, "connector %s, %s, %s\n", d.Name, d.To, d.State)
-		fmt.Fprintf(q.out, "%d sent, %d received, %d waiting, %s behind, %d set aside, %d dropped\n", d.Sent, d.Received, d.Waiting, behind(&d.ConnectorState), d.SetAside, d.Dropped)
-		if d.Room > 0 {
-			fmt.Fprintf(q.out, "room for %s at this rate\n", (time.Duration(d.Room) * time.Second).String())
+		fmt.Fprintf(q.out, "%d sent, %d received, %d queued, lag %s, %d dead-lettered, %d dropped\n", d.Sent, d.Received, d.Waiting, formatLag(&d.ConnectorState), d.SetAside, d.Dropped)
+		if d.SecondsUntilFull > 0 {
+			fmt.Fprintf(q.out, "the queue will be full in %s at the current rate\n", (time.Duration(d.SecondsUntilFull) * time.Second).String())
 		}
 		fmt.Fprintln(q.out)
 		var rows [][]string
@@ -89,12 +91,12 @@ func connectorShowCommand() *cobra.Command {
 			}
 			rows = append(rows, []string{l.Direction, fmt.Sprint(l.Partition), l.Node, state, l.Since, fmt.Sprint(l.Retries), l.Error})
 		}
-		return newTextTable(q.out, "WAY", "PARTITION", "NODE", "STATE", "SINCE", "RETRIES", "ERROR").write(rows)
+		return newTextTable(q.out, "DIRECTION", "PARTITION", "NODE", "STATE", "SINCE", "RETRIES", "ERROR").write(rows)
 	})
 }
 
-// behind is the age of the oldest message that waits.
-func behind(c *admin.ConnectorState) string {
+// formatLag returns the age of the connector's oldest queued message, or "-" if there is none.
+func formatLag(c *admin.ConnectorState) string {
 	at, err := time.Parse(time.RFC3339, c.Oldest)
 	if c.Waiting == 0 || err != nil {
 		return "-"
@@ -102,45 +104,45 @@ func behind(c *admin.ConnectorState) string {
 	return max(0, time.Since(at)).Round(time.Second).String()
 }
 
-func connectorTryCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
-		Use: "test CONNECTOR", Aliases: []string{"try"}, Short: "Connect to the other side, and say how that went", Args: takes(1, 1), Example: "  millrace connector test cloud",
+func connectorTestCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "test CONNECTOR", Aliases: []string{"try"}, Short: "Test the connection to a connector's remote endpoint", Args: argRange(1, 1), Example: "  millrace connector test cloud",
 	}, func(args []string) error {
 		var a admin.Tried
 		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(connectorsPath, args[0], "try"), nil, &a); err != nil {
 			return fmt.Errorf("connector %s: %w", args[0], err)
 		}
-		return q.say(a, "%s", a.Answer)
+		return q.printResult(a, "%s", a.Answer)
 	})
 }
 
 func connectorSyncCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
-		Use: "sync CONNECTOR", Short: "Send all that is retained, once more", Args: takes(1, 1), Example: "  millrace connector sync cloud",
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "sync CONNECTOR", Short: "Resend all retained messages through a connector", Args: argRange(1, 1), Example: "  millrace connector sync cloud",
 	}, func(args []string) error {
 		var s admin.Synced
 		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(connectorsPath, args[0], "sync"), nil, &s); err != nil {
 			return fmt.Errorf("connector %s: %w", args[0], err)
 		}
-		return q.say(s, "%s sends %s", args[0], counted(uint64(s.Messages), "retained message"))
+		return q.printResult(s, "%s is resending %s", args[0], pluralize(uint64(s.Messages), "retained message"))
 	})
 }
 
 func connectorPauseCommand(pause bool) *cobra.Command {
-	var q queueOptions
-	verb, done, short := "resume", "goes on", "Go on after a pause"
+	var q adminCommand
+	verb, done, short := "resume", "resumed", "Resume a paused connector"
 	if pause {
-		verb, done, short = "pause", "is paused until it is resumed, or the node starts anew", "Send and fetch nothing; messages wait"
+		verb, done, short = "pause", "is paused until you resume it or the node restarts", "Pause a connector; outgoing messages stay queued"
 	}
-	return q.run(&cobra.Command{
-		Use: verb + " CONNECTOR", Short: short, Args: takes(1, 1), Example: "  millrace connector " + verb + " cloud",
+	return q.bind(&cobra.Command{
+		Use: verb + " CONNECTOR", Short: short, Args: argRange(1, 1), Example: "  millrace connector " + verb + " cloud",
 	}, func(args []string) error {
 		var s admin.Queue
-		if err := q.ask(http.MethodPost, connect.QueueOf(args[0]), pathOf(connect.QueueOf(args[0]), verb), nil, &s); err != nil {
+		if err := q.callQueue(http.MethodPost, connector.QueueOf(args[0]), queuePath(connector.QueueOf(args[0]), verb), nil, &s); err != nil {
 			return err
 		}
-		return q.say(s, "%s %s", args[0], done)
+		return q.printResult(s, "%s %s", args[0], done)
 	})
 }

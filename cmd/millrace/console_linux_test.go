@@ -13,17 +13,17 @@ import (
 	"github.com/gdamore/tcell/v3/vt"
 )
 
-// console is this program on a terminal of 80 columns and 24 lines.
+// console is a millrace process running on an emulated 80x24 terminal.
 type console struct {
 	t     *testing.T
 	cmd   *exec.Cmd
 	keys  *os.File
 	term  vt.MockTerm
-	ended chan error    // has how it ended
-	gone  chan struct{} // closed then
+	ended chan error    // receives the result of Wait
+	gone  chan struct{} // closed when the process has exited
 }
 
-// onConsole starts a command there.
+// onConsole starts c on an emulated terminal.
 func onConsole(t *testing.T, c *exec.Cmd) *console {
 	t.Helper()
 	c.Env = append(c.Environ(), asProgram+"=1", "TERM=xterm-256color", "LC_ALL=C.UTF-8")
@@ -35,7 +35,7 @@ func onConsole(t *testing.T, c *exec.Cmd) *console {
 	if err := o.term.Start(); err != nil {
 		t.Fatal(err)
 	}
-	go func() { _, _ = io.Copy(end, o.term) }() // answers of the terminal; ends with it
+	go func() { _, _ = io.Copy(end, o.term) }() // terminal replies; ends when it closes
 	go func() {                                 // ends with the process
 		_, _ = io.Copy(o.term, end)
 		o.ended <- c.Wait()
@@ -49,14 +49,14 @@ func onConsole(t *testing.T, c *exec.Cmd) *console {
 	return o
 }
 
-// text is what is to be seen.
-func (o *console) text() string {
+// text returns the contents of the screen.
+func (c *console) text() string {
 	var b strings.Builder
-	size := o.term.Backend().GetSize()
+	size := c.term.Backend().GetSize()
 	for y := range size.Y {
 		line := ""
 		for x := range size.X {
-			cell := o.term.GetCell(vt.Coord{X: x, Y: y})
+			cell := c.term.GetCell(vt.Coord{X: x, Y: y})
 			if cell.C == "" {
 				cell.C = " "
 			}
@@ -67,33 +67,33 @@ func (o *console) text() string {
 	return b.String()
 }
 
-// await waits until the pattern is to be seen.
-func (o *console) await(pattern string) string {
-	o.t.Helper()
+// await waits until the screen matches pattern and returns its contents.
+func (c *console) await(pattern string) string {
+	c.t.Helper()
 	re := regexp.MustCompile(pattern)
 	for until := time.After(time.Minute); ; {
 		over := false
 		select {
-		case <-o.gone:
+		case <-c.gone:
 			over = true
 		case <-until:
 			over = true
 		case <-time.After(10 * time.Millisecond):
 		}
-		text := o.text()
+		text := c.text()
 		if re.MatchString(text) {
 			return text
 		}
 		if over {
-			o.t.Fatalf("no %q on the terminal:\n%s", pattern, text)
+			c.t.Fatalf("no %q on the terminal:\n%s", pattern, text)
 		}
 	}
 }
 
-// press types keys.
-func (o *console) press(keys string) {
-	o.t.Helper()
-	if _, err := o.keys.WriteString(keys); err != nil {
-		o.t.Fatal(err)
+// press sends keystrokes to the process.
+func (c *console) press(keys string) {
+	c.t.Helper()
+	if _, err := c.keys.WriteString(keys); err != nil {
+		c.t.Fatal(err)
 	}
 }

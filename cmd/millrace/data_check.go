@@ -10,14 +10,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
 func dataCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "data",
-		Short: "Look after a folder that a node keeps its data in",
-		Args:  takes(0, 0),
+		Short: "Inspect a node's data directory",
+		Args:  argRange(0, 0),
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(dataCheckCommand())
@@ -29,15 +29,20 @@ func dataCheckCommand() *cobra.Command {
 	var output string
 	c := &cobra.Command{
 		Use:   "check",
-		Short: "Read all data of a stopped node and name all that is damaged",
-		Long: `Read everything in the folder of a node that does not run, and verify it: the checksum of every record of the log and of
-every table of the applied state, that no record is missing, that log and state fit together, and that the node could start from them.
-Nothing is changed. The status is 1 if anything is wrong, or if a node has the folder.`,
+		Short: "Check the data directory of a stopped node for corruption",
+		Long: `Check the integrity of a stopped node's data directory. The command verifies that:
+
+  - every write-ahead log record and every state table has a valid checksum
+  - no log record is missing
+  - the log and the state are consistent, so that the node can start
+
+The check is read-only. The exit status is 1 if it finds a problem or if a running node is
+using the directory.`,
 		Example: `  millrace data check --data millrace-data
   millrace data check -c /etc/millrace/millrace.yaml -o json`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error {
-			if err := textOrJSON(output); err != nil {
+			if err := validateOutputFormat(output); err != nil {
 				return err
 			}
 			conf, err := s.load()
@@ -47,15 +52,15 @@ Nothing is changed. The status is 1 if anything is wrong, or if a node has the f
 			return dataCheck(c.OutOrStdout(), conf.Node.DataDir, output == "json")
 		},
 	}
-	s.place(c.Flags())
-	c.Flags().StringVarP(&output, "output", "o", "text", "`format` of what is printed: text or json")
+	s.addLocationFlags(c.Flags())
+	c.Flags().StringVarP(&output, "output", "o", "text", "output `format`: text or json")
 	return c
 }
 
 func dataCheck(w io.Writer, dir string, asJSON bool) error {
 	rep, err := millrace.CheckData(dir)
 	if err != nil {
-		return cannotUse(dir, err)
+		return dataDirError(dir, err)
 	}
 	if asJSON {
 		e := json.NewEncoder(w)
@@ -65,39 +70,41 @@ func dataCheck(w io.Writer, dir string, asJSON bool) error {
 		err = printData(w, rep)
 	}
 	if n := len(rep.Problems); n > 0 {
-		return errors.Join(err, fmt.Errorf("%s: damaged in %d places", dir, n))
+		return errors.Join(err, fmt.Errorf("data directory %s is damaged (problems found: %d)", dir, n))
 	}
 	return err
 }
 
-// cannotUse says why the folder of a node cannot be looked at or written to.
-func cannotUse(dir string, err error) error {
+// dataDirError adds the data directory to err. If the directory is locked, it suggests a fix.
+func dataDirError(dir string, err error) error {
 	if errors.Is(err, vfs.ErrLocked) {
-		return fmt.Errorf("%s: in use by another process: stop the node first, or say --data FOLDER", dir)
+		return fmt.Errorf("data directory %s is in use by another process; stop the node first, or choose another directory with --data", dir)
 	}
 	return fmt.Errorf("%s: %w", dir, err)
 }
 
-// printData says what was looked at, what is wrong, and what to do about it.
+// printData prints a data check report as text: the data examined, the problems found and how to
+// recover.
 func printData(w io.Writer, rep *millrace.DataReport) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	l := &rep.Log
-	fmt.Fprintf(t, "folder\t%s\n", rep.Dir)
+	fmt.Fprintf(t, "directory\t%s\n", rep.Dir)
 	fmt.Fprintf(t, "format\t%d\n", rep.Format)
-	fmt.Fprintf(t, "log\t%d records of %d groups, %s in %d segments, %d free\n",
-		l.Records, l.Groups, readable(l.Bytes), l.Segments-l.FreeSegments, l.FreeSegments)
+	fmt.Fprintf(t, "log\t%s in %s, %s in %s, %s\n",
+		pluralize(l.Records, "record"), pluralize(l.Groups, "Raft group"), formatBytes(l.Bytes),
+		pluralize(l.Segments-l.FreeSegments, "segment"), pluralize(l.FreeSegments, "free segment"))
 	if l.Interrupted {
-		fmt.Fprintln(t, "\tits end is that of a crash or a backup: what was being written is dropped at the start")
+		fmt.Fprintln(t, "\tthe log was not closed cleanly (crash or backup); any incomplete write is discarded at startup")
 	}
 	if s := rep.State; s != nil {
-		fmt.Fprintf(t, "state\t%d sessions, %d subscriptions, %d messages for them, %d retained; %s in %d tables; without what only the log has yet\n",
-			s.Sessions, s.Subscriptions, s.Messages, s.Retained, readable(s.Bytes), s.Tables)
+		fmt.Fprintf(t, "state\t%d sessions, %d subscriptions, %d queued messages, %d retained; %s in %d tables (excludes changes that are only in the log)\n",
+			s.Sessions, s.Subscriptions, s.Messages, s.Retained, formatBytes(s.Bytes), s.Tables)
 	}
 	if err := t.Flush(); err != nil {
 		return err
 	}
 	if len(rep.Problems) == 0 {
-		_, err := fmt.Fprintln(w, "sound")
+		_, err := fmt.Fprintln(w, "no problems found")
 		return err
 	}
 	for _, p := range rep.Problems {
@@ -107,14 +114,14 @@ func printData(w io.Writer, rep *millrace.DataReport) error {
 		}
 		fmt.Fprintf(w, "damaged: %s: %s\n", at, p.What)
 	}
-	_, err := fmt.Fprint(w, `The node does not start on it. Keep the folder as it is, test the disk, and restore the last backup to another folder:
-  millrace restore FILE --data FOLDER
+	_, err := fmt.Fprint(w, `The node cannot start from this data directory. Leave it unchanged, check the disk, and restore the latest backup to a new directory:
+  millrace restore FILE --data DIRECTORY
 `)
 	return err
 }
 
-// readable is a number of bytes for people.
-func readable(n int64) string {
+// formatBytes formats a byte count with a binary unit, such as "1.5 MiB".
+func formatBytes(n int64) string {
 	const unit = 1 << 10
 	if n < unit {
 		return fmt.Sprintf("%d B", n)

@@ -11,48 +11,50 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
-	"github.com/millrace-mq/millrace/internal/demo"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
+	"github.com/millrace-mq/millrace/internal/cli/demo"
 )
 
 // demoOptions holds the flags of `millrace demo`.
 type demoOptions struct {
-	output  string
-	rate    int
-	lasting time.Duration
+	output   string
+	rate     int
+	duration time.Duration
 }
 
 func demoCommand() *cobra.Command {
 	o := new(demoOptions)
 	c := &cobra.Command{
 		Use:   "demo",
-		Short: "Watch three nodes keep a queue while you kill them",
-		Long: `Watch three nodes keep a queue while you kill them. They run on this machine, as processes of their own with a
-temporary folder, under load; all of it is gone afterwards.
+		Short: "Run an interactive failover demo with three local nodes",
+		Long: `Start a three-node cluster on this machine, send messages through a replicated queue, and
+watch it fail over. Each node is a separate process. All processes and temporary files are
+removed on exit.
 
-On a terminal there are keys to kill, pause and revive each node, and ? tells which. Elsewhere, or with --seconds or
--o json, one node is killed and started again, and a report says what came of it; the exit status is 1 if a message
-that was acknowledged is lost.`,
+On a terminal, you can kill, pause and restart each node from the keyboard. Press ? for help.
+
+Without a terminal, or with --seconds or -o json, the demo kills and restarts one node
+automatically and prints a report. The exit status is 1 if an acknowledged message was lost.`,
 		Example: `  millrace demo
   millrace demo --seconds 10
   millrace demo -o json`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
 	f := c.Flags()
-	spanVar(f, &o.lasting, "seconds", "", 10*time.Second, "how long the load goes on without a person")
-	f.IntVar(&o.rate, "rate", 1000, "messages per `second`")
-	f.StringVarP(&o.output, "output", "o", "text", "`format` of the report: text or json")
+	durationVar(f, &o.duration, "seconds", "", 10*time.Second, "run non-interactively for this long")
+	f.IntVar(&o.rate, "rate", 1000, "`number` of messages to publish per second")
+	f.StringVarP(&o.output, "output", "o", "text", "report `format`: text or json")
 	c.AddCommand(demoKeeperCommand())
 	return c
 }
 
 func (o *demoOptions) run(c *cobra.Command) error {
-	if err := textOrJSON(o.output); err != nil {
+	if err := validateOutputFormat(o.output); err != nil {
 		return err
 	}
 	if o.rate < 1 || o.rate > 100_000 {
-		return fmt.Errorf("--rate %d: 1 to 100000 are accepted", o.rate)
+		return fmt.Errorf("invalid --rate %d: must be between 1 and 100000", o.rate)
 	}
 	program, err := os.Executable()
 	if err != nil {
@@ -65,7 +67,7 @@ func (o *demoOptions) run(c *cobra.Command) error {
 		told = io.Discard
 	}
 	fmt.Fprintln(told, "Starting three nodes on this machine ...")
-	d, err := demo.Start(ctx, demo.Options{Program: program, Rate: o.rate, Ask: askNode})
+	d, err := demo.Start(ctx, demo.Options{Program: program, Rate: o.rate, GetJSON: getFromNode})
 	if ctx.Err() != nil && err != nil {
 		return errInterrupted
 	}
@@ -73,15 +75,16 @@ func (o *demoOptions) run(c *cobra.Command) error {
 		return err
 	}
 	var report *demo.ScriptReport
-	if o.output == "text" && !c.Flags().Changed("seconds") && terminal(c.InOrStdin()) && terminal(c.OutOrStdout()) {
+	if o.output == "text" && !c.Flags().Changed("seconds") && isTerminal(c.InOrStdin()) && isTerminal(c.OutOrStdout()) {
 		if err = d.View(ctx); err == nil {
-			fmt.Fprintln(told, "Counting the messages ...")
-			report, err = d.Count(ctx)
+			fmt.Fprintln(told, "Checking for lost messages ...")
+			report, err = d.Finish(ctx)
 		}
 	} else {
-		report, err = d.Script(ctx, o.lasting, told)
+		report, err = d.Script(ctx, o.duration, told)
 	}
-	// by a signal, or by Ctrl-C where that is a key
+	// A signal cancels ctx. In the interactive view, Ctrl-C is read as a key and returns
+	// context.Canceled instead.
 	if ctx.Err() != nil || errors.Is(err, context.Canceled) {
 		err = errInterrupted
 	}
@@ -96,15 +99,16 @@ func (o *demoOptions) run(c *cobra.Command) error {
 	return errors.Join(err, report.Err())
 }
 
-// askNode reads from the admin listener of a node on this machine.
-func askNode(ctx context.Context, address, path string, into any) error {
+// getFromNode sends a GET request to the admin API at address and decodes the JSON response.
+func getFromNode(ctx context.Context, address, path string, into any) error {
 	return (&adminFlags{url: address}).call(ctx, http.MethodGet, path, nil, into)
 }
 
-// demoKeeperCommand is what the demo starts beside its nodes.
+// demoKeeperCommand returns the hidden command for the helper process that cleans up the demo's
+// nodes and files, even if the demo is killed.
 func demoKeeperCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "keeper", Hidden: true, Args: takes(0, 0),
-		RunE: func(c *cobra.Command, _ []string) error { return chaos.Keep(c.InOrStdin(), c.OutOrStdout()) },
+		Use: "keeper", Hidden: true, Args: argRange(0, 0),
+		RunE: func(c *cobra.Command, _ []string) error { return chaos.Supervise(c.InOrStdin(), c.OutOrStdout()) },
 	}
 }

@@ -9,19 +9,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/demo"
+	"github.com/millrace-mq/millrace/internal/cli/demo"
 )
 
-// demonstration is a demo in a process of its own, with a folder for what is temporary.
-func demonstration(t *testing.T, args ...string) (c *exec.Cmd, temporary string) {
+// newDemoProcess returns a command that runs the demo, and the directory that it uses as TMPDIR.
+func newDemoProcess(t *testing.T, args ...string) (c *exec.Cmd, temporary string) {
 	t.Helper()
 	c, temporary = exec.Command(os.Args[0], append([]string{"demo"}, args...)...), t.TempDir()
 	c.Env = append(os.Environ(), asProgram+"=1", "TMPDIR="+temporary)
 	return c, temporary
 }
 
-// left lists what is there of a demo: its processes and its folders.
-func left(t *testing.T, temporary string) (all []string) {
+// demoLeftovers lists the processes and temporary directories of a demo that still exist.
+func demoLeftovers(t *testing.T, temporary string) (all []string) {
 	t.Helper()
 	all, err := filepath.Glob(filepath.Join(temporary, "*"))
 	if err != nil {
@@ -39,10 +39,9 @@ func left(t *testing.T, temporary string) (all []string) {
 	return all
 }
 
-// Without a terminal the demo kills a node by itself, reports that nothing is lost, and leaves
-// nothing behind.
-func TestDemoReports(t *testing.T) {
-	c, temporary := demonstration(t, "--seconds", "1", "-o", "json")
+// Without a terminal, the demo kills a node automatically, reports no lost messages, and cleans up.
+func TestScriptedDemoReportsNoLoss(t *testing.T) {
+	c, temporary := newDemoProcess(t, "--seconds", "1", "-o", "json")
 	out, err := c.Output()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -54,14 +53,14 @@ func TestDemoReports(t *testing.T) {
 	if r.Acknowledged == 0 || r.Delivered < r.Acknowledged || r.Lost > 0 || len(r.Failovers) == 0 {
 		t.Errorf("%s", out)
 	}
-	if rest := left(t, temporary); len(rest) > 0 {
+	if rest := demoLeftovers(t, temporary); len(rest) > 0 {
 		t.Errorf("it left %v", rest)
 	}
 }
 
-// A demo that is killed takes its nodes and its folder with it.
-func TestDemoThatIsKilled(t *testing.T) {
-	c, temporary := demonstration(t, "--seconds", "1000")
+// The demo's nodes and temporary directory are removed even if the demo is killed.
+func TestKilledDemoCleansUp(t *testing.T) {
+	c, temporary := newDemoProcess(t, "--seconds", "1000")
 	out, err := c.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -77,30 +76,31 @@ func TestDemoThatIsKilled(t *testing.T) {
 		}
 		text += string(said[:n])
 	}
-	// the folder, the demo, who keeps it, three nodes
-	if rest := left(t, temporary); len(rest) < 6 {
+	// Expect the directory, the demo, the cleanup process and three nodes.
+	if rest := demoLeftovers(t, temporary); len(rest) < 6 {
 		t.Errorf("only %v", rest)
 	}
 	_ = c.Process.Kill()
 	_ = c.Wait()
-	for until := time.Now().Add(time.Minute); len(left(t, temporary)) > 0; time.Sleep(10 * time.Millisecond) {
+	for until := time.Now().Add(time.Minute); len(demoLeftovers(t, temporary)) > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(until) {
-			t.Fatalf("it left %v", left(t, temporary))
+			t.Fatalf("it left %v", demoLeftovers(t, temporary))
 		}
 	}
 }
 
-// On a terminal a person kills a node, pauses one and revives both; then every message is counted.
+// In the interactive demo, the user can kill one node, pause another and restart both. The final
+// report shows no lost messages.
 func TestDemoOnTerminal(t *testing.T) {
-	c, temporary := demonstration(t)
+	c, temporary := newDemoProcess(t)
 	o := onConsole(t, c)
 	o.await(`(?s)All nodes are up.*n1 +up.*lost +0`)
 	o.press("2k")
-	o.await(`(?s)a majority, and go on.*n2 +down.*n2 killed, which led \d of 3 partitions: on after \d+ ms`)
+	o.await(`(?s)have a quorum and keep serving.*n2 +down.*n2 killed \(leader of \d of 3 partitions\): recovered in \d+ ms`)
 	o.press("3p")
-	o.await(`(?s)No majority is up.*n3 +paused`)
+	o.await(`(?s)No quorum.*n3 +paused`)
 	o.press("r2r")
-	o.await(`(?s)All nodes are up.*n2 is back`)
+	o.await(`(?s)All nodes are up.*n2 restarted`)
 	o.press("?")
 	o.await("SIGSTOP")
 	o.press("xq")
@@ -108,7 +108,7 @@ func TestDemoOnTerminal(t *testing.T) {
 	if err := <-o.ended; err != nil {
 		t.Errorf("%v:\n%s", err, o.text())
 	}
-	if rest := left(t, temporary); len(rest) > 0 {
+	if rest := demoLeftovers(t, temporary); len(rest) > 0 {
 		t.Errorf("it left %v", rest)
 	}
 }

@@ -10,20 +10,21 @@ import (
 	"io/fs"
 	"syscall"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
-// dial connects to a broker, or says what to do about why it cannot.
+// dial connects to a broker. Common connection errors include a suggested fix.
 func dial(ctx context.Context, o client.Options) (*client.Client, error) {
 	c, err := client.Dial(ctx, o)
 	if err != nil {
-		err = unreachable(o.URL, err)
+		err = describeDialError(o.URL, err)
 	}
 	return c, err
 }
 
-// unreachable puts the usual reasons why there is no connection into words.
-func unreachable(url string, err error) error {
+// describeDialError replaces common connection errors with a message that states the likely cause
+// and the fix.
+func describeDialError(url string, err error) error {
 	var (
 		authority x509.UnknownAuthorityError
 		name      x509.HostnameError
@@ -33,21 +34,22 @@ func unreachable(url string, err error) error {
 	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("no broker listens at %s: `millrace serve` starts one, --host and --port or --broker say where another is", url)
+		return fmt.Errorf("no broker is listening at %s; start one with `millrace serve`, or set the address with --broker or --host and --port", url)
 	case errors.As(err, &authority):
-		return fmt.Errorf("%s: the certificate is signed by nobody whom this machine trusts: give the authority's with --ca FILE", url)
+		return fmt.Errorf("%s: server certificate is signed by an unknown CA; pass the CA certificate with --ca FILE", url)
 	case errors.As(err, &name):
-		return fmt.Errorf("%s: %w; --server-name says which name to look for", url, name)
+		return fmt.Errorf("%s: %w; use --server-name to set the expected hostname", url, name)
 	case errors.As(err, &refused):
 		return err
 	case errors.Is(err, context.Canceled):
 		return errors.New("interrupted")
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("%s: no answer in time (--timeout): is it a broker, and can this machine reach it?", url)
+		return fmt.Errorf("%s: connection timed out; check that the address is a reachable MQTT broker, or increase --timeout", url)
 	case errors.As(err, &plain), closed && errors.Is(err, client.ErrTLS):
-		return fmt.Errorf("%s: no TLS is spoken there; without it, brokers are at mqtt:// or ws://", url)
+		return fmt.Errorf("%s: the server does not use TLS on this port; try mqtt:// or ws://", url)
 	case closed:
-		return fmt.Errorf("%s: the connection was closed without an answer: is it for TLS (mqtts://, --ca), or for another protocol?", url)
+		return fmt.Errorf("%s: the server closed the connection without a response; the port may require TLS (use mqtts://) or serve another protocol, "+
+			"or the broker may be unable to authenticate the client right now (check its log)", url)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -11,10 +12,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// deliveryExplanation is why a client, or a message to it, fares as it does.
+// deliveryExplanation is the output of `millrace explain`: the findings as sentences, and the data
+// they are based on.
 type deliveryExplanation struct {
 	Findings  []string            `json:"findings"`
 	Client    *admin.ClientDetail `json:"client,omitempty"`
@@ -24,40 +26,47 @@ type deliveryExplanation struct {
 }
 
 func explainCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var past pastMessageQuery
 	c := &cobra.Command{
 		Use:   "explain [CLIENT|ADDRESS [TOPIC]]",
-		Short: "Say why a client was refused, or where a message is",
-		Long: `Say why a client was refused, or why a message does not reach it: from what the node knows of its session, its
-subscriptions and what it was refused in the last hour. With an IP address it is about the clients that connect from
-there. "millrace trace" shows what happens from now on.
+		Short: "Troubleshoot a refused client or a missing message",
+		Long: `Explain why a client was refused or why messages do not reach it. The diagnosis uses the
+client's session, its subscriptions, and the operations that the node rejected in the last
+hour. Pass an IP address to cover all clients that connect from it. To watch live events
+instead, use "millrace trace".
 
-With --topic, --at or --payload it is about a message that was published: who did, and what has become of it for each
-subscriber, or for the one client that is named. It says what of that is recorded, and what is inferred.`,
+With --topic, --at or --payload, the command looks up a message in the message history. It
+shows the publisher and the delivery outcome for each subscriber, or only for CLIENT. Each
+finding states whether it was recorded, observed in the session, or inferred.
+
+To list the messages that this node dropped for a destination other than a client, pass one of
+these names instead of CLIENT: $queue/NAME, $share/GROUP, $connector/NAME, $node/NUMBER,
+$retained or $subscribers.`,
 		Example: `  millrace explain sensor-7
   millrace explain 10.0.0.7
+  millrace explain '$queue/jobs'
   millrace explain dashboard factory/1/temperature
   millrace explain --topic factory/1/temperature --at 14:32
   millrace explain dashboard --payload order-4711`,
 		Args: func(c *cobra.Command, words []string) error {
-			if past.wanted() {
-				return takes(0, 1)(c, words)
+			if past.isSet() {
+				return argRange(0, 1)(c, words)
 			}
-			return takes(1, 2)(c, words)
+			return argRange(1, 2)(c, words)
 		},
 	}
-	c.Flags().StringVarP(&past.filter, "topic", "t", "", "the last message to topics that match this `filter`")
-	c.Flags().Var(&past.at, "at", "the message that is nearest to this time: "+momentHelp)
-	c.Flags().StringVar(&past.part, "payload", "", "the last message that has this `text` in its payload")
-	return q.run(c, func(args []string) error {
+	c.Flags().StringVarP(&past.filter, "topic", "t", "", "explain the latest message that matches this topic `filter`")
+	c.Flags().Var(&past.at, "at", "explain the message published closest to this time: "+timeFlagHelp)
+	c.Flags().StringVar(&past.payloadText, "payload", "", "explain the latest message whose payload contains this `text`")
+	return q.bind(c, func(args []string) error {
 		var x deliveryExplanation
 		var err error
-		if past.wanted() {
+		if past.isSet() {
 			err = q.explainPast(&x, &past, strings.Join(args, ""))
 		} else if _, notAddress := netip.ParseAddr(args[0]); notAddress == nil {
 			if len(args) > 1 {
-				return errors.New("a message is for a client: write its identifier, not an address")
+				return errors.New("TOPIC requires a client ID as the first argument, not an IP address")
 			}
 			err = q.explainAddress(&x, args[0])
 		} else {
@@ -74,95 +83,105 @@ subscriber, or for the one client that is named. It says what of that is recorde
 	})
 }
 
-func (x *deliveryExplanation) find(format string, args ...any) {
-	x.Findings = append(x.Findings, fmt.Sprintf(format, args...))
+func (e *deliveryExplanation) addFinding(format string, args ...any) {
+	e.Findings = append(e.Findings, fmt.Sprintf(format, args...))
 }
 
-func (q *queueOptions) explainAddress(x *deliveryExplanation, address string) error {
+func (a *adminCommand) explainAddress(x *deliveryExplanation, address string) error {
 	var page admin.Page[admin.Refusal]
-	if err := q.call(q.ctx, http.MethodGet, "/api/v1/refusals?address="+url.QueryEscape(address), nil, &page); err != nil {
+	if err := a.call(a.ctx, http.MethodGet, "/api/v1/refusals?address="+url.QueryEscape(address), nil, &page); err != nil {
 		return err
 	}
-	if x.refused(page.Items); len(page.Items) == 0 {
-		x.find("This node has refused nothing to %s in the last hour. If a client there cannot connect, its packets do not get here.", address)
+	if x.describeRefusals(page.Items); len(page.Items) == 0 {
+		x.addFinding("This node rejected no requests from %s in the last hour. If a client at that address cannot connect, its packets are not reaching this node.", address)
 	}
 	return nil
 }
 
-func (q *queueOptions) explainClient(x *deliveryExplanation, id, topic string) error {
+func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) error {
 	var c admin.ClientDetail
 	var f *apiError
-	err := q.call(q.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", id), nil, &c)
+	err := a.call(a.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", id), nil, &c)
 	if errors.As(err, &f) && f.Code == "not_found" {
-		x.find("%s is not connected to this node, and has no session here: nothing is kept for it.", visible(id))
 		var page admin.Page[admin.Refusal]
-		if err := q.call(q.ctx, http.MethodGet, "/api/v1/refusals?client="+url.QueryEscape(id), nil, &page); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, "/api/v1/refusals?client="+url.QueryEscape(id), nil, &page); err != nil {
 			return err
 		}
-		if x.refused(page.Items); len(page.Items) == 0 {
-			x.find("It was refused nothing in the last hour either. If it tries to connect, it does not get here, or has another identifier.")
-		}
+		x.describeMissingSession(id, page.Items)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
 	x.Client = &c
-	x.session(&c)
-	x.refused(c.Refusals)
+	x.describeSession(&c)
+	x.describeRefusals(c.Refusals)
 	if topic != "" {
-		return q.explainMessage(x, topic)
+		return a.explainMessage(x, topic)
 	}
 	return nil
 }
 
-// session says how a client is, and what holds its messages up.
-func (x *deliveryExplanation) session(c *admin.ClientDetail) {
-	name := visible(c.ID)
+// describeMissingSession adds findings for a name that has no session on the node. The name is a
+// client ID or a destination such as a queue.
+func (e *deliveryExplanation) describeMissingSession(name string, refusals []admin.Refusal) {
+	none := "This node has no record of messages dropped for " + printable(name) + ". In a cluster, also query the other nodes."
+	if !strings.HasPrefix(name, "$") {
+		e.addFinding("%s is not connected to this node and has no session here, so no messages are queued for it.", printable(name))
+		none = "This node rejected no requests from it in the last hour. If it is trying to connect, it is not reaching this node or is using a different client ID."
+	}
+	if e.describeRefusals(refusals); len(refusals) == 0 {
+		e.addFinding("%s", none)
+	}
+}
+
+// describeSession adds findings about a client's connection state and the cause of any backlog.
+func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
+	name := printable(c.ID)
 	if c.Connected {
-		x.find("%s is connected from %s since %s.", name, c.Address, clockOf(c.Since))
+		e.addFinding("%s has been connected from %s since %s.", name, c.Address, formatLocalTime(c.Since))
 	} else {
-		x.find("%s is away. Its session ends at %s; until then messages of QoS 1 and 2 wait for it, and those of QoS 0 are lost.", name, clockOf(c.Ends))
+		e.addFinding("%s is offline. Its session expires at %s. Until then, QoS 1 and 2 messages are queued for it and QoS 0 messages are dropped.", name, formatLocalTime(c.Ends))
 	}
 	switch {
 	case c.Waiting > 0 && c.Connected && c.InFlight > 0:
-		x.find("%d messages wait, as it has %d that it does not acknowledge.", c.Waiting, c.InFlight)
+		e.addFinding("%d messages are queued because the client has not acknowledged %d in-flight messages.", c.Waiting, c.InFlight)
 	case c.Waiting > 0 && c.Connected:
-		x.find("%d messages wait, as it does not read what it is sent.", c.Waiting)
+		e.addFinding("%d messages are queued because the client is not reading from its connection.", c.Waiting)
 	case c.Waiting > 0:
-		x.find("%d messages wait.", c.Waiting)
+		e.addFinding("%d messages are queued.", c.Waiting)
 	}
 	if c.Subscriptions == 0 {
-		x.find("It subscribes to nothing, so it gets nothing.")
+		e.addFinding("The client has no subscriptions, so it receives no messages.")
 	}
 }
 
-// refused says what was refused, and why.
-func (x *deliveryExplanation) refused(list []admin.Refusal) {
-	x.Refusals = append([]admin.Refusal{}, list...)
+// describeRefusals adds a finding for each rejected operation, with its reason.
+func (e *deliveryExplanation) describeRefusals(list []admin.Refusal) {
+	e.Refusals = append([]admin.Refusal{}, list...)
 	for _, r := range list {
-		when := "at " + clockOf(r.Last)
+		when := "at " + formatLocalTime(r.Last)
 		if r.Times > 1 {
-			when = fmt.Sprintf("%d times, last %s", r.Times, when)
+			when = fmt.Sprintf("%d times, most recently %s", r.Times, when)
 		}
-		text := fmt.Sprintf("%s %s: %s", r.What, when, r.Reason)
+		text := fmt.Sprintf("%s %s: %s", r.What, when, cmp.Or(r.Drop, r.Reason))
 		if r.Client != "" {
-			text = visible(r.Client) + ": " + text
+			text = printable(r.Client) + ": " + text
 		}
 		for _, more := range []string{r.About, r.Detail} {
 			if more != "" {
-				text += ", " + visible(more)
+				text += ", " + printable(more)
 			}
 		}
-		x.find("%s.", text)
+		e.addFinding("%s.", text)
 	}
 }
 
-// explainMessage says whether a message would reach the client.
-func (q *queueOptions) explainMessage(x *deliveryExplanation, topic string) error {
+// explainMessage adds findings on whether a message published to topic would reach the client.
+func (a *adminCommand) explainMessage(x *deliveryExplanation, topic string) error {
 	c := x.Client
 	var fitting []admin.Subscription
-	err := eachPage(q.ctx, &q.adminFlags, "/api/v1/subscriptions", "after", url.Values{"client": {c.ID}, "topic": {topic}}, func(page []admin.Subscription) (bool, error) {
+	err := eachPage(a.ctx, &a.adminFlags, "/api/v1/subscriptions", "after", url.Values{"client": {c.ID}, "topic": {topic}}, func(page []admin.Subscription) (bool, error) {
 		fitting = append(fitting, page...)
 		return len(fitting) == 0, nil
 	})
@@ -172,40 +191,41 @@ func (q *queueOptions) explainMessage(x *deliveryExplanation, topic string) erro
 	if len(fitting) == 0 {
 		var has []string
 		for _, f := range c.Filters[:min(len(c.Filters), 10)] {
-			has = append(has, visible(f.Filter))
+			has = append(has, printable(f.Filter))
 		}
-		x.find("A message to %s does not reach it: it has no subscription that matches, but %s", visible(topic), strings.Join(has, ", "))
+		x.addFinding("Messages on %s do not reach the client because no subscription matches. Its subscriptions: %s", printable(topic), strings.Join(has, ", "))
 		return nil
 	}
 	s := fitting[0]
-	err = q.mayReceive(&c.Client, topic)
+	err = a.checkReceiveACL(&c.Client, topic)
 	var no deniedError
 	switch {
 	case errors.As(err, &no):
-		x.find("A message to %s matches its subscription %s, but it may not have it: %s", visible(topic), visible(s.Filter), string(no))
+		x.addFinding("Messages on %s match the subscription %s, but the client is not authorized to receive them: %s", printable(topic), printable(s.Filter), string(no))
 		return nil
 	case err != nil:
-		x.find("Whether it may have %s cannot be told from here: %v", visible(topic), err)
+		x.addFinding("Could not check whether the client is authorized to receive %s: %v", printable(topic), err)
 	}
 	switch {
 	case s.Group != "":
-		x.find("A message to %s goes to one member of the group %s, by its subscription %s: it may be another client.", visible(topic), visible(s.Group), visible(s.Filter))
+		x.addFinding("Each message on %s goes to one member of the shared subscription group %s (subscription %s), which may be another client.", printable(topic), printable(s.Group), printable(s.Filter))
 	case !c.Connected && s.QoS == 0:
-		x.find("A message to %s matches its subscription %s, which is of QoS 0: it is lost while the client is away.", visible(topic), visible(s.Filter))
+		x.addFinding("Messages on %s match the QoS 0 subscription %s, so they are dropped while the client is offline.", printable(topic), printable(s.Filter))
 	default:
-		x.find("A message to %s reaches it by its subscription %s, with QoS %d at most.", visible(topic), visible(s.Filter), s.QoS)
+		x.addFinding("Messages on %s reach the client through its subscription %s, with maximum QoS %d.", printable(topic), printable(s.Filter), s.QoS)
 	}
-	x.find("To see what becomes of the next one: millrace trace --client %s --topic '%s'", visible(c.ID), topic)
+	x.addFinding("To trace the next message, run: millrace trace --client %s --topic '%s'", printable(c.ID), topic)
 	return nil
 }
 
-// mayReceive asks the rules of now. The error is a denial if they say no.
-func (q *queueOptions) mayReceive(c *admin.Client, topic string) error {
-	may := &accessTestOptions{node: q.adminFlags, from: "127.0.0.1", PermissionQuery: access.PermissionQuery{Receive: topic}}
+// checkReceiveACL checks whether the current ACL rules allow c to receive topic. It returns a
+// deniedError if they do not.
+func (a *adminCommand) checkReceiveACL(c *admin.Client, topic string) error {
+	may := &accessTestOptions{node: a.adminFlags, from: "127.0.0.1", PermissionQuery: access.PermissionQuery{Receive: topic}}
 	may.Client.ID, may.Client.User, may.Client.Listener = c.ID, c.User, c.Listener
 	if host, err := netip.ParseAddrPort(c.Address); err == nil {
 		may.from = host.Addr().Unmap().String()
 	}
-	_, err := may.ask(q.ctx, true)
+	_, err := may.evaluate(a.ctx, true)
 	return err
 }

@@ -7,47 +7,52 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// mostEvents is the number of events that are read for one question.
-const mostEvents = 50_000
+// maxEvents limits the number of events that fetchEvents reads.
+const maxEvents = 50_000
 
-// eventsOf gives those that bear on a message, by time: of some clients, or without any the
-// subscriptions of all. whole is false if there are more.
-func (q *queueOptions) eventsOf(m *admin.PastMessage, clients []string) (list []admin.PastEvent, whole bool, err error) {
+// fetchEvents returns the recorded client events that may have affected the delivery of m, in time
+// order. If clients is empty, it returns the subscription events of all clients and the drops whose
+// destination is not a client. The bool result is false if the list was truncated at maxEvents.
+func (a *adminCommand) fetchEvents(m *admin.PastMessage, clients []string) (list []admin.PastEvent, whole bool, err error) {
 	v := url.Values{"topic": {m.Topic}, "published": {m.Time}, "client": clients, "limit": {"1000"}}
-	err = eachPage(q.ctx, &q.adminFlags, "/api/v1/history/events", "after", v, func(page []admin.PastEvent) (bool, error) {
+	err = eachPage(a.ctx, &a.adminFlags, "/api/v1/history/events", "after", v, func(page []admin.PastEvent) (bool, error) {
 		list = append(list, page...)
-		return len(list) < mostEvents, nil
+		return len(list) < maxEvents, nil
 	})
-	return list, len(list) < mostEvents, err
+	return list, len(list) < maxEvents, err
 }
 
-// follows tells whether an event came after a message. Within one millisecond the client is taken
-// to have been there.
-func follows(e *admin.PastEvent, m *admin.PastMessage) bool {
-	c := dateOf(e.Time).Compare(dateOf(m.Time))
+// happenedAfter reports whether event e happened after message m was published. If both have the
+// same timestamp, a disconnect or unsubscribe counts as later and any other event as earlier.
+func happenedAfter(e *admin.PastEvent, m *admin.PastMessage) bool {
+	c := parseAPITime(e.Time).Compare(parseAPITime(m.Time))
 	return c > 0 || c == 0 && (e.Kind == "unsubscribed" || e.Kind == "disconnected")
 }
 
-// matchingSubscription is a subscription that matches a message now, or did then.
+// matchingSubscription is a subscription that matches a message's topic, either now or when the
+// message was published.
 type matchingSubscription struct {
 	admin.Subscription
-	began, ended string // when, if that is the first that happened to it after the message
+	// began is the time of a subscribe after the message was published, and ended that of an
+	// unsubscribe. Only the first such event counts, so at most one is set.
+	began, ended string
 }
 
-// subscribersOf joins the subscriptions of now with what has happened since a message. Those that
-// there were then come first.
-func subscribersOf(m *admin.PastMessage, now []admin.Subscription, events []admin.PastEvent) (list []matchingSubscription) {
+// mergeSubscriptions combines the current subscriptions with the subscription events since m was
+// published. Subscriptions that existed at publish time are sorted first.
+func mergeSubscriptions(m *admin.PastMessage, now []admin.Subscription, events []admin.PastEvent) (list []matchingSubscription) {
 	first := map[[2]string]*admin.PastEvent{}
 	for i := range events {
 		e := &events[i]
-		if key := [2]string{e.Client, e.Filter}; e.Filter != "" && first[key] == nil && follows(e, m) {
+		if key := [2]string{e.Client, e.Filter}; e.Filter != "" && first[key] == nil && happenedAfter(e, m) {
 			if first[key] = e; e.Kind == "unsubscribed" {
-				group, _, _, _ := topic.ParseShared(e.Filter) // the node has taken it
+				group, _, _, _ := topic.ParseShared(e.Filter) // the node validated the filter
 				s := admin.Subscription{Client: e.Client, Filter: e.Filter, Group: group, QoS: e.QoS, NoLocal: e.NoLocal}
 				list = append(list, matchingSubscription{Subscription: s, ended: e.Time})
 			}
@@ -66,66 +71,93 @@ func subscribersOf(m *admin.PastMessage, now []admin.Subscription, events []admi
 	return list
 }
 
-// clientEventSummary is what the events say of a client and a message.
+// clientEventSummary summarizes the recorded events for one client and one message.
 type clientEventSummary struct {
-	drop       *admin.PastEvent // of the message
-	connection *admin.PastEvent // the first time after it that the client went or came back
-	whole      bool             // no event is missing
+	drop       *admin.PastEvent // event that records the drop of the message, if any
+	connection *admin.PastEvent // first disconnect or reconnect after the message
+	complete   bool             // true if no events are missing
 }
 
-func clientEventsOf(m *admin.PastMessage, client string, events []admin.PastEvent, whole bool) clientEventSummary {
+func summarizeClientEvents(m *admin.PastMessage, client string, events []admin.PastEvent, whole bool) clientEventSummary {
 	payload := m.PayloadBase64
 	if m.Payload != nil {
 		payload = []byte(*m.Payload)
 	}
-	r, sum := clientEventSummary{whole: whole}, history.Checksum(payload)
+	r, sum := clientEventSummary{complete: whole}, history.Checksum(payload)
 	for i := range events {
 		switch e := &events[i]; {
 		case e.Client != client && e.Client != "":
 		case e.Kind == "unrecorded":
-			r.whole = false
-		case e.Kind == "dropped" && e.Checksum == sum && dateOf(m.Time).Sub(dateOf(e.Time)) <= time.Second:
+			r.complete = false
+		case e.Kind == "dropped" && e.Checksum == sum && parseAPITime(m.Time).Sub(parseAPITime(e.Time)) <= time.Second:
 			r.drop = cmp.Or(r.drop, e)
-		case (e.Kind == "disconnected" || e.Kind == "resumed") && follows(e, m):
+		case (e.Kind == "disconnected" || e.Kind == "resumed") && happenedAfter(e, m):
 			r.connection = cmp.Or(r.connection, e)
 		}
 	}
 	return r
 }
 
-// dropWords say why a message was dropped, by the word of its event.
-var dropWords = map[string]string{
-	"slow consumer":  "it was dropped, as the client did not read what it was sent (limits.max_outbound_buffer)",
-	"queue full":     "it was dropped, as too much waited for the client (max_queued_messages, max_queued_bytes)",
-	"no room":        "it was dropped, as memory was short (node.memory_limit)",
-	"expired":        "it was dropped, as its expiry interval was over",
-	"too large":      "it was dropped, as it is longer than the client's Maximum Packet Size",
-	"denied":         "it was dropped while it waited, as the client or its publisher had lost the right",
-	"refused":        "it was dropped, as it could not be stored; its publisher was told",
-	"rejected":       "it was sent it, and answered with an error code",
-	"unacknowledged": "it was sent it, and its session ended before it had acknowledged it",
-	"unsent":         "its session ended while the message waited",
+// dropDescriptions maps the reason in a drop event to the text shown to the user.
+var dropDescriptions = map[string]string{
+	"slow consumer":  "dropped because the client was reading too slowly (limits.max_outbound_buffer)",
+	"queue full":     "dropped because the client's queue was full (max_queued_messages, max_queued_bytes)",
+	"no room":        "dropped because the node was low on memory (node.memory_limit)",
+	"expired":        "dropped because the message expired",
+	"too large":      "dropped because the message exceeds the client's Maximum Packet Size",
+	"denied":         "dropped from the queue because the client or the publisher was no longer authorized",
+	"refused":        "dropped because the message could not be stored; the publisher was notified",
+	"rejected":       "sent, but the client rejected it with an error reason code",
+	"unacknowledged": "sent, but the session ended before the client acknowledged it",
+	"unsent":         "the session ended while the message was queued",
 }
 
-// recorded says what has become of a message if an event does; "": none does.
-func (r *clientEventSummary) recorded(s *matchingSubscription) (outcome, detail string) {
+// recordedOutcome returns the delivery outcome that a recorded event proves, or empty strings if
+// there is no such event.
+func (ces *clientEventSummary) recordedOutcome(s *matchingSubscription) (outcome, detail string) {
 	switch {
 	case s.began != "":
-		return "later", "recorded: it subscribed later, at " + clockOf(s.began)
-	case r.drop == nil:
+		return "later", "recorded: the client subscribed later, at " + formatLocalTime(s.began)
+	case ces.drop == nil:
 		return "", ""
-	case r.drop.Why == "unacknowledged" || r.drop.Why == "rejected":
-		outcome = r.drop.Why
+	case ces.drop.Why == "unacknowledged" || ces.drop.Why == "rejected":
+		outcome = ces.drop.Why
 	default:
 		outcome = "dropped"
 	}
-	return outcome, fmt.Sprintf("recorded: %s, at %s", cmp.Or(dropWords[r.drop.Why], "it was dropped: "+r.drop.Why), clockOf(r.drop.Time))
+	return outcome, fmt.Sprintf("recorded: %s, at %s", cmp.Or(dropDescriptions[ces.drop.Why], "dropped: "+dropCause(ces.drop.Why)), formatLocalTime(ces.drop.Time))
 }
 
-// wasAway tells whether a client had no connection when the message came.
-func (r *clientEventSummary) wasAway(c *admin.ClientDetail) bool {
-	if r.connection != nil {
-		return r.connection.Kind == "resumed"
+// dropCause describes the reason in a drop event. An unknown reason, which a newer node may send,
+// is returned unchanged.
+func dropCause(why string) string {
+	if reason, ok := drop.ParseReason(why); ok {
+		return reason.Clause()
+	}
+	return why
+}
+
+// explainNonClientDrops adds a finding for each recorded drop of the message whose destination is
+// not a client, such as a shared subscription group.
+func (a *adminCommand) explainNonClientDrops(x *deliveryExplanation) error {
+	events, whole, err := a.fetchEvents(x.Message, nil)
+	seen := map[string]bool{}
+	for _, e := range events {
+		if e.Kind != "dropped" || seen[e.Client] {
+			continue
+		}
+		seen[e.Client] = true
+		if d := summarizeClientEvents(x.Message, e.Client, events, whole).drop; d != nil {
+			x.addFinding("Recorded: the message was dropped for %s at %s: %s.", printable(d.Client), formatLocalTime(d.Time), dropCause(d.Why))
+		}
+	}
+	return err
+}
+
+// wasOffline reports whether the client was disconnected when the message was published.
+func (ces *clientEventSummary) wasOffline(c *admin.ClientDetail) bool {
+	if ces.connection != nil {
+		return ces.connection.Kind == "resumed"
 	}
 	return !c.Connected
 }

@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Of one message it is told who published it, and where it is for each subscriber.
-func TestExplainAMessageOfThePast(t *testing.T) {
-	b := broker(t, "history.exclude=[secret]", "limits.max_queued_messages=1")
+// explain shows the publisher of a message in the history and its outcome for each subscriber.
+func TestExplainReportsOutcomePerSubscriber(t *testing.T) {
+	b := broker(t, "history.exclude=[secret]", "limits.max_queued_messages=1", "limits.max_burst_messages=0")
 	join := func(id string, qos byte, props ...wire.Prop) *wire.Conn {
 		c := wire.Dial(t, wire.TCP, strings.TrimPrefix(b.url, "mqtt://"), wire.V5, id)
 		c.Join(wire.Connect{ClientID: id, Clean: true, Props: props})
@@ -23,7 +23,7 @@ func TestExplainAMessageOfThePast(t *testing.T) {
 		if _, err := command(t, "", "pub", "-b", b.url, "-i", "shop", "-q", "1", topic, payload); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(3 * time.Millisecond) // messages are told apart by their times
+		time.Sleep(3 * time.Millisecond) // each message needs a distinct timestamp
 	}
 	explained := func(args string, want ...string) {
 		t.Helper()
@@ -62,17 +62,17 @@ func TestExplainAMessageOfThePast(t *testing.T) {
 	gone("quitter", quitter)
 	gone("casual", casual)
 	picky.Ping()
-	explained("--payload firs", "shop published to orders/1 with QoS 1: first", "it was for 6:", "good (orders/#): inferred: it has acknowledged it",
-		"mute (orders/#): seen: it was sent it, and has not", "casual (orders/#): inferred: it was sent it at QoS 0", "late (orders/#): recorded: it subscribed later",
-		"nobody acknowledges; its subscription ended at", "sleeper (orders/#): inferred: it was away",
-		"quitter (orders/#): recorded: it was sent it, and its session ended before")
-	explained("picky --payload second", "recorded: it was dropped, as it is longer")
-	explained("quitter --payload third", "recorded: its session ended while the message waited")
-	explained("mute --topic orders/+", ": third", "seen: it waits, behind 1")
-	explained("mute --payload second", "recorded: it was dropped, as too much waited")
-	explained("--at 1s --payload unheard -o json", "it went to nobody", `"outcome":"later"`)
-	explained("--topic orders/1 --at 1h", "no such message within 5 minutes")
-	explained("--topic secret", "no such message.", "history.exclude")
+	explained("--payload firs", "shop published to orders/1 with QoS 1: first", "routed to 6 destinations", "good (orders/#): inferred: acknowledged,",
+		"mute (orders/#): observed: sent, but not yet acknowledged", "casual (orders/#): inferred: sent at QoS 0", "late (orders/#): recorded: the client subscribed later",
+		"has no acknowledgement; the subscription ended at", "sleeper (orders/#): inferred: the client was offline",
+		"quitter (orders/#): recorded: sent, but the session ended before")
+	explained("picky --payload second", "recorded: dropped because the message exceeds")
+	explained("quitter --payload third", "recorded: the session ended while the message was queued")
+	explained("mute --topic orders/+", ": third", "observed: queued behind 1")
+	explained("mute --payload second", "recorded: dropped because the client's queue was full")
+	explained("--at 1s --payload unheard -o json", "no subscription matched, so the message was not delivered", `"outcome":"later"`)
+	explained("--topic orders/1 --at 1h", "No matching message was found in the history within 5 minutes")
+	explained("--topic secret", "No matching message was found in the history.", "history.exclude")
 	if out, _ := command(t, "", "history", "-a", b.admin, "$history/#"); out != "" {
 		t.Errorf("events are shown as messages: %q", out)
 	}

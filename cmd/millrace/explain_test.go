@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// The reason why a message does not arrive, or why a client is refused, is told in words.
+// explain states why a message does not reach a client and why a client's request was rejected.
 func TestExplain(t *testing.T) {
 	rules := filepath.Join(t.TempDir(), "rules.acl")
 	if err := os.WriteFile(rules, []byte("topic readwrite lamp/#\ntopic deny lamp/secret\n"), 0o600); err != nil {
@@ -26,14 +26,14 @@ func TestExplain(t *testing.T) {
 			t.Errorf("explain %v: %v, no %q in\n%s", args, err, want, out)
 		}
 	}
-	explained("writer is not connected to this node, and has no session here", "writer")
+	explained("writer is not connected to this node and has no session here", "writer")
 	explained("writer: publish refused at ", "writer")
 	explained("Not authorized, cellar", "127.0.0.1")
-	explained("refused nothing to 10.0.0.7", "10.0.0.7")
-	explained("reader is connected from 127.0.0.1:", "reader")
-	explained("reaches it by its subscription lamp/#, with QoS 1", "reader", "lamp/1")
+	explained("rejected no requests from 10.0.0.7", "10.0.0.7")
+	explained("reader has been connected from 127.0.0.1:", "reader")
+	explained("reach the client through its subscription lamp/#, with maximum QoS 1", "reader", "lamp/1")
 	explained("rules.acl:2 denies it", "reader", "lamp/secret")
-	explained("it has no subscription that matches, but lamp/#", "reader", "cellar")
+	explained("no subscription matches. Its subscriptions: lamp/#", "reader", "cellar")
 	if _, err := command(t, "", "pub", "-b", b.url, "-q", "1", "lamp/1", "on"); err != nil {
 		t.Fatal(err)
 	}

@@ -14,33 +14,34 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-const momentHelp = "how long ago, as 10m or 2h, a time of the last 24 hours, as 14:32, or a date, as '2026-12-24 14:32'"
+const timeFlagHelp = "a duration ago (10m, 2h), a time in the last 24 hours (14:32), or a date ('2026-12-24 14:32')"
 
-// pastTimeFlag is a flag that says a time in the past; zero: none.
+// pastTimeFlag is a flag value for a time in the past. The zero time means that the flag is not
+// set.
 type pastTimeFlag struct{ time.Time }
 
 // String implements pflag.Value.
-func (m *pastTimeFlag) String() string {
-	if m.IsZero() {
+func (f *pastTimeFlag) String() string {
+	if f.IsZero() {
 		return ""
 	}
-	return m.Format(time.RFC3339Nano)
+	return f.Format(time.RFC3339Nano)
 }
 
 // Type implements pflag.Value.
 func (*pastTimeFlag) Type() string { return "time" }
 
 // Set implements pflag.Value.
-func (m *pastTimeFlag) Set(text string) (err error) {
-	m.Time, err = parseMoment(text, time.Now())
+func (f *pastTimeFlag) Set(text string) (err error) {
+	f.Time, err = parsePastTime(text, time.Now())
 	return err
 }
 
-func parseMoment(text string, now time.Time) (time.Time, error) {
+func parsePastTime(text string, now time.Time) (time.Time, error) {
 	if d, err := config.ParseDuration(text); err == nil {
 		return now.Add(-d), nil
 	}
@@ -61,19 +62,21 @@ func parseMoment(text string, now time.Time) (time.Time, error) {
 		}
 		return at, nil
 	}
-	return time.Time{}, errors.New("write " + momentHelp)
+	return time.Time{}, errors.New("must be " + timeFlagHelp)
 }
 
 func historyCommand() *cobra.Command {
-	q := queueOptions{csv: true}
+	q := adminCommand{csv: true}
 	var since, until, at pastTimeFlag
 	var last int
 	c := &cobra.Command{
-		Use: "history FILTER", Short: "Show what was published before", Args: takes(1, 1),
-		Long: `Show messages that were published before, the oldest first, of topics that match a filter: those of the last hour, or as --since, --until and
---last say. A node remembers them for a day, unless its settings say otherwise; docs/history.md tells more.
+		Use: "history FILTER", Short: "Query the message history", Args: argRange(1, 1),
+		Long: `Print previously published messages that match a topic filter, oldest first. By default, the
+command shows the last hour. Use --since, --until and --last to choose another range.
 
-A time is ` + momentHelp + `.`,
+A node keeps message history for one day by default. See docs/history.md for retention settings.
+
+Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace history 'sensors/#'
   millrace history sensors/1/temperature --since 2h --until 14:32
   millrace history 'sensors/#' --at 5m
@@ -81,92 +84,97 @@ A time is ` + momentHelp + `.`,
   millrace history '+/temperature' --since 7d -o csv > temperatures.csv`,
 	}
 	f := c.Flags()
-	f.Var(&since, "since", "the oldest that is shown (default: an hour before --until, or now; with --last: no matter how old)")
-	f.Var(&until, "until", "only what came before")
-	f.IntVarP(&last, "last", "n", 0, "only so many, the newest; 0: all")
-	f.Var(&at, "at", "the last message of each topic as of then")
+	f.Var(&since, "since", "start of the time range (default: one hour before the end of the range, or unlimited if --last is set)")
+	f.Var(&until, "until", "end of the time range (exclusive)")
+	f.IntVarP(&last, "last", "n", 0, "show only this many of the newest messages (0 means all)")
+	f.Var(&at, "at", "show the last message on each topic as of this time")
 	c.AddCommand(historyForgetCommand())
-	return q.run(c, func(args []string) (err error) {
+	return q.bind(c, func(args []string) (err error) {
 		defer func() {
 			if err == nil && q.printed == 0 {
-				q.hintBelow(args[0])
+				q.suggestWildcard(args[0])
 			}
 		}()
 		if last < 0 {
-			return fmt.Errorf("--last %d: less than none", last)
+			return fmt.Errorf("invalid --last %d: must not be negative", last)
 		}
 		if !at.IsZero() {
 			if !since.IsZero() || !until.IsZero() || last > 0 {
-				return errors.New("--at says one moment: leave out --since, --until and --last")
+				return errors.New("--at cannot be combined with --since, --until or --last")
 			}
 			return q.historyAt(args[0], &at)
 		}
 		if since.IsZero() && last == 0 {
 			since.Time = cmp.Or(until.Time, time.Now()).Add(-time.Hour)
 		}
-		return q.history(args[0], &since, &until, last)
+		return q.printHistory(args[0], &since, &until, last)
 	})
 }
 
-// hintBelow tells who has named a topic and got nothing that there are topics below it.
-func (q *queueOptions) hintBelow(filter string) {
+// suggestWildcard prints a hint to add a wildcard if subtopics of filter have messages. It is
+// called after a query that returned no messages.
+func (a *adminCommand) suggestWildcard(filter string) {
 	if strings.HasSuffix(filter, "#") {
 		return
 	}
 	below := strings.TrimSuffix(filter, "/") + "/+/#"
 	var page admin.Page[admin.PastMessage]
 	v := url.Values{"filter": {below}, "limit": {"1"}, "order": {"newest"}}
-	if q.call(q.ctx, http.MethodGet, "/api/v1/history/messages?"+v.Encode(), nil, &page) == nil && len(page.Items) > 0 {
-		fmt.Fprintf(q.errs, "millrace: %s itself has nothing to show, but topics below it have, such as %s: write '%s'\n",
-			visible(filter), visible(page.Items[0].Topic), visible(strings.TrimSuffix(below, "+/#")+"#"))
+	if a.call(a.ctx, http.MethodGet, "/api/v1/history/messages?"+v.Encode(), nil, &page) == nil && len(page.Items) > 0 {
+		fmt.Fprintf(a.errs, "millrace: no messages on %s, but there are messages on subtopics such as %s; try '%s'\n",
+			printable(filter), printable(page.Items[0].Topic), printable(strings.TrimSuffix(below, "+/#")+"#"))
 	}
 }
 
 func historyForgetCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var yes bool
 	c := &cobra.Command{
-		Use: "forget FILTER", Short: "Have nobody see any more what was published", Args: takes(1, 1),
-		Long: `Have nobody see any more what was published until now to topics that match a filter. What is published from now on is remembered, unless
-history.exclude has the topics; what is retained stays. It leaves the disk some time after history.max_age.`,
+		Use: "forget FILTER", Short: "Remove messages from history queries", Args: argRange(1, 1),
+		Long: `Hide all messages published so far on matching topics from history queries. The data stays
+on disk until some time after it reaches history.max_age.
+
+New messages are still recorded unless history.exclude matches their topic. Retained messages
+are not affected.`,
 		Example: "  millrace history forget 'people/#'",
 	}
-	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
-	return q.run(c, func(args []string) error {
-		if err := confirm(c, yes, "forgets all that was published to %s", args[0]); err != nil {
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	return q.bind(c, func(args []string) error {
+		if err := confirm(c, yes, "this permanently removes all messages matching %s from the history", args[0]); err != nil {
 			return err
 		}
 		if err := q.call(q.ctx, http.MethodDelete, "/api/v1/history/messages?filter="+url.QueryEscape(args[0]), nil, nil); err != nil {
 			return err
 		}
-		return q.say(map[string]string{"forgotten": args[0]}, "forgot %s", args[0])
+		return q.printResult(map[string]string{"forgotten": args[0]}, "removed messages matching %s from the history", args[0])
 	})
 }
 
 func retainedCommand() *cobra.Command {
-	q := queueOptions{csv: true}
+	q := adminCommand{csv: true}
 	var at pastTimeFlag
 	c := &cobra.Command{
-		Use: "retained [FILTER]", Short: "Show what is retained, or was", Args: takes(0, 1),
-		Long: `Show retained messages by topic, those that match a filter or all: of now, or with --at as they were.
-docs/history.md tells more.
+		Use: "retained [FILTER]", Short: "List current or past retained messages", Args: argRange(0, 1),
+		Long: `List the retained messages that match a topic filter, or all of them, sorted by topic. Use
+--at to see the retained messages at an earlier time. See docs/history.md for details.
 
-A time is ` + momentHelp + `.`,
+Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace retained 'lights/#'
   millrace retained 'lights/#' --at 14:32`,
 	}
-	c.Flags().Var(&at, "at", "show what was retained then")
-	return q.run(c, func(args []string) error {
+	c.Flags().Var(&at, "at", "show the retained messages as of this time")
+	return q.bind(c, func(args []string) error {
 		v := url.Values{"filter": append(args, "#")[:1]}
 		if !at.IsZero() {
 			v.Set("at", at.String())
 		}
-		return eachPage(q.ctx, &q.adminFlags, "/api/v1/history/retained", "after", v, func(list []admin.PastMessage) (bool, error) { return true, q.print(list) })
+		return eachPage(q.ctx, &q.adminFlags, "/api/v1/history/retained", "after", v, func(list []admin.PastMessage) (bool, error) { return true, q.printMessages(list) })
 	})
 }
 
-// history prints what a node remembers, the last messages of it unless that is 0.
-func (q *queueOptions) history(filter string, since, until *pastTimeFlag, last int) error {
+// printHistory prints the history messages that match filter in the given time range. If last is
+// not 0, it prints only that many of the newest messages.
+func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, last int) error {
 	v := url.Values{"filter": {filter}}
 	for name, at := range map[string]*pastTimeFlag{"since": since, "until": until} {
 		if !at.IsZero() {
@@ -177,41 +185,43 @@ func (q *queueOptions) history(filter string, since, until *pastTimeFlag, last i
 	asked := v.Encode()
 	v.Set("limit", "1000")
 	if last == 0 {
-		err := eachPage(q.ctx, &q.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) { return true, q.print(list) })
+		err := eachPage(a.ctx, &a.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) { return true, a.printMessages(list) })
 		if err == nil {
-			q.noteGaps(asked)
+			a.warnAboutGaps(asked)
 		}
 		return err
 	}
 	v.Set("order", "newest")
 	var all []admin.PastMessage
-	err := eachPage(q.ctx, &q.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) {
+	err := eachPage(a.ctx, &a.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) {
 		all = append(all, list[:min(len(list), last-len(all))]...)
 		return len(all) < last, nil
 	})
 	slices.Reverse(all)
-	return errors.Join(err, q.print(all))
+	return errors.Join(err, a.printMessages(all))
 }
 
-// gapPatience is how long the answer about gaps is waited for: every node takes part in it.
-const gapPatience = 3 * time.Second
+// gapQueryTimeout limits the query for history gaps, which can be slow because it involves every
+// node.
+const gapQueryTimeout = 3 * time.Second
 
-// noteGaps says on standard error of which times messages may be missing in the answer to a query.
-func (q *queueOptions) noteGaps(query string) {
-	ctx, cancel := context.WithTimeout(q.ctx, gapPatience)
+// warnAboutGaps prints to standard error the time ranges in which the result of a history query may
+// be incomplete.
+func (a *adminCommand) warnAboutGaps(query string) {
+	ctx, cancel := context.WithTimeout(a.ctx, gapQueryTimeout)
 	defer cancel()
-	var gaps admin.Page[admin.Gap] // none after an error: the messages are shown all the same
-	_ = q.call(ctx, http.MethodGet, "/api/v1/history/gaps?"+query, nil, &gaps)
+	var gaps admin.Page[admin.Gap] // stays empty on error; the warning is best effort
+	_ = a.call(ctx, http.MethodGet, "/api/v1/history/gaps?"+query, nil, &gaps)
 	for _, g := range gaps.Items {
-		fmt.Fprintf(q.errs, "millrace: messages from %s to %s may be missing: %s\n",
-			dateOf(g.Since).Local().Format(time.DateTime), dateOf(g.Until).Local().Format(time.DateTime), visible(g.Detail))
+		fmt.Fprintf(a.errs, "millrace: messages from %s to %s may be missing: %s\n",
+			parseAPITime(g.Since).Local().Format(time.DateTime), parseAPITime(g.Until).Local().Format(time.DateTime), printable(g.Detail))
 	}
 }
 
-// print prints messages of the past, a line each.
-func (q *queueOptions) print(list []admin.PastMessage) error {
-	q.printed += len(list)
-	table := csv.NewWriter(q.out)
+// printMessages prints history messages in the selected output format, one per line.
+func (a *adminCommand) printMessages(list []admin.PastMessage) error {
+	a.printed += len(list)
+	table := csv.NewWriter(a.out)
 	for i := range list {
 		m := &list[i]
 		payload := string(m.PayloadBase64)
@@ -222,17 +232,17 @@ func (q *queueOptions) print(list []admin.PastMessage) error {
 			payload = m.Sparkplug.String()
 		}
 		var err error
-		switch q.output {
+		switch a.output {
 		case "json":
-			err = writeJSON(q.out, m)
+			err = writeJSON(a.out, m)
 		case "csv":
 			err = table.Write([]string{m.Time, m.Topic, m.Client, payload})
 		default:
-			words := []string{visible(m.Topic), visible(payload)}
+			words := []string{printable(m.Topic), printable(payload)}
 			if at, unknown := time.Parse(time.RFC3339, m.Time); unknown == nil {
 				words = append([]string{at.Local().Format("2006-01-02 15:04:05.000")}, words...)
 			}
-			_, err = fmt.Fprintln(q.out, strings.Join(words, "  "))
+			_, err = fmt.Fprintln(a.out, strings.Join(words, "  "))
 		}
 		if err != nil {
 			return err

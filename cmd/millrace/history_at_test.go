@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// Each topic that matches has its last message, also one that a page of the tree has no room for.
-func TestHistoryAtAMoment(t *testing.T) {
+// history --at prints the last message of every matching topic, including payloads too large for a
+// page of the topic listing.
+func TestHistoryAtPrintsLastMessagePerTopic(t *testing.T) {
 	b := broker(t, "history.enabled=true", "history.max_rate=0")
 	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
 	large := strings.Repeat("x", 600_000)
@@ -25,7 +26,7 @@ func TestHistoryAtAMoment(t *testing.T) {
 		"# --at 1h":             "",
 		"# --until 2h":          "",
 	} {
-		// a slow disk has them later
+		// Poll, because a slow disk delays the history.
 		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(20 * time.Millisecond) {
 			out, err := command(t, "", append([]string{"history"}, strings.Fields(words)...)...)
 			got := strings.ReplaceAll(times.ReplaceAllString(out, ""), large, "large")

@@ -8,22 +8,22 @@ import (
 	"time"
 )
 
-// People say a time in many ways.
-func TestMoments(t *testing.T) {
+// Time flags accept durations, times of day and dates.
+func TestParsePastTime(t *testing.T) {
 	now := time.Date(2026, 3, 1, 14, 0, 0, 0, time.UTC)
 	for text, want := range map[string]string{
 		"10m": "2026-03-01T13:50:00Z", "1d": "2026-02-28T14:00:00Z", "13:59": "2026-03-01T13:59:00Z", "14:00:01": "2026-02-28T14:00:01Z",
 		"2026-01-02": "2026-01-02T00:00:00Z", "2026-01-02 03:04": "2026-01-02T03:04:00Z", "2026-01-02T03:04:05+01:00": "2026-01-02T02:04:05Z",
 		"yesterday": "", "25:00": "", "": "",
 	} {
-		got, err := parseMoment(text, now)
+		got, err := parsePastTime(text, now)
 		if (err != nil) != (want == "") || err == nil && got.UTC().Format(time.RFC3339) != want {
 			t.Errorf("%q: %v, %v, want %s", text, got, err, want)
 		}
 	}
 }
 
-// A device has published, and somebody asks what.
+// history prints published messages in each output format and gives helpful hints and errors.
 func TestHistoryCommand(t *testing.T) {
 	b := broker(t)
 	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
@@ -45,7 +45,7 @@ func TestHistoryCommand(t *testing.T) {
 		}
 	}
 	var hint strings.Builder
-	if err := run([]string{"history", "site"}, nil, &hint, &hint); err != nil || !strings.Contains(hint.String(), "write 'site/#'") {
+	if err := run([]string{"history", "site"}, nil, &hint, &hint); err != nil || !strings.Contains(hint.String(), "try 'site/#'") {
 		t.Errorf("a level that has nothing itself: %q, %v", &hint, err)
 	}
 	if _, err := command(t, "", "history", "#", "--since", "noon"); err == nil || !strings.Contains(err.Error(), "14:32") {
@@ -56,7 +56,8 @@ func TestHistoryCommand(t *testing.T) {
 	}
 }
 
-// A device that connects for each message may be on two loops within a millisecond.
+// History preserves the order of a client that reconnects for each message, even if it uses two
+// event loops within one millisecond.
 func TestHistoryKeepsOrderOverConnections(t *testing.T) {
 	b := broker(t, "node.loops=2")
 	var want strings.Builder
@@ -72,17 +73,17 @@ func TestHistoryKeepsOrderOverConnections(t *testing.T) {
 	}
 }
 
-// Who asks is told when the answer is not whole, beside it and not in it.
-func TestHistoryTellsOfGaps(t *testing.T) {
+// history warns about gaps on standard error and keeps the warning out of standard output.
+func TestHistoryWarnsAboutGaps(t *testing.T) {
 	t.Setenv("MILLRACE_ADMIN_URL", broker(t, "history.exclude=secret/#").admin)
 	var out, notes strings.Builder
-	// a node that is slow to answer is not waited for
+	// Retry, because the gap query times out on a slow node.
 	for deadline := time.Now().Add(time.Minute); notes.Len() == 0 && time.Now().Before(deadline); {
 		if err := run([]string{"history", "#"}, nil, &out, &notes); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if out.Len() > 0 || !strings.Contains(notes.String(), "may be missing: some of the topics are not remembered") {
+	if out.Len() > 0 || !strings.Contains(notes.String(), "may be missing: some matching topics are excluded from the history") {
 		t.Errorf("%q, and beside it %q", &out, &notes)
 	}
 }

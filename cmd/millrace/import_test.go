@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-// What the command writes is a configuration that a node starts with.
+// config import produces a configuration that passes config check.
 func TestConfigImport(t *testing.T) {
 	dir := t.TempDir()
 	file := filesIn(t, dir)
 	conf := file("mosquitto.conf", "listener 18831 127.0.0.1\nacl_file "+file("acl", "topic read a\n")+"\nallow_anonymous true\nqueue_qos0_messages true\n")
 	out, err := command(t, "", "config", "import", conf)
-	if err != nil || !strings.Contains(out, "mosquitto.conf:4: queue_qos0_messages: no equal") {
+	if err != nil || !strings.Contains(out, "mosquitto.conf:4: queue_qos0_messages: ignored: ") {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	yaml := file("millrace.yaml", out)
@@ -28,8 +28,24 @@ func TestConfigImport(t *testing.T) {
 	}
 }
 
-// Rules of EMQX are rules that a node takes, and decide the same.
-func TestImportOfEMQX(t *testing.T) {
+// A refused import writes no configuration, and its error names the file and line.
+func TestRefusedImportWritesNothing(t *testing.T) {
+	file := filesIn(t, t.TempDir())
+	for conf, want := range map[string]string{
+		file("a.conf", "listener 1883\nallow_anonymous true\nacl_fiel /acl\n"):              "a.conf:3: acl_fiel: unknown",
+		file("b.conf", "listener 1883\nacl_file "+file("acl", "topic eat a b\nnonsense\n")): "acl:2",
+		file("emqx.conf", "mqtt.max_inflight = 8\nauthorisation.no_match = deny\n"):         "emqx.conf:2: authorisation.no_match: unknown",
+		file("acl.conf", "{allow, all}.\n{deny, {ipaddrs, []}}.\n"):                         "acl.conf:2: ",
+	} {
+		out, err := command(t, "", "config", "import", conf)
+		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(out, "listeners:") || strings.Contains(out, "rules:") {
+			t.Errorf("%s: got %v, want %q; output:\n%s", conf, err, want, out)
+		}
+	}
+}
+
+// Imported EMQX rules are valid and make the same authorization decisions as the originals.
+func TestImportedEMQXRulesDecideTheSame(t *testing.T) {
 	file := filesIn(t, t.TempDir())
 	acl := file("acl.conf", `{allow, {username, {re, "^dash"}}, subscribe, ["$SYS/#"]}.
 {deny, all, subscribe, ["$SYS/#", {eq, "#"}]}.
@@ -52,9 +68,9 @@ func TestImportOfEMQX(t *testing.T) {
 			t.Errorf("%s: %s", args, said)
 		}
 	}
-	// a node starts with what comes of its configuration, once it has these rules
+	// The imported configuration is valid once it points to these rules.
 	conf := file("emqx.conf", "node {\n  name = a\n}\nauthorization.sources = [{type = file, path = \""+acl+"\"}]\n")
-	if out, err = command(t, "", "config", "import", conf); err != nil || !strings.Contains(out, "emqx.conf:4: authorization.sources.1.path: make the rules of it") {
+	if out, err = command(t, "", "config", "import", conf); err != nil || !strings.Contains(out, "emqx.conf:4: authorization.sources.1.path: the node will not start until") {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	yaml := file("millrace.yaml", strings.Replace(out, "rules: rules.yaml", "rules: "+rules, 1))

@@ -16,32 +16,33 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 )
 
-// kubernetesCommand is what a Job of the Helm chart runs before anything is installed or changed.
+// kubernetesCommand returns the hidden command that the Helm chart runs in a Job before each
+// install or upgrade.
 func kubernetesCommand() *cobra.Command {
 	var o kubernetesSetupJob
 	var account, scheme string
 	c := &cobra.Command{
-		Use: "kubernetes NAME", Hidden: true, Args: takes(1, 1),
-		Short: "Prepare a namespace for what the Helm chart is about to do: make its Secret, take nodes out that are to go",
+		Use: "kubernetes NAME", Hidden: true, Args: argRange(1, 1),
+		Short: "Helm hook: create the cluster Secret and remove nodes before a scale-down",
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx, stop := interruptible(c)
 			defer stop()
-			api, err := inCluster(account)
+			api, err := newInClusterAPI(account)
 			if err != nil {
 				return err
 			}
-			o.name, o.call = args[0], queueOptions{ctx: ctx, out: c.OutOrStdout(), errs: c.ErrOrStderr()}
-			o.call.url = fmt.Sprintf("%[1]s://%[2]s-0.%[2]s-nodes:18083", scheme, o.name)
+			o.name, o.admin = args[0], adminCommand{ctx: ctx, out: c.OutOrStdout(), errs: c.ErrOrStderr()}
+			o.admin.url = fmt.Sprintf("%[1]s://%[2]s-0.%[2]s-nodes:18083", scheme, o.name)
 			return o.run(api)
 		},
 	}
-	c.Flags().StringVar(&o.secret, "secret", "", "`name` of the Secret; it is left alone if it is there")
-	c.Flags().StringVar(&scheme, "scheme", "http", "how the nodes' admin listeners are spoken to")
-	c.Flags().IntVar(&o.replicas, "replicas", 0, "how many nodes there are to be")
-	c.Flags().StringVar(&account, "account", "/var/run/secrets/kubernetes.io/serviceaccount", "`folder` of the service account")
+	c.Flags().StringVar(&o.secret, "secret", "", "`name` of the Secret to create if it does not exist")
+	c.Flags().StringVar(&scheme, "scheme", "http", "URL scheme of the nodes' admin API: http or https")
+	c.Flags().IntVar(&o.replicas, "replicas", 0, "desired number of nodes")
+	c.Flags().StringVar(&account, "account", "/var/run/secrets/kubernetes.io/serviceaccount", "`directory` with the service account credentials")
 	return c
 }
 
@@ -49,40 +50,40 @@ func kubernetesCommand() *cobra.Command {
 type kubernetesSetupJob struct {
 	name, secret string
 	replicas     int
-	call         queueOptions // to the first node, which stays
+	admin        adminCommand // admin API client for node 0, which a scale-down keeps
 }
 
-func (o *kubernetesSetupJob) run(api *kubernetesAPI) error {
-	token, err := o.makeSecret(api)
+func (j *kubernetesSetupJob) run(api *kubernetesAPI) error {
+	token, err := j.ensureSecret(api)
 	if err != nil {
-		return fmt.Errorf("secret %s: %w", o.secret, err)
+		return fmt.Errorf("secret %s: %w", j.secret, err)
 	}
 	var set struct {
 		Spec struct{ Replicas int }
 	}
-	switch err := api.do(o.call.ctx, http.MethodGet, "/apis/apps/v1", "statefulsets/"+o.name, nil, &set); {
-	case errors.Is(err, fs.ErrNotExist): // this is the first installation
+	switch err := api.do(j.admin.ctx, http.MethodGet, "/apis/apps/v1", "statefulsets/"+j.name, nil, &set); {
+	case errors.Is(err, fs.ErrNotExist): // first install: no StatefulSet yet
 		return nil
 	case err != nil:
 		return err
 	}
-	o.call.token = token
-	for i := set.Spec.Replicas - 1; i >= o.replicas; i-- {
-		if err := o.takeOut(api, fmt.Sprintf("%s-%d", o.name, i)); err != nil {
+	j.admin.token = token
+	for i := set.Spec.Replicas - 1; i >= j.replicas; i-- {
+		if err := j.decommission(api, fmt.Sprintf("%s-%d", j.name, i)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// makeSecret gives the admin token of the Secret, which it makes if there is none.
-func (o *kubernetesSetupJob) makeSecret(api *kubernetesAPI) (token string, err error) {
+// ensureSecret creates the Secret if it does not exist, and returns its admin token.
+func (j *kubernetesSetupJob) ensureSecret(api *kubernetesAPI) (token string, err error) {
 	type secret struct {
 		Metadata map[string]any    `json:"metadata"`
 		Data     map[string][]byte `json:"data"`
 	}
 	var s secret
-	err = api.do(o.call.ctx, http.MethodGet, "/api/v1", "secrets/"+o.secret, nil, &s)
+	err = api.do(j.admin.ctx, http.MethodGet, "/api/v1", "secrets/"+j.secret, nil, &s)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return string(s.Data["admin-token"]), err
 	}
@@ -91,41 +92,42 @@ func (o *kubernetesSetupJob) makeSecret(api *kubernetesAPI) (token string, err e
 		return "", err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	if err := cluster.MakeCertificates(dir, time.Now()); err != nil {
+	if err := mesh.MakeCertificates(dir, time.Now()); err != nil {
 		return "", err
 	}
-	s = secret{map[string]any{"name": o.secret}, map[string][]byte{"admin-token": []byte(rand.Text())}}
-	for _, name := range []string{cluster.FileCA, cluster.FileCert, cluster.FileKey} {
+	s = secret{map[string]any{"name": j.secret}, map[string][]byte{"admin-token": []byte(rand.Text())}}
+	for _, name := range []string{mesh.FileCA, mesh.FileCert, mesh.FileKey} {
 		if s.Data[name], err = os.ReadFile(filepath.Join(dir, name)); err != nil {
 			return "", err
 		}
 	}
-	fmt.Fprintf(o.call.out, "made secret %s\n", o.secret)
-	return string(s.Data["admin-token"]), api.do(o.call.ctx, http.MethodPost, "/api/v1", "secrets", &s, nil)
+	fmt.Fprintf(j.admin.out, "created secret %s\n", j.secret)
+	return string(s.Data["admin-token"]), api.do(j.admin.ctx, http.MethodPost, "/api/v1", "secrets", &s, nil)
 }
 
-// takeOut has others take what a node keeps. Its disk, of which nothing is needed then, goes with
-// its pod: a node that comes in its place begins with an empty one.
-func (o *kubernetesSetupJob) takeOut(api *kubernetesAPI, node string) error {
-	n, err := o.call.node(node)
-	if errors.Is(err, errNoNode) { // it was taken out before, or has never joined
+// decommission removes a node from the cluster after its replicas have moved to other nodes. It
+// then deletes the node's PersistentVolumeClaim, so that a later pod with the same name starts with
+// an empty disk.
+func (j *kubernetesSetupJob) decommission(api *kubernetesAPI, node string) error {
+	n, err := j.admin.findNode(node)
+	if errors.Is(err, errNoNode) { // already removed, or never joined
 		return nil
 	}
 	if err == nil {
-		err = o.call.remove(n, "")
+		err = j.admin.removeNode(n, "")
 	}
 	if err != nil {
-		return fmt.Errorf("node %s cannot go: %w", node, err)
+		return fmt.Errorf("failed to remove node %s: %w", node, err)
 	}
-	fmt.Fprintf(o.call.out, "others have what node %s kept\n", node)
-	err = api.do(o.call.ctx, http.MethodDelete, "/api/v1", "persistentvolumeclaims/data-"+node, nil, nil)
-	if errors.Is(err, fs.ErrNotExist) { // it has no disk
+	fmt.Fprintf(j.admin.out, "removed node %s; its replicas moved to other nodes\n", node)
+	err = api.do(j.admin.ctx, http.MethodDelete, "/api/v1", "persistentvolumeclaims/data-"+node, nil, nil)
+	if errors.Is(err, fs.ErrNotExist) { // the node has no persistent volume
 		return nil
 	}
 	return err
 }
 
-// kubernetesAPI is the API server of the cluster that a pod runs in, for one namespace.
+// kubernetesAPI is a minimal Kubernetes API client for one namespace.
 type kubernetesAPI struct {
 	client    http.Client
 	server    string
@@ -133,11 +135,12 @@ type kubernetesAPI struct {
 	token     string
 }
 
-// inCluster finds it as a pod does, by its environment and the folder of its service account.
-func inCluster(account string) (*kubernetesAPI, error) {
+// newInClusterAPI creates a Kubernetes API client from the pod's environment variables and its
+// service account directory.
+func newInClusterAPI(account string) (*kubernetesAPI, error) {
 	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" {
-		return nil, errors.New("this is for a pod: the Helm chart runs it")
+		return nil, errors.New("KUBERNETES_SERVICE_HOST is not set; this command is meant to run in a pod created by the Helm chart")
 	}
 	var files [2][]byte
 	for i, name := range []string{"token", "namespace"} {
@@ -146,7 +149,7 @@ func inCluster(account string) (*kubernetesAPI, error) {
 			return nil, err
 		}
 	}
-	pool, err := authorities("service account", filepath.Join(account, "ca.crt"))
+	pool, err := loadCertPool("service account", filepath.Join(account, "ca.crt"))
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +159,8 @@ func inCluster(account string) (*kubernetesAPI, error) {
 	}, nil
 }
 
-// do asks for an object of the namespace; fs.ErrNotExist: there is none.
+// do sends a request for an object in the namespace. It returns an error that wraps fs.ErrNotExist
+// if the object does not exist.
 func (k *kubernetesAPI) do(ctx context.Context, method, group, object string, in, out any) error {
 	body, err := jsonBody(in)
 	if err != nil {
@@ -178,7 +182,7 @@ func (k *kubernetesAPI) do(ctx context.Context, method, group, object string, in
 		return fmt.Errorf("%s: %w", object, fs.ErrNotExist)
 	case answer.StatusCode/100 != 2:
 		var why struct{ Message string }
-		_ = json.NewDecoder(answer.Body).Decode(&why) // the status says enough without it
+		_ = json.NewDecoder(answer.Body).Decode(&why) // best effort; the status is enough
 		return fmt.Errorf("%s %s: %s: %s", method, object, answer.Status, why.Message)
 	case out == nil:
 		return nil

@@ -1,4 +1,4 @@
-// Command millrace is an MQTT broker, and the tools to talk to one.
+// Command millrace runs an MQTT broker and provides client and administration tools.
 package main
 
 import (
@@ -7,10 +7,12 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 func main() {
@@ -19,10 +21,11 @@ func main() {
 	}
 }
 
-// fail says why the program ends, and ends it even when nobody reads standard error.
+// fail prints err and exits with status 1. It exits within a second even if standard error is
+// blocked.
 func fail(err error) {
 	said := make(chan struct{})
-	go func() { // ends when it has said so, or with the process
+	go func() { // exits after the write, or with the process
 		fmt.Fprintln(os.Stderr, "millrace:", err)
 		close(said)
 	}()
@@ -33,7 +36,7 @@ func fail(err error) {
 	os.Exit(1)
 }
 
-// run is the whole program but for its exit status.
+// run executes the command line args and returns its error instead of exiting.
 func run(args []string, in io.Reader, out, errs io.Writer) error {
 	root := rootCommand()
 	root.SetIn(in)
@@ -41,38 +44,63 @@ func run(args []string, in io.Reader, out, errs io.Writer) error {
 	root.SetErr(errs)
 	root.SetArgs(args)
 	c, err := root.ExecuteC()
-	return together(c, err)
+	return describeFlagGroupError(c, err)
+}
+
+// versionFlag is the value of a subcommand's --version flag. Cobra prints the command's display
+// name before the version, so setting the flag changes the display name to "millrace". A cobra
+// version template could do the same, but it would link in text/template and add 6 MB to the
+// binary.
+type versionFlag struct {
+	command *cobra.Command
+	set     bool
+}
+
+func (v *versionFlag) Type() string   { return "bool" }
+func (v *versionFlag) String() string { return strconv.FormatBool(v.set) }
+
+func (v *versionFlag) Set(text string) (err error) {
+	if v.set, err = strconv.ParseBool(text); v.set {
+		v.command.Annotations = map[string]string{cobra.CommandDisplayNameAnnotation: "millrace"}
+	}
+	return err
+}
+
+// addVersionFlag adds --version to f, a flag set of the subcommand c. The flag has no shorthand,
+// because users of other brokers expect -v to mean verbose.
+func addVersionFlag(c *cobra.Command, f *pflag.FlagSet) {
+	c.Version = versionText()
+	f.VarPF(&versionFlag{command: c}, "version", "", "show the version").NoOptDefVal = "true"
 }
 
 func rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "millrace",
-		Short: "An MQTT 3.1.1 and 5.0 broker, and the tools to talk to one",
-		Long: `An MQTT 3.1.1 and 5.0 broker, and the tools to talk to one.
+		Short: "MQTT 3.1.1 and 5.0 broker with client and admin tools",
+		Long: `Millrace is an MQTT 3.1.1 and 5.0 broker with durable queues, clustering and message history.
 
-Start a broker, listen, and publish, each in a terminal of its own:
+To get started, run each of these commands in its own terminal:
 
   millrace serve
   millrace sub 'greetings/#'
   millrace pub greetings/world hello`,
-		Args:          takes(0, 0),
+		Args:          argRange(0, 0),
 		Version:       versionText(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		RunE:          func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	root.CompletionOptions.HiddenDefaultCmd = true
-	root.SetFlagErrorFunc(wrongFlag)
-	root.SetVersionTemplate("millrace version {{.Version}}\n")
+	root.SetFlagErrorFunc(describeFlagError)
 	root.AddCommand(accessCommand(), backupCommand(), benchCommand(), clusterCommand(), configCommand(), dataCommand(), demoCommand(), explainCommand(), historyCommand(), kubernetesCommand(), pubCommand(), queueCommand(), connectorCommand(), reloadCommand(),
 		restoreCommand(), retainedCommand(), serveCommand(), subCommand(), topCommand(), traceCommand(), userCommand(), verifyCommand(), versionCommand())
 	return root
 }
 
-// interruptible returns a context that ends on an interrupt or a request to stop. Another one ends
-// the process, half a second later or more.
+// interruptible returns a context that is canceled on SIGINT or SIGTERM. A second signal terminates
+// the process if it arrives at least signalDebounce later.
 func interruptible(c *cobra.Command) (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, func() { time.AfterFunc(sameStop, stop) })
+	context.AfterFunc(ctx, func() { time.AfterFunc(signalDebounce, stop) })
 	return ctx, stop
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
-// screen is what a command wrote so far, and a way to wait for it.
+// screen collects the output of a command and lets a test wait for it.
 type screen struct {
 	mu      sync.Mutex
 	changed *sync.Cond
@@ -49,7 +49,7 @@ func (s *screen) close() {
 	s.changed.Broadcast()
 }
 
-// wait returns when the command has ended.
+// wait blocks until the command has exited.
 func (s *screen) wait() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,7 +58,7 @@ func (s *screen) wait() {
 	}
 }
 
-// await returns the text once the pattern is in it.
+// await waits until the output matches pattern and returns the output.
 func (s *screen) await(t *testing.T, pattern string) string {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
@@ -73,7 +73,7 @@ func (s *screen) await(t *testing.T, pattern string) string {
 	return s.text.String()
 }
 
-// A running is a broker started by serve.
+// running is a broker started by serve.
 type running struct {
 	url, admin string
 	screen     *screen
@@ -92,7 +92,7 @@ func broker(t *testing.T, set ...string) *running {
 	return serving(t, always(conf))
 }
 
-// always gives the same settings, also when they are reloaded.
+// always returns a configuration loader that returns conf on every call.
 func always(conf *config.Config) func() (*config.Config, error) {
 	return func() (*config.Config, error) { return conf, nil }
 }
@@ -106,23 +106,26 @@ func serving(t *testing.T, load func() (*config.Config, error)) *running {
 	}()
 	text := r.screen.await(t, "msg=ready")
 	r.url = "mqtt://" + regexp.MustCompile(`mqtt +(127\.\S+)`).FindStringSubmatch(text)[1]
-	r.admin = "http://" + regexp.MustCompile(`http +(127\.\S+)`).FindStringSubmatch(text)[1]
+	r.admin = "http://" + regexp.MustCompile(`https? +(127\.\S+)`).FindStringSubmatch(text)[1]
+	if !regexp.MustCompile(`dashboard +https?` + regexp.QuoteMeta(strings.TrimPrefix(r.admin, "http")+"/")).MatchString(text) {
+		t.Errorf("the startup banner lacks the dashboard URL:\n%s", text)
+	}
 	t.Cleanup(func() {
-		// the test's context has ended, which stops the node; a signal now would be the second,
-		// which does not wait for that
+		// The test's context is canceled, which stops the node. A signal now would count as the
+		// second one and force an exit without waiting for the shutdown.
 		r.screen.wait()
 		select {
 		case err := <-r.ended:
 			if err != nil {
 				t.Errorf("serve: %v", err)
 			}
-		default: // the test has seen it
+		default: // the test already read the result
 		}
 	})
 	return r
 }
 
-// filesIn gives who writes a file into a folder, and says where it is.
+// filesIn returns a function that writes a file in dir and returns its path.
 func filesIn(t *testing.T, dir string) func(name, text string) string {
 	return func(name, text string) string {
 		t.Helper()
@@ -134,7 +137,7 @@ func filesIn(t *testing.T, dir string) func(name, text string) string {
 	}
 }
 
-// command runs millrace with args and returns what it printed.
+// command runs millrace with args and returns its standard output.
 func command(t *testing.T, in string, args ...string) (string, error) {
 	t.Helper()
 	var out bytes.Buffer
@@ -142,7 +145,8 @@ func command(t *testing.T, in string, args ...string) (string, error) {
 	return out.String(), err
 }
 
-// start runs millrace in the background; its output and trace go to the screen.
+// start runs millrace in the background. The returned screen collects its standard output and
+// standard error.
 func start(t *testing.T, args ...string) (*screen, chan error) {
 	t.Helper()
 	s, ended := newScreen(), make(chan error, 1)
@@ -179,7 +183,7 @@ func TestPublishAndSubscribe(t *testing.T) {
 func TestJSONCarriesProperties(t *testing.T) {
 	b := broker(t)
 	out, ended := start(t, "sub", "-b", b.url, "-n", "1", "-o", "json", "-q", "1", "--subscription-id", "7", "j/#")
-	// The subscription is there once a message comes through; publish until then.
+	// Publish until a message arrives, which shows that the subscription is active.
 	var report string
 	for done := false; !done; {
 		var err error
@@ -230,7 +234,7 @@ func TestRetainedWillAndFormat(t *testing.T) {
 	}
 }
 
-func TestServeTellsWhatItDoes(t *testing.T) {
+func TestServeExposesAdminEndpointsAndLogsShutdown(t *testing.T) {
 	b := broker(t, "admin.pprof=true")
 	for path, want := range map[string]string{
 		"/readyz": "ready", "/metrics": "millrace_loops ", "/debug/pprof/heap?debug=1": "heap profile",
@@ -258,9 +262,9 @@ func TestServeTellsWhatItDoes(t *testing.T) {
 	}
 }
 
-// Supervisors signal a whole group, so that a process is told twice: that is one request to stop,
-// and clients are told in peace.
-func TestSignalsTogetherAreOne(t *testing.T) {
+// Supervisors signal a whole process group, so a process can receive the same signal twice. This
+// counts as one stop request, and the shutdown stays graceful.
+func TestDuplicateStopSignalsAreDebounced(t *testing.T) {
 	b := broker(t)
 	for range cap(b.signals) {
 		b.signals <- syscall.SIGTERM
@@ -270,7 +274,7 @@ func TestSignalsTogetherAreOne(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		in, ended := make(chan os.Signal), make(chan struct{})
-		out := distinct(in, ended)
+		out := debounceSignals(in, ended)
 		for _, s := range []struct {
 			after time.Duration
 			sig   os.Signal
@@ -293,17 +297,17 @@ func TestSignalsTogetherAreOne(t *testing.T) {
 	})
 }
 
-// A second signal ends a drain: serve does not wait for what is left of it.
+// A second stop signal makes serve return without waiting for the drain to finish.
 func TestSecondSignalEndsTheDrain(t *testing.T) {
-	defer func(span time.Duration) { sameStop = span }(sameStop)
-	sameStop = 0
+	defer func(span time.Duration) { signalDebounce = span }(signalDebounce)
+	signalDebounce = 0
 	b := broker(t)
-	b.signals <- syscall.SIGTERM // both are there before the drain can be over
+	b.signals <- syscall.SIGTERM // queue both signals before the drain can finish
 	b.signals <- syscall.SIGTERM
-	if err := <-b.ended; !errors.Is(err, errAgain) {
+	if err := <-b.ended; !errors.Is(err, errForcedShutdown) {
 		t.Errorf("serve ended with %v", err)
 	}
-	// the process would be over; here its files are in use until the node has stopped
+	// A real process would have exited. Here, wait until the node has released its files.
 	for range 2000 {
 		answer, err := http.Get(b.admin + "/livez")
 		if err != nil {
@@ -369,7 +373,7 @@ func TestClientFlagsAreChecked(t *testing.T) {
 	}
 }
 
-// The password does not show in the help text.
+// The help text does not reveal MILLRACE_PASSWORD.
 func TestHelpHidesThePassword(t *testing.T) {
 	t.Setenv("MILLRACE_PASSWORD", "s3cret")
 	out, err := command(t, "", "pub", "--help")
@@ -378,14 +382,14 @@ func TestHelpHidesThePassword(t *testing.T) {
 	}
 }
 
-// A subscriber comes back by itself when the broker does.
+// sub reconnects automatically after the broker restarts.
 func TestSubscriberReconnects(t *testing.T) {
 	first := broker(t)
 	out, ended := start(t, "sub", "-b", first.url, "-n", "1", "-q", "1", "-d", "x")
 	out.await(t, "<- SUBACK")
 	first.signals <- syscall.SIGTERM
 	<-first.ended
-	out.await(t, "connecting again")
+	out.await(t, "reconnecting in")
 	s := configFlags{mqtt: strings.TrimPrefix(first.url, "mqtt://"), admin: "127.0.0.1:0", data: t.TempDir()}
 	conf, err := s.load()
 	if err != nil {
@@ -402,7 +406,7 @@ func TestSubscriberReconnects(t *testing.T) {
 	out.await(t, "(?m)^back$")
 }
 
-// A folder is checked while no node has it; the status says whether it is sound.
+// data check requires a stopped node, and fails if the data directory is damaged.
 func TestDataCheck(t *testing.T) {
 	b := broker(t)
 	dir := regexp.MustCompile(`data +(/\S+)`).FindStringSubmatch(b.screen.await(t, "msg=ready"))[1]
@@ -415,14 +419,14 @@ func TestDataCheck(t *testing.T) {
 	b.signals <- syscall.SIGTERM
 	<-b.ended
 	out, err := command(t, "", "data", "check", "--data-dir", dir)
-	if err != nil || !strings.Contains(out, "1 retained") || !strings.HasSuffix(out, "sound\n") {
+	if err != nil || !strings.Contains(out, "1 retained") || !strings.HasSuffix(out, "no problems found\n") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	if err := os.RemoveAll(filepath.Join(dir, "state")); err != nil {
 		t.Fatal(err)
 	}
 	out, err = command(t, "", "data", "check", "--data", dir)
-	if err == nil || !strings.Contains(out, "damaged: state: is missing") || !strings.Contains(out, "millrace restore") {
+	if err == nil || !strings.Contains(out, "damaged: state: the directory is missing") || !strings.Contains(out, "millrace restore") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	out, err = command(t, "", "data", "check", "--data", dir, "-o", "json")

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra/doc"
 )
 
-// With the tag manual the program writes what packages have beside it, man pages and completions,
-// into a folder, and does nothing else. So the one that people run is without what makes them.
+// With the "manual" build tag, the program only writes man pages and shell completions to a
+// directory and exits. The tag keeps the man page generator out of the release binary.
 func init() {
 	if err := writeManual(os.Args[1]); err != nil {
 		log.Fatal(err)

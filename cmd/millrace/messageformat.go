@@ -9,11 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// messageJSON is a message as -o json shows it. Payload or PayloadBase64 is there, whichever fits.
+// messageJSON is a message in -o json output. Payload is set for text, and PayloadBase64 for binary
+// data.
 type messageJSON struct {
 	Time          string            `json:"time"`
 	Topic         string            `json:"topic"`
@@ -25,8 +26,8 @@ type messageJSON struct {
 	Properties    *admin.Properties `json:"properties,omitempty"`
 }
 
-// recordOf is a received message.
-func recordOf(p *mqtt.Publish, now time.Time) messageJSON {
+// newMessageJSON converts a message received at time now to its JSON form.
+func newMessageJSON(p *mqtt.Publish, now time.Time) messageJSON {
 	r := messageJSON{
 		Time: now.Format(time.RFC3339Nano), Topic: string(p.Topic), QoS: p.QoS, Retain: p.Retain, Dup: p.Dup,
 		Properties: admin.PropertiesOf(&p.Properties),
@@ -35,16 +36,19 @@ func recordOf(p *mqtt.Publish, now time.Time) messageJSON {
 	return r
 }
 
-// writeJSON writes one line.
+// writeJSON writes v as one line of JSON.
 func writeJSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
 	return e.Encode(v)
 }
 
-const formatHelp = `%t topic, %p payload, %x payload in hexadecimal, %l its length, %q QoS, %r 1 if retained, %d 1 if sent again,
-%c content type, %R response topic, %D correlation data, %E message expiry in seconds, %P user properties,
-%I time (RFC 3339), %U seconds since 1970, %j everything as JSON, %% a percent sign, \n and \t as usual`
+const formatHelp = `  %t topic               %p payload             %x payload in hex
+  %l payload length      %q QoS                 %r retain flag (0 or 1)
+  %d DUP flag (0 or 1)   %c content type        %R response topic
+  %D correlation data    %E expiry in seconds   %P user properties
+  %I time (RFC 3339)     %U Unix time           %j whole message as JSON
+  %% a percent sign      \n newline             \t tab`
 
 // outputFormat is a parsed --format.
 type outputFormat []func(w *strings.Builder, p *mqtt.Publish, now time.Time)
@@ -73,9 +77,9 @@ var verbs = map[byte]func(w *strings.Builder, p *mqtt.Publish, now time.Time){
 		w.WriteString(strconv.FormatInt(now.Unix(), 10))
 	},
 	'j': func(w *strings.Builder, p *mqtt.Publish, now time.Time) {
-		text, err := json.Marshal(recordOf(p, now))
+		text, err := json.Marshal(newMessageJSON(p, now))
 		if err != nil {
-			panic(err) // a record has nothing that JSON cannot say
+			panic(err) // messageJSON can always be marshaled
 		}
 		w.Write(text)
 	},
@@ -97,8 +101,8 @@ func digit(b bool) byte {
 	return '0'
 }
 
-// parseLayout reads a --format.
-func parseLayout(text string) (outputFormat, error) {
+// parseOutputFormat parses the template of the --format flag.
+func parseOutputFormat(text string) (outputFormat, error) {
 	text = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\t`, "\t").Replace(text)
 	var l outputFormat
 	for text != "" {
@@ -110,7 +114,7 @@ func parseLayout(text string) (outputFormat, error) {
 			break
 		}
 		if rest == "" || verbs[rest[0]] == nil {
-			return nil, fmt.Errorf("--format: %%%.1s is unknown; known are:\n%s", rest, formatHelp)
+			return nil, fmt.Errorf("invalid --format: unknown placeholder %%%.1s; valid placeholders are:\n%s", rest, formatHelp)
 		}
 		l = append(l, verbs[rest[0]])
 		text = rest[1:]
@@ -118,10 +122,10 @@ func parseLayout(text string) (outputFormat, error) {
 	return l, nil
 }
 
-// write writes one line.
-func (l outputFormat) write(w io.Writer, p *mqtt.Publish, now time.Time) error {
+// write formats p and writes it to w, followed by a newline.
+func (f outputFormat) write(w io.Writer, p *mqtt.Publish, now time.Time) error {
 	var b strings.Builder
-	for _, part := range l {
+	for _, part := range f {
 		part(&b, p, now)
 	}
 	b.WriteByte('\n')

@@ -7,15 +7,15 @@ import (
 	"testing"
 )
 
-// A password that is asked for is never shown, however quickly it is typed.
-func TestPasswordsAreAskedFor(t *testing.T) {
+// A password typed at a prompt is never echoed, even if it is typed immediately.
+func TestPasswordPromptDoesNotEcho(t *testing.T) {
 	b := broker(t)
 	for _, c := range []struct {
 		args    []string
-		answers []string // after what
+		answers []string // pairs of prompt and input
 	}{
 		{[]string{"user", "add", "-a", b.admin, "anna"}, []string{"Password for anna:", "sesame\rsesame\r"}},
-		{[]string{"user", "passwd", "-a", b.admin, "anna"}, []string{"Password for anna:", "opened\r", "Once more:", "opened\r"}},
+		{[]string{"user", "passwd", "-a", b.admin, "anna"}, []string{"Password for anna:", "opened\r", "Confirm password:", "opened\r"}},
 		{[]string{"pub", "-b", b.url, "-q", "1", "-u", "anna", "greetings", "hello"}, []string{"Password for anna", "opened\r"}},
 	} {
 		o := onConsole(t, exec.Command(os.Args[0], c.args...))

@@ -8,16 +8,17 @@ import (
 	"golang.org/x/term"
 )
 
-// passwordPrompt is a terminal that shows nothing of what is typed. That holds before a question is
-// there, since programs answer at once.
+// passwordPrompt reads passwords from a terminal without echo. Echo is disabled before the first
+// prompt is printed, because a script may send the password immediately.
 type passwordPrompt struct {
 	*term.Terminal
 	fd  int
 	old *term.State
 }
 
-// openAsking takes the terminal that in is; nil: it is none. close gives it back.
-func openAsking(in io.Reader, out io.Writer) (*passwordPrompt, error) {
+// openPasswordPrompt puts the terminal in raw mode until close is called. It returns nil if in is
+// not a terminal.
+func openPasswordPrompt(in io.Reader, out io.Writer) (*passwordPrompt, error) {
 	f, ok := in.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return nil, nil
@@ -34,15 +35,15 @@ func openAsking(in io.Reader, out io.Writer) (*passwordPrompt, error) {
 	return a, nil
 }
 
-func (a *passwordPrompt) close() { _ = term.Restore(a.fd, a.old) }
+func (p *passwordPrompt) close() { _ = term.Restore(p.fd, p.old) }
 
-var errNotAnswered = errors.New("no password was typed")
+var errNoPassword = errors.New("no password was entered")
 
-// read asks for a password.
-func (a *passwordPrompt) read(prompt string) ([]byte, error) {
-	text, err := a.ReadPassword(prompt)
+// read prints prompt and reads a password.
+func (p *passwordPrompt) read(prompt string) ([]byte, error) {
+	text, err := p.ReadPassword(prompt)
 	if errors.Is(err, io.EOF) { // Ctrl-C, Ctrl-D
-		err = errNotAnswered
+		err = errNoPassword
 	}
 	return []byte(text), err
 }

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -28,16 +28,16 @@ type pubOptions struct {
 	interval time.Duration
 	output   string
 
-	topic, message string // as flags
+	topic, message string // from --topic and --message
 
 	contentType, responseTopic, correlation string
 	expiry                                  time.Duration
 	text                                    bool
 	properties                              []string
 
-	payloads chan payloadOrError // closed at the end
-	waiting  []*unackedPublish   // in the order of publishing
-	started  bool                // something was published
+	payloads chan payloadOrError // closed at the end of the input
+	unacked  []*unackedPublish   // unacknowledged messages, oldest first
+	started  bool                // true after the first publish
 	report   func(*client.Token) error
 }
 
@@ -45,11 +45,13 @@ func pubCommand() *cobra.Command {
 	o := new(pubOptions)
 	c := &cobra.Command{
 		Use:        "pub TOPIC [MESSAGE]",
-		Short:      "Publish messages",
+		Short:      "Publish messages to a topic",
 		SuggestFor: []string{"publish", "send"},
-		Long: `Publish a message, or a message for each line of standard input, and wait until the broker has
-taken them all. With --lines a lost connection is made again, and what the broker had not taken is
-published again.`,
+		Long: `Publish a message, or one message per line of standard input, and wait until the broker has
+accepted all of them.
+
+With --lines, the command reconnects after a lost connection and resends unacknowledged
+messages.`,
 		Example: `  millrace pub greetings/world hello
   millrace pub -q 1 -r config/lamp '{"on":true}'
   millrace pub -r --empty config/lamp                        # removes the retained message
@@ -57,9 +59,9 @@ published again.`,
   millrace pub -f picture.jpg --content-type image/jpeg camera/1
   millrace pub -b mqtts://broker.example.com -u me --password-file pw alerts fire
   millrace pub -D partition-key=42 -o json '$queue/orders' '{"id":7}'`,
-		Args: func(_ *cobra.Command, args []string) error { _, err := o.words(args); return err },
+		Args: func(_ *cobra.Command, args []string) error { _, err := o.topicAndMessage(args); return err },
 		RunE: func(c *cobra.Command, args []string) error {
-			words, err := o.words(args)
+			words, err := o.topicAndMessage(args)
 			if err != nil {
 				return err
 			}
@@ -68,30 +70,30 @@ published again.`,
 	}
 	f := c.Flags()
 	f.SortFlags = false
-	f.Uint8VarP(&o.qos, "qos", "q", 0, "quality of service: 0, 1 or 2 (default 0; 1 for queues and with --lines)")
-	f.BoolVarP(&o.retain, "retain", "r", false, "retain the message")
+	f.Uint8VarP(&o.qos, "qos", "q", 0, "QoS level: 0, 1 or 2 (default 0, or 1 for queues and with --lines)")
+	f.BoolVarP(&o.retain, "retain", "r", false, "publish as a retained message")
 	f.BoolVarP(&o.lines, "lines", "l", false, "publish each line of standard input as a message")
-	f.StringVarP(&o.file, "file", "f", "", "publish the contents of a `file`; -: of standard input")
-	f.BoolVar(&o.empty, "empty", false, "publish a message without payload")
-	f.IntVarP(&o.count, "count", "n", 1, "publish the message so many times; 0: until interrupted")
-	spanVar(f, &o.interval, "interval", "", 0, "time between two messages")
-	f.StringVarP(&o.output, "output", "o", "text", "text: nothing unless it fails; json: a line for each message taken")
-	f.StringVar(&o.contentType, "content-type", "", "content type (5.0)")
-	f.StringVar(&o.responseTopic, "response-topic", "", "`topic` for replies (5.0)")
-	f.StringVar(&o.correlation, "correlation", "", "correlation data (5.0)")
-	spanVar(f, &o.expiry, "expiry", "e", 0, "how long the message is good for (5.0)")
-	f.BoolVar(&o.text, "utf8", false, "declare the payload to be UTF-8 text (5.0)")
-	f.StringArrayVarP(&o.properties, "user-property", "D", nil, "user property, as `key=value`; may be repeated (5.0)")
-	f.StringVarP(&o.topic, "topic", "t", "", "the topic, in place of TOPIC")
-	f.StringVarP(&o.message, "message", "m", "", "the message, in place of MESSAGE")
-	o.add(c)
-	foreignFlagHints{"-c": "write --clean-start=false", "-L": "write -b mqtt://HOST TOPIC", "-n": "a message without payload is --empty", "-s": "write --file -"}.answer(c)
+	f.StringVarP(&o.file, "file", "f", "", "publish the contents of a `file`; use - for standard input")
+	f.BoolVar(&o.empty, "empty", false, "publish a message with an empty payload")
+	f.IntVarP(&o.count, "count", "n", 1, "number of times to publish the message (0 means until interrupted)")
+	durationVar(f, &o.interval, "interval", "", 0, "delay between messages")
+	f.StringVarP(&o.output, "output", "o", "text", "output format: text (errors only) or json (one line per accepted message)")
+	f.StringVar(&o.contentType, "content-type", "", "content type of the payload (MQTT 5)")
+	f.StringVar(&o.responseTopic, "response-topic", "", "response `topic` for request/response (MQTT 5)")
+	f.StringVar(&o.correlation, "correlation", "", "correlation data for request/response (MQTT 5)")
+	durationVar(f, &o.expiry, "expiry", "e", 0, "message expiry interval, or TTL (MQTT 5)")
+	f.BoolVar(&o.text, "utf8", false, "mark the payload as UTF-8 text (MQTT 5)")
+	f.StringArrayVarP(&o.properties, "user-property", "D", nil, "user property, as `key=value` (repeatable; MQTT 5)")
+	f.StringVarP(&o.topic, "topic", "t", "", "topic, as an alternative to the TOPIC argument")
+	f.StringVarP(&o.message, "message", "m", "", "payload, as an alternative to the MESSAGE argument")
+	o.addTo(c)
+	foreignFlagHints{"-c": "use --clean-start=false", "-L": "use -b mqtt://HOST TOPIC", "-n": "use --empty to publish an empty payload", "-s": "use --file -"}.attachTo(c)
 	return c
 }
 
-// words gives the topic and the message, if there is one, from the arguments or from the flags of
-// mosquitto_pub.
-func (o *pubOptions) words(args []string) ([]string, error) {
+// topicAndMessage returns the topic and, if present, the message. They come from the arguments or
+// from the mosquitto_pub-style flags --topic and --message.
+func (o *pubOptions) topicAndMessage(args []string) ([]string, error) {
 	if o.flags.Changed("topic") {
 		args = append([]string{o.topic}, args...)
 	}
@@ -99,7 +101,7 @@ func (o *pubOptions) words(args []string) ([]string, error) {
 		args = append(args, o.message)
 	}
 	if len(args) < 1 || len(args) > 2 {
-		return nil, fmt.Errorf("a topic is wanted, and one message at most, not %d words: millrace pub TOPIC [MESSAGE]; quote what has spaces", len(args))
+		return nil, fmt.Errorf("expected a topic and at most one message, got %d arguments; usage: millrace pub TOPIC [MESSAGE] (quote arguments that contain spaces)", len(args))
 	}
 	return args, nil
 }
@@ -113,7 +115,7 @@ func (o *pubOptions) run(c *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	next, err := o.source(args[1:], c.InOrStdin())
+	next, err := o.payloadSource(args[1:], c.InOrStdin())
 	if err != nil {
 		return err
 	}
@@ -123,28 +125,28 @@ func (o *pubOptions) run(c *cobra.Command, args []string) error {
 	ctx, stop := interruptible(c)
 	defer stop()
 	o.payloads = make(chan payloadOrError)
-	go o.read(ctx, next) // ends with the input, or with the program
-	return o.follow(ctx, options, o.brokers(c.ErrOrStderr()), template)
+	go o.readPayloads(ctx, next) // exits at the end of the input, or with the process
+	return o.publishWithReconnect(ctx, options, o.brokers(c.ErrOrStderr()), template)
 }
 
-// template is the message without its payload.
+// template validates the flags and builds the PUBLISH packet, without a payload.
 func (o *pubOptions) template(name string) (*mqtt.Publish, error) {
 	if err := topic.ValidateName([]byte(name), 65535); err != nil {
 		return nil, fmt.Errorf("%w: %q", err, name)
 	}
 	if o.qos > 2 {
-		return nil, fmt.Errorf("--qos %d: accepted are 0, 1 and 2", o.qos)
+		return nil, fmt.Errorf("invalid --qos %d: must be 0, 1 or 2", o.qos)
 	}
 	if o.count < 0 {
-		return nil, fmt.Errorf("--count %d: a number of messages is wanted", o.count)
+		return nil, fmt.Errorf("invalid --count %d: must not be negative", o.count)
 	}
 	if o.qos = o.qosFor(name, o.qos); o.lines && !o.flags.Changed("qos") {
-		o.qos = 1 // nobody knows what of QoS 0 was lost with a connection
+		o.qos = 1 // QoS 0 cannot detect messages lost in a disconnect
 	}
 	m := &mqtt.Publish{Topic: []byte(name), QoS: o.qos, Retain: o.retain}
 	p := &m.Properties
 	if o.protocol() == mqtt.V311 {
-		if err := o.refuse("content-type", "response-topic", "correlation", "expiry", "utf8", "user-property"); err != nil {
+		if err := o.rejectV5Flags("content-type", "response-topic", "correlation", "expiry", "utf8", "user-property"); err != nil {
 			return nil, err
 		}
 	}
@@ -167,11 +169,12 @@ func (o *pubOptions) template(name string) (*mqtt.Publish, error) {
 		}
 		p.MessageExpiry, p.Has = seconds, p.Has.With(mqtt.PropMessageExpiry)
 	}
-	return m, addUser(p, "user-property", o.properties)
+	return m, addUserProperties(p, "user-property", o.properties)
 }
 
-// source returns a function that gives one payload after the other, io.EOF at the end.
-func (o *pubOptions) source(message []string, in io.Reader) (func() ([]byte, error), error) {
+// payloadSource returns a function that returns the next payload on each call, and io.EOF after the
+// last one.
+func (o *pubOptions) payloadSource(message []string, in io.Reader) (func() ([]byte, error), error) {
 	given := 0
 	for _, b := range []bool{len(message) > 0, o.lines, o.file != "", o.empty} {
 		if b {
@@ -179,14 +182,14 @@ func (o *pubOptions) source(message []string, in io.Reader) (func() ([]byte, err
 		}
 	}
 	if given != 1 {
-		return nil, errors.New("what to publish: one of MESSAGE, --lines, --file and --empty is wanted")
+		return nil, errors.New("specify exactly one of MESSAGE, --lines, --file or --empty")
 	}
 	if o.lines {
 		reader := bufio.NewReader(in)
 		return func() ([]byte, error) {
 			line, err := reader.ReadBytes('\n')
 			if err == io.EOF && len(line) > 0 {
-				return line, nil // the last one without its end
+				return line, nil // the last line has no newline
 			}
 			if err != nil {
 				return nil, err
@@ -213,7 +216,7 @@ func (o *pubOptions) source(message []string, in io.Reader) (func() ([]byte, err
 	}, err
 }
 
-// reporter returns what is done with each message that was taken.
+// reporter returns the callback that prints the result of each accepted publish.
 func (o *pubOptions) reporter(name string, out io.Writer) (func(*client.Token) error, error) {
 	switch o.output {
 	case "text":
@@ -229,5 +232,5 @@ func (o *pubOptions) reporter(name string, out io.Writer) (func(*client.Token) e
 			}{name, o.qos, byte(t.Code()), t.Code().String(), admin.PropertiesOf(t.Properties())})
 		}, nil
 	}
-	return nil, fmt.Errorf("--output %s: accepted are text and json", o.output)
+	return nil, fmt.Errorf("invalid --output %s: must be text or json", o.output)
 }

@@ -10,25 +10,25 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// payloadOrError is the next payload to publish, or the error that kept it from being read.
+// payloadOrError is the next payload to publish, or the error from reading it.
 type payloadOrError struct {
 	bytes []byte
 	err   error
 }
 
-// unackedPublish is a message that the broker has not taken yet.
+// unackedPublish is a message that the broker has not acknowledged yet.
 type unackedPublish struct {
 	m     *mqtt.Publish
-	token *client.Token // nil: it was not sent
+	token *client.Token // nil if the message was not sent
 }
 
-// read hands on what is to be published. It waits for its input while others see whether the
-// connection lives.
-func (o *pubOptions) read(ctx context.Context, next func() ([]byte, error)) {
+// readPayloads sends payloads to the payloads channel until the input ends, a read fails or ctx is
+// canceled. It runs in its own goroutine so that a blocked read does not hide a lost connection.
+func (o *pubOptions) readPayloads(ctx context.Context, next func() ([]byte, error)) {
 	defer close(o.payloads)
 	for {
 		b, err := next()
@@ -46,49 +46,50 @@ func (o *pubOptions) read(ctx context.Context, next func() ([]byte, error)) {
 	}
 }
 
-// follow publishes until all is taken: with --lines over as many connections as it takes, once
-// there was a first one.
-func (o *pubOptions) follow(ctx context.Context, options client.Options, at *brokerAddresses, template *mqtt.Publish) error {
-	kept := o.lines && o.qos == 2 // by the session the broker knows what it has
+// publishWithReconnect publishes until the broker has accepted all messages. With --lines, it
+// reconnects as often as needed, provided that the first connection succeeded.
+func (o *pubOptions) publishWithReconnect(ctx context.Context, options client.Options, at *brokerAddresses, template *mqtt.Publish) error {
+	kept := o.lines && o.qos == 2 // QoS 2 deduplication needs a persistent session
 	if kept {
-		keepSession(&options)
+		requestPersistentSession(&options)
 	}
 	for first := true; ; first = false {
 		conn, err := at.dial(ctx, options)
 		if err == nil {
 			if err = o.publish(ctx, conn, template); err == nil || ctx.Err() != nil {
-				return errors.Join(err, o.leave(ctx, conn, options, at, kept))
+				return errors.Join(err, o.disconnect(ctx, conn, options, at, kept))
 			}
-			_ = conn.Disconnect(nil) // what failed is what counts
+			_ = conn.Disconnect(nil) // report the publish error instead
 		}
-		mends := !first // there was a connection before
+		mends := !first // retry a failed dial only after an earlier success
 		if conn != nil {
 			mends = errors.As(err, new(*connectionLostError))
 		}
-		if !mends || !o.lines || final(err) {
+		if !mends || !o.lines || isPermanentError(err) {
 			return err
 		}
 		options.CleanStart = options.CleanStart && !kept
-		if err := at.pause(ctx, err); err != nil {
-			return fmt.Errorf("%w: %d messages were not taken", err, len(o.waiting))
+		if err := at.waitToReconnect(ctx, err); err != nil {
+			return fmt.Errorf("%w: %d messages were not acknowledged", err, len(o.unacked))
 		}
 	}
 }
 
-// keepSession has the broker keep the session for as long as a connection may be away.
-func keepSession(o *client.Options) {
+// requestPersistentSession changes o so that the broker keeps the session across reconnects.
+func requestPersistentSession(o *client.Options) {
 	if o.ClientID == "" {
 		o.ClientID = "pub-" + rand.Text()
 	}
 	if o.Version == mqtt.V311 {
-		o.CleanStart = false // which says how it ends, too
+		o.CleanStart = false // in MQTT 3.1.1, Clean Session 0 requests a persistent session
 	} else if !o.Properties.Has.Contains(mqtt.PropSessionExpiry) {
 		o.Properties.SessionExpiry, o.Properties.Has = 3600, o.Properties.Has.With(mqtt.PropSessionExpiry)
 	}
 }
 
-// leave disconnects, and has the broker forget a session that nobody has asked for.
-func (o *pubOptions) leave(ctx context.Context, conn *client.Client, options client.Options, at *brokerAddresses, kept bool) error {
+// disconnect closes the connection. If pub created a persistent session only to resume after
+// reconnects, it also deletes that session.
+func (o *pubOptions) disconnect(ctx context.Context, conn *client.Client, options client.Options, at *brokerAddresses, kept bool) error {
 	if !kept || o.flags.Changed("session-expiry") || o.flags.Changed("clean-start") || ctx.Err() != nil {
 		return conn.Disconnect(nil)
 	}
@@ -100,33 +101,34 @@ func (o *pubOptions) leave(ctx context.Context, conn *client.Client, options cli
 	err := conn.Disconnect(nil)
 	options.CleanStart = true
 	if conn, failed := at.dial(ctx, options); failed == nil {
-		_ = conn.Disconnect(nil) // all was taken; what stays is a session without anything
+		_ = conn.Disconnect(nil) // if this fails, at worst an empty session remains
 	}
 	return err
 }
 
-// connectionLostError is a failure that another connection can mend.
+// connectionLostError marks an error that reconnecting can fix.
 type connectionLostError struct{ error }
 
 func (l *connectionLostError) Unwrap() error { return l.error }
 
-// lost is what became of a request, as connectionLostError if that is why.
-func lost(conn *client.Client, err error) error {
+// wrapIfConnectionLost returns a connectionLostError if err was caused by a lost connection, and
+// err otherwise.
+func wrapIfConnectionLost(conn *client.Client, err error) error {
 	if err == nil || errors.As(err, new(*client.PublishError)) {
 		return err
 	}
-	// who writes notices before who reads
+	// A write can fail before the reader detects the disconnect and sets conn.Err.
 	if ended := conn.Err(); ended != nil || errors.As(err, new(net.Error)) {
 		return &connectionLostError{cmp.Or(ended, err)}
 	}
 	return err
 }
 
-// publish sends all messages, many at a time, and waits for their answers in order: first what an
-// earlier connection has left.
+// publish resends the messages left unacknowledged by an earlier connection, then publishes the
+// remaining input. Messages are pipelined, and acknowledgements are processed in order.
 func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template *mqtt.Publish) error {
 	if err := o.resend(ctx, conn); err != nil {
-		return lost(conn, err)
+		return wrapIfConnectionLost(conn, err)
 	}
 	for {
 		p, more, err := o.next(ctx, conn)
@@ -144,18 +146,18 @@ func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template 
 		s := &unackedPublish{m: new(mqtt.Publish)}
 		*s.m = *template
 		s.m.Payload = p
-		o.waiting = append(o.waiting, s)
+		o.unacked = append(o.unacked, s)
 		if s.token, err = conn.Start(ctx, s.m); err != nil {
-			return lost(conn, err)
+			return wrapIfConnectionLost(conn, err)
 		}
 	}
 }
 
-// resend sends what an earlier connection has left: first what the broker may know by its packet
-// identifier, which nothing else may take then.
+// resend retransmits the messages left unacknowledged by an earlier connection. QoS 2 messages that
+// the broker may already hold go first, so that no other message takes their packet identifiers.
 func (o *pubOptions) resend(ctx context.Context, conn *client.Client) (err error) {
 	var anew []*unackedPublish
-	for _, s := range o.waiting {
+	for _, s := range o.unacked {
 		switch {
 		case s.answered(ctx):
 		case s.m.QoS == 2 && s.token != nil && (s.token.Released() || conn.Connack().SessionPresent):
@@ -176,34 +178,35 @@ func (o *pubOptions) resend(ctx context.Context, conn *client.Client) (err error
 	return nil
 }
 
-// answered tells whether the broker has said what became of the message.
-func (s *unackedPublish) answered(ctx context.Context) bool {
+// answered reports whether the broker has accepted or rejected the message.
+func (p *unackedPublish) answered(ctx context.Context) bool {
 	select {
-	case <-s.done():
-		err := s.token.Wait(ctx)
+	case <-p.done():
+		err := p.token.Wait(ctx)
 		return err == nil || errors.As(err, new(*client.PublishError))
 	default:
 		return false
 	}
 }
 
-// done is closed when the message was answered, or cannot be any more.
-func (s *unackedPublish) done() <-chan struct{} {
-	if s.token == nil {
+// done returns a channel that is closed when the broker responds or the connection ends. It returns
+// nil if the message was not sent.
+func (p *unackedPublish) done() <-chan struct{} {
+	if p.token == nil {
 		return nil
 	}
-	return s.token.Done()
+	return p.token.Done()
 }
 
-// next waits for the next payload, and takes answers meanwhile. At the end (more is false) it waits
-// for all of them.
+// next waits for the next payload and processes acknowledgements in the meantime. At the end of the
+// input, it waits for all outstanding acknowledgements and returns with more set to false.
 func (o *pubOptions) next(ctx context.Context, conn *client.Client) (p []byte, more bool, err error) {
 	payloads := o.payloads
 	for {
 		var answered <-chan struct{}
 		var late <-chan time.Time
-		if len(o.waiting) > 0 {
-			answered, late = o.waiting[0].done(), time.After(o.timeout)
+		if len(o.unacked) > 0 {
+			answered, late = o.unacked[0].done(), time.After(o.timeout)
 		} else if payloads == nil {
 			return nil, false, nil
 		}
@@ -214,15 +217,15 @@ func (o *pubOptions) next(ctx context.Context, conn *client.Client) (p []byte, m
 			}
 			payloads = nil
 		case <-answered:
-			if err := o.waiting[0].token.Wait(ctx); err != nil {
-				return nil, false, lost(conn, err)
+			if err := o.unacked[0].token.Wait(ctx); err != nil {
+				return nil, false, wrapIfConnectionLost(conn, err)
 			}
-			if err := o.report(o.waiting[0].token); err != nil {
+			if err := o.report(o.unacked[0].token); err != nil {
 				return nil, false, err
 			}
-			o.waiting = o.waiting[1:]
+			o.unacked = o.unacked[1:]
 		case <-late:
-			return nil, false, &connectionLostError{fmt.Errorf("the broker did not answer a publish within %v", o.timeout)}
+			return nil, false, &connectionLostError{fmt.Errorf("the broker did not acknowledge a publish within %v", o.timeout)}
 		case <-conn.Done():
 			return nil, false, &connectionLostError{conn.Err()}
 		case <-ctx.Done():

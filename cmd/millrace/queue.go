@@ -15,33 +15,35 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// queueOptions is what the commands below `millrace queue` have in common.
-type queueOptions struct {
+// adminCommand holds the flags and state shared by commands that call the admin API, such as queue,
+// cluster and history.
+type adminCommand struct {
 	adminFlags
 	output  string
-	csv     bool // may be the output, too
+	csv     bool // whether -o csv is supported
 	out     io.Writer
 	errs    io.Writer
 	ctx     context.Context
-	printed int // messages of the past
+	printed int // number of history messages printed
 }
 
 func queueCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "queue",
-		Short: "Look after the durable queues of a running node",
-		Long: `Look after the durable queues of a running node, over its admin listener. docs/queues.md tells how queues are used.
+		Short: "Manage durable queues",
+		Long: `Manage the durable queues of a running node through its admin API. See docs/queues.md for how
+to publish to and consume from queues.
 
-With -o json each command prints its answer for programs, an object for each line.`,
+With -o json, each command prints one JSON object per line.`,
 		Example: `  millrace queue create orders --partitions 10
   millrace queue list
   millrace queue show orders`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(
@@ -52,84 +54,86 @@ With -o json each command prints its answer for programs, an object for each lin
 	return c
 }
 
-// run completes a command with its flags and what it does.
-func (q *queueOptions) run(c *cobra.Command, do func(args []string) error) *cobra.Command {
-	q.flags(c.Flags())
+// bind adds the admin API and output flags to c, sets do as its action, and returns c.
+func (a *adminCommand) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
+	a.addFlags(c.Flags())
 	formats := "text or json"
-	if q.csv {
+	if a.csv {
 		formats = "text, json or csv"
 	}
-	c.Flags().StringVarP(&q.output, "output", "o", "text", "`format` of what is printed: "+formats)
+	c.Flags().StringVarP(&a.output, "output", "o", "text", "output `format`: "+formats)
 	if strings.Contains(c.Use, " NAME") && c.Name() != "create" {
-		c.ValidArgsFunction = q.complete
+		c.ValidArgsFunction = a.complete
 	}
 	c.RunE = func(c *cobra.Command, args []string) error {
-		if err := textOrJSON(q.output); err != nil && !(q.csv && q.output == "csv") {
+		if err := validateOutputFormat(a.output); err != nil && !(a.csv && a.output == "csv") {
 			return err
 		}
 		ctx, stop := interruptible(c)
 		defer stop()
-		q.ctx, q.out, q.errs = ctx, c.OutOrStdout(), c.ErrOrStderr()
+		a.ctx, a.out, a.errs = ctx, c.OutOrStdout(), c.ErrOrStderr()
 		return do(args)
 	}
 	return c
 }
 
-// complete gives the names of queues to a shell, for the first argument.
-func (q *queueOptions) complete(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+// complete provides shell completion of queue names for the first argument.
+func (a *adminCommand) complete(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 	if len(args) > 0 {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // a person waits
+	// Use a short timeout, so that tab completion does not block the shell.
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	q.ctx = ctx
-	return q.names(), cobra.ShellCompDirectiveNoFileComp
+	a.ctx = ctx
+	return a.queueNames(), cobra.ShellCompDirectiveNoFileComp
 }
 
-// json tells whether the answer is for a program.
-func (q *queueOptions) json() bool { return q.output == "json" }
+// json reports whether the output format is JSON.
+func (a *adminCommand) json() bool { return a.output == "json" }
 
 const queuesPath = "/api/v1/queues"
 
-// pathOf is the path of a queue, and of what is below it.
-func pathOf(name string, below ...string) string {
+// queuePath returns the admin API path of a queue, or of one of its subresources.
+func queuePath(name string, below ...string) string {
 	return admin.PathOf(queuesPath, append([]string{name}, below...)...)
 }
 
-// ask is call for a queue, whose name is put before errors.
-func (q *queueOptions) ask(method, name, path string, in, out any) error {
-	return q.named(name, q.call(q.ctx, method, path, in, out))
+// callQueue sends an admin API request for the named queue and wraps errors with queueError.
+func (a *adminCommand) callQueue(method, name, path string, in, out any) error {
+	return a.queueError(name, a.call(a.ctx, method, path, in, out))
 }
 
-// named puts the name of a queue before an error, and says what to do about it.
-func (q *queueOptions) named(name string, err error) error {
+// queueError prefixes an admin API error with the queue name. For an unknown queue or consumer
+// group, it adds a hint.
+func (a *adminCommand) queueError(name string, err error) error {
 	var f *apiError
 	switch {
 	case !errors.As(err, &f) || f.Code == "":
 		return err
 	case f.Message == "no such queue":
-		if near := q.near(name); len(near) > 0 {
+		if near := a.suggestQueues(name); len(near) > 0 {
 			return fmt.Errorf("queue %s: %w; did you mean %s?", name, err, strings.Join(near, " or "))
 		}
-		return fmt.Errorf("queue %s: %w; see millrace queue list", name, err)
+		return fmt.Errorf("queue %s: %w; run millrace queue list to list the queues", name, err)
 	case f.Message == "no such group":
-		return fmt.Errorf("queue %s: %w; see millrace queue groups %s", name, err, name)
+		return fmt.Errorf("queue %s: %w; run millrace queue groups %s to list its groups", name, err, name)
 	}
 	return fmt.Errorf("queue %s: %w", name, err)
 }
 
-// near gives the queues whose names are close to one that is none.
-func (q *queueOptions) near(name string) []string {
-	return nearest(name, slices.DeleteFunc(q.names(), func(n string) bool {
-		// nobody who means orders means what died there
+// suggestQueues returns existing queue names that are similar to a mistyped name.
+func (a *adminCommand) suggestQueues(name string) []string {
+	return similarNames(name, slices.DeleteFunc(a.queueNames(), func(n string) bool {
+		// Do not suggest a dead-letter queue for a regular queue, or vice versa.
 		return catalog.IsDeadLetterQueue(n) != catalog.IsDeadLetterQueue(name)
 	}))
 }
 
-// names are those of the first queues, none if the node does not tell.
-func (q *queueOptions) names() (names []string) {
+// queueNames returns the names of the first 1000 queues, or nil if the request fails.
+func (a *adminCommand) queueNames() (names []string) {
 	var page admin.Page[admin.Queue]
-	if q.call(q.ctx, http.MethodGet, queuesPath+"?limit=1000", nil, &page) != nil {
+	if a.call(a.ctx, http.MethodGet, queuesPath+"?limit=1000", nil, &page) != nil {
 		return nil
 	}
 	for i := range page.Items {
@@ -138,37 +142,37 @@ func (q *queueOptions) names() (names []string) {
 	return names
 }
 
-// say prints a line for a person, or a value for a program.
-func (q *queueOptions) say(value any, format string, args ...any) error {
-	if q.json() {
-		return writeJSON(q.out, value)
+// printResult prints value as JSON with -o json, and the formatted line otherwise.
+func (a *adminCommand) printResult(value any, format string, args ...any) error {
+	if a.json() {
+		return writeJSON(a.out, value)
 	}
-	_, err := fmt.Fprintf(q.out, format+"\n", args...)
+	_, err := fmt.Fprintf(a.out, format+"\n", args...)
 	return err
 }
 
-// confirm asks before something is lost that nobody can bring back. Without a person to ask, it
-// takes --yes.
+// confirm prompts the user before an irreversible action, unless yes is true. It returns an error
+// if the user declines or standard input is not a terminal.
 func confirm(c *cobra.Command, yes bool, format string, args ...any) error {
 	what := fmt.Sprintf(format, args...)
 	switch {
 	case yes:
 		return nil
-	case !terminal(c.InOrStdin()):
-		return fmt.Errorf("%s: not done without --yes", what)
+	case !isTerminal(c.InOrStdin()):
+		return fmt.Errorf("%s; pass --yes to confirm", what)
 	}
-	fmt.Fprintf(c.ErrOrStderr(), "%s. Go on? [y/N] ", what)
-	text, _ := bufio.NewReader(c.InOrStdin()).ReadString('\n') // an end of the input is a no
+	fmt.Fprintf(c.ErrOrStderr(), "Warning: %s. Continue? [y/N] ", what)
+	text, _ := bufio.NewReader(c.InOrStdin()).ReadString('\n') // EOF counts as no
 	if text = strings.ToLower(strings.TrimSpace(text)); text != "y" && text != "yes" {
-		return errors.New("not done")
+		return errors.New("canceled")
 	}
 	return nil
 }
 
 func queueListCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
-		Use: "list", Aliases: []string{"ls"}, Short: "List the queues", Args: takes(0, 0),
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "list", Aliases: []string{"ls"}, Short: "List queues", Args: argRange(0, 0),
 		Example: "  millrace queue list\n  millrace queue list -o json | jq -r .name",
 	}, func([]string) error {
 		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
@@ -183,7 +187,7 @@ func queueListCommand() *cobra.Command {
 					continue
 				}
 				rows = append(rows, []string{
-					s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), readable(int64(s.Bytes)),
+					s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
 					fmt.Sprint(s.InFlight), fmt.Sprint(s.DeadLetters), stateOf(s),
 				})
 			}
@@ -196,96 +200,107 @@ func queueListCommand() *cobra.Command {
 }
 
 func stateOf(s *admin.Queue) string {
+	state := "open"
 	if s.Paused {
-		return "paused"
+		state = "paused"
 	}
-	return "open"
+	if s.Leaderless > 0 {
+		state += ", " + pluralize(s.Leaderless, "partition") + " without a leader"
+	}
+	return state
 }
 
 func queueDeleteCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var yes bool
 	c := &cobra.Command{
-		Use: "delete NAME", Short: "Delete a queue with all its messages and groups", Args: takes(1, 1),
-		Long: `Delete a queue with all its messages and groups. Its dead-letter queue, NAME.dlq, is another queue and stays. A client that goes on
-publishing makes the queue again, unless queues.auto_create is off.`,
+		Use: "delete NAME", Short: "Delete a queue with its messages and consumer groups", Args: argRange(1, 1),
+		Long: `Delete a queue with all its messages and consumer groups. Its dead-letter queue, NAME.dlq, is
+not deleted.
+
+If a client keeps publishing to the queue, it is created again unless queues.auto_create is off.`,
 		Example: "  millrace queue delete orders\n  millrace queue delete orders --yes",
 	}
-	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
-	return q.run(c, func(args []string) error {
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	return q.bind(c, func(args []string) error {
 		name := args[0]
 		var s admin.Queue
-		if err := q.ask(http.MethodGet, name, pathOf(name), nil, &s); err != nil {
+		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 			return err
 		}
-		if err := confirm(c, yes, "deletes queue %s with %s", name, counted(s.Messages, "message")); err != nil {
+		if err := confirm(c, yes, "this permanently deletes queue %s and its %s", name, pluralize(s.Messages, "message")); err != nil {
 			return err
 		}
-		if err := q.ask(http.MethodDelete, name, pathOf(name), nil, nil); err != nil {
+		if err := q.callQueue(http.MethodDelete, name, queuePath(name), nil, nil); err != nil {
 			return err
 		}
-		return q.say(map[string]string{"deleted": name}, "deleted %s", name)
+		return q.printResult(map[string]string{"deleted": name}, "deleted queue %s", name)
 	})
 }
 
 func queuePurgeCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var yes bool
 	c := &cobra.Command{
-		Use: "purge NAME", Short: "Drop every message that a queue has now", Args: takes(1, 1),
+		Use: "purge NAME", Short: "Delete all messages in a queue", Args: argRange(1, 1),
 		Example: "  millrace queue purge orders.dlq --yes",
 	}
-	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
-	return q.run(c, func(args []string) error {
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	return q.bind(c, func(args []string) error {
 		name := args[0]
 		var s admin.Queue
-		if err := q.ask(http.MethodGet, name, pathOf(name), nil, &s); err != nil {
+		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 			return err
 		}
-		if err := confirm(c, yes, "drops %s of queue %s", counted(s.Messages, "message"), name); err != nil {
+		if err := confirm(c, yes, "this permanently deletes %s from queue %s", pluralize(s.Messages, "message"), name); err != nil {
 			return err
 		}
 		var p admin.Purged
-		if err := q.ask(http.MethodPost, name, pathOf(name, "purge"), nil, &p); err != nil {
+		if err := q.callQueue(http.MethodPost, name, queuePath(name, "purge"), nil, &p); err != nil {
 			return err
 		}
-		return q.say(p, "dropped %s of %s", counted(p.Dropped, "message"), name)
+		return q.printResult(p, "purged %s from %s", pluralize(p.Dropped, "message"), name)
 	})
 }
 
 func queuePauseCommand(pause bool) *cobra.Command {
-	var q queueOptions
-	verb, done, short := "resume", "open", "Deliver again after a pause"
+	var q adminCommand
+	verb, done, short := "resume", "open", "Resume delivery from a paused queue"
 	if pause {
-		verb, done, short = "pause", "paused", "Stop deliveries; publishes go on"
+		verb, done, short = "pause", "paused", "Pause delivery from a queue; publishing continues"
 	}
-	return q.run(&cobra.Command{
-		Use: verb + " NAME", Short: short, Args: takes(1, 1), Example: "  millrace queue " + verb + " orders",
+	return q.bind(&cobra.Command{
+		Use: verb + " NAME", Short: short, Args: argRange(1, 1), Example: "  millrace queue " + verb + " orders",
 	}, func(args []string) error {
 		var s admin.Queue
-		if err := q.ask(http.MethodPost, args[0], pathOf(args[0], verb), nil, &s); err != nil {
+		if err := q.callQueue(http.MethodPost, args[0], queuePath(args[0], verb), nil, &s); err != nil {
 			return err
 		}
-		return q.say(s, "%s is %s", s.Name, done)
+		return q.printResult(s, "%s is %s", s.Name, done)
 	})
 }
 
 func queueRedriveCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var limit int
 	var chosen []string
 	c := &cobra.Command{
-		Use: "redrive NAME", Short: "Send dead letters back to the queue that they came from", Args: takes(1, 1),
-		Long: `Send dead letters back to the queue that they came from, the oldest first: those that are there when it begins, or those that --letter names. NAME
-is that queue, or its dead-letter queue, NAME.dlq. A message is stored there before it leaves the dead letters. It comes to the consumer group that
-failed at it, and to no other.`,
+		Use: "redrive NAME", Short: "Move dead letters back to their source queue", Args: argRange(1, 1),
+		Long: `Move messages from a dead-letter queue (DLQ) back to their source queue, oldest first. NAME is
+either the source queue or its dead-letter queue, NAME.dlq.
+
+By default, the command redrives all dead letters that exist when it starts. Use --letter to
+select specific ones.
+
+Each message is stored in the source queue before it is removed from the dead-letter queue. It
+is redelivered only to the consumer group that failed to process it.`,
 		Example: "  millrace queue redrive orders\n  millrace queue peek orders.dlq\n  millrace queue redrive orders --letter 0:17 --letter 0:21",
 	}
-	c.Flags().IntVar(&limit, "limit", 0, "messages at most; 0: all")
-	c.Flags().StringArrayVar(&chosen, "letter", nil, "a letter to send back, as `PARTITION:OFFSET` of the dead-letter queue; may be repeated")
-	return q.run(c, func(args []string) error {
+	c.Flags().IntVar(&limit, "limit", 0, "maximum number of dead letters to redrive (0 means all)")
+	c.Flags().StringArrayVar(&chosen, "letter", nil, "redrive only the message at this `PARTITION:OFFSET` of the dead-letter queue (repeatable)")
+	return q.bind(c, func(args []string) error {
 		if limit < 0 {
-			return fmt.Errorf("--limit %d: less than none", limit)
+			return fmt.Errorf("invalid --limit %d: must not be negative", limit)
 		}
 		letters, err := parseLetters(chosen)
 		if err != nil {
@@ -294,22 +309,23 @@ failed at it, and to no other.`,
 		source := strings.TrimSuffix(args[0], catalog.DeadLetterSuffix)
 		p := newProgressLine(c.ErrOrStderr(), "redrive")
 		total, err := q.redrive(source+catalog.DeadLetterSuffix, limit, letters, p)
-		p.end()
+		p.erase()
 		if total.Stuck > 0 {
-			fmt.Fprintf(c.ErrOrStderr(), "%s not sent back, since the group that failed is gone: subscribe with it again, or drop them\n", counted(total.Stuck, "dead letter"))
+			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists; subscribe with that group again, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
 		}
 		if total.Moved+total.Dropped > 0 || err == nil {
-			text := "sent %s back to %s; %s left"
-			err = errors.Join(err, q.say(total, text, counted(total.Moved, "message"), source, counted(total.Left, "dead letter")))
+			text := "moved %s back to %s; %s left"
+			err = errors.Join(err, q.printResult(total, text, pluralize(total.Moved, "message"), source, pluralize(total.Left, "dead letter")))
 		}
 		return err
 	})
 }
 
-// redriveStep is how many dead letters are sent back with one request.
-const redriveStep = 1000
+// redriveBatchSize is the maximum number of dead letters to redrive per request.
+const redriveBatchSize = 1000
 
-// parseLetters reads places written as PARTITION:OFFSET; nil for none.
+// parseLetters parses message positions in the form PARTITION:OFFSET. It returns nil if texts is
+// empty.
 func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 	for _, text := range texts {
 		var l queues.MessageID
@@ -318,34 +334,35 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 			l.Offset, err = strconv.ParseUint(offset, 10, 64)
 		}
 		if !ok || err != nil {
-			return nil, fmt.Errorf("--letter %q: write PARTITION:OFFSET, as millrace queue peek shows them", text)
+			return nil, fmt.Errorf("invalid --letter %q: must be PARTITION:OFFSET, as shown by millrace queue peek", text)
 		}
 		letters = append(letters, l)
 	}
 	return letters, nil
 }
 
-// redrive sends back the dead letters that are there now, limit at most unless it is 0, or the
-// chosen ones.
-func (q *queueOptions) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
+// redrive moves messages from the named dead-letter queue back to its source queue. If chosen is
+// not nil, it moves only these messages. Otherwise it moves up to limit of the existing dead
+// letters, or all of them if limit is 0.
+func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
 	var s admin.Queue
-	if err := q.ask(http.MethodGet, name, pathOf(name), nil, &s); err != nil {
+	if err := a.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 		source := strings.TrimSuffix(name, catalog.DeadLetterSuffix)
-		// nil: it has had none yet
-		return total, q.ask(http.MethodGet, source, pathOf(source), nil, &s)
+		// The dead-letter queue may not exist yet. That is not an error if the source queue exists.
+		return total, a.callQueue(http.MethodGet, source, queuePath(source), nil, &s)
 	}
 	if total.Left = s.Messages; limit == 0 || uint64(limit) > s.Messages {
 		limit = int(s.Messages)
 	}
 	for left := limit; left > 0; {
 		var step admin.Redriven
-		body := map[string]any{"limit": min(left, redriveStep)}
+		body := map[string]any{"limit": min(left, redriveBatchSize)}
 		if chosen != nil {
-			body["letters"], left = chosen, 0 // with one request
+			body["letters"], left = chosen, 0 // one request covers all chosen messages
 		}
-		err := q.ask(http.MethodPost, name, pathOf(name, "redrive"), body, &step)
+		err := a.callQueue(http.MethodPost, name, queuePath(name, "redrive"), body, &step)
 		if f, ok := errors.AsType[*apiError](err); ok && f.Done != nil {
-			err = errors.Join(err, f.done(&step))
+			err = errors.Join(err, f.decodePartialResult(&step))
 		}
 		did := step.Moved + step.Dropped
 		total.Stuck = step.Stuck
@@ -358,7 +375,7 @@ func (q *queueOptions) redrive(name string, limit int, chosen []queues.MessageID
 			return total, err
 		}
 		left -= did
-		p.count(int64(limit-left), int64(limit))
+		p.showCount(int64(limit-left), int64(limit))
 	}
 	return total, nil
 }

@@ -1,9 +1,7 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
-	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -12,18 +10,19 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// queueSettings are the settings that flags were given for.
+// queueSettings collects the queue settings that were set with flags.
 type queueSettings struct {
 	config.Queue
-	given []string // their keys
+	given []string // keys of the settings that were set
 }
 
-// add adds a flag for each setting; partitions among them where they can be chosen.
-func (s *queueSettings) add(f *pflag.FlagSet, fresh bool) {
+// addFlags adds a flag for each queue setting. It adds --partitions only if fresh is true, because
+// the partition count is fixed when a queue is created.
+func (s *queueSettings) addFlags(f *pflag.FlagSet, fresh bool) {
 	f.SortFlags = false
 	for _, setting := range config.QueueSettings() {
 		if setting.Flag != "" && (fresh || setting.Key != "partitions") {
@@ -32,62 +31,51 @@ func (s *queueSettings) add(f *pflag.FlagSet, fresh bool) {
 	}
 }
 
-// MarshalJSON writes the given settings alone.
-func (s *queueSettings) MarshalJSON() ([]byte, error) {
-	all, err := s.Queue.MarshalJSON()
-	if err != nil {
-		return nil, err
-	}
-	values := map[string]json.RawMessage{}
-	if err := json.Unmarshal(all, &values); err != nil {
-		return nil, err
-	}
-	maps.DeleteFunc(values, func(key string, _ json.RawMessage) bool { return !slices.Contains(s.given, key) })
-	return json.Marshal(values)
-}
+// MarshalJSON encodes only the settings that were set with flags.
+func (s *queueSettings) MarshalJSON() ([]byte, error) { return s.MarshalKeys(s.given) }
 
-// settingFlag is the flag of one setting. That of a list may be repeated.
+// settingFlag is the flag value for one queue setting. The flag of a list setting can be repeated.
 type settingFlag struct {
-	of *queueSettings
+	settings *queueSettings
 	config.QueueSetting
 }
 
 // Set implements pflag.Value.
 func (f settingFlag) Set(text string) error {
-	f.of.given = append(f.of.given, f.Key)
-	return f.of.Queue.Set(f.Key, text)
+	f.settings.given = append(f.settings.given, f.Key)
+	return f.settings.Queue.Set(f.Key, text)
 }
 
-// String implements pflag.Value: no flag has a default of its own.
+// String implements pflag.Value. It returns "" because the defaults come from the node.
 func (f settingFlag) String() string { return "" }
 
 // Type implements pflag.Value.
 func (f settingFlag) Type() string { return f.Kind }
 
 func queueCreateCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var s queueSettings
 	c := &cobra.Command{
-		Use: "create NAME", Short: "Make a queue", Args: takes(1, 1),
-		Long: "Make a queue. What no flag sets is as in queues.defaults of the node's configuration.",
+		Use: "create NAME", Short: "Create a queue", Args: argRange(1, 1),
+		Long: "Create a durable queue. Settings that you omit come from queues.defaults in the node's configuration.",
 		Example: `  millrace queue create orders --partitions 10 --max-deliveries 3
   millrace queue create audit --retention log --max-age 30d --capture 'orders/#' --capture 'payments/#'`,
 	}
-	s.add(c.Flags(), true)
-	return q.run(c, func(args []string) error {
+	s.addFlags(c.Flags(), true)
+	return q.bind(c, func(args []string) error {
 		var made admin.Queue
-		if err := q.ask(http.MethodPost, args[0], queuesPath, map[string]any{"name": args[0], "settings": &s}, &made); err != nil {
+		if err := q.callQueue(http.MethodPost, args[0], queuesPath, map[string]any{"name": args[0], "settings": &s}, &made); err != nil {
 			return err
 		}
 		if n := made.Settings.MinISR; n > 1 {
-			fmt.Fprintf(c.ErrOrStderr(), "%s takes messages only while %d replicas are in sync\n", made.Name, n)
+			fmt.Fprintf(c.ErrOrStderr(), "%s accepts messages only while at least %d replicas are in sync\n", made.Name, n)
 		}
-		return q.say(made, "created %s: %s", made.Name, counted(made.Partitions, "partition"))
+		return q.printResult(made, "created %s: %s", made.Name, pluralize(made.Partitions, "partition"))
 	})
 }
 
-// counted is a number of things.
-func counted[N int | uint64](n N, what string) string {
+// pluralize formats a count with a singular or plural noun, such as "1 message" or "2 messages".
+func pluralize[N int | uint64](n N, what string) string {
 	if n != 1 {
 		what += "s"
 	}
@@ -95,28 +83,32 @@ func counted[N int | uint64](n N, what string) string {
 }
 
 func queueSetCommand() *cobra.Command {
-	var q queueOptions
+	var q adminCommand
 	var s queueSettings
 	c := &cobra.Command{
-		Use: "set NAME", Aliases: []string{"alter"}, Short: "Change settings of a queue", Args: takes(1, 1),
-		Long: `Change settings of a queue: those that flags are given for. The number of partitions cannot be changed. A queue that the node's
-configuration declares gets what is written there again when the node starts.`,
-		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # captures nothing more",
+		Use: "set NAME", Aliases: []string{"alter"}, Short: "Change the settings of a queue", Args: argRange(1, 1),
+		Long: `Change the settings of a queue. Settings that you omit stay unchanged. The number of partitions
+cannot be changed.
+
+If the queue is declared in the node's configuration, the declared settings are applied again
+when the node restarts.`,
+		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # stop capturing topics",
 	}
-	s.add(c.Flags(), false)
-	return q.run(c, func(args []string) error {
+	s.addFlags(c.Flags(), false)
+	return q.bind(c, func(args []string) error {
 		if len(s.given) == 0 {
-			return fmt.Errorf("queue %s: nothing to set: no flag says so", args[0])
+			return fmt.Errorf("queue %s: nothing to set; pass at least one setting flag (see --help)", args[0])
 		}
 		var now admin.Queue
-		if err := q.ask(http.MethodPatch, args[0], pathOf(args[0]), &s, &now); err != nil {
+		if err := q.callQueue(http.MethodPatch, args[0], queuePath(args[0]), &s, &now); err != nil {
 			return err
 		}
-		return q.say(now, "changed %s", now.Name)
+		return q.printResult(now, "updated %s", now.Name)
 	})
 }
 
-// queueDetail is everything of a queue.
+// queueDetail is the output of `millrace queue show`: a queue with its partitions and consumer
+// groups.
 type queueDetail struct {
 	admin.Queue
 	PartitionList []admin.Partition `json:"partition_list"`
@@ -124,17 +116,17 @@ type queueDetail struct {
 }
 
 func queueShowCommand() *cobra.Command {
-	var q queueOptions
-	return q.run(&cobra.Command{
-		Use: "show NAME", Short: "Show the settings, partitions and groups of a queue", Args: takes(1, 1),
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "show NAME", Short: "Show the settings, partitions and consumer groups of a queue", Args: argRange(1, 1),
 		Example: "  millrace queue show orders\n  millrace queue show orders -o json | jq .settings",
 	}, func(args []string) error {
 		name := args[0]
 		var d queueDetail
-		if err := q.ask(http.MethodGet, name, pathOf(name), nil, &d.Queue); err != nil {
+		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &d.Queue); err != nil {
 			return err
 		}
-		err := eachPage(q.ctx, &q.adminFlags, pathOf(name, "partitions"), "after", url.Values{"limit": {"1000"}}, func(list []admin.Partition) (bool, error) {
+		err := eachPage(q.ctx, &q.adminFlags, queuePath(name, "partitions"), "after", url.Values{"limit": {"1000"}}, func(list []admin.Partition) (bool, error) {
 			d.PartitionList = append(d.PartitionList, list...)
 			return true, nil
 		})
@@ -142,7 +134,7 @@ func queueShowCommand() *cobra.Command {
 			d.GroupList, err = q.groupList(name)
 		}
 		if err != nil {
-			return q.named(name, err)
+			return q.queueError(name, err)
 		}
 		if q.json() {
 			return writeJSON(q.out, d)
@@ -151,19 +143,19 @@ func queueShowCommand() *cobra.Command {
 	})
 }
 
-// printQueue prints a queue for people.
-func (q *queueOptions) printQueue(d *queueDetail) error {
-	fmt.Fprintf(q.out, "queue %s, %s\n", d.Name, stateOf(&d.Queue))
-	fmt.Fprintf(q.out, "%s in %s, %d in flight, %s, %d dropped\n\n",
-		counted(d.Messages, "message"), readable(int64(d.Bytes)), d.InFlight, counted(d.DeadLetters, "dead letter"), d.Dropped)
+// printQueue prints the details of a queue as text.
+func (a *adminCommand) printQueue(d *queueDetail) error {
+	fmt.Fprintf(a.out, "queue %s, %s\n", d.Name, stateOf(&d.Queue))
+	fmt.Fprintf(a.out, "%s in %s, %d in flight, %s, %d dropped\n\n",
+		pluralize(d.Messages, "message"), formatBytes(int64(d.Bytes)), d.InFlight, pluralize(d.DeadLetters, "dead letter"), d.Dropped)
 	var rows [][]string
 	for _, setting := range config.QueueSettings() {
 		rows = append(rows, []string{setting.Key, d.Settings.Get(setting.Key)})
 	}
-	if err := newTextTable(q.out, "SETTING", "VALUE").write(rows); err != nil {
+	if err := newTextTable(a.out, "SETTING", "VALUE").write(rows); err != nil {
 		return err
 	}
-	fmt.Fprintln(q.out)
+	fmt.Fprintln(a.out)
 	rows = nil
 	headings := []string{"PARTITION", "START", "END", "DEPTH", "SIZE", "IN FLIGHT"}
 	shared := slices.ContainsFunc(d.PartitionList, func(p admin.Partition) bool { return p.Leader != 0 })
@@ -172,26 +164,26 @@ func (q *queueOptions) printQueue(d *queueDetail) error {
 	}
 	for _, p := range d.PartitionList {
 		row := []string{
-			fmt.Sprint(p.Partition), fmt.Sprint(p.Start), fmt.Sprint(p.End), fmt.Sprint(p.Depth), readable(int64(p.Bytes)), fmt.Sprint(p.InFlight),
+			fmt.Sprint(p.Partition), fmt.Sprint(p.Start), fmt.Sprint(p.End), fmt.Sprint(p.Depth), formatBytes(int64(p.Bytes)), fmt.Sprint(p.InFlight),
 		}
 		if shared {
-			row = append(row, replicasOf(&p)...)
+			row = append(row, replicaCells(&p)...)
 		}
 		rows = append(rows, row)
 	}
-	if err := newTextTable(q.out, headings...).write(rows); err != nil {
+	if err := newTextTable(a.out, headings...).write(rows); err != nil {
 		return err
 	}
 	if len(d.GroupList) == 0 {
 		return nil
 	}
-	fmt.Fprintln(q.out)
-	return q.printGroups(d.GroupList)
+	fmt.Fprintln(a.out)
+	return a.printGroups(d.GroupList)
 }
 
-// replicasOf names the node that leads a partition, those that keep up with it, and those that do
-// not, with what they lack.
-func replicasOf(p *admin.Partition) []string {
+// replicaCells returns three table cells for a partition: its leader, its in-sync replicas, and its
+// lagging replicas with their lag in bytes.
+func replicaCells(p *admin.Partition) []string {
 	if p.Leader == 0 {
 		return []string{"none", "", ""}
 	}
@@ -200,7 +192,7 @@ func replicasOf(p *admin.Partition) []string {
 		if r.InSync {
 			up = append(up, fmt.Sprint(r.Node))
 		} else {
-			behind = append(behind, fmt.Sprintf("%d (%s)", r.Node, readable(r.LagBytes)))
+			behind = append(behind, fmt.Sprintf("%d (%s)", r.Node, formatBytes(r.LagBytes)))
 		}
 	}
 	return []string{fmt.Sprint(p.Leader), strings.Join(up, " "), strings.Join(behind, " ")}

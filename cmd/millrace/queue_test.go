@@ -16,7 +16,7 @@ type queueTest struct {
 	url string
 }
 
-// does runs a command whose output must match a pattern as a whole.
+// does runs a command that must succeed. Its entire output must match pattern.
 func (q queueTest) does(pattern string, args ...string) string {
 	q.Helper()
 	out, err := command(q.T, "", append([]string{"queue"}, args...)...)
@@ -35,7 +35,7 @@ func (q queueTest) refuses(text string, args ...string) {
 	}
 }
 
-// consumes takes n messages of a queue as one of a group.
+// consumes reads n messages from a queue as a member of a consumer group.
 func (q queueTest) consumes(group, name string, n string, more ...string) string {
 	q.Helper()
 	out, err := command(q.T, "", append([]string{"sub", "-b", q.url, "-q", "1", "-g", group, "-n", n, "$queue/" + name}, more...)...)
@@ -45,7 +45,7 @@ func (q queueTest) consumes(group, name string, n string, more ...string) string
 	return out
 }
 
-// until waits until a queue shows a value for a member.
+// until waits until a JSON field of `queue show` has the given value.
 func (q queueTest) until(name, member string, value float64) {
 	q.Helper()
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(5 * time.Millisecond) {
@@ -63,7 +63,7 @@ func (q queueTest) until(name, member string, value float64) {
 	}
 }
 
-// The whole life of a queue.
+// The queue commands cover the lifecycle of a queue, from creation to deletion.
 func TestQueueCommands(t *testing.T) {
 	b := broker(t, "admin.token=s3cret")
 	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
@@ -77,10 +77,10 @@ func TestQueueCommands(t *testing.T) {
 	t.Setenv("MILLRACE_ADMIN_TOKEN", "s3cret")
 
 	q.does("created orders: 1 partition", "create", "orders", "--max-age", "30d", "--max-bytes", "10GiB", "--max-deliveries", "3", "--capture", "a/#")
-	q.refuses("queue orders: there is a queue of that name", "create", "orders")
+	q.refuses("queue orders: a queue with this name already exists", "create", "orders")
 	q.refuses("--max-age", "create", "other", "--max-age", "5x")
 	q.refuses("overflow", "create", "other", "--overflow", "burst")
-	q.does("changed orders", "set", "orders", "--lease", "1m", "--capture", "")
+	q.does("updated orders", "set", "orders", "--lease", "1m", "--capture", "")
 	q.refuses("nothing to set", "set", "orders")
 	shown := q.does("(?s)queue orders, open\n0 messages.*", "show", "orders")
 	for _, line := range []string{"max_age +30d", "max_bytes +10GiB", "lease +1m", "max_deliveries +3", "capture", " +0 +0 +0 +0  0 B +0"} {
@@ -90,8 +90,8 @@ func TestQueueCommands(t *testing.T) {
 	}
 	q.does("stored in partition 0 at offset 0", "publish", "orders", "one", "--levels", "eu/paris", "-D", "k=v", "-e", "1h")
 	q.does("stored in partition 0 at offset 1", "publish", "orders", "two", "--dedup-id", "2")
-	q.does("was stored before, in partition 0 at offset 1", "publish", "orders", "two", "--dedup-id", "2")
-	q.refuses("one of MESSAGE and --file", "publish", "orders")
+	q.does("duplicate: already stored in partition 0 at offset 1", "publish", "orders", "two", "--dedup-id", "2")
+	q.refuses("one of MESSAGE or --file", "publish", "orders")
 	lines := strings.Split(q.does("(?s)PARTITION .*", "peek", "orders"), "\n")
 	if len(lines) != 4 || strings.Index(lines[1], "one") != strings.Index(lines[0], "PAYLOAD") || strings.Index(lines[2], "two") != strings.Index(lines[0], "PAYLOAD") {
 		t.Errorf("a table that does not line up:\n%s", strings.Join(lines, "\n"))
@@ -99,13 +99,13 @@ func TestQueueCommands(t *testing.T) {
 	q.does(`\{"partition":0,"offset":1,.*"payload":"two".*\}`, "peek", "orders", "--offset", "1", "-o", "json")
 	q.does("(?s).*one.*", "peek", "orders", "-n", "1")
 
-	// Dead letters, there and back.
+	// Dead-letter messages, then redrive them.
 	q.consumes("g", "orders", "2", "--reason-code", "0x99")
 	q.until("orders", "dead_letters", 2)
 	q.does(`(?s).*orders\.dlq .*\n?`, "list")
 	q.does("(?s).*dlq-reason=rejected.*", "peek", "orders.dlq")
-	q.does("sent 1 message back to orders; 1 dead letter left", "redrive", "orders", "--limit", "1")
-	q.refuses("write PARTITION:OFFSET", "redrive", "orders", "--letter", "1")
+	q.does("moved 1 message back to orders; 1 dead letter left", "redrive", "orders", "--limit", "1")
+	q.refuses("must be PARTITION:OFFSET", "redrive", "orders", "--letter", "1")
 	q.refuses("no such dead letter: partition 0, offset 0", "redrive", "orders", "--letter", "0:1", "--letter", "0:0")
 	q.does(`\{"moved":1,"dropped":0,"stuck":0,"left":0\}`, "redrive", "orders.dlq", "--letter", "0:1", "-o", "json")
 	q.consumes("g", "orders", "2")
@@ -121,8 +121,8 @@ func TestQueueCommands(t *testing.T) {
 		t.Errorf("consumed %q", out)
 	}
 	q.refuses("no such group", "seek", "audit", "none", "earliest")
-	q.refuses("none of earliest", "seek", "audit", "g", "first")
-	q.does("moved group g of audit: 2 messages to go", "seek", "audit", "g", "offset:1")
+	q.refuses("use earliest, latest", "seek", "audit", "g", "first")
+	q.does("moved group g of queue audit; its lag is now 2 messages", "seek", "audit", "g", "offset:1")
 	if out := q.consumes("g", "audit", "2"); out != "b\nc\n" {
 		t.Errorf("consumed %q after a seek", out)
 	}
@@ -130,28 +130,28 @@ func TestQueueCommands(t *testing.T) {
 	q.does("(?s).*audit .*paused.*", "list")
 	q.does("audit is open", "resume", "audit")
 	q.refuses("--yes", "groups", "audit", "--delete", "g")
-	q.does("deleted group g of audit", "groups", "audit", "--delete", "g", "--yes")
-	q.refuses("not done without --yes", "purge", "audit")
-	q.does("dropped 3 messages of audit", "purge", "audit", "-y")
-	q.refuses("not done without --yes", "delete", "audit")
-	q.does("deleted audit", "delete", "audit", "--yes")
-	q.refuses("queue audit: no such queue; see millrace queue list", "show", "audit")
-	q.refuses("queue ..: a queue's name is", "show", "..")
+	q.does("deleted consumer group g of queue audit", "groups", "audit", "--delete", "g", "--yes")
+	q.refuses("pass --yes to confirm", "purge", "audit")
+	q.does("purged 3 messages from audit", "purge", "audit", "-y")
+	q.refuses("pass --yes to confirm", "delete", "audit")
+	q.does("deleted queue audit", "delete", "audit", "--yes")
+	q.refuses("queue audit: no such queue; run millrace queue list", "show", "audit")
+	q.refuses("queue ..: a queue name must be", "show", "..")
 	q.refuses("did you mean orders?", "purge", "order", "--yes")
-	q.refuses("write millrace queue seek NAME GROUP PLACE", "seek", "orders")
+	q.refuses("usage: millrace queue seek NAME GROUP POSITION", "seek", "orders")
 	q.does("created quiet: 1 partition", "create", "quiet")
-	q.does("sent 0 messages back to quiet; 0 dead letters left", "redrive", "quiet")
+	q.does("moved 0 messages back to quiet; 0 dead letters left", "redrive", "quiet")
 	if out, err := command(t, "", "__complete", "queue", "show", ""); err != nil || !strings.HasPrefix(out, "orders\norders.dlq\nquiet\n:") {
 		t.Errorf("completion: %v\n%s", err, out)
 	}
 	q.refuses("name", "create", "a/b")
-	q.refuses("no node listens at http://127.0.0.1:1", "list", "-a", "http://127.0.0.1:1")
-	q.refuses("accepted are text and json", "list", "-o", "xml")
+	q.refuses("connection refused by http://127.0.0.1:1", "list", "-a", "http://127.0.0.1:1")
+	q.refuses("must be text or json", "list", "-o", "xml")
 }
 
-// Without --qos a queue is used with QoS 1, and -n takes no message that is not printed: what was
-// sent in vain would be a dead letter here.
-func TestQueueWithoutQoS(t *testing.T) {
+// Without --qos, pub and sub use QoS 1 for queues. sub -n receives only the messages that it
+// prints; with --max-deliveries 1, any extra delivery would become a dead letter.
+func TestQueueTopicsDefaultToQoS1(t *testing.T) {
 	b := broker(t)
 	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
 	q := queueTest{t, b.url}
@@ -170,8 +170,8 @@ func TestQueueWithoutQoS(t *testing.T) {
 	}
 }
 
-// What a client wrote can do nothing to the terminal of who looks at it.
-func TestTablesShowControlCharacters(t *testing.T) {
+// Tables escape control characters, so that client data cannot inject terminal escape sequences.
+func TestTablesEscapeControlCharacters(t *testing.T) {
 	var out strings.Builder
 	if err := newTextTable(&out, "A", "N").write([][]string{{"\x1b[2J", "7"}, {"ü", "10"}}); err != nil {
 		t.Fatal(err)

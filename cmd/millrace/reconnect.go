@@ -8,26 +8,28 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// brokerAddresses are the addresses of a broker or of its nodes, and the backoff for reconnecting.
+// brokerAddresses holds the URLs of a broker's nodes and the reconnect backoff.
 type brokerAddresses struct {
-	urls []string      // the next to try first
-	wait time.Duration // before the next round over all of them
-	errs io.Writer     // told why it comes again
+	urls    []string      // in the order they will be tried
+	backoff time.Duration // backoff before the next pass over urls
+	errs    io.Writer     // receives reconnect notices
 }
 
-// Waits between two rounds, with up to half of it more by chance, so that many do not come at once.
-// Where there are several nodes the first one is short, as another one is probably there.
+// Reconnect backoff between passes over all URLs. Up to 50% jitter is added so that clients do not
+// all reconnect at once. With several URLs, the first retry uses failoverBackoff, because another
+// node is probably available.
 const (
-	shortWait = 50 * time.Millisecond
-	firstWait = time.Second
-	longWait  = 30 * time.Second
+	failoverBackoff = 50 * time.Millisecond
+	initialBackoff  = time.Second
+	maxBackoff      = 30 * time.Second
 )
 
-// dial connects to the first that takes the client. The next time it begins with the one after.
+// dial tries the URLs in order and returns the first successful connection. The next call starts
+// with the URL after the successful one.
 func (b *brokerAddresses) dial(ctx context.Context, o client.Options) (*client.Client, error) {
 	var all []error
 	for i, url := range b.urls {
@@ -35,33 +37,35 @@ func (b *brokerAddresses) dial(ctx context.Context, o client.Options) (*client.C
 		c, err := dial(ctx, o)
 		if err == nil {
 			b.urls = append(b.urls[i+1:len(b.urls):len(b.urls)], b.urls[:i+1]...)
-			if b.wait = firstWait; len(b.urls) > 1 {
-				b.wait = shortWait
+			if b.backoff = initialBackoff; len(b.urls) > 1 {
+				b.backoff = failoverBackoff
 			}
 			return c, nil
 		}
-		if all = append(all, err); ctx.Err() != nil || final(err) {
+		if all = append(all, err); ctx.Err() != nil || isPermanentError(err) {
 			break
 		}
 	}
 	return nil, errors.Join(all...)
 }
 
-// pause says why a connection is made again, and waits before that.
-func (b *brokerAddresses) pause(ctx context.Context, why error) error {
-	delay := b.wait + rand.N(b.wait/2)
-	fmt.Fprintf(b.errs, "millrace: %v; connecting again in %v\n", why, delay.Round(10*time.Millisecond))
+// waitToReconnect prints why the connection failed, sleeps for the current backoff, and increases
+// the backoff.
+func (b *brokerAddresses) waitToReconnect(ctx context.Context, why error) error {
+	delay := b.backoff + rand.N(b.backoff/2)
+	fmt.Fprintf(b.errs, "millrace: %v; reconnecting in %v\n", why, delay.Round(10*time.Millisecond))
 	select {
 	case <-time.After(delay):
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	b.wait = min(max(2*b.wait, firstWait), longWait)
+	b.backoff = min(max(2*b.backoff, initialBackoff), maxBackoff)
 	return nil
 }
 
-// final tells whether connecting again could not help, or would only fight with another client.
-func final(err error) bool {
+// isPermanentError reports whether reconnecting after err is pointless. This includes a session
+// takeover, where reconnecting would only disconnect the other client in turn.
+func isPermanentError(err error) bool {
 	if refused := new(client.SubscribeError); errors.As(err, &refused) {
 		return true
 	}

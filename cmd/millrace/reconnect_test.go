@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// cutting is an address that leads to a broker, and whose first connections break off: each when so
-// many bytes have gone there, and without what the broker answered to the last of them.
-func cutting(t *testing.T, broker string, connections int32, bytes int64) string {
+// flakyProxy starts a proxy to the broker and returns its URL. It closes each of its first
+// connections after forwarding the given number of bytes, without relaying the last responses.
+func flakyProxy(t *testing.T, broker string, connections int32, bytes int64) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -48,9 +48,8 @@ func cutting(t *testing.T, broker string, connections int32, bytes int64) string
 	return "mqtt://" + l.Addr().String()
 }
 
-// What pub reads from standard input arrives, however often its connection breaks off: at QoS 2
-// once.
-func TestLinesOutliveConnections(t *testing.T) {
+// pub --lines delivers every line despite repeated disconnects, and exactly once at QoS 2.
+func TestPubLinesSurvivesDisconnects(t *testing.T) {
 	b := broker(t)
 	const lines = 300
 	var in strings.Builder
@@ -63,7 +62,7 @@ func TestLinesOutliveConnections(t *testing.T) {
 				topic := "lines/" + version + "/" + qos
 				out, ended := start(t, "sub", "-b", b.url, "-q", "2", "-d", topic)
 				out.await(t, "<- SUBACK")
-				args := []string{"pub", "-V", version, "-l", topic, "-b", cutting(t, strings.TrimPrefix(b.url, "mqtt://"), 3, 2000), "-b", cutting(t, strings.TrimPrefix(b.url, "mqtt://"), 2, 1500)}
+				args := []string{"pub", "-V", version, "-l", topic, "-b", flakyProxy(t, strings.TrimPrefix(b.url, "mqtt://"), 3, 2000), "-b", flakyProxy(t, strings.TrimPrefix(b.url, "mqtt://"), 2, 1500)}
 				if qos != "" {
 					args = append(args, "-q", qos)
 				}

@@ -2,22 +2,19 @@ package main
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/x509"
-	"encoding/pem"
 	"io"
-	"math/big"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/testcert"
 )
 
-// SIGHUP takes over what can change, names what cannot, and a broken file changes nothing.
+// SIGHUP applies the reloadable settings and logs the settings that need a restart. An invalid file
+// changes nothing.
 func TestReload(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "m.yaml")
 	write := func(text string) {
@@ -31,45 +28,31 @@ func TestReload(t *testing.T) {
 	write("log: {level: debug}\nnode: {drain_timeout: 7s}\n")
 	b.signals <- syscall.SIGHUP
 	b.screen.await(t, `level=INFO msg="settings reloaded" changed=\[log.level\]`)
-	b.screen.await(t, `level=WARN msg="a setting has changed, which needs a restart" setting=node.drain_timeout`)
+	b.screen.await(t, `level=WARN msg="changed setting requires a restart" setting=node.drain_timeout`)
 	if _, err := command(t, "", "pub", "-b", b.url, "x", "y"); err != nil {
 		t.Fatal(err)
 	}
 	b.screen.await(t, `level=DEBUG msg=connected`)
 	write("log: {level: loud}\nlimits:\n  max_infligt: 1\n")
 	b.signals <- syscall.SIGHUP
-	b.screen.await(t, `level=ERROR msg="settings not reloaded, the old ones stay" error="[^"]*m.yaml:1: log.level: .*\n.*msg="settings not reloaded, the old ones stay" error="[^"]*m.yaml:3: `)
+	b.screen.await(t, `level=ERROR msg="failed to reload settings, keeping the previous ones" error="[^"]*m.yaml:1: log.level: .*\n.*msg="failed to reload settings, keeping the previous ones" error="[^"]*m.yaml:3: `)
 	if text := b.screen.await(t, ""); strings.Contains(text, "certificates") {
 		t.Errorf("it has no certificates:\n%s", text)
 	}
 }
 
-// certificate makes the files of a certificate and its key.
+// certificate writes a self-signed certificate and its key to dir and returns their paths.
 func certificate(t *testing.T, dir, name string) (cert, key string) {
 	t.Helper()
-	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{"localhost"}, NotAfter: time.Now().Add(time.Hour)}
-	public, err := x509.CreateCertificate(rand.Reader, c, c, private.Public(), private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	secret, err := x509.MarshalPKCS8PrivateKey(private)
-	if err != nil {
-		t.Fatal(err)
-	}
 	cert, key = filepath.Join(dir, name+".pem"), filepath.Join(dir, name+"-key.pem")
-	for file, block := range map[string]*pem.Block{cert: {Type: "CERTIFICATE", Bytes: public}, key: {Type: "PRIVATE KEY", Bytes: secret}} {
-		if err := os.WriteFile(file, pem.EncodeToMemory(block), 0o600); err != nil {
-			t.Fatal(err)
-		}
+	if err := testcert.WriteFiles(testcert.SelfSigned("localhost"), cert, key); err != nil {
+		t.Fatal(err)
 	}
 	return cert, key
 }
 
-// What serve refuses, config check refuses too, in the same words. What runs already is no reason.
+// config check rejects the same configurations as serve, with the same errors. It accepts the
+// configuration of a node that is already running.
 func TestCheckRefusesWhatServeRefuses(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := certificate(t, dir, "a")
@@ -89,15 +72,15 @@ func TestCheckRefusesWhatServeRefuses(t *testing.T) {
 		args []string
 		want string
 	}{
-		"no certificate":      {secure(none, key), "listeners.s: certificate " + none},
+		"no certificate":      {secure(none, key), "listeners.s: failed to load certificate " + none},
 		"key of another one":  {secure(cert, other), "private key does not match"},
-		"key for certificate": {secure(key, key), "listeners.s: certificate " + key},
-		"no authorities":      {append(secure(cert, key), "--set", "listeners.s.tls.client_auth=require", "--set", "listeners.s.tls.client_ca="+key), "has no certificate"},
+		"key for certificate": {secure(key, key), "listeners.s: failed to load certificate " + key},
+		"no authorities":      {append(secure(cert, key), "--set", "listeners.s.tls.client_auth=require", "--set", "listeners.s.tls.client_ca="+key), "contains no PEM certificates"},
 		"foreign address":     {[]string{"--mqtt", "192.0.2.1:1883"}, "192.0.2.1:1883: bind: "},
 		"no such host":        {[]string{"--mqtt", "nowhere.invalid:1883"}, "nowhere.invalid"},
-		"address taken twice": {[]string{"--mqtt", "127.0.0.1:18099", "--admin", ":18099"}, "is taken by admin"},
+		"address taken twice": {[]string{"--mqtt", "127.0.0.1:18099", "--admin", ":18099"}, "conflicts with admin"},
 		"socket in no folder": {[]string{"--set", "listeners.u.type=unix", "--set", "listeners.u.address=" + none + "/s"}, "none.pem"},
-		"socket over a file":  {[]string{"--set", "listeners.u.type=unix", "--set", "listeners.u.address=" + cert}, "is no socket"},
+		"socket over a file":  {[]string{"--set", "listeners.u.type=unix", "--set", "listeners.u.address=" + cert}, "is not a Unix socket"},
 		"folder in a file":    {[]string{"--data", cert + "/x"}, "node.data_dir: "},
 		"data of the future":  {[]string{"--data", old}, "format 99"},
 		"capture":             {[]string{"--set", "queues.declared.q.capture=a/#/b"}, `queues.declared.q: capture: "a/#/b"`},
@@ -105,7 +88,7 @@ func TestCheckRefusesWhatServeRefuses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			args := append([]string{"--mqtt", "127.0.0.1:0", "--admin", "off", "--data", filepath.Join(dir, "data")}, c.args...)
 			for _, command := range [][]string{{"config", "check"}, {"serve"}} {
-				// of a node that should not run
+				// The timeout stops a node that starts by mistake.
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				defer cancel()
 				root := rootCommand()

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"syscall"
 	"text/tabwriter"
@@ -18,10 +20,12 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/logging"
-	"github.com/millrace-mq/millrace/internal/memory"
 	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 func serveCommand() *cobra.Command {
@@ -29,41 +33,43 @@ func serveCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:        "serve",
 		SuggestFor: []string{"start", "run", "server", "broker"},
-		Short:      "Run the broker",
-		Long: `Run the broker until it is interrupted. Without a file and flags it listens on port 1883 for clients
-and on 127.0.0.1:18083 for operators (/livez, /readyz, /metrics).
+		Short:      "Run the MQTT broker",
+		Long: `Run the MQTT broker in the foreground. By default, it accepts MQTT clients on port 1883 and
+serves the dashboard, admin API, health checks (/livez, /readyz) and Prometheus metrics
+(/metrics) on 127.0.0.1:18083.
 
-The first SIGINT or SIGTERM lets clients take what is being sent to them and tells them to go, for
-node.drain_timeout at most; another one, half a second later or more, ends the process at once. SIGHUP reads
-certificates, limits and the log level again, and says which other settings have changed and need a restart.`,
+SIGINT or SIGTERM starts a graceful shutdown: the broker finishes sending to its clients and
+disconnects them, waiting up to node.drain_timeout. A second signal, at least half a second
+later, stops the process immediately.
+
+SIGHUP reloads certificates, limits and the log level, and logs any other changed settings
+that require a restart.`,
 		Example: `  millrace serve
   millrace serve --ws :8083
   millrace serve -c /etc/millrace/millrace.yaml
   millrace serve --mqtt 127.0.0.1:1884 --admin off --set limits.max_connections=1000`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error {
 			signals := make(chan os.Signal, 2)
 			signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 			defer signal.Stop(signals)
-			signal.Ignore(syscall.SIGPIPE) // whoever reads the log may go; the clients stay
+			signal.Ignore(syscall.SIGPIPE) // keep serving if the log reader exits
 			return serve(c.Context(), s.load, c.ErrOrStderr(), signals)
 		},
 	}
-	s.flags(c.Flags())
-	c.Version = versionText()
-	// without -v, by which others mean a log that says more
-	c.Flags().Bool("version", false, "show the version")
+	s.addFlags(c.Flags())
+	addVersionFlag(c, c.Flags())
 	foreignFlagHints{
-		"-d": "it runs in the foreground; what starts services puts it behind", "-p": "write --mqtt :PORT", "-v": "write --set log.level=debug",
-	}.answer(c)
+		"-d": "Millrace runs in the foreground; use a service manager such as systemd to run it as a daemon", "-p": "use --mqtt :PORT", "-v": "use --set log.level=debug",
+	}.attachTo(c)
 	return c
 }
 
-// errAgain ends a drain that somebody lost patience with.
-var errAgain = errors.New("stopped before every client was told")
+// errForcedShutdown is returned when a second signal cuts a graceful shutdown short.
+var errForcedShutdown = errors.New("shutdown forced by a second signal before all clients were notified")
 
-// serve runs a node until a signal arrives or ctx ends. load gives its settings, at the start and
-// when they are reloaded.
+// serve runs a node until a stop signal arrives or ctx is canceled. It calls load for the
+// configuration at startup and on each reload.
 func serve(ctx context.Context, load func() (*config.Config, error), errs io.Writer, signals <-chan os.Signal) error {
 	conf, err := load()
 	if err != nil {
@@ -75,68 +81,115 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 		return err
 	}
 	defer logs.Flush(logging.FlushTime)
-	log := logs.Logger()
-	slog.SetDefault(log)
+	slog.SetDefault(logs.Logger())
 	if err := os.MkdirAll(conf.Node.DataDir, 0o700); err != nil {
 		return fmt.Errorf("node.data_dir: %w", err)
 	}
 	ended := make(chan struct{})
 	defer close(ended)
-	signals = distinct(signals, ended)
+	signals = debounceSignals(signals, ended)
+	for {
+		if err = runNode(ctx, conf, load, logs, signals); !errors.Is(err, errRestart) {
+			return err
+		}
+		if conf, err = load(); err != nil { // the node may have reloaded its settings
+			return err
+		}
+	}
+}
+
+// errRestart means that the node has stopped in order to be rebuilt from its peers.
+var errRestart = errors.New("the node must be restarted")
+
+// damagedStopTimeout is how long a node with damaged data may take to disconnect its clients. It is
+// short because the node cannot serve its sessions, and other nodes take over only afterwards.
+const damagedStopTimeout = time.Second
+
+// stopForRebuild stops a node that has failed because of damaged data, and reports whether the next
+// start will rebuild it. It returns false if a signal arrives, or if stopping takes over a minute.
+func stopForRebuild(ctx context.Context, node *millrace.Node, signals <-chan os.Signal) bool {
+	ctx, cancel := context.WithTimeout(ctx, damagedStopTimeout)
+	defer cancel()
+	stopped := make(chan error, 1)
+	go func() { stopped <- node.Stop(ctx) }() // exits when Stop returns, or with the process
+	select {
+	case err := <-stopped:
+		return errors.Is(err, storage.ErrRebuildRequested)
+	case <-signals:
+	case <-time.After(time.Minute):
+	}
+	return false
+}
+
+// runNode starts a node and runs it until it stops.
+func runNode(ctx context.Context, conf *config.Config, load func() (*config.Config, error), logs *logging.Log, signals <-chan os.Signal) error {
+	log := logs.Logger()
 	node, err := launch(ctx, conf, load, log, signals)
 	if errors.Is(err, errInterrupted) {
-		log.Info("stopped before it was ready")
+		log.Info("startup interrupted")
 		return nil
 	}
 	if errors.Is(err, syscall.EADDRINUSE) || errors.Is(err, vfs.ErrLocked) {
-		return fmt.Errorf("%w\nStop what has them, or start with others: --mqtt, --admin, --data", err)
+		return fmt.Errorf("%w\nStop the process that is using the port or data directory, or choose another with --mqtt, --admin or --data", err)
 	}
 	if err != nil {
 		return err
 	}
 	if conf.Log.Format == "text" {
-		logs.Print(summary(conf, node))
+		logs.Print(startupSummary(conf, node))
 	} else {
-		log.Info("who may connect", "clients", node.Admits())
+		log.Info("client authentication", "clients", node.AccessSummary())
 	}
 	log.Info("ready", "version", versionText(), "node", conf.Node.Name)
-	go memory.ReleaseAtRest(ended) // ends with serve
-	if wait(ctx, node, signals); node.Err() != nil {
-		log.Error("stopped by the disk", "error", node.Err())
+	ended := make(chan struct{})
+	defer close(ended)
+	go memory.LimitHeadroom(ended)   // exits when runNode returns
+	go memory.ReleaseWhenIdle(ended) // exits when runNode returns
+	if waitForStop(ctx, node, signals); node.Err() != nil {
+		if conf.Cluster.Address != "" && storage.IsDamage(node.Err()) && stopForRebuild(ctx, node, signals) {
+			log.Error("restarting to rebuild damaged data", "error", node.Err())
+			return errRestart
+		}
+		event := "stopped because of a storage error"
+		if errors.Is(node.Err(), feature.ErrUnsupported) {
+			event = "stopped because this version is too old for the cluster"
+		}
+		log.Error(event, "error", node.Err())
 		return node.Err()
 	}
 	log.Info("stopping", "drain_timeout", conf.Node.DrainTimeout.String())
 	limit, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), conf.Node.DrainTimeout, context.DeadlineExceeded)
 	defer cancel()
 	stopped := make(chan error, 1)
-	go func() { stopped <- node.Stop(limit) }() // ends when the node has, or with the process
+	go func() { stopped <- node.Stop(limit) }() // exits when Stop returns, or with the process
 	for waits := true; waits; {
 		select {
 		case err = <-stopped:
 			waits = false
 		case sig := <-signals:
 			if sig != syscall.SIGHUP {
-				return errAgain
+				return errForcedShutdown
 			}
 		}
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		log.Warn("clients were still connected", "drain_timeout", conf.Node.DrainTimeout.String())
+		log.Warn("drain timed out with clients still connected", "drain_timeout", conf.Node.DrainTimeout.String())
 		err = nil
 	}
 	log.Info("stopped")
 	return err
 }
 
-// sameStop is the time from the first request to stop on within which others are the same one:
-// supervisors and terminals signal a whole group, and whoever started the process passes on what it
-// gets. Tests want less.
-var sameStop = 500 * time.Millisecond
+// signalDebounce is how long further stop signals are ignored after the first one. One stop request
+// can arrive as two signals: supervisors and terminals signal the whole process group, and a parent
+// process may also forward the signal. Tests shorten this period.
+var signalDebounce = 500 * time.Millisecond
 
-// distinct gives signals without those that repeat a request to stop, until ended is closed.
-func distinct(signals <-chan os.Signal, ended <-chan struct{}) <-chan os.Signal {
-	out, span := make(chan os.Signal, 2), sameStop
-	go func() { // ends with ended
+// debounceSignals forwards signals until ended is closed, dropping stop signals that arrive within
+// signalDebounce of the first one.
+func debounceSignals(signals <-chan os.Signal, ended <-chan struct{}) <-chan os.Signal {
+	out, span := make(chan os.Signal, 2), signalDebounce
+	go func() { // exits when ended is closed
 		var first time.Time
 		for {
 			select {
@@ -159,14 +212,14 @@ func distinct(signals <-chan os.Signal, ended <-chan struct{}) <-chan os.Signal 
 	return out
 }
 
-// errInterrupted ends a start: a signal came.
+// errInterrupted is returned when a signal interrupts startup or the demo.
 var errInterrupted = errors.New("interrupted")
 
-// giveUp is how long an interrupted start may take to close its files. Without that the disk has
-// what a crash would leave: nothing is lost. Tests want less.
-var giveUp = 3 * time.Second
+// startupAbortTimeout is how long an interrupted startup may take to close its files. Exiting after
+// the timeout is equivalent to a crash, which loses no data. Tests shorten it.
+var startupAbortTimeout = 3 * time.Second
 
-// launch starts a node, or gives errInterrupted when a signal says that it is not wanted any more.
+// launch starts a node. It returns errInterrupted if a stop signal arrives during startup.
 func launch(ctx context.Context, conf *config.Config, load func() (*config.Config, error), log *slog.Logger, signals <-chan os.Signal) (*millrace.Node, error) {
 	type outcome struct {
 		node *millrace.Node
@@ -175,7 +228,7 @@ func launch(ctx context.Context, conf *config.Config, load func() (*config.Confi
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	started := make(chan outcome, 1)
-	go func() { // ends when the start has, or with the process
+	go func() { // exits when Start returns, or with the process
 		if limit := memory.Limit(int64(conf.Node.MemoryLimit)); limit > 0 {
 			debug.SetMemoryLimit(limit)
 		}
@@ -187,24 +240,27 @@ func launch(ctx context.Context, conf *config.Config, load func() (*config.Confi
 		case o := <-started:
 			return o.node, o.err
 		case sig := <-signals:
-			waits = sig == syscall.SIGHUP // certificates are read last anyway
+			// Ignore SIGHUP; startup has yet to load the certificates, so there is nothing to
+			// reload.
+			waits = sig == syscall.SIGHUP
 		}
 	}
 	log.Info("stopping", "at", "start")
 	cancel(errInterrupted)
 	select {
 	case o := <-started:
-		if o.err == nil { // it was ready just then
+		if o.err == nil { // startup finished just before the cancellation
 			return nil, errors.Join(errInterrupted, o.node.Stop(ctx))
 		}
 	case <-signals:
-	case <-time.After(giveUp):
+	case <-time.After(startupAbortTimeout):
 	}
 	return nil, errInterrupted
 }
 
-// wait returns when the node is to stop. Until then it reloads on SIGHUP.
-func wait(ctx context.Context, node *millrace.Node, signals <-chan os.Signal) {
+// waitForStop blocks until a stop signal arrives, the node fails or ctx is canceled. In the
+// meantime it reloads the node's files on SIGHUP.
+func waitForStop(ctx context.Context, node *millrace.Node, signals <-chan os.Signal) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -215,13 +271,14 @@ func wait(ctx context.Context, node *millrace.Node, signals <-chan os.Signal) {
 			if sig != syscall.SIGHUP {
 				return
 			}
-			_ = node.ReloadFiles() // the log has it
+			_ = node.ReloadFiles() // ReloadFiles logs its errors
 		}
 	}
 }
 
-// summary says where everything is, for whoever started the node in a terminal.
-func summary(conf *config.Config, node *millrace.Node) string {
+// startupSummary returns the banner printed at startup, which lists the listeners, the data
+// directory and the main limits.
+func startupSummary(conf *config.Config, node *millrace.Node) string {
 	var text strings.Builder
 	fmt.Fprintf(&text, "millrace %s\n", versionText())
 	t := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
@@ -234,24 +291,40 @@ func summary(conf *config.Config, node *millrace.Node) string {
 		if a := node.Addr(name); a != nil {
 			where = a.String()
 		}
-		row("listener", name, string(l.Type), where+l.Path, notes(&l))
+		row("listener", name, string(l.Type), where+l.Path, listenerNotes(&l))
 	}
 	if a := node.AdminAddr(); a != nil {
 		paths := "/livez /readyz /metrics"
 		if conf.Admin.Pprof {
 			paths += " /debug/pprof/"
 		}
-		row("admin", "", "http", a.String(), paths)
+		scheme := "http"
+		if conf.Admin.TLS.Cert != "" {
+			scheme = "https"
+		}
+		row("admin", "", scheme, a.String(), paths)
+		row("dashboard", "", "", dashboardURL(scheme, a))
 	}
-	row("clients", "", "", node.Admits())
+	row("clients", "", "", node.AccessSummary())
 	row("data", "", "", conf.Node.DataDir)
-	row("node", conf.Node.Name, "", "", fmt.Sprintf("packets up to %s, sessions kept %s", conf.Limits.MaxPacketSize, lasting(conf.Limits.MaxSessionExpiry)))
-	_ = t.Flush() // a Builder takes everything
+	row("node", conf.Node.Name, "", "", fmt.Sprintf("max packet size %s, max session expiry %s", conf.Limits.MaxPacketSize, formatExpiryLimit(conf.Limits.MaxSessionExpiry)))
+	_ = t.Flush() // writing to a strings.Builder cannot fail
 	return text.String()
 }
 
-// notes says what is special about a listener.
-func notes(l *config.Listener) string {
+// dashboardURL returns a URL that opens the dashboard from this machine, given the address of the
+// admin listener.
+func dashboardURL(scheme string, admin net.Addr) string {
+	host := admin.String()
+	if tcp, ok := admin.(*net.TCPAddr); ok && tcp.IP.IsUnspecified() {
+		host = net.JoinHostPort("localhost", strconv.Itoa(tcp.Port))
+	}
+	return scheme + "://" + host + "/"
+}
+
+// listenerNotes describes a listener's client certificate and PROXY protocol settings for the
+// startup summary.
+func listenerNotes(l *config.Listener) string {
 	var all []string
 	if l.TLS.ClientAuth != config.ClientAuthNone {
 		all = append(all, "client certificates: "+string(l.TLS.ClientAuth))
@@ -262,9 +335,9 @@ func notes(l *config.Listener) string {
 	return strings.Join(all, ", ")
 }
 
-func lasting(d time.Duration) string {
+func formatExpiryLimit(d time.Duration) string {
 	if d == 0 {
-		return "for ever"
+		return "unlimited"
 	}
-	return "up to " + config.FormatDuration(d)
+	return config.FormatDuration(d)
 }

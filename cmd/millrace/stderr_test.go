@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// not of Millrace, which keeps its own from the nodes that it starts
+// asProgram is the environment variable that makes the test binary run main. It has no MILLRACE_
+// prefix, because such variables are not passed on to the nodes that millrace starts.
 const asProgram = "TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -20,9 +21,9 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// A node serves its clients, and stops when it is asked to, though nobody reads its log any more,
-// or its reader is gone.
-func TestNobodyReadsTheLog(t *testing.T) {
+// A node keeps serving clients and shuts down cleanly when the reader of its log is blocked or has
+// exited.
+func TestServeToleratesBlockedOrClosedLog(t *testing.T) {
 	for name, gone := range map[string]bool{"stopped": false, "gone": true} {
 		t.Run(name, func(t *testing.T) {
 			r, w, err := os.Pipe()
@@ -33,7 +34,7 @@ func TestNobodyReadsTheLog(t *testing.T) {
 			defer w.Close()
 			if gone {
 				r.Close()
-			} else { // full before the node says its first word
+			} else { // fill the pipe before the node logs anything
 				_ = w.SetWriteDeadline(time.Now().Add(50 * time.Millisecond))
 				for err == nil {
 					_, err = w.Write(make([]byte, 4096))
@@ -50,7 +51,7 @@ func TestNobodyReadsTheLog(t *testing.T) {
 			}
 			ended := make(chan error, 1)
 			go func() { ended <- c.Wait() }()
-			// of a failing test alone
+			// The timer fires only if the test hangs.
 			limit := time.AfterFunc(time.Minute, func() { _ = c.Process.Kill() })
 			defer limit.Stop()
 			for served := 0; served < 20; {
@@ -64,7 +65,7 @@ func TestNobodyReadsTheLog(t *testing.T) {
 				} else if served > 0 {
 					t.Fatalf("not served: %v", err)
 				} else {
-					time.Sleep(5 * time.Millisecond) // it starts
+					time.Sleep(5 * time.Millisecond) // the node is still starting
 				}
 			}
 			_ = c.Process.Signal(syscall.SIGTERM)

@@ -11,9 +11,10 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// rewound gives the SUBSCRIBE with where it is to begin. That is said as a time ago, since the
-// clock of the broker may be another.
-func (o *subOptions) rewound(s *mqtt.Subscribe) *mqtt.Subscribe {
+// withReplayStart returns a copy of s with the replay start for --since, or s itself if --since is
+// not set. The start is sent as a relative duration because the broker's clock may differ from the
+// local one.
+func (o *subOptions) withReplayStart(s *mqtt.Subscribe) *mqtt.Subscribe {
 	if o.since.IsZero() {
 		return s
 	}
@@ -23,11 +24,12 @@ func (o *subOptions) rewound(s *mqtt.Subscribe) *mqtt.Subscribe {
 	return &with
 }
 
-// lateness is how long a message is taken to have been on its way, at most.
-const lateness = 2 * time.Second
+// replayOverlap is the assumed maximum delivery latency. After a reconnect, replay starts this long
+// before the last printed message.
+const replayOverlap = 2 * time.Second
 
-// advance notes where the next connection is to begin, after a message was printed.
-func (o *subOptions) advance(p *mqtt.Publish) {
+// advanceReplayStart moves the replay start for the next connection forward to just before p.
+func (o *subOptions) advanceReplayStart(p *mqtt.Publish) {
 	if o.since.IsZero() {
 		return
 	}
@@ -37,18 +39,19 @@ func (o *subOptions) advance(p *mqtt.Publish) {
 			at = time.UnixMilli(ms)
 		}
 	}
-	if at = at.Add(-lateness); at.After(o.since.Time) {
+	if at = at.Add(-replayOverlap); at.After(o.since.Time) {
 		o.since.Time = at
 	}
 }
 
-// tellsOfGap says so if a message is the broker's word that something of the past may be missing.
-func (o *subOptions) tellsOfGap(p *mqtt.Publish) bool {
+// handleGapNotice reports whether p is a notice of a gap in the history. If so, it prints a
+// warning.
+func (o *subOptions) handleGapNotice(p *mqtt.Publish) bool {
 	var gap history.GapNotice
 	if string(p.Topic) != history.GapTopic || json.Unmarshal(p.Payload, &gap) != nil {
 		return false
 	}
-	_, _ = fmt.Fprintf(o.notes, "%s: messages from %s to %s may be missing: %s\n",
-		visible(gap.Filter), gap.Since.Local().Format(time.DateTime), gap.Until.Local().Format(time.DateTime), visible(gap.Detail))
+	_, _ = fmt.Fprintf(o.warnings, "%s: messages from %s to %s may be missing: %s\n",
+		printable(gap.Filter), gap.Since.Local().Format(time.DateTime), gap.Until.Local().Format(time.DateTime), printable(gap.Detail))
 	return true
 }

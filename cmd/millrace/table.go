@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 )
 
-// terminal tells whether a person sees what is written to w, or types what is read from it.
-func terminal(w any) bool {
+// isTerminal reports whether the reader or writer w is a terminal.
+func isTerminal(w any) bool {
 	f, ok := w.(*os.File)
 	if !ok {
 		return false
@@ -24,30 +24,30 @@ func terminal(w any) bool {
 	return err != nil || !os.SameFile(info, null)
 }
 
-// textTable writes rows in columns that line up: numbers to the right, text to the left. Headings
-// are bold on a terminal.
+// textTable writes rows in aligned columns. Numbers are right-aligned and text is left-aligned.
+// Headings are bold on a terminal.
 type textTable struct {
-	w        io.Writer
-	headings []string
-	bold     bool
-	widths   []int // of rows that were written
-	begun    bool
+	w             io.Writer
+	headings      []string
+	bold          bool
+	widths        []int // column widths, from the rows written so far
+	wroteHeadings bool
 }
 
 func newTextTable(w io.Writer, headings ...string) *textTable {
 	return &textTable{
 		w: w, headings: headings, widths: make([]int, len(headings)),
-		bold: terminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb",
+		bold: isTerminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb",
 	}
 }
 
-// write writes rows, below the headings when they are the first.
+// write prints rows. The first call also prints the headings.
 func (t *textTable) write(rows [][]string) error {
 	numeric := make([]bool, len(t.headings))
 	for i, h := range t.headings {
 		t.widths[i], numeric[i] = max(t.widths[i], utf8.RuneCountInString(h)), len(rows) > 0
 		for _, r := range rows {
-			r[i] = visible(r[i])
+			r[i] = printable(r[i])
 			t.widths[i] = max(t.widths[i], utf8.RuneCountInString(r[i]))
 			if _, err := strconv.ParseUint(r[i], 10, 64); err != nil {
 				numeric[i] = false
@@ -70,8 +70,8 @@ func (t *textTable) write(rows [][]string) error {
 		}
 		return strings.TrimRight(b.String(), " ")
 	}
-	if !t.begun {
-		t.begun = true
+	if !t.wroteHeadings {
+		t.wroteHeadings = true
 		text := line(t.headings)
 		if t.bold {
 			text = "\x1b[1m" + text + "\x1b[0m"
@@ -88,8 +88,9 @@ func (t *textTable) write(rows [][]string) error {
 	return nil
 }
 
-// visible is text that can do nothing to a terminal.
-func visible(s string) string {
+// printable returns s, quoted if it contains control characters or invalid UTF-8, so that it is
+// safe to print to a terminal.
+func printable(s string) string {
 	if strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) || !utf8.ValidString(s) {
 		return strconv.Quote(s)
 	}

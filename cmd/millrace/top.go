@@ -9,41 +9,43 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/top"
+	"github.com/millrace-mq/millrace/internal/cli/top"
 )
 
 // topOptions holds the flags of `millrace top`.
 type topOptions struct {
 	adminFlags
-	output string
-	every  time.Duration
+	output   string
+	interval time.Duration
 }
 
 func topCommand() *cobra.Command {
 	o := new(topOptions)
 	c := &cobra.Command{
 		Use:   "top",
-		Short: "Watch what a running node does",
-		Long: `Watch what a running node does: rates, connections, memory, what is dropped and refused, queues, and the busiest
-clients and topics. ? shows the keys. With -o json it prints one sample, whose rates are of --interval.`,
+		Short: "Monitor a running node in the terminal",
+		Long: `Show live metrics of a running node: message rates, connections, memory usage, dropped messages,
+refused requests, queues, and the busiest clients and topics. Press ? for keyboard shortcuts.
+
+With -o json, the command measures rates over one --interval, prints the sample and exits.`,
 		Example: `  millrace top
   millrace top -a 127.0.0.1:18081 --interval 5s
   millrace top -o json`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
 	f := c.Flags()
-	o.flags(f)
-	spanVar(f, &o.every, "interval", "", time.Second, "time between two looks at the node")
-	f.StringVarP(&o.output, "output", "o", "text", "`format`: text, on a terminal, or json")
+	o.addFlags(f)
+	durationVar(f, &o.interval, "interval", "", time.Second, "refresh interval")
+	f.StringVarP(&o.output, "output", "o", "text", "output `format`: text (requires a terminal) or json")
 	return c
 }
 
 func (o *topOptions) run(c *cobra.Command) error {
-	if o.every < 100*time.Millisecond {
-		return errors.New("--interval: 100ms is the least")
+	if o.interval < 100*time.Millisecond {
+		return errors.New("--interval must be at least 100ms")
 	}
-	if err := textOrJSON(o.output); err != nil {
+	if err := validateOutputFormat(o.output); err != nil {
 		return err
 	}
 	ctx, stop := interruptible(c)
@@ -51,14 +53,15 @@ func (o *topOptions) run(c *cobra.Command) error {
 	switch {
 	case o.output == "json":
 		return o.sample(ctx, c.OutOrStdout())
-	case !terminal(c.InOrStdin()) || !terminal(c.OutOrStdout()):
-		return errors.New("this is no terminal: -o json prints one sample")
+	case !isTerminal(c.InOrStdin()) || !isTerminal(c.OutOrStdout()):
+		return errors.New("top requires a terminal; use -o json to print a single sample")
 	}
-	// who cannot ask reads why, and no empty page
-	if _, err := (&top.Sampler{Node: topAdminClient{&o.adminFlags}}).Look(ctx); err != nil {
+	// Take one sample first, so that an unreachable node produces an error instead of an empty
+	// screen.
+	if _, err := (&top.Sampler{Node: topAdminClient{&o.adminFlags}}).Sample(ctx); err != nil {
 		return err
 	}
-	if err := top.View(ctx, topAdminClient{&o.adminFlags}, o.every); !errors.Is(err, context.Canceled) {
+	if err := top.View(ctx, topAdminClient{&o.adminFlags}, o.interval); !errors.Is(err, context.Canceled) {
 		return err
 	}
 	return nil
@@ -66,11 +69,11 @@ func (o *topOptions) run(c *cobra.Command) error {
 
 func (o *topOptions) sample(ctx context.Context, out io.Writer) error {
 	s := top.Sampler{Node: topAdminClient{&o.adminFlags}}
-	if _, err := s.Look(ctx); err != nil {
+	if _, err := s.Sample(ctx); err != nil {
 		return err
 	}
-	due := time.After(o.every)
-	busy, err := top.Count(ctx, s.Node, o.every)
+	due := time.After(o.interval)
+	busy, err := top.MeasureTopTalkers(ctx, s.Node, o.interval)
 	if err != nil {
 		return err
 	}
@@ -79,7 +82,7 @@ func (o *topOptions) sample(ctx context.Context, out io.Writer) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	x, err := s.Look(ctx)
+	x, err := s.Sample(ctx)
 	if err != nil {
 		return err
 	}
@@ -87,17 +90,17 @@ func (o *topOptions) sample(ctx context.Context, out io.Writer) error {
 	return writeJSON(out, x)
 }
 
-// topAdminClient gives `millrace top` its access to the admin API.
+// topAdminClient implements top.AdminClient using the admin API flags.
 type topAdminClient struct{ *adminFlags }
 
-// Get reads the answer to a GET, which is JSON.
-func (o topAdminClient) Get(ctx context.Context, path string, into any) error {
-	return o.call(ctx, http.MethodGet, path, nil, into)
+// Get sends a GET request and decodes the JSON response.
+func (c topAdminClient) Get(ctx context.Context, path string, into any) error {
+	return c.call(ctx, http.MethodGet, path, nil, into)
 }
 
-// Metrics gives what Prometheus gets.
-func (o topAdminClient) Metrics(ctx context.Context) (io.ReadCloser, error) {
-	answer, err := o.request(ctx, http.MethodGet, "/metrics", nil)
+// Metrics returns the node's metrics in the Prometheus text format.
+func (c topAdminClient) Metrics(ctx context.Context) (io.ReadCloser, error) {
+	answer, err := c.request(ctx, http.MethodGet, "/metrics", nil)
 	if err != nil {
 		return nil, err
 	}

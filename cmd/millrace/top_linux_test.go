@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/top"
+	"github.com/millrace-mq/millrace/internal/cli/top"
 )
 
-// A person sees the node's queues, finds one, opens it, and goes.
+// In top, the user can sort and filter the queues, open detail views, switch tabs and quit.
 func TestTopOnTerminal(t *testing.T) {
 	b := broker(t)
 	for _, q := range []string{"orders", "mail", "jobs"} {
@@ -25,20 +25,20 @@ func TestTopOnTerminal(t *testing.T) {
 	o.press("s")
 	o.await(`(?s)name\*.*jobs.*mail.*orders`)
 	o.press("/ord\r")
-	if text := o.await(`with /ord\n`); strings.Contains(text, "jobs") {
+	if text := o.await(`filter: /ord\n`); strings.Contains(text, "jobs") {
 		t.Errorf("it shows others:\n%s", text)
 	}
 	o.press("\r")
 	o.await(`(?s)queue orders.*group.*partition.*0 +0 +6`)
 	o.press("\x1b") // Esc
-	o.await("next list")
+	o.await("next tab")
 	start(t, "pub", "-b", b.url, "-i", "chatterbox", "--count", "2000", "--interval", "10ms", "noise", "x")
 	o.press("\t")
 	o.await(`chatterbox +[1-9]`)
 	o.press("\r")
 	o.await(`client chatterbox\n from 127.0.0.1`)
 	o.press("\x1b")
-	o.await("next list")
+	o.await("next tab")
 	o.press("\t")
 	o.await(`noise +[1-9]`)
 	o.press("?")
@@ -49,7 +49,7 @@ func TestTopOnTerminal(t *testing.T) {
 	}
 }
 
-// A program gets the same as JSON.
+// top -o json prints one sample.
 func TestTopAsJSON(t *testing.T) {
 	b := broker(t)
 	if _, err := command(t, "", "queue", "create", "-a", b.admin, "orders", "--max-depth", "1"); err != nil {

@@ -11,31 +11,35 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 func traceCommand() *cobra.Command {
 	var (
-		q       queueOptions
+		q       adminCommand
 		query   admin.TraceQuery
 		lasting time.Duration
 	)
-	c := q.run(&cobra.Command{
+	c := q.bind(&cobra.Command{
 		Use:   "trace [CLIENT|ADDRESS] [TOPIC]",
-		Short: "Watch what a running node decides about a client, a topic or an address",
-		Long: `Watch what a running node decides about a client, a topic or an address: who connects and who is refused, which
-messages come, how many subscriptions they match, and for each subscriber whether a message is sent, waits, is
-dropped or denied, and why. It costs the node next to nothing, and ends with --for or Ctrl-C.
+		Short: "Trace live events for a client, topic or IP address",
+		Long: `Stream the decisions that a running node makes for a client, topic or IP address:
 
-A client's trace has what it does and gets, and what becomes of the messages that it sends. Where several are given,
-all must fit.`,
+  - accepted and refused connections
+  - incoming messages, and how many subscriptions each one matches
+  - for each subscriber, whether a message is sent, queued, dropped or denied, and why
+
+A client trace covers the client's actions, the messages it receives, and the delivery of the
+messages it publishes. If you set several filters, an event must match all of them.
+
+Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.`,
 		Example: `  millrace trace sensor-7
   millrace trace --topic 'factory/#' --for 1m
   millrace trace --address 10.0.0.0/8 -o json`,
-		Args: takes(0, 2),
+		Args: argRange(0, 2),
 	}, func(args []string) error {
-		for i, word := range args { // as explain takes them
+		for i, word := range args { // same positional arguments as explain
 			_, notAddress := netip.ParseAddr(word)
 			switch {
 			case i == 1:
@@ -47,48 +51,51 @@ all must fit.`,
 			}
 		}
 		if query == (admin.TraceQuery{}) {
-			return errors.New("say what to watch: a client, an address, or a topic with --topic")
+			return errors.New("nothing to trace: specify a client ID, an IP address or --topic")
 		}
-		return q.trace(admin.NewTrace{TraceQuery: query, Lasting: config.FormatDuration(lasting)})
+		if lasting < time.Second || lasting > time.Hour {
+			return fmt.Errorf("invalid --for %s: must be between 1s and 1h", config.FormatDuration(lasting))
+		}
+		return q.trace(admin.NewTrace{TraceQuery: query, Duration: config.FormatDuration(lasting)})
 	})
 	f := c.Flags()
-	f.StringVar(&query.Client, "client", "", "`identifier` of a client")
-	f.StringVar(&query.Topic, "topic", "", "topic `filter`")
-	f.StringVar(&query.Address, "address", "", "`address` of clients, or a network")
-	spanVar(f, &lasting, "for", "", 5*time.Minute, "when it ends by itself, 1h at most")
+	f.StringVar(&query.Client, "client", "", "trace this client `ID`")
+	f.StringVar(&query.Topic, "topic", "", "trace messages that match this topic `filter`")
+	f.StringVar(&query.Address, "address", "", "trace clients from this IP `address` or CIDR range")
+	durationVar(f, &lasting, "for", "", 5*time.Minute, "stop tracing after this duration (maximum 1h)")
 	return c
 }
 
-// trace begins one, prints it until it ends, and has the node forget it.
-func (q *queueOptions) trace(n admin.NewTrace) error {
+// trace starts a trace on the node, prints its records until it ends, and then deletes it.
+func (a *adminCommand) trace(n admin.NewTrace) error {
 	const path = "/api/v1/traces"
 	var t admin.Trace
-	if err := q.call(q.ctx, http.MethodPost, path, n, &t); err != nil {
+	if err := a.call(a.ctx, http.MethodPost, path, n, &t); err != nil {
 		return err
 	}
 	own := fmt.Sprint(path, "/", t.ID)
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(q.ctx), 2*time.Second)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), 2*time.Second)
 		defer cancel()
-		_ = q.call(ctx, http.MethodDelete, own, nil, nil) // it ends by itself
+		_ = a.call(ctx, http.MethodDelete, own, nil, nil) // best effort; the trace expires anyway
 	}()
-	if !q.json() {
-		fmt.Fprintf(q.out, "until %s, or Ctrl-C\n", clockOf(t.Ends))
+	if !a.json() {
+		fmt.Fprintf(a.out, "tracing until %s; press Ctrl-C to stop\n", formatLocalTime(t.Ends))
 	}
 	for r := (admin.TraceRecords{}); !r.Ended; {
 		after := r.Next
 		r = admin.TraceRecords{}
-		if err := q.call(q.ctx, http.MethodGet, fmt.Sprintf("%s/records?wait=10&limit=1000&after=%d", own, after), nil, &r); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, fmt.Sprintf("%s/records?wait=10&limit=1000&after=%d", own, after), nil, &r); err != nil {
 			if errors.Is(err, context.Canceled) {
 				return nil
 			}
 			return err
 		}
-		if len(r.Items) > 0 && r.Items[0].Seq > after+1 && !q.json() {
-			fmt.Fprintf(q.out, "%d are missing: they came too fast\n", r.Items[0].Seq-after-1)
+		if len(r.Items) > 0 && r.Items[0].Seq > after+1 && !a.json() {
+			fmt.Fprintf(a.out, "skipped %d events that arrived too fast to read\n", r.Items[0].Seq-after-1)
 		}
 		for i := range r.Items {
-			if err := q.say(&r.Items[i], "%s", lineOf(&r.Items[i])); err != nil {
+			if err := a.printResult(&r.Items[i], "%s", formatTraceRecord(&r.Items[i])); err != nil {
 				return err
 			}
 		}
@@ -96,8 +103,9 @@ func (q *queueOptions) trace(n admin.NewTrace) error {
 	return nil
 }
 
-// clockOf is a time of the API as people here read it.
-func clockOf(date string) string {
+// formatLocalTime formats an admin API timestamp as a local time of day. An invalid timestamp is
+// returned unchanged.
+func formatLocalTime(date string) string {
 	t, err := time.Parse(time.RFC3339, date)
 	if err != nil {
 		return date
@@ -105,14 +113,16 @@ func clockOf(date string) string {
 	return t.Local().Format("15:04:05.000")
 }
 
-// lineOf says a decision in a line: when, what, who, about what, and why.
-func lineOf(r *admin.TraceRecord) string {
-	words := []string{clockOf(r.Time), fmt.Sprintf("%-14s", strings.ReplaceAll(r.Event, "_", " "))}
+// formatTraceRecord formats a trace record as one line. The line has the time and the event,
+// followed by the client ID, topic, QoS, packet ID, reason and detail if they are present.
+// Connects, disconnects and refusals also show the client's address.
+func formatTraceRecord(r *admin.TraceRecord) string {
+	words := []string{formatLocalTime(r.Time), fmt.Sprintf("%-14s", strings.ReplaceAll(r.Event, "_", " "))}
 	if r.Client != "" {
-		words = append(words, visible(r.Client))
+		words = append(words, printable(r.Client))
 	}
 	if r.Topic != "" {
-		words = append(words, visible(r.Topic), fmt.Sprint("QoS ", r.QoS))
+		words = append(words, printable(r.Topic), fmt.Sprint("QoS ", r.QoS))
 	}
 	if r.PacketID != 0 {
 		words = append(words, fmt.Sprint("#", r.PacketID))
@@ -120,7 +130,7 @@ func lineOf(r *admin.TraceRecord) string {
 	var why []string
 	for _, text := range []string{r.Reason, r.Detail} {
 		if text != "" {
-			why = append(why, visible(text))
+			why = append(why, printable(text))
 		}
 	}
 	line := strings.Join(words, "  ")

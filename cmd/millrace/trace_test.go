@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// Who wonders where a message is sees what was decided about it, from its publisher to each
-// subscriber.
+// trace shows each decision about a message, from the publisher to each subscriber.
 func TestTrace(t *testing.T) {
 	b := broker(t)
 	seen, traced := start(t, "trace", "-a", b.admin, "--topic", "lamp/#")

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// tried runs a command that must fail, and gives what it says.
-func tried(t *testing.T, line string) string {
+// runExpectingError runs a command that must fail and returns its error message.
+func runExpectingError(t *testing.T, line string) string {
 	t.Helper()
 	err := run(words(line), strings.NewReader(""), io.Discard, io.Discard)
 	if err == nil {
@@ -19,46 +19,46 @@ func tried(t *testing.T, line string) string {
 	return err.Error()
 }
 
-// Who writes something that a command does not take reads what to write instead.
-func TestWrongUse(t *testing.T) {
+// Usage errors suggest the correct command, flag or value.
+func TestUsageErrorsSuggestFix(t *testing.T) {
 	for line, want := range map[string]string{
 		"publish a b":                     `no command "publish"; did you mean pub?`,
 		"start":                           "did you mean serve?",
 		"server":                          "did you mean serve?",
-		"nothing":                         "millrace --help lists them",
+		"nothing":                         "run millrace --help for usage",
 		"queue creat orders":              "did you mean create?",
-		"restore":                         "write millrace restore FILE",
-		"backup":                          "--file is missing; millrace backup --help tells more",
-		"access test":                     "one of --publish, --subscribe, --receive is wanted",
-		"user add --stdin --generate a":   "only one of --stdin, --generate can be given",
-		"version 7":                       `"7" is a word too many`,
+		"restore":                         "usage: millrace restore FILE",
+		"backup":                          "--file is required; run millrace backup --help for usage",
+		"access test":                     "one of --publish, --subscribe, --receive is required",
+		"user add --stdin --generate a":   "only one of --stdin, --generate can be used",
+		"version 7":                       `unexpected argument "7"`,
 		"serve millrace.yaml":             "millrace serve -c millrace.yaml",
 		"config check usage_test.go":      "millrace config check -c usage_test.go",
 		"serve -p 1884":                   "--mqtt :PORT",
 		"pub --qso 1 a b":                 "did you mean --qos?",
-		"pub --nothing a b":               "there is no flag --nothing; millrace pub --help lists them",
-		"pub -k soon a b":                 "write seconds, or a number and a unit",
-		"pub -p 99999 a b":                "a number from 0 to 65535 is wanted",
-		"pub -h localhost:1883 a b":       "the port is --port",
-		"pub -t lamp -r -n":               "a message without payload is --empty",
-		"pub -t lamp -s":                  "write --file -",
-		"sub -t lamp -c -i me":            "write --clean-start=false",
-		"queue create a --partitions few": `"few" is no whole number`,
+		"pub --nothing a b":               "unknown flag --nothing; run millrace pub --help for usage",
+		"pub -k soon a b":                 "must be a number of seconds or a duration",
+		"pub -p 99999 a b":                "must be an integer from 0 to 65535",
+		"pub -h localhost:1883 a b":       "use --port for the port",
+		"pub -t lamp -r -n":               "use --empty to publish an empty payload",
+		"pub -t lamp -s":                  "use --file -",
+		"sub -t lamp -c -i me":            "use --clean-start=false",
+		"queue create a --partitions few": `"few" is not an integer`,
 	} {
-		if got := tried(t, line); !strings.Contains(got, want) {
+		if got := runExpectingError(t, line); !strings.Contains(got, want) {
 			t.Errorf("millrace %s: %q, want %q", line, got, want)
 		}
 	}
 }
 
-// Each command answers wrong words in this way.
-func TestEveryCommandTakesWords(t *testing.T) {
+// Every command validates its arguments without falling back to cobra's default error messages.
+func TestEveryCommandValidatesArguments(t *testing.T) {
 	var look func(c *cobra.Command)
 	look = func(c *cobra.Command) {
 		for n := range 10 {
 			err := c.ValidateArgs(make([]string, n))
 			if err != nil && (strings.Contains(err.Error(), "arg(s)") || strings.Contains(err.Error(), "unknown command")) {
-				t.Errorf("%s: %v: give it takes(least, most)", c.CommandPath(), err)
+				t.Errorf("%s: %v: use argRange(least, most)", c.CommandPath(), err)
 				break
 			}
 		}
@@ -69,8 +69,8 @@ func TestEveryCommandTakesWords(t *testing.T) {
 	look(rootCommand())
 }
 
-// Who cannot connect reads why, and what to do.
-func TestUnreachable(t *testing.T) {
+// Connection errors state the cause and a fix.
+func TestDialErrorsSuggestFix(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -86,19 +86,22 @@ func TestUnreachable(t *testing.T) {
 		}
 	}()
 	silent := l.Addr().String()
-	if got := tried(t, "pub -b mqtt://"+silent+" a b"); !strings.Contains(got, "closed without an answer") {
+	if got := runExpectingError(t, "trace --for 5h x"); !strings.Contains(got, "invalid --for 5h") {
+		t.Errorf("trace --for 5h: %s", got)
+	}
+	if got := runExpectingError(t, "pub -b mqtt://"+silent+" a b"); !strings.Contains(got, "closed the connection without a response") {
 		t.Error(got)
 	}
-	if got := tried(t, "pub -b mqtts://"+silent+" a b"); !strings.Contains(got, "no TLS is spoken there") {
+	if got := runExpectingError(t, "pub -b mqtts://"+silent+" a b"); !strings.Contains(got, "does not use TLS") {
 		t.Error(got)
 	}
 	l.Close()
-	if got := tried(t, "sub -b "+silent+" a"); !strings.Contains(got, "no broker listens at "+silent) {
+	if got := runExpectingError(t, "sub -b "+silent+" a"); !strings.Contains(got, "no broker is listening at "+silent) {
 		t.Error(got)
 	}
 }
 
-// What Mosquitto's users type is understood.
+// pub and sub accept the flags of mosquitto_pub and mosquitto_sub.
 func TestMosquittoFlags(t *testing.T) {
 	b := broker(t)
 	port := b.url[strings.LastIndex(b.url, ":")+1:]
@@ -117,8 +120,12 @@ func TestMosquittoFlags(t *testing.T) {
 		}
 	}
 	for _, args := range [][]string{{"pub", "-h"}, {"sub", "-h"}, {"pub", "--version"}, {"serve", "--version"}, {"--version"}} {
-		if out, err := command(t, "", args...); err != nil || !strings.Contains(out, "version") {
+		out, err := command(t, "", args...)
+		if err != nil || !strings.Contains(out, "version") {
 			t.Errorf("%v: %v: %s", args, err, out)
+		}
+		if want := "millrace version " + versionText() + "\n"; args[len(args)-1] == "--version" && out != want {
+			t.Errorf("%v: got %q, want %q", args, out, want)
 		}
 	}
 }

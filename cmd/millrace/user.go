@@ -20,18 +20,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// userOptions is what the commands below `millrace user` have in common.
+// userOptions holds the flags and state shared by the `millrace user` subcommands.
 type userOptions struct {
 	configFlags
-	path      string // of the password file
+	path      string // path of the password file
 	node      adminFlags
-	running   bool // a node is there that uses it
+	running   bool // whether a running node uses the password file
 	fromStdin bool
-	draw      bool
+	generate  bool
 	scram     bool
 	c         *cobra.Command
 }
@@ -39,24 +39,27 @@ type userOptions struct {
 func userCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "user",
-		Short: "Add, change and remove the users that clients log in as",
-		Long: `Add, change and remove the users that clients log in as. They are in a password file: that of the node which runs on this
-machine, unless --config, --data or --file say another. The node reads it again at once.`,
+		Short: "Manage users and passwords for client authentication",
+		Long: `Manage the usernames and passwords that MQTT clients authenticate with.
+
+By default, the commands edit the password file of the node running on this machine, and the
+node reloads it immediately. Use --config, --data or --file to edit a different file.`,
 		Example: `  millrace user add anna
-  millrace pub -u anna greetings/world hello        # asks for the password
+  millrace pub -u anna greetings/world hello        # prompts for the password
   millrace user add --generate sensor-1 sensor-2    # prints NAME PASSWORD`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(userAddCommand(), userPasswordCommand(), userRemoveCommand(), userListCommand())
 	return c
 }
 
-// run completes a command with its flags and what it does, once it is known with which file.
-func (u *userOptions) run(c *cobra.Command, do func(args []string) error) *cobra.Command {
-	u.place(c.Flags())
-	u.node.flags(c.Flags())
-	c.Flags().StringVarP(&u.path, "file", "f", "", "password `file`, Mosquitto's for one")
+// bind adds the shared flags to c and returns c. When c runs, it locates the password file and then
+// calls do.
+func (u *userOptions) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
+	u.addLocationFlags(c.Flags())
+	u.node.addFlags(c.Flags())
+	c.Flags().StringVarP(&u.path, "file", "f", "", "password `file` to use; Mosquitto password files are supported")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		u.c = c
 		if err := u.locate(c.Context()); err != nil {
@@ -67,15 +70,15 @@ func (u *userOptions) run(c *cobra.Command, do func(args []string) error) *cobra
 	return c
 }
 
-// passwords adds the flags that say where passwords come from.
-func (u *userOptions) passwords(c *cobra.Command) {
-	c.Flags().BoolVar(&u.fromStdin, "stdin", false, "read the password from standard input, its first line")
-	c.Flags().BoolVar(&u.draw, "generate", false, "draw passwords that nobody can guess, and print NAME PASSWORD: for devices. They are checked in microseconds, however many log in at once")
-	c.Flags().BoolVar(&u.scram, "scram", false, "store the password so that 5.0 clients can prove that they have it without showing it (SCRAM-SHA-256)")
+// addPasswordFlags adds the flags that select how passwords are read and hashed.
+func (u *userOptions) addPasswordFlags(c *cobra.Command) {
+	c.Flags().BoolVar(&u.fromStdin, "stdin", false, "read the password from the first line of standard input")
+	c.Flags().BoolVar(&u.generate, "generate", false, "generate a random password for each user and print it as NAME PASSWORD. The broker checks generated passwords in microseconds, which suits large device fleets")
+	c.Flags().BoolVar(&u.scram, "scram", false, "store the password for SCRAM-SHA-256 authentication, so that MQTT 5 clients do not have to send it")
 	c.MarkFlagsMutuallyExclusive("stdin", "generate")
 }
 
-// locate finds the password file, and the node that uses it.
+// locate determines the path of the password file and whether a running node uses it.
 func (u *userOptions) locate(ctx context.Context) error {
 	conf, err := u.load()
 	if err != nil {
@@ -87,13 +90,13 @@ func (u *userOptions) locate(ctx context.Context) error {
 	}
 	if told := u.c.Flags().Changed("admin") || os.Getenv("MILLRACE_ADMIN_URL") != ""; told || conf.Admin.Address != "" {
 		if !told {
-			u.node.url, u.node.token = reachable(conf.Admin.Address), conf.Admin.Token
+			u.node.url, u.node.token = dialAddress(conf.Admin.Address), conf.Admin.Token
 		}
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		var info admin.AccessInfo
 		err = u.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info)
-		if err == nil && info.Users != "" && (chosen == "" || same(chosen, info.Users)) {
+		if err == nil && info.Users != "" && (chosen == "" || sameFile(chosen, info.Users)) {
 			u.path, u.running = info.Users, true
 			return nil
 		}
@@ -104,8 +107,9 @@ func (u *userOptions) locate(ctx context.Context) error {
 	return nil
 }
 
-// reachable is the address at which this machine finds a listener.
-func reachable(address string) string {
+// dialAddress returns the address for connecting to a local listener. It replaces an empty or
+// unspecified host with localhost.
+func dialAddress(address string) string {
 	host, port, err := net.SplitHostPort(address)
 	if ip := net.ParseIP(host); err == nil && (host == "" || ip != nil && ip.IsUnspecified()) {
 		return net.JoinHostPort("localhost", port)
@@ -113,8 +117,8 @@ func reachable(address string) string {
 	return address
 }
 
-// same tells whether two paths are of one file, which need not exist.
-func same(a, b string) bool {
+// sameFile reports whether two paths refer to the same file. The file does not have to exist.
+func sameFile(a, b string) bool {
 	a, errA := filepath.Abs(a)
 	b, errB := filepath.Abs(b)
 	if errA != nil || errB != nil {
@@ -125,8 +129,8 @@ func same(a, b string) bool {
 	return a == b || errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
-// change edits the file and has the node read it.
-func (u *userOptions) change(edit func(*access.UserFile) error) error {
+// editAndReload edits the password file and, if a running node uses it, makes the node reload it.
+func (u *userOptions) editAndReload(edit func(*access.UserFile) error) error {
 	if err := os.MkdirAll(filepath.Dir(u.path), 0o700); err != nil {
 		return err
 	}
@@ -134,11 +138,11 @@ func (u *userOptions) change(edit func(*access.UserFile) error) error {
 		return err
 	}
 	if !u.running {
-		fmt.Fprintf(u.c.ErrOrStderr(), "%s is written; no running node uses it, so it counts from the next start, or millrace reload\n", u.path)
+		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; no running node was found using this file, so the change takes effect at the next start or after millrace reload\n", u.path)
 		return nil
 	}
 	if err := u.node.call(u.c.Context(), http.MethodPost, "/api/v1/reload", nil, nil); err != nil {
-		return fmt.Errorf("%s is written, but the node goes on with the users of before: %w", u.path, err)
+		return fmt.Errorf("updated %s, but the reload failed and the node is still using the previous users: %w", u.path, err)
 	}
 	return nil
 }
@@ -147,66 +151,66 @@ func userAddCommand() *cobra.Command {
 	u := new(userOptions)
 	var groups []string
 	var super bool
-	c := u.run(&cobra.Command{
+	c := u.bind(&cobra.Command{
 		Use:     "add NAME...",
-		Short:   "Add users; it asks for the password",
-		Args:    takes(1, math.MaxInt),
+		Short:   "Add a user, prompting for the password",
+		Args:    argRange(1, math.MaxInt),
 		Example: "  millrace user add anna --group operators\n  echo \"$PASSWORD\" | millrace user add --stdin anna",
 	}, func(names []string) error {
 		first := false
-		err := u.store(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
+		err := u.setPasswords(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
 			if f.Find(name) != nil {
-				return fmt.Errorf("there is a user %s already: millrace user passwd %s changes the password", name, name)
+				return fmt.Errorf("user %s already exists; run millrace user passwd %s to change the password", name, name)
 			}
 			first = first || len(f.Users()) == 0
 			return f.Set(&access.User{Name: name, Hash: h, Groups: groups, Superuser: super})
 		})
 		if err == nil && first {
-			fmt.Fprintln(u.c.ErrOrStderr(), "From now on clients need a name and a password; access.anonymous: true lets the others in as well.")
+			fmt.Fprintln(u.c.ErrOrStderr(), "Clients must now authenticate with a username and password. To also allow anonymous clients, set access.anonymous: true.")
 		}
 		return err
 	})
-	u.passwords(c)
-	c.Flags().StringSliceVarP(&groups, "group", "g", nil, "`group` that the user is in; may be repeated")
-	c.Flags().BoolVar(&super, "superuser", false, "whether the user may do everything, whatever the rules say")
+	u.addPasswordFlags(c)
+	c.Flags().StringSliceVarP(&groups, "group", "g", nil, "add the user to this `group` (repeatable)")
+	c.Flags().BoolVar(&super, "superuser", false, "make the user a superuser, which bypasses all ACL rules")
 	return c
 }
 
 func userPasswordCommand() *cobra.Command {
 	u := new(userOptions)
-	c := u.run(&cobra.Command{
+	c := u.bind(&cobra.Command{
 		Use:   "passwd NAME...",
-		Short: "Change the password of users",
-		Args:  takes(1, math.MaxInt),
+		Short: "Change a user's password",
+		Args:  argRange(1, math.MaxInt),
 	}, func(names []string) error {
-		return u.store(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
+		return u.setPasswords(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
 			user := f.Find(name)
 			if user == nil {
-				return fmt.Errorf("there is no user %s in %s", name, u.path)
+				return fmt.Errorf("user %s not found in %s", name, u.path)
 			}
 			user.Hash = h
 			return f.Set(user)
 		})
 	})
-	u.passwords(c)
+	u.addPasswordFlags(c)
 	return c
 }
 
-// store gets a password for each name, and hands its hash on. All that takes time is done before
-// the file is changed.
-func (u *userOptions) store(names []string, set func(f *access.UserFile, name string, h access.PasswordHash) error) error {
-	if len(names) > 1 && !u.draw {
-		return errors.New("several names at a time only with --generate")
+// setPasswords reads or generates a password for each name and passes its hash to set. Prompting
+// and hashing, which are slow, finish before the file is edited.
+func (u *userOptions) setPasswords(names []string, set func(f *access.UserFile, name string, h access.PasswordHash) error) error {
+	if len(names) > 1 && !u.generate {
+		return errors.New("multiple usernames require --generate")
 	}
 	hashes, drawn := make([]access.PasswordHash, len(names)), make([]string, len(names))
 	for i, name := range names {
 		password, hash := []byte(nil), access.HashPassword
-		if u.draw {
-			drawn[i] = drawPassword()
+		if u.generate {
+			drawn[i] = generatePassword()
 			password, hash = []byte(drawn[i]), access.HashSecret
 		} else {
 			var err error
-			if password, err = u.ask(name); err != nil {
+			if password, err = u.readPassword(name); err != nil {
 				return err
 			}
 		}
@@ -219,7 +223,7 @@ func (u *userOptions) store(names []string, set func(f *access.UserFile, name st
 		}
 		hashes[i] = hash(password)
 	}
-	err := u.change(func(f *access.UserFile) error {
+	err := u.editAndReload(func(f *access.UserFile) error {
 		for i, name := range names {
 			if err := set(f, name, hashes[i]); err != nil {
 				return err
@@ -227,7 +231,7 @@ func (u *userOptions) store(names []string, set func(f *access.UserFile, name st
 		}
 		return nil
 	})
-	if err != nil || !u.draw {
+	if err != nil || !u.generate {
 		return err
 	}
 	for i, name := range names {
@@ -236,8 +240,9 @@ func (u *userOptions) store(names []string, set func(f *access.UserFile, name st
 	return nil
 }
 
-// drawPassword makes one of 120 random bits, without letters that look alike to people.
-func drawPassword() string {
+// generatePassword returns a password with 120 random bits. It uses lowercase base32 to avoid
+// characters that look alike.
+func generatePassword() string {
 	var b [15]byte
 	rand.Read(b[:])
 	return strings.ToLower(base32.StdEncoding.EncodeToString(b[:]))
@@ -246,57 +251,58 @@ func drawPassword() string {
 // maxPassword is the longest password that MQTT can carry, in bytes.
 const maxPassword = 65535
 
-// ask gets a password from a person, who types it twice, or from a program.
-func (u *userOptions) ask(name string) ([]byte, error) {
+// readPassword reads a password from standard input with --stdin, and otherwise prompts for it
+// twice on the terminal.
+func (u *userOptions) readPassword(name string) ([]byte, error) {
 	in := u.c.InOrStdin()
 	if u.fromStdin {
 		line, err := bufio.NewReader(io.LimitReader(in, maxPassword+2)).ReadString('\n')
 		if err != nil && err != io.EOF {
 			return nil, err
 		}
-		return checked([]byte(strings.TrimRight(line, "\r\n")))
+		return validatePassword([]byte(strings.TrimRight(line, "\r\n")))
 	}
-	a, err := openAsking(in, u.c.ErrOrStderr())
+	a, err := openPasswordPrompt(in, u.c.ErrOrStderr())
 	if err != nil {
 		return nil, err
 	}
 	if a == nil {
-		return nil, errors.New("there is no terminal to ask for the password: --stdin reads it from standard input, --generate draws one")
+		return nil, errors.New("cannot prompt for a password without a terminal; use --stdin or --generate")
 	}
 	defer a.close()
 	password, err := a.read("Password for " + name + ": ")
 	if err == nil {
-		password, err = checked(password)
+		password, err = validatePassword(password)
 	}
 	if err != nil {
 		return nil, err
 	}
-	again, err := a.read("Once more: ")
+	again, err := a.read("Confirm password: ")
 	if err == nil && string(again) != string(password) {
-		err = errors.New("the two differ; nothing has changed")
+		err = errors.New("passwords do not match; no changes were made")
 	}
 	return password, err
 }
 
-func checked(password []byte) ([]byte, error) {
+func validatePassword(password []byte) ([]byte, error) {
 	if len(password) == 0 || len(password) > maxPassword {
-		return nil, fmt.Errorf("a password has 1 to %d bytes; nothing has changed", maxPassword)
+		return nil, fmt.Errorf("the password must be 1 to %d bytes long; no changes were made", maxPassword)
 	}
 	return password, nil
 }
 
 func userRemoveCommand() *cobra.Command {
 	u := new(userOptions)
-	return u.run(&cobra.Command{
+	return u.bind(&cobra.Command{
 		Use:     "remove NAME...",
 		Aliases: []string{"rm", "delete"},
-		Short:   "Remove users; their connections end",
-		Args:    takes(1, math.MaxInt),
+		Short:   "Remove users and disconnect their clients",
+		Args:    argRange(1, math.MaxInt),
 	}, func(names []string) error {
-		return u.change(func(f *access.UserFile) error {
+		return u.editAndReload(func(f *access.UserFile) error {
 			for _, name := range names {
 				if !f.Remove(name) {
-					return fmt.Errorf("there is no user %s in %s; nothing has changed", name, u.path)
+					return fmt.Errorf("user %s not found in %s; no changes were made", name, u.path)
 				}
 			}
 			return nil
@@ -307,18 +313,18 @@ func userRemoveCommand() *cobra.Command {
 func userListCommand() *cobra.Command {
 	u := new(userOptions)
 	var output string
-	c := u.run(&cobra.Command{Use: "list", Short: "List the users, with their groups", Args: takes(0, 0)}, func([]string) error {
+	c := u.bind(&cobra.Command{Use: "list", Short: "List users and their groups", Args: argRange(0, 0)}, func([]string) error {
 		f, err := access.OpenUsers(u.path)
 		if err != nil {
 			return err
 		}
 		return printUsers(u.c.OutOrStdout(), output, f.Users())
 	})
-	c.Flags().StringVarP(&output, "output", "o", "text", "`format` of what is printed: text or json")
+	c.Flags().StringVarP(&output, "output", "o", "text", "output `format`: text or json")
 	return c
 }
 
-// userListEntry is a user as millrace user list -o json prints one.
+// userListEntry is a user in the output of `millrace user list -o json`.
 type userListEntry struct {
 	Name      string   `json:"name"`
 	Groups    []string `json:"groups"`
@@ -340,27 +346,29 @@ func printUsers(w io.Writer, output string, users []*access.User) error {
 		for i, u := range users {
 			may := ""
 			if u.Superuser {
-				may = "everything"
+				may = "yes"
 			}
 			rows[i] = []string{u.Name, strings.Join(u.Groups, ","), may}
 		}
-		return newTextTable(w, "USER", "GROUPS", "MAY").write(rows)
+		return newTextTable(w, "USER", "GROUPS", "SUPERUSER").write(rows)
 	}
-	return fmt.Errorf("--output %s: accepted are text and json", output)
+	return fmt.Errorf("invalid --output %s: must be text or json", output)
 }
 
 func reloadCommand() *cobra.Command {
 	var o adminFlags
 	c := &cobra.Command{
 		Use:   "reload",
-		Short: "Have a running node read its files again",
-		Long: `Have a running node read its files again: settings, users and certificates, as SIGHUP does. What is wrong with them is said here, and
-the node goes on with what it had.`,
-		Args: takes(0, 0),
+		Short: "Reload the configuration, users and certificates of a running node",
+		Long: `Reload the configuration, users and TLS certificates of a running node. This is equivalent to
+sending SIGHUP.
+
+If a file is invalid, the command prints the error and the node keeps its previous settings.`,
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error {
 			return o.call(c.Context(), http.MethodPost, "/api/v1/reload", nil, nil)
 		},
 	}
-	o.flags(c.Flags())
+	o.addFlags(c.Flags())
 	return c
 }

@@ -6,10 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-// From the first message to a user who alone may connect, with the commands that the README has,
-// and with a client that we did not write.
+// Adding the first user turns on authentication. The test uses the user commands from the README.
 func TestUsers(t *testing.T) {
 	b := broker(t)
 	publish := func(more ...string) error {
@@ -25,7 +26,7 @@ func TestUsers(t *testing.T) {
 	if _, err := user("sesame\n", "add", "--stdin", "anna"); err != nil {
 		t.Fatal(err)
 	}
-	if err := publish(); err == nil || !strings.Contains(err.Error(), "a user name and a password are needed") {
+	if err := publish(); err == nil || !strings.Contains(err.Error(), "a username and password are required") {
 		t.Errorf("nobody in particular: %v", err)
 	}
 	if err := publish("-u", "anna", "-P", "sesam"); err == nil || !strings.Contains(err.Error(), "wrong password") {
@@ -56,11 +57,10 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// Mosquitto's password file is taken as it is, and stays one.
-func TestMosquittosPasswordFile(t *testing.T) {
-	if _, err := exec.LookPath("mosquitto_passwd"); err != nil {
-		t.Skip("mosquitto_passwd is not installed: scripts/deps does it")
-	}
+// A Mosquitto password file works without conversion, and stays compatible after an edit.
+func TestMosquittoPasswordFileStaysCompatible(t *testing.T) {
+	need.Program(t, "mosquitto_passwd")
+	need.Program(t, "mosquitto_pub")
 	file := filepath.Join(t.TempDir(), "passwd")
 	add := func(more ...string) {
 		if out, err := exec.Command("mosquitto_passwd", append(more, file, "anna", "sesame")...).CombinedOutput(); err != nil {

@@ -14,21 +14,22 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
 // verifyOptions holds the flags and the state of `millrace verify`.
 type verifyOptions struct {
-	output  string
-	minutes float64
-	kills   int
-	rate    int
-	most    time.Duration
-	rest    time.Duration
-	seed    uint64
-	only    []string
-	targets []string
+	output      string
+	minutes     float64
+	nodes       int
+	kills       int
+	rate        int
+	maxFailover time.Duration
+	rest        time.Duration
+	seed        uint64
+	only        []string
+	targets     []string
 
 	connectors bool
 	messages   int
@@ -38,68 +39,104 @@ func verifyCommand() *cobra.Command {
 	o := new(verifyOptions)
 	c := &cobra.Command{
 		Use:   "verify",
-		Short: "Kill nodes and cut their links under load, and see whether a message is lost",
-		Long: `Kill nodes and cut their links under load, and see whether a message is lost. Three nodes run on this machine, as
-processes of their own with a temporary folder, which is gone afterwards. Clients use a queue, publish at QoS 1 and 2 to
-others, whose sessions are kept, alone or in groups, or who are connected all the time; they replace and clear retained
-messages, and retain whether they are there, with a will that says the contrary. Meanwhile one thing after the other is
-done to the nodes:
+		Short: "Run a chaos test that checks for message loss under failures",
+		Long: `Run a chaos test: inject node and network failures under load, and check for message loss.
+The test starts three nodes as separate processes on this machine, in a temporary directory
+that is removed afterwards.
 
-  kill      one is killed, and starts again          cut      two hear nothing of each other for a while
-  pause     one stands still                         deafen   one does not hear another one, which hears it
-  stop      one is restarted in order                isolate  one and all others hear nothing of each other
-  kill all  all are killed at once                   flap     the same, several times for a moment
-  leave     one misses something, then all restart   slow     what goes between two takes longer
+The report has a row for each of these workloads:
 
-The report says what became of the messages, and how long the queue took none each time. The exit status is 1 if one that
-was acknowledged is lost or out of order, or one of the queue or of QoS 2 is there twice. Of those who keep no session a
-message is lost if it did not come though their connection lasted; of those who are there or not, a will or a status.
+  queue       a durable queue
+  persistent  QoS 1 and 2 delivery to persistent sessions ("kept" in JSON output and errors)
+  connected   delivery to always-connected clients without a persistent session
+  shared      QoS 1 and 2 delivery through shared subscriptions
+  retained    retained messages
+  presence    presence tracking with will messages
 
-With --target the same clients use a broker that runs already, Mosquitto for instance, whose nodes are left alone. Then
-the report names what was not tried. Topics begin with "verify-", and nothing is left of them.
+These faults are injected one at a time. Use their names with --only:
 
-With --connectors the three nodes exchange messages with another broker on this machine, by connectors. Nodes on both
-sides are killed, and the link between them is cut and stalls.`,
+  kill      kill one node, then restart it
+  pause     freeze one node
+  stop      restart one node gracefully
+  kill all  kill all nodes at once
+  leave     let one node fall behind, then restart all nodes
+  cut       partition two nodes from each other
+  deafen    block traffic between two nodes in one direction (shown as "one-way cut")
+  isolate   partition one node from all others
+  flap      isolate one node briefly, several times
+  slow      add latency between two nodes
+
+With --nodes 5, the test starts five nodes with cluster.replication_factor 5, and also makes
+two nodes fail at once:
+
+  kill two    kill two nodes, and restart them after the other three have recovered
+  kill+pause  kill one node and freeze another
+  split       partition two nodes from the other three
+
+The report shows message counts and how long the queue was unavailable after each fault. The
+exit status is 1 if an acknowledged message is lost or out of order, or if a queue or QoS 2
+message is duplicated. For clients without a persistent session, a message counts as lost only
+if the client stayed connected. For presence tracking, a missing will message or status counts
+as lost.
+
+With --target, the workload runs against an existing broker, such as Mosquitto, and no faults
+are injected. The report lists the skipped checks. Test topics start with "verify-" and are
+cleaned up afterwards.
+
+With --connectors, the three nodes exchange messages with a second local broker through
+connectors. The workloads "out" and "in" are the two directions. The faults are:
+
+  kill node    kill one cluster node, then restart it ("kill here" in JSON output)
+  kill all     kill all cluster nodes at once
+  kill remote  kill the second broker, then restart it ("kill there" in JSON output)
+  cut          close all connections between the two brokers
+  stall        block traffic between the two brokers without closing connections`,
 		Example: `  millrace verify --minutes 10
+  millrace verify --nodes 5 --minutes 20
   millrace verify --kills 200 --max-failover 300ms -o json
   millrace verify --only isolate,flap --seed 7
   millrace verify --target mqtt://10.0.0.5:1883 --minutes 5
   millrace verify --connectors --messages 100000`,
-		Args: takes(0, 0),
+		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
 	f := c.Flags()
-	f.Float64Var(&o.minutes, "minutes", 1, "how `long` it goes on")
-	f.IntVar(&o.kills, "kills", 0, "use the queue alone, and do nothing but kill nodes, this many `times`, however long it takes")
-	f.BoolVar(&o.connectors, "connectors", false, "have messages go to another broker and come from there: see above")
-	f.IntVar(&o.messages, "messages", 0, "with --connectors, go on until so many `messages` were acknowledged, however long it takes")
-	f.IntVar(&o.rate, "rate", 3000, "messages per `second`, as many of each kind")
-	f.StringSliceVar(&o.targets, "target", nil, "use the broker at these `addresses` instead, one for each of its nodes, Millrace or another: see above")
-	f.StringSliceVar(&o.only, "only", nil, "do these things alone: "+chaos.FaultNames())
-	f.Uint64Var(&o.seed, "seed", 0, "`number` from which it follows what is done to the nodes, in which order and for how long; 0: any, which the report names")
-	spanVar(f, &o.rest, "rest", "", time.Second, "how long the nodes are left alone between one thing and the next")
-	spanVar(f, &o.most, "max-failover", "", 0, "fail also if the queue took no messages for longer than this after a node was killed or paused; 0: do not")
-	f.StringVarP(&o.output, "output", "o", "text", "`format` of the report: text or json")
+	f.Float64Var(&o.minutes, "minutes", 1, "test duration in `minutes`")
+	f.IntVar(&o.nodes, "nodes", verifyNodes, "`number` of nodes and replicas: 3, or 5 to test two failures at once")
+	f.IntVar(&o.kills, "kills", 0, "kill nodes this many `times` instead of running for --minutes. In this mode, only the queue is tested and no other faults are injected")
+	f.BoolVar(&o.connectors, "connectors", false, "test connectors to and from a second local broker")
+	f.IntVar(&o.messages, "messages", 0, "with --connectors, ignore --minutes and run until this many `messages` are acknowledged")
+	f.IntVar(&o.rate, "rate", 3000, "`number` of messages per second for each workload")
+	f.StringSliceVar(&o.targets, "target", nil, "test an existing MQTT broker at these `addresses`, one per node, without injecting faults")
+	f.StringSliceVar(&o.only, "only", nil, "inject only these faults: "+chaos.FaultNames())
+	f.Uint64Var(&o.seed, "seed", 0, "random `seed` that determines the faults, their order and duration (0 picks one and reports it)")
+	durationVar(f, &o.rest, "rest", "", time.Second, "recovery time between faults")
+	durationVar(f, &o.maxFailover, "max-failover", "", 0, "fail if the queue is unavailable for longer than this after a kill or pause (0 means no limit)")
+	f.StringVarP(&o.output, "output", "o", "text", "report `format`: text or json")
 	return c
 }
 
 func (o *verifyOptions) check() error {
-	if err := textOrJSON(o.output); err != nil {
+	if err := validateOutputFormat(o.output); err != nil {
 		return err
 	}
 	switch {
 	case o.rate < 100 || o.rate > 100_000:
-		return fmt.Errorf("--rate %d: 100 to 100000 are accepted", o.rate)
+		return fmt.Errorf("invalid --rate %d: must be between 100 and 100000", o.rate)
 	case o.minutes <= 0 || o.minutes > 60*24*7:
-		return fmt.Errorf("--minutes %v: more than 0, and a week at most", o.minutes)
+		return fmt.Errorf("invalid --minutes %v: must be greater than 0 and at most 10080 (one week)", o.minutes)
+	case o.nodes != 3 && o.nodes != 5:
+		return fmt.Errorf("invalid --nodes %d: must be 3 or 5", o.nodes)
+	case o.nodes != verifyNodes && (o.connectors || len(o.targets) > 0):
+		return errors.New("--nodes cannot be combined with --connectors or --target")
 	case o.kills < 0:
-		return fmt.Errorf("--kills %d: 0 or more", o.kills)
+		return fmt.Errorf("invalid --kills %d: must not be negative", o.kills)
 	case o.messages < 0 || o.messages > 0 && !o.connectors:
-		return fmt.Errorf("--messages %d: 0 or more, with --connectors", o.messages)
-	case o.connectors && (len(o.targets) > 0 || o.kills > 0 || len(o.only) > 0 || o.most > 0):
-		return errors.New("--connectors: leave out --target, --kills, --only and --max-failover")
-	case len(o.targets) > 0 && (o.kills > 0 || len(o.only) > 0 || o.most > 0):
-		return errors.New("--target: nothing is done to nodes that somebody else runs: leave out --kills, --only and --max-failover")
+		return fmt.Errorf("invalid --messages %d: must not be negative, and requires --connectors", o.messages)
+	case o.connectors && (len(o.targets) > 0 || o.kills > 0 || len(o.only) > 0 || o.maxFailover > 0):
+		return errors.New("--connectors cannot be combined with --target, --kills, --only or --max-failover")
+	case len(o.targets) > 0 && (o.kills > 0 || len(o.only) > 0 || o.maxFailover > 0):
+		return errors.New("--target cannot be combined with --kills, --only or --max-failover, because faults cannot be injected into an external broker")
 	}
 	for _, url := range o.targets {
 		if err := client.CheckURL(url); err != nil {
@@ -122,11 +159,11 @@ func (o *verifyOptions) run(c *cobra.Command) error {
 	if o.output == "json" {
 		told = c.ErrOrStderr()
 	}
-	attempt := o.besiege
+	attempt := o.runLocalCluster
 	if len(o.targets) > 0 {
-		attempt = o.visit
+		attempt = o.runExternalBroker
 	} else if o.connectors {
-		attempt = o.bridge
+		attempt = o.runConnectors
 	}
 	r, err := attempt(ctx, told)
 	if err != nil {
@@ -137,52 +174,51 @@ func (o *verifyOptions) run(c *cobra.Command) error {
 	} else {
 		err = o.write(c.OutOrStdout(), r)
 	}
-	if worst := r.Worst("kill", "pause"); o.most > 0 && worst > float64(o.most.Milliseconds()) {
-		err = errors.Join(err, fmt.Errorf("the queue took no messages for %.0f ms, longer than %v", worst, o.most))
+	if worst := r.Worst("kill", "pause", "kill two", "kill+pause"); o.maxFailover > 0 && worst > float64(o.maxFailover.Milliseconds()) {
+		err = errors.Join(err, fmt.Errorf("the queue was unavailable for %.0f ms, which exceeds --max-failover %v", worst, o.maxFailover))
 	}
 	return errors.Join(err, r.Err())
 }
 
-// The queue that is used.
+// Parameters of the test cluster and its queue.
 const (
 	verifyNodes      = 3
 	verifyPartitions = 3
 	verifyQueue      = "verify"
-	// endTime is how long it may take at the end until all nodes are up and have everything, and
-	// then until everything is delivered.
-	endTime = 5 * time.Minute
+	// settleTimeout limits each of the two final phases: waiting for all nodes to catch up, and
+	// waiting for all messages to be delivered.
+	settleTimeout = 5 * time.Minute
 )
 
-func (o *verifyOptions) besiege(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
-	attacks := chaos.Faults
+func (o *verifyOptions) runLocalCluster(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
 	if o.kills > 0 {
 		o.only = []string{"kill"}
 	}
-	if len(o.only) > 0 {
-		if attacks, err = chaos.Named(o.only...); err != nil {
-			return nil, fmt.Errorf("--only: %w", err)
-		}
+	attacks, err := chaos.SelectFaults(o.nodes, o.only...)
+	if err != nil {
+		return nil, fmt.Errorf("--only: %w", err)
 	}
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Starting three nodes on this machine ...")
+	fmt.Fprintf(told, "Starting %d nodes on this machine ...\n", o.nodes)
 	cluster, err := chaos.StartCluster(ctx, chaos.ClusterOptions{
-		Program: program, Nodes: verifyNodes, Settings: []string{fmt.Sprint("queues.defaults.partitions=", verifyPartitions)}, Links: true,
+		Program: program, Nodes: o.nodes, Links: true,
+		Settings: []string{fmt.Sprint("queues.defaults.partitions=", verifyPartitions), fmt.Sprint("cluster.replication_factor=", o.nodes)},
 	})
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, cluster.Close()) }()
 	load := chaos.StartLoad(context.WithoutCancel(ctx), chaos.LoadOptions{
-		Dial: cluster.Dial, Nodes: verifyNodes, Queue: verifyQueue, Partitions: verifyPartitions, Publishers: 2 * verifyNodes, Consumers: verifyNodes, Rate: o.rate, Topics: o.kills == 0, Connected: o.kills == 0, Shared: o.kills == 0,
+		Dial: cluster.Dial, Nodes: o.nodes, Queue: verifyQueue, Partitions: verifyPartitions, Publishers: 2 * o.nodes, Consumers: o.nodes, Rate: o.rate, Topics: o.kills == 0, Connected: o.kills == 0, Shared: o.kills == 0,
 	})
 	defer load.Close()
 	began := time.Now()
-	s := &chaos.Run{Cluster: cluster, Load: load, Say: func(cause string, took time.Duration) {
-		fmt.Fprintf(told, "%7.1f s  %-8s  messages taken again after %d ms; %d acknowledged so far\n", time.Since(began).Seconds(), cause, took.Milliseconds(), load.Acknowledged())
-	}, Rest: o.rest, Seed: o.seed}
+	s := &chaos.Run{Cluster: cluster, Load: load, OnRecovery: func(cause string, took time.Duration) {
+		fmt.Fprintf(told, "%7.1f s  %-11s  recovered after %d ms; %d messages acknowledged so far\n", time.Since(began).Seconds(), reportLabel(cause), took.Milliseconds(), load.Acknowledged())
+	}, Pause: o.rest, Seed: o.seed}
 	if o.kills > 0 {
 		err = s.Run(ctx, o.kills, attacks...)
 	} else {
@@ -193,25 +229,26 @@ func (o *verifyOptions) besiege(ctx context.Context, told io.Writer) (r *chaos.R
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Waiting until all nodes have everything ...")
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTime)
+	fmt.Fprintln(told, "Waiting for all nodes to catch up ...")
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	if err := s.End(end); err != nil {
 		return nil, err
 	}
-	end, cancel = context.WithTimeout(context.WithoutCancel(ctx), endTime)
+	end, cancel = context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	return s.Report(load.Drain(end)), nil
 }
 
-// visit has the same clients use a broker that somebody else runs.
-func (o *verifyOptions) visit(ctx context.Context, told io.Writer) (*chaos.Result, error) {
-	t, err := chaos.Reach(ctx, o.targets)
+// runExternalBroker runs the workload against the broker named by --target, without injecting
+// faults.
+func (o *verifyOptions) runExternalBroker(ctx context.Context, told io.Writer) (*chaos.Result, error) {
+	t, err := chaos.ProbeBroker(ctx, o.targets)
 	if err != nil {
 		return nil, err
 	}
 	load := chaos.StartLoad(context.WithoutCancel(ctx), chaos.LoadOptions{
-		Dial: t.Dial, Nodes: len(o.targets), Queue: fmt.Sprintf("verify-%x", uint32(o.seed)), Rate: o.rate, Topics: true, Connected: true, Shared: t.Shares,
+		Dial: t.Dial, Nodes: len(o.targets), Queue: fmt.Sprintf("verify-%x", uint32(o.seed)), Rate: o.rate, Topics: true, Connected: true, Shared: t.SupportsShared,
 	})
 	defer load.Close()
 	began := time.Now()
@@ -225,29 +262,35 @@ func (o *verifyOptions) visit(ctx context.Context, told io.Writer) (*chaos.Resul
 			tick.Stop()
 		}
 	}
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTime)
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	r := load.Drain(end)
-	r.LeftOut = []string{"killing, pausing and restarting nodes, and cutting their links", "queues, and the comparison of what the nodes keep"}
-	if !t.Shares {
-		r.LeftOut = append(r.LeftOut, "shared subscriptions, which this broker does not have")
+	r.SkippedChecks = []string{"node and network fault injection", "queues and replica consistency checks"}
+	if !t.SupportsShared {
+		r.SkippedChecks = append(r.SkippedChecks, "shared subscriptions, which this broker does not support")
 	}
-	if err := load.Tidy(end); err != nil {
-		fmt.Fprintln(told, "What was retained, or sessions, may be left at the broker:", err)
+	if err := load.CleanUp(end); err != nil {
+		fmt.Fprintln(told, "Cleanup failed; retained messages or sessions may remain on the broker:", err)
 	}
 	return r, nil
 }
 
-// write prints the report for people.
+// reportLabel returns the label that text output shows for a workload or fault. JSON output and
+// flags use the original name.
+func reportLabel(name string) string {
+	return strings.NewReplacer("kept QoS", "persistent QoS", "deafen", "one-way cut", "kill here", "kill node", "kill there", "kill remote").Replace(name)
+}
+
+// write prints the report as text.
 func (o *verifyOptions) write(w io.Writer, r *chaos.Result) error {
-	counts := newTextTable(w, "MESSAGES", "PUBLISHED", "ACKNOWLEDGED", "CAME", "AGAIN", "LOST", "DOUBLED", "OUT OF ORDER", "CONNECTIONS ENDED")
+	counts := newTextTable(w, "MESSAGES", "PUBLISHED", "ACKNOWLEDGED", "DELIVERED", "REDELIVERED", "LOST", "DUPLICATED", "OUT OF ORDER", "DISCONNECTS")
 	var lines [][]string
 	for _, k := range append([]*chaos.Result{r}, r.Others...) {
 		if k == r && (len(o.targets) > 0 || o.connectors) {
-			continue // there is no queue
+			continue // these modes do not use the queue
 		}
-		line := []string{cmp.Or(k.Name, "queue")}
-		for _, n := range []int{k.Sent, k.Acknowledged, k.Delivered, k.Redelivered, k.Lost, k.Doubled, k.Reordered, k.Ended} {
+		line := []string{reportLabel(cmp.Or(k.Name, "queue"))}
+		for _, n := range []int{k.Sent, k.Acknowledged, k.Delivered, k.Redelivered, k.Lost, k.Duplicated, k.Reordered, k.Ended} {
 			line = append(line, fmt.Sprint(n))
 		}
 		lines = append(lines, line)
@@ -258,10 +301,10 @@ func (o *verifyOptions) write(w io.Writer, r *chaos.Result) error {
 	}
 	fmt.Fprintln(w)
 	if o.connectors {
-		return o.writeBridge(w, r)
+		return o.writeConnectorFaults(w, r)
 	}
-	if len(r.LeftOut) > 0 {
-		_, err := fmt.Fprintf(w, "Left out, as the nodes are somebody else's:\n  %s\n", strings.Join(r.LeftOut, "\n  "))
+	if len(r.SkippedChecks) > 0 {
+		_, err := fmt.Fprintf(w, "Not tested on an external broker:\n  %s\n", strings.Join(r.SkippedChecks, "\n  "))
 		return err
 	}
 	rows := [][]string{}
@@ -269,16 +312,16 @@ func (o *verifyOptions) write(w io.Writer, r *chaos.Result) error {
 		cause := a.Name
 		if n := r.Times(cause); n > 0 {
 			ms := func(percent int) string { return fmt.Sprintf("%.0f ms", r.Quantile(cause, percent)) }
-			rows = append(rows, []string{cause, fmt.Sprint(n), ms(50), ms(99), ms(100)})
+			rows = append(rows, []string{reportLabel(cause), fmt.Sprint(n), ms(50), ms(99), ms(100)})
 		}
 	}
-	if err := newTextTable(w, "DONE TO NODES", "TIMES", "NO MESSAGES FOR (P50)", "P99", "MOST").write(rows); err != nil {
+	if err := newTextTable(w, "FAULT", "COUNT", "DOWNTIME P50", "P99", "MAX").write(rows); err != nil {
 		return err
 	}
-	same := "the same on all"
-	if len(r.Unequal) > 0 {
-		same = "not the same on all"
+	same := "all replicas are consistent"
+	if len(r.ReplicaDiffs) > 0 {
+		same = "the replicas differ"
 	}
-	fmt.Fprintf(w, "\nThe nodes' logs were compared byte by byte before each of these and at the end, %d entries in all: %s.\nWhat was done, in which order: --seed %d.\n", r.Compared, same, o.seed)
+	fmt.Fprintf(w, "\nCompared %d Raft log entries byte by byte, before each fault and at the end: %s.\nTo repeat this fault sequence, use --seed %d.\n", r.Compared, same, o.seed)
 	return nil
 }

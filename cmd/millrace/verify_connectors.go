@@ -9,16 +9,17 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
 )
 
-// bridge has messages go through connectors.
-func (o *verifyOptions) bridge(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
+// runConnectors runs the --connectors test, which exchanges messages with a second local broker
+// while injecting faults.
+func (o *verifyOptions) runConnectors(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Starting three nodes and another broker on this machine ...")
+	fmt.Fprintln(told, "Starting three nodes and a second broker on this machine ...")
 	b, err := chaos.StartBridge(ctx, program, o.rate, o.seed)
 	if err != nil {
 		return nil, err
@@ -33,27 +34,27 @@ func (o *verifyOptions) bridge(ctx context.Context, told io.Writer) (r *chaos.Re
 	}
 	began := time.Now()
 	if err := b.Run(limit, most, o.rest, func(fault string) {
-		fmt.Fprintf(told, "%7.1f s  %-10s  %d messages acknowledged so far\n", time.Since(began).Seconds(), fault, b.Acknowledged())
+		fmt.Fprintf(told, "%7.1f s  %-11s  %d messages acknowledged so far\n", time.Since(began).Seconds(), reportLabel(fault), b.Acknowledged())
 	}); err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Waiting until everything has come ...")
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTime)
+	fmt.Fprintln(told, "Waiting for all messages to be delivered ...")
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	return b.Drain(end)
 }
 
-// writeBridge prints what the brokers went through.
-func (o *verifyOptions) writeBridge(w io.Writer, r *chaos.Result) error {
+// writeConnectorFaults prints the faults that the --connectors test injected.
+func (o *verifyOptions) writeConnectorFaults(w io.Writer, r *chaos.Result) error {
 	rows := [][]string{}
 	for _, f := range chaos.BridgeFaults {
 		if n := r.Times(f.Name); n > 0 {
-			rows = append(rows, []string{f.Name, fmt.Sprint(n), f.About})
+			rows = append(rows, []string{reportLabel(f.Name), fmt.Sprint(n), f.About})
 		}
 	}
-	if err := newTextTable(w, "DONE", "TIMES", "WHICH IS").write(rows); err != nil {
+	if err := newTextTable(w, "FAULT", "COUNT", "DESCRIPTION").write(rows); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(w, "\nAt QoS 1 a message may come again, at QoS 2 (exactly_once) it may not. What was done, in which order: --seed %d.\n", o.seed)
+	_, err := fmt.Fprintf(w, "\nDuplicates are allowed at QoS 1, but not at QoS 2 (exactly_once). To repeat this fault sequence, use --seed %d.\n", o.seed)
 	return err
 }

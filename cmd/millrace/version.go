@@ -7,14 +7,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/datadir"
 	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
-// commit is what a release was built from, set by the linker.
+// commit is the Git revision of a release build. The linker sets it.
 var commit = ""
 
-// versionText is the version that the linker set in a release, or else the module's.
+// versionText returns the release version set by the linker, or else the Go module version.
 func versionText() string {
 	if v := node.Version; v != "dev" {
 		return v
@@ -25,12 +26,12 @@ func versionText() string {
 	return "dev"
 }
 
-// commitText is what the program was built from, as far as anybody has written it down.
+// commitText returns the Git revision that the binary was built from, or "unknown".
 func commitText() string {
 	if commit != "" {
 		return commit
 	}
-	info, _ := debug.ReadBuildInfo() // nil without
+	info, _ := debug.ReadBuildInfo() // nil if the binary has no build info
 	if info != nil {
 		for _, s := range info.Settings {
 			if s.Key == "vcs.revision" {
@@ -44,11 +45,11 @@ func commitText() string {
 func versionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Print the version, and which data it reads",
-		Args:  takes(0, 0),
+		Short: "Print the version and supported data formats",
+		Args:  argRange(0, 0),
 		Run: func(c *cobra.Command, _ []string) {
-			fmt.Fprintf(c.OutOrStdout(), "millrace %s %s %s/%s\ncommit %s\ndata of formats 1 to %d is read, and written in %[6]d, which all later versions read\n",
-				versionText(), runtime.Version(), runtime.GOOS, runtime.GOARCH, commitText(), datadir.Format)
+			fmt.Fprintf(c.OutOrStdout(), "millrace %s %s %s/%s\ncommit %s\ndata format: reads 1 to %d, writes %[6]d (readable by all later versions)\nfeature level %d\n",
+				versionText(), runtime.Version(), runtime.GOOS, runtime.GOARCH, commitText(), datadir.Format, feature.Supported())
 		},
 	}
 }

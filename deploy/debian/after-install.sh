@@ -5,5 +5,5 @@ systemd-sysusers millrace.conf 2>/dev/null || id millrace >/dev/null 2>&1 ||
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   systemctl enable millrace.service
-  systemctl restart millrace.service # also after an upgrade
+  systemctl restart millrace.service # restart, not start, so that an upgrade runs the new binary
 fi

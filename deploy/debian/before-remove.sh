@@ -1,6 +1,6 @@
 #!/bin/sh
 set -e
-# An upgrade restarts the node when the new binary is there.
+# Stop the service only on removal. On an upgrade, after-install.sh restarts it with the new binary.
 if [ "$1" = remove ] || [ "$1" = 0 ]; then
   [ ! -d /run/systemd/system ] || systemctl disable --now millrace.service
 fi

@@ -1,4 +1,4 @@
-# The Debian and RPM packages, made by tools/release, which says where BINARY and MANUAL are.
+# Defines the Debian and RPM packages. tools/release builds them and sets BINARY and MANUAL.
 name: millrace
 arch: ${ARCH}
 version: ${VERSION}
@@ -7,7 +7,8 @@ priority: optional
 maintainer: The Millrace authors <millrace@millrace.example>
 description: |
   MQTT broker with durable queues
-  MQTT 3.1.1 and 5.0 over TCP, TLS and WebSocket; queues on disk with consumer groups; clusters.
+  Supports MQTT 3.1.1 and 5.0 over TCP, TLS and WebSocket, durable queues
+  with consumer groups, and clustering for high availability.
 license: Apache-2.0
 recommends: [ca-certificates]
 contents:

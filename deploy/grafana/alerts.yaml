@@ -1,4 +1,5 @@
-# Alert rules for Prometheus, on the metrics of docs/metrics.md. The job is named millrace in the scrape configuration; change it here if yours is not.
+# Prometheus alert rules for the metrics in docs/metrics.md. They assume that the scrape job is named
+# millrace; change the job label below if yours has another name.
 groups:
   - name: millrace
     rules:
@@ -7,15 +8,15 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: Clients of this node are without a broker, unless it is one of a cluster. Its log says why it ended.
+          summary: "{{ $labels.instance }} is unreachable"
+          description: Prometheus cannot scrape the node. Unless it is part of a cluster, its clients have no broker. Check its log for the cause.
 
       - alert: MillraceDiskFull
         expr: millrace_log_full == 1
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: Messages that would have to be stored are refused until there is room (storage.resume_free).
+          description: The node rejects messages that must be stored on disk until free space reaches storage.resume_free.
 
       - alert: MillraceDiskFillsUp
         expr: predict_linear(millrace_disk_free_bytes[1h], 6 * 3600) < millrace_disk_min_free_bytes and millrace_log_full == 0
@@ -23,31 +24,47 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within six hours"
-          description: See which queue grows, and whether it has max_bytes or max_age.
+          description: Find the queue that is growing, and limit it with max_bytes or max_age.
 
       - alert: MillraceTablesFailing
         expr: millrace_tables_failing == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot write the state of sessions"
-          description: It tries again until it succeeds, and needs more disk and a longer start meanwhile. Its log has the error.
+          summary: "{{ $labels.instance }} cannot write session state to disk"
+          description: The node retries until the write succeeds. Until then, disk usage grows and a restart takes longer. Check its log for the error.
+
+      - alert: MillraceDataDamaged
+        expr: millrace_damaged_files > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has corrupt data that it cannot repair"
+          description: Start the nodes that are down, and do not restart this node. Its data_damaged alarm names the affected data.
+
+      - alert: MillraceDataRepaired
+        expr: increase(millrace_log_repairs_total[1d]) > 0 or millrace_quarantined_directories > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired corrupt data"
+          description: Check the disk. Once the node is ready, delete any quarantined directories from its data directory.
 
       - alert: MillraceMemoryShort
         expr: sum by (instance) (rate(millrace_memory_reclaimed_total[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} takes memory back from clients"
-          description: The clients that hold most lose messages or their connection. The log names them; node.memory_limit may be too low.
+          summary: "{{ $labels.instance }} is under memory pressure"
+          description: The clients that use the most memory lose messages or are disconnected. The node's log lists them. Consider raising node.memory_limit.
 
       - alert: MillraceQueueWithoutConsumers
         expr: max by (queue, group) (millrace_queue_group_lag) > 0 and max by (queue, group) (millrace_queue_group_members) == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Nobody consumes {{ $labels.queue }} for {{ $labels.group }}"
-          description: "{{ $value }} messages wait. A group that nobody needs any more can be forgotten: millrace queue groups {{ $labels.queue }} --delete {{ $labels.group }}"
+          summary: "Group {{ $labels.group }} of queue {{ $labels.queue }} has no consumers"
+          description: "{{ $value }} messages are queued. If the consumer group is no longer needed, delete it: millrace queue groups {{ $labels.queue }} --delete {{ $labels.group }}"
 
       - alert: MillraceQueueBehind
         expr: >-
@@ -57,54 +74,54 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.group }} falls behind with {{ $labels.queue }}"
-          description: Its consumers take less than what comes, and the oldest message waits for {{ $value | humanizeDuration }}. More consumers help, or a higher prefetch.
+          summary: "Group {{ $labels.group }} of queue {{ $labels.queue }} is falling behind"
+          description: Messages arrive faster than they are consumed. The oldest has been queued for {{ $value | humanizeDuration }}. Add consumers or increase their prefetch.
 
       - alert: MillraceDeadLetters
         expr: sum by (queue, group) (increase(millrace_queue_group_dead_letters_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Consumers of {{ $labels.queue }} fail"
-          description: "{{ $labels.group }} gave up messages. They are in {{ $labels.queue }}.dlq with the reason, and can be sent back: millrace queue redrive {{ $labels.queue }}"
+          summary: "Queue {{ $labels.queue }} has new dead letters"
+          description: "Group {{ $labels.group }} failed to process messages. They are in {{ $labels.queue }}.dlq with the failure reason. To redrive them, run: millrace queue redrive {{ $labels.queue }}"
 
       - alert: MillraceSubscribersLoseMessages
-        expr: sum by (instance, reason) (rate(millrace_messages_dropped_total{reason=~"slow_consumer|queue_full"}[5m])) > 0
+        expr: sum by (instance, reason) (rate(millrace_messages_dropped_total{reason=~"slow_consumer|queue_full|memory_pressure"}[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Subscribers of {{ $labels.instance }} lose messages: {{ $labels.reason }}"
-          description: "{{ $value | humanize }} a second are not delivered, since their receivers do not keep up. The page of the node says which clients, among its alarms."
+          summary: "{{ $labels.instance }} is dropping messages: {{ $labels.reason }}"
+          description: "{{ $value | humanize }} messages per second are dropped because subscribers are too slow. The alarms on the node's dashboard list the affected clients."
 
       - alert: MillraceClientsRefused
         expr: sum by (instance, reason) (rate(millrace_connects_refused_total[5m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses clients: {{ $labels.reason }}"
-          description: "{{ $value | humanize }} attempts a second. The page of the node says which clients, and from where."
+          summary: "{{ $labels.instance }} is refusing connections: {{ $labels.reason }}"
+          description: "{{ $value | humanize }} connection attempts per second are refused. The node's dashboard lists the clients and their addresses."
 
       - alert: MillraceClientsFightForAName
         expr: sum by (instance) (rate(millrace_takeovers_total[5m])) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Clients of {{ $labels.instance }} throw each other out"
-          description: Two devices with one client identifier take the session from each other again and again.
+          summary: "Frequent session takeovers on {{ $labels.instance }}"
+          description: Clients that use the same client ID keep disconnecting each other. Give each device a unique client ID.
 
       - alert: MillraceMessagesRefused
         expr: sum by (instance) (rate(millrace_publishes_refused_total[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses messages"
-          description: "{{ $value | humanize }} a second. A queue is full, or a client may not publish what it sends: the page of the node says which, under Latest errors."
+          summary: "{{ $labels.instance }} is rejecting messages"
+          description: "{{ $value | humanize }} messages per second are rejected, for example because a queue is full or a client is not authorized. See Latest errors on the node's dashboard."
 
       - alert: MillraceCertificateEnds
         expr: millrace_listener_certificate_seconds_left < 21 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} ends soon"
-          description: "In {{ $value | humanizeDuration }}. Put a new one in its place, and have the node read it: millrace reload"
+          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} expires soon"
+          description: "It expires in {{ $value | humanizeDuration }}. Replace the certificate file, then run: millrace reload"
 
       - alert: MillracePartitionsWithoutLeader
         expr: max by (instance) (millrace_cluster_partitions_without_leader) > 0
@@ -112,12 +129,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions have no leader"
-          description: "Publishes to them are refused. Too many of the nodes that keep them are away: see millrace cluster status."
+          description: "Publishes to these partitions are rejected because too many of their replicas are down. For details, run: millrace cluster status"
 
       - alert: MillraceReplicasBehind
         expr: max by (node) (millrace_cluster_replicas_out_of_sync) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Replicas on node {{ $labels.node }} do not keep up"
-          description: "{{ $value }} of them. Until they do, the death of another node can stop their queues."
+          summary: "Replicas on node {{ $labels.node }} are out of sync"
+          description: "{{ $value }} replicas are lagging. Until they catch up, the failure of another node can make their queues unavailable."

@@ -1,4 +1,4 @@
-# What the rules say of a node that is in trouble, and of one that is not: promtool test rules alerts_test.yaml
+# Tests when the alerts fire and when they do not. Run with: promtool test rules alerts_test.yaml
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -25,51 +25,51 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: millrace, instance: a}
             exp_annotations:
-              summary: a does not answer
-              description: Clients of this node are without a broker, unless it is one of a cluster. Its log says why it ended.
+              summary: a is unreachable
+              description: Prometheus cannot scrape the node. Unless it is part of a cluster, its clients have no broker. Check its log for the cause.
       - eval_time: 1m
         alertname: MillraceDiskFull
         exp_alerts:
           - exp_labels: {severity: critical, instance: b}
             exp_annotations:
               summary: The disk of b is full
-              description: Messages that would have to be stored are refused until there is room (storage.resume_free).
+              description: The node rejects messages that must be stored on disk until free space reaches storage.resume_free.
       - eval_time: 60m
         alertname: MillraceQueueWithoutConsumers
         exp_alerts:
           - exp_labels: {severity: warning, queue: orders, group: billing}
             exp_annotations:
-              summary: Nobody consumes orders for billing
-              description: "12 messages wait. A group that nobody needs any more can be forgotten: millrace queue groups orders --delete billing"
+              summary: Group billing of queue orders has no consumers
+              description: "12 messages are queued. If the consumer group is no longer needed, delete it: millrace queue groups orders --delete billing"
       - eval_time: 60m
         alertname: MillraceQueueBehind
         exp_alerts:
           - exp_labels: {severity: warning, queue: orders, group: workers}
             exp_annotations:
-              summary: workers falls behind with orders
-              description: Its consumers take less than what comes, and the oldest message waits for 1h 0m 0s. More consumers help, or a higher prefetch.
+              summary: Group workers of queue orders is falling behind
+              description: Messages arrive faster than they are consumed. The oldest has been queued for 1h 0m 0s. Add consumers or increase their prefetch.
       - {eval_time: 45m, alertname: MillraceDeadLetters}
       - eval_time: 55m
         alertname: MillraceDeadLetters
         exp_alerts:
           - exp_labels: {severity: warning, queue: orders, group: workers}
             exp_annotations:
-              summary: Consumers of orders fail
-              description: "workers gave up messages. They are in orders.dlq with the reason, and can be sent back: millrace queue redrive orders"
+              summary: Queue orders has new dead letters
+              description: "Group workers failed to process messages. They are in orders.dlq with the failure reason. To redrive them, run: millrace queue redrive orders"
       - eval_time: 60m
         alertname: MillraceClientsFightForAName
         exp_alerts:
           - exp_labels: {severity: warning, instance: b}
             exp_annotations:
-              summary: Clients of b throw each other out
-              description: Two devices with one client identifier take the session from each other again and again.
+              summary: Frequent session takeovers on b
+              description: Clients that use the same client ID keep disconnecting each other. Give each device a unique client ID.
       - eval_time: 60m
         alertname: MillraceMessagesRefused
         exp_alerts:
           - exp_labels: {severity: warning, instance: b}
             exp_annotations:
-              summary: b refuses messages
-              description: "2 a second. A queue is full, or a client may not publish what it sends: the page of the node says which, under Latest errors."
+              summary: b is rejecting messages
+              description: "2 messages per second are rejected, for example because a queue is full or a client is not authorized. See Latest errors on the node's dashboard."
       - {eval_time: 5m, alertname: MillraceCertificateEnds}
       - eval_time: 30m
         alertname: MillracePartitionsWithoutLeader
@@ -78,19 +78,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: b, listener: mqtts}
             exp_annotations:
-              summary: The certificate of listener mqtts on b ends soon
-              description: "In 20d 23h 30m 0s. Put a new one in its place, and have the node read it: millrace reload"
+              summary: The certificate of listener mqtts on b expires soon
+              description: "It expires in 20d 23h 30m 0s. Replace the certificate file, then run: millrace reload"
       - eval_time: 60m
         alertname: MillracePartitionsWithoutLeader
         exp_alerts:
           - exp_labels: {severity: critical, instance: b}
             exp_annotations:
               summary: 4 partitions have no leader
-              description: "Publishes to them are refused. Too many of the nodes that keep them are away: see millrace cluster status."
+              description: "Publishes to these partitions are rejected because too many of their replicas are down. For details, run: millrace cluster status"
       - eval_time: 60m
         alertname: MillraceReplicasBehind
         exp_alerts:
           - exp_labels: {severity: warning, node: "3"}
             exp_annotations:
-              summary: Replicas on node 3 do not keep up
-              description: "7 of them. Until they do, the death of another node can stop their queues."
+              summary: Replicas on node 3 are out of sync
+              description: "7 replicas are lagging. Until they catch up, the failure of another node can make their queues unavailable."

@@ -1,4 +1,5 @@
-# Writes a backup to the disk that the first node of the release "broker" will have: docs/deployment.md tells when.
+# Restores a backup to the volume of the first node of the Helm release "broker". See docs/kubernetes.md for
+# the procedure.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -16,7 +17,7 @@ spec:
   securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
   containers:
     - name: restore
-      image: millrace:dev # that of the release
+      image: millrace:dev # use the same image as the Helm release
       args: [restore, "-", --data, /data]
       stdin: true
       stdinOnce: true

@@ -14,124 +14,129 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// AnonymousPolicy says which clients may connect without credentials.
+// AnonymousPolicy determines which clients may connect without credentials.
 type AnonymousPolicy string
 
-// Who may connect without being anybody.
+// The values of the access.anonymous setting.
 const (
-	// clients on the same machine, as long as there is no way to be somebody
+	// AnonymousAuto accepts anonymous clients from the local machine only, and only while no
+	// authentication method is configured.
 	AnonymousAuto      AnonymousPolicy = "auto"
 	AnonymousEverybody AnonymousPolicy = "true"
 	AnonymousNobody    AnonymousPolicy = "false"
 )
 
-// LoginOptions are the settings of Authenticator.
+// LoginOptions configure an Authenticator.
 type LoginOptions struct {
 	Anonymous AnonymousPolicy
-	// Users is a password file; "" for none. If MayLack, it need not exist, and there are no users
-	// then.
+	// Users is the path of the password file, or "" for none. If MayLack is set, a missing file is
+	// not an error and means that there are no users.
 	Users   string
 	MayLack bool
-	// UsersText counts in place of what that file holds; nil: the file does.
+	// UsersText, if not nil, is used instead of the contents of the password file.
 	UsersText *string
-	// CertificateUser is where in its certificate a client's user name stands: common_name, dns,
-	// email or uri; "" has certificates count for nothing.
+	// CertificateUser selects the field of a client certificate that holds the username:
+	// common_name, dns, email or uri. If it is empty, certificates do not authenticate clients.
 	CertificateUser string
-	Revoked         string // file with revocation lists of certificates; "" for none
+	Revoked         string // path of a file with certificate revocation lists; "" for none
 	Token           JWTOptions
 	Callout         HTTPAuthOptions
-	// Order is in which order the ways to log in are tried, by their names in the settings:
-	// certificate, jwt, users, http.
+	// Order lists the authentication methods in the order in which they are tried. The names are
+	// certificate, jwt, users and http.
 	Order []string
 }
 
-// Authenticator finds out who a client is. Its methods may be called by any goroutine.
+// Authenticator authenticates clients. It is safe for concurrent use.
 type Authenticator struct {
 	log       *slog.Logger
 	passwords *passwordAuth
+	cpuSlots  *fairshare.Semaphore // may be nil
 	guesses   *GuessLimiter
-	reload    sync.Mutex // held while settings change
-	now       atomic.Pointer[loginMethods]
-	hinted    atomic.Int64 // when the log last said what to do about refused clients, see hint
+	reload    sync.Mutex // serializes Reload
+	current   atomic.Pointer[loginMethods]
+	lastHint  atomic.Int64 // time of the last logNoUsersHint message, in nanoseconds since start
 	start     time.Time
 }
 
-// loginMethods are the configured ways to authenticate.
+// loginMethods is an immutable snapshot of the configured authentication methods.
 type loginMethods struct {
 	o       LoginOptions
 	methods []loginMethod // tried in this order
 	revoked revocationList
-	tokens  *jwtAuth // among methods; nil: none
+	tokens  *jwtAuth // the JWT method, which is also in methods; nil if not configured
 }
 
-// A loginMethod is one way to find out who a client is. One that lets a client in completes its
-// Peer, and the others leave it as it was.
+// A loginMethod is one authentication method. A method that accepts a client fills in its
+// ClientIdentity. Any other method leaves the identity unchanged.
 type loginMethod interface {
-	// recall answers from memory, within microseconds; known is false if it cannot.
-	recall(p *ClientIdentity, password []byte) (a loginVerdict, known bool)
-	// ask answers, whatever it takes, until ctx is done. An error means that there is no answer
-	// now.
-	ask(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error)
-	// places are how many may ask at the same time; nil: there are no passwords here to guess, and
-	// nobody waits
-	places() *loginSemaphore
+	// tryCached returns a verdict from memory, within microseconds. known is false if the caller
+	// must call authenticate instead.
+	tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool)
+	// authenticate performs the full check, and may block until ctx is done. An error means that no
+	// verdict is available at the moment.
+	authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error)
+	// semaphore limits concurrent calls of authenticate. It returns nil if the method has no
+	// passwords that could be guessed; such a method is never throttled.
+	semaphore() *fairshare.Semaphore
 }
 
 // loginVerdict is the result of one loginMethod for a client.
 type loginVerdict int8
 
 const (
-	pass loginVerdict = iota // somebody else may know it
+	pass loginVerdict = iota // no decision; try the next method
 	allow
 	deny
 )
 
 var (
-	errWrong     = &mqtt.Error{Code: mqtt.BadUserNameOrPassword, Reason: "unknown user, or wrong password"}
-	errGuessing  = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "too many wrong passwords from this address: try again in a while"}
-	errAnonymous = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "a user name and a password are needed"}
-	errRemoved   = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user was removed"}
-	errRevoked   = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the certificate was revoked"}
-	errNoUsers   = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this node serves its own machine only until it has users"}
+	errBadCredentials = &mqtt.Error{Code: mqtt.BadUserNameOrPassword, Reason: "unknown user or wrong password"}
+	errTooManyGuesses = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "too many wrong passwords from this address: try again later"}
+	errAnonymous      = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "a username and password are required"}
+	errUserRemoved    = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user was removed"}
+	errRevoked        = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the certificate was revoked"}
+	errNoUsers        = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this node accepts only local clients until a user is created"}
 )
 
-// OpenLogins reads the files that o names. Close ends what it began.
+// OpenLogins returns an Authenticator that uses the files named in o. The caller must call Close.
 func OpenLogins(o LoginOptions, log *slog.Logger) (*Authenticator, error) {
 	l := &Authenticator{log: log, passwords: newPasswordAuth(), guesses: NewGuessLimiter(), start: time.Now()}
 	return l, l.Reload(o)
 }
 
-// Close ends what fetches keys. l may be nil.
-func (l *Authenticator) Close() {
-	if l == nil {
+// Close stops the background refresh of JWT keys. It may be called on a nil Authenticator.
+func (aut *Authenticator) Close() {
+	if aut == nil {
 		return
 	}
-	l.now.Load().replacedBy(nil)
+	aut.current.Load().stopUnused(nil)
 }
 
-// Reload takes over other settings, and reads the files again. After an error all is as it was.
-func (l *Authenticator) Reload(o LoginOptions) error {
-	l.reload.Lock()
-	defer l.reload.Unlock()
+// Reload applies new options and rereads the files. If it returns an error, the previous
+// configuration stays in effect.
+func (aut *Authenticator) Reload(o LoginOptions) error {
+	aut.reload.Lock()
+	defer aut.reload.Unlock()
 	users, err := loadUsers(o.Users, o.UsersText)
 	there := err == nil && o.Users != ""
-	// a node does not open itself because a file was lost
-	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || l.hasUsers()) {
+	// A password file that was loaded before must still exist. Otherwise losing the file would open
+	// the node to anonymous clients.
+	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.hasUsers()) {
 		return err
 	}
 	w := &loginMethods{o: o}
-	if w.revoked, err = readRevoked(o.Revoked, l.log); err != nil {
+	if w.revoked, err = readRevoked(o.Revoked, aut.log); err != nil {
 		return err
 	}
-	old := l.now.Load()
+	old := aut.current.Load()
 	for _, name := range o.Order {
-		m, err := l.method(name, w, there)
+		m, err := aut.newMethod(name, w, there)
 		if err != nil {
-			w.replacedBy(old)
+			w.stopUnused(old)
 			return err
 		}
 		if m != nil {
@@ -139,108 +144,120 @@ func (l *Authenticator) Reload(o LoginOptions) error {
 		}
 	}
 	if len(w.methods) > 0 {
-		w.methods = append(w.methods, unknownUserAuth{l.passwords})
+		w.methods = append(w.methods, unknownUserAuth{aut.passwords})
 	}
-	l.passwords.set(users)
-	l.now.Store(w)
-	old.replacedBy(w)
+	aut.passwords.set(users)
+	aut.current.Store(w)
+	old.stopUnused(w)
 	return nil
 }
 
-// replacedBy ends what w has begun and its successor does not use.
-func (w *loginMethods) replacedBy(next *loginMethods) {
-	if w != nil && w.tokens != nil && (next == nil || next.tokens != w.tokens) {
-		w.tokens.stop()
+// stopUnused stops the JWT key refresh, unless next uses the same JWT method. The receiver and next
+// may be nil.
+func (m *loginMethods) stopUnused(next *loginMethods) {
+	if m != nil && m.tokens != nil && (next == nil || next.tokens != m.tokens) {
+		m.tokens.stop()
 	}
 }
 
-// method makes one of the ways to log in; nil if it is not set up.
-func (l *Authenticator) method(name string, w *loginMethods, users bool) (m loginMethod, err error) {
-	switch old := l.now.Load(); {
+// newMethod creates the authentication method with the given name. It returns nil if that method is
+// not configured.
+func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m loginMethod, err error) {
+	switch old := aut.current.Load(); {
 	case name == "users" && users:
-		return l.passwords, nil
+		return aut.passwords, nil
 	case name == "certificate" && w.o.CertificateUser != "":
-		return &certificateAuth{names[w.o.CertificateUser]}, nil
+		return &certificateAuth{certificateFields[w.o.CertificateUser]}, nil
 	case name == "jwt" && (w.o.Token.Secret != "" || w.o.Token.Keys != ""):
 		if old != nil && old.tokens != nil && old.tokens.fetches && old.o.Token == w.o.Token {
-			w.tokens = old.tokens // with the keys that it has fetched
-		} else if w.tokens, err = newJWTAuth(w.o.Token, l.log); err != nil {
+			w.tokens = old.tokens // reuse the keys that were already fetched
+		} else if w.tokens, err = newJWTAuth(w.o.Token, aut.log); err != nil {
 			return nil, err
 		}
 		return w.tokens, nil
 	case name == "http" && w.o.Callout.URL != "":
 		return newHTTPAuth(w.o.Callout)
 	case !slices.Contains(DefaultOrder(), name):
-		return nil, fmt.Errorf("order: %q is none of %s", name, strings.Join(DefaultOrder(), ", "))
+		return nil, fmt.Errorf("order: unknown authentication method %q: expected one of %s", name, strings.Join(DefaultOrder(), ", "))
 	}
 	return nil, nil
 }
 
-// DefaultOrder is every way to log in there is: what takes no time first.
+// DefaultOrder returns the names of all authentication methods, fastest first.
 func DefaultOrder() []string { return []string{"certificate", "jwt", "users", "http"} }
 
-// Check says what is wrong with o, and with the files that it names.
+// Check validates the options and the files that they name.
 func (o LoginOptions) Check() error {
 	if strings.Contains(o.Token.Keys, "://") {
-		o.Token = JWTOptions{} // nothing is fetched to see whether it could be
+		o.Token = JWTOptions{} // validation does not fetch remote keys
 	}
 	l, err := OpenLogins(o, slog.New(slog.DiscardHandler))
 	l.Close()
 	return err
 }
 
-func (l *Authenticator) hasUsers() bool {
-	w := l.now.Load()
-	return w != nil && slices.Contains(w.methods, loginMethod(l.passwords))
+func (aut *Authenticator) hasUsers() bool {
+	w := aut.current.Load()
+	return w != nil && slices.Contains(w.methods, loginMethod(aut.passwords))
 }
 
-// Knows tells whether there is a way to be somebody.
-func (l *Authenticator) Knows() bool { return len(l.now.Load().methods) > 0 }
+// HasLoginMethods reports whether at least one authentication method is configured.
+func (aut *Authenticator) HasLoginMethods() bool { return len(aut.current.Load().methods) > 0 }
 
-// Admits says in a few words who may connect.
-func (l *Authenticator) Admits() string {
-	w := l.now.Load()
-	who := map[AnonymousPolicy]string{AnonymousEverybody: "everybody", AnonymousAuto: "this machine only, until there are users", AnonymousNobody: "nobody"}[w.o.Anonymous]
+// AccessSummary returns a short description of which clients may connect, for logs and the startup
+// banner.
+func (aut *Authenticator) AccessSummary() string {
+	w := aut.current.Load()
+	who := map[AnonymousPolicy]string{AnonymousEverybody: "any client", AnonymousAuto: "this machine only, until a user is created", AnonymousNobody: "no clients"}[w.o.Anonymous]
 	if len(w.methods) > 0 {
-		who = "who has a name and a password or token"
-		if len(w.methods) == 2 && l.hasUsers() { // and strangers
-			who = fmt.Sprintf("%d users", len(*l.passwords.users.Load()))
+		who = "clients with valid credentials"
+		if len(w.methods) == 2 && aut.hasUsers() { // the second method is unknownUserAuth
+			who = "1 user"
+			if n := len(*aut.passwords.users.Load()); n != 1 {
+				who = fmt.Sprintf("%d users", n)
+			}
 		}
 		if w.o.Anonymous == AnonymousEverybody {
-			who = "everybody, " + who + " by name"
+			who = "anonymous clients and " + who
 		}
 	}
 	return who
 }
 
-// Recall answers what Login would, if it takes no more than memory and microseconds.
-func (l *Authenticator) Recall(p *ClientIdentity, password []byte) (known bool, err error) {
-	return l.find(p, password, nil)
+// LoginCached is like Login but never blocks. known is false if the result cannot be determined
+// from memory, in which case the caller must call Login.
+func (aut *Authenticator) LoginCached(p *ClientIdentity, password []byte) (known bool, err error) {
+	return aut.tryMethods(p, password, nil)
 }
 
-// Login finds out who a client is, and completes p. An error that is no *mqtt.Error says that it
-// cannot be known now. password is nil if there is none.
-func (l *Authenticator) Login(ctx context.Context, p *ClientIdentity, password []byte) error {
-	_, err := l.find(p, password, func(m loginMethod, try PasswordAttempt) (loginVerdict, error) { return l.ask(ctx, m, p, password, try) })
+// Login authenticates a client and fills in p. password is nil if the client sent none. An
+// *mqtt.Error means that the client is refused. Any other error means that authentication is
+// temporarily unavailable.
+func (aut *Authenticator) Login(ctx context.Context, p *ClientIdentity, password []byte) error {
+	_, err := aut.tryMethods(p, password, func(m loginMethod, try PasswordAttempt) (loginVerdict, error) {
+		return aut.authenticateThrottled(ctx, m, p, password, try)
+	})
 	return err
 }
 
-// find goes through the ways to log in. known is false if memory is not enough, and ask is nil.
-func (l *Authenticator) find(p *ClientIdentity, password []byte, ask func(loginMethod, PasswordAttempt) (loginVerdict, error)) (known bool, err error) {
-	w := l.now.Load()
-	if w.revoked.has(p.Certificates) {
+// tryMethods tries the authentication methods in order. If a method has no cached verdict, the
+// callback ask runs its full check. If ask is nil, tryMethods instead returns with known set to
+// false.
+func (aut *Authenticator) tryMethods(p *ClientIdentity, password []byte, ask func(loginMethod, PasswordAttempt) (loginVerdict, error)) (known bool, err error) {
+	w := aut.current.Load()
+	if w.revoked.containsAny(p.Certificates) {
 		return true, errRevoked
 	}
 	var try PasswordAttempt
 	if password != nil && len(w.methods) > 0 {
-		try = l.guesses.Attempt(fairshare.Origin(p.Remote), p.User, password)
+		try = aut.guesses.Attempt(fairshare.Origin(p.Remote), p.User, password)
 	}
 	for _, m := range w.methods {
 		a, known := pass, false
-		if m.places() == nil || l.guesses.Admits(try) {
-			a, known = m.recall(p, password)
-		} else if l.guesses.Failed(try) {
-			return true, errWrong
+		if m.semaphore() == nil || aut.guesses.Allows(try) {
+			a, known = m.tryCached(p, password)
+		} else if aut.guesses.FailedBefore(try) {
+			return true, errBadCredentials
 		}
 		if !known && ask == nil {
 			return false, nil
@@ -250,72 +267,94 @@ func (l *Authenticator) find(p *ClientIdentity, password []byte, ask func(loginM
 			}
 		}
 		if a != pass {
-			return true, l.decided(m, a, p, try)
+			return true, aut.applyVerdict(m, a, p, try)
 		}
 	}
-	return true, l.stranger(w, p)
+	return true, aut.checkAnonymous(w, p)
 }
 
-// decided goes by what a method says of a client.
-func (l *Authenticator) decided(m loginMethod, a loginVerdict, p *ClientIdentity, try PasswordAttempt) error {
-	guessed := m.places() != nil
+// applyVerdict records a method's allow or deny verdict in p and in the guess limiter. It returns
+// an error for deny.
+func (aut *Authenticator) applyVerdict(m loginMethod, a loginVerdict, p *ClientIdentity, try PasswordAttempt) error {
+	guessed := m.semaphore() != nil
 	switch {
 	case a == allow && guessed:
-		l.guesses.Right(try)
+		aut.guesses.RecordSuccess(try)
 		fallthrough
 	case a == allow:
-		p.by = m
+		p.method = m
 		return nil
 	case guessed:
-		l.guesses.Wrong(try)
+		aut.guesses.RecordFailure(try)
 	}
-	return errWrong
+	return errBadCredentials
 }
 
-// ask has a method find out what it does not know by heart, when it is the client's turn.
-func (l *Authenticator) ask(ctx context.Context, m loginMethod, p *ClientIdentity, password []byte, try PasswordAttempt) (loginVerdict, error) {
-	places := m.places()
+// authenticateThrottled runs a method's full check. It first waits until the guess limiter allows
+// the attempt, and then acquires the method's semaphore.
+func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMethod, p *ClientIdentity, password []byte, try PasswordAttempt) (loginVerdict, error) {
+	places := m.semaphore()
 	if places == nil {
-		return m.ask(ctx, p, password)
+		return m.authenticate(ctx, p, password)
 	}
-	// once more if one before it in the line was wrong
-	for exempt := l.guesses.exempts(try); ; places.leave() {
+	from, queue := fairshare.Origin(p.Remote), ctx
+	hashes := places == aut.passwords.hashing
+	if hashes {
+		queue = enterPasswordQueue(ctx)
+	}
+	var slot fairshare.Slot
+	var err error
+	// Other failed logins may throttle the address while this one waits for the semaphore. In that
+	// case, release the semaphore and wait again.
+	for exempt := aut.guesses.isExempt(try); ; slot.Release() {
 		if !exempt {
-			if err := l.guesses.wait(ctx, try); err != nil {
+			if err := aut.guesses.wait(ctx, try); err != nil {
 				return pass, fmt.Errorf("too many wrong passwords from this address: %w", err)
 			}
 		}
-		if err := places.enter(ctx, fairshare.Origin(p.Remote)); err != nil {
-			return pass, fmt.Errorf("too many passwords to check: %w", err)
+		if slot, err = places.Acquire(queue, from, fairshare.Starting); err != nil {
+			return pass, fmt.Errorf("too many password checks in progress: %w", err)
 		}
-		if exempt || l.guesses.left(try) <= 0 {
+		if exempt || aut.guesses.delay(try) <= 0 {
 			break
 		}
 	}
-	defer places.leave()
-	// thousands of devices may share a user, and one of them was first
-	if a, known := m.recall(p, password); known {
+	defer slot.Release()
+	// Thousands of devices may share one user, so another login may have cached the result during
+	// the wait.
+	if a, known := m.tryCached(p, password); known {
 		return a, nil
 	}
-	return m.ask(ctx, p, password)
+	if hashes && aut.cpuSlots != nil {
+		cpu, err := aut.cpuSlots.Acquire(queue, from, fairshare.Continuing)
+		if err != nil {
+			return pass, fmt.Errorf("too many TLS handshakes and password checks in progress: %w", err)
+		}
+		defer cpu.Release()
+	}
+	return m.authenticate(ctx, p, password)
 }
 
-// Stands tells whether a client that was let in would still be known; a password that has changed
-// meanwhile does not count against it. The error is a *mqtt.Error.
-func (l *Authenticator) Stands(p *ClientIdentity) error {
-	if l.now.Load().revoked.has(p.Certificates) {
+// UseCPUSlots makes password hashing share a limit with other work, in addition to its own limit.
+// It must be called before the first login.
+func (aut *Authenticator) UseCPUSlots(slots *fairshare.Semaphore) { aut.cpuSlots = slots }
+
+// CheckStillValid returns an *mqtt.Error if a connected client's user has been removed or its
+// certificate has been revoked. A changed password does not invalidate the client.
+func (aut *Authenticator) CheckStillValid(p *ClientIdentity) error {
+	if aut.current.Load().revoked.containsAny(p.Certificates) {
 		return errRevoked
 	}
-	if p.by == loginMethod(l.passwords) && (*l.passwords.users.Load())[p.User] == nil {
-		return errRemoved
+	if p.method == loginMethod(aut.passwords) && (*aut.passwords.users.Load())[p.User] == nil {
+		return errUserRemoved
 	}
 	return nil
 }
 
-// SecretOf changes when a user has another password, or is another one of the same name; "": no
-// file has the user.
-func (l *Authenticator) SecretOf(user string) string {
-	u := (*l.passwords.users.Load())[user]
+// PasswordFingerprint returns a digest of the user's password hash, or "" if the password file has
+// no such user. The digest changes when the password changes or the user is recreated.
+func (aut *Authenticator) PasswordFingerprint(user string) string {
+	u := (*aut.passwords.users.Load())[user]
 	if u == nil {
 		return ""
 	}
@@ -323,14 +362,15 @@ func (l *Authenticator) SecretOf(user string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// stranger decides about a client that nobody knows, and that gives no name where there are some.
-func (l *Authenticator) stranger(w *loginMethods, p *ClientIdentity) error {
+// checkAnonymous applies the anonymous policy to a client that no method accepted or denied. If any
+// method is configured, only clients without a username and password get this far.
+func (aut *Authenticator) checkAnonymous(w *loginMethods, p *ClientIdentity) error {
 	switch {
-	case len(w.methods) == 0 && (w.o.Anonymous == AnonymousEverybody || w.o.Anonymous == AnonymousAuto && Local(p.Remote)):
-		p.User = "" // which nobody has proven
+	case len(w.methods) == 0 && (w.o.Anonymous == AnonymousEverybody || w.o.Anonymous == AnonymousAuto && IsLocal(p.Remote)):
+		p.User = "" // the username was not verified
 		return nil
 	case len(w.methods) == 0:
-		l.hint(p)
+		aut.logNoUsersHint(p)
 		return errNoUsers
 	case w.o.Anonymous == AnonymousEverybody:
 		return nil
@@ -338,19 +378,20 @@ func (l *Authenticator) stranger(w *loginMethods, p *ClientIdentity) error {
 	return errAnonymous
 }
 
-// hint tells the operator of a new node why nobody can connect, and what to do: once a minute.
-func (l *Authenticator) hint(p *ClientIdentity) {
-	now := int64(time.Since(l.start)) + 1
-	last := l.hinted.Load()
-	if last != 0 && now-last < int64(time.Minute) || !l.hinted.CompareAndSwap(last, now) {
+// logNoUsersHint logs why a node without users refuses remote clients and how to fix that. It logs
+// at most once a minute.
+func (aut *Authenticator) logNoUsersHint(p *ClientIdentity) {
+	now := int64(time.Since(aut.start)) + 1
+	last := aut.lastHint.Load()
+	if last != 0 && now-last < int64(time.Minute) || !aut.lastHint.CompareAndSwap(last, now) {
 		return
 	}
-	l.log.Warn("clients of other machines are refused, since this node has no users: add one with `millrace user add NAME`,"+
-		" or let everybody in with access.anonymous: true", "peer", p.Remote, "client", p.ClientID, "listener", p.Listener)
+	aut.log.Warn("refused a remote client because this node has no users: add one with `millrace user add NAME`,"+
+		" or allow anonymous clients with access.anonymous: true", "peer", p.Remote, "client", p.ClientID, "listener", p.Listener)
 }
 
-// Local tells whether a client is on the same machine.
-func Local(remote net.Addr) bool {
+// IsLocal reports whether remote is a Unix socket or a loopback address.
+func IsLocal(remote net.Addr) bool {
 	switch a := remote.(type) {
 	case *net.UnixAddr:
 		return true

@@ -13,11 +13,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/xdg-go/scram"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -26,17 +27,18 @@ var (
 	outside = &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 5}
 )
 
-// logIn asks as the broker does, and gives the code for CONNACK; 0xff is no answer.
+// logIn authenticates a client as the broker does and returns the CONNACK reason code, or 0xff if
+// authentication is unavailable.
 func logIn(t *testing.T, l *Authenticator, p *ClientIdentity, password string) mqtt.ReasonCode {
 	t.Helper()
 	var b []byte
 	if password != "" {
 		b = []byte(password)
 	}
-	known, err := l.Recall(p, b)
+	known, err := l.LoginCached(p, b)
 	if !known {
 		err = l.Login(t.Context(), p, b)
-		again, same := l.Recall(p, b)
+		again, same := l.LoginCached(p, b)
 		if !again || !errors.Is(same, err) {
 			t.Errorf("%s: asked again it says %v, %v, after %v", p.User, again, same, err)
 		}
@@ -57,8 +59,8 @@ func open(t *testing.T, o LoginOptions) *Authenticator {
 	return l
 }
 
-// Who may connect, by what there is.
-func TestWhoMayConnect(t *testing.T) {
+// The anonymous policy and the configured users determine which clients are accepted.
+func TestAnonymousPolicyAndUsers(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(file, []byte("anna:"+string(HashSecret([]byte("x")))+"\nben:"+string(HashPassword([]byte("y")))+":ops\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -74,7 +76,8 @@ func TestWhoMayConnect(t *testing.T) {
 	}{
 		{AnonymousAuto, "", here, "", "", yes},
 		{AnonymousAuto, "", unix, "", "", yes},
-		{AnonymousAuto, "", here, "anna", "x", yes}, // clients that are set up with a name anyway
+		// A client may send credentials even though the node has no users.
+		{AnonymousAuto, "", here, "anna", "x", yes},
 		{AnonymousAuto, "", outside, "", "", no},
 		{AnonymousAuto, "", outside, "anna", "x", no},
 		{AnonymousEverybody, "", outside, "", "", yes},
@@ -156,62 +159,32 @@ func TestReload(t *testing.T) {
 	is("when the file was lost", &ClientIdentity{Remote: here}, "", mqtt.NotAuthorized)
 }
 
-// Whoever sends many logins waits for his own.
-func TestTurnstileTakesTurns(t *testing.T) {
-	s := newLoginSemaphore(1)
-	if err := s.enter(t.Context(), fairshare.Origin(here)); err != nil {
-		t.Fatal(err)
-	}
-	served := make(chan net.Addr)
-	come := func(ctx context.Context, from net.Addr) {
-		before := s.waiting()
-		go func() { // ends with its turn, or ctx
-			if s.enter(ctx, fairshare.Origin(from)) == nil {
-				served <- from
+// A password check waits for a CPU slot beyond the login timeout, but not without limit.
+func TestQueuedPasswordCheckOutlastsLoginTimeout(t *testing.T) {
+	users := "anna:" + string(HashPassword([]byte("x"))) + "\n"
+	for _, busy := range []time.Duration{time.Minute, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			l, slots := open(t, LoginOptions{Users: "users", UsersText: &users}), fairshare.NewSemaphore(1)
+			l.UseCPUSlots(slots)
+			slot, _ := slots.Acquire(t.Context(), fairshare.Origin(outside), fairshare.Starting)
+			defer time.AfterFunc(busy, slot.Release).Stop()
+			ctx, cancel := NewLoginContext(5 * time.Second)
+			defer cancel()
+			start := time.Now()
+			err := l.Login(ctx, &ClientIdentity{Remote: here, User: "anna"}, []byte("x"))
+			if took := time.Since(start); took != min(busy, fairshare.MaxQueueTime) || (err == nil) != (took == busy) || !ctx.WasQueued() {
+				t.Errorf("CPU busy for %v: login returned %v after %v", busy, err, took)
 			}
-		}()
-		for s.waiting() == before {
-			time.Sleep(time.Millisecond)
-		}
-	}
-	gone, leave := context.WithCancel(t.Context())
-	come(gone, outside)
-	for range 5 {
-		come(t.Context(), here)
-	}
-	come(t.Context(), outside)
-	leave()
-	for s.waiting() != 6 {
-		time.Sleep(time.Millisecond)
-	}
-	var order []net.Addr
-	for range 6 {
-		s.leave()
-		order = append(order, <-served)
-	}
-	if order[0] != outside && order[1] != outside {
-		t.Errorf("served in the order %v", order)
-	}
-	if s.leave(); s.free != 1 || len(s.lines)+len(s.round) != 0 {
-		t.Errorf("left over: %+v", s)
+		})
 	}
 }
 
-func (t *loginSemaphore) waiting() (n int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, line := range t.lines {
-		n += len(line)
-	}
-	return n
-}
-
-// Whoever guesses passwords is soon not answered any more, whatever a check costs and whether there
-// is such a user, while the same address lets in those who were let in before, and others guess for
-// themselves.
-func TestGuessing(t *testing.T) {
+// An address that guesses passwords is throttled, regardless of the hash cost and of whether the
+// user exists. Credentials that succeeded from that address before still work, and other addresses
+// have their own allowance.
+func TestPasswordGuessingIsThrottled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
-	// whose password nobody knows
+	// This hash matches no known password.
 	dear := PasswordHash("$7$1$YWFhYWFhYWFhYWFh$" + strings.Repeat("A", 86) + "==")
 	text := "anna:" + string(HashPassword([]byte("x"))) + "\nben:" + string(dear) + "\ncarl:" + string(HashSecret([]byte("y"))) + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -240,7 +213,7 @@ func TestGuessing(t *testing.T) {
 			l := open(t, c.o)
 			answer := func(from net.Addr, user, password string, patience time.Duration) mqtt.ReasonCode {
 				p := &ClientIdentity{User: user, Remote: from}
-				known, err := l.Recall(p, []byte(password))
+				known, err := l.LoginCached(p, []byte(password))
 				if !known {
 					ctx, cancel := context.WithTimeout(t.Context(), patience)
 					defer cancel()
@@ -261,20 +234,22 @@ func TestGuessing(t *testing.T) {
 				}
 			}
 			guess(outside, c.known, c.password, mqtt.Success, "the password")
-			for i := range guesses {
+			for i := range guessBurst {
 				guess(outside, c.guessed, fmt.Sprint(i), mqtt.BadUserNameOrPassword, fmt.Sprint("guess ", i))
 			}
-			if n := len(l.guesses.wrong); n != guesses {
-				t.Errorf("of %d guesses %d are counted", guesses, n)
+			if n := len(l.guesses.wrong); n != guessBurst {
+				t.Errorf("of %d guesses %d are counted", guessBurst, n)
 			}
-			l.guesses.spendAll(outside) // however slow this machine is
+			// Throttle the address, even if a slow machine let its allowance refill.
+			l.guesses.spendAll(outside)
 			held("another", "one guess too many")
 			guess(outside, c.guessed, "1", mqtt.BadUserNameOrPassword, "a password that is known to be wrong")
 			guess(here, c.guessed, "another", mqtt.BadUserNameOrPassword, "somebody else")
 			guess(outside, c.known, c.password, mqtt.Success, "who was let in before, from the address of who guesses")
-			// a right password that is let in at once would tell which one it is
-			for i := range 100 * guessesOfUser {
-				l.Recall(&ClientIdentity{User: c.known, Remote: outside}, fmt.Append(nil, "try ", i))
+			// After many guesses for a known user, even the correct password must be delayed.
+			// Accepting it immediately would reveal that it is correct.
+			for i := range 100 * userGuessBurst {
+				l.LoginCached(&ClientIdentity{User: c.known, Remote: outside}, fmt.Append(nil, "try ", i))
 			}
 			held(c.password, "the password among guesses for a user who was let in before")
 			guess(here, c.known, c.password, mqtt.Success, "the same from elsewhere")
@@ -282,16 +257,16 @@ func TestGuessing(t *testing.T) {
 	}
 }
 
-// spendAll has an address wait for long.
+// spendAll exhausts an address's allowance so that it is throttled for a long time.
 func (g *GuessLimiter) spendAll(from net.Addr) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.spent[g.Attempt(fairshare.Origin(from), "", nil).from] = guessAllowance(24 * time.Hour)
 }
 
-// A name that nobody has is as much work as a wrong password, and always the same, so that nobody
-// finds out who is a user.
-func TestStrangersCostAsMuchAsUsers(t *testing.T) {
+// An unknown username costs as much to check as a wrong password, and the same each time, so timing
+// does not reveal which users exist.
+func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
 	scrammed, err := HashSCRAM([]byte("x"))
 	if err != nil {
 		t.Fatal(err)
@@ -305,14 +280,14 @@ func TestStrangersCostAsMuchAsUsers(t *testing.T) {
 	costs := map[string]bool{}
 	for i := range 200 {
 		name := fmt.Sprint("nobody ", i)
-		u := m.double(name)
+		u := m.decoyUser(name)
 		if err := u.Hash.Check(); err != nil {
 			t.Fatalf("%s: %v", u.Hash, err)
 		}
-		if again := m.double(name); again.Hash != u.Hash {
+		if again := m.decoyUser(name); again.Hash != u.Hash {
 			t.Errorf("%s is %s, and then %s", name, u.Hash, again.Hash)
 		}
-		if u.Hash.quick() && u.Hash.Verify([]byte("x")) {
+		if u.Hash.isFast() && u.Hash.Verify([]byte("x")) {
 			t.Errorf("%s: a password of somebody is right", name)
 		}
 		costs[u.Hash.cost()] = true
@@ -320,21 +295,22 @@ func TestStrangersCostAsMuchAsUsers(t *testing.T) {
 	if len(costs) != 4 {
 		t.Errorf("checks cost %v", costs)
 	}
-	// the work is done, where it is dear not on an event loop
+	// An unknown user costs a slow hash just like a known one, so neither is answered from the
+	// cache on an event loop.
 	file := filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(file, []byte("anna:"+string(HashPassword([]byte("x")))+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	l := open(t, LoginOptions{Users: file})
 	for _, user := range []string{"anna", "nobody"} {
-		if known, _ := l.Recall(&ClientIdentity{User: user, Remote: outside}, []byte("wrong")); known {
+		if known, _ := l.LoginCached(&ClientIdentity{User: user, Remote: outside}, []byte("wrong")); known {
 			t.Errorf("%s: a wrong password is answered without work", user)
 		}
 	}
 }
 
-// Who guesses without showing the password is slowed down in the same way.
-func TestGuessingByProof(t *testing.T) {
+// Guessing through SCRAM is throttled like guessing with plain passwords.
+func TestSCRAMGuessingIsThrottled(t *testing.T) {
 	salt := newSalt(saltSize)
 	c, err := scramKeys([]byte("sesame"), salt, 4096)
 	if err != nil {
@@ -353,7 +329,7 @@ func TestGuessingByProof(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err := l.Begin(&ClientIdentity{Remote: from}, scramMethod)
+		m, err := l.BeginEnhancedAuth(&ClientIdentity{Remote: from}, scramMethod)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -386,16 +362,15 @@ func TestGuessingByProof(t *testing.T) {
 	}
 }
 
-// The operator of a new node is told once a minute why nobody can connect, and with which command
-// that ends.
-func TestHint(t *testing.T) {
+// A node without users logs, once a minute, why it refuses clients and which command fixes that.
+func TestNoUsersHintIsLoggedOncePerMinute(t *testing.T) {
 	var log strings.Builder
 	l, err := OpenLogins(LoginOptions{Anonymous: AnonymousAuto}, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 3 {
-		if _, err := l.Recall(&ClientIdentity{Remote: outside, ClientID: "lamp"}, nil); codeOf(err) != mqtt.NotAuthorized {
+		if _, err := l.LoginCached(&ClientIdentity{Remote: outside, ClientID: "lamp"}, nil); codeOf(err) != mqtt.NotAuthorized {
 			t.Error(err)
 		}
 	}

@@ -8,16 +8,21 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
-// certificateAuth authenticates clients by a name in a certificate that the listener trusts.
+// certificateAuth authenticates a client by a name in its certificate, which the listener has
+// already verified.
 type certificateAuth struct {
 	name func(*x509.Certificate) string
 }
 
-// names are the ways to find a user in a certificate, by their word in the settings.
-var names = map[string]func(*x509.Certificate) string{
+// certificateFields maps each value of LoginOptions.CertificateUser to a function that extracts the
+// username from a certificate.
+var certificateFields = map[string]func(*x509.Certificate) string{
 	"common_name": func(c *x509.Certificate) string { return c.Subject.CommonName },
 	"dns":         func(c *x509.Certificate) string { return first(c.DNSNames) },
 	"email":       func(c *x509.Certificate) string { return first(c.EmailAddresses) },
@@ -36,11 +41,11 @@ func first(list []string) string {
 	return list[0]
 }
 
-func (m *certificateAuth) recall(p *ClientIdentity, _ []byte) (a loginVerdict, known bool) {
+func (c *certificateAuth) tryCached(p *ClientIdentity, _ []byte) (a loginVerdict, known bool) {
 	if len(p.Certificates) == 0 {
 		return pass, true
 	}
-	user := m.name(p.Certificates[0])
+	user := c.name(p.Certificates[0])
 	if user == "" {
 		return pass, true
 	}
@@ -48,21 +53,21 @@ func (m *certificateAuth) recall(p *ClientIdentity, _ []byte) (a loginVerdict, k
 	return allow, true
 }
 
-func (m *certificateAuth) places() *loginSemaphore { return nil }
+func (c *certificateAuth) semaphore() *fairshare.Semaphore { return nil }
 
-func (m *certificateAuth) ask(context.Context, *ClientIdentity, []byte) (loginVerdict, error) {
-	return pass, nil // recall knows it all
+func (c *certificateAuth) authenticate(context.Context, *ClientIdentity, []byte) (loginVerdict, error) {
+	return pass, nil // not reached: tryCached always returns a verdict
 }
 
-// revocationList holds the revoked certificates, by authority and serial number.
+// revocationList is the set of revoked certificates, keyed by issuer and serial number.
 type revocationList map[string]bool
 
 func revokedKey(issuer []byte, serial interface{ Bytes() []byte }) string {
 	return string(issuer) + "\x00" + string(serial.Bytes())
 }
 
-// has tells whether one of the certificates that a client showed was called back.
-func (r revocationList) has(shown []*x509.Certificate) bool {
+// containsAny reports whether any certificate in a client's chain is revoked.
+func (r revocationList) containsAny(shown []*x509.Certificate) bool {
 	if len(r) == 0 {
 		return false
 	}
@@ -74,8 +79,8 @@ func (r revocationList) has(shown []*x509.Certificate) bool {
 	return false
 }
 
-// readRevoked reads the revocation lists in a file, PEM or one in DER. An old one is better than
-// none.
+// readRevoked reads a file that holds PEM-encoded revocation lists or one DER-encoded list. An
+// expired list is logged but still used, because it is better than none.
 func readRevoked(file string, log *slog.Logger) (revocationList, error) {
 	if file == "" {
 		return nil, nil
@@ -88,6 +93,9 @@ func readRevoked(file string, log *slog.Logger) (revocationList, error) {
 	lists := 0
 	add := func(der []byte) error {
 		list, err := x509.ParseRevocationList(der)
+		if err != nil && strings.Contains(err.Error(), "unsupported crl version") {
+			return fmt.Errorf("crl: %s: %w; version 2 is required: with `openssl ca -gencrl`, set crlnumber in the CA configuration", file, err)
+		}
 		if err != nil {
 			return fmt.Errorf("crl: %s: %w", file, err)
 		}
@@ -95,7 +103,7 @@ func readRevoked(file string, log *slog.Logger) (revocationList, error) {
 			all[revokedKey(list.RawIssuer, e.SerialNumber)] = true
 		}
 		if lists++; !list.NextUpdate.IsZero() && list.NextUpdate.Before(time.Now()) {
-			log.Warn("a list of revoked certificates is out of date; it is used as it is", "file", file, "authority", list.Issuer.String(), "due", list.NextUpdate)
+			log.Warn("certificate revocation list has expired; using it anyway", "file", file, "authority", list.Issuer.String(), "due", list.NextUpdate)
 		}
 		return nil
 	}
@@ -111,7 +119,7 @@ func readRevoked(file string, log *slog.Logger) (revocationList, error) {
 		}
 	}
 	if lists == 0 {
-		return nil, errors.New("crl: " + file + " has no revocation list")
+		return nil, errors.New("crl: " + file + " contains no certificate revocation list")
 	}
 	return all, nil
 }

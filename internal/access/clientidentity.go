@@ -9,34 +9,44 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// ClientIdentity is who is behind a connection. It is made for each CONNECT, and does not change
-// any more once the client is let in: whoever decides about it later may remember what it found out
-// by the pointer.
+// ClientIdentity describes the client of a connection. One is created for each CONNECT. It is
+// immutable once the client is accepted, so later decisions may be cached by its pointer.
 type ClientIdentity struct {
-	Listener string   // its name in the configuration
-	Remote   net.Addr // of the client, also behind a proxy that says it
+	Listener string   // name of the listener in the configuration
+	Remote   net.Addr // the client's address, as reported by the proxy if there is one
 	Version  mqtt.Version
-	ClientID string // never empty: a client that sent none has the one that it is given
+	ClientID string // never empty: the assigned ID if the client sent none
 
-	// User is the name that the client gave, until the login finds a better one: in a certificate,
-	// or a token.
+	// User is the username from CONNECT. Authentication may replace it with the name in a
+	// certificate or token.
 	User string
-	// Certificates are those of the client, verified by the listener; leaf first. nil: it showed
-	// none.
+	// Certificates is the client's certificate chain, leaf first, as verified by the listener. It
+	// is nil if the client presented none.
 	Certificates []*x509.Certificate
 
-	// What the login finds out beside the name.
+	// The following fields are set by authentication.
 
 	Groups     []string
-	Superuser  bool              // may do everything
-	Attributes map[string]string // more about the client, from a token for one
-	Rules      []*rules.Rule     // go before those of the node; nil: the login brought none
-	// the date at which the login ends, and the connection with it; zero: never
+	Superuser  bool              // bypasses all ACL rules
+	Attributes map[string]string // additional client properties, such as JWT claims
+	// Rules are the ACL rules from the client's JWT or HTTP authentication response, or nil. They
+	// are checked before the node's rules.
+	Rules []*rules.Rule
+	// Expires is when the credentials expire and the connection is closed. Zero means never.
 	Expires time.Time
+	// ExternalRights holds the rights that an embedding program granted to the client, or nil. They
+	// are not encoded for other nodes.
+	ExternalRights any
 
-	by loginMethod // what let it in; nil: nothing did
+	method loginMethod // the method that authenticated the client; nil if none did
 }
 
-// Proven tells whether the login has found out who the client is, in place of letting in whoever
-// comes.
-func (p *ClientIdentity) Proven() bool { return p.by != nil }
+// IsAuthenticated reports whether an authentication method verified the client. It is false for
+// anonymous clients.
+func (i *ClientIdentity) IsAuthenticated() bool { return i.method != nil }
+
+// AuthenticatedByCertificate reports whether the user name was taken from a client certificate.
+func (i *ClientIdentity) AuthenticatedByCertificate() bool {
+	_, ok := i.method.(*certificateAuth)
+	return ok
+}

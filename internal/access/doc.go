@@ -1,3 +1,3 @@
-// Package access answers who a client is, and what it may do. The broker asks it (broker.Access);
-// it knows connections only as far as a ClientIdentity describes them.
+// Package access implements client authentication, authorization and quotas. The broker calls it
+// through broker.Access. The package sees a connection only as a ClientIdentity.
 package access

@@ -11,13 +11,15 @@ import (
 	"strings"
 )
 
-// dynamicSecurity tells whether a file is one of Mosquitto's dynamic security plugin, by its name.
-func dynamicSecurity(file string) bool { return strings.EqualFold(filepath.Ext(file), ".json") }
+// isDynamicSecurity reports whether file belongs to Mosquitto's dynamic security plugin, based on
+// its .json extension.
+func isDynamicSecurity(file string) bool { return strings.EqualFold(filepath.Ext(file), ".json") }
 
-var errDynamicSecurity = errors.New("it belongs to Mosquitto's dynamic security: change it with mosquitto_ctrl at a Mosquitto, or have access.users name a password file")
+var errDynamicSecurity = errors.New("cannot edit a Mosquitto dynamic security file: change it with mosquitto_ctrl on a Mosquitto broker, or set access.users to a password file")
 
-// readDynamicSecurity gives the users of such a file, as version 2.0 has them (salt and hash by
-// themselves) and 2.1 (in one piece). Who is disabled or has no password cannot log in.
+// readDynamicSecurity returns the users in a dynamic security file. It supports the formats of
+// Mosquitto 2.0 (separate salt and hash) and 2.1 (one encoded field). Users that are disabled or
+// have no password are omitted.
 func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 	var f struct {
 		Clients []struct {
@@ -52,42 +54,44 @@ func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 	return users, errors.Join(wrong...)
 }
 
-// verifiers are the members of such a file that passwords are checked by: whoever reads them can
-// look for the password at home.
-var verifiers = regexp.MustCompile(`("(?:encoded_password|password|salt)"\s*:\s*)("(?:[^"\\]|\\.)*")`)
+// secretFields matches the password hashes and salts in a dynamic security file. They are secret
+// because they allow offline password cracking.
+var secretFields = regexp.MustCompile(`("(?:encoded_password|password|salt)"\s*:\s*)("(?:[^"\\]|\\.)*")`)
 
-// hidden begins what stands in place of a verifier, before its number in the file.
-const hidden = "hidden "
+// redactedPrefix starts the placeholder for a redacted hash or salt. It is followed by the index of
+// that value in the file, counted from 1.
+const redactedPrefix = "hidden "
 
-// ShownRules gives the text of a file of rules as people are shown it: without what passwords are
-// checked by.
-func ShownRules(text, file string) string {
-	if !dynamicSecurity(file) {
+// RedactRules returns the text of a rules file for display. In a dynamic security file, it replaces
+// password hashes and salts with numbered placeholders.
+func RedactRules(text, file string) string {
+	if !isDynamicSecurity(file) {
 		return text
 	}
 	n := 0
-	return verifiers.ReplaceAllStringFunc(text, func(member string) string {
+	return secretFields.ReplaceAllStringFunc(text, func(member string) string {
 		n++
-		return verifiers.ReplaceAllString(member, `${1}"`+hidden+strconv.Itoa(n)+`"`)
+		return secretFields.ReplaceAllString(member, `${1}"`+redactedPrefix+strconv.Itoa(n)+`"`)
 	})
 }
 
-// WrittenRules gives the text that somebody wants who was shown the old one.
-func WrittenRules(text, old, file string) (string, error) {
-	if !dynamicSecurity(file) {
+// UnredactRules reverses RedactRules on an edited text: it replaces each placeholder with the
+// original value from old, the unredacted file.
+func UnredactRules(text, old, file string) (string, error) {
+	if !isDynamicSecurity(file) {
 		return text, nil
 	}
 	var wrong error
-	had := verifiers.FindAllStringSubmatch(old, -1)
-	text = verifiers.ReplaceAllStringFunc(text, func(member string) string {
-		parts := verifiers.FindStringSubmatch(member)
-		number, ok := strings.CutPrefix(strings.Trim(parts[2], `"`), hidden)
+	had := secretFields.FindAllStringSubmatch(old, -1)
+	text = secretFields.ReplaceAllStringFunc(text, func(member string) string {
+		parts := secretFields.FindStringSubmatch(member)
+		number, ok := strings.CutPrefix(strings.Trim(parts[2], `"`), redactedPrefix)
 		if !ok {
 			return member
 		}
 		n, err := strconv.Atoi(number)
 		if err != nil || n < 1 || n > len(had) {
-			wrong = fmt.Errorf("%s: the file has no such password: leave %q as you were shown it, or write another in its place", parts[2], hidden+"N")
+			wrong = fmt.Errorf("%s: unknown password placeholder: leave each %q value unchanged, or replace it with a new value", parts[2], redactedPrefix+"N")
 			return member
 		}
 		return parts[1] + had[n-1][2]

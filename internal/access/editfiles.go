@@ -10,13 +10,12 @@ import (
 	"time"
 )
 
-// editPatience is how long EditUsers waits for another program that changes the same file.
-const editPatience = 10 * time.Second
+// editLockTimeout is how long EditFile waits for another process that is editing the same file.
+const editLockTimeout = 10 * time.Second
 
-// EditUsers changes a password file: who reads it meanwhile sees it as it was, or as it is then.
-// Programs that do it at the same time wait for each other. A file that does not exist is made, for
-// its owner alone, who is that of the folder. After an error, that of change for one, nothing has
-// changed.
+// EditUsers atomically applies change to a password file. Concurrent edits, including edits by
+// other processes, are serialized. A missing file is created with mode 0600 and the owner of its
+// directory. If change or any other step fails, the file is not modified.
 func EditUsers(path string, change func(*UserFile) error) error {
 	return EditFile(path, func(old []byte) ([]byte, error) {
 		if err := checkPlain(path); err != nil {
@@ -32,8 +31,8 @@ func EditUsers(path string, change func(*UserFile) error) error {
 
 func (f *UserFile) text() string { return strings.Join(f.lines, "\n") + "\n" }
 
-// MergeUsers changes the text of a password file as another was changed, from base to mine: user by
-// user.
+// MergeUsers performs a three-way merge of password files. Each user that was added, changed or
+// removed between base and mine is added, changed or removed in text.
 func MergeUsers(base, mine, text string) string {
 	was, is, f := userFile([]byte(base)).byName(), userFile([]byte(mine)).byName(), userFile([]byte(text))
 	for name, u := range is {
@@ -52,7 +51,8 @@ func MergeUsers(base, mine, text string) string {
 	return f.text()
 }
 
-// EditFile is the same for any file, by its text.
+// EditFile atomically replaces the contents of any file with the result of change. It provides the
+// same guarantees as EditUsers.
 func EditFile(path string, change func(old []byte) (text []byte, err error)) error {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
@@ -61,7 +61,7 @@ func EditFile(path string, change func(old []byte) (text []byte, err error)) err
 	if info, err := os.Stat(path); err == nil {
 		mode, owner = info.Mode().Perm(), path
 	}
-	fresh, err := claimFresh(path+".new", mode)
+	fresh, err := createTempExclusive(path+".new", mode)
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,8 @@ func EditFile(path string, change func(old []byte) (text []byte, err error)) err
 	return fresh.Close()
 }
 
-// rewrite puts fresh in the place of the file, with what change makes of that.
+// rewrite writes the changed contents of path to the temporary file fresh, syncs it and renames it
+// to path.
 func rewrite(path string, fresh *os.File, owner string, change func([]byte) ([]byte, error)) error {
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -82,7 +83,7 @@ func rewrite(path string, fresh *os.File, owner string, change func([]byte) ([]b
 		return err
 	}
 	if err := keepOwner(fresh, owner); err != nil {
-		return fmt.Errorf("%s would belong to somebody else: %w", path, err)
+		return fmt.Errorf("cannot preserve the owner of %s: %w", path, err)
 	}
 	if _, err := fresh.Write(text); err != nil {
 		return err
@@ -93,19 +94,19 @@ func rewrite(path string, fresh *os.File, owner string, change func([]byte) ([]b
 	return os.Rename(fresh.Name(), path)
 }
 
-// claimFresh makes the file that is to take another's place. That it is there keeps others from
-// doing the same.
-func claimFresh(name string, mode fs.FileMode) (*os.File, error) {
-	for end := time.Now().Add(editPatience); ; time.Sleep(10 * time.Millisecond) {
+// createTempExclusive creates the temporary file that will replace the edited file. The file
+// doubles as a lock: while it exists, other editors wait for up to editLockTimeout.
+func createTempExclusive(name string, mode fs.FileMode) (*os.File, error) {
+	for end := time.Now().Add(editLockTimeout); ; time.Sleep(10 * time.Millisecond) {
 		f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 		if err == nil {
-			return f, f.Chmod(mode) // whatever the umask
+			return f, f.Chmod(mode) // override the umask
 		}
 		if !errors.Is(err, fs.ErrExist) {
 			return nil, err
 		}
 		if time.Now().After(end) {
-			return nil, fmt.Errorf("%s is there: another program is changing the users, or was interrupted while it did; remove the file then", name)
+			return nil, fmt.Errorf("temporary file %s exists: another process is editing the file or was interrupted; if no edit is in progress, remove the temporary file", name)
 		}
 	}
 }

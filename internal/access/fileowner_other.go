@@ -4,5 +4,5 @@ package access
 
 import "os"
 
-// keepOwner does nothing: files have no owner here, or inherit it.
+// keepOwner does nothing: on this platform, files have no owner or inherit it.
 func keepOwner(*os.File, string) error { return nil }

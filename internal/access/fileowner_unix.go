@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// keepOwner gives f the owner of another file, if that is somebody else: a service has to read what
-// root has changed.
+// keepOwner changes the owner of f to the owner of the file named by the second argument, unless
+// that is the current user. This keeps a file readable by the service after root has edited it.
 func keepOwner(f *os.File, like string) error {
 	info, err := os.Stat(like)
 	if err != nil {

@@ -8,38 +8,44 @@ import (
 	"time"
 )
 
-// GuessLimiter slows down the guessing of passwords, however cheap a check is. An address may be
-// wrong so many times at once, and then once in a while. Until then its passwords are not looked
-// at, but for those that were right from there before: a house keeps its lamps while one of them
-// has a wrong password. So that nobody finds out which ones were, who tries others for such a user
-// soon has it wait, too. Its methods may be called by any goroutine.
+// GuessLimiter rate-limits password guessing, regardless of how cheap a password check is. It is
+// safe for concurrent use.
+//
+// Each address may fail guessBurst times in a burst, and then once per guessEvery. While an address
+// is throttled, credentials that succeeded from it before are still checked. One device with a
+// wrong password therefore does not lock out other devices behind the same NAT. A user loses this
+// exemption after userGuessBurst attempts with other passwords, so that it cannot be used for
+// guessing.
 type GuessLimiter struct {
 	seed  maphash.Seed
 	start time.Time
 
 	mu    sync.Mutex
-	spent map[uint64]guessAllowance // guarded by mu; by address
-	known map[uint64]knownGoodLogin // guarded by mu; by address and user
-	wrong map[uint64]struct{}       // guarded by mu; what has failed: again it is no other guess
+	spent map[uint64]guessAllowance // guarded by mu; keyed by address hash
+	known map[uint64]knownGoodLogin // guarded by mu; keyed by hash of address and user
+	// wrong holds the hashes of failed attempts, so that repeating one does not count as a new
+	// guess. It is guarded by mu.
+	wrong map[uint64]struct{}
 }
 
 const (
-	guesses       = 50 // of an address at once
-	guessesOfUser = 10 // of one of its users that is known, while the address has to wait
-	guessEvery    = time.Second
+	guessBurst     = 50 // failures allowed per address in a burst
+	userGuessBurst = 10 // failures allowed per known user while its address is throttled
+	guessEvery     = time.Second
 
-	// What is remembered; beyond, any one makes room.
-	maxGuessing   = 10_000
-	maxAcquainted = 100_000
-	maxFailed     = 20_000
+	// Size limits of the spent, known and wrong maps. A full map evicts an arbitrary entry.
+	maxTrackedAddresses = 10_000
+	maxKnownLogins      = 100_000
+	maxFailed           = 20_000
 )
 
-// guessAllowance is the time, counted from the start, at which all wrong guesses of an address or a
-// user are forgotten.
+// guessAllowance is a token bucket for failed attempts. Its value is the time, measured from the
+// limiter's start, at which the bucket is full again.
 type guessAllowance time.Duration
 
-// left is how long one has to wait who may guess so many times at once.
-func (a guessAllowance) left(now time.Duration, atOnce int) time.Duration {
+// delay returns the time until the next guess is allowed, or a value of zero or less if it is
+// allowed now. The second argument is the burst size.
+func (a guessAllowance) delay(now time.Duration, atOnce int) time.Duration {
 	return time.Duration(a) - now - time.Duration(atOnce-1)*guessEvery
 }
 
@@ -47,17 +53,17 @@ func (a guessAllowance) spend(now time.Duration) guessAllowance {
 	return guessAllowance(max(time.Duration(a), now) + guessEvery)
 }
 
-// knownGoodLogin remembers that a user has given the right password from an address.
+// knownGoodLogin records that a user has sent the correct password from an address.
 type knownGoodLogin struct {
 	password uint64
 	spent    guessAllowance
 }
 
-// PasswordAttempt is a password that somebody shows, as hashes with a secret seed. The zero value
-// is none.
+// PasswordAttempt identifies a login attempt by secretly seeded hashes of its address, user and
+// password. The zero value means that no password was sent.
 type PasswordAttempt struct{ from, user, password uint64 }
 
-// NewGuessLimiter makes one that nobody has guessed at.
+// NewGuessLimiter returns a GuessLimiter with no recorded attempts.
 func NewGuessLimiter() *GuessLimiter {
 	return &GuessLimiter{
 		seed: maphash.MakeSeed(), start: time.Now(),
@@ -65,7 +71,8 @@ func NewGuessLimiter() *GuessLimiter {
 	}
 }
 
-// Attempt is the one of a user at an address, see Origin.
+// Attempt returns the PasswordAttempt for a user and password. from is the client's address as
+// returned by fairshare.Origin.
 func (g *GuessLimiter) Attempt(from netip.Addr, user string, password []byte) (a PasswordAttempt) {
 	var h maphash.Hash
 	h.SetSeed(g.seed)
@@ -80,41 +87,45 @@ func (g *GuessLimiter) Attempt(from netip.Addr, user string, password []byte) (a
 	return a
 }
 
-// Admits tells whether an attempt may be looked at now.
-func (g *GuessLimiter) Admits(a PasswordAttempt) bool { return g.left(a) <= 0 || g.exempts(a) }
+// Allows reports whether the attempt's password may be checked now.
+func (g *GuessLimiter) Allows(a PasswordAttempt) bool { return g.delay(a) <= 0 || g.isExempt(a) }
 
-// left is how long the address has to wait.
-func (g *GuessLimiter) left(a PasswordAttempt) time.Duration {
+// delay returns how long the attempt's address remains throttled. The result is zero or negative if
+// it is not throttled.
+func (g *GuessLimiter) delay(a PasswordAttempt) time.Duration {
 	if a == (PasswordAttempt{}) {
 		return 0
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.spent[a.from].left(time.Since(g.start), guesses)
+	return g.spent[a.from].delay(time.Since(g.start), guessBurst)
 }
 
-// exempts tells whether an attempt may be looked at though its address has to wait.
-func (g *GuessLimiter) exempts(a PasswordAttempt) bool {
+// isExempt reports whether the attempt bypasses throttling because the same credentials succeeded
+// from this address before. While the address is throttled, an attempt with any other password
+// counts toward the user's limit of userGuessBurst.
+func (g *GuessLimiter) isExempt(a PasswordAttempt) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Since(g.start)
 	u, ok := g.known[a.user]
 	switch {
-	case !ok || u.spent.left(now, guessesOfUser) > 0:
+	case !ok || u.spent.delay(now, userGuessBurst) > 0:
 		return false
 	case u.password == a.password:
 		return true
-	case g.spent[a.from].left(now, guesses) > 0:
+	case g.spent[a.from].delay(now, guessBurst) > 0:
 		u.spent = u.spent.spend(now)
 		g.known[a.user] = u
 	}
 	return false
 }
 
-// wait returns when the address may try another password. The error is that of ctx.
+// wait blocks until the address may try another password. If ctx is done first, it returns the
+// cause.
 func (g *GuessLimiter) wait(ctx context.Context, a PasswordAttempt) error {
 	for {
-		left := g.left(a)
+		left := g.delay(a)
 		if left <= 0 {
 			return nil
 		}
@@ -126,8 +137,8 @@ func (g *GuessLimiter) wait(ctx context.Context, a PasswordAttempt) error {
 	}
 }
 
-// Right notes a password that was right.
-func (g *GuessLimiter) Right(a PasswordAttempt) {
+// RecordSuccess records that the attempt's password was correct.
+func (g *GuessLimiter) RecordSuccess(a PasswordAttempt) {
 	if a == (PasswordAttempt{}) {
 		return
 	}
@@ -135,13 +146,14 @@ func (g *GuessLimiter) Right(a PasswordAttempt) {
 	defer g.mu.Unlock()
 	if u := g.known[a.user]; u.password != a.password {
 		u.password = a.password
-		remember(g.known, a.user, u, maxAcquainted)
+		putBounded(g.known, a.user, u, maxKnownLogins)
 		delete(g.wrong, a.password)
 	}
 }
 
-// Wrong notes one that was not.
-func (g *GuessLimiter) Wrong(a PasswordAttempt) {
+// RecordFailure records that the attempt's password was wrong. Repeating the same wrong password
+// counts only once.
+func (g *GuessLimiter) RecordFailure(a PasswordAttempt) {
 	if a == (PasswordAttempt{}) {
 		return
 	}
@@ -150,20 +162,21 @@ func (g *GuessLimiter) Wrong(a PasswordAttempt) {
 	if _, again := g.wrong[a.password]; again {
 		return
 	}
-	remember(g.wrong, a.password, struct{}{}, maxFailed)
-	remember(g.spent, a.from, g.spent[a.from].spend(time.Since(g.start)), maxGuessing)
+	putBounded(g.wrong, a.password, struct{}{}, maxFailed)
+	putBounded(g.spent, a.from, g.spent[a.from].spend(time.Since(g.start)), maxTrackedAddresses)
 }
 
-// Failed tells whether an attempt was wrong before.
-func (g *GuessLimiter) Failed(a PasswordAttempt) bool {
+// FailedBefore reports whether the same attempt has already failed.
+func (g *GuessLimiter) FailedBefore(a PasswordAttempt) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	_, ok := g.wrong[a.password]
 	return ok
 }
 
-// remember puts something into a map that has so many entries at most: any one makes room.
-func remember[K comparable, V any](in map[K]V, key K, value V, most int) {
+// putBounded stores a value in a size-limited map. The last argument is the maximum number of
+// entries. If the map is full, an arbitrary entry is evicted.
+func putBounded[K comparable, V any](in map[K]V, key K, value V, most int) {
 	if _, ok := in[key]; !ok && len(in) >= most {
 		for old := range in {
 			delete(in, old)

@@ -17,43 +17,44 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
-// HTTPAuthOptions say which server is asked about clients over HTTP, in the way of EMQX. The zero
-// value asks none.
+// HTTPAuthOptions configure HTTP authentication, which is compatible with that of EMQX. The zero
+// value disables it.
 type HTTPAuthOptions struct {
 	URL    string
-	Method string // POST, with a JSON object as the body, or GET, with a query
-	// of the body or the query, as NAME=TEXT; ${username} and its likes stand for what the client
-	// says
+	Method string // POST (JSON body) or GET (query string)
+	// Fields are the body or query parameters, as NAME=TEXT. Placeholders in TEXT, such as
+	// ${username}, are replaced with the client's values.
 	Fields []string
-	// Authorization is the value of that header, by which the server knows the node; "" for none.
+	// Authorization is the value of the Authorization header that identifies the node to the
+	// server, or "" for none.
 	Authorization string
 	Timeout       time.Duration
-	CA            string // file with authorities of the server, PEM; "" for those of the system
+	CA            string // PEM file with the server's CA certificates; "" uses the system roots
 }
 
-// httpAuth authenticates clients by asking an HTTP server.
+// httpAuth authenticates clients with a request to an HTTP server.
 type httpAuth struct {
 	o      HTTPAuthOptions
 	client *http.Client
-	limit  *loginSemaphore
+	limit  *fairshare.Semaphore
 }
 
 const (
-	maxCalls  = 64       // at a time
-	maxAnswer = 64 << 10 // bytes
+	maxCalls        = 64       // maximum number of concurrent requests
+	maxResponseSize = 64 << 10 // maximum size of a response body, in bytes
 )
 
 func newHTTPAuth(o HTTPAuthOptions) (*httpAuth, error) {
 	u, err := url.Parse(o.URL)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, fmt.Errorf("http: url %q: http://HOST/PATH or https://HOST/PATH is wanted", o.URL)
+		return nil, fmt.Errorf("http: invalid url %q: expected http://HOST/PATH or https://HOST/PATH", o.URL)
 	}
 	for _, f := range o.Fields {
 		if name, _, ok := strings.Cut(f, "="); !ok || name == "" {
-			return nil, fmt.Errorf("http: field %q: NAME=TEXT is wanted", f)
+			return nil, fmt.Errorf("http: invalid field %q: expected NAME=TEXT", f)
 		}
 	}
 	t := http.DefaultTransport.(*http.Transport).Clone()
@@ -65,22 +66,22 @@ func newHTTPAuth(o HTTPAuthOptions) (*httpAuth, error) {
 		}
 		t.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
 		if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
-			return nil, fmt.Errorf("http: ca: %s has no certificate", o.CA)
+			return nil, fmt.Errorf("http: ca: %s contains no PEM certificate", o.CA)
 		}
 	}
-	// a password goes nowhere else
+	// Do not follow redirects, which could send the password to another server.
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &httpAuth{o: o, client: &http.Client{Transport: t, Timeout: o.Timeout, CheckRedirect: stay}, limit: newLoginSemaphore(maxCalls)}, nil
+	return &httpAuth{o: o, client: &http.Client{Transport: t, Timeout: o.Timeout, CheckRedirect: stay}, limit: fairshare.NewSemaphore(maxCalls)}, nil
 }
 
-func (m *httpAuth) places() *loginSemaphore { return m.limit }
+func (h *httpAuth) semaphore() *fairshare.Semaphore { return h.limit }
 
-func (m *httpAuth) recall(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
-	return pass, p.User == "" && password == nil // nobody to ask about
+func (h *httpAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
+	return pass, p.User == "" && password == nil // anonymous clients need no request
 }
 
-// httpAuthResponse is what the server answers with status 200; 204 lets the client in with nothing
-// to add.
+// httpAuthResponse is the body of a response with status 200. Status 204 has no body and accepts
+// the client.
 type httpAuthResponse struct {
 	Result     string          `json:"result"` // allow, deny, or ignore
 	Superuser  bool            `json:"is_superuser"`
@@ -89,44 +90,44 @@ type httpAuthResponse struct {
 	ExpireAt   int64           `json:"expire_at"` // Unix time, in seconds
 }
 
-func (m *httpAuth) ask(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
 	if !utf8.Valid(password) {
-		return deny, nil // JSON has no place for it
+		return deny, nil // the password cannot be encoded as JSON
 	}
-	r, err := m.request(ctx, p, password)
+	r, err := h.newRequest(ctx, p, password)
 	if err != nil {
 		return pass, err
 	}
-	response, err := m.client.Do(r)
+	response, err := h.client.Do(r)
 	if e, ok := errors.AsType[*url.Error](err); ok {
-		err = e.Err // without the URL, which may have the password
+		err = e.Err // drop the URL, which may contain the password
 	}
 	if err != nil {
-		return pass, fmt.Errorf("the login server does not answer: %w", err)
+		return pass, fmt.Errorf("request to the HTTP authentication server failed: %w", err)
 	}
 	defer response.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(response.Body, maxAnswer))
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxResponseSize))
 	if err != nil {
-		return pass, fmt.Errorf("the answer of the login server: %w", err)
+		return pass, fmt.Errorf("failed to read the response of the HTTP authentication server: %w", err)
 	}
 	switch {
 	case response.StatusCode == http.StatusNoContent:
 		return allow, nil
 	case response.StatusCode >= 500 || response.StatusCode == http.StatusTooManyRequests:
-		return pass, fmt.Errorf("the login server answers %s", response.Status)
+		return pass, fmt.Errorf("HTTP authentication server returned %s", response.Status)
 	case response.StatusCode != http.StatusOK:
-		return pass, nil // it does not know the client
+		return pass, nil // unknown client; try the next method
 	}
-	return m.read(response.Header.Get("Content-Type"), body, p)
+	return h.parseResponse(response.Header.Get("Content-Type"), body, p)
 }
 
-func (m *httpAuth) read(kind string, body []byte, p *ClientIdentity) (loginVerdict, error) {
+func (h *httpAuth) parseResponse(kind string, body []byte, p *ClientIdentity) (loginVerdict, error) {
 	var v httpAuthResponse
 	if kind, _, _ = mime.ParseMediaType(kind); kind != "application/json" {
-		return pass, fmt.Errorf("the login server answers with %q, where application/json is wanted", kind)
+		return pass, fmt.Errorf("HTTP authentication server returned Content-Type %q, expected application/json", kind)
 	}
 	if err := json.Unmarshal(body, &v); err != nil {
-		return pass, fmt.Errorf("the answer of the login server: %w", err)
+		return pass, fmt.Errorf("invalid response from the HTTP authentication server: %w", err)
 	}
 	switch v.Result {
 	case "deny":
@@ -147,15 +148,16 @@ func (m *httpAuth) read(kind string, body []byte, p *ClientIdentity) (loginVerdi
 		p.Attributes[name] = fmt.Sprint(value)
 	}
 	if len(v.ACL) > 0 && string(v.ACL) != "null" {
-		if err := p.bring(v.ACL); err != nil {
-			return pass, fmt.Errorf("the answer of the login server about %s: %w", p.User, err)
+		if err := p.setLoginRules(v.ACL); err != nil {
+			return pass, fmt.Errorf("invalid response from the HTTP authentication server for user %s: %w", p.User, err)
 		}
 	}
 	return allow, nil
 }
 
-// request fills in what the server wants to know.
-func (m *httpAuth) request(ctx context.Context, p *ClientIdentity, password []byte) (*http.Request, error) {
+// newRequest builds the authentication request, substituting the client's values for the
+// placeholders in the fields.
+func (h *httpAuth) newRequest(ctx context.Context, p *ClientIdentity, password []byte) (*http.Request, error) {
 	subject, name := "", ""
 	if len(p.Certificates) > 0 {
 		subject, name = p.Certificates[0].Subject.String(), p.Certificates[0].Subject.CommonName
@@ -168,15 +170,15 @@ func (m *httpAuth) request(ctx context.Context, p *ClientIdentity, password []by
 		"${username}", p.User, "${password}", string(password), "${clientid}", p.ClientID, "${peerhost}", host,
 		"${cert_subject}", subject, "${cert_common_name}", name, "${listener}", p.Listener,
 	)
-	fields := make(map[string]string, len(m.o.Fields))
-	query := make(url.Values, len(m.o.Fields))
-	for _, f := range m.o.Fields {
+	fields := make(map[string]string, len(h.o.Fields))
+	query := make(url.Values, len(h.o.Fields))
+	for _, f := range h.o.Fields {
 		name, text, _ := strings.Cut(f, "=")
 		fields[name] = fill.Replace(text)
 		query.Set(name, fields[name])
 	}
-	to, body := m.o.URL, []byte(nil)
-	if m.o.Method == http.MethodGet {
+	to, body := h.o.URL, []byte(nil)
+	if h.o.Method == http.MethodGet {
 		u, err := url.Parse(to)
 		if err != nil {
 			return nil, err
@@ -192,14 +194,14 @@ func (m *httpAuth) request(ctx context.Context, p *ClientIdentity, password []by
 			return nil, err
 		}
 	}
-	r, err := http.NewRequestWithContext(ctx, m.o.Method, to, bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, h.o.Method, to, bytes.NewReader(body))
 	if err != nil {
-		return nil, errors.New("the request to the login server cannot be made")
+		return nil, errors.New("failed to build the request to the HTTP authentication server")
 	}
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("Accept", "application/json")
-	if m.o.Authorization != "" {
-		r.Header.Set("Authorization", m.o.Authorization)
+	if h.o.Authorization != "" {
+		r.Header.Set("Authorization", h.o.Authorization)
 	}
 	return r, nil
 }

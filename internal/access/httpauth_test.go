@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// codeOf is the code for CONNACK; 0xff is no answer.
+// codeOf returns the CONNACK reason code for err, or 0xff if authentication is unavailable.
 func codeOf(err error) mqtt.ReasonCode {
 	var e *mqtt.Error
 	switch {
@@ -25,7 +25,7 @@ func codeOf(err error) mqtt.ReasonCode {
 	return 0xff
 }
 
-func TestCallout(t *testing.T) {
+func TestHTTPAuth(t *testing.T) {
 	const yes, no, later = mqtt.Success, mqtt.BadUserNameOrPassword, mqtt.ReasonCode(0xff)
 	fields := []string{"username=${username}", "password=${password}", "id=c-${clientid}", "from=${peerhost}"}
 	for _, c := range []struct {

@@ -10,15 +10,16 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Nodes of a cluster tell each other whom they have let in: the client's packets may be served by
-// another one, which asks no password again.
+// In a cluster, a client may be served by a different node than the one that authenticated it. The
+// authenticating node sends the client's identity along, so that the serving node does not need the
+// password.
 
-// encodedIdentity is a ClientIdentity as it is sent to another node: as JSON, or in the plain form
-// if it has no more than names.
+// encodedIdentity is the wire form of a ClientIdentity. It is encoded in a compact binary form if
+// none of the fields from Certificates to Expires is set, and as JSON otherwise.
 type encodedIdentity struct {
 	Listener, Remote string
 	Version          mqtt.Version
@@ -30,70 +31,71 @@ type encodedIdentity struct {
 	Attributes       map[string]string `json:",omitzero"`
 	Rules            []*rules.Rule     `json:",omitzero"`
 	Expires          time.Time         `json:",omitzero"`
-	// a password of this node's users has let it in
+	// Password is set if the client was authenticated against the password file.
 	Password bool `json:",omitzero"`
 }
 
-// Encode encodes a peer that was let in. plain: the other node knows the plain form.
-func (p *ClientIdentity) Encode(plain bool) ([]byte, error) {
+// Encode encodes the identity of an authenticated client for another node.
+func (i *ClientIdentity) Encode() ([]byte, error) {
 	t := encodedIdentity{
-		Listener: p.Listener, Version: p.Version, ClientID: p.ClientID, User: p.User,
-		Groups: p.Groups, Superuser: p.Superuser, Attributes: p.Attributes, Rules: p.Rules, Expires: p.Expires,
+		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User,
+		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires,
 	}
-	if p.Remote != nil {
-		t.Remote = p.Remote.String()
+	if i.Remote != nil {
+		t.Remote = i.Remote.String()
 	}
-	for _, c := range p.Certificates {
+	for _, c := range i.Certificates {
 		t.Certificates = append(t.Certificates, c.Raw)
 	}
-	_, t.Password = p.by.(*passwordAuth)
-	if plain && t.Certificates == nil && t.Groups == nil && !t.Superuser && t.Attributes == nil && t.Rules == nil && t.Expires.IsZero() {
+	_, t.Password = i.method.(*passwordAuth)
+	if t.Certificates == nil && t.Groups == nil && !t.Superuser && t.Attributes == nil && t.Rules == nil && t.Expires.IsZero() {
 		return t.appendPlain(nil), nil
 	}
 	return json.Marshal(&t)
 }
 
-// The plain form is: 1 if a password has let the peer in, else 0 | version u8 | names, the length
-// of each before it as a uvarint.
+// names returns the string fields of the binary form, in wire order. The layout is: password flag
+// u8 (0 or 1) | version u8 | each name, prefixed with its length as a uvarint.
 
-func (t *encodedIdentity) names() [4]*string {
-	return [...]*string{&t.Listener, &t.Remote, &t.ClientID, &t.User}
+func (i *encodedIdentity) names() [4]*string {
+	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User}
 }
 
-func (t *encodedIdentity) appendPlain(b []byte) []byte {
+func (i *encodedIdentity) appendPlain(b []byte) []byte {
 	password := byte(0)
-	if t.Password {
+	if i.Password {
 		password = 1
 	}
-	b = append(b, password, byte(t.Version))
-	for _, s := range t.names() {
+	b = append(b, password, byte(i.Version))
+	for _, s := range i.names() {
 		b = wire.AppendBytes(b, *s)
 	}
 	return b
 }
 
-var errTold = errors.New("a client of another node is told of in words that cannot be read")
+var errMalformedIdentity = errors.New("malformed client identity received from a peer")
 
-func (t *encodedIdentity) decode(b []byte) error {
+func (i *encodedIdentity) decode(b []byte) error {
 	switch {
 	case len(b) < 2:
-		return errTold
+		return errMalformedIdentity
 	case b[0] == '{':
-		return json.Unmarshal(b, t)
+		return json.Unmarshal(b, i)
 	}
-	t.Password, t.Version = b[0] == 1, mqtt.Version(b[1])
+	i.Password, i.Version = b[0] == 1, mqtt.Version(b[1])
 	r := wire.Decoder{Rest: b[2:]}
-	for _, s := range t.names() {
+	for _, s := range i.names() {
 		*s = r.Text()
 	}
 	if r.Bad {
-		return errTold
+		return errMalformedIdentity
 	}
 	return nil
 }
 
-// DecodePeer decodes a peer that another node has let in.
-func (l *Authenticator) DecodePeer(b []byte) (*ClientIdentity, error) {
+// DecodeIdentity decodes the identity of a client that another node has authenticated. It reverses
+// ClientIdentity.Encode.
+func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 	var t encodedIdentity
 	if err := t.decode(b); err != nil {
 		return nil, err
@@ -110,12 +112,12 @@ func (l *Authenticator) DecodePeer(b []byte) (*ClientIdentity, error) {
 	for _, raw := range t.Certificates {
 		c, err := x509.ParseCertificate(raw)
 		if err != nil {
-			return nil, fmt.Errorf("certificate of a client: %w", err)
+			return nil, fmt.Errorf("invalid client certificate: %w", err)
 		}
 		p.Certificates = append(p.Certificates, c)
 	}
 	if t.Password {
-		p.by = l.passwords
+		p.method = aut.passwords
 	}
 	return p, nil
 }

@@ -8,28 +8,26 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// What a node says of a client that it has let in is the same in both forms, and what is cut off is
-// refused.
-func TestNeighboursHearTheSame(t *testing.T) {
+// An identity survives a round trip in both the JSON and the binary form, and truncated input is
+// rejected.
+func TestIdentityEncodingRoundTrip(t *testing.T) {
 	l := &Authenticator{passwords: new(passwordAuth)}
 	at := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 7).To4(), Port: 4711}
 	for _, p := range []*ClientIdentity{
 		{Listener: "mqtt", Remote: at, Version: mqtt.V5, ClientID: "meter-1"},
-		{Listener: "mqtt", Remote: at, Version: mqtt.V311, ClientID: "meter-1", User: "anna", by: l.passwords},
+		{Listener: "mqtt", Remote: at, Version: mqtt.V311, ClientID: "meter-1", User: "anna", method: l.passwords},
 		{Listener: "unix", Remote: &net.UnixAddr{Name: "@", Net: "unix"}, Version: mqtt.V5, ClientID: "m", Groups: []string{"meters"}, Attributes: map[string]string{"site": "7"}},
 	} {
-		for _, plain := range []bool{false, true} {
-			b, err := p.Encode(plain)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got, err := l.DecodePeer(b); err != nil || !reflect.DeepEqual(got, p) {
-				t.Errorf("%+v was heard as %+v, %v", p, got, err)
-			}
-			for n := range b {
-				if _, err := l.DecodePeer(b[:n]); err == nil {
-					t.Errorf("%q is taken for a client", b[:n])
-				}
+		b, err := p.Encode()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := l.DecodeIdentity(b); err != nil || !reflect.DeepEqual(got, p) {
+			t.Errorf("%+v was heard as %+v, %v", p, got, err)
+		}
+		for n := range b {
+			if _, err := l.DecodeIdentity(b[:n]); err == nil {
+				t.Errorf("%q is taken for a client", b[:n])
 			}
 		}
 	}

@@ -20,31 +20,37 @@ import (
 	"github.com/MicahParks/keyfunc/v3"
 	"github.com/golang-jwt/jwt/v5"
 	"golang.org/x/time/rate"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
-// JWTOptions say which JSON Web Tokens let clients in. The zero value has none do it.
+// JWTOptions configure authentication with JSON Web Tokens. The zero value disables it.
 type JWTOptions struct {
-	Secret string // of HS256, HS384 and HS512
-	// Keys are public ones for the other algorithms: a file with PEM blocks or a JWK Set, or the
-	// URL of a JWK Set. Instead of Secret.
+	Secret string // shared secret for HS256, HS384 and HS512
+	// Keys locates the public keys for asymmetric algorithms: a file with PEM blocks or a JWK Set,
+	// or the URL of a JWK Set. Keys and Secret are mutually exclusive.
 	Keys     string
-	Issuer   string // that the token must name; "" for any
-	Audience string // likewise
+	Issuer   string // required iss claim; "" accepts any
+	Audience string // required aud claim; "" accepts any
 
-	// The claims that have the user's name, the client identifier that the token is for ("" to
-	// ignore it), and groups.
+	// UserClaim, ClientClaim and GroupsClaim name the claims that hold the username, the required
+	// client ID and the user's groups. If ClientClaim is empty, any client ID is allowed.
 	UserClaim, ClientClaim, GroupsClaim string
+
+	// MatchUser rejects a client whose username differs from the claim named by UserClaim.
+	MatchUser bool
 }
 
-// jwtAuth authenticates clients by a JSON Web Token with a trusted signature. It comes as the
-// password, or as the user name.
+// jwtAuth authenticates clients by a JSON Web Token with a trusted signature. The client sends the
+// token as its password or username.
 type jwtAuth struct {
 	o      JWTOptions
 	key    func(context.Context) jwt.Keyfunc
 	parser *jwt.Parser
+	log    *slog.Logger
 
-	fetches bool                      // keys, until stop
-	failed  atomic.Pointer[time.Time] // when they could not be fetched; nil: never
+	fetches bool                      // keys are refreshed from a URL until stop is called
+	failed  atomic.Pointer[time.Time] // time of the last failed key fetch; nil if none has failed
 	stop    context.CancelFunc        // never nil
 }
 
@@ -53,8 +59,9 @@ var (
 	asymmetric = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 )
 
-// Fetching keys: as often as this, and at once for a token with a key that is unknown, though not
-// more often than every few seconds, whatever strangers send.
+// A remote JWK Set is fetched every keysRefresh, and immediately when a token has an unknown key
+// ID. Fetches for unknown key IDs are limited to one per keysPause, because unauthenticated clients
+// can trigger them.
 const (
 	keysRefresh = 5 * time.Minute
 	keysPause   = 5 * time.Second
@@ -62,17 +69,17 @@ const (
 )
 
 func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
-	m := &jwtAuth{o: o, stop: func() {}}
+	m := &jwtAuth{o: o, log: log, stop: func() {}}
 	algorithms := asymmetric
 	var err error
 	switch {
 	case o.Secret != "" && o.Keys != "":
-		return nil, errors.New("jwt: there is a secret and there are keys: a token is signed with the one or the other")
+		return nil, errors.New("jwt: secret and keys are mutually exclusive: set only one of them")
 	case o.Secret != "":
 		algorithms = symmetric
-		m.key = always([]byte(o.Secret))
+		m.key = staticKey([]byte(o.Secret))
 	case strings.HasPrefix(o.Keys, "https://"), strings.HasPrefix(o.Keys, "http://"):
-		err = m.fetch(log)
+		err = m.startKeyRefresh(log)
 	default:
 		m.key, err = readKeys(o.Keys)
 	}
@@ -91,56 +98,58 @@ func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	return m, nil
 }
 
-// clockSkew is how much the clock of who signs may be ahead of ours. The end of a token is taken at
-// its word.
+// clockSkew is how far the issuer's clock may be ahead of this node's clock. It does not extend a
+// token's expiry.
 const clockSkew = 10 * time.Second
 
-func always(key any) func(context.Context) jwt.Keyfunc {
+func staticKey(key any) func(context.Context) jwt.Keyfunc {
 	return func(context.Context) jwt.Keyfunc { return func(*jwt.Token) (any, error) { return key, nil } }
 }
 
-// fetch gets a JWK Set now, and again for as long as m is used. If there is none now, there may be
-// later.
-func (m *jwtAuth) fetch(log *slog.Logger) error {
+// startKeyRefresh fetches the JWK Set and keeps refreshing it until stop is called. A failed first
+// fetch is not an error, because a later one may succeed.
+func (j *jwtAuth) startKeyRefresh(log *slog.Logger) error {
 	ctx, stop := context.WithCancel(context.Background())
-	m.stop, m.fetches = stop, true
-	set, err := keyfunc.NewDefaultOverrideCtx(ctx, []string{m.o.Keys}, keyfunc.Override{
+	j.stop, j.fetches = stop, true
+	set, err := keyfunc.NewDefaultOverrideCtx(ctx, []string{j.o.Keys}, keyfunc.Override{
 		HTTPTimeout: keysTimeout, RefreshInterval: keysRefresh, RateLimitWaitMax: keysTimeout, RefreshUnknownKID: rate.NewLimiter(rate.Every(keysPause), 1),
 		RefreshErrorHandlerFunc: func(url string) func(context.Context, error) {
 			return func(_ context.Context, err error) {
 				now := time.Now()
-				m.failed.Store(&now)
-				log.Error("the keys of tokens cannot be fetched", "url", url, "error", err)
+				j.failed.Store(&now)
+				log.Error("failed to fetch JWT signing keys", "url", url, "error", err)
 			}
 		},
 	})
-	m.key = func(ctx context.Context) jwt.Keyfunc {
-		return func(t *jwt.Token) (any, error) { return m.fetched(ctx, set, t) }
+	j.key = func(ctx context.Context) jwt.Keyfunc {
+		return func(t *jwt.Token) (any, error) { return j.lookupKey(ctx, set, t) }
 	}
 	return err
 }
 
-// errKeys says that a token may be good, but that its key is not here now.
-var errKeys = errors.New("the keys of tokens cannot be fetched now")
+// errKeysUnavailable means that a token may be valid but its signing key cannot be fetched at the
+// moment.
+var errKeysUnavailable = errors.New("JWT signing keys are temporarily unavailable")
 
-// fetched finds the key of a token, which may be so new that it has to be fetched.
-func (m *jwtAuth) fetched(ctx context.Context, set keyfunc.Keyfunc, t *jwt.Token) (any, error) {
+// lookupKey returns the key that verifies a token. An unknown key ID triggers a fetch of the JWK
+// Set.
+func (j *jwtAuth) lookupKey(ctx context.Context, set keyfunc.Keyfunc, t *jwt.Token) (any, error) {
 	if id, ok := t.Header["kid"].(string); ok {
 		if _, err := set.Storage().KeyRead(ctx, id); errors.Is(err, jwkset.ErrKeyNotFound) {
-			if at := m.failed.Load(); at != nil && time.Since(*at) < 2*keysPause {
-				return nil, errKeys
+			if at := j.failed.Load(); at != nil && time.Since(*at) < 2*keysPause {
+				return nil, errKeysUnavailable
 			}
 			return nil, err
 		} else if err != nil {
-			return nil, errKeys
+			return nil, errKeysUnavailable
 		}
 	} else if all, err := set.VerificationKeySet(ctx); err != nil || len(all.Keys) == 0 {
-		return nil, errKeys
+		return nil, errKeysUnavailable
 	}
 	return set.KeyfuncCtx(ctx)(t)
 }
 
-// readKeys reads a file with public keys.
+// readKeys reads public keys from a PEM or JWK Set file.
 func readKeys(file string) (func(context.Context) jwt.Keyfunc, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -162,9 +171,9 @@ func readKeys(file string) (func(context.Context) jwt.Keyfunc, error) {
 		keys.Keys = append(keys.Keys, key)
 	}
 	if len(keys.Keys) == 0 {
-		return nil, fmt.Errorf("%s: there is no public key in it, neither PEM nor a JWK Set", file)
+		return nil, fmt.Errorf("%s: no public key found: expected PEM or a JWK Set", file)
 	}
-	return always(keys), nil
+	return staticKey(keys), nil
 }
 
 func publicKey(block *pem.Block) (crypto.PublicKey, error) {
@@ -180,10 +189,11 @@ func publicKey(block *pem.Block) (crypto.PublicKey, error) {
 		}
 		return c.PublicKey, nil
 	}
-	return nil, fmt.Errorf("a %s: public keys are wanted, nothing else", strings.ToLower(block.Type))
+	return nil, fmt.Errorf("unexpected PEM block %s: only public keys and certificates are accepted", strings.ToLower(block.Type))
 }
 
-// tokenOf finds what may be a token.
+// tokenOf returns the client's JWT, or "" if it sent none. It looks for the token in the password
+// first, and then in the username.
 func tokenOf(p *ClientIdentity, password []byte) string {
 	for _, s := range []string{string(password), p.User} {
 		if strings.HasPrefix(s, "eyJ") && strings.Count(s, ".") == 2 {
@@ -193,37 +203,44 @@ func tokenOf(p *ClientIdentity, password []byte) string {
 	return ""
 }
 
-func (m *jwtAuth) places() *loginSemaphore { return nil } // a signature is not guessed
+func (j *jwtAuth) semaphore() *fairshare.Semaphore { return nil } // signatures cannot be guessed
 
-func (m *jwtAuth) recall(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
+func (j *jwtAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
 	return pass, tokenOf(p, password) == ""
 }
 
-func (m *jwtAuth) ask(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+func (j *jwtAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
 	claims := jwt.MapClaims{}
-	_, err := m.parser.ParseWithClaims(tokenOf(p, password), claims, m.key(ctx))
-	if errors.Is(err, errKeys) {
-		return pass, errKeys
+	_, err := j.parser.ParseWithClaims(tokenOf(p, password), claims, j.key(ctx))
+	if errors.Is(err, errKeysUnavailable) {
+		return pass, errKeysUnavailable
 	}
 	if err != nil {
-		return deny, nil
+		return j.rejectToken(p, err.Error())
 	}
 	until, _ := claims.GetExpirationTime()
-	user := text(claims[m.o.UserClaim])
-	client := text(claims[m.o.ClientClaim])
-	if user == "" || m.o.ClientClaim != "" && client != p.ClientID || until != nil && !until.After(time.Now()) {
-		return deny, nil
+	user := stringClaim(claims[j.o.UserClaim])
+	client := stringClaim(claims[j.o.ClientClaim])
+	switch {
+	case until != nil && !until.After(time.Now()):
+		return j.rejectToken(p, "token is expired")
+	case user == "":
+		return j.rejectToken(p, "claim "+j.o.UserClaim+" is missing or not a string")
+	case j.o.ClientClaim != "" && client != p.ClientID:
+		return j.rejectToken(p, "claim "+j.o.ClientClaim+" does not match the client ID")
+	case j.o.MatchUser && p.User != user:
+		return j.rejectToken(p, "claim "+j.o.UserClaim+" does not match the username")
 	}
 	p.User = user
-	p.Groups, p.Superuser = groups(claims[m.o.GroupsClaim])
-	p.Attributes = attributes(claims)
+	p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
+	p.Attributes = claimAttributes(claims)
 	if acl := claims["acl"]; acl != nil {
 		text, err := json.Marshal(acl)
 		if err == nil {
-			err = p.bring(text)
+			err = p.setLoginRules(text)
 		}
 		if err != nil {
-			return pass, fmt.Errorf("the token of %s: %w", user, err)
+			return pass, fmt.Errorf("invalid token for user %s: %w", user, err)
 		}
 	}
 	if until != nil {
@@ -232,20 +249,28 @@ func (m *jwtAuth) ask(ctx context.Context, p *ClientIdentity, password []byte) (
 	return allow, nil
 }
 
-// text is a claim that is a word; "" for all others.
-func text(claim any) string {
+// rejectToken logs why a token is rejected and returns deny. The client is not told the cause. The
+// username is not logged, because it may be the token.
+func (j *jwtAuth) rejectToken(p *ClientIdentity, cause string) (loginVerdict, error) {
+	j.log.Info("JWT rejected", "listener", p.Listener, "peer", p.Remote, "client", p.ClientID, "detail", cause)
+	return deny, nil
+}
+
+// stringClaim returns the claim if it is a string, and "" otherwise.
+func stringClaim(claim any) string {
 	s, _ := claim.(string)
 	return s
 }
 
-// groups reads a claim that is a list of names, or one with blanks or commas between them.
-func groups(claim any) (names []string, super bool) {
+// parseGroupsClaim parses a claim that is a list of group names, or one string of names separated
+// by spaces or commas. The name "superuser" is left out of names and sets super to true.
+func parseGroupsClaim(claim any) (names []string, super bool) {
 	switch c := claim.(type) {
 	case string:
 		names = strings.FieldsFunc(c, func(r rune) bool { return r == ' ' || r == ',' })
 	case []any:
 		for _, g := range c {
-			if s := text(g); s != "" {
+			if s := stringClaim(g); s != "" {
 				names = append(names, s)
 			}
 		}
@@ -254,8 +279,9 @@ func groups(claim any) (names []string, super bool) {
 	return others, len(others) < len(names)
 }
 
-// attributes are the claims that are text, and not there for the token's own sake.
-func attributes(claims map[string]any) map[string]string {
+// claimAttributes returns the string claims as client attributes, except for iss, aud and jti,
+// which describe the token itself.
+func claimAttributes(claims map[string]any) map[string]string {
 	all := make(map[string]string)
 	for name, value := range claims {
 		if s, ok := value.(string); ok && !slices.Contains([]string{"iss", "aud", "jti"}, name) {

@@ -10,6 +10,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -26,7 +27,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// signed makes a token; id is the identifier of the key, "" for none.
+// signed returns a signed token. id is the key ID, or "" for none.
 func signed(t *testing.T, method jwt.SigningMethod, key any, id string, claims jwt.MapClaims) string {
 	t.Helper()
 	token := jwt.NewWithClaims(method, claims)
@@ -43,6 +44,29 @@ func signed(t *testing.T, method jwt.SigningMethod, key any, id string, claims j
 func tokenOptions(o JWTOptions) LoginOptions {
 	o.UserClaim, o.GroupsClaim = "sub", "groups"
 	return LoginOptions{Anonymous: AnonymousAuto, Token: o}
+}
+
+func TestExpiredTokenIsLogged(t *testing.T) {
+	const secret = "a secret that is long enough for it"
+	var log strings.Builder
+	o := tokenOptions(JWTOptions{Secret: secret})
+	o.Order = DefaultOrder()
+	l, err := OpenLogins(o, slog.New(slog.NewTextHandler(&log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	for _, age := range []time.Duration{time.Second, time.Hour} { // within and beyond clockSkew
+		log.Reset()
+		token := signed(t, jwt.SigningMethodHS256, []byte(secret), "", jwt.MapClaims{"sub": "anna", "exp": time.Now().Add(-age).Unix()})
+		err := l.Login(t.Context(), &ClientIdentity{User: token, Remote: outside}, nil)
+		if err == nil || err.Error() != errBadCredentials.Error() {
+			t.Errorf("expired for %v: got %v, want %v", age, err, errBadCredentials)
+		}
+		if got := log.String(); !strings.Contains(got, "token is expired") || strings.Contains(got, token) {
+			t.Errorf("expired for %v: log is %q, want the cause without the token", age, got)
+		}
+	}
 }
 
 func TestTokens(t *testing.T) {
@@ -82,7 +106,7 @@ func TestTokens(t *testing.T) {
 		for _, p := range []*ClientIdentity{{User: "somebody", ClientID: "d1", Remote: outside}, {User: c.token, ClientID: "d1", Remote: outside}} {
 			password := c.token
 			if p.User == c.token {
-				password = "" // as some devices can send a name only
+				password = "" // some devices can send only a username
 			}
 			err := l.Login(t.Context(), p, []byte(password))
 			if got := codeOf(err); got != c.want {
@@ -95,7 +119,7 @@ func TestTokens(t *testing.T) {
 	}
 }
 
-// The keys of the signer may be in a file, in both forms that there are.
+// Public keys can be read from a PEM file or a JWK Set file.
 func TestTokenKeysInAFile(t *testing.T) {
 	ec, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -126,14 +150,14 @@ func TestTokenKeysInAFile(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		// A secret that is the text of a public key is the oldest trick.
+		// Algorithm confusion attack: the token is signed with the public key as an HMAC secret.
 		if err := l.Login(t.Context(), &ClientIdentity{Remote: outside}, []byte(signed(t, jwt.SigningMethodHS256, text, "a", jwt.MapClaims{"sub": "anna"}))); codeOf(err) != mqtt.BadUserNameOrPassword {
 			t.Errorf("%s: signed with a public key: %v", name, err)
 		}
 	}
 }
 
-// keySet is a JWK Set of the public keys.
+// keySet returns a JWK Set with the public keys.
 func keySet(t *testing.T, keys map[string]crypto.Signer) []byte {
 	t.Helper()
 	var set jwkset.JWKSMarshal
@@ -151,8 +175,8 @@ func keySet(t *testing.T, keys map[string]crypto.Signer) []byte {
 	return text
 }
 
-// A new key is used as soon as a token is signed with it; without the server of keys nobody is
-// refused, but told to come again.
+// A new key is fetched as soon as a token is signed with it. While the key server is down, clients
+// get a temporary error instead of a denial.
 func TestTokenKeysAreFetched(t *testing.T) {
 	keys := map[string]crypto.Signer{}
 	for _, id := range []string{"old", "new"} {
@@ -176,7 +200,7 @@ func TestTokenKeysAreFetched(t *testing.T) {
 	ask := func(id string) error {
 		return l.Login(t.Context(), &ClientIdentity{Remote: outside}, []byte(signed(t, jwt.SigningMethodES256, keys[id], id, jwt.MapClaims{"sub": "anna"})))
 	}
-	for range 2 { // the second time it is too early to fetch again
+	for range 2 { // the second attempt falls within the minimum interval between fetches
 		if err := ask("old"); err == nil || strings.Contains(err.Error(), "password") {
 			t.Errorf("without keys: %v", err)
 		}
@@ -196,5 +220,17 @@ func TestTokenKeysAreFetched(t *testing.T) {
 	o.Order = DefaultOrder()
 	if err := l.Reload(o); err != nil || ask("old") != nil {
 		t.Errorf("a reload forgets keys: %v", err)
+	}
+}
+
+func TestTokenMustMatchUserName(t *testing.T) {
+	const secret = "a secret that is long enough for it"
+	l := open(t, tokenOptions(JWTOptions{Secret: secret, MatchUser: true}))
+	token := signed(t, jwt.SigningMethodHS256, []byte(secret), "", jwt.MapClaims{"sub": "anna"})
+	for _, user := range []string{"anna", "ben", "", token} {
+		err := l.Login(t.Context(), &ClientIdentity{User: user, Remote: outside}, []byte(token))
+		if (err == nil) != (user == "anna") {
+			t.Errorf("user %q: %v", user, err)
+		}
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// What a token says that its client may do counts, also where the node has no rules; before those
-// that it has. What cannot be understood lets nobody in.
-func TestRulesOfALogin(t *testing.T) {
+// ACL rules in a token apply even if the node has no rules, and take precedence over the node's
+// rules. A token with invalid rules is not accepted.
+func TestTokenRulesPrecedeNodeRules(t *testing.T) {
 	secret := []byte("a secret that is long enough for it")
 	l := open(t, tokenOptions(JWTOptions{Secret: string(secret)}))
 	login := func(acl any) (*ClientIdentity, error) {
@@ -55,7 +55,7 @@ func TestRulesOfALogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	just := node.For(p)
-	// + because of three
+	// The filter "+" is allowed because it matches the allowed topic "three".
 	for filter, may := range map[string]bool{"#": false, "one/#": true, "one/x": false, "two": true, "+": true, "three": true} {
 		if _, err := just.Subscribe(filter, 0); (err == nil) != may {
 			t.Errorf("subscribe to %s: %v", filter, err)

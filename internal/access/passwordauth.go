@@ -14,22 +14,26 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
 // passwordAuth authenticates clients against a password file.
 type passwordAuth struct {
 	users atomic.Pointer[map[string]*User]
-	// one for each amount of work that checks of users take, sorted
-	costs   atomic.Pointer[[]PasswordHash]
-	known   *passwordCache
-	hashing *loginSemaphore // half of the cores at most: the others serve clients
+	// costs holds one sample hash for each combination of algorithm and parameters in the password
+	// file, sorted by PasswordHash.cost. unknownUserAuth derives its decoy hashes from them.
+	costs atomic.Pointer[[]PasswordHash]
+	cache *passwordCache
+	// hashing limits password hashing to half of the CPU cores, so that the rest can serve clients.
+	hashing *fairshare.Semaphore
 }
 
 func newPasswordAuth() *passwordAuth {
-	return &passwordAuth{known: newPasswordCache(), hashing: newLoginSemaphore(max(1, runtime.GOMAXPROCS(0)/2))}
+	return &passwordAuth{cache: newPasswordCache(), hashing: fairshare.NewSemaphore(max(1, runtime.GOMAXPROCS(0)/2))}
 }
 
-func (m *passwordAuth) set(users map[string]*User) {
+func (pa *passwordAuth) set(users map[string]*User) {
 	costs := make(map[string]PasswordHash)
 	for _, u := range users {
 		costs[u.Hash.cost()] = u.Hash
@@ -38,13 +42,14 @@ func (m *passwordAuth) set(users map[string]*User) {
 	for _, cost := range slices.Sorted(maps.Keys(costs)) {
 		all = append(all, costs[cost])
 	}
-	m.costs.Store(&all)
-	m.users.Store(&users)
+	pa.costs.Store(&all)
+	pa.users.Store(&users)
 }
 
-var errNoFile = errors.New("there is no such file")
+var errNoFile = errors.New("no such file")
 
-// loadUsers reads a password file, or text in place of it; "" has none.
+// loadUsers reads a password file, or parses text instead if it is not nil. It returns no users if
+// file is "".
 func loadUsers(file string, text *string) (map[string]*User, error) {
 	switch {
 	case file == "":
@@ -62,53 +67,55 @@ func loadUsers(file string, text *string) (map[string]*User, error) {
 	return ParseUsers(string(read), file)
 }
 
-// ParseUsers gives the users of a password file, by name. Its own name tells which of the forms it
-// has.
+// ParseUsers returns the users in the text of a password file, keyed by name. The extension of file
+// selects the format.
 func ParseUsers(text, file string) (map[string]*User, error) {
-	if dynamicSecurity(file) {
+	if isDynamicSecurity(file) {
 		return readDynamicSecurity(strings.NewReader(text), file)
 	}
 	return readUsers(strings.NewReader(text), file)
 }
 
-func (m *passwordAuth) places() *loginSemaphore { return m.hashing }
+func (pa *passwordAuth) semaphore() *fairshare.Semaphore { return pa.hashing }
 
-func (m *passwordAuth) recall(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
-	return m.recallOf((*m.users.Load())[p.User], p, password)
+func (pa *passwordAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
+	return pa.cachedVerdict((*pa.users.Load())[p.User], p, password)
 }
 
-func (m *passwordAuth) ask(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
-	return m.check((*m.users.Load())[p.User], p, password), nil
+func (pa *passwordAuth) authenticate(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+	return pa.verify((*pa.users.Load())[p.User], p, password), nil
 }
 
-// recallOf says what is known of a user; nil: there is none.
-func (m *passwordAuth) recallOf(u *User, p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
+// cachedVerdict returns the verdict for user u if it needs no slow hashing. u is nil for an unknown
+// user.
+func (pa *passwordAuth) cachedVerdict(u *User, p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
 	switch {
 	case u == nil:
 		return pass, true
 	case password == nil || u.Hash == "":
 		return deny, true
-	case u.Hash.quick():
-		return m.decide(u, p, u.Hash.Verify(password)), true
+	case u.Hash.isFast():
+		return pa.decide(u, p, u.Hash.Verify(password)), true
 	}
-	right, known := m.known.recall(m.known.of(u.Hash, password))
+	right, known := pa.cache.lookup(pa.cache.keyFor(u.Hash, password))
 	if !known {
 		return pass, false
 	}
-	return m.decide(u, p, right), true
+	return pa.decide(u, p, right), true
 }
 
-// check does the work of finding out.
-func (m *passwordAuth) check(u *User, p *ClientIdentity, password []byte) loginVerdict {
+// verify hashes the password, caches the result and returns the verdict for user u, which may be
+// nil.
+func (pa *passwordAuth) verify(u *User, p *ClientIdentity, password []byte) loginVerdict {
 	if u == nil {
 		return pass
 	}
 	right := u.Hash.Verify(password)
-	m.known.remember(m.known.of(u.Hash, password), right)
-	return m.decide(u, p, right)
+	pa.cache.store(pa.cache.keyFor(u.Hash, password), right)
+	return pa.decide(u, p, right)
 }
 
-func (m *passwordAuth) decide(u *User, p *ClientIdentity, right bool) loginVerdict {
+func (pa *passwordAuth) decide(u *User, p *ClientIdentity, right bool) loginVerdict {
 	if !right || u.clientID != "" && u.clientID != p.ClientID {
 		return deny
 	}
@@ -116,31 +123,31 @@ func (m *passwordAuth) decide(u *User, p *ClientIdentity, right bool) loginVerdi
 	return allow
 }
 
-// unknownUserAuth denies clients that give an unknown user name, or a password without a name. It
-// takes as long about it as passwords does about a wrong password, so that nobody finds out who is
-// a user.
+// unknownUserAuth denies clients that send an unknown username, or a password without a username.
+// It takes as long as passwordAuth takes for a wrong password, so that timing does not reveal which
+// users exist.
 type unknownUserAuth struct{ *passwordAuth }
 
-func (m unknownUserAuth) recall(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
+func (uua unknownUserAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
 	if p.User == "" && password == nil {
 		return pass, true
 	}
-	return m.recallOf(m.double(p.User), p, password)
+	return uua.cachedVerdict(uua.decoyUser(p.User), p, password)
 }
 
-func (m unknownUserAuth) ask(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
-	return m.check(m.double(p.User), p, password), nil
+func (uua unknownUserAuth) authenticate(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+	return uua.verify(uua.decoyUser(p.User), p, password), nil
 }
 
-// double makes a user whom no password lets in: the sum is that of another salt. A name has the
-// same one each time.
-func (m unknownUserAuth) double(name string) *User {
+// decoyUser returns a fake user that no password matches: a real hash with its salt replaced. The
+// same name always yields the same decoy.
+func (uua unknownUserAuth) decoyUser(name string) *User {
 	u := &User{Name: name}
-	if costs := *m.costs.Load(); len(costs) > 0 {
-		mac := hmac.New(sha512.New, m.known.key[:])
+	if costs := *uua.costs.Load(); len(costs) > 0 {
+		mac := hmac.New(sha512.New, uua.cache.key[:])
 		mac.Write([]byte("double of " + name))
 		sum := mac.Sum(nil)
-		u.Hash = costs[int(sum[0])%len(costs)].salted(sum[1:])
+		u.Hash = costs[int(sum[0])%len(costs)].withSalt(sum[1:])
 	}
 	return u
 }

@@ -7,22 +7,25 @@ import (
 	"sync"
 )
 
-// passwordCache remembers which passwords were verified against which hashes, and with what result.
-// Clients that reconnect, which is all of them after a short outage, are let in without hashing
-// again. What is kept is a digest with a key that only this process has. A hash that was changed is
-// another one, so an entry is never wrong, and need not end: clients come back after weeks.
+// passwordCache caches the results of verifying passwords against hashes. Reconnecting clients,
+// which after a short outage means all clients, are accepted without hashing again.
+//
+// The cache stores only HMAC digests, under a key that is private to this process. The digest
+// covers the stored hash, so changing a password never leaves a stale entry. Entries therefore do
+// not expire, which also helps clients that reconnect after weeks.
 type passwordCache struct {
 	key [32]byte
 
 	mu    sync.Mutex
 	right map[passwordCacheKey]struct{} // guarded by mu
-	// guarded by mu; apart, so that guesses do not drive out those who know
+	// guarded by mu; a separate map, so that guesses cannot evict correct passwords
 	wrong map[passwordCacheKey]struct{}
 }
 
 type passwordCacheKey [16]byte
 
-// Entries that are kept, each about 40 bytes. Beyond, any one makes room.
+// Maximum numbers of cached correct and wrong passwords. An entry takes about 40 bytes. A full map
+// evicts an arbitrary entry.
 const (
 	maxRight = 200_000
 	maxWrong = 20_000
@@ -34,32 +37,32 @@ func newPasswordCache() *passwordCache {
 	return d
 }
 
-func (d *passwordCache) of(h PasswordHash, password []byte) (v passwordCacheKey) {
-	m := hmac.New(sha256.New, d.key[:])
-	m.Write([]byte(h)) // has no NUL
+func (c *passwordCache) keyFor(h PasswordHash, password []byte) (v passwordCacheKey) {
+	m := hmac.New(sha256.New, c.key[:])
+	m.Write([]byte(h)) // a hash contains no NUL, so the separator is unambiguous
 	m.Write([]byte{0})
 	m.Write(password)
 	copy(v[:], m.Sum(nil))
 	return v
 }
 
-// recall tells whether a password was found right or wrong before; known is false if neither.
-func (d *passwordCache) recall(v passwordCacheKey) (right, known bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if _, right = d.right[v]; right {
+// lookup returns the cached result of a password check. known is false on a cache miss.
+func (c *passwordCache) lookup(v passwordCacheKey) (right, known bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, right = c.right[v]; right {
 		return true, true
 	}
-	_, known = d.wrong[v]
+	_, known = c.wrong[v]
 	return false, known
 }
 
-func (d *passwordCache) remember(v passwordCacheKey, right bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	m, most := d.wrong, maxWrong
+func (c *passwordCache) store(v passwordCacheKey, right bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m, most := c.wrong, maxWrong
 	if right {
-		m, most = d.right, maxRight
+		m, most = c.right, maxRight
 	}
 	if len(m) >= most {
 		for old := range m {

@@ -15,20 +15,19 @@ import (
 	"golang.org/x/crypto/argon2"
 )
 
-// PasswordHash is what is stored of a password, in one of the forms that Mosquitto's password files
-// have:
+// PasswordHash is a stored password hash, in one of the formats of Mosquitto's password files:
 //
-//	$6$SALT$SUM                            SHA-512, once: a microsecond
+//	$6$SALT$SUM                            SHA-512, one round (about 1 microsecond)
 //	$7$ROUNDS$SALT$SUM                     PBKDF2 with HMAC-SHA-512
 //	$argon2id$v=19$m=KIB,t=PASSES,p=N$SALT$SUM
 //
-// or in one that Mosquitto does not read:
+// or in this format, which Mosquitto does not support:
 //
 //	$scram-sha-256$ROUNDS$SALT$SERVERKEY$STOREDKEY
 type PasswordHash string
 
-// The costs of a new hash. Those of Argon2id are what OWASP asks for at least, and what Mosquitto
-// 2.1 uses.
+// Parameters for new hashes. The Argon2id costs are the minimum that OWASP recommends, and match
+// Mosquitto 2.1.
 const (
 	argonMemory = 46 << 10 // KiB
 	argonPasses = 1
@@ -36,15 +35,15 @@ const (
 	saltSize    = 16
 )
 
-// What a stored hash may cost: a file with more would let each login stand for seconds.
+// Upper limits on the cost of a stored hash. With higher costs, each login would take seconds.
 const (
 	maxArgonMemory = 1 << 20 // KiB
 	maxArgonPasses = 100
 	maxRounds      = 10_000_000
 )
 
-// HashPassword hashes a password that a person chose: it takes tens of milliseconds and 46 MiB, for
-// whoever steals the file as well.
+// HashPassword hashes a human-chosen password with Argon2id. Each hash takes tens of milliseconds
+// and 46 MiB of memory, which also slows down an attacker who steals the file.
 func HashPassword(password []byte) PasswordHash {
 	salt := newSalt(saltSize)
 	sum := argon2.IDKey(password, salt, argonPasses, argonMemory, argonLanes, 32)
@@ -52,11 +51,11 @@ func HashPassword(password []byte) PasswordHash {
 	return PasswordHash(fmt.Sprintf("$argon2id$v=%d$m=%d,t=%d,p=%d$%s$%s", argon2.Version, argonMemory, argonPasses, argonLanes, raw(salt), raw(sum)))
 }
 
-// HashSecret hashes a password that nobody can guess because a machine drew it, with 100 random
-// bits or more. There is nothing to gain by making it slow, and much to lose: thousands of devices
-// may log in at once.
+// HashSecret hashes a randomly generated password of at least 100 bits with one round of SHA-512.
+// Such a password cannot be guessed, so a slow hash would add no security and would delay thousands
+// of devices that log in at once.
 func HashSecret(password []byte) PasswordHash {
-	salt := newSalt(12) // the one size that all versions of Mosquitto take
+	salt := newSalt(12) // the only salt size that all Mosquitto versions accept
 	std := base64.StdEncoding.EncodeToString
 	return PasswordHash("$6$" + std(salt) + "$" + std(sumOnce(password, salt)))
 }
@@ -75,21 +74,22 @@ func sumOnce(password, salt []byte) []byte {
 }
 
 var (
-	errNotHashed = errors.New("the password is not hashed: $6$, $7$, $argon2id$ or $scram-sha-256$ begins one that is")
-	errDamaged   = errors.New("the hash is cut or damaged")
+	errNotHashed = errors.New("the password is not hashed: a hash must begin with $6$, $7$, $argon2id$ or $scram-sha-256$")
+	errDamaged   = errors.New("the password hash is truncated or corrupt")
 )
 
-// parsedHash is a hash taken apart.
+// parsedHash holds the fields of a PasswordHash.
 type parsedHash struct {
 	salt, sum []byte
-	serverKey []byte // of SCRAM, whose sum is the stored key; nil for others
-	rounds    int    // of PBKDF2, also in SCRAM
-	memory    uint32 // of Argon2id, in KiB
+	serverKey []byte // SCRAM only, where sum is the stored key; otherwise nil
+	rounds    int    // PBKDF2 iterations, also used by SCRAM
+	memory    uint32 // Argon2id memory cost, in KiB
 	passes    uint32
 	lanes     uint8
 }
 
-// parse takes a hash apart, and refuses one that could not be verified.
+// parse splits a hash into its fields. It returns an error if the hash is malformed or too
+// expensive to verify.
 func (h PasswordHash) parse() (p parsedHash, err error) {
 	kind, rest, _ := strings.Cut(strings.TrimPrefix(string(h), "$"), "$")
 	fields := strings.Split(rest, "$")
@@ -100,15 +100,15 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	case kind == "6" && len(fields) == 2:
 	case kind == "7" && len(fields) == 3, kind == "scram-sha-256" && len(fields) == 4:
 		if p.rounds, err = strconv.Atoi(fields[0]); err != nil || p.rounds < 1 || p.rounds > maxRounds {
-			return p, fmt.Errorf("%q rounds of PBKDF2: 1 to %d are accepted", fields[0], maxRounds)
+			return p, fmt.Errorf("invalid PBKDF2 iteration count %q: must be between 1 and %d", fields[0], maxRounds)
 		}
 	case kind == "argon2id" && len(fields) == 4:
 		code = base64.RawStdEncoding
-		if err = p.costs(fields[0], fields[1]); err != nil {
+		if err = p.parseArgonParams(fields[0], fields[1]); err != nil {
 			return p, err
 		}
 	case kind == "6" || kind == "7" || kind == "argon2id" || kind == "scram-sha-256":
-		return p, fmt.Errorf("a hash that begins with $%s$ has other parts", kind)
+		return p, fmt.Errorf("malformed $%s$ hash: wrong number of fields", kind)
 	default:
 		return p, errNotHashed
 	}
@@ -129,27 +129,27 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	return p, nil
 }
 
-// costs reads those of Argon2id.
-func (p *parsedHash) costs(version, text string) error {
+// parseArgonParams parses and validates the version and cost fields of an Argon2id hash.
+func (p *parsedHash) parseArgonParams(version, text string) error {
 	var m, t, n uint32
 	if _, err := fmt.Sscanf(text, "m=%d,t=%d,p=%d", &m, &t, &n); err != nil || version != "v=19" {
-		return fmt.Errorf("%s$%s: v=19$m=KIB,t=PASSES,p=LANES is wanted", version, text)
+		return fmt.Errorf("invalid Argon2id parameters %s$%s: expected v=19$m=KIB,t=PASSES,p=LANES", version, text)
 	}
 	if m < 8*n || m > maxArgonMemory || t < 1 || t > maxArgonPasses || n < 1 || n > 64 {
-		return fmt.Errorf("costs of Argon2id %s: accepted are m up to %d, t up to %d, p up to 64", text, maxArgonMemory, maxArgonPasses)
+		return fmt.Errorf("Argon2id parameters %s are out of range: m may be at most %d, t at most %d and p at most 64", text, maxArgonMemory, maxArgonPasses)
 	}
 	p.memory, p.passes, p.lanes = m, t, uint8(n)
 	return nil
 }
 
-// Check says what is wrong with a hash, or nothing.
+// Check returns an error if the hash is malformed or too expensive to verify.
 func (h PasswordHash) Check() error {
 	_, err := h.parse()
 	return err
 }
 
-// cut takes out the salt, which stands before the sum, or the two of SCRAM.
-func (h PasswordHash) cut() (before, salt, after string) {
+// splitSalt splits a hash around its salt. The salt precedes the sum or, for SCRAM, the two keys.
+func (h PasswordHash) splitSalt() (before, salt, after string) {
 	fields := strings.Split(string(h), "$")
 	at := len(fields) - 2
 	if strings.HasPrefix(string(h), "$scram-") {
@@ -158,24 +158,27 @@ func (h PasswordHash) cut() (before, salt, after string) {
 	return strings.Join(fields[:at], "$") + "$", fields[at], "$" + strings.Join(fields[at+1:], "$")
 }
 
-// cost is the part of a hash that says how much work Verify takes.
+// cost returns the prefix of the hash that determines how expensive Verify is: the algorithm and
+// its parameters.
 func (h PasswordHash) cost() string {
-	before, _, _ := h.cut()
+	before, _, _ := h.splitSalt()
 	return before
 }
 
-// salted gives a hash with another salt, of the same size as far as there is so much of it.
-func (h PasswordHash) salted(salt []byte) PasswordHash {
-	before, old, after := h.cut()
-	text := base64.RawStdEncoding.EncodeToString(salt[:len(salt)/3*3]) // has no end that differs
+// withSalt returns a copy of the hash with a different salt. The new salt is truncated to the
+// length of the old one.
+func (h PasswordHash) withSalt(salt []byte) PasswordHash {
+	before, old, after := h.splitSalt()
+	// Encode a multiple of 3 bytes, for which padded and unpadded base64 are identical.
+	text := base64.RawStdEncoding.EncodeToString(salt[:len(salt)/3*3])
 	return PasswordHash(before + text[:min(len(text), len(old)+3)/4*4] + after)
 }
 
-// quick tells whether Verify takes microseconds.
-func (h PasswordHash) quick() bool { return strings.HasPrefix(string(h), "$6$") }
+// isFast reports whether Verify takes only microseconds.
+func (h PasswordHash) isFast() bool { return strings.HasPrefix(string(h), "$6$") }
 
-// Verify tells whether a password is the one that was hashed. Unless the hash is of the first form
-// it takes milliseconds of a core, with Argon2id also as much memory as the hash says.
+// Verify reports whether password matches the hash. Except for $6$ hashes, it takes milliseconds of
+// CPU time. Argon2id also allocates the amount of memory that the hash specifies.
 func (h PasswordHash) Verify(password []byte) bool {
 	p, err := h.parse()
 	if err != nil {

@@ -8,38 +8,42 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/topic"
 )
 
-// PermissionQuery asks the rules what a client may do. One of Publish, Subscribe and Receive is
-// set.
+// PermissionQuery tests whether the ACL rules allow a client one operation. Exactly one of Publish,
+// Subscribe and Receive is set.
 type PermissionQuery struct {
 	Client    rules.Client
 	Superuser bool
 
-	// a topic, a filter, and the topic of a message that it would be given
+	// The topic to publish to, the filter to subscribe to, or the topic of a message to receive.
 	Publish, Subscribe, Receive string
-	ConsumerGroup               string // of a subscription to a queue
+	ConsumerGroup               string // for a subscription to a queue
 	QoS                         byte
 	Retain                      bool
 }
 
-// Decision is the answer to a PermissionQuery.
+// Decision is the result of a PermissionQuery.
 type Decision struct {
 	Allowed bool
-	Part    bool   // of what the filter matches, the client is given what it may have
-	Rule    string // where the rule stands that decides; "" if none does
-	Why     string
+	// Part is true if a subscription is allowed for only some of the matching topics, so that each
+	// message is checked against the rules.
+	Part bool
+	Rule string // location of the deciding rule; "" if no rule matched
+	Why  string
 }
 
-// Join adds what a password file says of the user.
-func (q *PermissionQuery) Join(path string) error {
-	// such a file has roles in place of groups
-	if path == "" || q.Client.User == "" || dynamicSecurity(path) {
+// LoadUser adds the user's groups and superuser flag from the password file at path to the query.
+func (q *PermissionQuery) LoadUser(path string) error {
+	// A dynamic security file assigns roles to users, and the rules parsed from it already include
+	// them.
+	if path == "" || q.Client.User == "" || isDynamicSecurity(path) {
 		return nil
 	}
 	f, err := OpenUsers(path)
 	if errors.Is(err, os.ErrPermission) {
-		return fmt.Errorf("%w: the groups of %s are in there; run this as the node's user", err, q.Client.User)
+		return fmt.Errorf("%w: the file is needed to look up the groups of user %s; run the command as the OS user that runs the node", err, q.Client.User)
 	}
 	if err != nil {
 		return err
@@ -50,13 +54,14 @@ func (q *PermissionQuery) Join(path string) error {
 	return nil
 }
 
-// Ask gives the answer of a file of rules; "" for none.
-func (q *PermissionQuery) Ask(file string) (d Decision, err error) {
+// Evaluate checks the query against a rules file. If file is "", there are no rules and everything
+// is allowed.
+func (q *PermissionQuery) Evaluate(file string) (d Decision, err error) {
 	switch {
 	case q.Superuser:
 		return Decision{Allowed: true, Why: q.Client.User + " is a superuser"}, nil
 	case file == "":
-		return Decision{Allowed: true, Why: "there are no rules (access.rules), and whoever may connect may do everything"}, nil
+		return Decision{Allowed: true, Why: "no ACL rules are configured (access.rules), so every connected client has full access"}, nil
 	}
 	set, err := ReadRules(file)
 	if err != nil {
@@ -71,7 +76,7 @@ func (q *PermissionQuery) Ask(file string) (d Decision, err error) {
 		d.Why = verdict.Rule.Place + " allows it"
 	}
 	if d.Part {
-		d.Why += ", and the client is given what it may have"
+		d.Why += ", but the client receives only the messages that the rules allow"
 	}
 	return d, nil
 }
@@ -87,6 +92,13 @@ func (q *PermissionQuery) decide(v *rules.ClientRules) (verdict rules.Verdict, p
 	case strings.HasPrefix(q.Subscribe, "$stream/"):
 		return v.Consume(q.Subscribe, ""), false
 	}
-	verdict, whole := v.Subscribe(q.Subscribe, q.QoS)
+	group, filter, _, err := topic.ParseShared(q.Subscribe)
+	if err != nil { // no rule allows a malformed filter
+		return rules.Verdict{}, false
+	}
+	if strings.HasPrefix(filter, "$queue/") {
+		return v.Consume(filter, group), false
+	}
+	verdict, whole := v.SubscribeShared(group, filter, q.QoS)
 	return verdict, !whole
 }

@@ -6,63 +6,66 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// Quota is what some clients may take, beside the limits of everybody. It does not change once
-// Quotas have it. 0 is no limit.
+// Quota holds the limits for a set of clients, in addition to the node-wide limits. A limit of 0
+// means unlimited. A Quota must not be modified after it is passed to Quotas.
 type Quota struct {
 	Name string
 	rules.ClientMatch
-	// Session takes the place of what the limits of sessions say, where it is not 0.
+	// Session overrides the node-wide session limits with its nonzero fields.
 	Session SessionQuota
-	// Client, User and Together are for each client, all connections of a user, and all clients
-	// that have the quota.
+	// Client limits each client, User limits all connections of one user, and Together limits all
+	// clients of the quota combined.
 	Client, User, Together QuotaLimits
-	// MaxQueues is how many queues a user may have made by using them, MaxQueueBytes how much each
-	// of them keeps.
+	// MaxQueues is the number of queues that a user may create automatically by using them.
+	// MaxQueueBytes is the size limit of each such queue.
 	MaxQueues     int
 	MaxQueueBytes int64
 
 	derived atomic.Pointer[quotaSessionLimits]
 }
 
-// SessionQuota is what a client's session may hold.
+// SessionQuota holds the limits of one client's session.
 type SessionQuota struct{ MaxSubscriptions, MaxInflight, MaxQueued, MaxQueuedBytes int }
 
-// QuotaLimits bound the connections and rates of one quotaSubject.
+// QuotaLimits holds the connection and rate limits for one client, one user, or all clients of a
+// quota combined.
 type QuotaLimits struct {
 	Connections int
-	Rates       [rates]int64 // by QuotaLimitKind, less Connects; each second
+	Rates       [numRates]int64 // per second, indexed by Connects, Messages and Bytes
 }
 
 // QuotaLimitKind names one of the limits of a quota.
 type QuotaLimitKind int
 
-// The limits that are counted when they are met. Those of sessions are, with what is refused or
-// dropped because of them.
+// The limits for which Quotas counts how often they were hit. Exceeding a session limit is counted
+// elsewhere, as a rejected or dropped message or subscription.
 const (
-	Connects QuotaLimitKind = iota // per second
+	Connects QuotaLimitKind = iota // connection attempts per second
 	Messages
 	Bytes
-	rates
-	Connections = rates // at once
-	Queues      = rates + 1
-	limits      = Queues + 1
+	numRates
+	Connections = numRates // concurrent connections
+	Queues      = numRates + 1
+	numLimits   = Queues + 1
 )
 
-// String is the limit as metrics have it.
+// String returns the metric label value of the limit.
 func (l QuotaLimitKind) String() string {
-	return [limits]string{"connect_rate", "message_rate", "byte_rate", "max_connections", "max_queues"}[l]
+	return [numLimits]string{"connect_rate", "message_rate", "byte_rate", "max_connections", "max_queues"}[l]
 }
 
-// quotaSessionLimits are the limits of sessions that have the quota.
+// quotaSessionLimits caches the session limits derived from a quota, and the node-wide limits that
+// they were derived from.
 type quotaSessionLimits struct {
 	from *session.Limits
 	session.Limits
 }
 
-// Limits gives those of a client's session, from what holds for everybody. q may be nil.
+// Limits applies the quota's overrides to the given node-wide session limits and returns the
+// result. It may be called on a nil Quota.
 func (q *Quota) Limits(all *session.Limits) *session.Limits {
 	if q == nil || q.Session == (SessionQuota{}) {
 		return all
@@ -72,21 +75,24 @@ func (q *Quota) Limits(all *session.Limits) *session.Limits {
 		d = &quotaSessionLimits{all, *all}
 		d.MaxSubscriptions = cmp.Or(q.Session.MaxSubscriptions, d.MaxSubscriptions)
 		d.MaxInflight = cmp.Or(uint16(q.Session.MaxInflight), d.MaxInflight)
-		d.MaxQueued = cmp.Or(q.Session.MaxQueued, d.MaxQueued)
+		if q.Session.MaxQueued != 0 {
+			d.MaxQueued, d.MaxBurst = q.Session.MaxQueued, 0
+		}
 		d.MaxQueuedBytes = cmp.Or(q.Session.MaxQueuedBytes, d.MaxQueuedBytes)
 		q.derived.Store(d)
 	}
 	return &d.Limits
 }
 
-// general tells whether the quota is for whom no other is.
-func (q *Quota) general() bool { return q.Everybody() }
+// isDefault reports whether the quota matches every client. Such a quota applies only if no more
+// specific one does.
+func (q *Quota) isDefault() bool { return q.MatchesAll() }
 
-// order puts quotas in the order in which they are asked.
-func order(all []*Quota) {
+// sortQuotas sorts quotas into matching order: by name, with default quotas last.
+func sortQuotas(all []*Quota) {
 	slices.SortFunc(all, func(a, b *Quota) int {
-		if a.general() != b.general() {
-			if a.general() {
+		if a.isDefault() != b.isDefault() {
+			if a.isDefault() {
 				return 1
 			}
 			return -1

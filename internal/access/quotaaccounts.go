@@ -8,80 +8,89 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Quotas count what clients take of what they may. Their methods may be called by any goroutine;
-// nil limits nobody. Times are in milliseconds, and never go back.
+// Quotas tracks the usage of clients against their quotas. It is safe for concurrent use. A nil
+// Quotas imposes no limits. All now parameters are monotonic times in milliseconds.
 type Quotas struct {
-	list atomic.Pointer[[]*Quota] // in the order in which they are asked
+	list atomic.Pointer[[]*Quota] // in matching order
 
 	mu       sync.Mutex
 	accounts map[quotaSubject]*quotaAccount // guarded by mu
-	met      map[string]*quotaHitCounts     // guarded by mu; by the name of the quota
-	sweepAt  int                            // guarded by mu; at so many accounts the idle ones go
+	hits     map[string]*quotaHitCounts     // guarded by mu; keyed by quota name
+	// sweepAt is the number of accounts at which idle accounts are next deleted. It is guarded by
+	// mu.
+	sweepAt int
 }
 
-// quotaHitCounts is how often each limit was met.
-type quotaHitCounts [limits]atomic.Uint64
+// quotaHitCounts counts how often each limit was hit, indexed by QuotaLimitKind.
+type quotaHitCounts [numLimits]atomic.Uint64
 
-// quotaSubject is whom a quota is counted for: a client, a user, or all its clients together.
+// quotaSubject identifies the owner of an account: one client, one user, or all clients of a quota
+// combined.
 type quotaSubject struct {
 	quota string
 	scope QuotaScope
-	name  string // of the client or the user
+	name  string // client ID or username
 }
 
-// QuotaScope says whether a quota is counted for each client, for each user, or for all together.
+// QuotaScope specifies whether a limit applies per client, per user, or to all clients of a quota
+// combined.
 type QuotaScope string
 
-// The scopes, as the settings call them.
+// The quota scopes, named as in the configuration.
 const (
 	OfClient QuotaScope = "client"
 	OfUser   QuotaScope = "user"
 	Together QuotaScope = "together"
 )
 
-// quotaAccount counts what one quotaSubject uses.
+// quotaAccount tracks the usage of one quotaSubject.
 type quotaAccount struct {
 	quotaSubject
 	connections int // guarded by Quotas.mu
-	paid        [rates]rateCredit
+	credit      [numRates]rateCredit
 }
 
-// idle tells whether the account says no more than a new one would. The caller holds Quotas.mu.
+// idle reports whether the account is equivalent to a new one and can be deleted. It must be called
+// with Quotas.mu held.
 func (a *quotaAccount) idle(now int64) bool {
-	for i := range a.paid {
-		if a.paid[i].Load() > now*int64(time.Millisecond) {
+	for i := range a.credit {
+		if a.credit[i].Load() > now*int64(time.Millisecond) {
 			return false
 		}
 	}
 	return a.connections == 0
 }
 
-// rateCredit is the time, in nanoseconds, until which what was taken at some rate is paid for.
+// rateCredit is a token bucket. Its value is the time, in nanoseconds, at which the bucket is full
+// again.
 type rateCredit struct{ atomic.Int64 }
 
 const (
-	burst     = time.Second     // of a rate may be taken at once
-	mostAhead = time.Minute     // is not paid beyond
-	patience  = 4 * time.Second // for which a CONNECT waits for its turn
-	// for which a publisher is not read, so that few timers are needed
-	leastRest = 20 * time.Millisecond
-	longest   = 10 * time.Second // likewise at most: it may have to say that it is there
+	burst           = time.Second     // bucket capacity, as time at the configured rate
+	maxDebt         = time.Minute     // cap on the delay that an account can accumulate
+	maxConnectDelay = 4 * time.Second // longest delay of a CONNECT before it is refused
+	// minPause is the shortest time for which reading from a publisher is paused. It keeps the
+	// number of timers low.
+	minPause = 20 * time.Millisecond
+	maxPause = 10 * time.Second // longest pause, so that keep-alive packets are still read
 )
 
-// after gives when n more would be paid for, and how long from now it is until that may be taken.
-func (c *rateCredit) after(now, n, rate int64) (old, paid int64, wait time.Duration) {
+// preview computes the effect of consuming n tokens, without consuming them. It returns the
+// bucket's old value, its new value and the required delay. The delay is zero or negative if enough
+// tokens are available.
+func (c *rateCredit) preview(now, n, rate int64) (old, paid int64, wait time.Duration) {
 	now *= int64(time.Millisecond)
 	old = c.Load()
 	paid = max(old, now) + n*int64(time.Second)/rate
 	return old, paid, time.Duration(paid-now) - burst
 }
 
-// take pays for n, and gives how long one has to wait for that.
-func (c *rateCredit) take(now, n, rate int64) time.Duration {
+// charge consumes n units and returns the required delay, which is at most maxDebt.
+func (c *rateCredit) charge(now, n, rate int64) time.Duration {
 	for {
-		old, paid, wait := c.after(now, n, rate)
-		if over := wait - mostAhead; over > 0 {
-			paid, wait = paid-int64(over), mostAhead
+		old, paid, wait := c.preview(now, n, rate)
+		if over := wait - maxDebt; over > 0 {
+			paid, wait = paid-int64(over), maxDebt
 		}
 		if c.CompareAndSwap(old, paid) {
 			return wait
@@ -91,10 +100,10 @@ func (c *rateCredit) take(now, n, rate int64) time.Duration {
 
 // ConnectionQuota ties a connection to the accounts that its traffic is charged to.
 type ConnectionQuota struct {
-	all   *Quotas
-	quota *Quota
-	met   *quotaHitCounts
-	of    []chargedQuotaAccount
+	all      *Quotas
+	quota    *Quota
+	hits     *quotaHitCounts
+	accounts []chargedQuotaAccount
 }
 
 // chargedQuotaAccount is one account that a connection is charged to, with its limits.
@@ -103,30 +112,31 @@ type chargedQuotaAccount struct {
 	*QuotaLimits
 }
 
-// NewQuotas makes the counts for some quotas.
+// NewQuotas returns a Quotas that enforces the quotas in list.
 func NewQuotas(list []*Quota) *Quotas {
-	q := &Quotas{accounts: make(map[quotaSubject]*quotaAccount), met: make(map[string]*quotaHitCounts), sweepAt: 1000}
+	q := &Quotas{accounts: make(map[quotaSubject]*quotaAccount), hits: make(map[string]*quotaHitCounts), sweepAt: 1000}
 	q.Set(list)
 	return q
 }
 
-// Set takes other quotas. Connections have a part in them after Rejoin.
+// Set replaces the quotas. An existing connection keeps its old quota until Reassign is called for
+// it.
 func (q *Quotas) Set(list []*Quota) {
-	order(list)
+	sortQuotas(list)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, one := range list {
-		if q.met[one.Name] == nil {
-			q.met[one.Name] = new(quotaHitCounts)
+		if q.hits[one.Name] == nil {
+			q.hits[one.Name] = new(quotaHitCounts)
 		}
 	}
 	q.list.Store(&list)
 }
 
-// Empty tells whether there is no quota.
+// Empty reports whether no quotas are configured.
 func (q *Quotas) Empty() bool { return q == nil || len(*q.list.Load()) == 0 }
 
-// For gives the quota of a client; nil: it has none.
+// For returns the quota that applies to a client, or nil if none does.
 func (q *Quotas) For(p *ClientIdentity) *Quota {
 	if q.Empty() {
 		return nil
@@ -140,10 +150,11 @@ func (q *Quotas) For(p *ClientIdentity) *Quota {
 	return nil
 }
 
-// share finds what pays for a client. The caller holds mu.
-func (q *Quotas) share(one *Quota, p *ClientIdentity, now int64) *ConnectionQuota {
+// accountsFor finds or creates the accounts that a client is charged to. It must be called with mu
+// held.
+func (q *Quotas) accountsFor(one *Quota, p *ClientIdentity, now int64) *ConnectionQuota {
 	q.sweep(now)
-	s := &ConnectionQuota{all: q, quota: one, met: q.met[one.Name]}
+	s := &ConnectionQuota{all: q, quota: one, hits: q.hits[one.Name]}
 	for _, by := range []struct {
 		scope QuotaScope
 		name  string
@@ -158,12 +169,12 @@ func (q *Quotas) share(one *Quota, p *ClientIdentity, now int64) *ConnectionQuot
 			a = &quotaAccount{quotaSubject: who}
 			q.accounts[who] = a
 		}
-		s.of = append(s.of, chargedQuotaAccount{a, by.QuotaLimits})
+		s.accounts = append(s.accounts, chargedQuotaAccount{a, by.QuotaLimits})
 	}
 	return s
 }
 
-// sweep forgets idle accounts when there are many. The caller holds mu.
+// sweep deletes idle accounts once there are sweepAt accounts. It must be called with mu held.
 func (q *Quotas) sweep(now int64) {
 	if len(q.accounts) < q.sweepAt {
 		return
@@ -176,8 +187,9 @@ func (q *Quotas) sweep(now int64) {
 	q.sweepAt = max(1000, 2*len(q.accounts))
 }
 
-// Connect takes a client's turn to connect, and gives how long it is until then. Not ok: too long,
-// and it is to come again.
+// Connect charges a connection attempt to the client's connect rate and returns how long to delay
+// it. If the delay would exceed maxConnectDelay, nothing is charged, ok is false and the client
+// must retry later.
 func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok bool) {
 	one := q.For(p)
 	if one == nil || one.Client.Rates[Connects]+one.User.Rates[Connects]+one.Together.Rates[Connects] == 0 {
@@ -185,22 +197,22 @@ func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok b
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	s := q.share(one, p, now)
-	for _, a := range s.of {
+	s := q.accountsFor(one, p, now)
+	for _, a := range s.accounts {
 		if rate := a.Rates[Connects]; rate > 0 {
-			_, _, left := a.paid[Connects].after(now, 1, rate)
+			_, _, left := a.credit[Connects].preview(now, 1, rate)
 			wait = max(wait, left)
 		}
 	}
 	if wait > 0 {
-		s.met[Connects].Add(1)
+		s.hits[Connects].Add(1)
 	}
-	if wait > patience {
+	if wait > maxConnectDelay {
 		return 0, false
 	}
-	for _, a := range s.of {
+	for _, a := range s.accounts {
 		if rate := a.Rates[Connects]; rate > 0 {
-			a.paid[Connects].take(now, 1, rate)
+			a.credit[Connects].charge(now, 1, rate)
 		}
 	}
 	return wait, true
@@ -208,19 +220,20 @@ func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok b
 
 var errConnections = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "too many connections"}
 
-// Join counts a connection; nil: no quota is for it. Leave takes it back. The error, a *mqtt.Error,
-// refuses it.
-func (q *Quotas) Join(p *ClientIdentity, now int64) (*ConnectionQuota, error) {
+// AddConnection counts a new connection against the client's quota. It returns nil if no quota
+// applies, and an *mqtt.Error if a connection limit is reached. The caller must call Release when
+// the connection closes.
+func (q *Quotas) AddConnection(p *ClientIdentity, now int64) (*ConnectionQuota, error) {
 	one := q.For(p)
 	if one == nil {
 		return nil, nil
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	s := q.share(one, p, now)
-	for _, a := range s.of {
+	s := q.accountsFor(one, p, now)
+	for _, a := range s.accounts {
 		if a.Connections > 0 && a.connections >= a.Connections {
-			s.met[Connections].Add(1)
+			s.hits[Connections].Add(1)
 			return nil, errConnections
 		}
 	}
@@ -228,79 +241,81 @@ func (q *Quotas) Join(p *ClientIdentity, now int64) (*ConnectionQuota, error) {
 	return s, nil
 }
 
-// count adds connections. The caller holds Quotas.mu.
-func (s *ConnectionQuota) count(n int) {
-	for _, a := range s.of {
+// count adds n to the connection count of each account. It must be called with Quotas.mu held.
+func (c *ConnectionQuota) count(n int) {
+	for _, a := range c.accounts {
 		a.connections += n
 	}
 }
 
-// Rejoin gives a connection its part in the quotas of now, whatever they say of its number. old may
-// be nil.
-func (q *Quotas) Rejoin(old *ConnectionQuota, p *ClientIdentity, now int64) (s *ConnectionQuota) {
+// Reassign moves an existing connection to the quota that applies to it now, without enforcing
+// connection limits. old is the connection's previous quota and may be nil.
+func (q *Quotas) Reassign(old *ConnectionQuota, p *ClientIdentity, now int64) (s *ConnectionQuota) {
 	one := q.For(p)
 	if old != nil && old.quota == one {
 		return old
 	}
-	old.Leave(now)
+	old.Release(now)
 	if one == nil {
 		return nil
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	s = q.share(one, p, now)
+	s = q.accountsFor(one, p, now)
 	s.count(1)
 	return s
 }
 
-// Leave ends what Join began. s may be nil.
-func (s *ConnectionQuota) Leave(now int64) {
-	if s == nil {
+// Release removes the connection from its accounts. It may be called on a nil ConnectionQuota.
+func (c *ConnectionQuota) Release(now int64) {
+	if c == nil {
 		return
 	}
-	q := s.all
+	q := c.all
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	s.count(-1)
-	for _, a := range s.of {
+	c.count(-1)
+	for _, a := range c.accounts {
 		if a.idle(now) && q.accounts[a.quotaSubject] == a.quotaAccount {
 			delete(q.accounts, a.quotaSubject)
 		}
 	}
 }
 
-// Quota is the one that the connection has a part in; nil for a ConnectionQuota that is nil.
-func (s *ConnectionQuota) Quota() *Quota {
-	if s == nil {
+// Quota returns the connection's quota, or nil if the receiver is nil.
+func (c *ConnectionQuota) Quota() *Quota {
+	if c == nil {
 		return nil
 	}
-	return s.quota
+	return c.quota
 }
 
-// Publish pays for a message, and gives how long its publisher is not to be read.
-func (s *ConnectionQuota) Publish(size int, now int64) (rest time.Duration) {
-	for i := range s.of {
-		a := &s.of[i]
-		for what, n := range [rates]int64{Messages: 1, Bytes: int64(size)} {
+// Publish charges one message of size bytes. It returns how long to pause reading from the
+// publisher, or 0 if no rate limit is exceeded.
+func (c *ConnectionQuota) Publish(size int, now int64) (rest time.Duration) {
+	for i := range c.accounts {
+		a := &c.accounts[i]
+		for what, n := range [numRates]int64{Messages: 1, Bytes: int64(size)} {
 			if rate := a.Rates[what]; rate > 0 && n > 0 {
-				if wait := a.paid[what].take(now, n, rate); wait > 0 {
-					s.met[what].Add(1)
-					rest = max(rest, wait, leastRest)
+				if wait := a.credit[what].charge(now, n, rate); wait > 0 {
+					c.hits[what].Add(1)
+					rest = max(rest, wait, minPause)
 				}
 			}
 		}
 	}
-	return min(rest, longest)
+	return min(rest, maxPause)
 }
 
-// Behind tells whether what was published is not paid for yet, and counts that as a limit met.
-func (s *ConnectionQuota) Behind(now int64) bool {
-	for i := range s.of {
-		a := &s.of[i]
-		for what := Messages; what < rates; what++ {
+// OverRate reports whether the connection currently exceeds a message or byte rate limit. If so, it
+// counts a hit of that limit.
+func (c *ConnectionQuota) OverRate(now int64) bool {
+	for i := range c.accounts {
+		a := &c.accounts[i]
+		for what := Messages; what < numRates; what++ {
 			if rate := a.Rates[what]; rate > 0 {
-				if _, _, wait := a.paid[what].after(now, 0, rate); wait > 0 {
-					s.met[what].Add(1)
+				if _, _, wait := a.credit[what].preview(now, 0, rate); wait > 0 {
+					c.hits[what].Add(1)
 					return true
 				}
 			}
@@ -309,15 +324,15 @@ func (s *ConnectionQuota) Behind(now int64) bool {
 	return false
 }
 
-// Refused notes that a queue was not made because the user has its number.
-func (s *ConnectionQuota) Refused() { s.met[Queues].Add(1) }
+// RecordQueueLimitHit counts a queue that was not created because the user has reached MaxQueues.
+func (c *ConnectionQuota) RecordQueueLimitHit() { c.hits[Queues].Add(1) }
 
-// Met gives how often each limit was met, by the names of its quota and its own.
-func (q *Quotas) Met() map[[2]string]uint64 {
+// HitCounts returns how often each limit was hit, keyed by quota name and limit name.
+func (q *Quotas) HitCounts() map[[2]string]uint64 {
 	all := make(map[[2]string]uint64)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for name, counts := range q.met {
+	for name, counts := range q.hits {
 		for what := range counts {
 			all[[2]string{name, QuotaLimitKind(what).String()}] = counts[what].Load()
 		}
@@ -325,17 +340,18 @@ func (q *Quotas) Met() map[[2]string]uint64 {
 	return all
 }
 
-// QuotaUsage reports what one client, user or group of clients uses of a quota.
+// QuotaUsage is the current usage of one quota by a client, a user or all its clients combined.
 type QuotaUsage struct {
 	Quota       string
 	Scope       QuotaScope
-	Name        string // of the client or the user
+	Name        string // client ID or username
 	Connections int
-	// until what it has published is paid for; beyond a second it is not read
+	// Behind is how long the messages already published would take at the allowed rate. The node
+	// stops reading from the publishers while it exceeds one second.
 	Behind time.Duration
 }
 
-// Usage gives it for all, in no order.
+// Usage returns the usage of every account, in no particular order.
 func (q *Quotas) Usage(now int64) []QuotaUsage {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -343,7 +359,7 @@ func (q *Quotas) Usage(now int64) []QuotaUsage {
 	for _, a := range q.accounts {
 		u := QuotaUsage{Quota: a.quota, Scope: a.scope, Name: a.name, Connections: a.connections}
 		for _, what := range []QuotaLimitKind{Messages, Bytes} {
-			u.Behind = max(u.Behind, time.Duration(a.paid[what].Load()-now*int64(time.Millisecond)))
+			u.Behind = max(u.Behind, time.Duration(a.credit[what].Load()-now*int64(time.Millisecond)))
 		}
 		all = append(all, u)
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/rules"
 )
 
-// retainedAuthor is the client that published a retained message or left a will, as the rules see
-// it. It is kept with the message, so that nobody is given it any more when the author has lost the
+// retainedAuthor describes the publisher of a retained message or will message for ACL checks. It
+// is stored with the message, so that the message is no longer delivered once its author loses the
 // right to publish it.
 type retainedAuthor struct {
 	ID         string            `json:"id"`
@@ -20,77 +20,89 @@ type retainedAuthor struct {
 	Listener   string            `json:"listener,omitempty"`
 	Attributes map[string]string `json:"attributes,omitempty"`
 	Rules      []*rules.Rule     `json:"rules,omitempty"`
-	// one of the node's users: its groups are those of now
+	// Password is true for a user from the password file. That user's groups are not stored here,
+	// but looked up for each check.
 	Password bool `json:"password,omitempty"`
 }
 
-// Author describes a client that was let in, for StillMay. It is "" for a superuser whom something
-// else than the node's users makes one: it cannot be asked again.
-func (p *ClientIdentity) Author() string {
-	if _, ours := p.by.(*passwordAuth); p.Superuser && !ours {
+// Author encodes an authenticated client for RetainedAuthorChecker.CanPublish. It returns "" if the
+// client's right to publish can never be revoked. That is the case for a client that is exempt from
+// ACL checks, and for a superuser that is not in the password file.
+func (i *ClientIdentity) Author() string {
+	if _, ours := i.method.(*passwordAuth); !ours && (i.Superuser || i.IsExempt()) {
 		return ""
 	}
-	c := p.client()
+	c := i.client()
 	a := retainedAuthor{ID: c.ID, User: c.User, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
-	if _, a.Password = p.by.(*passwordAuth); a.Password {
+	if _, a.Password = i.method.(*passwordAuth); a.Password {
 		a.Groups = nil
 	}
 	b, err := json.Marshal(&a)
 	if err != nil {
-		return "" // of strings and numbers
+		return "" // not reached: the struct holds only strings and numbers
 	}
 	return string(b)
 }
 
-// RetainedAuthorChecker check whether the author of a retained message may still publish it under
-// the present users and rules. Its methods may be called by any goroutine.
+// IsExempt reports whether the client's publishes bypass ACL checks. The node exempts connectors,
+// the admin API and clients of a listener with `login: off`. A JWT or an HTTP authentication server
+// cannot grant this exemption, because their rules must always name a topic.
+func (i *ClientIdentity) IsExempt() bool {
+	return len(i.Rules) > 0 && i.Rules[0].AllowsEveryPublish()
+}
+
+// RetainedAuthorChecker checks whether the author of a retained message may still publish it under
+// the current users and ACL rules. It is safe for concurrent use.
 type RetainedAuthorChecker struct {
 	logins *Authenticator
 	rules  *Rules
 
 	mu    sync.Mutex
-	users *map[string]*User             // guarded by mu, as are the others: what seen is of
-	set   *rules.Set                    //
-	seen  map[string]*rules.ClientRules // by author; nil: he may publish nothing
+	users *map[string]*User // guarded by mu; the users that seen was computed from
+	set   *rules.Set        // guarded by mu; the rules that seen was computed from
+	// seen caches the rules of each encoded author. A nil entry means that the author may not
+	// publish. It is guarded by mu.
+	seen map[string]*rules.ClientRules
 }
 
-// maxAuthors bounds what RetainedAuthorChecker remember.
+// maxAuthors is the maximum number of authors that a RetainedAuthorChecker caches.
 const maxAuthors = 4096
 
-// NewRetainedAuthorChecker makes them for the users and the rules of a node.
+// NewRetainedAuthorChecker returns a checker that uses a node's users and ACL rules.
 func NewRetainedAuthorChecker(l *Authenticator, r *Rules) *RetainedAuthorChecker {
 	return &RetainedAuthorChecker{logins: l, rules: r}
 }
 
-// StillMay tells whether an author, as ClientIdentity.Author has described him, might publish a
-// message now.
-func (a *RetainedAuthorChecker) StillMay(who string, topic []byte, qos byte, retain bool) bool {
-	users, set := a.logins.passwords.users.Load(), a.rules.now.Load()
+// CanPublish reports whether an author, as encoded by ClientIdentity.Author, is currently allowed
+// to publish the message.
+func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, retain bool) bool {
+	users, set := a.logins.passwords.users.Load(), a.rules.current.Load()
 	a.mu.Lock()
 	if a.users != users || a.set != set || len(a.seen) >= maxAuthors {
 		a.users, a.set, a.seen = users, set, map[string]*rules.ClientRules{}
 	}
 	v, known := a.seen[who]
 	if !known {
-		v = view(who, *users, set)
+		v = rulesForAuthor(who, *users, set)
 		a.seen[who] = v
 	}
 	a.mu.Unlock()
 	return v != nil && v.Publish(topic, qos, retain).Allowed
 }
 
-// everything are rules that allow it.
-var everything = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Publish}}, nil)
+// allowAllPublishes is a rule set that allows every publish.
+var allowAllPublishes = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Publish}}, nil)
 
-// view gives what an author may do.
-func view(who string, users map[string]*User, set *rules.Set) *rules.ClientRules {
+// rulesForAuthor returns the rules that apply to an encoded author. It returns nil if the author is
+// malformed or its user was removed.
+func rulesForAuthor(who string, users map[string]*User, set *rules.Set) *rules.ClientRules {
 	var a retainedAuthor
 	if json.Unmarshal([]byte(who), &a) != nil {
 		return nil
 	}
 	c := &rules.Client{ID: a.ID, User: a.User, Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
-	if set == nil && a.Rules == nil { // nothing is taken from anybody
-		return everything.For(c)
+	if set == nil && a.Rules == nil { // without any rules, no permission can be revoked
+		return allowAllPublishes.For(c)
 	}
 	if a.Password {
 		u := users[a.User]
@@ -98,11 +110,11 @@ func view(who string, users map[string]*User, set *rules.Set) *rules.ClientRules
 			return nil
 		}
 		if c.Groups = u.Groups; u.Superuser {
-			return everything.For(c)
+			return allowAllPublishes.For(c)
 		}
 	}
 	if set == nil {
-		set = noOthers
+		set = emptyRules
 	}
 	return set.For(c)
 }

@@ -8,17 +8,17 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
-	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Rules say what clients may do, as a file has it. Its methods may be called by any goroutine.
+// Rules holds the node's current ACL rules. It is safe for concurrent use.
 type Rules struct {
-	now atomic.Pointer[rules.Set] // nil: there is no file, and everybody may do everything
+	current atomic.Pointer[rules.Set] // nil if there is no rules file, which allows everything
 }
 
-// ReadRules reads a file of rules. Its name says what it is: .yaml or .yml are Millrace's own,
-// .json is that of Mosquitto's dynamic security plugin, and any other one of Mosquitto's ACL files.
+// ReadRules reads an ACL rules file. The extension selects the format: .yaml or .yml for Millrace
+// rules, .json for Mosquitto's dynamic security plugin, and any other for a Mosquitto ACL file.
 func ReadRules(path string) (*rules.Set, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -27,7 +27,8 @@ func ReadRules(path string) (*rules.Set, error) {
 	return ParseRules(text, path)
 }
 
-// ParseRules reads the text of a file of rules, whose name tells which of the forms it has.
+// ParseRules parses the text of a rules file. The extension of path selects the format, as in
+// ReadRules.
 func ParseRules(text []byte, path string) (*rules.Set, error) {
 	switch strings.ToLower(filepath.Ext(path)) {
 	case ".yaml", ".yml":
@@ -38,29 +39,33 @@ func ParseRules(text []byte, path string) (*rules.Set, error) {
 	return rules.ParseACL(text, path)
 }
 
-// Set takes other rules, from now on and for everybody; nil: there are none.
-func (r *Rules) Set(s *rules.Set) { r.now.Store(s) }
+// Set replaces the rules, with immediate effect on all Rights. A nil set means that there are no
+// rules.
+func (r *Rules) Set(s *rules.Set) { r.current.Store(s) }
 
-// Named is that of the set of now.
-func (r *Rules) Named() string {
-	if s := r.now.Load(); s != nil {
-		return s.Named()
+// FirstUserRule returns the location of the first current rule that names users or groups, or "" if
+// there is none.
+func (r *Rules) FirstUserRule() string {
+	if s := r.current.Load(); s != nil {
+		return s.FirstUserRule()
 	}
 	return ""
 }
 
-// For gives what a client may do; nil: everything, as long as the rules stay away.
+// For returns the permissions of a client. It returns nil, which allows everything, for a superuser
+// or if there are no rules. In the latter case, call For again after rules are set.
 func (r *Rules) For(p *ClientIdentity) *Rights {
-	if p.Superuser || r.now.Load() == nil && p.Rules == nil {
+	if p.Superuser || r.current.Load() == nil && p.Rules == nil {
 		return nil
 	}
 	return &Rights{rules: r, client: p.client()}
 }
 
-// Today gives the peer with the groups that its user has now.
-func (l *Authenticator) Today(p *ClientIdentity) *ClientIdentity {
-	u := (*l.passwords.users.Load())[p.User]
-	if p.by != loginMethod(l.passwords) || u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups) {
+// WithCurrentGroups returns the identity with the groups and superuser flag that its user now has
+// in the password file. It returns p itself if nothing has changed, and a copy otherwise.
+func (aut *Authenticator) WithCurrentGroups(p *ClientIdentity) *ClientIdentity {
+	u := (*aut.passwords.users.Load())[p.User]
+	if p.method != loginMethod(aut.passwords) || u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups) {
 		return p
 	}
 	now := *p
@@ -68,18 +73,18 @@ func (l *Authenticator) Today(p *ClientIdentity) *ClientIdentity {
 	return &now
 }
 
-// bring takes the rules that the login has for the peer. Without any of them it may do nothing that
-// the node's rules do not allow.
-func (p *ClientIdentity) bring(text []byte) (err error) {
-	p.Rules, err = rules.ParseLoginRules(text, p.client())
+// setLoginRules parses the ACL rules from a JWT or HTTP authentication response into the identity.
+// An empty list restricts the client to the operations that the node's rules explicitly allow.
+func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
+	i.Rules, err = rules.ParseLoginRules(text, i.client())
 	return err
 }
 
-// client describes the peer for rules.
-func (p *ClientIdentity) client() *rules.Client {
-	c := &rules.Client{ID: p.ClientID, User: p.User, Groups: p.Groups, Listener: p.Listener, Attributes: p.Attributes, Address: fairshare.AddressOf(p.Remote), Rules: p.Rules}
-	if len(p.Certificates) > 0 {
-		leaf := p.Certificates[0]
+// client converts the identity to the form that ACL rules are matched against.
+func (i *ClientIdentity) client() *rules.Client {
+	c := &rules.Client{ID: i.ClientID, User: i.User, Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
+	if len(i.Certificates) > 0 {
+		leaf := i.Certificates[0]
 		c.Names = append(append([]string{leaf.Subject.CommonName}, leaf.DNSNames...), leaf.EmailAddresses...)
 		for _, u := range leaf.URIs {
 			c.Names = append(c.Names, u.String())
@@ -88,108 +93,120 @@ func (p *ClientIdentity) client() *rules.Client {
 	return c
 }
 
-// Rights are what one client may do by the rules of now (broker.Rights).
+// Rights checks the operations of one client against the current ACL rules. It implements
+// broker.Rights.
 type Rights struct {
 	rules  *Rules
 	client *rules.Client
-	seen   atomic.Pointer[cachedClientRules]
+	cached atomic.Pointer[cachedClientRules]
 }
 
-// cachedClientRules is what a set of rules says about the client.
+// cachedClientRules holds a client's rules and the rule set that they were derived from.
 type cachedClientRules struct {
-	by *rules.Set
+	set *rules.Set
 	*rules.ClientRules
 }
 
-// noOthers are the rules of a node without any, for clients who bring their own.
-var noOthers = rules.New(nil, nil)
+// emptyRules stands in for the node's rules if the node has none, but the client has rules from a
+// JWT or HTTP authentication response.
+var emptyRules = rules.New(nil, nil)
 
-// view gives what the rules of now say.
-func (r *Rights) view() *cachedClientRules {
-	s, now := r.seen.Load(), r.rules.now.Load()
+// currentRules returns the client's rules, and recomputes them if the rule set has changed. It
+// returns nil if there are no rules.
+func (r *Rights) currentRules() *cachedClientRules {
+	s, now := r.cached.Load(), r.rules.current.Load()
 	if now == nil && r.client.Rules != nil {
-		now = noOthers // what the login has brought is all that there is
+		now = emptyRules // only the client's own rules apply
 	}
-	if s == nil || s.by != now {
+	if s == nil || s.set != now {
 		if now == nil {
 			return nil
 		}
 		s = &cachedClientRules{now, now.For(r.client)}
-		r.seen.Store(s)
+		r.cached.Store(s)
 	}
 	return s
 }
 
-// deniedError is a refusal by the rules: the client learns that it may not, and the log which rule
-// says so.
+// deniedError reports an ACL denial. Its text names the deciding rule for the log. The client sees
+// only the generic error that it wraps.
 type deniedError struct {
-	by      *rules.Rule
+	rule    *rules.Rule
 	lenient bool
 }
 
-var errRules = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the rules do not allow it"}
+var errRules = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "denied by the ACL rules"}
 
-func (r *deniedError) Error() string {
-	if r.by == nil {
+func (e *deniedError) Error() string {
+	if e.rule == nil {
 		return "no rule allows it"
 	}
-	return r.by.Place + " denies it"
+	return e.rule.Place + " denies it"
 }
 
-func (r *deniedError) Unwrap() error { return errRules }
+func (e *deniedError) Unwrap() error { return errRules }
 
-// Lenient implements broker.IgnorableWillError.
-func (r *deniedError) Lenient() bool { return r.lenient }
+// Lenient implements broker.IgnorableWillError. It reports whether a client with a denied will
+// message may still connect.
+func (e *deniedError) Lenient() bool { return e.lenient }
 
-func (s *cachedClientRules) answer(v rules.Verdict) error {
+func (r *cachedClientRules) verdictError(v rules.Verdict) error {
 	if v.Allowed {
 		return nil
 	}
-	return &deniedError{v.Rule, s.by.Lenient()}
+	return &deniedError{v.Rule, r.set.Lenient()}
 }
 
-// Publish implements broker.Rights, as the other methods do.
+// Publish returns an error unless the client may publish the message.
 func (r *Rights) Publish(topic []byte, qos byte, retain bool) error {
-	if v := r.view(); v != nil {
-		return v.answer(v.Publish(topic, qos, retain))
+	if v := r.currentRules(); v != nil {
+		return v.verdictError(v.Publish(topic, qos, retain))
 	}
 	return nil
 }
 
-// Subscribe checks a filter.
+// Subscribe returns an error unless the client may subscribe to filter. whole is true if the client
+// may receive every matching message.
 func (r *Rights) Subscribe(filter string, qos byte) (whole bool, err error) {
-	v := r.view()
+	return r.SubscribeShared("", filter, qos)
+}
+
+// SubscribeShared is like Subscribe for the shared subscription $share/<group>/<filter>. It
+// implements broker.SharedRights.
+func (r *Rights) SubscribeShared(group, filter string, qos byte) (whole bool, err error) {
+	v := r.currentRules()
 	if v == nil {
 		return true, nil
 	}
-	verdict, whole := v.Subscribe(filter, qos)
-	return whole, v.answer(verdict)
+	verdict, whole := v.SubscribeShared(group, filter, qos)
+	return whole, v.verdictError(verdict)
 }
 
-// Consume checks a subscription to a queue or a stream.
+// Consume returns an error unless the client may subscribe to the queue or stream.
 func (r *Rights) Consume(filter, group string) error {
-	if v := r.view(); v != nil {
-		return v.answer(v.Consume(filter, group))
+	if v := r.currentRules(); v != nil {
+		return v.verdictError(v.Consume(filter, group))
 	}
 	return nil
 }
 
-// Receive tells whether a message may be given to the client.
+// Receive reports whether a message with this topic may be delivered to the client.
 func (r *Rights) Receive(topic []byte) bool {
-	v := r.view()
+	v := r.currentRules()
 	return v == nil || v.Receive(topic).Allowed
 }
 
-// Rewind checks the filter of a subscription that begins in the past (broker.HistoryRights).
+// Rewind returns an error unless the client may replay message history for filter. It implements
+// broker.HistoryRights.
 func (r *Rights) Rewind(filter string) error {
-	if v := r.view(); v != nil {
-		return v.answer(v.Rewind(filter))
+	if v := r.currentRules(); v != nil {
+		return v.verdictError(v.Replay(filter))
 	}
 	return nil
 }
 
-// ReceivePast tells whether a message from before its subscription may be given to the client.
+// ReceivePast reports whether a message from history with this topic may be replayed to the client.
 func (r *Rights) ReceivePast(topic []byte) bool {
-	v := r.view()
+	v := r.currentRules()
 	return v == nil || v.ReceivePast(topic).Allowed
 }

@@ -8,21 +8,21 @@ import (
 
 	"github.com/xdg-go/scram"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// The one method of enhanced authentication that there is, and what it costs: the client pays for
-// the rounds.
+// SCRAM-SHA-256 is the only supported method of MQTT 5 enhanced authentication. At login, the
+// client rather than the broker does the expensive hashing.
 const (
 	scramMethod = "SCRAM-SHA-256"
-	scramRounds = 15_000 // what RFC 7677 has for an example; it asks for 4096 at least
+	scramRounds = 15_000 // RFC 7677 requires at least 4096
 )
 
-// HashSCRAM hashes a password so that the client can prove that it has it without showing it
-// (SCRAM-SHA-256, RFC 7677). Clients that show it are let in as well. The error says that the
-// password has characters that SCRAM does not take.
+// HashSCRAM hashes a password for SCRAM-SHA-256 (RFC 7677), which lets a client authenticate
+// without sending the password. The hash also works for ordinary password logins. It returns an
+// error if the password contains characters that SCRAM prohibits.
 func HashSCRAM(password []byte) (PasswordHash, error) {
 	salt := newSalt(saltSize)
 	c, err := scramKeys(password, salt, scramRounds)
@@ -41,38 +41,40 @@ func scramKeys(password, salt []byte, rounds int) (scram.StoredCredentials, erro
 	return c.GetStoredCredentialsWithError(scram.KeyFactors{Salt: string(salt), Iters: rounds})
 }
 
-// Begin starts a run of a method of enhanced authentication, which completes p if it succeeds.
-func (l *Authenticator) Begin(p *ClientIdentity, method string) (session.Mechanism, error) {
-	w := l.now.Load()
+// BeginEnhancedAuth starts an MQTT 5 enhanced authentication exchange. If the exchange succeeds, it
+// fills in p.
+func (aut *Authenticator) BeginEnhancedAuth(p *ClientIdentity, method string) (session.Mechanism, error) {
+	w := aut.current.Load()
 	switch {
-	case method != scramMethod || !l.hasUsers():
-		return nil, &mqtt.Error{Code: mqtt.BadAuthenticationMethod, Reason: "there is no such authentication method here"}
-	case w.revoked.has(p.Certificates):
+	case method != scramMethod || !aut.hasUsers():
+		return nil, &mqtt.Error{Code: mqtt.BadAuthenticationMethod, Reason: "unsupported authentication method"}
+	case w.revoked.containsAny(p.Certificates):
 		return nil, errRevoked
 	}
-	s, err := scram.SHA256.NewServer(l.passwords.scram)
+	s, err := scram.SHA256.NewServer(aut.passwords.scram)
 	if err != nil {
 		return nil, err
 	}
-	return &scramExchange{s.NewConversation(), l, p}, nil
+	return &scramExchange{s.NewConversation(), aut, p}, nil
 }
 
-// scram gives what is stored of a user. Of one that there is not, or whose password has another
-// hash, it is something that fails at the end, as a wrong password does, and is the same each time.
-func (m *passwordAuth) scram(user string) (scram.StoredCredentials, error) {
-	if u := (*m.users.Load())[user]; u != nil {
+// scram returns the stored SCRAM credentials of a user. For an unknown user, or one without a SCRAM
+// hash, it returns fake credentials with a stable salt. The exchange then fails at its last step,
+// exactly as for a wrong password.
+func (pa *passwordAuth) scram(user string) (scram.StoredCredentials, error) {
+	if u := (*pa.users.Load())[user]; u != nil {
 		if h, err := u.Hash.parse(); err == nil && h.serverKey != nil {
 			return scram.StoredCredentials{KeyFactors: scram.KeyFactors{Salt: string(h.salt), Iters: h.rounds}, StoredKey: h.sum, ServerKey: h.serverKey}, nil
 		}
 	}
-	mac := hmac.New(sha256.New, m.known.key[:])
+	mac := hmac.New(sha256.New, pa.cache.key[:])
 	mac.Write([]byte("salt of " + user))
 	return scram.StoredCredentials{
 		KeyFactors: scram.KeyFactors{Salt: string(mac.Sum(nil)[:saltSize]), Iters: scramRounds}, StoredKey: newSalt(32), ServerKey: newSalt(32),
 	}, nil
 }
 
-// scramExchange is the server's side of one SCRAM authentication.
+// scramExchange is the server side of one SCRAM authentication.
 type scramExchange struct {
 	*scram.ServerConversation
 	l *Authenticator
@@ -80,25 +82,25 @@ type scramExchange struct {
 }
 
 // Step implements session.Mechanism.
-func (r *scramExchange) Step(data []byte) (answer []byte, done bool, err error) {
-	// the proof differs each time, so each one that fails counts
-	try := r.l.guesses.Attempt(fairshare.Origin(r.p.Remote), r.Username(), data)
-	if r.l.guesses.left(try) > 0 {
-		return nil, false, errGuessing
+func (e *scramExchange) Step(data []byte) (answer []byte, done bool, err error) {
+	// The client's proof differs in every exchange, so each failure counts as a new guess.
+	try := e.l.guesses.Attempt(fairshare.Origin(e.p.Remote), e.Username(), data)
+	if e.l.guesses.delay(try) > 0 {
+		return nil, false, errTooManyGuesses
 	}
-	text, err := r.ServerConversation.Step(string(data))
+	text, err := e.ServerConversation.Step(string(data))
 	if err != nil {
-		r.l.guesses.Wrong(try)
-		return nil, false, errWrong
+		e.l.guesses.RecordFailure(try)
+		return nil, false, errBadCredentials
 	}
-	if !r.Done() {
+	if !e.Done() {
 		return []byte(text), false, nil
 	}
-	users := r.l.passwords
-	u := (*users.users.Load())[r.Username()]
-	if u == nil || users.decide(u, r.p, r.Valid()) != allow {
-		return nil, false, errWrong
+	users := e.l.passwords
+	u := (*users.users.Load())[e.Username()]
+	if u == nil || users.decide(u, e.p, e.Valid()) != allow {
+		return nil, false, errBadCredentials
 	}
-	r.p.User, r.p.by = u.Name, users
+	e.p.User, e.p.method = u.Name, users
 	return []byte(text), true, nil
 }

@@ -8,27 +8,29 @@ import (
 	"time"
 )
 
-// An address of this machine says nothing of who is behind it: any of its users may connect, or
-// listen at a port that is free. Who has the other end of a connection is known to the kernel.
+// A loopback address does not identify the other process: any local user can connect, or listen on
+// a free port. The functions in this file query the kernel for the user that owns the other end of
+// a connection.
 
-// ErrOtherUser is why a connection of this machine is not trusted: another one of its users has the
-// other end.
-var ErrOtherUser = errors.New("it is another user's of this machine")
+// ErrOtherUser means that a local connection is not trusted because a different operating system
+// user owns its other end.
+var ErrOtherUser = errors.New("the other end of the connection belongs to another user of this machine")
 
-// errLeft: nobody has the other end any more, and the kernel may take that for root.
-var errLeft = errors.New("the other side has gone")
+// errNoOwner means that no process has the other end open. The kernel may report such a socket as
+// owned by root.
+var errNoOwner = errors.New("the other end of the connection is closed")
 
-// CheckOwner tells why the other end of a TCP connection on this machine, there, is not trusted;
-// nil: it belongs to the user that this process runs as, or to root. Where the system does not say,
-// it is trusted.
+// CheckOwner returns an error unless the remote end of a local TCP connection belongs to root or to
+// the user of this process. The arguments are the remote and the local address. On platforms that
+// cannot report the owner, it returns nil.
 func CheckOwner(there, here net.Addr) error { return trusted(owner(there, here)) }
 
-// AwaitOwner is CheckOwner for a connection that this process has dialled, which nobody has until
-// the other side accepts it.
+// AwaitOwner is like CheckOwner for a connection that this process dialed. The remote end has no
+// owner until the server accepts it, so AwaitOwner polls until then or until ctx is done.
 func AwaitOwner(ctx context.Context, there, here net.Addr) error {
 	for {
 		user, err := owner(there, here)
-		if !errors.Is(err, errLeft) {
+		if !errors.Is(err, errNoOwner) {
 			return trusted(user, err)
 		}
 		select {
@@ -43,7 +45,7 @@ func owner(there, here net.Addr) (user int, err error) {
 	far, ok := there.(*net.TCPAddr)
 	near, also := here.(*net.TCPAddr)
 	if !ok || !also {
-		return 0, errors.New("it is no connection by TCP")
+		return 0, errors.New("not a TCP connection")
 	}
 	return ownerOf(far.AddrPort(), near.AddrPort())
 }
@@ -51,7 +53,8 @@ func owner(there, here net.Addr) (user int, err error) {
 func trusted(user int, err error) error {
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
-		return nil // docs/operating.md says so
+		// The platform cannot report the owner, so trust the connection (a documented limitation).
+		return nil
 	case err == nil && user != 0 && user != os.Geteuid():
 		return ErrOtherUser
 	}

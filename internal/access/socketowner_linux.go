@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ownerOf gives the user of the socket of this machine that is bound to the address from and
-// connected to the address to. It asks the kernel for just this one (sock_diag(7)), however many
-// there are.
+// ownerOf returns the UID of the local socket with the given source and destination addresses. It
+// looks up that single socket with sock_diag(7), so its cost does not depend on the number of
+// sockets.
 func ownerOf(from, to netip.AddrPort) (user int, err error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
@@ -22,7 +22,7 @@ func ownerOf(from, to netip.AddrPort) (user int, err error) {
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &patience); err != nil {
 		return 0, err
 	}
-	if err := unix.Sendto(fd, askOwner(from, to), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
+	if err := unix.Sendto(fd, encodeDiagRequest(from, to), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
 		return 0, err
 	}
 	answer := make([]byte, 4096)
@@ -30,18 +30,18 @@ func ownerOf(from, to netip.AddrPort) (user int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	return readOwner(answer[:n])
+	return parseDiagResponse(answer[:n])
 }
 
-// Lengths of struct nlmsghdr, and of what precedes idiag_uid in struct inet_diag_msg.
+// The size of struct nlmsghdr, and the offset of idiag_uid in struct inet_diag_msg.
 const (
 	netlinkHeader = 16
-	beforeUser    = 64
+	uidOffset     = 64
 )
 
-// askOwner makes a struct inet_diag_req_v2 behind a struct nlmsghdr, in the order of bytes of the
-// machine but for ports and addresses.
-func askOwner(from, to netip.AddrPort) []byte {
+// encodeDiagRequest encodes a struct nlmsghdr followed by a struct inet_diag_req_v2. Ports and
+// addresses are in network byte order, and all other fields are in native byte order.
+func encodeDiagRequest(from, to netip.AddrPort) []byte {
 	family, a, b := byte(unix.AF_INET), from.Addr().Unmap().AsSlice(), to.Addr().Unmap().AsSlice()
 	if len(a) == 16 {
 		family = unix.AF_INET6
@@ -51,7 +51,7 @@ func askOwner(from, to netip.AddrPort) []byte {
 	order.PutUint16(m[4:], unix.SOCK_DIAG_BY_FAMILY)
 	order.PutUint16(m[6:], unix.NLM_F_REQUEST)
 	m = append(m, family, unix.IPPROTO_TCP, 0, 0)
-	m = order.AppendUint32(m, 1<<1) // established
+	m = order.AppendUint32(m, 1<<1) // state mask: TCP_ESTABLISHED
 	m = binary.BigEndian.AppendUint16(m, from.Port())
 	m = binary.BigEndian.AppendUint16(m, to.Port())
 	m = append(append(m, a...), make([]byte, 16-len(a))...)
@@ -62,17 +62,19 @@ func askOwner(from, to netip.AddrPort) []byte {
 	return m
 }
 
-// readOwner reads the answer: a struct inet_diag_msg, or a struct nlmsgerr.
-func readOwner(b []byte) (user int, err error) {
+// parseDiagResponse returns the UID from a struct inet_diag_msg, or the error from a struct
+// nlmsgerr.
+func parseDiagResponse(b []byte) (user int, err error) {
 	order := binary.NativeEndian
 	switch {
 	case len(b) >= netlinkHeader+4 && order.Uint16(b[4:]) == unix.NLMSG_ERROR:
 		return 0, unix.Errno(-int32(order.Uint32(b[netlinkHeader:])))
-	case len(b) < netlinkHeader+beforeUser+8 || order.Uint16(b[4:]) != unix.SOCK_DIAG_BY_FAMILY:
-		return 0, errors.New("an answer of the kernel that is none")
+	case len(b) < netlinkHeader+uidOffset+8 || order.Uint16(b[4:]) != unix.SOCK_DIAG_BY_FAMILY:
+		return 0, errors.New("malformed sock_diag response from the kernel")
 	}
-	if order.Uint32(b[netlinkHeader+beforeUser+4:]) == 0 { // idiag_inode: no process has it
-		return 0, errLeft
+	// idiag_inode is 0: no process has the socket open.
+	if order.Uint32(b[netlinkHeader+uidOffset+4:]) == 0 {
+		return 0, errNoOwner
 	}
-	return int(order.Uint32(b[netlinkHeader+beforeUser:])), nil
+	return int(order.Uint32(b[netlinkHeader+uidOffset:])), nil
 }

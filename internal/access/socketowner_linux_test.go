@@ -7,11 +7,11 @@ import (
 	"testing"
 )
 
-func TestWhoHasAConnection(t *testing.T) {
+func TestConnectionOwnerLookup(t *testing.T) {
 	for _, address := range []string{"127.0.0.1:0", "[::1]:0"} {
 		l, err := net.Listen("tcp", address)
 		if err != nil {
-			t.Logf("%s: %v", address, err) // a machine without IPv6
+			t.Logf("%s: %v", address, err) // the machine may not support IPv6
 			continue
 		}
 		defer l.Close()

@@ -7,5 +7,5 @@ import (
 	"net/netip"
 )
 
-// ownerOf cannot tell whose a connection is.
+// ownerOf is not supported on this platform.
 func ownerOf(netip.AddrPort, netip.AddrPort) (user int, err error) { return 0, errors.ErrUnsupported }

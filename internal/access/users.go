@@ -12,20 +12,20 @@ import (
 	"unicode/utf8"
 )
 
-// User is a line of a password file: NAME:HASH, as Mosquitto has it, and perhaps :GROUP,GROUP
-// behind it, which Mosquitto does not read. The word superuser among the groups makes one.
+// User is one line of a password file. The format is Mosquitto's NAME:HASH, optionally followed by
+// :GROUP,GROUP, which Mosquitto does not support. The group name "superuser" sets Superuser.
 type User struct {
 	Name      string
 	Hash      PasswordHash
 	Groups    []string
 	Superuser bool
 
-	clientID string // the only one that it may connect with; "" for any
+	clientID string // the only client ID that the user may connect with; "" allows any
 }
 
 const superuser = "superuser"
 
-// String is the user's line.
+// String returns the user's line in a password file.
 func (u *User) String() string {
 	groups := u.Groups
 	if u.Superuser {
@@ -38,14 +38,14 @@ func (u *User) String() string {
 	return line
 }
 
-// Check says what is wrong with a user, or nothing.
+// Check validates the user's name, groups and password hash.
 func (u *User) Check() error {
 	if err := checkName(u.Name); err != nil {
-		return fmt.Errorf("user name %q: %w", u.Name, err)
+		return fmt.Errorf("invalid username %q: %w", u.Name, err)
 	}
 	for _, g := range u.Groups {
 		if err := checkName(g); err != nil || strings.Contains(g, ",") {
-			return fmt.Errorf("group %q: a name without : and , is wanted", g)
+			return fmt.Errorf("invalid group name %q: must be a valid name without colons or commas", g)
 		}
 	}
 	if err := u.Hash.Check(); err != nil {
@@ -57,18 +57,18 @@ func (u *User) Check() error {
 func checkName(name string) error {
 	switch {
 	case name == "":
-		return errors.New("it is empty")
+		return errors.New("must not be empty")
 	case len(name) > 1024:
-		return errors.New("it is longer than 1024 bytes")
+		return errors.New("must not be longer than 1024 bytes")
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
-		return errors.New("it is not UTF-8, or has control characters")
+		return errors.New("must be valid UTF-8 without control characters")
 	case strings.Contains(name, ":"), name[0] == '#', strings.TrimSpace(name) != name:
-		return errors.New("it may have no colon, no # in front and no blanks around it")
+		return errors.New("must not contain a colon, begin with #, or begin or end with whitespace")
 	}
 	return nil
 }
 
-// parseUser reads a line. nil: there is no user on it.
+// parseUser parses one line of a password file. It returns nil for a blank line or a comment.
 func parseUser(line string) (*User, error) {
 	line = strings.TrimSpace(line)
 	if line == "" || line[0] == '#' {
@@ -76,7 +76,7 @@ func parseUser(line string) (*User, error) {
 	}
 	fields := strings.Split(line, ":")
 	if len(fields) < 2 || len(fields) > 3 {
-		return nil, errors.New("NAME:HASH or NAME:HASH:GROUPS is wanted")
+		return nil, errors.New("expected NAME:HASH or NAME:HASH:GROUPS")
 	}
 	u := &User{Name: strings.TrimSpace(fields[0]), Hash: PasswordHash(strings.TrimSpace(fields[1]))}
 	if len(fields) == 3 {
@@ -94,8 +94,7 @@ func parseUser(line string) (*User, error) {
 // maxLine is the longest line of a password file, in bytes.
 const maxLine = 64 << 10
 
-// readUsers gives the users of a password file. The error has a line for each that is wrong, twenty
-// at most.
+// readUsers returns the users in a password file. The error lists up to 20 invalid lines.
 func readUsers(r io.Reader, file string) (map[string]*User, error) {
 	users := make(map[string]*User)
 	lines := make(map[string]int)
@@ -109,7 +108,7 @@ func readUsers(r io.Reader, file string) (map[string]*User, error) {
 			wrong = append(wrong, fmt.Errorf("%s:%d: %w", file, n, err))
 		case u == nil:
 		case users[u.Name] != nil:
-			wrong = append(wrong, fmt.Errorf("%s:%d: user %s is on line %d too", file, n, u.Name, lines[u.Name]))
+			wrong = append(wrong, fmt.Errorf("%s:%d: user %s is already defined on line %d", file, n, u.Name, lines[u.Name]))
 		default:
 			users[u.Name], lines[u.Name] = u, n
 		}
@@ -120,11 +119,11 @@ func readUsers(r io.Reader, file string) (map[string]*User, error) {
 	return users, errors.Join(wrong...)
 }
 
-// UserFile is a password file that is changed: all that it does not understand, comments among it,
-// stays.
+// UserFile is a password file that is being edited. It preserves comments and lines that it cannot
+// parse.
 type UserFile struct{ lines []string }
 
-// OpenUsers reads a password file to change it. One that does not exist is empty.
+// OpenUsers reads a password file. A missing file is treated as empty.
 func OpenUsers(path string) (*UserFile, error) {
 	if err := checkPlain(path); err != nil {
 		return nil, err
@@ -136,9 +135,10 @@ func OpenUsers(path string) (*UserFile, error) {
 	return userFile(text), nil
 }
 
-// checkPlain refuses files that are not of lines.
+// checkPlain returns an error for a dynamic security file, which is not line-based and cannot be
+// edited.
 func checkPlain(path string) error {
-	if dynamicSecurity(path) {
+	if isDynamicSecurity(path) {
 		return fmt.Errorf("%s: %w", path, errDynamicSecurity)
 	}
 	return nil
@@ -151,7 +151,7 @@ func userFile(text []byte) *UserFile {
 	return &UserFile{strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")}
 }
 
-// Users gives those that the file has, by name.
+// Users returns the valid users in the file, sorted by name.
 func (f *UserFile) Users() []*User {
 	var all []*User
 	for _, line := range f.lines {
@@ -163,7 +163,7 @@ func (f *UserFile) Users() []*User {
 	return all
 }
 
-// Find gives the user of a name, nil if there is none.
+// Find returns the user with the given name, or nil if there is none.
 func (f *UserFile) Find(name string) *User {
 	if i := f.find(name); i >= 0 {
 		if u, err := parseUser(f.lines[i]); err == nil {
@@ -173,7 +173,7 @@ func (f *UserFile) Find(name string) *User {
 	return nil
 }
 
-// find gives the line of a user, -1 if there is none.
+// find returns the index of the user's line, or -1 if there is none.
 func (f *UserFile) find(name string) int {
 	return slices.IndexFunc(f.lines, func(line string) bool {
 		before, _, ok := strings.Cut(line, ":")
@@ -181,7 +181,7 @@ func (f *UserFile) find(name string) int {
 	})
 }
 
-// Set adds a user, or takes the place of the one with the name.
+// Set validates a user and adds it, replacing any user with the same name.
 func (f *UserFile) Set(u *User) error {
 	if err := u.Check(); err != nil {
 		return err
@@ -206,7 +206,7 @@ func (f *UserFile) byName() map[string]*User {
 	return all
 }
 
-// Remove takes a user out, and tells whether there was one.
+// Remove deletes a user and reports whether it existed.
 func (f *UserFile) Remove(name string) bool {
 	before := len(f.lines)
 	for i := f.find(name); i >= 0; i = f.find(name) {

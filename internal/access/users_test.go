@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// Lines that other programs wrote for the password that stands beside them.
+// foreign holds password file lines written by other programs, each with its password.
 var foreign = []struct{ by, password, line string }{
 	{"mosquitto_passwd 2.0.11 -H sha512", "sesame öffne", "anna:$6$RmQ1xSTg7nUKLOyk$/jrgCycenGaoi7zFTFf+ltIOajaemrftsIKXro/d+KSkJc87EXse0P95NohMndWZKXvRMtBvSOp18sK4TCuf8g=="},
 	{"mosquitto_passwd 2.0.11 -H sha512-pbkdf2", "sesame öffne", "anna:$7$101$5ueRUl+96aUGBkt3$sxO2Wih3QuJTSYdIGdz7oyEFTXNBAbJKSN6FJ/tWNT/X7w0ThAMiF0u9azDmeNDLNpYeTwiRHdRzEdMWouK44g=="},
 	{"libargon2, test.c", "password", "anna:$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc"},
 }
 
-func TestHashesOfOthers(t *testing.T) {
+func TestVerifiesHashesFromOtherPrograms(t *testing.T) {
 	for _, c := range foreign {
 		u, err := parseUser(c.line)
 		if err != nil {
@@ -32,7 +32,7 @@ func TestHashesOfOthers(t *testing.T) {
 	}
 }
 
-func TestOwnHashes(t *testing.T) {
+func TestVerifiesOwnHashes(t *testing.T) {
 	proof := func(password []byte) PasswordHash {
 		h, err := HashSCRAM(password)
 		if err != nil {
@@ -62,16 +62,16 @@ func TestPasswordFile(t *testing.T) {
 		":" + hash:                 "empty",
 		"anna:sesame":              "not hashed",
 		"anna:":                    "not hashed",
-		"anna:" + hash[:60]:        "cut or damaged",
-		"anna:$6$" + hash:          "other parts",
-		"anna:$7$0$YWE=$YWE=":      "rounds",
-		"anna:$7$1e9$YWE=$YWE=":    "rounds",
+		"anna:" + hash[:60]:        "truncated or corrupt",
+		"anna:$6$" + hash:          "wrong number of fields",
+		"anna:$7$0$YWE=$YWE=":      "iteration count",
+		"anna:$7$1e9$YWE=$YWE=":    "iteration count",
 		"anna:$argon2i$v=19$m=8$x": "not hashed",
-		"anna:$argon2id$v=19$m=4000000000,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc": "costs",
+		"anna:$argon2id$v=19$m=4000000000,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc": "out of range",
 		"anna:$argon2id$v=16$m=65536,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc":      "v=19",
 		"an\x00na:" + hash:            "control",
 		"anna:" + hash + ":a:b":       "NAME:HASH",
-		"ok:" + hash + "\nok:" + hash: "line 2 too",
+		"ok:" + hash + "\nok:" + hash: "already defined on line 2",
 	} {
 		_, err := readUsers(strings.NewReader("\n"+line), "f")
 		if err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "f:") {
@@ -97,8 +97,7 @@ func FuzzPasswordFile(f *testing.F) {
 	})
 }
 
-// What the file says beside the users stays, and programs that change it at the same time lose
-// nothing.
+// Editing preserves lines that are not users, and concurrent edits lose no changes.
 func TestEditUsers(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(file, []byte("# staff\nanna:"+string(HashSecret([]byte("x")))+"\n\nnonsense\n"), 0o640); err != nil {

@@ -4,79 +4,96 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// ClientIdentity is who is behind a connection.
+// ClientIdentity describes the client behind a connection.
 type ClientIdentity = access.ClientIdentity
 
-// Access decides who may connect, and what they may do. It must be safe for concurrent use. Without
-// an Access everything is allowed.
+// Access authenticates clients and determines their permissions. It must be safe for concurrent
+// use. A broker without an Access allows everything.
 type Access interface {
-	// Connect checks the credentials of a CONNECT, and gives what the client may do, nil for
-	// everything; password is nil when there is none. It has a goroutine for it, so it may compute
-	// or ask another server until ctx is done: the client has gone then, or waited for five
-	// seconds. It completes p, which does not change any more afterwards.
+	// Connect checks the credentials of a CONNECT and returns the client's rights; nil rights allow
+	// everything. password is nil if the packet has none. Connect runs on its own goroutine, so it
+	// may hash a password or query another server until ctx is done, which happens when the client
+	// disconnects or after five seconds. It fills in p, which must not change afterwards.
 	//
-	// The error of a refusal is a *mqtt.Error, whose code the client is told where the protocol has
-	// a place for it. A *session.Redirect sends the client to another server. Any other error says
-	// that there is no answer now: the connection is closed without one, since many clients never
-	// come back after a refusal.
+	// To refuse the connection, return a *mqtt.Error; its code is sent to the client if the
+	// protocol version allows it. A *session.Redirect sends the client to another server. Any other
+	// error means that authentication is temporarily unavailable. The connection is then closed
+	// without a CONNACK, because many clients never reconnect after a refusal.
 	Connect(ctx context.Context, p *ClientIdentity, password []byte) (Rights, error)
 }
 
-// Rights are what one client may do. The broker asks on its loops and under its locks, for each
-// message: the answer must come at once, from memory, without calling the broker, and be safe for
-// concurrent use. A refusal is a *mqtt.Error.
+// Rights authorizes the operations of one client. The broker calls it for each message, on its
+// event loops and with its locks held. Its methods must therefore return immediately, from memory,
+// must not call the broker, and must be safe for concurrent use. A denial is reported as a
+// *mqtt.Error.
 type Rights interface {
-	// Publish checks a message before it is published, by its topic; so it does the will when the
-	// client connects, and again when it is due.
+	// Publish authorizes publishing a message to topic. It is also called for the will message,
+	// once when the client connects and again when the will is due.
 	Publish(topic []byte, qos byte, retain bool) error
-	// Subscribe checks a topic filter; of a shared subscription, the filter without $share and
-	// group. whole tells that the client may be given all that the filter matches. If not, Receive
-	// is asked about each message.
+	// Subscribe authorizes a topic filter. For a shared subscription, filter does not include the
+	// $share/<group>/ prefix. If whole is true, the client may receive every message that matches
+	// the filter. Otherwise the broker calls Receive for each message.
 	Subscribe(filter string, qos byte) (whole bool, err error)
-	// Consume checks a subscription to a durable queue or a stream, by its filter
-	// ($queue/<name>/..., $stream/<name>/...) and the consumer group, which a stream has none of.
+	// Consume authorizes a subscription to a durable queue or a stream. filter has the form
+	// $queue/<name>/... or $stream/<name>/..., and group is the consumer group. A stream has no
+	// consumer group.
 	Consume(filter, group string) error
-	// Receive tells whether the client may be given a message, by its topic.
+	// Receive reports whether the client may receive a message published to topic.
 	Receive(topic []byte) bool
 }
 
-// HistoryRights are Rights that can allow a client to read messages that were published before it
-// subscribed. With other Rights no subscription begins in the past. They are asked as Rights are,
-// and beside them.
+// SharedRights is an optional interface for Rights that depend on the group of a shared
+// subscription.
+type SharedRights interface {
+	// SubscribeShared is called instead of Subscribe for $share/<group>/<filter>.
+	SubscribeShared(group, filter string, qos byte) (whole bool, err error)
+}
+
+// HistoryRights is an optional interface for Rights that can allow a client to read the message
+// history. If a client's Rights do not implement it, the client cannot request a replay. Its checks
+// apply in addition to the checks of Rights, and the same rules for blocking and concurrency apply.
 type HistoryRights interface {
-	// Rewind checks the filter of a subscription that begins in the past.
+	// Rewind authorizes the filter of a subscription that requests a replay from history.
 	Rewind(filter string) error
-	// ReceivePast tells whether the client may be given a message of the past, by its topic.
+	// ReceivePast reports whether the client may receive a replayed message that was published to
+	// topic.
 	ReceivePast(topic []byte) bool
 }
 
-// RetainedAuthorCheck is an Access that can check the author of a message later: a subscriber is
-// given a retained message only if its author might still publish it.
+// RetainedAuthorCheck is an optional interface for an Access that can reauthorize the publisher of
+// a stored message. A retained message is delivered only if its publisher is still allowed to
+// publish it.
 type RetainedAuthorCheck interface {
-	// Author describes a client that was let in, as text that is kept with what it publishes.
+	// Author encodes the identity of an authenticated client as a string, which is stored with the
+	// messages that the client publishes.
 	Author(p *ClientIdentity) string
-	// StillMay tells whether an author might publish a message now. It is asked as Rights are.
+	// StillMay reports whether author is currently allowed to publish the message. Like the methods
+	// of Rights, it must not block and must be safe for concurrent use.
 	StillMay(author string, topic []byte, qos byte, retain bool) bool
 }
 
-// CachingAccess is an Access that can answer some calls of Connect at once, from memory.
+// CachingAccess is an optional interface for an Access that can authenticate some clients
+// immediately, from memory.
 type CachingAccess interface {
-	// Recall is Connect on the event loop: what it can answer from memory, within microseconds. If
-	// it cannot, it gives false and leaves p as it was. A client without a name or rights of its
-	// own leaves nothing to remember: then p is used again for another one, and Recall must not
-	// have kept it, nor its Remote.
+	// Recall is the fast path of Connect. It runs on the event loop and must return within
+	// microseconds. If it cannot decide from memory, it returns false for known and leaves p
+	// unchanged.
+	//
+	// If the client has neither a username nor its own rights, the broker reuses p for another
+	// client. In that case Recall must not keep a reference to p or p.Remote.
 	Recall(p *ClientIdentity, password []byte) (r Rights, known bool, err error)
 }
 
-// EnhancedAuthAccess is an Access to which clients may prove who they are by enhanced
-// authentication (MQTT 5.0, 4.12), in place of Connect.
+// EnhancedAuthAccess is an optional interface for an Access that supports enhanced authentication
+// (MQTT 5.0, section 4.12). For clients that use it, it replaces Connect.
 type EnhancedAuthAccess interface {
-	// Prove begins a run of the method with a name, and gives an error where there is no such
-	// method. A run that succeeds completes p.
+	// Prove starts an authentication exchange with the named method. It returns an error if the
+	// method is not supported. A successful exchange fills in p.
 	Prove(p *ClientIdentity, method string) (session.Mechanism, error)
-	// Proven gives what a client may do after that, nil for everything.
+	// Proven returns the rights of a client after a successful exchange. Nil rights allow
+	// everything.
 	Proven(p *ClientIdentity) Rights
 }

@@ -5,11 +5,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// guard lets in whoever has the password, and keeps everyone out of what begins with "secret".
+// guard is a test Access that accepts clients with the right password and denies topics that begin
+// with "secret".
 type guard struct{ *ClientIdentity }
 
 func (guard) Connect(_ context.Context, p *ClientIdentity, password []byte) (Rights, error) {
@@ -48,7 +49,7 @@ func as(user, password string) func(*mqtt.Connect) {
 	}
 }
 
-// connack dials and gives the answer, whatever it is.
+// connack connects and returns the CONNACK, whether or not it reports success.
 func (r *rig) connack(t *testing.T, v mqtt.Version, change func(*mqtt.Connect)) (*mqtt.Connack, *peer) {
 	t.Helper()
 	p := r.open(t, v)

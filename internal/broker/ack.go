@@ -1,14 +1,15 @@
 package broker
 
 import (
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 func isAck(t mqtt.Type) bool { return mqtt.PUBACK <= t && t <= mqtt.PUBCOMP }
 
-// onAck takes one of the four acknowledgements. What one of them ends makes room for what waits,
-// which is sent when those that came with it are taken too.
+// onAck handles a PUBACK, PUBREC, PUBREL or PUBCOMP. A completed delivery frees space in the
+// client's in-flight window. Queued messages are sent later, after the acknowledgements from the
+// same read have also been handled.
 func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 	a := &w.ack
 	a.Type = h.Type
@@ -17,21 +18,22 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	client := c.client
 	client.mu.Lock()
-	done, err := c.settle(w, a)
+	done, err := c.applyAck(w, a)
 	client.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	if w.traced() && (done || a.Code.IsError()) {
-		w.note(c, TraceEvent{What: "acknowledged", Client: client.id(), ID: a.PacketID, Code: a.Code})
+		w.traceEvent(c, TraceEvent{What: "acknowledged", Client: client.id(), ID: a.PacketID, Code: a.Code})
 	}
 	w.afterAcks()
 	return nil
 }
 
-// takeAcks takes the acknowledgements that b begins with under one lock, as far as they say no more
-// than a packet identifier, and gives the number of their bytes.
-func (c *Connection) takeAcks(w *Worker, b []byte) (used int) {
+// handleAckBatch handles the consecutive acknowledgements at the start of b under a single lock,
+// and returns the number of bytes consumed. It stops at the first packet that holds more than a
+// packet identifier.
+func (c *Connection) handleAckBatch(w *Worker, b []byte) (used int) {
 	a := &w.ack
 	if w.traced() || !a.DecodeShort(b) {
 		return 0
@@ -39,8 +41,9 @@ func (c *Connection) takeAcks(w *Worker, b []byte) (used int) {
 	b = b[:min(len(b), burstMessages*mqtt.ShortAckSize)]
 	c.client.mu.Lock()
 	for more := true; more; more = a.DecodeShort(b[used:]) {
-		if _, err := c.settle(w, a); err != nil {
-			break // it has changed nothing, and is refused in its turn
+		c.trackInput(w, b[used:used+mqtt.ShortAckSize])
+		if _, err := c.applyAck(w, a); err != nil {
+			break // no state has changed; onAck will reject this packet
 		}
 		used += mqtt.ShortAckSize
 	}
@@ -50,7 +53,8 @@ func (c *Connection) takeAcks(w *Worker, b []byte) (used int) {
 	return used
 }
 
-// afterAcks does what acknowledgements lead to once the client's mutex is free.
+// afterAcks does the follow-up work for acknowledgements that have been handled, such as settling
+// queue leases. The caller must not hold the client's mutex.
 func (w *Worker) afterAcks() {
 	if w.b.sessions != nil {
 		w.MarkDirty()
@@ -62,18 +66,20 @@ func (w *Worker) afterAcks() {
 	w.leases = w.leases[:0]
 }
 
-// pumpSettled sends what the acknowledgements that were just taken have made room for.
-func (c *Connection) pumpSettled(w *Worker) {
+// pumpAfterAcks sends queued messages if recent acknowledgements have freed slots in the in-flight
+// window.
+func (c *Connection) pumpAfterAcks(w *Worker) {
 	if w.settled {
-		if w.settled = false; c.state == linkLive {
+		if w.settled = false; c.state == connLive {
 			c.pump(w)
 		}
 	}
 }
 
-// settle tells the session, answers, and says whether a delivery has ended. The caller holds the
-// client's mutex, and calls afterAcks without it.
-func (c *Connection) settle(w *Worker, a *mqtt.Ack) (done bool, err error) {
+// applyAck passes an acknowledgement to the session, sends the PUBREL or PUBCOMP that it requires,
+// and reports whether it completed a delivery. The caller must hold the client's mutex, and must
+// call afterAcks after releasing it.
+func (c *Connection) applyAck(w *Worker, a *mqtt.Ack) (done bool, err error) {
 	var settled session.SettledDelivery
 	switch s := &c.client.sess; a.Type {
 	case mqtt.PUBACK:
@@ -82,14 +88,14 @@ func (c *Connection) settle(w *Worker, a *mqtt.Ack) (done bool, err error) {
 		var answer session.Pubrel
 		answer, settled, err = s.Pubrec(a.PacketID, a.Code)
 		if err == nil && answer.Send {
-			c.sendSettled(w, mqtt.PUBREL, a.PacketID, answer.Code)
+			c.sendAckAfterCommit(w, mqtt.PUBREL, a.PacketID, answer.Code)
 		}
 	case mqtt.PUBREL:
 		code := s.Pubrel(a.PacketID)
 		if d := c.client.durable; d != nil && code == mqtt.Success {
-			d.free(a.PacketID)
+			d.storePubrel(a.PacketID)
 		}
-		c.sendSettled(w, mqtt.PUBCOMP, a.PacketID, code)
+		c.sendAckAfterCommit(w, mqtt.PUBCOMP, a.PacketID, code)
 	default:
 		settled, err = s.Pubcomp(a.PacketID, a.Code)
 	}
@@ -106,12 +112,15 @@ func (c *Connection) settle(w *Worker, a *mqtt.Ack) (done bool, err error) {
 	return true, nil
 }
 
-// pump sends what waits in the session, as far as the client's window and its connection take
-// it, and then goes on with the past and with retained messages.
+// pump sends the session's queued messages until the in-flight window or the outbound buffer is
+// full. It then continues any replay from history and any delivery of retained messages.
 func (c *Connection) pump(w *Worker) {
 	client := c.client
 	now := w.turn.Now()
 	client.mu.Lock()
+	if len(client.readRare().interrupted) > 0 {
+		client.repeatGapNotices(w)
+	}
 	for w.Ready(client) {
 		d, m, ok := client.sess.Next(now)
 		if !ok {
@@ -120,16 +129,16 @@ func (c *Connection) pump(w *Worker) {
 		w.Send(client, m, &d)
 	}
 	if g := client.Consumers(); g != nil {
-		g.Room(w)
+		g.CapacityAvailable(w)
 	}
-	if len(client.has().rewinding) > 0 {
+	if len(client.readRare().rewinding) > 0 {
 		client.catchUp(w)
 	}
 	if client.durable != nil {
 		w.MarkDirty()
 	}
 	client.mu.Unlock()
-	if r := client.has().replay; r != nil {
-		r.goOn(w, c)
+	if r := client.readRare().replay; r != nil {
+		r.advance(w, c)
 	}
 }

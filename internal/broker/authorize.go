@@ -3,22 +3,23 @@ package broker
 import (
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Whatever a client wants to do is asked here, and nowhere else.
+// This file contains the authorization checks for all client operations.
 
-// IgnorableWillError is an error of Rights.Publish that can say: let the client connect, but
-// without the will that was refused.
+// IgnorableWillError is an error from Rights.Publish for a will message. If Lenient returns true,
+// the client is accepted without its will instead of being refused.
 type IgnorableWillError interface {
 	error
 	Lenient() bool
 }
 
-// screenWill refuses a will that the client may not publish.
-func (c *Connection) screenWill(pending *pendingConnect) error {
+// authorizeWill returns an error if the client may not publish its will message. If the error is
+// ignorable or the topic is reserved, it discards the will and returns nil instead.
+func (c *Connection) authorizeWill(pending *pendingConnect) error {
 	p := pending.packet
 	if pending.rights == nil || !p.HasWill {
 		return nil
@@ -28,78 +29,84 @@ func (c *Connection) screenWill(pending *pendingConnect) error {
 		return nil
 	}
 	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) {
-		c.leaveOutWill(p, detail(err))
+		c.discardWill(p, denialDetail(err))
 		return nil
 	}
 	return err
 }
 
-// mayPublish refuses names that are the server's own ([MQTT-4.7.2-1]), and what the client has no
-// right to.
-func (c *Connection) mayPublish(p *mqtt.Publish) error {
-	if message.Reserved(p.Topic) && !c.b.ofQueue(p.Topic) && !c.tellsState(p) {
-		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic belongs to the server"}
+// authorizePublish returns an error if the topic is reserved for the server ([MQTT-4.7.2-1]) or the
+// client's rights do not allow the message.
+func (c *Connection) authorizePublish(p *mqtt.Publish) error {
+	if message.Reserved(p.Topic) && !c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) {
+		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
 	}
-	if g := c.client.has().granted; g != nil {
+	if g := c.client.readRare().rights; g != nil {
 		return g.Publish(p.Topic, p.QoS, p.Retain)
 	}
 	return nil
 }
 
-// author describes the client, for what it leaves behind; "" if nothing limits it and it is nobody
-// in particular. Who has proven a name may be limited later. l is its link, or nil. The loop of the
-// link calls it, or who holds c.mu.
+// author returns the encoded identity to store with the client's messages, so that they can be
+// reauthorized later. It returns "" for an unauthenticated client without restrictions. An
+// authenticated client always gets an identity, because ACL rules may restrict it later.
+//
+// l is the client's connection, or nil. The caller must run on that connection's event loop or hold
+// c.mu.
 func (c *Client) author(b *Broker, l *Connection) string {
-	x := c.has()
-	who := x.who
-	if b.historian == nil || x.granted == nil && (who == nil || !who.Proven()) {
+	x := c.readRare()
+	who := x.identity
+	if b.authorCheck == nil || x.rights == nil && (who == nil || !who.IsAuthenticated()) {
 		return ""
 	}
-	if known := x.signature.Load(); known != nil {
+	if known := x.cachedAuthor.Load(); known != nil {
 		return *known
 	}
 	if who == nil && l != nil {
-		who = l.describe(c.id(), "")
+		who = l.newIdentity(c.id(), "")
 	}
-	if who == nil { // where it came from is not known any more, and rules may go by that
+	if who == nil { // the client is offline, so its address, which ACL rules may need, is unknown
 		return ""
 	}
-	text := b.historian.Author(who)
-	x.signature.Store(&text)
+	text := b.authorCheck.Author(who)
+	x.cachedAuthor.Store(&text)
 	return text
 }
 
-// stands tells whether a message that was left here, retained, as a will or for a session, may
-// still be given to others: its author might publish it now.
-func (b *Broker) stands(m *message.Message) bool {
-	return b.stillMay(m.Author, m.Topic, m.QoS, m.Retain)
+// isStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
+// a session) is still allowed to publish it. If not, the message must not be delivered.
+func (b *Broker) isStillAuthorized(m *message.Message) bool {
+	return b.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain)
 }
 
-// anonymize lets go of an author that other nodes could not read, in the shards of sessions that
-// they may serve next.
-func (b *Broker) anonymize(m *message.Message) {
-	if m.Author != "" && !m.Retain && b.peers != nil && !b.peers.KnowAuthors() {
-		m.Author = ""
+func (b *Broker) authorMayPublish(author string, topic []byte, qos byte, retain bool) bool {
+	return author == "" || b.authorCheck == nil || b.authorCheck.StillMay(author, topic, qos, retain)
+}
+
+// checkSubscription authorizes s. filter is the filter of s without the $share/<group>/ prefix.
+func checkSubscription(granted Rights, s *subscription, filter string) (whole bool, err error) {
+	if from, shared := sharedSource(s); shared {
+		if r, ok := granted.(SharedRights); ok {
+			return r.SubscribeShared(from.group, filter, s.QoS)
+		}
 	}
+	return granted.Subscribe(filter, s.QoS)
 }
 
-func (b *Broker) stillMay(author string, topic []byte, qos byte, retain bool) bool {
-	return author == "" || b.historian == nil || b.historian.StillMay(author, topic, qos, retain)
-}
-
-// reach checks a filter without $share and group, and tells how much of it the client may be given.
-// The caller holds c.mu.
-func (w *Worker) reach(c *Client, filter string, qos byte) (session.FilterPermission, error) {
-	granted := c.has().granted
+// authorizeSubscription authorizes s and returns whether the client may receive all, some or none
+// of the matching messages. filter is the filter of s without the $share/<group>/ prefix. The
+// caller must hold c.mu.
+func (w *Worker) authorizeSubscription(c *Client, s *subscription, filter string) (session.FilterPermission, error) {
+	granted := c.readRare().rights
 	if granted == nil {
 		return session.ReachAll, nil
 	}
-	whole, err := granted.Subscribe(filter, qos)
+	whole, err := checkSubscription(granted, s, filter)
 	switch {
 	case err == nil && whole:
 		return session.ReachAll, nil
-	case !w.b.limited.Load():
-		w.b.limited.Store(true)
+	case !w.b.hasRestrictedSubs.Load():
+		w.b.hasRestrictedSubs.Store(true)
 	}
 	if err != nil {
 		return session.ReachNone, err
@@ -107,110 +114,123 @@ func (w *Worker) reach(c *Client, filter string, qos byte) (session.FilterPermis
 	return session.ReachSome, nil
 }
 
-// MayConsume checks a subscription to a queue or a stream, by its filter without $share and group.
-// The caller holds c.mu.
+// MayConsume returns an error if the client may not subscribe to a queue or a stream. filter does
+// not include the $share/<group>/ prefix. The caller must hold the client's mutex.
 func (c *Client) MayConsume(filter, group string) error {
-	if granted := c.has().granted; granted != nil {
+	if granted := c.readRare().rights; granted != nil {
 		return granted.Consume(filter, group)
 	}
 	return nil
 }
 
-// mayHave tells whether a message may be given to a client because of a subscription that does not
-// reach everything. The caller holds c.mu.
-func (c *Client) mayHave(reach session.FilterPermission, topic []byte) bool {
-	granted := c.has().granted
+// mayReceive reports whether the client may receive a message on topic through a subscription that
+// is not authorized for all matching messages. The caller must hold c.mu.
+func (c *Client) mayReceive(reach session.FilterPermission, topic []byte) bool {
+	granted := c.readRare().rights
 	return reach == session.ReachSome && (granted == nil || granted.Receive(topic))
 }
 
-// mayRewind checks the filter of a subscription that begins in the past. The caller holds c.mu.
-func (c *Client) mayRewind(filter string) error {
-	switch granted := c.has().granted.(type) {
+// authorizeReplay returns an error if the client may not replay the message history for filter. The
+// caller must hold c.mu.
+func (c *Client) authorizeReplay(filter string) error {
+	switch granted := c.readRare().rights.(type) {
 	case nil:
 		return nil
 	case HistoryRights:
 		if err := granted.Rewind(filter); err != nil {
-			return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the past takes a right of its own (allow: history): " + detail(err)}
+			return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "reading the message history requires its own permission (allow: history): " + denialDetail(err)}
 		}
 		return nil
 	}
-	return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client's rights say nothing of the past"}
+	return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client's permissions do not include the message history"}
 }
 
-// mayHavePast tells whether a message of the past may be given to a client: it may have those of
-// now, and the past too. The caller holds c.mu.
-func (c *Client) mayHavePast(s *subscription, topic []byte) bool {
-	granted := c.has().granted
+// mayReceiveReplayed reports whether the client may receive a replayed message. It needs permission
+// for both live messages and the message history on the topic. The caller must hold c.mu.
+func (c *Client) mayReceiveReplayed(s *subscription, topic []byte) bool {
+	granted := c.readRare().rights
 	past, ok := granted.(HistoryRights)
-	return (granted == nil || ok && past.ReceivePast(topic)) && (s.Reach == session.ReachAll || c.mayHave(s.Reach, topic))
+	return (granted == nil || ok && past.ReceivePast(topic)) && (s.Reach == session.ReachAll || c.mayReceive(s.Reach, topic))
 }
 
-// mayGive tells whether the message on its way may be given to a member of a shared group.
-func (p *Publication) mayGive(s *subscription) bool {
-	if !p.w.b.limited.Load() {
+// memberMayReceive reports whether s, a member of a shared subscription group, is authorized to
+// receive the message.
+func (p *Publication) memberMayReceive(s *subscription) bool {
+	if !p.w.b.hasRestrictedSubs.Load() {
 		return true
 	}
 	c := owner(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return s.Reach == session.ReachAll || c.mayHave(s.Reach, p.m.Topic)
+	return s.Reach == session.ReachAll || c.mayReceive(s.Reach, p.m.Topic)
 }
 
-// lastWish gives the will if the client may still publish it, else nil. After a restart its author
-// alone is known. The caller holds c.mu.
-func (b *Broker) lastWish(c *Client, will *session.Will) *session.Will {
-	granted := c.has().granted
-	if will == nil || granted != nil && granted.Publish(will.Topic, will.QoS, will.Retain) != nil || !b.stillMay(will.Author, will.Topic, will.QoS, will.Retain) {
+// filterDueWill returns will, which is due, if the client may still publish it. Otherwise it
+// reports the will as dropped and returns nil. The caller must hold c.mu.
+func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
+	if will != nil && !b.mayPublishWill(c, will) {
+		b.reportDeniedWill(c.id(), will.Topic)
 		return nil
 	}
 	return will
 }
 
-// grant gives a client other rights, and looks at what it has by those it had: subscriptions reach
-// as far as it may now, and messages that wait and that it may not have are dropped. What it gives
-// back is to be given to moveShared after the lock: consumers of queues that may not go on. The
-// caller holds c.mu.
-func (w *Worker) grant(c *Client, r Rights) (left []session.ReturnedMessage) {
-	if c.has().granted == nil && r == nil {
-		w.withhold(c, nil)
+// mayPublishWill reports whether the client is still authorized to publish its will. After a
+// restart only the will's author is known. The caller holds c.mu.
+func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
+	granted := c.readRare().rights
+	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) && b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
+}
+
+// applyRights replaces the client's rights and reauthorizes its subscriptions. It drops queued
+// messages that the client may no longer receive.
+//
+// It returns the queue consumers that have lost their permission. The caller must hold c.mu, and
+// must pass the result to reassignReturned after releasing the mutex.
+func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessage) {
+	if c.readRare().rights == nil && r == nil {
+		w.dropUnauthorized(c, nil)
 		return nil
 	}
-	c.gets().granted = r
-	c.gets().signature.Store(nil)
+	c.ensureRare().rights = r
+	c.ensureRare().cachedAuthor.Store(nil)
 	for s := range c.sess.All() {
-		if lessor := lessorOf(s); lessor != nil {
+		if lessor := leaseSourceOf(s); lessor != nil {
 			left = append(left, lessor.Review()...)
 			continue
 		}
-		filter := routed(s.Filter)
+		filter := routingFilter(s.Filter)
 		if from, shared := sharedSource(s); shared {
 			filter = from.filter
 		}
 		had := s.Reach
-		if s.Reach, _ = w.reach(c, filter, s.QoS); s.Reach != had {
+		if s.Reach, _ = w.authorizeSubscription(c, s, filter); s.Reach != had {
 			w.b.router.Touch(filter)
 		}
-		if owed := c.has().replay; owed != nil {
-			owed.reach(s)
+		if owed := c.readRare().replay; owed != nil {
+			owed.updatePermission(s)
 		}
 	}
-	w.withhold(c, r)
+	w.dropUnauthorized(c, r)
 	return left
 }
 
-// withhold drops what waits for a client that may not have it, or whose author might not publish it
-// any more. The caller holds c.mu.
-func (w *Worker) withhold(c *Client, r Rights) {
-	if r == nil && w.b.historian == nil {
+// dropUnauthorized drops the client's queued messages that r does not allow it to receive, or whose
+// publisher is no longer authorized. The caller must hold c.mu.
+func (w *Worker) dropUnauthorized(c *Client, r Rights) {
+	if r == nil && w.b.authorCheck == nil {
 		return
 	}
-	if c.sess.Withhold(func(m *message.Message) bool { return (r == nil || r.Receive(published(m.Topic))) && w.b.stands(m) }) > 0 {
+	if c.sess.DropUnauthorized(func(m *message.Message) bool {
+		return (r == nil || r.Receive(originalTopic(m.Topic))) && w.b.isStillAuthorized(m)
+	}) > 0 {
 		w.MarkDirty()
 	}
 }
 
-// detail is what the log says about a refusal: more than the client is told, if Rights know more.
-func detail(err error) string {
+// denialDetail returns the text to log for an authorization error. It can be more detailed than the
+// reason sent to the client.
+func denialDetail(err error) string {
 	if e, ok := err.(*mqtt.Error); ok {
 		return e.Reason
 	}

@@ -14,8 +14,9 @@ func withWill(topic, payload string) func(*mqtt.Connect) {
 	}
 }
 
-// A bridge tells its state below $SYS, and nobody anything else.
-func TestStateOfABridge(t *testing.T) {
+// A bridge may publish its own connection state under $SYS. All other publishes to $SYS are
+// rejected.
+func TestOnlyBridgeStateMayBePublishedUnderSys(t *testing.T) {
 	for _, v := range []mqtt.Version{mqtt.V31, mqtt.V311, mqtt.V5} {
 		r := newRig(t, nil)
 		w := r.dial(t, v, "watcher", nil)
@@ -25,16 +26,16 @@ func TestStateOfABridge(t *testing.T) {
 			p.quiet()
 		}
 		for topic, payload := range map[string]string{
-			stateOf7:                                "0",      // another client's
-			"$SYS/broker/version":                   "none",   // the node's
-			"$SYS/broker/connection/stranger/state": "a text", // no state
+			stateOf7:                                "0",      // another client's state topic
+			"$SYS/broker/version":                   "none",   // one of the node's own topics
+			"$SYS/broker/connection/stranger/state": "a text", // payload is not "0" or "1"
 		} {
 			s := r.dial(t, v, "stranger", withWill(topic, payload))
 			say(s, stateOf7, "1")
 			say(s, topic, payload)
 			s.c.Close()
 		}
-		say(r.dial(t, v, "site7", nil), stateOf7, "1") // no bridge: it has no will there
+		say(r.dial(t, v, "site7", nil), stateOf7, "1") // not a bridge: it has no will on this topic
 		w.quiet()
 
 		b := r.dial(t, v, "site7", withWill(stateOf7, "0"))
@@ -50,9 +51,9 @@ func TestStateOfABridge(t *testing.T) {
 	}
 }
 
-// What a bridge asks for with its protocol level: no copy of its own messages, and the retain flag
-// as it was published. It holds for its session while it is away, too.
-func TestMarkedProtocolLevel(t *testing.T) {
+// The bridge flag in the protocol level enables No Local and Retain As Published. Both also apply
+// while the bridge's session is offline.
+func TestBridgeFlagEnablesNoLocalAndRetainAsPublished(t *testing.T) {
 	for _, v := range []mqtt.Version{mqtt.V31, mqtt.V311} {
 		r := newRig(t, nil)
 		bridge := func(c *mqtt.Connect) { c.Bridge, c.CleanStart = true, false }
@@ -72,8 +73,9 @@ func TestMarkedProtocolLevel(t *testing.T) {
 	}
 }
 
-// A will that is refused is refused in words that the client can read.
-func TestRefusedWill(t *testing.T) {
+// A CONNECT with an invalid will is refused with a code that exists in the client's protocol
+// version.
+func TestInvalidWillIsRefusedWithVersionSpecificCode(t *testing.T) {
 	r := newRig(t, nil)
 	for v, want := range map[mqtt.Version]mqtt.ReasonCode{mqtt.V311: mqtt.NotAuthorized, mqtt.V5: mqtt.TopicNameInvalid} {
 		for _, topic := range []string{"$queue/orders", "$share/g/x"} {

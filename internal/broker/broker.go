@@ -1,17 +1,18 @@
-// Package broker is the core: the registry of clients, publish, subscribe, retained messages, wills
-// and shared groups. It joins the pure parts (session, topic) to the network (netpoll): a
-// Connection, called a link in comments, turns packets into calls on its client's session, and what
-// the session decides into bytes. It also connects clients to durable queues (queues.go) and to the
-// store that lets sessions outlive the process (durable.go). Without either it serves MQTT all the
-// same.
+// Package broker implements the core of the MQTT broker: the client registry, publishing,
+// subscriptions, retained messages, will messages and shared subscriptions.
 //
-// A message on its way is a Publication, which goes from step to step: publish.go, publication.go,
-// publish_route.go. ARCHITECTURE.md follows it to the disk, into queues and back, and has the order
-// of all locks. No code holds two clients' locks. A Connection belongs to its loop and needs none;
-// what one loop wants from another's it sends there by mail.
+// It connects the packages that do no I/O (session, topic) to the network (netpoll). A Connection
+// turns incoming packets into calls on the client's session, and encodes the session's output. The
+// package also connects clients to durable queues (queues.go) and to the store for durable sessions
+// (durable.go). Both are optional.
 //
-// An idle client is a Connection, a Client and a session. Everything that only some need hangs on a
-// pointer.
+// A Publication carries a message through the steps of routing; see publish.go, publication.go and
+// publish_route.go. The pages in docs/design describe the path of a message to disk and through
+// queues, and list the lock order. No code holds the locks of two clients at once. A Connection has
+// no lock because only its event loop uses it. Other goroutines post tasks to that loop.
+//
+// An idle client consists of a Connection, a Client and a session. To keep these small, fields that
+// few clients need are allocated separately.
 package broker
 
 import (
@@ -25,36 +26,41 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/clock"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/telemetry"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/telemetry"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Limits are what one client, and all of them together, may take. They can change while the broker
-// runs, see SetLimits.
+// Limits holds the resource limits for each client and for the whole node. SetLimits changes them
+// while the broker runs.
 type Limits struct {
-	// Session are the limits of every session, and what CONNACK says of them.
+	// Session holds the limits of every session, including the limits announced in CONNACK.
 	Session session.Limits
-	// Retained are the limits of the store of retained messages.
+	// Retained holds the limits of the retained message store.
 	Retained retained.Limits
-	// MaxConnectSize bounds the first packet of a connection, in bytes, since whoever sends it is
-	// not known yet.
+	// MaxConnectSize is the maximum size of a connection's first packet, in bytes. It is a separate
+	// limit because the sender is not authenticated yet.
 	MaxConnectSize uint32
-	// MaxClientID bounds client identifiers, in bytes; 0: no bound.
+	// MaxClientID is the maximum length of a client identifier in bytes; 0 means no limit.
 	MaxClientID int
-	// MaxTopicLevels bounds topic names and filters.
+	// MaxTopicLevels is the maximum number of levels in a topic name or filter.
 	MaxTopicLevels int
-	// MaxOutboundBuffer is the number of bytes that may wait for a client that does not read.
-	// Beyond, messages at QoS 0 are dropped, others wait in the session within its limits.
+	// MaxOutboundBuffer is the maximum number of bytes buffered for a client that is not reading.
+	// Above it, QoS 0 messages are dropped, and QoS 1 and 2 messages are queued in the session, up
+	// to the session's limits.
 	MaxOutboundBuffer int
-	// AckTimeout is how long a client may acknowledge nothing of a full window while messages wait
-	// for it; 0: for ever.
+	// AckTimeout is how long a client with a full in-flight window and queued messages may go
+	// without sending an acknowledgement before it is disconnected; 0 means no timeout.
 	AckTimeout time.Duration
+	// WillGrace is how long a will is postponed if the broker caused the disconnect.
+	WillGrace time.Duration
 }
 
 // Options are the fixed settings of a broker, and its initial limits.
@@ -64,31 +70,43 @@ type Options struct {
 	Version        string
 	Node           string // name of the node
 	SharedStrategy ShareStrategy
-	// MemoryLimit is the number of bytes that the process is to stay within, and MemoryInUse tells
-	// how much of its heap is in use, at the last garbage collection. When that is more than three
-	// quarters, the clients that hold most pay. 0: no limit.
+	// BroadcastFrom is the number of subscribers from which a message is delivered in steps, by all
+	// event loops; 0 means 128.
+	BroadcastFrom int
+	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit. MemoryInUse
+	// returns the heap in use as of the last garbage collection. When that exceeds three quarters
+	// of the limit, the broker reclaims memory from the clients that use the most.
 	MemoryLimit int64
 	MemoryInUse func() int64
-	// SysInterval is how often $SYS is published; 0 for never.
+	// SysInterval is how often the $SYS topics are published; 0 disables them.
 	SysInterval time.Duration
-	// ResponseInfo is told to clients that ask for response information; "" for none.
+	// ResponseInfo is sent in CONNACK to clients that request response information. It may be
+	// empty.
 	ResponseInfo string
-	// ServerReference is where clients are sent when the node stops; "" for nowhere.
+	// ServerReference is the server that clients are redirected to when the node shuts down. It may
+	// be empty.
 	ServerReference string
-	// RefusalDelay is the longest time for which the answer to clients that are refused again and
-	// again is held back; 0: none.
+	// RefusalDelay is the maximum time by which the response to a repeatedly refused client is
+	// delayed; 0 disables the delay.
 	RefusalDelay time.Duration
-	// Access decides who may do what; nil allows everything.
+	// Access authenticates and authorizes clients; nil allows everything.
 	Access Access
-	// Quotas are what some clients may take beside the limits; nil: there are none.
+	// IsReservedClientID, if not nil, reports whether clients of the named listener must not use a
+	// client identifier. It runs on an event loop and must not block or retain id.
+	IsReservedClientID func(listener string, id []byte) bool
+	// Quotas holds the rate limits and quotas that apply to some clients in addition to Limits. It
+	// may be nil.
 	Quotas *access.Quotas
-	// Mechanisms opens the methods of enhanced authentication; nil for none.
+	// Mechanisms provides the methods for enhanced authentication. It may be nil.
 	Mechanisms session.MechanismOpener
-	// Tracer has spans of some messages; nil: none.
+	// Tracer records OpenTelemetry spans for sampled messages; nil disables tracing.
 	Tracer *telemetry.Tracer
+	// OnConnectionEvent, if not nil, is called when a client connects or disconnects. It runs on an
+	// event loop with the client's mutex held, so it must not block or call the broker.
+	OnConnectionEvent func(ConnectionEvent)
 }
 
-// Broker is one node's core. Its methods may be called by any goroutine.
+// Broker is the MQTT broker of one node. Its methods are safe for concurrent use.
 type Broker struct {
 	o        Options
 	limits   atomic.Pointer[Limits]
@@ -98,44 +116,51 @@ type Broker struct {
 	router   *topic.Router[subscription]
 	retained *retained.Store
 	clock    *clock.Clock
-	expiry   *clock.Timer[*Client] // of sessions and wills, in time awake
-	seed     maphash.Seed
-	queues   Queues // nil: there are none
-	past     historyState
-	// historian is Access, if it is one.
-	historian  RetainedAuthorCheck
-	peers      Peers // nil: the node is alone
-	refusals   *refusalTracker
-	traces     traces
-	topTalkers topTalkers
-	logins     pendingLogins
-	sessions   *sessionstore.ShardSet // nil: sessions and retained messages end with the process
-	// retainedState has the retained messages: kept, or in a cluster shards that are this node's
-	// alone.
+	// Expires sessions and will delays; uses awake time (see Broker.awake).
+	expiry  *clock.Timer[*Client]
+	seed    maphash.Seed
+	queues  Queues // nil if the node has no durable queues
+	history historyState
+	// authorCheck is Options.Access if that implements RetainedAuthorCheck, or nil.
+	authorCheck RetainedAuthorCheck
+	peers       Peers // nil on a standalone node
+	refusals    *refusalTracker
+	traces      traces
+	topTalkers  topTalkers
+	logins      pendingLogins
+	sessions    *sessionstore.ShardSet // nil if sessions and retained messages are only in memory
+	// retainedState stores the retained messages. On a standalone node it is the same set as
+	// sessions. In a cluster it is a separate, unreplicated set of shards.
 	retainedState *sessionstore.ShardSet
-	owners        SessionOwners // nil: every session is here
+	owners        SessionOwners            // nil if this node serves all sessions
+	allowsLevel   func(feature.Level) bool // see UseFeatureLevel; may be nil
 	serving       atomic.Pointer[servedShards]
-	delivered     sessionstore.QoS2DedupCache // see HasIt
-	identity      string                      // see Identify
-	arrivals      bridgedRetainedTable        // see needlessEcho
+	// delivered detects duplicate QoS 2 deliveries to non-durable sessions.
+	delivered sessionstore.QoS2DedupCache
+	// identity identifies the cluster to connectors. It is set by SetIdentity.
+	identity string
+	// Detects retained messages that return through a two-way bridge.
+	bridgedRetained bridgedRetainedTable
 
-	links     atomic.Int64 // connections, accepted by CONNECT or not
-	connected atomic.Int64
-	proxied   atomic.Int64 // connections of clients that another node serves
-	// the owner that each shard has moved to last, see Moved
-	moved   [sessionstore.Shards]atomic.Uint64
-	closing atomic.Bool
-	wills   heldWills
-	short   atomic.Bool // of memory
-	reviews atomic.Uint32
-	// there was a subscription that does not reach all that its filter matches
-	limited   atomic.Bool
-	dropNotes dropLogTimes
+	connections atomic.Int64 // open connections, including ones without an accepted CONNECT
+	connected   atomic.Int64
+	proxied     atomic.Int64 // connections proxied to the node that owns their session
+	// shardOwners holds, for each session shard, the node most recently announced as its new owner.
+	shardOwners    [sessionstore.Shards]atomic.Uint64
+	closing        atomic.Bool
+	wills          heldWills
+	memoryPressure atomic.Bool   // true while memory use is above the threshold
+	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
+	recheckCount   atomic.Uint32
+	// hasRestrictedSubs is set once any subscription has been authorized for fewer messages than
+	// its filter matches.
+	hasRestrictedSubs atomic.Bool
 
-	// lanes[from][to] counts the deliveries that loop from has mailed to loop to and that were not
-	// delivered yet. While there are any, from delivers to clients of to by mail only. Behind the
-	// loops stand arrivals from other nodes.
-	lanes [][]paddedCount
+	drops      *drop.Reporter
+	dropTable  dropTable
+	dropLogged dropLogTimes
+
+	broadcasts broadcastState
 
 	workers struct {
 		sync.Mutex
@@ -145,54 +170,55 @@ type Broker struct {
 	running sync.WaitGroup
 }
 
-type paddedCount struct {
-	atomic.Int64
-	_ [56]byte
-}
-
-// New makes a broker on the loops of a poller. Start lets it work.
+// New returns a broker that runs on the event loops of poller. Call Start to start its background
+// work.
 func New(o Options, poller *netpoll.Poller) *Broker {
 	b := &Broker{
 		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
 		retained: retained.New(o.Retained), refusals: newRefusalTracker(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
-	b.historian, _ = o.Access.(RetainedAuthorCheck)
-	b.past.ctx, b.past.end = context.WithCancel(context.Background())
+	b.drops = drop.NewReporter((*dropObserver)(b))
+	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)
+	b.history.ctx, b.history.end = context.WithCancel(context.Background())
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
-	o.Limits.Session.Observer = (*dropRecorder)(b)
+	if o.MemoryLimit > 0 {
+		b.burstMemory = new(atomic.Int64)
+		b.burstMemory.Store(o.MemoryLimit / 4)
+	}
+	o.Limits.Session.Observer, o.Limits.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
 	b.limits.Store(&o.Limits)
 	b.serving.Store(&servedShards{allShards})
-	b.addLanes(len(b.loops))
+	if o.BroadcastFrom <= 0 {
+		b.o.BroadcastFrom = defaultBroadcastFrom
+	}
 	return b
 }
 
-// addLanes makes room for n more that mail to loops.
-func (b *Broker) addLanes(n int) {
-	for range n {
-		b.lanes = append(b.lanes, make([]paddedCount, len(b.loops)))
-	}
-}
-
-// awake is the time awake, in milliseconds: what sessions without a connection go by.
+// awake returns the awake time in milliseconds: a clock that stops while the process is suspended.
+// Offline sessions expire by this clock.
 func (b *Broker) awake() int64 {
 	_, awake := b.clock.At(time.Now())
 	return awake
 }
 
-// SetLimits changes the limits. What a client was told, and agreed to, when it connected holds for
-// it until it connects again; the others count at once. What is there already stays, though it be
-// more than l allows. l is not changed any more.
+// MaxTopicLevels returns the current value of Limits.MaxTopicLevels.
+func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
+
+// SetLimits replaces the limits. Limits that were negotiated with a client in CONNECT and CONNACK
+// stay in effect until it reconnects. All other limits apply immediately, but existing data that
+// exceeds them is kept. The caller must not modify l afterwards.
 func (b *Broker) SetLimits(l *Limits) {
-	l.Session.Observer = (*dropRecorder)(b)
+	l.Session.Observer, l.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
 	b.limits.Store(l)
 	b.retained.SetLimits(l.Retained)
 }
 
-// Start begins the work that no client asks for. Stop ends it.
+// Start starts the background goroutines for expiry, memory monitoring and $SYS topics. They run
+// until Stop is called.
 func (b *Broker) Start() {
 	b.running.Go(func() { b.expiry.Run(b.stop) })
-	b.running.Go(func() { b.sweep(b.stop) })
+	b.running.Go(func() { b.sweepRetained(b.stop) })
 	if b.o.MemoryLimit > 0 {
 		b.running.Go(func() { b.watchMemory(b.stop) })
 	}
@@ -201,86 +227,98 @@ func (b *Broker) Start() {
 	}
 }
 
-// ListenerInfo is what the connections of one listener have in common.
+// ListenerInfo holds the state shared by all connections of one listener.
 type ListenerInfo struct {
 	b        *Broker
-	listener string // its name
+	listener string // name of the listener
 }
 
-// Listener describes one by its name, for Accept.
+// Listener returns the ListenerInfo to pass to Accept for the named listener.
 func (b *Broker) Listener(name string) *ListenerInfo { return &ListenerInfo{b, name} }
 
-// Accept is the handler of a new connection.
+// Accept returns the handler for a new connection.
 func (b *Broker) Accept(c *netpoll.Conn, ln *ListenerInfo) netpoll.Handler {
-	b.links.Add(1)
+	b.connections.Add(1)
 	return &Connection{ListenerInfo: ln, conn: c, version: mqtt.V311}
 }
 
-// Stop says goodbye to every client, waits until their connections are closed or ctx is
-// done, and ends the broker's own work. Sessions are not ended by it.
+// Stop disconnects all clients, waits until their connections are closed or ctx is done, and stops
+// the background goroutines. It does not end sessions.
 func (b *Broker) Stop(ctx context.Context) error {
+	if b.owners != nil {
+		b.pauseShards(b.sessions.Shards(), false)
+	}
+	b.wills.publishing.Lock()
 	b.closing.Store(true)
-	b.past.end()
-	b.clients.each(b.dismiss)
+	b.wills.publishing.Unlock()
+	b.history.end()
+	b.clients.each(b.postShutdownDisconnect)
 	for _, l := range b.loops {
 		l.Do(b.announceStop)
 	}
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var err error
-	// members whose sessions are durable here may have no other owner before this node has ended
-	handover := time.Now().Add(finishTime)
-	for (b.connected.Load()+b.proxied.Load() > 0 || b.peers != nil && b.peers.Leftovers() && time.Now().Before(handover)) && err == nil {
+	// Limit the wait for messages that are being reassigned to other members of shared subscription
+	// groups. If such a member's durable session is on this node, no other node may take it over
+	// until this node has exited.
+	handover := time.Now().Add(drainTimeout)
+	for (b.connected.Load()+b.proxied.Load() > 0 || b.peers != nil && b.peers.IsReassigning() && time.Now().Before(handover)) && err == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			err = context.Cause(ctx)
 		}
 	}
+	if err == nil {
+		err = b.awaitBroadcasts(ctx)
+	}
 	close(b.stop)
 	b.running.Wait()
-	return errors.Join(err, b.settleSessions(ctx))
+	return errors.Join(err, b.waitForCommits(ctx))
 }
 
-// Stopped is closed when Stop has ended the broker's own work.
+// Stopped returns a channel that Stop closes when it stops the background goroutines.
 func (b *Broker) Stopped() <-chan struct{} { return b.stop }
 
-func (b *Broker) dismiss(c *Client) {
+func (b *Broker) postShutdownDisconnect(c *Client) {
 	if l := c.connection(); l != nil {
 		l.conn.Loop().Post((*disconnectAtStop)(l))
 	}
 }
 
-// disconnectAtStop is mail that ends a connection because the node stops.
+// disconnectAtStop is a task that closes a connection because the node is shutting down.
 type disconnectAtStop Connection
 
-func (d *disconnectAtStop) Mail(t *netpoll.Turn) {
+func (d *disconnectAtStop) RunTask(t *netpoll.Turn) {
 	l := (*Connection)(d)
-	if l.conn.Multiplexed() { // the server that the client sees goes on
-		(*disconnectAfterOwnerChange)(l).Mail(t)
+	if l.conn.Multiplexed() { // the client's own node keeps running
+		l.leaveSession(t)
 		return
 	}
-	l.dismiss(l.b.worker(t), l.b.o.ServerReference)
+	l.disconnectForShutdown(l.b.worker(t), l.b.o.ServerReference)
 }
 
-// dismiss tells the client that its server goes, and perhaps where another one is.
-func (c *Connection) dismiss(w *Worker, server string) {
-	if c.state != linkLive {
+// disconnectForShutdown closes the connection with Server shutting down (0x8B), or with Use another
+// server (0x9C) if server is not empty.
+func (c *Connection) disconnectForShutdown(w *Worker, server string) {
+	if c.state != connLive {
 		return
 	}
+	w.flushBroadcastsTo(c.client)
 	code := mqtt.ServerShuttingDown
 	if server != "" {
 		code = mqtt.UseAnotherServer
 	}
-	c.quit(w, code, "the server stops", server)
+	c.closeWithReason(w, code, "the server is shutting down", server)
 	c.detach(w)
 }
 
-// sweepStep is how many retained messages are looked at each second for expired ones.
+// sweepStep is the number of retained messages checked for expiry each second.
 const sweepStep = 10_000
 
-// sweep drops retained messages that have expired, some at a time.
-func (b *Broker) sweep(stop <-chan struct{}) {
+// sweepRetained incrementally removes expired retained messages until stop is closed.
+func (b *Broker) sweepRetained(stop <-chan struct{}) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
@@ -298,29 +336,19 @@ func (b *Broker) newClient(id string) *Client {
 	return &Client{sess: session.New(&b.limits.Load().Session, id)}
 }
 
-func (b *Broker) lane(from, to int) *paddedCount { return &b.lanes[from][to] }
-
-func (b *Broker) keepWorker(w *Worker) {
+func (b *Broker) registerWorker(w *Worker) {
 	b.workers.Lock()
 	b.workers.all = append(b.workers.all, w)
 	b.workers.Unlock()
 }
 
-// Count is the total of one count over all workers.
+// Count returns the sum of counter c over all workers.
 func (b *Broker) Count(c Counter) uint64 {
 	b.workers.Lock()
 	defer b.workers.Unlock()
 	var n uint64
 	for _, w := range b.workers.all {
 		n += w.stats.counts[c].Load()
-	}
-	return n
-}
-
-func (b *Broker) dropped() uint64 {
-	var n uint64
-	for _, c := range []Counter{DroppedSlow, DroppedQueueFull, DroppedExpired, DroppedTooLarge, DroppedNode} {
-		n += b.Count(c)
 	}
 	return n
 }

@@ -9,30 +9,30 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// patience is how long a test waits for what must come.
+// patience is the timeout for events that a test expects.
 const patience = 20 * time.Second
 
-// sessionLimits offer everything, and bound what grows.
+// sessionLimits enables all protocol features and sets finite limits.
 var sessionLimits = session.Limits{
 	ReceiveMaximum: 1024, MaxPacketSize: 1 << 20, TopicAliasMaximum: 32, MaximumQoS: 2,
 	RetainAvailable: true, WildcardAvailable: true, SubscriptionIDAvailable: true, SharedAvailable: true,
 	MaxInflight: 1024, MaxQueued: 100_000, MaxQueuedBytes: 64 << 20, MaxSessionExpiry: session.Never, MaxSubscriptions: 100_000,
 }
 
-// rig is a broker on loops of its own, listening on loopback.
+// rig is a test broker with its own event loops, listening on the loopback interface.
 type rig struct {
 	*Broker
 	addr string
 }
 
-// Publish publishes a message of the broker itself, and gives the number of subscriptions that
-// matched.
+// Publish publishes a message as the broker itself and returns the number of matching
+// subscriptions.
 func (r *rig) Publish(m *message.Message) (receivers int, err error) {
 	r.poller.Turn(func(t *netpoll.Turn) { receivers, err = r.worker(t).Begin(m).publish() })
 	return receivers, err
@@ -43,7 +43,7 @@ func newRig(tb testing.TB, change func(*Options)) *rig {
 	return startRig(tb, change, func(*Broker) {})
 }
 
-// startRig makes a rig. prepare is called with the broker before it is started.
+// startRig starts a test broker. prepare is called with the broker before it starts.
 func startRig(tb testing.TB, change func(*Options), prepare func(*Broker)) *rig {
 	tb.Helper()
 	o := Options{
@@ -81,7 +81,7 @@ func startRig(tb testing.TB, change func(*Options), prepare func(*Broker)) *rig 
 	return &rig{b, ln.Addr().String()}
 }
 
-// peer is a client that writes and reads packets.
+// peer is a test client that writes and reads raw packets.
 type peer struct {
 	tb  testing.TB
 	c   net.Conn
@@ -90,7 +90,7 @@ type peer struct {
 	ack mqtt.Connack
 }
 
-// open makes a connection and sends nothing.
+// open opens a connection without sending a CONNECT.
 func (r *rig) open(tb testing.TB, v mqtt.Version) *peer {
 	tb.Helper()
 	c, err := net.Dial("tcp", r.addr)
@@ -101,15 +101,15 @@ func (r *rig) open(tb testing.TB, v mqtt.Version) *peer {
 	return &peer{tb: tb, c: c, r: bufio.NewReader(c), v: v}
 }
 
-// find gives the client of an identifier.
+// find returns the client with the given identifier.
 func (r *rig) find(id string) *Client { return r.clients.find(id) }
 
-// link is the connection of a client that is connected.
+// link returns the connection of a connected client.
 func (r *rig) link(id string) *Connection {
 	c := r.find(id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.link
+	return c.activeConn
 }
 
 // dial connects a client. change may be nil.
@@ -135,7 +135,7 @@ func (p *peer) write(b []byte) {
 	}
 }
 
-// read takes the next packet, which must be of a type.
+// read reads the next packet and fails the test unless it has the wanted type.
 func (p *peer) read(want mqtt.Type, decode func(mqtt.Version, byte, []byte) error) {
 	p.tb.Helper()
 	p.c.SetReadDeadline(time.Now().Add(patience))
@@ -171,7 +171,7 @@ func (p *peer) publish(m mqtt.Publish) {
 	}
 }
 
-// next takes the next PUBLISH, and acknowledges one of QoS 1.
+// next reads the next PUBLISH and acknowledges it if it has QoS 1.
 func (p *peer) next() *mqtt.Publish {
 	p.tb.Helper()
 	m := new(mqtt.Publish)
@@ -182,14 +182,15 @@ func (p *peer) next() *mqtt.Publish {
 	return m
 }
 
-// quiet makes sure that nothing is on its way: the next packet answers a ping.
+// quiet checks that no packet is pending: it sends a PINGREQ and expects PINGRESP as the next
+// packet.
 func (p *peer) quiet() {
 	p.tb.Helper()
 	p.write((*mqtt.Pingreq)(nil).Append(nil, p.v))
 	p.read(mqtt.PINGRESP, (&mqtt.Pingresp{}).Decode)
 }
 
-// closed waits for the broker to close the connection, and gives the last packet before.
+// closed waits for the broker to close the connection and returns the last packet received.
 func (p *peer) closed() (last mqtt.Header, body []byte) {
 	p.tb.Helper()
 	p.c.SetReadDeadline(time.Now().Add(patience))

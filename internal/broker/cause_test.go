@@ -9,30 +9,31 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// book is a log that can be read while it is written.
-type book struct {
+// logBuffer is a log buffer that can be read while it is being written.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (b *book) Write(p []byte) (int, error) {
+func (b *logBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text.Write(p)
 }
 
-func (b *book) String() string {
+func (b *logBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text.String()
 }
 
-// await gives the first line that has all words.
-func (b *book) await(t *testing.T, words ...string) string {
+// await waits for a log line that contains all the words, and returns it.
+func (b *logBuffer) await(t *testing.T, words ...string) string {
 	t.Helper()
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(time.Millisecond) {
 	lines:
@@ -49,10 +50,10 @@ func (b *book) await(t *testing.T, words ...string) string {
 	return ""
 }
 
-// logged starts a rig that writes down everything it logs.
-func logged(t *testing.T, change func(*Options)) (*rig, *book) {
+// logged starts a test broker and captures its log.
+func logged(t *testing.T, change func(*Options)) (*rig, *logBuffer) {
 	t.Helper()
-	log := new(book)
+	log := new(logBuffer)
 	return newRig(t, func(o *Options) {
 		o.Log = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 		if change != nil {
@@ -61,19 +62,19 @@ func logged(t *testing.T, change func(*Options)) (*rig, *book) {
 	}), log
 }
 
-// Why a connection ended is told apart in the log and in what is counted.
-func TestCauses(t *testing.T) {
+// The log and the counters distinguish the causes of a disconnect.
+func TestDisconnectCausesAreLoggedAndCounted(t *testing.T) {
 	t.Parallel()
 	for want, end := range map[session.DisconnectCause]func(r *rig, p *peer){
-		session.Goodbye:          func(_ *rig, p *peer) { p.write((&mqtt.Disconnect{}).Append(nil, mqtt.V5)) },
-		session.Lost:             func(_ *rig, p *peer) { p.c.Close() },
-		session.KeepAliveExpired: func(*rig, *peer) {},
-		session.TakenOver:        func(r *rig, _ *peer) { r.dial(t, mqtt.V5, "x", nil) },
-		session.Misbehaved:       func(_ *rig, p *peer) { p.write((&mqtt.Connect{Version: mqtt.V5}).Append(nil, mqtt.V5)) },
+		session.ClientDisconnected: func(_ *rig, p *peer) { p.write((&mqtt.Disconnect{}).Append(nil, mqtt.V5)) },
+		session.Lost:               func(_ *rig, p *peer) { p.c.Close() },
+		session.KeepAliveExpired:   func(*rig, *peer) {},
+		session.TakenOver:          func(r *rig, _ *peer) { r.dial(t, mqtt.V5, "x", nil) },
+		session.ProtocolViolation:  func(_ *rig, p *peer) { p.write((&mqtt.Connect{Version: mqtt.V5}).Append(nil, mqtt.V5)) },
 		session.OverLimit: func(_ *rig, p *peer) {
 			p.write((&mqtt.Publish{Topic: []byte("a"), Payload: make([]byte, 2000)}).Append(nil, mqtt.V5))
 		},
-		session.ShuttingDown: func(r *rig, _ *peer) { r.dismiss(r.find("x")) },
+		session.ShuttingDown: func(r *rig, _ *peer) { r.postShutdownDisconnect(r.find("x")) },
 	} {
 		t.Run(want.String(), func(t *testing.T) {
 			t.Parallel()
@@ -93,7 +94,7 @@ func TestCauses(t *testing.T) {
 	}
 }
 
-// The log names a client whose messages are dropped, and does not name it for each of them.
+// The log names a client whose messages are dropped, but not once per message.
 func TestDropsAreLogged(t *testing.T) {
 	r, log := logged(t, func(o *Options) { o.Session.MaxQueued = 1 })
 	away := r.dial(t, mqtt.V5, "away", func(c *mqtt.Connect) {
@@ -107,11 +108,11 @@ func TestDropsAreLogged(t *testing.T) {
 	for range 50 {
 		p.publish(mqtt.Publish{Topic: []byte("a/b"), QoS: 1, PacketID: 1})
 	}
-	line := log.await(t, "messages are dropped", "client=away", `reason="queue full"`, "topic=a/b")
-	if all := log.String(); strings.Count(all, "messages are dropped") != 1 {
+	line := log.await(t, "messages dropped", "client=away", `reason="queue full"`, "topic=a/b")
+	if all := log.String(); strings.Count(all, "messages dropped") != 1 {
 		t.Errorf("more than once: %s", line)
 	}
-	if n := r.Count(DroppedQueueFull); n != 49 {
+	if n := r.drops.Count(drop.SessionQueueFull); n != 49 {
 		t.Errorf("%d dropped, want 49", n)
 	}
 }

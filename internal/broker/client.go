@@ -4,141 +4,176 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// Client is one client identifier: its session and, while it is connected, its link.
-// It lives in the registry from the first CONNECT until its session has ended, across
-// any number of connections.
+// Client holds the state of one client identifier: its session and, while it is online, its
+// connection. It stays in the registry from the first CONNECT until the session ends, across any
+// number of connections.
 type Client struct {
-	// loop is the index of the loop that had the client's last connection. Messages mailed
-	// to that loop are the reason that it stays after the connection is gone (see lanes).
-	loop atomic.Int32
-	// flags are written by who holds mu. Readers that only prefer one or the other take no lock.
-	flags atomic.Uint32
+	// state packs the flags, loopIndex and lastBroadcast, to keep the struct in its size class. It
+	// is written with mu held. It may be read without the lock if a stale value is acceptable.
+	state atomic.Uint64
 
 	mu sync.Mutex
-	// guarded by mu:
-	link *Connection // nil while not connected
-	// since numbers the last connection among those of all nodes, see WorkerPeers.Connected; 0 on a
-	// node alone.
-	since uint64
-	// rare is nil for a client that never had any of them.
+	// The following fields are guarded by mu.
+	activeConn *Connection // nil while the client is offline
+	// connNumber orders the client's last connection among its connections to all nodes; a later
+	// connection has a higher number. It is 0 on a standalone node.
+	connNumber uint64
+	// rare is nil until the client needs one of its fields.
 	rare *rareClientFields
-	// durable is nil unless the session outlives the process.
+	// durable is nil unless the session is stored on disk.
 	durable *durableSession
-	// sess needs no lock for ClientID, Sender and Load, nor does the link for KeepAlive.
+	// sess is the MQTT session. Its ClientID, Sender and Load methods need no lock, and the
+	// client's connection may also call KeepAlive without it.
 	sess session.Session
 }
 
 // clientFlag is a bit in the flags of a Client.
-type clientFlag uint32
+type clientFlag uint8
 
 const (
-	online      clientFlag = 1 << iota // it has a connection
-	isDurable                          // durable is set
-	willGuarded                        // another node publishes the will if this one is lost
-	dead                               // no longer in the registry; claim again
+	online            clientFlag = 1 << iota // the client has a connection
+	isDurable                                // Client.durable is not nil
+	willGuarded                              // a peer publishes the will if this node fails
+	willInGrace                              // any reconnect cancels the will; see will_grace.go
+	hasPrefixedFilter                        // a filter has differed from its routingFilter
+	// dead means that the client was removed from the registry. Code that sees this flag must look
+	// the client identifier up again.
+	dead
 )
 
-func (c *Client) is(t clientFlag) bool { return c.flags.Load()&uint32(t) != 0 }
+func (c *Client) hasFlag(t clientFlag) bool { return c.state.Load()&uint64(t) != 0 }
 
-// mark says whether a trait holds from now on. The caller holds c.mu.
-func (c *Client) mark(t clientFlag, holds bool) {
+// setFlag sets or clears flag t. The caller must hold c.mu.
+func (c *Client) setFlag(t clientFlag, holds bool) {
 	if holds {
-		c.flags.Or(uint32(t))
+		c.state.Or(uint64(t))
 	} else {
-		c.flags.And(^uint32(t))
+		c.state.And(^uint64(t))
 	}
 }
 
-// rareClientFields holds the fields that most clients never need, so that an idle client spends one
-// pointer on them.
+// Client.state holds 8 bits of flags, 12 bits of loop index and 44 bits of broadcast number.
+const (
+	loopShift, broadcastShift = 8, 20
+	loopMask                  = 1<<broadcastShift - 1<<loopShift
+)
+
+// loopIndex returns the index of the event loop that served the client's last connection.
+func (c *Client) loopIndex() int { return int(c.state.Load() & loopMask >> loopShift) }
+
+// setLoopIndex sets the result of loopIndex. The caller must hold c.mu.
+func (c *Client) setLoopIndex(i int) { c.state.Store(c.state.Load()&^loopMask | uint64(i)<<loopShift) }
+
+// lastBroadcast returns the number up to which broadcasts have been delivered to the client. newest
+// is the number of the node's newest broadcast, which supplies the bits that are not stored.
+func (c *Client) lastBroadcast(newest uint64) uint64 {
+	return newest - (newest-c.state.Load()>>broadcastShift)&(1<<(64-broadcastShift)-1)
+}
+
+// setLastBroadcast sets the result of lastBroadcast. The caller must hold c.mu.
+func (c *Client) setLastBroadcast(n uint64) {
+	c.state.Store(c.state.Load()&(1<<broadcastShift-1) | n<<broadcastShift)
+}
+
+// rareClientFields holds the fields that most clients never need, so that they cost an idle client
+// only one pointer.
 type rareClientFields struct {
-	// granted is what the client may do, as it was found when it connected last; nil: everything.
-	// The link reads it without the lock.
-	granted Rights
-	// spans are those of messages that have no answer yet; nil on a node without a Tracer.
+	// rights holds the client's current permissions; nil allows everything. The client's connection
+	// reads it without the lock.
+	rights Rights
+	// spans holds the telemetry spans of the client's unacknowledged publishes. It is nil if
+	// tracing is disabled.
 	spans []openSpan
-	// who is whom the client logged in as when it connected last; nil: nobody in particular.
-	who *ClientIdentity
-	// signature is who, as RetainedAuthorCheck has it; nil: nobody has asked.
-	signature atomic.Pointer[string]
+	// identity is the identity of the client's last login, or nil for an anonymous client.
+	identity *ClientIdentity
+	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed.
+	cachedAuthor atomic.Pointer[string]
 	// consuming is nil unless the client consumes from durable queues.
 	consuming QueueConsumers
-	// replay is nil unless a subscription is still to get retained messages.
+	// replay is nil unless retained messages are still being sent for a subscription.
 	replay *retainedReplay
-	// news is nil unless there is a replay.
-	news *topicsSentDuringReplay
-	// rewinding are the subscriptions that have not caught up; it is the first one's turn.
+	// sentDuringReplay tracks the topics on which the client received a live retained message while
+	// its stored retained messages were still being sent.
+	sentDuringReplay *topicsSentDuringReplay
+	// rewinding lists the unfinished replays from history. Only the first one is active.
 	rewinding []*historyRewind
+	// interrupted lists the interrupted replays from history. The notice of their missing messages
+	// is sent again on the client's next connection.
+	interrupted []*historyRewind
 }
 
 var noRareFields rareClientFields
 
-// has gives the extras to read.
-func (c *Client) has() *rareClientFields {
+// readRare returns the rarely used fields without allocating them. The result must not be modified.
+func (c *Client) readRare() *rareClientFields {
 	if c.rare == nil {
 		return &noRareFields
 	}
 	return c.rare
 }
 
-// gets gives the extras to write. The caller holds c.mu.
-func (c *Client) gets() *rareClientFields {
+// ensureRare returns the rarely used fields for writing, and allocates them if necessary. The
+// caller must hold c.mu.
+func (c *Client) ensureRare() *rareClientFields {
 	if c.rare == nil {
 		c.rare = new(rareClientFields)
 	}
 	return c.rare
 }
 
-// subscription is what the router holds: the very object that is in the session's list.
+// subscription is the element type of the router. The router and the session point to the same
+// object.
 type subscription = session.Subscription
 
-// owner is the client whose subscription it is.
+// owner returns the client that s belongs to.
 func owner(s *subscription) *Client { return s.Owner.(*Client) }
 
-// load is how many messages the client has that it did not acknowledge or that wait
-// for it; read without a lock, so it may be a moment old.
+// load returns the number of the client's in-flight and queued messages. It takes no lock, so the
+// value may be slightly stale.
 func (c *Client) load() int { return c.sess.Load() }
 
 func (c *Client) id() string { return c.sess.ClientID() }
 
-// ID is the client identifier.
+// ID returns the client identifier.
 func (c *Client) ID() string { return c.id() }
 
-// Lock holds the client's mutex, which guards all that is said of it, as long as Unlock is not
-// called. ARCHITECTURE.md has the order of locks.
+// Lock locks the client's mutex, which guards its session and connection state. See
+// docs/design/locking.md for the lock order.
 func (c *Client) Lock() { c.mu.Lock() }
 
-// Unlock ends Lock.
+// Unlock unlocks the client's mutex.
 func (c *Client) Unlock() { c.mu.Unlock() }
 
-// Session is the client's session. The caller holds the mutex, as of the following.
+// Session returns the client's session. The caller must hold the client's mutex.
 func (c *Client) Session() *session.Session { return &c.sess }
 
-// Connection is that of the client, nil while it is away.
-func (c *Client) Connection() *Connection { return c.link }
+// Connection returns the client's connection, or nil if it is offline. The caller must hold the
+// client's mutex.
+func (c *Client) Connection() *Connection { return c.activeConn }
 
-// Consumers is what the client has that consumes from queues, nil for nothing.
-func (c *Client) Consumers() QueueConsumers { return c.has().consuming }
+// Consumers returns the client's queue consumers, or nil if it has none. The caller must hold the
+// client's mutex.
+func (c *Client) Consumers() QueueConsumers { return c.readRare().consuming }
 
-// SetConsumers changes it.
+// SetConsumers replaces the client's queue consumers. The caller must hold the client's mutex.
 func (c *Client) SetConsumers(g QueueConsumers) {
 	if g != nil || c.rare != nil {
-		c.gets().consuming = g
+		c.ensureRare().consuming = g
 	}
 }
 
-// ready tells whether the client's connection takes more: less than limit bytes wait for the
-// client to read. The caller holds c.mu.
+// ready reports whether the client is online and has fewer than limit bytes in its outbound buffer.
+// The caller must hold c.mu.
 func (c *Client) ready(limit int) bool {
-	return c.link != nil && c.link.conn.Backlog() < limit
+	return c.activeConn != nil && c.activeConn.conn.Backlog() < limit
 }
 
-// connection gives the client's present connection, or nil. The caller does not hold c.mu.
+// connection returns the client's current connection, or nil. The caller must not hold c.mu.
 func (c *Client) connection() *Connection {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.link
+	return c.activeConn
 }

@@ -8,63 +8,66 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Operators look for clients among a million of them. The registry is walked in the order of a
-// hash, which holds while the process lives, a bounded piece at a time, and each client is locked
-// for itself: nobody waits for who looks. Who subscribes to something is known to the router, so
-// that nobody else is looked at.
+// This file implements the client search of the admin API, which must work with a million clients
+// without blocking them. Each call scans a bounded part of the registry and locks one client at a
+// time. Clients are ordered by a hash that is stable for the life of the process. A search by topic
+// or filter uses the router to find the candidates instead of scanning.
 
-// ClientInfo is what operators see of a client.
+// ClientInfo summarizes a client for operators.
 type ClientInfo struct {
 	ID   string
-	User string // that it logged in as; "" for nobody in particular
+	User string // authenticated username; empty for an anonymous client
 
-	// Of its connection, if it has one.
+	// The next five fields describe the current connection, if the client has one.
 	Connected bool
-	Remote    net.Addr // nil if the connection is just going
+	Remote    net.Addr // nil if the connection is closing
 	Listener  string
-	KeepAlive uint16 // seconds
-	Since     int64  // node time
+	KeepAlive uint16 // in seconds
+	Since     int64  // when the connection was accepted, in milliseconds on the node's clock
 
-	Version mqtt.Version // of the last connection
+	Version mqtt.Version // protocol version of the last connection
 	Expiry  uint32       // session expiry interval in seconds
-	// milliseconds that a session without a connection still has; -1: it does not end by itself
+	// EndsIn is the time until an offline session expires, in milliseconds, or -1 if it never
+	// expires.
 	EndsIn        int64
 	Subscriptions int
 	InFlight      int // messages sent and not acknowledged
 	Waiting       int // messages not sent yet
 }
 
-// ClientQuery says which clients are looked for. What is not set does not matter.
+// ClientQuery selects clients. A client must match all fields that are set.
 type ClientQuery struct {
-	Prefix    string // of the client identifier
-	ID        string
-	User      string
-	Address   netip.Prefix
-	Filter    string // of a subscription, as the client sent it
-	Topic     string // that a subscription matches
-	Connected *bool
-	Lasting   bool // the session outlives its connection
-	Waiting   int  // messages that wait for the client, at least
+	Prefix     string // prefix of the client identifier
+	ID         string
+	User       string
+	Address    netip.Prefix
+	Filter     string // exact filter of a subscription, as the client sent it
+	Topic      string // topic that one of the client's subscriptions must match
+	Connected  *bool
+	Persistent bool // only clients with a persistent session
+	Waiting    int  // minimum number of queued messages
 }
 
-// mostLooked is how many clients one call looks at, some 10 ms when all of them are in question.
-const mostLooked = 20_000
+// maxClientScan is the number of clients that one call scans. That takes about 10 ms if all of them
+// are candidates.
+const maxClientScan = 20_000
 
-// mostAsked is the same of a search by address, which is asked of the kernel.
-const mostAsked = mostLooked / 4
+// maxAddressScan replaces maxClientScan in a search by address, which needs a system call for each
+// client.
+const maxAddressScan = maxClientScan / 4
 
-// Clients gives clients that match, limit at most, from a place on: 0 is the beginning, and next is
-// where to go on, 0 at the end. There may be few of them, or none, and more to come: one call looks
-// at a part of the registry.
+// Clients returns up to limit clients that match q, starting at cursor from. Pass 0 for the first
+// page. next is the cursor of the next page, or 0 after the last page. Each call scans only part of
+// the registry, so a page can be short or empty although more matches follow.
 func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientInfo, next uint64) {
-	next = b.look(q, from, func(c *Client) bool {
+	next = b.scanCandidates(q, from, func(c *Client) bool {
 		if len(list) == limit {
 			return false
 		}
@@ -76,29 +79,32 @@ func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientI
 	return list, next
 }
 
-// look visits clients that may match a query, from a place on, until visit gives false. It gives
-// where to go on, 0 at the end.
-func (b *Broker) look(q *ClientQuery, from uint64, visit func(*Client) bool) (next uint64) {
+// scanCandidates calls visit for the clients that may match q, starting at cursor from, until visit
+// returns false. It returns the cursor to continue from, or 0 at the end.
+func (b *Broker) scanCandidates(q *ClientQuery, from uint64, visit func(*Client) bool) (next uint64) {
 	if q.ID != "" {
 		if c := b.clients.find(q.ID); c != nil && !visit(c) {
-			return 1 // anything but the end
+			return 1 // any nonzero cursor, since 0 means the end
 		}
 		return 0
 	}
 	if list, few := b.subscribers(q); few {
-		return b.clients.inOrder(list, from, visit)
+		return b.clients.visitInOrder(list, from, visit)
 	}
-	most := mostLooked
+	most := maxClientScan
 	if q.Address.IsValid() {
-		most = mostAsked
+		most = maxAddressScan
 	}
-	return b.clients.walk(from, most, q.mayBe, visit)
+	return b.clients.walk(from, most, q.mayMatch, visit)
 }
 
-// subscribers gives the clients whose subscriptions match the topic of a query or, since a filter
-// matches itself, its filter, and perhaps some more. It does not if the query has neither, if the
-// router does not know such subscriptions, which are those to queues, or if there are so many that
-// a walk meets them soon.
+// subscribers uses the router to find a superset of the clients that match the query's topic or
+// filter. A filter can be looked up like a topic because it matches itself.
+//
+// few is false if the caller must scan the registry instead, which is the case if:
+//   - the query has no topic or filter;
+//   - the name starts with "$", because queue subscriptions are not in the router; or
+//   - so many clients match that a scan finds them quickly.
 func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
 	name := q.Topic
 	if _, rest, _, err := topic.ParseShared(q.Filter); err == nil && q.Filter != "" {
@@ -111,7 +117,7 @@ func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
 	b.router.Match([]byte(name), &found)
 	take := func(s *subscription) bool {
 		list = append(list, owner(s))
-		return len(list) <= mostLooked
+		return len(list) <= maxClientScan
 	}
 	for _, set := range found.Sets {
 		set.Each(take)
@@ -119,18 +125,18 @@ func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
 	for _, g := range found.Groups {
 		g.Members.Each(take)
 	}
-	return list, len(list) <= mostLooked
+	return list, len(list) <= maxClientScan
 }
 
-// mayBe tells at little cost that a client is not one that is looked for: most of them are not, and
-// each thing of theirs that is read is a wait for memory.
-func (q *ClientQuery) mayBe(c *Client) bool {
-	if q.Connected != nil && *q.Connected != c.is(online) || q.Address.IsValid() && !c.is(online) {
+// mayMatch is a cheap prefilter that returns false if c cannot match the query. It reads as few
+// fields as possible, because most clients do not match and each field can cost a cache miss.
+func (q *ClientQuery) mayMatch(c *Client) bool {
+	if q.Connected != nil && *q.Connected != c.hasFlag(online) || q.Address.IsValid() && !c.hasFlag(online) {
 		return false
 	}
 	if q.User != "" {
 		c.mu.Lock()
-		who := c.has().who
+		who := c.readRare().identity
 		c.mu.Unlock()
 		if who == nil || who.User != q.User {
 			return false
@@ -139,23 +145,23 @@ func (q *ClientQuery) mayBe(c *Client) bool {
 	return (q.Waiting == 0 || c.load() >= q.Waiting) && strings.HasPrefix(c.id(), q.Prefix)
 }
 
-// inspect describes a client if it is one that is looked for.
+// inspect returns the ClientInfo of c and reports whether c matches q.
 func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	if !strings.HasPrefix(c.id(), q.Prefix) {
 		return info, false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	l := c.link
-	if c.is(dead) || q.Connected != nil && *q.Connected != (l != nil) {
+	l := c.activeConn
+	if c.hasFlag(dead) || q.Connected != nil && *q.Connected != (l != nil) {
 		return info, false
 	}
 	head := c.sess.Head()
 	info = ClientInfo{ID: c.id(), Version: head.Version, Expiry: head.Expiry, Subscriptions: c.sess.Subscriptions()}
-	if who := c.has().who; who != nil {
+	if who := c.readRare().identity; who != nil {
 		info.User = who.User
 	}
-	if q.User != "" && info.User != q.User || q.Lasting && info.Expiry == 0 || !subscribes(&c.sess, q) {
+	if q.User != "" && info.User != q.User || q.Persistent && info.Expiry == 0 || !hasMatchingSubscription(&c.sess, q) {
 		return info, false
 	}
 	if info.InFlight, info.Waiting = c.sess.Outgoing(); info.Waiting < q.Waiting {
@@ -168,13 +174,13 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 		return info, !q.Address.IsValid()
 	}
 	info.Connected, info.Listener, info.KeepAlive = true, l.listener, c.sess.KeepAlive()
-	info.Since = int64(l.sinceSeconds)*1000 + int64(l.sinceMillis)
+	info.Since = int64(l.sinceSeconds)*1000 + 4*int64(l.sinceFraction)
 	info.Remote = l.conn.RemoteAddr()
 	return info, !q.Address.IsValid() || info.Remote != nil && q.Address.Contains(fairshare.AddressOf(info.Remote))
 }
 
-// subscribes tells whether a session has a subscription that is looked for.
-func subscribes(s *session.Session, q *ClientQuery) bool {
+// hasMatchingSubscription reports whether the session's subscriptions satisfy q.Filter and q.Topic.
+func hasMatchingSubscription(s *session.Session, q *ClientQuery) bool {
 	if q.Filter != "" && s.Subscription(q.Filter) == nil {
 		return false
 	}
@@ -182,33 +188,33 @@ func subscribes(s *session.Session, q *ClientQuery) bool {
 		return true
 	}
 	for sub := range s.All() {
-		if history.Reaches(sub.Filter, q.Topic) {
+		if history.SubscriptionMatches(sub.Filter, q.Topic) {
 			return true
 		}
 	}
 	return false
 }
 
-// SubscriptionInfo is what operators see of a subscription.
+// SubscriptionInfo describes a subscription for operators.
 type SubscriptionInfo struct {
 	Client string
 	Filter string // as the client sent it
 	session.SubOptions
 }
 
-// SubscriptionCursor is where a list of subscriptions goes on: at a client, behind so many of its
-// own.
+// SubscriptionCursor is a position in a paginated list of subscriptions. Client is a cursor as
+// returned by Broker.Clients, and Skip is the number of that client's subscriptions to skip.
 type SubscriptionCursor struct {
 	Client uint64
-	Behind int
+	Skip   int
 }
 
-// Subscriptions gives those of the clients that match, and of these, if the query names a filter or
-// a topic, only what has to do with it. Pages are as of Clients.
+// Subscriptions returns the subscriptions of the clients that match q. If q has a filter or a
+// topic, only the subscriptions that match it are returned. Pagination works as in Clients.
 func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit int) (list []SubscriptionInfo, next SubscriptionCursor) {
-	next.Client = b.look(q, from.Client, func(c *Client) bool {
-		skip := from.Behind
-		from.Behind = 0
+	next.Client = b.scanCandidates(q, from.Client, func(c *Client) bool {
+		skip := from.Skip
+		from.Skip = 0
 		if !strings.HasPrefix(c.id(), q.Prefix) {
 			return true
 		}
@@ -216,11 +222,11 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 		defer c.mu.Unlock()
 		n := 0
 		for s := range c.sess.All() {
-			if n++; n <= skip || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.Reaches(s.Filter, q.Topic) {
+			if n++; n <= skip || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.SubscriptionMatches(s.Filter, q.Topic) {
 				continue
 			}
 			if len(list) == limit {
-				next.Behind = n - 1
+				next.Skip = n - 1
 				return false
 			}
 			list = append(list, SubscriptionInfo{c.id(), s.Filter, s.SubOptions})
@@ -230,8 +236,9 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 	return list, next
 }
 
-// walk visits clients that mayBe lets through, from a place on, until visit gives false: that
-// client is where to go on. It looks at some more than most, and gives 0 at the end.
+// walk calls visit for each client that passes the prefilter, starting at cursor from. It stops
+// when visit returns false, or at the end of a registry shard once the scan limit is reached. It
+// returns the cursor of the first client not yet accepted by visit, or 0 at the end.
 func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) bool) (next uint64) {
 	var batch []*Client
 	for i := from >> rankBits; i < registryShards; i++ {
@@ -249,15 +256,16 @@ func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) 
 		s.mu.Unlock()
 		most -= len(batch)
 		batch = slices.DeleteFunc(batch, func(c *Client) bool { return !mayBe(c) })
-		if next = r.inOrder(batch, from, visit); next != 0 {
+		if next = r.visitInOrder(batch, from, visit); next != 0 {
 			return next
 		}
 	}
 	return 0
 }
 
-// inOrder visits each of some clients as walk does.
-func (r *clientRegistry) inOrder(list []*Client, from uint64, visit func(*Client) bool) (next uint64) {
+// visitInOrder calls visit for the clients in list in cursor order, skipping duplicates. The cursor
+// and the result are as in walk.
+func (r *clientRegistry) visitInOrder(list []*Client, from uint64, visit func(*Client) bool) (next uint64) {
 	type ranked struct {
 		c    *Client
 		rank uint64
@@ -279,33 +287,35 @@ func (r *clientRegistry) inOrder(list []*Client, from uint64, visit func(*Client
 	return 0
 }
 
-// rankBits are those of the place of a client within its shard of the registry: its hash has them
-// left.
+// rankBits is the number of low bits in a cursor that order the clients within a registry shard.
+// The high bits hold the shard index.
 const rankBits = 56
 
-// ClientDetail is one client, with the beginning of all its lists.
+// ClientDetail describes one client, including its first subscriptions and messages.
 type ClientDetail struct {
 	ClientInfo
-	Will          *session.Will // nil for none; not to be changed
+	Will          *session.Will // nil if the client has no will message; must not be modified
 	Subscriptions []SubscriptionInfo
 	Messages      []MessageInfo
-	WaitingBytes  int // of memory
-	// Window is how many messages may be in flight, MaxWaiting how many may wait, and
-	// Unacknowledged the node time since which none was acknowledged; 0: none is to be.
+	WaitingBytes  int // memory used by queued messages
+	// Window is the maximum number of in-flight messages, and MaxWaiting the maximum number of
+	// queued messages. Unacknowledged is the time on the node's clock since which the client has
+	// acknowledged no message, or 0 if no message is in flight.
 	Window, MaxWaiting int
 	Unacknowledged     int64
 }
 
-// MessageInfo is a message that a client is to have.
+// MessageInfo describes a message that is queued or in flight for a client.
 type MessageInfo struct {
-	Topic     string // "" if the client has it, and only the end of the exchange is missing
+	Topic     string // empty if the client has received the message and only PUBCOMP is pending
 	QoS       byte
-	Bytes     int    // of topic, properties and payload
-	PacketID  uint16 // 0: it waits
-	Published int64  // as the history has it; 0: that is not known
+	Bytes     int    // total size of topic, properties and payload
+	PacketID  uint16 // 0 if the message is still queued
+	Published int64  // publish time as recorded in the message history; 0 if unknown
 }
 
-// Client describes a client, with most items of each list; nil if there is none of that identifier.
+// Client returns the details of the client with the given identifier, or nil if there is none. The
+// second argument limits the length of each list.
 func (b *Broker) Client(id string, most int) *ClientDetail {
 	c := b.clients.find(id)
 	if c == nil {
@@ -319,7 +329,7 @@ func (b *Broker) Client(id string, most int) *ClientDetail {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d.WaitingBytes, _ = c.sess.Footprint()
-	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.Unacknowledged()
+	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.UnacknowledgedSince()
 	all := c.sess.Snapshot()
 	d.Will = all.Will
 	for _, s := range all.Subscriptions[:min(most, len(all.Subscriptions))] {

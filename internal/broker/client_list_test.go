@@ -6,11 +6,12 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// listed gives the identifiers of all clients that match, in pages of a size, sorted.
+// listed returns the sorted identifiers of all matching clients, fetched in pages of the given
+// size.
 func (r *rig) listed(t *testing.T, q ClientQuery, limit int) (all []string) {
 	t.Helper()
 	for next := uint64(0); ; {
@@ -28,7 +29,8 @@ func (r *rig) listed(t *testing.T, q ClientQuery, limit int) (all []string) {
 	}
 }
 
-// Each client is on one page, whatever the size of the pages, and filters leave out the others.
+// Each matching client appears on exactly one page for any page size, and the query excludes all
+// other clients.
 func TestClientsAreListed(t *testing.T) {
 	r := newRig(t, nil)
 	var want []string
@@ -50,7 +52,7 @@ func TestClientsAreListed(t *testing.T) {
 			sender = p
 		}
 	}
-	for id := range uint16(2) { // the second one waits for the client that takes one at a time
+	for id := range uint16(2) { // the second message is queued for the client whose window is 1
 		sender.publish(mqtt.Publish{Topic: []byte("rooms/3/lamp"), QoS: 1, PacketID: id + 1})
 	}
 	for _, limit := range []int{1, 7, 40, 100} {
@@ -77,7 +79,7 @@ func TestClientsAreListed(t *testing.T) {
 		"elsewhere":   {ClientQuery{Address: netip.MustParsePrefix("10.0.0.0/8")}, 0},
 		"connected":   {ClientQuery{Connected: &yes}, 40},
 		"away":        {ClientQuery{Connected: &no}, 0},
-		"lasting":     {ClientQuery{Lasting: true}, 1},
+		"lasting":     {ClientQuery{Persistent: true}, 1},
 		"user":        {ClientQuery{User: "anna"}, 0},
 		"behind":      {ClientQuery{Waiting: 1}, 1},
 		"far behind":  {ClientQuery{Waiting: 2}, 0},
@@ -88,7 +90,7 @@ func TestClientsAreListed(t *testing.T) {
 	}
 }
 
-// A client with more subscriptions than a page is gone on with, each once.
+// A client's subscriptions can span several pages, and each is listed once.
 func TestSubscriptionsAreListed(t *testing.T) {
 	r := newRig(t, nil)
 	var want []string
@@ -133,7 +135,8 @@ func TestSubscriptionsAreListed(t *testing.T) {
 	}
 }
 
-// An operator ends a connection, which is told so, or the session with it.
+// An operator can disconnect a client, which receives the reason code, and can also end its
+// session.
 func TestOperatorDisconnects(t *testing.T) {
 	r := newRig(t, nil)
 	lasting := func(c *mqtt.Connect) {
@@ -155,7 +158,8 @@ func TestOperatorDisconnects(t *testing.T) {
 		}
 	}
 	r.dial(t, mqtt.V5, "a", lasting).c.Close()
-	for r.Count(Disconnects+Counter(session.Lost)) == 0 { // until the broker has seen it
+	// Wait until the broker notices the disconnect.
+	for r.Count(Disconnects+Counter(session.Lost)) == 0 {
 	}
 	if found, err := r.Disconnect(t.Context(), "a", false); found || err != nil {
 		t.Error("a client that is away was disconnected", err)
@@ -168,7 +172,7 @@ func TestOperatorDisconnects(t *testing.T) {
 	}
 }
 
-// What clients were refused is found by client and by address, the latest first.
+// Refusals can be listed by client and by address, newest first.
 func TestRefusalsAreListed(t *testing.T) {
 	r := newRig(t, nil)
 	p := r.dial(t, mqtt.V5, "a", nil)

@@ -7,28 +7,30 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/memory"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Every client stays within its own limits, and many of them together may still hold more than
-// there is. So there is a budget for all. Nothing is counted while messages pass: the garbage
-// collector knows what is in use, and only when that is too much are the clients looked at, one by
-// one.
+// Clients that each stay within their own limits can together still exhaust the node's memory, so
+// there is also a node-wide limit. It adds no accounting to the message path. The broker reads the
+// heap size after each garbage collection, and measures individual clients only when the heap is
+// too large.
 const (
-	// greedyFrom is the number of bytes below which a client never pays for others.
-	greedyFrom = 64 << 10
-	// subscriptionBytes is what a subscription takes beside its filter.
+	// minReclaimBytes exempts small clients: memory is never reclaimed from a client that uses
+	// fewer bytes than this.
+	minReclaimBytes = 64 << 10
+	// subscriptionBytes is the estimated memory use of a subscription, excluding its filter.
 	subscriptionBytes = 200
-	// named is how many clients the log names each time.
-	named = 5
-	// unavailing is the pause after a look that found nobody to blame.
-	unavailing = 10 * time.Second
+	// maxLoggedReclaims is the number of clients that each reclaim pass names in the log.
+	maxLoggedReclaims = 5
+	// reclaimBackoff is the pause after a reclaim pass that found no client to reclaim memory from.
+	reclaimBackoff = 10 * time.Second
 )
 
-// watchMemory looks at the memory in use whenever that was counted. stop ends it.
+// watchMemory checks the heap size after each garbage collection and reclaims memory from clients
+// if it is too large. It returns when stop is closed.
 func (b *Broker) watchMemory(stop <-chan struct{}) {
 	collected := memory.Collections(stop)
 	var next time.Time
@@ -39,51 +41,56 @@ func (b *Broker) watchMemory(stop <-chan struct{}) {
 		case <-collected:
 		}
 		excess := b.o.MemoryInUse() - b.o.MemoryLimit/4*3
-		b.short.Store(excess > 0)
+		b.memoryPressure.Store(excess > 0)
+		b.burstMemory.Store(-excess / 2) // the other half is for the messages themselves
 		if excess <= 0 || time.Now().Before(next) {
 			continue
 		}
 		if b.reclaim(excess+b.o.MemoryLimit/16) > 0 {
-			runtime.GC() // and look again
+			runtime.GC() // a finished collection triggers the next heap check
 			continue
 		}
-		next = time.Now().Add(unavailing)
-		b.o.Log.Warn("memory is short, and no client holds much of it", "in_use", b.o.MemoryInUse(), "limit", b.o.MemoryLimit)
+		next = time.Now().Add(reclaimBackoff)
+		b.o.Log.Warn("memory usage is high, but no single client uses enough memory to be worth reclaiming", "in_use", b.o.MemoryInUse(), "limit", b.o.MemoryLimit)
 	}
 }
 
-// strangerBytes is what a connection that is nobody's yet may hold while memory is short: a CONNECT
-// that is not out of the ordinary.
-const strangerBytes = 4 << 10
+// maxUnauthenticatedBytes is how much input an unauthenticated connection may buffer under memory
+// pressure. It is enough for a typical CONNECT.
+const maxUnauthenticatedBytes = 4 << 10
 
-var errShort = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "the server is short of memory"}
+var errLowMemory = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "the server is low on memory"}
 
-// holdsTooMuch tells whether a link holds more of an unfinished packet than there is room for. Only
-// clients are looked at one by one when memory is short; who is none yet is not let grow then, and
-// ends after the time for CONNECT anyway.
-func (c *Connection) holdsTooMuch(bytes int) bool {
-	return (c.state == linkNew || c.state == linkAuth) && bytes > strangerBytes && c.b.short.Load()
+// exceedsUnauthenticatedLimit reports whether the node is under memory pressure and an
+// unauthenticated connection has buffered more than maxUnauthenticatedBytes. These connections need
+// their own limit because reclaim only finds registered clients. The CONNECT timeout bounds how
+// long they hold their memory.
+func (c *Connection) exceedsUnauthenticatedLimit(bytes int) bool {
+	return (c.state == connNew || c.state == connAuth) && bytes > maxUnauthenticatedBytes && c.b.memoryPressure.Load()
 }
 
-// memoryUse is what a client has in memory, in bytes.
+// memoryUse is the memory used by one client, in bytes.
 type memoryUse struct {
 	c     *Client
-	parts [5]int // by what pays for it, as the counts from ReclaimedOutput on
+	parts [5]int // bytes per category, in the order of memoryUseNames
 	total int
 }
 
-var memoryUseNames = [...]string{"unread output", "an unfinished packet", "unacknowledged messages", "waiting messages", "subscriptions"}
+var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet", "unacknowledged messages", "queued messages", "subscriptions"}
 
-// reclaim takes about excess bytes from the clients that hold most, and gives the number of those
-// who paid.
+// reclaim frees about excess bytes from the clients that use the most memory, by dropping their
+// queued messages or disconnecting them. It returns the number of clients affected.
 func (b *Broker) reclaim(excess int64) (paid int) {
 	var all []memoryUse
 	b.clients.each(func(c *Client) {
-		if h := memoryUseOf(c); h.total >= greedyFrom {
+		if h := memoryUseOf(c); h.total >= minReclaimBytes {
 			all = append(all, h)
 		}
 	})
 	slices.SortFunc(all, func(x, y memoryUse) int { return cmp.Compare(y.total, x.total) })
+	if paid = b.shedBursts(all, excess); paid > 0 {
+		return paid
+	}
 	for i := range all {
 		if excess <= 0 {
 			break
@@ -95,11 +102,12 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 				most = k
 			}
 		}
-		if i < named {
-			b.o.Log.Warn("memory is short: the client that holds most of it pays", "client", h.c.id(), "bytes", h.total, "for", memoryUseNames[most])
+		if i < maxLoggedReclaims {
+			b.o.Log.Warn("memory usage is high; reclaiming memory from client", "client", h.c.id(), "bytes", h.total, "for", memoryUseNames[most])
 		}
 		if ReclaimedOutput+Counter(most) == ReclaimedWaiting {
-			h.parts[most] /= 2 // what came later stays, unless this is not enough
+			// Drop only the older half of the queue; a later pass drops more if needed.
+			h.parts[most] /= 2
 			b.shed(h.c, h.parts[most])
 		} else {
 			b.evict(h.c, ReclaimedOutput+Counter(most))
@@ -110,16 +118,38 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 	return paid
 }
 
+// shedBursts frees about excess bytes from queues that have exceeded their limit in a burst, so
+// that sessions within their limits are affected last. It returns the number of clients affected.
+func (b *Broker) shedBursts(all []memoryUse, excess int64) (clients int) {
+	for i := 0; i < len(all) && excess > 0; i++ {
+		b.poller.Turn(func(t *netpoll.Turn) {
+			w, c := b.worker(t), all[i].c
+			c.mu.Lock()
+			freed := c.sess.ShedBurst()
+			c.mu.Unlock()
+			if freed > 0 {
+				clients, excess = clients+1, excess-int64(freed)
+				w.MarkDirty()
+				w.Count(ReclaimedWaiting, 1)
+			}
+		})
+	}
+	if clients > 0 {
+		b.o.Log.Warn("memory usage is high; dropping queued messages above limits.max_queued_messages", "clients", clients)
+	}
+	return clients
+}
+
 func memoryUseOf(c *Client) memoryUse {
 	h := memoryUse{c: c}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	waiting, inflight := c.sess.Footprint()
-	if l := c.link; l != nil {
+	if l := c.activeConn; l != nil {
 		filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
-		h.parts = [5]int{l.conn.Backlog() + c.rewindBytes(), l.conn.Unused(), inflight, waiting, filters}
+		h.parts = [5]int{l.conn.Backlog() + c.rewindBytes(), l.conn.InputBufferSize(), inflight, waiting, filters}
 	} else {
-		h.parts[3] = waiting // the rest must stay while the client is away
+		h.parts[3] = waiting // only queued messages can be reclaimed from an offline client
 	}
 	for _, n := range h.parts {
 		h.total += n
@@ -127,42 +157,40 @@ func memoryUseOf(c *Client) memoryUse {
 	return h
 }
 
-// shed drops messages that wait for a client.
+// shed frees the given number of bytes by dropping the oldest messages in a client's session queue.
+// The session reports each message as dropped.
 func (b *Broker) shed(c *Client, bytes int) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
 		c.mu.Lock()
-		n := c.sess.Shed(bytes)
-		if n > 0 {
-			w.lost(c, nil, session.NoRoom, n)
-		}
+		c.sess.Shed(bytes)
 		c.mu.Unlock()
 		w.MarkDirty()
 		w.Count(ReclaimedWaiting, 1)
-		w.Count(DroppedQueueFull, n)
 	})
 }
 
-// evict ends the connection of a client. Its session stays, unless it is for its subscriptions.
+// evict disconnects a client to free memory. If its subscriptions are its largest use of memory,
+// the session is deleted too.
 func (b *Broker) evict(c *Client, why Counter) {
 	if l := c.connection(); l != nil {
 		l.do(func(t *netpoll.Turn) { l.evict(l.b.worker(t), why) })
 	}
 }
 
-// evict ends the connection, as memory is short.
+// evict closes the connection with Quota exceeded (0x97) to free memory.
 func (c *Connection) evict(w *Worker, why Counter) {
-	if c.state != linkLive {
+	if c.state != connLive {
 		return
 	}
 	w.Count(why, 1)
 	if why == ReclaimedFilters {
 		c.end = session.Removed
 	}
-	c.Log(slog.LevelInfo, "connection closed, as memory is short")
-	c.quit(w, mqtt.QuotaExceeded, "the server is short of memory", "")
+	c.Log(slog.LevelInfo, "connection closed to free memory")
+	c.closeWithReason(w, mqtt.QuotaExceeded, "the server is low on memory", "")
 	if c.conn.Backlog() > 0 {
-		c.conn.Abort() // it does not read
+		c.conn.Abort() // the client is not reading, so discard its buffered output
 	}
 	c.detach(w)
 }

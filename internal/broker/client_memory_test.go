@@ -5,19 +5,20 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// When memory is short, who holds most of it pays, whatever it is held for, and nobody else.
-func TestTheGreediestPay(t *testing.T) {
+// Under memory pressure, memory is reclaimed only from the clients that use the most, in every
+// category of use.
+func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 	away := func(c *mqtt.Connect) {
 		c.Properties.SessionExpiry = 3600
 		c.Properties.Has = c.Properties.Has.With(mqtt.PropSessionExpiry)
 	}
 	for _, c := range []struct {
 		pays Counter
-		id   string // of the client that is greedy
+		id   string // identifier of the client that uses the most memory
 		make func(r *rig) *peer
 	}{
 		{ReclaimedOutput, "deaf", func(r *rig) *peer {
@@ -34,7 +35,7 @@ func TestTheGreediestPay(t *testing.T) {
 			p := r.dial(t, mqtt.V5, "unfinished", nil)
 			packet := (&mqtt.Publish{Topic: []byte("x"), Payload: make([]byte, 1<<19)}).Append(nil, mqtt.V5)
 			p.write(packet[:len(packet)-1])
-			for r.link("unfinished").conn.Unused() < 1<<19 {
+			for r.link("unfinished").conn.InputBufferSize() < 1<<19 {
 				runtime.Gosched()
 			}
 			return p
@@ -61,7 +62,7 @@ func TestTheGreediestPay(t *testing.T) {
 		t.Run(c.id, func(t *testing.T) {
 			const limit = 1 << 30
 			var r *rig
-			ready := make(chan struct{}) // closed when memory is to be short
+			ready := make(chan struct{}) // closed to start the memory pressure
 			r = newRig(t, func(o *Options) {
 				o.MemoryLimit = limit
 				o.MemoryInUse = func() int64 {
@@ -78,7 +79,7 @@ func TestTheGreediestPay(t *testing.T) {
 			})
 			modest := r.dial(t, mqtt.V5, "modest", away)
 			modest.subscribe("news", 1)
-			for n := range 3 { // it has a little of everything
+			for n := range 3 { // this client uses a little memory in every category
 				if _, err := r.Publish(&message.Message{Topic: []byte("news"), QoS: 1, Payload: fmt.Append(nil, n)}); err != nil {
 					t.Fatal(err)
 				}
@@ -90,7 +91,7 @@ func TestTheGreediestPay(t *testing.T) {
 			}
 			if greedy != nil {
 				greedy.closed()
-				// only the end of the session sets them free
+				// Subscriptions are freed only when the session ends, so wait for that.
 				for c.pays == ReclaimedFilters && r.find(c.id) != nil {
 					runtime.Gosched()
 				}
@@ -112,8 +113,9 @@ func TestTheGreediestPay(t *testing.T) {
 	}
 }
 
-// While memory is short, who has long filters gets no more of them, and others subscribe as ever.
-func TestFiltersWhenMemoryIsShort(t *testing.T) {
+// Under memory pressure, a client with long filters cannot add more of them, while other clients
+// can still subscribe.
+func TestMemoryPressureLimitsLongFilters(t *testing.T) {
 	r := newRig(t, nil)
 	greedy := r.dial(t, mqtt.V5, "greedy", nil)
 	subscribe := func(p *peer, filter string) mqtt.ReasonCode {
@@ -125,27 +127,27 @@ func TestFiltersWhenMemoryIsShort(t *testing.T) {
 	long := fmt.Sprintf("%040000d", 1)
 	subscribe(greedy, "a"+long)
 	subscribe(greedy, "b"+long)
-	r.short.Store(true)
+	r.memoryPressure.Store(true)
 	if code := subscribe(greedy, "c"); code != mqtt.QuotaExceeded {
 		t.Errorf("80 KB of filters, and one more: %v", code)
 	}
 	if code := subscribe(r.dial(t, mqtt.V5, "modest", nil), "c"); code != mqtt.GrantedQoS0 {
 		t.Errorf("the first subscription of another client: %v", code)
 	}
-	r.short.Store(false)
+	r.memoryPressure.Store(false)
 	if code := subscribe(greedy, "c"); code != mqtt.GrantedQoS0 {
 		t.Errorf("when there is memory again: %v", code)
 	}
 }
 
-// While memory is short, nobody holds much of it who has not even said who it is.
-func TestStrangersWhenMemoryIsShort(t *testing.T) {
+// Under memory pressure, an unauthenticated connection cannot buffer a large packet.
+func TestMemoryPressureLimitsUnauthenticatedConnections(t *testing.T) {
 	r := newRig(t, nil)
 	long := func(c *mqtt.Connect) { c.Properties.AddUser("key", fmt.Sprintf("%030000d", 1)) }
 	packet := mqtt.Connect{Version: mqtt.V5, CleanStart: true, ClientID: []byte("slow")}
 	long(&packet)
 	half := packet.Append(nil, mqtt.V5)[:20_000]
-	r.short.Store(true)
+	r.memoryPressure.Store(true)
 	stranger := r.open(t, mqtt.V5)
 	stranger.write(half)
 	stranger.closed()
@@ -155,7 +157,7 @@ func TestStrangersWhenMemoryIsShort(t *testing.T) {
 	few := r.open(t, mqtt.V5)
 	few.write(half[:1000])
 	r.dial(t, mqtt.V5, "whole", nil)
-	r.short.Store(false)
+	r.memoryPressure.Store(false)
 	few.write(half[1000:])
 	few.write(packet.Append(nil, mqtt.V5)[20_000:])
 	few.read(mqtt.CONNACK, few.ack.Decode)

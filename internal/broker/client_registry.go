@@ -5,12 +5,12 @@ import (
 	"sync"
 )
 
-// registryShards spreads the clients over so many tables that a storm of connects
-// does not meet on one lock. A power of two.
+// registryShards is the number of independently locked tables in the registry, which limits lock
+// contention when many clients connect at once. It must be a power of two.
 const registryShards = 256
 
-// clientRegistry finds the client of a client identifier: everyone who is connected or
-// whose session has not ended.
+// clientRegistry maps client identifiers to clients. It holds every client that is connected or
+// still has a session.
 type clientRegistry struct {
 	seed   maphash.Seed
 	shards [registryShards]clientRegistryShard
@@ -19,30 +19,32 @@ type clientRegistry struct {
 type clientRegistryShard struct {
 	mu struct {
 		sync.Mutex
-		// clients holds every client that is not dead; client.dead is set in the same
-		// critical section that takes it out.
+		// clients holds the shard's clients. A client's dead flag is set in the same critical
+		// section that removes it from this table.
 		clients clientTable
 	}
-	_ [16]byte // a cache line of its own
+	_ [16]byte // pads the shard to a full cache line
 }
 
 func newClientRegistry() *clientRegistry {
 	return &clientRegistry{seed: maphash.MakeSeed()}
 }
 
-// shard gives the table that a client is in, and the client's hash.
+// shard returns the registry shard for a client identifier, and the hash to use in that shard's
+// table.
 func (r *clientRegistry) shard(id string) (*clientRegistryShard, uint64) {
 	h := maphash.String(r.seed, id)
 	return &r.shards[h%registryShards], h / registryShards
 }
 
-// hash is the hash by which a shard's table knows a client.
+// hash returns the hash of c in its shard's table.
 func (r *clientRegistry) hash(c *Client) uint64 {
 	return maphash.String(r.seed, c.id()) / registryShards
 }
 
-// claim gives the client of an identifier, made with create when there is none.
-func (r *clientRegistry) claim(id string, create func() *Client) (c *Client, existed bool) {
+// findOrCreate returns the client with the given identifier. If there is none, it registers the
+// result of create.
+func (r *clientRegistry) findOrCreate(id string, create func() *Client) (c *Client, existed bool) {
 	s, h := r.shard(id)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -54,7 +56,7 @@ func (r *clientRegistry) claim(id string, create func() *Client) (c *Client, exi
 	return c, false
 }
 
-// find gives the client of an identifier, nil when there is none.
+// find returns the client with the given identifier, or nil.
 func (r *clientRegistry) find(id string) *Client {
 	s, h := r.shard(id)
 	s.mu.Lock()
@@ -62,23 +64,24 @@ func (r *clientRegistry) find(id string) *Client {
 	return s.mu.clients.find(id, h)
 }
 
-// remove takes a client out, if still(c) holds under both locks.
+// remove removes c and marks it dead if still(c) returns true, and reports whether it did. The
+// callback runs with both the shard's lock and c.mu held.
 func (r *clientRegistry) remove(c *Client, still func(*Client) bool) bool {
 	s, h := r.shard(c.id())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.is(dead) || !still(c) {
+	if c.hasFlag(dead) || !still(c) {
 		return false
 	}
-	c.mark(dead, true)
+	c.setFlag(dead, true)
 	s.mu.clients.remove(c, h, r.hash)
 	return true
 }
 
-// each visits every client, one shard's list at a time, so that nobody waits for
-// the whole walk. Clients that come or go meanwhile may be missed.
+// each calls visit for every client. It copies one shard at a time and holds no lock during visit.
+// Clients that are added or removed concurrently may be missed.
 func (r *clientRegistry) each(visit func(*Client)) {
 	var batch []*Client
 	for i := range r.shards {
@@ -97,7 +100,7 @@ func (r *clientRegistry) each(visit func(*Client)) {
 	}
 }
 
-// count is the number of clients, connected or not.
+// count returns the number of clients, online and offline.
 func (r *clientRegistry) count() int {
 	n := 0
 	for i := range r.shards {

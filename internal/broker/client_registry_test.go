@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"pgregory.net/rapid"
 )
 
-// The table against a map, with hashes that collide all the time.
+// The client table behaves like a map, even with frequent hash collisions.
 func TestClientTableAgainstMap(t *testing.T) {
 	limits := session.Limits{}
 	rapid.Check(t, func(t *rapid.T) {
@@ -47,20 +47,20 @@ func TestClientTableAgainstMap(t *testing.T) {
 	})
 }
 
-func TestRegistryRemovesOnlyWhatIsStillUnwanted(t *testing.T) {
+func TestRegistryRemovesClientOnlyIfConditionHolds(t *testing.T) {
 	limits := session.Limits{}
 	r := newClientRegistry()
 	make := func(id string) func() *Client {
 		return func() *Client { return &Client{sess: session.New(&limits, id)} }
 	}
-	a, existed := r.claim("a", make("a"))
-	if again, ok := r.claim("a", make("a")); existed || !ok || again != a {
+	a, existed := r.findOrCreate("a", make("a"))
+	if again, ok := r.findOrCreate("a", make("a")); existed || !ok || again != a {
 		t.Fatal("claiming twice did not give the same client")
 	}
-	if r.remove(a, func(*Client) bool { return false }) || r.find("a") != a || a.is(dead) {
+	if r.remove(a, func(*Client) bool { return false }) || r.find("a") != a || a.hasFlag(dead) {
 		t.Fatal("a client that is wanted again was removed")
 	}
-	if !r.remove(a, func(*Client) bool { return true }) || r.find("a") != nil || !a.is(dead) {
+	if !r.remove(a, func(*Client) bool { return true }) || r.find("a") != nil || !a.hasFlag(dead) {
 		t.Fatal("the client was not removed")
 	}
 	if r.remove(a, func(*Client) bool { return true }) {

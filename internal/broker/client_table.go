@@ -1,14 +1,14 @@
 package broker
 
-// clientTable finds clients by identifier: open addressing with linear probing over bare pointers.
-// A client knows its identifier, so a slot is 8 bytes where one of a map[string]*Client is 24,
-// which at a million clients is 30 MB. The zero value is empty.
+// clientTable is a hash table of clients, keyed by client identifier. It uses open addressing with
+// linear probing. The key is stored in the Client, so a slot takes 8 bytes instead of the 24 of a
+// map[string]*Client. That saves 30 MB with a million clients. The zero value is an empty table.
 type clientTable struct {
-	slots []*Client // length is a power of two, at most three quarters are taken
+	slots []*Client // length is a power of two; at most 75% full
 	count int
 }
 
-// find gives the client with an identifier, nil when there is none.
+// find returns the client with the given identifier, or nil.
 func (t *clientTable) find(id string, hash uint64) *Client {
 	if t.count == 0 {
 		return nil
@@ -23,7 +23,8 @@ func (t *clientTable) find(id string, hash uint64) *Client {
 	}
 }
 
-// add puts in a client that is not there. hashOf gives the hash of those that have to move.
+// add inserts c, which must not be in the table. hashOf rehashes the existing clients if the table
+// grows.
 func (t *clientTable) add(c *Client, hash uint64, hashOf func(*Client) uint64) {
 	if (t.count+1)*4 > len(t.slots)*3 {
 		t.resize(max(8, 2*len(t.slots)), hashOf)
@@ -51,8 +52,8 @@ func (t *clientTable) resize(n int, hashOf func(*Client) uint64) {
 	}
 }
 
-// remove takes out a client that is there. Those behind it move up, so that no search ends before
-// it has reached them.
+// remove deletes c, which must be in the table. Later entries of the probe sequence are shifted
+// back, so that lookups do not stop at the empty slot.
 func (t *clientTable) remove(c *Client, hash uint64, hashOf func(*Client) uint64) {
 	mask := uint64(len(t.slots) - 1)
 	gap := hash & mask
@@ -60,7 +61,7 @@ func (t *clientTable) remove(c *Client, hash uint64, hashOf func(*Client) uint64
 		gap = (gap + 1) & mask
 	}
 	for i := (gap + 1) & mask; t.slots[i] != nil; i = (i + 1) & mask {
-		// The client at i may move to the gap if its owner is not between the two.
+		// The client at i may move into the gap unless its home slot lies between the gap and i.
 		if home := hashOf(t.slots[i]) & mask; (i-home)&mask >= (i-gap)&mask {
 			t.slots[gap], gap = t.slots[i], i
 		}

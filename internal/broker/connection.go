@@ -9,90 +9,102 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Connection is one connection: the handler that its loop calls, from accept to close. All its
-// fields belong to that loop.
+// Connection is the netpoll.Handler of one client connection, from accept to close. Only the
+// connection's event loop may access its fields.
 type Connection struct {
 	*ListenerInfo
 	conn   *netpoll.Conn
-	client *Client // set when the CONNECT was accepted
+	client *Client // set when the CONNECT is accepted
 	rare   *rareConnectionFields
-	// seen is when the client last showed that it is there, in time awake modulo 49 days: by a
-	// packet, or by a part of one, since it cannot send PINGREQ in the middle of a large packet. A
-	// part has partSize bytes; whoever sends fewer in all of the keep alive never finishes.
-	seen uint32
-	// When it was accepted, in node time. An int64 would make a Connection a third larger.
-	sinceSeconds uint32
-	sinceMillis  uint16
-	// parts are those that the unfinished packet had when the client was seen, modulo 65536.
-	parts   uint16
-	version mqtt.Version
-	state   connectionState
-	stops   uint8                   // why it is not read, bits
-	end     session.DisconnectCause // why it ends, once somebody has said so
+	// lastSeen is the time of the client's last activity, in milliseconds of awake time (see
+	// package clock) modulo 2^32, which is 49 days. Activity is a complete packet, or another
+	// partSize bytes of a partial one. Partial packets count because a client cannot send PINGREQ
+	// in the middle of a large packet.
+	lastSeen uint32
+	// sinceSeconds and sinceFraction (in units of 4 ms) hold the time on the node's clock at which
+	// the CONNECT was accepted. An int64 would make a Connection a third larger.
+	sinceSeconds  uint32
+	sinceFraction uint8
+	// tracking does not change while the connection is attached, so holders of the client's mutex
+	// may read it and rare.tracker.
+	tracking trackingMode
+	// parts is how much of an incomplete packet had arrived at lastSeen, in units of partSize
+	// bytes, modulo 65536.
+	parts        uint16
+	version      mqtt.Version
+	state        connectionState
+	pauseReasons uint8                   // bit set of reasons why reading is paused
+	end          session.DisconnectCause // why the connection ends; session.Lost by default
 }
 
-// rareConnectionFields holds the fields that few connections need, or only for a moment.
+// rareConnectionFields holds the fields that few connections need, or that are needed only briefly.
 type rareConnectionFields struct {
-	connect  *pendingConnect // between CONNECT and CONNACK
-	login    *pendingLogin   // Access thinks about it
-	peer     *ClientIdentity // nil without an Access
-	user     string
-	exchange *session.AuthExchange   // enhanced authentication, nil without
-	last     []byte                  // a packet that is held back, see part
-	share    *access.ConnectionQuota // in the client's quota; nil: it has none
-	ahead    pingLookahead
-	acks     ackStall
-	resend   expectedResend
+	connector      bool // the client is a Millrace connector (see session.IdentityProperty)
+	reattached     bool // the connection began with another owner; see isRepeated
+	pauseRequested bool // proxyPause was sent to the proxy
+
+	tracker     *connectionTracker // nil unless this node can reattach the connection
+	connect     *pendingConnect    // set between CONNECT and CONNACK
+	login       *pendingLogin      // set while Access.Connect runs
+	peer        *ClientIdentity    // nil if the broker has no Access
+	user        string
+	exchange    *session.AuthExchange   // nil unless enhanced authentication is used
+	finalPacket []byte                  // delayed final packet; see closeWithPacket
+	quota       *access.ConnectionQuota // nil if no quota applies to the client
+	lookahead   pingLookahead
+	acks        ackStall
+	resend      expectedResend
 }
 
 type connectionState uint8
 
 const (
-	linkNew  connectionState = iota // waits for CONNECT
-	linkAuth                        // has sent CONNECT, and has to send AUTH
-	// has sent CONNECT, and waits until Access has answered, and its client can be had
-	linkWaiting
-	linkLive
-	linkEnding // we have said goodbye; whatever arrives is not read
+	connNew  connectionState = iota // waiting for CONNECT
+	connAuth                        // CONNECT received, waiting for AUTH
+	// connWaiting means that a CONNECT was received, and is waiting for authentication or for the
+	// client's session to become available.
+	connWaiting
+	connLive
+	connClosing // closing; further input is discarded
 )
 
-// Client is the one that the connection is of, nil unless it is live.
+// Client returns the connection's client. It is nil before the CONNECT is accepted and after the
+// connection ends.
 func (c *Connection) Client() *Client { return c.client }
 
-// Version is that of the protocol which the client speaks.
+// Version returns the MQTT protocol version of the connection.
 func (c *Connection) Version() mqtt.Version { return c.version }
 
-// Live tells whether the client is connected: its CONNECT was accepted, and nobody has said
-// goodbye.
-func (c *Connection) Live() bool { return c.state == linkLive }
+// Live reports whether the CONNECT was accepted and the connection has not started to close.
+func (c *Connection) Live() bool { return c.state == connLive }
 
-// Post sends mail to the loop of the connection. Any goroutine may call it; all else belongs to
-// that loop.
-func (c *Connection) Post(m netpoll.Mail) { c.conn.Loop().Post(m) }
+// Post posts a task to the connection's event loop. Unlike most methods of Connection, it may be
+// called from any goroutine.
+func (c *Connection) Post(m netpoll.Task) { c.conn.Loop().Post(m) }
 
-// do is Post of a function: see netpoll.Loop.Do.
+// do posts f to the connection's event loop. It may be called from any goroutine.
 func (c *Connection) do(f func(*netpoll.Turn)) { c.conn.Loop().Do(f) }
 
-// Data takes the packets of b, as many as are whole. What is acknowledged meanwhile goes to the
-// connection in one piece at the end.
+// Data handles all complete packets in b and returns the number of bytes consumed. The
+// acknowledgements that they produce are buffered and sent together at the end.
 func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w := c.b.worker(t)
 	w.reading = c
 	w.work = connectionWorkMeter{}
 	used, err := c.readPackets(w, b)
-	c.pumpSettled(w)
+	c.pumpAfterAcks(w)
 	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != c.parts {
-		c.seen, c.parts = uint32(t.Awake()), parts
+		c.lastSeen, c.parts = uint32(t.Awake()), parts
 	}
 	w.Count(BytesReceived, used)
 	w.Count(PacketsReceived, w.work.packets)
-	c.hear(w, b, used)
-	c.putAcks(w)
+	c.scanForPings(w, b, used)
+	c.flushAcks(w)
 	w.reading = nil
 	return used, err
 }
@@ -101,22 +113,26 @@ const partSize = 64
 
 func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 	used := 0
-	for c.state != linkWaiting && c.state != linkEnding && c.stops == 0 {
+	for c.state != connWaiting && c.state != connClosing && c.pauseReasons == 0 {
 		h, ok, err := mqtt.ParseHeader(b[used:])
+		if err != nil && c.acceptPause(b[used:]) {
+			used++
+			continue
+		}
 		if err == nil && ok {
-			if err = c.admit(h); err == nil && c.state == linkLive {
+			if err = c.checkHeader(h); err == nil && c.state == connLive {
 				err = h.Check(c.version)
 			}
-		} else if err == nil && c.state == linkNew && len(b) > used && b[used] != byte(mqtt.CONNECT)<<4 {
-			err = c.admit(mqtt.Header{Type: mqtt.Type(b[used] >> 4)})
+		} else if err == nil && c.state == connNew && len(b) > used && b[used] != byte(mqtt.CONNECT)<<4 {
+			err = c.checkHeader(mqtt.Header{Type: mqtt.Type(b[used] >> 4)})
 		}
 		whole := ok && len(b)-used-h.Size >= int(h.Remaining)
-		if err == nil && !whole && c.holdsTooMuch(len(b)-used) {
+		if err == nil && !whole && c.exceedsUnauthenticatedLimit(len(b)-used) {
 			w.Count(ReclaimedInput, 1)
-			err = errShort
+			err = errLowMemory
 		}
 		if err != nil {
-			if err = c.reject(w, err, h, b[used:]); err != nil {
+			if err = c.rejectPacket(w, err, h, b[used:]); err != nil {
 				return used, err
 			}
 			break
@@ -127,70 +143,74 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		size := h.Size + int(h.Remaining)
 		body := b[used+h.Size : used+size]
 		w.current.burst.follows = false
-		if err = c.packet(w, h, body); err == session.ErrQuota {
-			c.PauseReading(stopQuota) // the packet comes again
+		c.trackInput(w, b[used:used+size])
+		if err = c.handlePacket(w, h, body); err == session.ErrQuota {
+			if c.tracking == trackedHere {
+				c.rare.tracker.removeLastRequest()
+			}
+			c.PauseReading(stopQuota) // the packet is not consumed and will be parsed again
 			break
 		}
 		used += size
 		w.work.packets++
 		if err != nil && err != io.EOF {
-			err = c.reject(w, err, h, b[used-size:])
+			err = c.rejectPacket(w, err, h, b[used-size:])
 		}
 		if err != nil {
 			return used, err
 		}
 		switch {
-		case used == len(b) || c.state != linkLive || c.stops != 0:
+		case used == len(b) || c.state != connLive || c.pauseReasons != 0:
 		case w.current.burst.follows && c.mayLeadBurst(w.current):
-			used += c.takeBurst(w, body, b[used:])
+			used += c.publishBurst(w, body, b[used:])
 		case isAck(h.Type):
-			used += c.takeAcks(w, b[used:])
+			used += c.handleAckBatch(w, b[used:])
 		}
-		w.turn.Cycle()
-		if w.work.spent() {
-			c.giveWay(w)
+		w.turn.FlushIfFull()
+		if w.work.work >= quantum {
+			c.yield(w)
 		}
 	}
-	if c.state == linkEnding {
+	if c.state == connClosing {
 		return len(b), nil
 	}
 	return used, nil
 }
 
-// admit refuses a packet by its fixed header, before its body is waited for: what is
-// not a CONNECT first, and what is larger than allowed.
-func (c *Connection) admit(h mqtt.Header) error {
+// checkHeader validates a packet's fixed header before its body is buffered. It returns an error if
+// the first packet is not a CONNECT or if the packet is too large.
+func (c *Connection) checkHeader(h mqtt.Header) error {
 	var limit uint32
 	switch c.state {
-	case linkLive:
-		limit = c.client.sess.Limits().MaxPacketSize // what it was told
-	case linkNew, linkAuth:
+	case connLive:
+		limit = c.client.sess.Limits().MaxPacketSize // the limit announced in CONNACK
+	case connNew, connAuth:
 		now := c.b.limits.Load()
 		limit = min(now.Session.MaxPacketSize, now.MaxConnectSize)
 	default:
 		limit = c.b.limits.Load().Session.MaxPacketSize
 	}
-	if c.state == linkNew {
+	if c.state == connNew {
 		if h.Type != mqtt.CONNECT {
 			// [MQTT-3.1.0-1]
 			return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "the first packet must be CONNECT"}
 		}
 	}
 	if uint64(h.Size)+uint64(h.Remaining) > uint64(limit) {
-		return &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: fmt.Sprintf("a packet of %d bytes, where %d are allowed", h.Len(), limit)}
+		return &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: fmt.Sprintf("packet size of %d bytes exceeds the maximum of %d", h.Len(), limit)}
 	}
 	return nil
 }
 
-func (c *Connection) packet(w *Worker, h mqtt.Header, body []byte) error {
-	if c.state == linkAuth && h.Type != mqtt.AUTH && h.Type != mqtt.DISCONNECT {
+func (c *Connection) handlePacket(w *Worker, h mqtt.Header, body []byte) error {
+	if c.state == connAuth && h.Type != mqtt.AUTH && h.Type != mqtt.DISCONNECT {
 		// [MQTT-3.1.2-30]
-		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "enhanced authentication is not over"}
+		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "only AUTH or DISCONNECT is allowed until enhanced authentication completes"}
 	}
 	if isAck(h.Type) {
 		return c.onAck(w, h, body)
 	}
-	c.pumpSettled(w)
+	c.pumpAfterAcks(w)
 	switch h.Type {
 	case mqtt.PUBLISH:
 		return c.onPublish(w, h, body)
@@ -205,13 +225,14 @@ func (c *Connection) packet(w *Worker, h mqtt.Header, body []byte) error {
 	case mqtt.AUTH:
 		return c.onAuth(w, h, body)
 	case mqtt.CONNECT:
-		if c.state == linkNew {
-			c.conn.Heard()
+		if c.state == connNew {
+			c.conn.MarkActive()
 			return c.onConnect(w, body)
 		}
-		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "second CONNECT"} // [MQTT-3.1.0-2]
+		// [MQTT-3.1.0-2].
+		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "the client sent a second CONNECT"}
 	default:
-		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "packet that only a server may send"}
+		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "the client sent a packet type that only a server may send"}
 	}
 }
 
@@ -220,52 +241,54 @@ func (c *Connection) onPing(w *Worker, h mqtt.Header, body []byte) error {
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
 	}
-	if c.rare != nil && c.rare.ahead.pings > 0 {
-		c.rare.ahead.pings--
+	if c.rare != nil && c.rare.lookahead.pings > 0 {
+		c.rare.lookahead.pings--
 		return nil
 	}
-	c.pong(w)
+	c.sendPingresp(w)
 	return nil
 }
 
-func (c *Connection) pong(w *Worker) {
+func (c *Connection) sendPingresp(w *Worker) {
 	buf := w.turn.Begin(2)
-	c.put(w, w.turn.End((*mqtt.Pingresp)(nil).Append(buf, c.version)))
+	c.write(w, w.turn.End((*mqtt.Pingresp)(nil).Append(buf, c.version)))
 	w.Count(PacketsSent, 1)
 }
 
-// Fail ends the connection for a reason that is the client's: a 5.0 client that has been
-// accepted is told with DISCONNECT, one that has not with CONNACK where CONNECT was
-// understood; a 3.1.1 client sees the connection close ([MQTT-4.13.1-1], [MQTT-4.8.0-1]).
+// Fail closes the connection because of a client error, and returns err. An accepted MQTT 5.0
+// client is sent a DISCONNECT with the reason code. For an MQTT 3.1.1 client the connection is just
+// closed ([MQTT-4.13.1-1], [MQTT-4.8.0-1]).
 func (c *Connection) Fail(w *Worker, err error) error {
 	w.Count(ProtocolErrors, 1)
-	code, reason := consequence(err)
-	c.refused(w, "connection refused", c.clientID(), code, false, "detail", reason)
-	c.quit(w, code, reason, "")
+	code, reason := codeAndReason(err)
+	c.recordRefusal(w, "connection refused", c.clientID(), code, false, "detail", reason)
+	c.closeWithReason(w, code, reason, "")
 	return err
 }
 
-// quit says goodbye with a code where the protocol allows it, and perhaps the server to go to.
-func (c *Connection) quit(w *Worker, code mqtt.ReasonCode, reason, server string) {
-	if c.state == linkEnding {
+// closeWithReason closes the connection. An accepted MQTT 5.0 client is first sent a DISCONNECT
+// with the code, the reason string and, if server is not empty, a server reference.
+func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, server string) {
+	if c.state == connClosing {
 		return
 	}
-	if c.state == linkLive && c.version == mqtt.V5 {
+	if c.state == connLive && c.version == mqtt.V5 {
 		c.sendDisconnect(w, code, reason, server)
 	}
-	c.putAcks(w)
-	if c.state = linkEnding; c.end == session.Lost { // nobody has said why
+	c.flushAcks(w)
+	// Keep an earlier disconnect cause, if one was recorded.
+	if c.state = connClosing; c.end == session.Lost {
 		c.end = session.CauseOf(code)
 	}
 	c.conn.Close(w.turn)
 }
 
 func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) {
-	c.put(w, c.disconnect(w, code, reason, server))
+	c.write(w, c.encodeDisconnect(w, code, reason, server))
 	w.Count(PacketsSent, 1)
 }
 
-func (c *Connection) disconnect(w *Worker, code mqtt.ReasonCode, reason, server string) netpoll.ArenaSlice {
+func (c *Connection) encodeDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) netpoll.ArenaSlice {
 	d := mqtt.Disconnect{Code: code}
 	if reason != "" {
 		d.Properties.ReasonString = []byte(reason)
@@ -276,47 +299,55 @@ func (c *Connection) disconnect(w *Worker, code mqtt.ReasonCode, reason, server 
 		d.Properties.Has = d.Properties.Has.With(mqtt.PropServerReference)
 	}
 	s := w.turn.End(d.Append(w.turn.Begin(smallPacket), c.version))
-	if !c.fits(s.Len()) { // the code alone says enough ([MQTT-3.14.2-3])
+	if !c.fits(s.Len()) { // too large for the client: send only the code ([MQTT-3.14.2-3])
 		d = mqtt.Disconnect{Code: code}
 		s = w.turn.End(d.Append(w.turn.Begin(smallPacket), c.version))
 	}
 	return s
 }
 
-// sendAck sends one of the four acknowledgements. While packets of the client are taken it is held
-// until all of them are: else it would lie between two messages that they led to, in the arena of
-// the turn, and each of these be a piece of its own for whoever gets both. The order of
-// acknowledgements stays; a PUBLISH to the same client may overtake them.
+// sendAck sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
+//
+// While the worker is reading this connection, acknowledgements are buffered until the read has
+// been handled. Otherwise they would be interleaved with the forwarded messages in the turn's
+// arena, and a subscriber could not be sent those messages as one contiguous slice.
+// Acknowledgements keep their order, but a PUBLISH to the same client may overtake them.
 func (c *Connection) sendAck(w *Worker, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
 	w.Count(PacketsSent, 1)
 	if w.reading == c {
 		w.acks = mqtt.AppendAck(w.acks, c.version, kind, id, code)
 		return
 	}
-	c.putNow(w, w.turn.End(mqtt.AppendAck(w.turn.Begin(maxAck), c.version, kind, id, code)))
+	c.writeNow(w, w.turn.End(mqtt.AppendAck(w.turn.Begin(maxAck), c.version, kind, id, code)))
 }
 
-// putAcks hands what sendAck has held to the connection.
-func (c *Connection) putAcks(w *Worker) {
+// flushAcks writes the acknowledgements buffered by sendAck to the connection.
+func (c *Connection) flushAcks(w *Worker) {
 	if len(w.acks) == 0 || w.reading != c {
 		return
 	}
 	s := w.turn.End(append(w.turn.Begin(len(w.acks)), w.acks...))
 	w.acks = w.acks[:0]
-	c.putNow(w, s)
+	c.writeNow(w, s)
 }
 
-// maxAck is the size of an acknowledgement without properties.
+// maxAck is the maximum size in bytes of an acknowledgement without properties.
 const maxAck = 5
 
-// put hands encoded bytes to the connection, behind the acknowledgements of what came before.
-func (c *Connection) put(w *Worker, s netpoll.ArenaSlice) {
-	c.putAcks(w)
-	c.putNow(w, s)
+// write sends encoded bytes to the connection, after any buffered acknowledgements.
+func (c *Connection) write(w *Worker, s netpoll.ArenaSlice) {
+	c.flushAcks(w)
+	c.writeNow(w, s)
 }
 
-// putNow hands encoded bytes to the connection, before acknowledgements that are held.
-func (c *Connection) putNow(w *Worker, s netpoll.ArenaSlice) {
+// writeNow sends encoded bytes to the connection, ahead of any buffered acknowledgements.
+func (c *Connection) writeNow(w *Worker, s netpoll.ArenaSlice) {
+	switch c.tracking {
+	case trackedHere:
+		c.rare.tracker.observeOutput(s.Bytes())
+	case replaced: // a late response; the next owner repeats it
+		return
+	}
 	w.Count(BytesSent, s.Len())
 	c.conn.Send(w.turn, s)
 }
@@ -326,21 +357,24 @@ type encodablePacket interface {
 	Append(dst []byte, v mqtt.Version) []byte
 }
 
-// sendPacket sends a packet other than PUBLISH and its acknowledgements, which as a rule is small.
-// One that the client does not take, and that cannot be left out, ends the connection
+// sendPacket sends a packet other than a PUBLISH or an acknowledgement of one. Such a packet cannot
+// be dropped, so the connection is closed if it exceeds the client's Maximum Packet Size
 // ([MQTT-3.1.2-24]).
 func (c *Connection) sendPacket(w *Worker, p encodablePacket) {
+	if c.tracking != untracked && (c.client == nil || c.client.hasFlag(dead)) {
+		return // the session's next owner responds
+	}
 	s := w.turn.End(p.Append(w.turn.Begin(smallPacket), c.version))
 	if !c.fits(s.Len()) {
-		c.Log(slog.LevelInfo, "packet too large for the client", "bytes", s.Len())
-		c.quit(w, mqtt.PacketTooLarge, "an answer is larger than the client takes", "")
+		c.Log(slog.LevelInfo, "response exceeds the client's maximum packet size", "bytes", s.Len())
+		c.closeWithReason(w, mqtt.PacketTooLarge, "a response exceeds the client's Maximum Packet Size", "")
 		return
 	}
-	c.put(w, s)
+	c.write(w, s)
 	w.Count(PacketsSent, 1)
 }
 
-// fits tells whether the client takes a packet of so many bytes.
+// fits reports whether a packet of size bytes is within the client's Maximum Packet Size.
 func (c *Connection) fits(size int) bool {
 	switch {
 	case c.client != nil:
@@ -351,17 +385,17 @@ func (c *Connection) fits(size int) bool {
 	return true
 }
 
-// fits tells the same of a client that has sent no more than its CONNECT.
+// fits reports whether a packet of size bytes is within the Maximum Packet Size of the CONNECT p.
 func fits(p *mqtt.Connect, size int) bool {
 	return !p.Properties.Has.Contains(mqtt.PropMaximumPacketSize) || size <= int(p.Properties.MaximumPacketSize)
 }
 
-// smallPacket is the size that most packets other than PUBLISH are below; a longer one costs a
-// copy.
+// smallPacket is the buffer size reserved for encoding a packet other than PUBLISH. Most are
+// smaller; a larger one costs a copy.
 const smallPacket = 128
 
-// consequence is the reason code of an error, for the wire.
-func consequence(err error) (mqtt.ReasonCode, string) {
+// codeAndReason returns the MQTT reason code and reason string for err.
+func codeAndReason(err error) (mqtt.ReasonCode, string) {
 	if e, ok := errors.AsType[*mqtt.Error](err); ok {
 		return e.Code, e.Reason
 	}
@@ -374,69 +408,71 @@ func consequence(err error) (mqtt.ReasonCode, string) {
 	return mqtt.UnspecifiedError, ""
 }
 
-// Drained goes on with what waited for the client to read: queued messages and the replay of
-// retained ones.
+// Drained is called when the outbound buffer has drained. It resumes sending queued and retained
+// messages.
 func (c *Connection) Drained(t *netpoll.Turn) {
-	if c.state != linkLive {
+	if c.state != connLive {
 		return
 	}
 	w := c.b.worker(t)
 	c.pump(w)
 }
 
-// Alarm ends a connection that has not sent CONNECT in time, or nothing at all within one and a
-// half times its keep alive ([MQTT-3.1.2-24] of 5.0, [MQTT-3.1.2-24] of 3.1.1). Before that it
-// hears what has come: the loop may be late itself, and hundreds of clients with it.
+// Alarm is called when the connection's timer fires. It closes a connection that has not sent
+// CONNECT in time, or has been silent for 1.5 times its keep alive ([MQTT-3.1.2-22] of 5.0,
+// [MQTT-3.1.2-24] of 3.1.1). It first reads any pending input, because a stalled event loop would
+// otherwise time out hundreds of healthy clients.
 func (c *Connection) Alarm(t *netpoll.Turn) {
 	w := c.b.worker(t)
-	if c.state == linkEnding {
-		c.part(w, c.rare.last, 0)
+	if c.state == connClosing {
+		c.closeWithPacket(w, c.rare.finalPacket, 0)
 		return
 	}
 	was := c.state
-	if was != linkLive || c.keepAlive() > 0 && c.left(t) <= 0 {
+	if was != connLive || c.keepAlive() > 0 && c.keepAliveRemaining(t) <= 0 {
 		c.conn.ReadNow()
 	}
 	switch c.state {
-	case linkNew, linkAuth, linkWaiting:
-		if c.state != was { // it is our turn
-			c.conn.SetAlarm(answerPatience)
+	case connNew, connAuth, connWaiting:
+		if c.state != was || c.isLoginQueued() { // the client is waiting for the broker
+			c.conn.SetAlarm(connectGracePeriod)
 			return
 		}
-		c.Log(slog.LevelInfo, "no CONNECT in time")
+		c.Log(slog.LevelInfo, "timed out waiting for CONNECT")
 		w.Count(ConnectsRefused, 1)
-		c.state = linkEnding
+		c.state = connClosing
 		c.conn.Abort()
-	case linkLive:
+	case connLive:
 		if c.loginExpired(t) {
-			c.expire(w)
+			c.closeExpiredLogin(w)
 			return
 		}
-		if c.stuck(w) {
+		if c.checkAckStall(w) {
 			return
 		}
-		if left := c.left(t); c.keepAlive() == 0 || left > 0 {
-			c.watch(t, max(0, left))
+		if left := c.keepAliveRemaining(t); c.keepAlive() == 0 || left > 0 {
+			c.resetTimer(t, max(0, left))
 			return
 		}
 		c.Log(slog.LevelInfo, "keep alive timeout")
-		c.quit(w, mqtt.KeepAliveTimeout, "nothing came from the client for one and a half times its keep alive", "")
+		c.closeWithReason(w, mqtt.KeepAliveTimeout, "no packet received within 1.5 times the keep alive interval", "")
 	}
 }
 
-// answerPatience is how long a CONNECT, or a step of its authentication, may take that came at the
-// last moment.
-const answerPatience = 10 * time.Second
+// connectGracePeriod is the extra time allowed to process a CONNECT or an authentication step, so
+// that one that arrives just before the deadline does not time out.
+const connectGracePeriod = 10 * time.Second
 
-// left is for how many milliseconds the client may still be silent.
-func (c *Connection) left(t *netpoll.Turn) int64 {
-	if c.stops != 0 || c.keepAlive() == 0 {
-		return c.patience() // it is we who do not listen, or nobody counts
+// keepAliveRemaining returns the milliseconds until the keep alive timeout.
+func (c *Connection) keepAliveRemaining(t *netpoll.Turn) int64 {
+	if c.pauseReasons != 0 || c.keepAlive() == 0 {
+		return c.keepAliveTimeout() // reading is paused, or keep alive is disabled
 	}
-	return c.patience() - int64(int32(uint32(t.Awake())-c.seen))
+	return c.keepAliveTimeout() - int64(int32(uint32(t.Awake())-c.lastSeen))
 }
 
-// keepAlive is what CONNECT or the server said, in seconds; 0 for ever, and without a client.
+// keepAlive returns the negotiated keep alive in seconds. It returns 0 if keep alive is disabled or
+// the connection has no client.
 func (c *Connection) keepAlive() uint16 {
 	if c.client == nil {
 		return 0
@@ -444,27 +480,35 @@ func (c *Connection) keepAlive() uint16 {
 	return c.client.sess.KeepAlive()
 }
 
-// patience is for how many milliseconds a client may be silent: one and a half times its keep alive
-// ([MQTT-3.1.2-24]); 0: for ever.
-func (c *Connection) patience() int64 { return int64(c.keepAlive()) * 1500 }
+// keepAliveTimeout returns how long the client may be silent, in milliseconds: 1.5 times its keep
+// alive ([MQTT-3.1.2-24]). It returns 0 if there is no limit.
+func (c *Connection) keepAliveTimeout() int64 { return int64(c.keepAlive()) * 1500 }
 
-// Closed is the end of the connection, whoever ended it.
+// Closed is called when the connection has been closed by either side. It detaches the client.
 func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	w := c.b.worker(t)
-	c.b.links.Add(-1)
-	if c.state == linkLive && err != nil && !errors.Is(err, io.EOF) {
+	c.b.connections.Add(-1)
+	if c.state == connLive && err != nil && !errors.Is(err, io.EOF) {
 		c.Log(slog.LevelDebug, "connection lost", "error", err)
 	}
-	c.state = linkEnding
-	c.abandon()
-	c.detach(w)
+	if c.tracking == reattaching && !c.conn.Multiplexed() {
+		delete(w.reattaching, c)
+		w.Count(ReattachFailures, 1)
+	}
+	interrupted := c.state == connLive && c.conn.MuxFailed()
+	c.state = connClosing
+	c.cancelLogin()
+	c.detachClient(w, interrupted)
 }
 
-// debugs tells whether records of level debug are wanted, so that nobody makes their arguments in
-// vain.
-func (c *Connection) debugs() bool { return c.b.o.Log.Enabled(context.Background(), slog.LevelDebug) }
+// debugEnabled reports whether debug logging is enabled. Callers use it to avoid building log
+// arguments needlessly.
+func (c *Connection) debugEnabled() bool {
+	return c.b.o.Log.Enabled(context.Background(), slog.LevelDebug)
+}
 
-// Log writes a record about the connection.
+// Log writes a log record with the connection's listener, remote address, client identifier and
+// user as fields.
 func (c *Connection) Log(level slog.Level, msg string, args ...any) {
 	log := c.b.o.Log
 	if !log.Enabled(context.Background(), level) {
@@ -480,27 +524,27 @@ func (c *Connection) Log(level slog.Level, msg string, args ...any) {
 	log.Log(context.Background(), level, msg, append(attrs, args...)...)
 }
 
-func (c *Connection) rest() *rareConnectionFields {
+func (c *Connection) ensureRare() *rareConnectionFields {
 	if c.rare == nil {
 		c.rare = new(rareConnectionFields)
 	}
 	return c.rare
 }
 
-// awaits tells whether the client is still there, and waits for what a CONNECT comes to.
-func (c *Connection) awaits(pending *pendingConnect) bool {
-	return c.state == linkWaiting && c.rare.connect == pending
+// isWaitingFor reports whether the connection is still open and suspended on the given CONNECT.
+func (c *Connection) isWaitingFor(pending *pendingConnect) bool {
+	return c.state == connWaiting && c.rare.connect == pending
 }
 
 func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// suspend stops reading the connection while its CONNECT waits for something. It gives the CONNECT
-// with bytes of its own, for awaits and resumeWith.
+// suspend pauses reading while the CONNECT waits for an asynchronous step. It returns a version of
+// pending that owns its bytes, to be passed to isWaitingFor and resumeWith.
 func (c *Connection) suspend(pending *pendingConnect) *pendingConnect {
-	own := pending.own()
+	own := pending.ensureOwned()
 	own.paused = true
-	c.state = linkWaiting
-	c.rest().connect = own
+	c.state = connWaiting
+	c.ensureRare().connect = own
 	c.conn.Pause()
 	return own
 }

@@ -7,60 +7,64 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Some clients lose messages that they were sent and never acknowledge them: Telegraf, when its
-// buffer is full. Each takes a place of the window for good, and with the last one the client is
-// connected, answers pings, and hears nothing more. Only a new connection, on which all of them are
-// sent again, helps.
+// Some clients discard messages without acknowledging them; Telegraf does so when its buffer is
+// full. Each such message stays in the in-flight window permanently. Once the window is full, the
+// client stays connected and keeps sending pings, but receives no more messages. Only a reconnect
+// helps, because it redelivers the in-flight messages.
 
 const (
-	stuckFor  = 5 * time.Minute // until operators are told
-	stuckLook = time.Minute     // between two looks at a client that has something to acknowledge
+	// ackStallWarnAfter is how long acknowledgements must stall before the client is reported to
+	// operators.
+	ackStallWarnAfter     = 5 * time.Minute
+	ackStallCheckInterval = time.Minute // how often a client with pending messages is checked
 )
 
-// ackStall tracks how long a client has acknowledged nothing although its window is full and more
-// messages wait.
+// ackStall tracks how long a client has sent no acknowledgement although its in-flight window is
+// full and more messages are queued.
 type ackStall struct {
-	since int64 // the session's answer: another one begins anew
-	first int64 // when that was seen, in time awake: who could not be heard was not silent
+	since int64 // start of the stall according to the session; a new value means a new stall
+	first int64 // when the stall was first seen, on a clock that stops while the node is suspended
 }
 
-// stuck tells whether the connection was ended because its client has acknowledged nothing for too
-// long, and tells operators before.
-func (c *Connection) stuck(w *Worker) bool {
+// checkAckStall checks whether the client has stopped sending acknowledgements. It reports a long
+// stall to operators, and closes the connection once the stall exceeds AckTimeout. It returns true
+// if it closed the connection.
+func (c *Connection) checkAckStall(w *Worker) bool {
 	client := c.client
 	if client.sess.Load() == 0 {
 		return false
 	}
 	client.mu.Lock()
-	since := client.sess.Stuck()
+	since := client.sess.StalledSince()
 	inflight, waiting := client.sess.Outgoing()
 	client.mu.Unlock()
 	if since == 0 {
 		return false
 	}
-	x, now := &c.rest().acks, w.turn.Awake()
+	x, now := &c.ensureRare().acks, w.turn.Awake()
 	if x.since != since {
 		*x = ackStall{since, now}
 	}
 	quiet, most := milliseconds(now-x.first), c.b.limits.Load().AckTimeout
 	ends := most > 0 && quiet >= most
-	if ends || quiet >= stuckFor {
-		why := fmt.Sprintf("%d messages that it was sent, while %d wait", inflight, waiting)
-		c.refused(w, NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
+	if ends || quiet >= ackStallWarnAfter {
+		why := fmt.Sprintf("%d messages are in flight and %d more are queued", inflight, waiting)
+		c.recordRefusal(w, NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
 	}
 	if ends {
-		c.quit(w, mqtt.QuotaExceeded, "nothing was acknowledged for "+most.String()+", and messages wait", "")
+		c.closeWithReason(w, mqtt.QuotaExceeded, "no acknowledgement received for "+most.String()+" while messages are queued", "")
 	}
 	return ends
 }
 
-// nextLook is when to look at a client again that may be silent for so many milliseconds, 0 for
-// ever.
-func (c *Connection) nextLook(silence int64) int64 {
+// nextCheckDelay returns the milliseconds until the connection's timer should fire, for either the
+// keep alive or the acknowledgement stall check. silence is the time until the keep alive timeout
+// in milliseconds, or 0 if there is none.
+func (c *Connection) nextCheckDelay(silence int64) int64 {
 	if silence > 0 && c.client.sess.Load() == 0 {
 		return silence
 	}
-	look := stuckLook
+	look := ackStallCheckInterval
 	if most := c.b.limits.Load().AckTimeout; most > 0 {
 		look = min(look, most)
 	}

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A client that acknowledges nothing of a full window is an alarm after a while, and loses its
-// connection after a longer one. One that acknowledges is not, however little.
-func TestClientThatAcknowledgesNothing(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.AckTimeout = 2 * stuckFor })
+// A client with a full in-flight window that sends no acknowledgements is first reported and later
+// disconnected. A client that acknowledges slowly is not affected.
+func TestStalledAcksAreReportedThenDisconnected(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.AckTimeout = 2 * ackStallWarnAfter })
 	p := r.dial(t, mqtt.V5, "stuck", func(c *mqtt.Connect) {
 		c.Properties.ReceiveMaximum, c.Properties.Has = 2, c.Properties.Has.With(mqtt.PropReceiveMaximum)
 	})
@@ -23,7 +23,7 @@ func TestClientThatAcknowledgesNothing(t *testing.T) {
 	}
 	look := func(after time.Duration) (alarms int) {
 		r.onLoop("stuck", func(l *Connection, t *netpoll.Turn) {
-			l.rest().acks.first -= after.Milliseconds()
+			l.ensureRare().acks.first -= after.Milliseconds()
 			l.Alarm(t)
 		})
 		for _, x := range r.Refusals("stuck", netip.Addr{}, 10) {
@@ -34,19 +34,19 @@ func TestClientThatAcknowledgesNothing(t *testing.T) {
 		return alarms
 	}
 	look(0)
-	time.Sleep(2 * time.Millisecond) // the time at which it was silent is another one
+	time.Sleep(2 * time.Millisecond) // so that the next stall has a different start time
 	p.next()
-	for range 2 { // the one that took its place shows that the acknowledgement has come
+	for range 2 { // the second PUBLISH shows that the broker has handled the acknowledgement
 		p.read(mqtt.PUBLISH, new(mqtt.Publish).Decode)
 	}
-	if n := look(2 * stuckFor); n != 0 {
+	if n := look(2 * ackStallWarnAfter); n != 0 {
 		t.Fatalf("%d alarms about a client that has acknowledged a message", n)
 	}
-	if n := look(stuckFor); n != 1 {
+	if n := look(ackStallWarnAfter); n != 1 {
 		t.Fatalf("%d alarms", n)
 	}
 	p.quiet()
-	if n := look(stuckFor); n != 2 {
+	if n := look(ackStallWarnAfter); n != 2 {
 		t.Fatalf("%d alarms", n)
 	}
 	if last, _ := p.closed(); last.Type != mqtt.DISCONNECT {

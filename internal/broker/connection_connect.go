@@ -6,30 +6,31 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// onConnect takes the first packet of a connection.
+// onConnect handles the CONNECT packet.
 func (c *Connection) onConnect(w *Worker, body []byte) error {
 	p := &w.connect
 	err := p.Decode(body)
 	c.version = p.Version
 	if err != nil {
-		c.refuse(w, err, nil)
+		c.refuseConnect(w, err, nil)
 		return nil
 	}
 	w.pending = pendingConnect{packet: p, body: body}
-	if err = c.examine(w, &w.pending); err != nil {
-		c.refuse(w, err, p)
+	if err = c.validateConnect(w, &w.pending); err != nil {
+		c.refuseConnect(w, err, p)
 	}
 	return nil
 }
 
-// examine refuses a CONNECT that cannot be served, whoever sent it, and goes on to find out who
-// did.
-func (c *Connection) examine(w *Worker, pending *pendingConnect) error {
+// validateConnect runs the checks of a CONNECT that do not depend on the client's identity, and
+// then starts authentication.
+func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 	p := pending.packet
 	if w.b.closing.Load() {
 		return &mqtt.Error{Code: mqtt.ServerShuttingDown, Reason: "the server is shutting down"}
@@ -40,6 +41,9 @@ func (c *Connection) examine(w *Worker, pending *pendingConnect) error {
 	if most := w.b.limits.Load().MaxClientID; most > 0 && len(p.ClientID) > most {
 		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is too long"}
 	}
+	if reserved := w.b.o.IsReservedClientID; reserved != nil && reserved(c.listener, p.ClientID) {
+		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is reserved for the server's own clients; use another one"}
+	}
 	if p.HasWill {
 		if err := c.checkWill(p); err != nil {
 			return err
@@ -48,91 +52,101 @@ func (c *Connection) examine(w *Worker, pending *pendingConnect) error {
 	return c.authenticate(w, pending)
 }
 
-// welcome goes on with a client that may connect: to claim what it has here, if it does not have to
-// prove more.
-func (c *Connection) welcome(w *Worker, pending *pendingConnect) error {
+// continueConnect continues a CONNECT that has passed or skipped the password check. It runs
+// enhanced authentication if requested, and then proceeds to claim the session.
+func (c *Connection) continueConnect(w *Worker, pending *pendingConnect) error {
 	if waits, err := c.beginExchange(w, pending); waits || err != nil {
 		return err
 	}
-	return c.proven(w, pending)
+	return c.finishAuthentication(w, pending)
 }
 
-// resumeWith goes on with a CONNECT that has waited.
+// resumeWith continues a CONNECT that was suspended.
 func (c *Connection) resumeWith(w *Worker, pending *pendingConnect) {
-	c.rare.connect, c.state = nil, linkNew
-	c.claim(w, pending)
+	c.rare.connect, c.state = nil, connNew
+	c.claimClient(w, pending)
 }
 
-// claim finds or makes the client and attaches the link to it: at once when the client is new,
-// else after a trip through the loop that had its last connection. On that loop everything
-// that the client sent on the earlier connection has been read, and all mail that
-// was on its way to the client has been delivered, before the session changes hands.
-func (c *Connection) claim(w *Worker, pending *pendingConnect) {
-	if c.forwardToOwner(w, pending) || c.asksOthers(w, pending) {
+// claimClient finds or creates the client and attaches the connection to it. A new client is
+// attached immediately.
+//
+// For an existing client, a sessionTakeover task first runs on the event loop of its last
+// connection. This ensures that all input from the old connection has been read before the session
+// is taken over.
+func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
+	if pending.reattach != nil {
+		c.claimForReattach(w, pending)
+		return
+	}
+	if c.forwardToOwner(w, pending) || c.claimFromPeers(w, pending) {
 		return
 	}
 	id := pending.id()
-	client, existed := w.b.clients.claim(id, func() *Client { return w.b.newClient(id) })
+	client, existed := w.b.clients.findOrCreate(id, func() *Client { return w.b.newClient(id) })
 	if !existed {
 		if !c.attach(w, client, pending) {
-			c.claim(w, pending)
+			c.claimClient(w, pending)
 			return
 		}
-		c.conn.Resume() // it was paused if the client it first found has ended meanwhile
+		// Reading is still paused if an earlier attempt waited for a client that has since been
+		// removed.
+		c.conn.Resume()
 		return
 	}
-	if c.contested(client) {
-		c.refuse(w, errContested, pending.packet)
+	if c.inUseByOtherUser(client) {
+		c.refuseConnect(w, errClientIDInUse, pending.packet)
 		return
 	}
 	c.suspend(pending)
-	w.b.loops[client.loop.Load()].Post(&sessionTakeover{c: client, to: c, user: c.rare.user})
+	w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: c, user: c.rare.user})
 }
 
-// sessionTakeover is mail that hands a known client to its new connection. It goes first to the
-// loop that has the client, then back to the loop of the new connection.
+// sessionTakeover is a task that moves an existing client to its new connection. It runs first on
+// the client's current event loop and then on the loop of the new connection.
 type sessionTakeover struct {
-	c    *Client
-	to   *Connection
-	user string // of to
-	back bool
+	c       *Client
+	to      *Connection
+	user    string // username of the new connection
+	back    bool
+	keepOld bool // do not close the current connection
 }
 
-func (h *sessionTakeover) Mail(t *netpoll.Turn) {
-	w := h.to.b.worker(t)
-	if !h.back {
-		h.c.mu.Lock()
-		old := h.c.link
-		h.c.mu.Unlock()
-		// The old link belongs to this loop, or the client has moved on since and
-		// attach will find it in use.
+func (s *sessionTakeover) RunTask(t *netpoll.Turn) {
+	w := s.to.b.worker(t)
+	if !s.back {
+		s.c.mu.Lock()
+		old := s.c.activeConn
+		s.c.mu.Unlock()
+		// If the old connection is on another event loop, the client has reconnected in the
+		// meantime, and attach will find it in use.
 		var wait time.Duration
-		if old != nil && old.conn.Loop() == t.Loop() {
-			wait = old.takenOver(w, party(h.to.conn.RemoteAddr(), h.user))
+		if old != nil && !s.keepOld && old.conn.Loop() == t.Loop() {
+			wait = old.closeForTakeover(w, describeEndpoint(s.to.conn.RemoteAddr(), s.user))
 		}
-		h.back = true
+		s.back = true
 		if wait > 0 {
-			time.AfterFunc(wait, func() { h.to.Post(h) })
+			time.AfterFunc(wait, func() { s.to.Post(s) })
 		} else {
-			h.to.Post(h)
+			s.to.Post(s)
 		}
 		return
 	}
-	l := h.to
-	if l.state != linkWaiting || l.rare.connect == nil {
-		return // it has gone meanwhile
+	l := s.to
+	if l.state != connWaiting || l.rare.connect == nil {
+		return // the new connection has closed in the meantime
 	}
 	pending := l.rare.connect
 	l.rare.connect = nil
-	l.state = linkNew
-	if !l.attach(w, h.c, pending) {
-		l.claim(w, pending)
+	l.state = connNew
+	if !l.attach(w, s.c, pending) {
+		l.claimClient(w, pending)
 	}
 }
 
-// party names a side of a takeover.
-func party(at net.Addr, user string) string {
-	text := "a connection that is gone"
+// describeEndpoint formats the address and user of a connection for the log record of a session
+// takeover.
+func describeEndpoint(at net.Addr, user string) string {
+	text := "a closed connection"
 	if at != nil {
 		text = at.String()
 	}
@@ -142,107 +156,128 @@ func party(at net.Addr, user string) string {
 	return text
 }
 
-// takenOver ends a link whose client has connected again, by another one, and gives how long that
-// one is to wait for its answer.
-func (c *Connection) takenOver(w *Worker, by string) (wait time.Duration) {
-	c.conn.ReadNow()
-	if c.state != linkLive {
+// closeForTakeover closes the connection because its client identifier has connected again; by
+// describes the new connection. It returns how long the new connection's CONNACK must be delayed,
+// which throttles repeated takeovers.
+func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration) {
+	c.readLastPackets(w)
+	if c.state != connLive {
 		return 0
 	}
+	w.flushBroadcastsTo(c.client)
 	user := ""
 	if c.rare != nil {
 		user = c.rare.user
 	}
-	detail := by + " took over from " + party(c.conn.RemoteAddr(), user)
-	wait = c.refused(w, TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
-	// [MQTT-3.1.4-3]; where from is for operators
-	c.quit(w, mqtt.SessionTakenOver, "the client identifier connected anew", "")
+	c.spareWillIfJustReattached(w)
+	detail := by + " took over from " + describeEndpoint(c.conn.RemoteAddr(), user)
+	wait = c.recordRefusal(w, TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
+	// Close the old connection ([MQTT-3.1.4-3]). The reason string omits the new connection's
+	// address, which only operators may see.
+	c.closeWithReason(w, mqtt.SessionTakenOver, "another connection is using the same client identifier", "")
 	c.detach(w)
 	return wait
 }
 
-// attach makes l the link of c and answers CONNECT. It gives false when the client cannot be
-// had: it has ended meanwhile, or another connection was quicker. Then claim it again.
+// attach makes c the connection of client and responds to the CONNECT. It returns false if the
+// client was removed in the meantime or another connection attached first. The caller must then
+// call claimClient again.
 func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) bool {
 	p := pending.packet
 	client.mu.Lock()
-	if client.is(dead) || client.link != nil {
+	if client.hasFlag(dead) || client.activeConn != nil {
 		client.mu.Unlock()
 		return false
 	}
+	w.deliverBroadcasts(client)
 	now := w.turn.Awake()
 	expiry := w.b.limits.Load().Session.ExpiryOf(p)
 	owned, here := w.b.ownedShard(client, expiry)
 	if !here {
 		client.mu.Unlock()
-		c.turnAway(w)
+		if pending.reattach != nil && !w.b.closing.Load() {
+			return false // the session has moved again
+		}
+		c.closeForRetry(w)
 		w.expire(client, now)
 		return true
 	}
-	resumed := !p.CleanStart && !client.sess.Ended(now) && !c.others(client)
-	if client.durable != nil && c.deferConnect(w, client, pending, resumed && expiry > 0) {
+	resumed := !p.CleanStart && client.sess.Persistent() && !client.sess.Ended(now) && !c.ownedByOtherUser(client)
+	err := pending.reattach.check(client, resumed && expiry > 0)
+	if err == nil && client.durable != nil && c.deferConnect(w, client, pending, resumed && expiry > 0) {
 		client.mu.Unlock()
 		return true
 	}
-	if err := c.join(client, now); err != nil {
-		client.mu.Unlock()
-		c.refuse(w, err, p)
-		w.expire(client, now)
+	if pending.discards {
+		c.discardSession(w, client)
 		return true
 	}
-	w.recordArrival(client)
 	var left disconnectLeftovers
-	if !resumed {
-		left = w.endSession(client)
-	}
 	var accept session.ConnectResult
-	var err error = errScarce
-	if client.durable != nil || w.b.sessions == nil || expiry == 0 || w.b.sessions.Grow(len(p.ClientID)+len(p.Will.Topic)+len(p.Will.Payload)) {
-		accept, err = client.sess.Connect(now, p, resumed)
+	if err == nil {
+		accept, left, err = c.openSession(w, client, pending, resumed)
 	}
 	if err != nil {
 		client.mu.Unlock()
-		c.leave(now)
-		c.refuse(w, err, p)
-		w.giveAwayLeftovers(client, left)
+		c.releaseQuota(now)
+		c.refuseConnect(w, err, p)
+		w.processLeftovers(client, left)
 		w.expire(client, now)
 		return true
 	}
-	c.client, c.state, c.seen = client, linkLive, uint32(now)
-	c.sinceSeconds, c.sinceMillis = uint32(w.turn.Now()/1000), uint16(w.turn.Now()%1000)
-	client.loop.Store(int32(c.conn.Loop().Index()))
-	if who := c.identity(w, pending); who != nil || client.rare != nil {
-		client.gets().who = who
-		client.gets().signature.Store(nil)
+	c.client, c.state, c.lastSeen = client, connLive, uint32(now)
+	c.sinceSeconds, c.sinceFraction = uint32(w.turn.Now()/1000), uint8(w.turn.Now()%1000/4)
+	client.setLoopIndex(c.conn.Loop().Index())
+	if who := c.finalizeIdentity(w, pending); who != nil || client.rare != nil {
+		client.ensureRare().identity = who
+		client.ensureRare().cachedAuthor.Store(nil)
 	}
-	left.moved = append(left.moved, w.grant(client, pending.rights)...)
-	client.sess.SignWill(client.author(w.b, c))
-	client.link = c
-	w.noteConnect(client, owned, accept.SessionExpiry)
-	c.answer(w, pending, &accept)
+	left.moved = append(left.moved, w.applyRights(client, pending.rights)...)
+	client.sess.SetWillAuthor(client.author(w.b, c))
+	client.activeConn = c
+	client.setFlag(willInGrace, false)
+	moved := pending.reattach != nil && client.connNumber == 0 // no disconnect was announced here
+	c.confirmConnect(w, owned, pending, &accept)
 	if w.peers != nil {
-		will := w.b.lossWill(client)
-		client.mark(willGuarded, will != nil)
-		client.since = w.peers.Connected(client.id(), client.user(), will)
-		w.b.forgetHeldWill(client.id(), client.user(), client.since)
+		will := w.b.failoverWill(client)
+		client.setFlag(willGuarded, will != nil)
+		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
+		w.b.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
-	client.mark(online, true)
+	client.setFlag(online, true)
 	w.recordConnection(history.Resumed, client)
+	c.reportConnection(w, client, ConnectionEvent{Connected: true, Resumed: resumed})
 	client.mu.Unlock()
 	if owned != nil && owned.Shared() && owned.Closed() {
-		go w.b.left(client, owned) // ends by itself
+		go w.b.removeIfInShard(client, owned) // returns once the client is removed
 	}
 	if pending.paused {
 		c.conn.Resume()
 	}
 	c.b.connected.Add(1)
 	if c.b.closing.Load() {
-		c.Post((*disconnectAtStop)(c)) // Stop may have looked before
+		// Broker.Stop may have missed this client, so disconnect it here.
+		c.Post((*disconnectAtStop)(c))
 	}
-	c.watch(w.turn, c.patience())
-	c.reviewLate(pending.asked)
+	c.resetTimer(w.turn, c.keepAliveTimeout())
+	c.recheckIfStale(pending)
+	c.logConnect(w, client, resumed, &accept)
+	if !moved {
+		c.publishConnectedEvent(w, client, resumed)
+	}
+	w.processLeftovers(client, left)
+	if resumed {
+		c.resumeDelivery(w, client)
+	} else {
+		w.Count(SessionsCreated, 1)
+	}
+	return true
+}
+
+// logConnect counts, logs and traces an accepted CONNECT.
+func (c *Connection) logConnect(w *Worker, client *Client, resumed bool, accept *session.ConnectResult) {
 	w.Count(ConnectsAccepted, 1)
-	if c.debugs() {
+	if c.debugEnabled() {
 		c.Log(slog.LevelDebug, "connected", "version", c.version, "resumed", resumed, "keep_alive", accept.KeepAlive)
 	}
 	if w.traced() {
@@ -250,20 +285,55 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		if resumed {
 			how = "session resumed"
 		}
-		w.note(c, TraceEvent{What: "connected", Client: client.id(), Detail: how})
+		w.traceEvent(c, TraceEvent{What: "connected", Client: client.id(), Detail: how})
 	}
-	c.tellConnected(w, client, resumed)
-	w.giveAwayLeftovers(client, left)
-	if resumed {
-		c.goOn(w, client)
-	} else {
-		w.Count(SessionsCreated, 1)
-	}
-	return true
 }
 
-// goOn has a session that was resumed get what waits for it.
-func (c *Connection) goOn(w *Worker, client *Client) {
+// openSession applies the client's quota, and connects or reattaches its session. The caller must
+// hold the client's mutex, and must process the leftovers even if there is an error.
+func (c *Connection) openSession(w *Worker, client *Client, pending *pendingConnect, resumed bool) (accept session.ConnectResult, left disconnectLeftovers, err error) {
+	p, now := pending.packet, w.turn.Awake()
+	if err = c.acquireQuota(client, now); err != nil {
+		return accept, left, err
+	}
+	w.recordArrival(client)
+	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)
+	if !resumed {
+		left = w.endSession(client)
+	}
+	switch {
+	case pending.reattach != nil:
+		accept, err = pending.reattach.apply(client, now, p)
+	case client.durable != nil || w.b.sessions == nil || w.b.limits.Load().Session.ExpiryOf(p) == 0 || w.b.sessions.Grow(len(p.ClientID)+len(p.Will.Topic)+len(p.Will.Payload)):
+		accept, err = client.sess.Connect(now, p, resumed)
+	default:
+		err = errLowDisk
+	}
+	if err == nil && returned {
+		left.will = nil
+	}
+	return accept, left, err
+}
+
+// confirmConnect stores the session of an accepted connection and responds to the CONNECT. The
+// caller must hold the client's mutex.
+func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pending *pendingConnect, accept *session.ConnectResult) {
+	if accept.Identity {
+		c.ensureRare().resend.onRefusal, c.ensureRare().connector = true, true
+	}
+	if pending.reattach != nil { // the token and the will are already committed
+		c.ensureRare().reattached = true
+		c.client.durable.storeHead()
+		w.MarkDirty()
+	} else {
+		w.storeConnect(c.client, owned, accept.SessionExpiry, w.b.newToken(pending))
+		c.sendConnack(w, pending, accept)
+	}
+	c.beginTracking(w, pending)
+}
+
+// resumeDelivery sends a resumed session its pending messages and reattaches its queue consumers.
+func (c *Connection) resumeDelivery(w *Worker, client *Client) {
 	w.Count(SessionsResumed, 1)
 	c.pump(w)
 	client.mu.Lock()
@@ -274,9 +344,9 @@ func (c *Connection) goOn(w *Worker, client *Client) {
 	}
 }
 
-// answer sends CONNACK. The caller holds c.mu, so that nothing that is published meanwhile
-// overtakes it ([MQTT-3.2.0-1]).
-func (c *Connection) answer(w *Worker, pending *pendingConnect, accept *session.ConnectResult) {
+// sendConnack sends the CONNACK for an accepted CONNECT. The caller must hold the client's mutex,
+// so that no concurrently published message overtakes it ([MQTT-3.2.0-1]).
+func (c *Connection) sendConnack(w *Worker, pending *pendingConnect, accept *session.ConnectResult) {
 	ack := &w.connack
 	accept.Fill(ack)
 	if pending.step.Done {
@@ -287,17 +357,17 @@ func (c *Connection) answer(w *Worker, pending *pendingConnect, accept *session.
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropResponseInfo)
 	}
 	if accept.Identity {
-		c.rest().resend.onRefusal = true
 		ack.Properties.User = ack.Properties.User.Append(session.IdentityProperty, w.b.identity)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropUser)
 	}
 	s := w.turn.End(ack.Append(w.turn.Begin(smallPacket), c.version))
-	if !c.fits(s.Len()) { // there is nothing that the client could be told ([MQTT-3.14.0-1])
-		c.Log(slog.LevelInfo, "CONNACK too large for the client", "bytes", s.Len())
-		c.state, c.end = linkEnding, session.OverLimit
+	// Close silently: DISCONNECT is not allowed before CONNACK ([MQTT-3.14.0-1]).
+	if !c.fits(s.Len()) {
+		c.Log(slog.LevelInfo, "CONNACK exceeds the client's maximum packet size", "bytes", s.Len())
+		c.state, c.end = connClosing, session.OverLimit
 		c.conn.Close(w.turn)
 		return
 	}
-	c.put(w, s)
+	c.write(w, s)
 	w.Count(PacketsSent, 1)
 }

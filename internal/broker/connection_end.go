@@ -5,12 +5,13 @@ import (
 	"log/slog"
 
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// onDisconnect takes the client's goodbye. It gives io.EOF: the client closes its side, or waits
-// for us to ([MQTT-3.14.4-1], [MQTT-3.14.4-2]), so nothing is left to linger for.
+// onDisconnect handles a DISCONNECT packet. It returns io.EOF so that the connection is closed
+// without lingering: the client sends nothing more, and either closes its side or waits for the
+// server to close ([MQTT-3.14.4-1], [MQTT-3.14.4-2]).
 func (c *Connection) onDisconnect(w *Worker, h mqtt.Header, body []byte) error {
 	p := &w.disconnect
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
@@ -23,52 +24,46 @@ func (c *Connection) onDisconnect(w *Worker, h mqtt.Header, body []byte) error {
 		if err != nil {
 			return err
 		}
-		c.end = session.Goodbye
+		c.end = session.ClientDisconnected
 	}
-	c.state = linkEnding
+	c.state = connClosing
 	c.detach(w)
 	return io.EOF
 }
 
-// detach takes the link from its client: the session goes on without a connection or ends,
-// the will is published or not. Calling it again does nothing.
-func (c *Connection) detach(w *Worker) {
+// detach separates the connection from its client. The session goes offline or ends, and the will
+// message is published if it is due. Further calls do nothing.
+func (c *Connection) detach(w *Worker) { c.detachClient(w, false) }
+
+// detachClient implements detach. interrupted reports that the session moves or that the link to
+// the proxy has failed, so that the client's socket may still be open.
+func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client := c.client
 	if client == nil {
 		return
 	}
 	c.client = nil
 	now := w.turn.Awake()
-	c.leave(now)
+	c.releaseQuota(now)
 	client.mu.Lock()
-	client.link = nil
-	if client.is(dead) { // its session goes on at another node
-		client.sess.Close(now, c.end) // and what others still do about it here finds no connection
-		client.mark(online, false)
+	w.deliverBroadcasts(client)
+	client.activeConn = nil
+	c.reportConnection(w, client, ConnectionEvent{Cause: c.end})
+	if client.hasFlag(dead) { // the session has moved to another node
+		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
+		client.setFlag(online, false)
 		client.mu.Unlock()
 		w.b.connected.Add(-1)
 		w.Count(Disconnects+Counter(c.end), 1)
 		return
 	}
-	if owed := client.has().replay; owed != nil {
-		owed.posted = false // the next link gets the client after the mail of now
+	if owed := client.readRare().replay; owed != nil {
+		owed.posted = false // a pending resumeRetainedReplay task will do nothing
 	}
-	client.mark(online, false)
+	client.setFlag(online, false)
 	w.endSpans(client)
 	w.recordConnection(history.Disconnected, client)
-	end := client.sess.Close(now, c.end)
-	end.Will = w.b.lastWish(client, end.Will)
-	guarded := uint64(0)
-	if client.is(willGuarded) {
-		guarded = client.since
-		client.mark(willGuarded, false)
-		if end.Will != nil && !w.b.peers.Vouched() && !w.b.closing.Load() {
-			w.b.holdWill(client, end.Will)
-			end.Will = nil
-		} else {
-			w.b.peers.Disconnected(client.id(), client.since)
-		}
-	}
+	end, guarded := c.closeSession(w, client, interrupted)
 	if g := client.Consumers(); g != nil {
 		g.Detach(c.end)
 	}
@@ -77,21 +72,23 @@ func (c *Connection) detach(w *Worker) {
 		left = w.endSession(client)
 	} else {
 		left.departure = client.beginCleanup(false)
-		left.moved = client.takeShared(false)
+		left.moved = client.removeSharedMessages(false)
 	}
 	left.will, left.guarded = end.Will, guarded
-	who := client.has().who
+	who := client.readRare().identity
 	client.mu.Unlock()
 	w.b.connected.Add(-1)
 	w.Count(Disconnects+Counter(c.end), 1)
 	if w.traced() {
-		w.note(c, TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
+		w.traceEvent(c, TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
 	}
-	if c.debugs() {
+	if c.debugEnabled() {
 		c.Log(slog.LevelDebug, "disconnected", "client", client.id(), "cause", c.end.String())
 	}
-	c.tellDisconnected(w, client, who, c.end)
-	w.giveAwayLeftovers(client, left)
+	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
+		c.publishDisconnectedEvent(w, client, who, c.end)
+	}
+	w.processLeftovers(client, left)
 	if end.Ends {
 		w.expire(client, now)
 		return
@@ -99,26 +96,53 @@ func (c *Connection) detach(w *Worker) {
 	w.b.scheduleExpiry(client)
 }
 
-// endSession makes the router forget the client's subscriptions and discards the session. It
-// gives what others may have of it. The caller holds c.mu.
+// closeSession takes the session offline. guarded is the connection number if peers also have the
+// will. The caller must hold the client's mutex.
+func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
+	grace := c.chooseWillGrace(client, interrupted)
+	if d := client.durable; d != nil {
+		end = client.sess.CloseWithGrace(w.turn.Awake(), c.end, grace)
+		if d.restored = d.last; !interrupted {
+			d.token = 0
+		}
+		d.expectReattach(w.turn.Now())
+	} else {
+		end = client.sess.Close(w.turn.Awake(), c.end)
+	}
+	end.Will = w.postponeEndingWill(client, w.b.filterDueWill(client, end.Will), grace)
+	if client.hasFlag(willGuarded) {
+		guarded = client.connNumber
+	}
+	client.setFlag(willGuarded, false)
+	client.setFlag(willInGrace, grace > 0)
+	return end, guarded
+}
+
+// endSession removes the client's subscriptions from the router and discards the session. It
+// returns the will and the messages to redistribute, which the caller passes to processLeftovers.
+// The caller must hold c.mu.
 func (w *Worker) endSession(c *Client) (left disconnectLeftovers) {
+	w.deliverBroadcasts(c)
 	for s := range c.sess.All() {
 		w.b.removeRoute(s)
 		w.recordSubscription(history.Unsubscribed, s)
 	}
-	c.forgiveAll()
+	c.cancelAllRetained()
 	left.departure = c.beginCleanup(true)
-	left.moved = c.takeShared(true)
-	w.recordUnacknowledged(c)
-	left.will = w.b.lastWish(c, c.sess.End())
+	left.moved = c.removeSharedMessages(true)
+	w.reportBacklog(c)
+	left.will = w.b.filterDueWill(c, c.sess.End())
 	return left
 }
 
-// takeShared takes out of the session what others may have, and the client's consumers out of their
-// groups. In a cluster a durable member keeps what waits for it at QoS 2: leaving one session and
-// entering another are changes of two logs, and either may have another leader in between. The
-// caller holds c.mu.
-func (c *Client) takeShared(ends bool) []session.ReturnedMessage {
+// removeSharedMessages removes the messages that can be reassigned to other clients from the
+// session, and returns them. It also removes the client's queue consumers from their consumer
+// groups. The caller must hold c.mu.
+//
+// In a cluster, a durable member of a shared subscription group keeps its queued QoS 2 messages.
+// Moving one to another session would change two Raft logs, and either could change its leader
+// between the two steps.
+func (c *Client) removeSharedMessages(ends bool) []session.ReturnedMessage {
 	var stays func(any) bool
 	if !ends && c.durable != nil && c.durable.shard.Shared() {
 		stays = func(source any) bool { _, shared := source.(*sharedSubscriptionSource); return shared }

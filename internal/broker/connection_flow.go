@@ -3,65 +3,71 @@ package broker
 import (
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// Reasons not to read a link, bits of link.stops.
+// Reasons to pause reading from a connection. Each is a bit in Connection.pauseReasons.
 const (
-	StopAnswer   = 1 << iota // what it sent last must be answered before anything else
-	StopThrottle             // the loop has too much under way
-	stopStored               // too much is on its way to the disk
-	stopQuota                // it has used up our Receive Maximum, and we owe it acknowledgements
-	stopQuantum              // it has had its turn, and others have theirs
-	StopPeers                // another node that is to have its messages does not keep up
-	stopRate                 // it publishes more than its quota has
+	StopAnswer   = 1 << iota // the last packet must be answered before the next is read
+	StopThrottle             // the event loop has too many queue writes in flight
+	stopStored               // too many bytes are waiting to be written to the session store
+	stopQuota                // acknowledgements must be sent first; see session.ErrQuota
+	// The connection has used up its quantum, or waits for its broadcasts.
+	stopQuantum
+	StopPeers   // back pressure from a peer that receives the client's messages
+	stopRate    // the client exceeds its publish rate limit
+	stopLeaving // the connection is about to close, or its session is about to move
 )
 
-// PauseReading stops to read the link; proceed goes on, on its loop.
+// PauseReading pauses reading from the connection until ResumeReading is called with the same
+// reason. It returns false if reading was already paused for that reason. Both methods must be
+// called on the connection's event loop.
 func (c *Connection) PauseReading(why uint8) bool {
-	if c.stops&why != 0 {
+	if c.pauseReasons&why != 0 || c.tracking == replaced {
 		return false
 	}
-	was := c.stops
-	c.stops |= why
+	was := c.pauseReasons
+	c.pauseReasons |= why
 	switch {
-	case c.stops == stopRate:
-		c.conn.Hear()
+	case c.pauseReasons == stopRate:
+		c.conn.LookAhead()
 	case was&^stopRate == 0:
-		if c.conn.Pause(); why != stopQuantum {
-			c.watchPause()
-		}
+		c.conn.Pause()
+		c.watchPause()
 	}
 	if was == 0 {
-		c.parts = ^c.parts // whatever is read next shows that the client is there
+		c.parts = ^c.parts // makes the next read count as keep alive activity
 	}
 	return true
 }
 
 func (c *Connection) ResumeReading(why uint8) {
-	if c.stops&why == 0 {
+	if c.pauseReasons&why == 0 {
 		return
 	}
-	if c.stops &^= why; c.stops&^stopRate == 0 && c.rare != nil {
-		c.rare.ahead.long = false
+	if c.pauseReasons &^= why; c.pauseReasons&^stopRate == 0 && c.rare != nil {
+		c.rare.lookahead.longPause = false
 	}
-	switch c.stops {
+	switch c.pauseReasons {
 	case 0:
 		c.conn.Resume()
 	case stopRate:
-		c.conn.Hear()
+		c.conn.LookAhead()
 	}
 }
 
-// maxPending is the number of bytes on their way to the disk from which publishers are not read.
+// maxPending is the number of uncommitted bytes in the session store at which reading from
+// publishers is paused.
 const maxPending = 32 << 20
 
-// relief is the time between two looks whether less is on its way there.
-const relief = 5 * time.Millisecond
+// storePollInterval is how often an event loop with paused publishers checks whether the session
+// store has caught up.
+const storePollInterval = 5 * time.Millisecond
 
-// throttleStored stops to read a publisher while too much is on its way to the disk.
+// throttleStored pauses reading from a publisher if the session store has maxPending or more
+// uncommitted bytes.
 func (w *Worker) throttleStored(l *Connection) {
-	if w.b.sessions.Pending() < maxPending || l.stops&stopStored != 0 || l.state != linkLive {
+	if w.b.sessions.Pending() < maxPending || l.pauseReasons&stopStored != 0 || l.state != connLive {
 		return
 	}
 	l.PauseReading(stopStored)
@@ -70,12 +76,14 @@ func (w *Worker) throttleStored(l *Connection) {
 	}
 }
 
-// resumeStored goes on reading the publishers of a loop when less is on its way to the disk,
-// whoever has published that.
+// resumeStored resumes reading from the event loop's paused publishers once the uncommitted bytes
+// in the session store have fallen to half of maxPending. It polls because those bytes may belong
+// to other publishers.
 func (b *Broker) resumeStored(t *netpoll.Turn) {
 	if b.sessions.Pending() > maxPending/2 {
 		loop := t.Loop()
-		time.AfterFunc(relief, func() { loop.Do(b.resumeStored) }) // ends with the loop
+		// Polling stops when the event loop stops.
+		time.AfterFunc(storePollInterval, func() { loop.Do(b.resumeStored) })
 		return
 	}
 	w := b.worker(t)
@@ -86,89 +94,63 @@ func (b *Broker) resumeStored(t *netpoll.Turn) {
 	w.slow = w.slow[:0]
 }
 
-// acknowledged follows whatever may have let acknowledgements leave: a client that sent more than
-// our Receive Maximum allows was not read meanwhile (session.ErrQuota), and is read again. The
-// caller holds c.mu.
-func (w *Worker) acknowledged(c *Client) {
-	if !c.sess.QuotaAgain() || c.link == nil {
+// resumeIfBelowReceiveMax resumes reading from a client that was paused for exceeding the server's
+// Receive Maximum (session.ErrQuota), if it is below the limit again. Call it after any step that
+// may have sent acknowledgements. The caller must hold c.mu.
+func (w *Worker) resumeIfBelowReceiveMax(c *Client) {
+	if !c.sess.QuotaRestored() || c.activeConn == nil {
 		return
 	}
-	if loop := c.link.conn.Loop(); loop == w.turn.Loop() {
-		c.link.ResumeReading(stopQuota)
+	if loop := c.activeConn.conn.Loop(); loop == w.turn.Loop() {
+		c.activeConn.ResumeReading(stopQuota)
 	} else {
-		loop.Post((*resumeAfterAcks)(c.link))
+		loop.Post((*resumeAfterAcks)(c.activeConn))
 	}
 }
 
-// resumeAfterAcks is mail that resumes reading a connection which had used up our Receive Maximum.
+// resumeAfterAcks is a task that resumes reading from a connection that had reached the server's
+// Receive Maximum.
 type resumeAfterAcks Connection
 
-func (m *resumeAfterAcks) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(stopQuota) }
+func (a *resumeAfterAcks) RunTask(*netpoll.Turn) { (*Connection)(a).ResumeReading(stopQuota) }
 
-// What one connection sent at once may lead to any amount of work: a read brings hundreds of
-// messages, and each may have a hundred thousand receivers. So a link has a quantum of it, and then
-// gives way until the others have had their turn.
-const (
-	// quantum is how long a link's packets are taken in a row while others wait.
-	quantum = 10 * time.Millisecond
-	// quantumStep is the work, in receivers and nodes of the router, after which the clock is
-	// looked at: about a millisecond.
-	quantumStep = 16 << 10
-	// quantumMail bounds the receivers that other loops serve, whose time this one's clock does not
-	// see.
-	quantumMail = 256 << 10
-)
+// quantum is the work that the packets of one connection may cause before it yields to the other
+// connections of its event loop, counted in subscribers and router nodes visited. It takes about a
+// millisecond. A single read can cause far more: it may contain thousands of messages.
+const quantum = 32 << 10
 
 // connectionWorkMeter measures the work that a worker has done for the connection that it is
 // reading.
 type connectionWorkMeter struct {
-	packets int // that were taken
-	work    int // since the clock was looked at
-	total   int
-	started time.Time // when it was looked at first
+	packets int // packets handled
+	work    int // see quantum
 }
 
-// spent tells whether the quantum is over. It reads the clock only after much work.
-func (e *connectionWorkMeter) spent() bool {
-	if e.work < quantumStep {
-		return false
+// yield pauses reading until the event loop has served its other connections.
+func (c *Connection) yield(w *Worker) {
+	if c.PauseReading(stopQuantum) {
+		w.turn.Loop().StartJob((*resumeAfterYield)(c))
 	}
-	e.total += e.work
-	e.work = 0
-	now := time.Now()
-	if e.started.IsZero() {
-		e.started = now
-	}
-	return now.Sub(e.started) >= quantum || e.total >= quantumMail
 }
 
-// giveWay stops to read the link until every loop that it has mailed work to has done that, and
-// this one has looked after others.
-func (c *Connection) giveWay(w *Worker) {
-	c.PauseReading(stopQuantum)
-	w.turn.Loop().Post(&crossLoopBarrier{l: c})
+// readLastPackets processes the pending input of a connection that is about to be taken over. It
+// does not wait for broadcasts, because unread messages and a DISCONNECT would be lost.
+func (c *Connection) readLastPackets(w *Worker) {
+	w.closing = c
+	c.ResumeReading(stopQuantum)
+	c.conn.ReadNow()
+	w.closing = nil
 }
 
-// crossLoopBarrier visits each loop behind the mail that is already under way, and then resumes the
-// connection.
-type crossLoopBarrier struct {
-	l    *Connection
-	next int // loop to visit
-}
+// resumeAfterYield resumes reading from a connection that was paused with stopQuantum.
+type resumeAfterYield Connection
 
-func (m *crossLoopBarrier) Mail(t *netpoll.Turn) {
-	b, own := m.l.b, m.l.conn.Loop()
-	for m.next < len(b.loops) {
-		to := m.next
-		m.next++
-		if to != own.Index() && b.lane(own.Index(), to).Load() > 0 {
-			b.loops[to].Post(m)
-			return
-		}
-	}
-	if t.Loop() != own {
-		own.Post(m)
-		return
-	}
-	m.l.ResumeReading(stopQuantum)
+// RunTask implements netpoll.Task.
+func (r *resumeAfterYield) RunTask(*netpoll.Turn) { (*Connection)(r).ResumeReading(stopQuantum) }
+
+// RunStep implements netpoll.Job. It charges the turn for the connection's next quantum.
+func (r *resumeAfterYield) RunStep(t *netpoll.Turn) bool {
+	r.RunTask(t)
+	t.Spend(netpoll.DefaultTurnBudget)
+	return true
 }

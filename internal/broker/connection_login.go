@@ -7,60 +7,64 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// pendingLogins are the CONNECTs that Access is still deciding on. Each has a goroutine, and its
-// connection is not read meanwhile.
+// pendingLogins counts the calls to Access.Connect that are in progress. Each runs on its own
+// goroutine while reading from its connection is paused.
 type pendingLogins struct {
 	mu   sync.Mutex
 	all  int                // guarded by mu
-	from map[netip.Addr]int // guarded by mu; as refusals tell addresses apart
+	from map[netip.Addr]int // guarded by mu; keyed by IPv4 address or IPv6 /64 prefix
 }
 
 const (
-	// at a time; each costs a goroutine and the CONNECT, some 10 KiB
-	maxLogins        = 4096
-	maxLoginsFromOne = maxLogins / 2 // of one address, so that there is room for the others
-	loginTimeout     = 5 * time.Second
+	// maxLogins limits concurrent logins. Each needs a goroutine and a copy of the CONNECT, about
+	// 10 KiB in total.
+	maxLogins           = 4096
+	maxLoginsPerAddress = maxLogins / 2 // so that one address cannot exhaust maxLogins
+	loginTimeout        = 5 * time.Second
 )
 
-// pendingLogin is one CONNECT that Access is deciding on.
+// pendingLogin is one call to Access.Connect that is in progress.
 type pendingLogin struct {
 	to       *Connection
 	from     netip.Addr
 	peer     *ClientIdentity
 	password []byte
-	ctx      context.Context
+	ctx      *access.LoginContext
 	cancel   context.CancelFunc
 	rights   Rights
 	err      error
 }
 
-// authUnavailableError is why Access could not say whether a client may connect. The client is told
-// nothing, so that it comes again: a code in CONNACK, whatever it means, is the end for many.
+// authUnavailableError means that the broker cannot currently decide whether to accept a client.
+// The connection is closed without a CONNACK so that the client retries. Many clients give up
+// permanently on any error code in CONNACK.
 type authUnavailableError struct{ cause string }
 
 func (e *authUnavailableError) Error() string { return e.cause }
 
-var errCrowded = &authUnavailableError{"too many clients log in at the same time"}
+var errTooManyLogins = &authUnavailableError{"too many concurrent login attempts"}
 
-// authenticate has Access say who connects, and goes on when it has.
+// authenticate checks the client's credentials with Access and then continues the CONNECT. The
+// check is asynchronous unless the result is cached.
 func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 	p, who := pending.packet, w.b.o.Access
 	if p.HasUsername {
-		c.rest().user = string(p.Username)
+		c.ensureRare().user = string(p.Username)
 	}
 	if who == nil {
-		return c.welcome(w, pending)
+		return c.continueConnect(w, pending)
 	}
-	pending.asked = w.b.reviews.Load()
-	peer := c.introduce(w, pending)
-	if c.proves(p) {
-		return c.welcome(w, pending)
+	pending.reviewCount = w.b.recheckCount.Load()
+	peer := c.prepareIdentity(w, pending)
+	if c.usesEnhancedAuth(p) {
+		return c.continueConnect(w, pending)
 	}
 	var password []byte
 	if p.HasPassword {
@@ -68,111 +72,115 @@ func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 	}
 	if r, ok := who.(CachingAccess); ok {
 		if rights, known, err := r.Recall(peer, password); known {
-			pending.recalled = true
-			return c.identified(w, pending, rights, err)
+			pending.cachedLogin = true
+			return c.handleLoginResult(w, pending, rights, err)
 		}
 	}
 	return w.b.logins.begin(c, pending, password)
 }
 
-// introduce makes the ClientIdentity that Access is asked about. Most are forgotten when the client
-// is connected, and the next one has their room.
-func (c *Connection) introduce(w *Worker, pending *pendingConnect) *ClientIdentity {
+// prepareIdentity builds the ClientIdentity to pass to Access. Most identities are discarded once
+// the client is connected, so it reuses the worker's spare allocations.
+func (c *Connection) prepareIdentity(w *Worker, pending *pendingConnect) *ClientIdentity {
 	if c.rare == nil {
 		c.rare, w.spare = w.spare, nil
 	}
-	m := c.rest()
+	m := c.ensureRare()
 	if m.peer == nil {
 		m.peer = new(ClientIdentity)
 	}
 	if pending.address, w.spareAddress = w.spareAddress, nil; pending.address == nil {
-		pending.address = new(netpoll.AddrRoom)
+		pending.address = new(netpoll.AddrBuffer)
 	}
-	c.describeAs(m.peer, pending.id(), m.user, pending.address)
+	c.fillIdentity(m.peer, pending.id(), m.user, pending.address)
 	return m.peer
 }
 
-// describe makes the ClientIdentity of a connection.
-func (c *Connection) describe(clientID, user string) *ClientIdentity {
+// newIdentity returns a new ClientIdentity for the connection.
+func (c *Connection) newIdentity(clientID, user string) *ClientIdentity {
 	p := new(ClientIdentity)
-	c.describeAs(p, clientID, user, nil)
+	c.fillIdentity(p, clientID, user, nil)
 	return p
 }
 
-func (c *Connection) describeAs(p *ClientIdentity, clientID, user string, room *netpoll.AddrRoom) {
+func (c *Connection) fillIdentity(p *ClientIdentity, clientID, user string, room *netpoll.AddrBuffer) {
 	*p = ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
 	if s := c.conn.TLS(); s != nil {
 		p.Certificates = s.PeerCertificates
 	}
 }
 
-// begin has Access think about a CONNECT while the connection rests.
-func (g *pendingLogins) begin(l *Connection, pending *pendingConnect, password []byte) error {
+// begin suspends the connection and calls Access.Connect on a new goroutine. It returns
+// errTooManyLogins if too many logins are in progress.
+func (p *pendingLogins) begin(l *Connection, pending *pendingConnect, password []byte) error {
 	j := &pendingLogin{to: l, from: fairshare.Origin(l.rare.peer.Remote), peer: l.rare.peer, password: password}
-	g.mu.Lock()
-	full := g.all >= maxLogins || g.from[j.from] >= maxLoginsFromOne
+	p.mu.Lock()
+	full := p.all >= maxLogins || p.from[j.from] >= maxLoginsPerAddress
 	if !full {
-		g.all++
-		g.from[j.from]++
+		p.all++
+		p.from[j.from]++
 	}
-	g.mu.Unlock()
+	p.mu.Unlock()
 	if full {
-		return errCrowded
+		return errTooManyLogins
 	}
-	j.ctx, j.cancel = context.WithTimeout(context.Background(), loginTimeout)
+	j.ctx, j.cancel = access.NewLoginContext(loginTimeout)
 	l.rare.login = j
 	l.suspend(pending)
-	l.conn.SetAlarm(answerPatience) // for an Access that does not heed ctx
-	go j.run()                      // ends with the answer of Access, which ctx bounds
+	l.conn.SetAlarm(connectGracePeriod) // in case Access ignores the context's deadline
+	// Exits when Access.Connect returns; ctx limits how long that takes.
+	go j.run()
 	return nil
 }
 
-func (j *pendingLogin) run() {
-	b := j.to.b
-	j.rights, j.err = b.o.Access.Connect(j.ctx, j.peer, j.password)
-	j.cancel()
+func (p *pendingLogin) run() {
+	b := p.to.b
+	p.rights, p.err = b.o.Access.Connect(p.ctx, p.peer, p.password)
+	p.cancel()
 	g := &b.logins
 	g.mu.Lock()
 	g.all--
-	if g.from[j.from]--; g.from[j.from] == 0 {
-		delete(g.from, j.from)
+	if g.from[p.from]--; g.from[p.from] == 0 {
+		delete(g.from, p.from)
 	}
 	g.mu.Unlock()
-	j.to.conn.Loop().Post(j)
+	p.to.conn.Loop().Post(p)
 }
 
-// Mail is the answer of Access, back at the loop of the connection.
-func (j *pendingLogin) Mail(t *netpoll.Turn) {
-	l := j.to
-	if l.rare.login != j || l.state != linkWaiting {
-		return // the client went, or waited too long
+// RunTask handles the result of Access.Connect on the connection's event loop.
+func (p *pendingLogin) RunTask(t *netpoll.Turn) {
+	l := p.to
+	if l.rare.login != p || l.state != connWaiting {
+		return // the connection has closed or timed out
 	}
 	w := l.b.worker(t)
 	pending := l.rare.connect
 	l.rare.login, l.rare.connect = nil, nil
-	l.state = linkNew
-	if err := l.identified(w, pending, j.rights, j.err); err != nil {
-		l.refuse(w, err, pending.packet)
+	l.state = connNew
+	l.conn.SetAlarm(connectGracePeriod) // the login may have used up the previous period
+	if err := l.handleLoginResult(w, pending, p.rights, p.err); err != nil {
+		l.refuseConnect(w, err, pending.packet)
 	}
 }
 
-// identified goes on with a CONNECT when Access has answered.
-func (c *Connection) identified(w *Worker, pending *pendingConnect, rights Rights, err error) error {
+// handleLoginResult continues a CONNECT with the rights or the error that Access returned.
+func (c *Connection) handleLoginResult(w *Worker, pending *pendingConnect, rights Rights, err error) error {
 	if err != nil {
-		return unanswered(err)
+		return classifyLoginError(err)
 	}
 	if user := c.rare.peer.User; user != "" {
-		c.rare.user = user // Access may know a better name, from a certificate for one
+		c.rare.user = user // Access may have replaced the username, for example from a certificate
 	}
 	pending.rights = rights
-	if err := c.screenWill(pending); err != nil {
+	if err := c.authorizeWill(pending); err != nil {
 		return err
 	}
-	return c.welcome(w, pending)
+	return c.continueConnect(w, pending)
 }
 
-// unanswered tells an answer of Access from the lack of one.
-func unanswered(err error) error {
+// classifyLoginError returns a refusal or a redirect unchanged, and converts any other error from
+// Access to an authUnavailableError.
+func classifyLoginError(err error) error {
 	if _, ok := errors.AsType[*mqtt.Error](err); ok {
 		return err
 	}
@@ -182,8 +190,21 @@ func unanswered(err error) error {
 	return &authUnavailableError{err.Error()}
 }
 
-// abandon ends the login of a client that has gone.
-func (c *Connection) abandon() {
+// isLoginQueued reports whether the connection waits for a password check, which has its own time
+// limit.
+func (c *Connection) isLoginQueued() bool {
+	return c.rare != nil && c.rare.login != nil && c.rare.login.ctx.WasQueued()
+}
+
+// PendingLogins returns the number of clients whose authentication is queued or in progress.
+func (b *Broker) PendingLogins() int {
+	b.logins.mu.Lock()
+	defer b.logins.mu.Unlock()
+	return b.logins.all
+}
+
+// cancelLogin cancels the pending login, if any, of a closed connection.
+func (c *Connection) cancelLogin() {
 	if c.rare != nil && c.rare.login != nil {
 		c.rare.login.cancel()
 		c.rare.login = nil

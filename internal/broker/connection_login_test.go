@@ -11,56 +11,57 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// thinker is an Access whose answers come when a test wants them.
-type thinker struct {
-	asked  chan context.Context // each Connect puts its context here
-	answer chan error           // and waits for this, or for its context
+// blockingAccess is an Access that blocks until the test supplies a result.
+type blockingAccess struct {
+	asked chan context.Context // receives the context of each call to Connect
+	// Connect blocks until it receives its result here or its context is done.
+	answer chan error
 	recall atomic.Pointer[func(*ClientIdentity) (bool, error)]
 }
 
-func (a *thinker) Connect(ctx context.Context, p *ClientIdentity, password []byte) (Rights, error) {
+func (a *blockingAccess) Connect(ctx context.Context, p *ClientIdentity, password []byte) (Rights, error) {
 	a.asked <- ctx
 	select {
 	case err := <-a.answer:
 		p.User += "-" + string(password)
-		return called{p}, err
+		return ownTopicRights{p}, err
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
 }
 
-func (a *thinker) Recall(p *ClientIdentity, _ []byte) (Rights, bool, error) {
+func (a *blockingAccess) Recall(p *ClientIdentity, _ []byte) (Rights, bool, error) {
 	if a.recall.Load() == nil {
 		return nil, false, nil
 	}
 	known, err := (*a.recall.Load())(p)
-	return called{p}, known, err
+	return ownTopicRights{p}, known, err
 }
 
-// called may publish to the topic of its user's name.
-type called struct{ *ClientIdentity }
+// ownTopicRights allows a client to publish only to a topic derived from its username.
+type ownTopicRights struct{ *ClientIdentity }
 
-func (n called) Publish(topic []byte, _ byte, _ bool) error {
-	if string(topic) == "of/"+n.User {
+func (r ownTopicRights) Publish(topic []byte, _ byte, _ bool) error {
+	if string(topic) == "of/"+r.User {
 		return nil
 	}
 	return &mqtt.Error{Code: mqtt.NotAuthorized}
 }
 
-func (called) Subscribe(string, byte) (bool, error) { return true, nil }
+func (ownTopicRights) Subscribe(string, byte) (bool, error) { return true, nil }
 
-func (called) Receive([]byte) bool { return true }
+func (ownTopicRights) Receive([]byte) bool { return true }
 
-func (called) Consume(string, string) error { return nil }
+func (ownTopicRights) Consume(string, string) error { return nil }
 
-func (a *thinker) knows(f func(*ClientIdentity) (bool, error)) { a.recall.Store(&f) }
+func (a *blockingAccess) knows(f func(*ClientIdentity) (bool, error)) { a.recall.Store(&f) }
 
-func thinking(t *testing.T) (*rig, *thinker) {
-	a := &thinker{asked: make(chan context.Context, maxLogins), answer: make(chan error)}
+func thinking(t *testing.T) (*rig, *blockingAccess) {
+	a := &blockingAccess{asked: make(chan context.Context, maxLogins), answer: make(chan error)}
 	return newRig(t, func(o *Options) { o.Access = a }), a
 }
 
-// knock sends a CONNECT, and a ping that must wait for the answer.
+// knock sends a CONNECT followed by a PINGREQ, which the broker must not answer before the CONNACK.
 func (r *rig) knock(t *testing.T, v mqtt.Version, id string) *peer {
 	t.Helper()
 	p := r.open(t, v)
@@ -70,12 +71,12 @@ func (r *rig) knock(t *testing.T, v mqtt.Version, id string) *peer {
 	return p
 }
 
-func TestLoginTakesItsTime(t *testing.T) {
+func TestSlowLoginDelaysConnack(t *testing.T) {
 	r, a := thinking(t)
 	p := r.knock(t, mqtt.V5, "slow")
 	<-a.asked
 
-	// Others are served meanwhile, those that Access knows by heart even without a login.
+	// Other clients are served meanwhile. A client that Access has cached needs no call to Connect.
 	a.knows(func(*ClientIdentity) (bool, error) { return true, nil })
 	other := r.dial(t, mqtt.V311, "other", nil)
 	other.quiet()
@@ -95,7 +96,7 @@ func TestLoginTakesItsTime(t *testing.T) {
 	}
 }
 
-func TestLoginWithoutAnAnswer(t *testing.T) {
+func TestUnavailableLoginClosesWithoutConnack(t *testing.T) {
 	for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
 		r, a := thinking(t)
 		p := r.knock(t, v, "unlucky")
@@ -114,7 +115,7 @@ func TestLoginWithoutAnAnswer(t *testing.T) {
 	}
 }
 
-func TestLoginEndsWithTheClient(t *testing.T) {
+func TestLoginIsCanceledWhenClientDisconnects(t *testing.T) {
 	r, a := thinking(t)
 	p := r.open(t, mqtt.V5)
 	p.write((&mqtt.Connect{Version: mqtt.V5, CleanStart: true, ClientID: []byte("hasty")}).Append(nil, mqtt.V5))
@@ -127,20 +128,21 @@ func TestLoginEndsWithTheClient(t *testing.T) {
 	}
 }
 
-// Those who come when all logins are taken are sent away to come again, and nothing of them stays.
+// Connections beyond the limit of concurrent logins are closed so that they retry, and leave no
+// state behind.
 func TestLoginsAreBounded(t *testing.T) {
 	r, a := thinking(t)
 	var closed atomic.Int64
 	const more = 50
-	for range maxLoginsFromOne + more {
+	for range maxLoginsPerAddress + more {
 		p := r.knock(t, mqtt.V311, "")
-		go func() { // ends with the connection
+		go func() { // exits when the CONNACK arrives or the connection closes
 			if _, err := io.ReadFull(p.r, make([]byte, 4)); errors.Is(err, io.EOF) {
 				closed.Add(1)
 			}
 		}()
 	}
-	for range maxLoginsFromOne {
+	for range maxLoginsPerAddress {
 		<-a.asked
 	}
 	for end := time.Now().Add(patience); closed.Load() < more && time.Now().Before(end); {
@@ -154,7 +156,7 @@ func TestLoginsAreBounded(t *testing.T) {
 	}
 }
 
-// A login that is good until a date ends the connection then, whatever the client's keep alive.
+// A connection is closed when its credentials expire, regardless of its keep alive.
 func TestLoginExpires(t *testing.T) {
 	r, a := thinking(t)
 	for _, keepAlive := range []uint16{0, 1000} {
@@ -175,21 +177,21 @@ func TestLoginExpires(t *testing.T) {
 	}
 }
 
-func (a *thinker) Review(p *ClientIdentity) (Rights, error) {
+func (a *blockingAccess) Review(p *ClientIdentity) (Rights, error) {
 	if p.User == "gone" {
 		return nil, &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "gone"}
 	}
-	return called{p}, nil
+	return ownTopicRights{p}, nil
 }
 
-func TestReviewEndsWhoIsGone(t *testing.T) {
+func TestRecheckDisconnectsRemovedUser(t *testing.T) {
 	r, a := thinking(t)
 	a.knows(func(*ClientIdentity) (bool, error) { return true, nil })
 	clients := map[string]*peer{}
 	for _, user := range []string{"gone", "here", ""} {
 		clients[user] = r.dial(t, mqtt.V5, "c-"+user, as(user, ""))
 	}
-	r.Review()
+	r.RecheckRights()
 	h, body := clients["gone"].closed()
 	var d mqtt.Disconnect
 	if err := d.Decode(mqtt.V5, h.Flags, body); err != nil || d.Code != mqtt.NotAuthorized || string(d.Properties.ReasonString) != "gone" {

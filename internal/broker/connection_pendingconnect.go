@@ -5,45 +5,51 @@ import (
 	"encoding/base32"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// pendingConnect is a CONNECT on its way to its client. It may have to wait for the client's
-// earlier connection to end or for an authentication exchange, and then needs bytes of its own.
+// pendingConnect is a CONNECT that has not been answered yet. It initially points into the read
+// buffer. It must be copied with ensureOwned before it waits, for example for authentication or for
+// the client's previous connection to close.
 type pendingConnect struct {
-	packet    *mqtt.Connect
-	body      []byte
-	assigned  string            // the identifier that the server chose, "" when the client did
-	chosen    string            // the identifier that the client chose, once id was asked for it
-	address   *netpoll.AddrRoom // where that of the client's identity may lie
-	step      session.AuthStep  // how enhanced authentication ended
-	rights    Rights            // what the client may do; nil: everything
-	asked     uint32            // Broker.reviews when that was asked
-	recalled  bool              // Access knew it by heart
-	paused    bool              // the connection is not read meanwhile
-	owned     bool              // body is its own
-	forwarded bool              // another node has let it in
-	local     bool              // no other node has a session that it would end
-	claimed   bool              // no other node has a connection of the client
+	packet      *mqtt.Connect
+	body        []byte
+	assigned    string              // server-assigned client identifier, or ""
+	chosen      string              // identifier that the client sent; cached by the id method
+	address     *netpoll.AddrBuffer // storage for the remote address in the client's identity
+	step        session.AuthStep    // final step of enhanced authentication
+	rights      Rights              // nil allows everything
+	reviewCount uint32              // Broker.recheckCount when authentication began
+	cachedLogin bool                // Access answered from its cache
+	paused      bool                // reading from the connection is paused
+	owned       bool                // body is a private copy
+	forwarded   bool                // another node authenticated and forwarded the client
+	proxyTracks bool                // that node can reattach the connection
+	discards    bool                // see forwardedConnectHeader.Discards
+	reattach    *reattachRequest    // nil for a CONNECT from the client
+	// Serve the client here: no peer has a stored session to discard for it.
+	local bool
+	// Peers have been asked to close their connections with this identifier.
+	claimed bool
 }
 
-// own gives the same CONNECT with its own bytes.
-func (p *pendingConnect) own() *pendingConnect {
+// ensureOwned returns p if it owns its bytes, and otherwise a copy that does.
+func (p *pendingConnect) ensureOwned() *pendingConnect {
 	if p.owned {
 		return p
 	}
 	o := *p
 	o.packet, o.body, o.owned = new(mqtt.Connect), slices.Clone(p.body), true
 	if err := o.packet.Decode(o.body); err != nil {
-		panic("broker: a CONNECT that was decoded before: " + err.Error())
+		panic("broker: failed to decode a copy of a valid CONNECT: " + err.Error())
 	}
-	o.packet.HasWill = p.packet.HasWill // it may have been left out
+	o.packet.HasWill = p.packet.HasWill // the will may have been discarded
 	return &o
 }
 
-// id is the identifier of the client.
+// id returns the client identifier, whether assigned by the server or chosen by the client.
 func (p *pendingConnect) id() string {
 	if p.assigned != "" {
 		return p.assigned
@@ -54,10 +60,10 @@ func (p *pendingConnect) id() string {
 	return p.chosen
 }
 
-// assignedPrefix begins the identifiers that the broker chooses.
+// assignedPrefix is the prefix of server-assigned client identifiers.
 const assignedPrefix = "auto-"
 
-// newClientID makes an identifier nobody can guess ([MQTT-3.1.3-6]).
+// newClientID returns a random, unguessable client identifier ([MQTT-3.1.3-6]).
 func newClientID() string {
 	var b [15]byte
 	rand.Read(b[:])

@@ -4,82 +4,85 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A client that publishes more than its quota has is slowed down: its messages wait until they are
-// paid for. Its PINGREQ lies behind them, and when that is not answered the client gives the
-// connection up, and what waits is lost. So the link is read on meanwhile, and pings are answered
-// ahead of what waits. That is bounded by heldMost. Beyond, the pings cannot be seen any more: when
-// that has lasted for half the keep alive, messages of QoS 0 that are too many are refused until
-// all that came has been read. A client has its own bound for those of QoS 1 and 2 that are not
-// acknowledged.
+// When a client exceeds its publish rate limit, the broker delays processing its packets. A PINGREQ
+// behind the delayed packets would go unanswered, so the client would close the connection and the
+// delayed messages would be lost. To prevent this, the broker keeps reading, scans ahead for
+// PINGREQs and answers them early.
 //
-// Whatever else a client is not read for, a slow disk or node, seldom lasts. When it has for half
-// the keep alive, the link is read on in the same way.
+// The broker buffers at most maxLookahead bytes, and cannot see pings beyond them. If that lasts
+// for half the keep alive, QoS 0 messages over the rate limit are rejected until all input has been
+// read. QoS 1 and 2 messages are not rejected, because the client limits how many it has in flight.
+//
+// Other pauses, such as for a slow disk or peer, are usually short. If one lasts for half the keep
+// alive, the broker scans ahead in the same way.
 
-// heldMost is how many bytes of a client wait for its quota, beside one packet.
-const heldMost = 1 << 20
+// maxLookahead is the number of bytes buffered for a paused connection, in addition to one packet.
+const maxLookahead = 1 << 20
 
 // pingLookahead tracks the search for PINGREQs among the unread packets of a throttled connection.
 type pingLookahead struct {
-	heard int   // bytes that were looked at, from the first unused one on
-	pings int   // PINGREQs that were answered and not taken yet
-	since int64 // since when pings may wait unseen, in time awake; 0: they do not
-	timed bool  // it will be looked whether the link stands still
-	long  bool  // it has for long
+	scanned int // bytes scanned, counted from the first unconsumed byte
+	pings   int // PINGREQs answered early and not yet consumed
+	// When the lookahead buffer filled up, in awake time; 0 if all input was read since.
+	since          int64
+	checkScheduled bool // a call to checkPause is scheduled
+	longPause      bool // reading has been paused for half the keep alive
 }
 
-// watchPause has the link read on for its pings if it is not read for long.
+// watchPause schedules checkPause to run after half the keep alive.
 func (c *Connection) watchPause() {
-	if c.keepAlive() == 0 || c.rest().ahead.timed {
+	if c.keepAlive() == 0 || c.ensureRare().lookahead.checkScheduled {
 		return
 	}
-	c.rare.ahead.timed = true
+	c.rare.lookahead.checkScheduled = true
 	time.AfterFunc(c.halfKeepAlive(), func() { c.do(c.checkPause) })
 }
 
-// checkPause has the loop look ahead for pings if reading is still paused.
+// checkPause starts scanning ahead for pings if reading is still paused.
 func (c *Connection) checkPause(*netpoll.Turn) {
-	c.rare.ahead.timed = false
-	if c.state == linkLive && c.stops&^(stopRate|stopQuantum) != 0 {
-		c.rare.ahead.long = true
-		c.conn.Hear()
+	c.rare.lookahead.checkScheduled = false
+	if c.state == connLive && c.pauseReasons&^stopRate != 0 {
+		c.rare.lookahead.longPause = true
+		c.conn.LookAhead()
 	}
 }
 
-// hear looks at what waits behind the used bytes of b.
-func (c *Connection) hear(w *Worker, b []byte, used int) {
-	if c.rare == nil || c.rare.share == nil && c.rare.ahead == (pingLookahead{}) {
+// scanForPings answers the PINGREQs in b[used:], the input that a paused connection has not
+// consumed.
+func (c *Connection) scanForPings(w *Worker, b []byte, used int) {
+	if c.rare == nil || c.rare.quota == nil && c.rare.lookahead == (pingLookahead{}) {
 		return
 	}
-	a, now := &c.rare.ahead, w.turn.Awake()
-	a.heard = max(0, a.heard-used)
-	if used == len(b) && used < heldMost/32 { // all that has come
+	a, now := &c.rare.lookahead, w.turn.Awake()
+	a.scanned = max(0, a.scanned-used)
+	if used == len(b) && used < maxLookahead/32 { // all input received so far has been consumed
 		a.since = 0
 	}
-	if c.stops != stopRate && !a.long || c.state != linkLive {
+	if c.pauseReasons != stopRate && !a.longPause || c.state != connLive {
 		return
 	}
 	rest := b[used:]
 	for {
-		h, ok, err := mqtt.ParseHeader(rest[a.heard:])
-		if end := a.heard + int(h.Len()); err != nil || !ok || end > len(rest) {
+		h, ok, err := mqtt.ParseHeader(rest[a.scanned:])
+		if end := a.scanned + int(h.Len()); err != nil || !ok || end > len(rest) {
 			break
 		} else {
-			a.heard = end
+			a.scanned = end
 		}
 		if h.Type == mqtt.PINGREQ {
 			a.pings++
-			c.pong(w)
+			c.sendPingresp(w)
 		}
 	}
-	if len(rest) <= heldMost && !c.b.short.Load() {
+	if len(rest) <= maxLookahead && !c.b.memoryPressure.Load() {
 		return
 	}
 	c.conn.Pause()
-	if c.stops == stopRate && a.since == 0 && c.keepAlive() > 0 {
+	if c.pauseReasons == stopRate && a.since == 0 && c.keepAlive() > 0 {
 		a.since = now
 		time.AfterFunc(c.halfKeepAlive(), func() { c.Post((*resumeAfterQuota)(c)) })
 	}
@@ -89,10 +92,11 @@ func (c *Connection) halfKeepAlive() time.Duration {
 	return time.Duration(c.keepAlive()) * time.Second / 2
 }
 
-// overdue tells whether pings have waited for too long.
-func (a *pingLookahead) overdue(c *Connection, now int64) bool {
-	return a.since != 0 && now-a.since >= c.halfKeepAlive().Milliseconds()
+// overdue reports whether the lookahead buffer filled up at least half the keep alive ago. A
+// PINGREQ beyond the buffer may have been unanswered for that long.
+func (l *pingLookahead) overdue(c *Connection, now int64) bool {
+	return l.since != 0 && now-l.since >= c.halfKeepAlive().Milliseconds()
 }
 
-// errTooFast refuses a message of QoS 0.
-var errTooFast = errors.New("broker: more than the quota lets through")
+// errTooFast rejects a QoS 0 message that exceeds the client's rate limit.
+var errTooFast = errors.New("broker: publish rate limit exceeded")

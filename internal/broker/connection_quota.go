@@ -5,50 +5,51 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// What a client may take beside the limits of everybody is counted here, and nowhere else: its
-// connects, its connections, and what it publishes.
+// This file enforces rate limits and quotas on a client's connection attempts, open connections and
+// publishes. They apply in addition to the general Limits.
 
-// errDelayed has a client come again, without an answer: for many the code that there is for it is
-// the end.
-var errDelayed = &authUnavailableError{"too many connects per second: quotas"}
+// errConnectRate closes a connection that exceeds the connection rate limit. No CONNACK is sent,
+// because many clients stop retrying when they receive an error code.
+var errConnectRate = &authUnavailableError{"connection rate limit exceeded (see the quotas setting)"}
 
-// quotaPeer is who the quotas are asked about.
-func (c *Connection) quotaPeer(id string) *ClientIdentity {
+// quotaIdentity returns the identity used to select the client's quota.
+func (c *Connection) quotaIdentity(id string) *ClientIdentity {
 	if m := c.rare; m != nil && m.peer != nil {
 		return m.peer
 	}
-	if c.client != nil && c.client.has().who != nil {
-		return c.client.has().who
+	if c.client != nil && c.client.readRare().identity != nil {
+		return c.client.readRare().identity
 	}
-	return c.describe(id, "")
+	return c.newIdentity(id, "")
 }
 
-// takeTurn goes on with a CONNECT when its quota has room for another one.
-func (c *Connection) takeTurn(w *Worker, pending *pendingConnect) error {
+// applyConnectRateLimit continues a CONNECT as soon as the connection rate limit allows. It returns
+// errConnectRate if the wait would be too long.
+func (c *Connection) applyConnectRateLimit(w *Worker, pending *pendingConnect) error {
 	if w.b.o.Quotas.Empty() {
-		c.claim(w, pending)
+		c.claimClient(w, pending)
 		return nil
 	}
-	wait, ok := w.b.o.Quotas.Connect(c.quotaPeer(pending.id()), w.turn.Awake())
+	wait, ok := w.b.o.Quotas.Connect(c.quotaIdentity(pending.id()), w.turn.Awake())
 	switch {
 	case !ok:
-		return errDelayed
+		return errConnectRate
 	case wait <= 0:
-		c.claim(w, pending)
+		c.claimClient(w, pending)
 		return nil
 	}
 	own := c.suspend(pending)
-	c.conn.SetAlarm(wait + answerPatience)
+	c.conn.SetAlarm(wait + connectGracePeriod)
 	time.AfterFunc(wait, func() {
 		c.do(func(t *netpoll.Turn) {
-			if c.awaits(own) { // else the client has gone
+			if c.isWaitingFor(own) { // false if the connection has closed
 				c.resumeWith(c.b.worker(t), own)
 			}
 		})
@@ -56,27 +57,28 @@ func (c *Connection) takeTurn(w *Worker, pending *pendingConnect) error {
 	return nil
 }
 
-// join counts a connection of c, and gives the session the limits of its quota. The error refuses
-// it. The caller holds c.mu.
-func (c *Connection) join(client *Client, now int64) error {
+// acquireQuota counts the connection against the client's quota and applies the quota's limits to
+// the session. If it returns an error, the connection must be refused. The caller must hold the
+// client's mutex.
+func (c *Connection) acquireQuota(client *Client, now int64) error {
 	general := &c.b.limits.Load().Session
 	if c.b.o.Quotas.Empty() {
 		client.sess.SetLimits(general)
 		return nil
 	}
-	share, err := c.b.o.Quotas.Join(c.quotaPeer(client.id()), now)
+	share, err := c.b.o.Quotas.AddConnection(c.quotaIdentity(client.id()), now)
 	if err != nil {
 		return err
 	}
 	if share != nil {
-		c.rest().share = share
+		c.ensureRare().quota = share
 	}
 	client.sess.SetLimits(share.Quota().Limits(general))
 	return nil
 }
 
-// limitsOf gives the limits of a session that was restored, by what the disk says of its client:
-// the user and the identifier.
+// limitsOf returns the limits for a restored session. The quota is selected by username and client
+// identifier, the only parts of the identity that are stored.
 func (b *Broker) limitsOf(who *ClientIdentity, id string) *session.Limits {
 	if b.o.Quotas.Empty() {
 		return &b.limits.Load().Session
@@ -87,95 +89,102 @@ func (b *Broker) limitsOf(who *ClientIdentity, id string) *session.Limits {
 	return b.o.Quotas.For(who).Limits(&b.limits.Load().Session)
 }
 
-// leave ends that.
-func (c *Connection) leave(now int64) {
-	if c.rare != nil && c.rare.share != nil {
-		c.rare.share.Leave(now)
-		c.rare.share = nil
+// releaseQuota stops counting the connection against its quota.
+func (c *Connection) releaseQuota(now int64) {
+	if c.rare != nil && c.rare.quota != nil {
+		c.rare.quota.Release(now)
+		c.rare.quota = nil
 	}
 }
 
-// charge counts a message that the client has published, and slows the client down when it is too
-// fast: the next one waits for a while. The error refuses the message.
-func (c *Connection) charge(w *Worker, qos byte, size int) error {
-	if c.rare == nil || c.rare.share == nil {
+// chargePublish counts a published message against the client's rate limit, and pauses reading for
+// a while if the limit is exceeded. If it returns an error, the message must be rejected.
+func (c *Connection) chargePublish(w *Worker, qos byte, size int) error {
+	if c.rare == nil || c.rare.quota == nil {
 		return nil
 	}
-	share, now := c.rare.share, w.turn.Awake()
-	if qos == 0 && c.rare.ahead.overdue(c, now) && share.Behind(now) {
+	share, now := c.rare.quota, w.turn.Awake()
+	// While a ping may be overdue, QoS 0 messages are limited by rejection instead of by pauses.
+	rejecting := qos == 0 && c.rare.lookahead.overdue(c, now)
+	if rejecting && share.OverRate(now) {
 		return errTooFast
 	}
-	if rest := share.Publish(size, now); rest > 0 && c.PauseReading(stopRate) {
+	if rest := share.Publish(size, now); rest > 0 && !rejecting && c.PauseReading(stopRate) {
 		time.AfterFunc(rest, func() { c.Post((*resumeAfterQuota)(c)) })
 	}
 	return nil
 }
 
-// resumeAfterQuota is mail that resumes reading a connection which its quota had paused.
+// resumeAfterQuota is a task that resumes reading from a connection that was paused by its rate
+// limit.
 type resumeAfterQuota Connection
 
-func (m *resumeAfterQuota) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(stopRate) }
+func (q *resumeAfterQuota) RunTask(*netpoll.Turn) { (*Connection)(q).ResumeReading(stopRate) }
 
-// QuotasMet gives how often each limit of a quota was met, by the names of both.
-func (b *Broker) QuotasMet() map[[2]string]uint64 { return b.o.Quotas.Met() }
+// QuotaHitCounts returns how often each quota limit was reached, keyed by quota name and limit
+// name.
+func (b *Broker) QuotaHitCounts() map[[2]string]uint64 { return b.o.Quotas.HitCounts() }
 
-// QuotaUsage gives what is taken of the quotas, in no order.
+// QuotaUsage returns the current usage of the quotas, in no particular order.
 func (b *Broker) QuotaUsage() []access.QuotaUsage { return b.o.Quotas.Usage(b.awake()) }
 
-// SetQuotas changes the quotas. They count for clients that are connected too, but for the limits
-// of their sessions: those were told when they connected.
+// SetQuotas replaces the quotas. They also apply to connected clients, except for the session
+// limits that were announced to those clients in CONNACK. It must not be called on an event loop.
 func (b *Broker) SetQuotas(list []*access.Quota) {
 	b.o.Quotas.Set(list)
 	b.clients.each(func(c *Client) {
 		if l := c.connection(); l != nil {
-			l.Post((*quotaChangeMail)(l))
+			l.conn.Loop().PostBulk((*quotaChangeTask)(l))
 		}
 	})
+	b.awaitBulkTasks(b.stop)
 }
 
-// quotaChangeMail is mail that moves a connection to quotas that have changed.
-type quotaChangeMail Connection
+// quotaChangeTask is a task that reassigns a connection's quota after SetQuotas.
+type quotaChangeTask Connection
 
-func (m *quotaChangeMail) Mail(t *netpoll.Turn) {
-	l := (*Connection)(m)
-	if l.state != linkLive {
+func (q *quotaChangeTask) RunTask(t *netpoll.Turn) {
+	l := (*Connection)(q)
+	if l.state != connLive {
 		return
 	}
 	var old *access.ConnectionQuota
 	if l.rare != nil {
-		old = l.rare.share
+		old = l.rare.quota
 	}
-	if share := l.b.o.Quotas.Rejoin(old, l.quotaPeer(l.client.id()), t.Awake()); share != old {
-		l.rest().share = share
+	if share := l.b.o.Quotas.Reassign(old, l.quotaIdentity(l.client.id()), t.Awake()); share != old {
+		l.ensureRare().quota = share
 	}
 }
 
-// errNoMaker refuses to make a queue for somebody unknown.
-var errNoMaker = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "there is no such queue, and none is made for clients without a name: queues.auto_create"}
+// errAnonymousAutoCreate refuses to create a queue automatically for an anonymous client.
+var errAnonymousAutoCreate = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the queue does not exist, and queues are not created automatically for anonymous clients (see queues.auto_create)"}
 
-// Maker says in whose name a queue is made that the client uses. Without open that is nobody whose
-// user is not known, unless it is on the same machine.
-func (c *Connection) Maker(open bool) (by queues.AutoCreator) {
+// QueueCreator returns the identity and limits under which queues are automatically created for
+// this client. Unless open is true, an anonymous client may create queues only if it connects from
+// the local machine.
+func (c *Connection) QueueCreator(open bool) (by queues.AutoCreator) {
 	user := ""
-	if who := c.client.has().who; who != nil {
+	if who := c.client.readRare().identity; who != nil {
 		user = who.User
 	}
-	if user == "" && !open && !access.Local(c.conn.RemoteAddr()) {
-		by.Refused = errNoMaker
+	if user == "" && !open && !access.IsLocal(c.conn.RemoteAddr()) {
+		by.Refused = errAnonymousAutoCreate
 		return by
 	}
 	by.Name = "user " + user
 	if c.rare != nil {
-		if q := c.rare.share.Quota(); q != nil {
+		if q := c.rare.quota.Quota(); q != nil {
 			by.Max, by.MaxBytes = q.MaxQueues, q.MaxQueueBytes
 		}
 	}
 	return by
 }
 
-// NotMade counts that there is no queue for the client, if its quota is why.
-func (c *Connection) NotMade(why error) {
-	if c.rare != nil && c.rare.share != nil && errors.Is(why, catalog.ErrTooManyMade) {
-		c.rare.share.Refused()
+// RecordQueueCreateFailure counts a failure to create a queue automatically in the statistics of
+// the client's quota, if that quota was the cause.
+func (c *Connection) RecordQueueCreateFailure(why error) {
+	if c.rare != nil && c.rare.quota != nil && errors.Is(why, catalog.ErrTooManyMade) {
+		c.rare.quota.RecordQueueLimitHit()
 	}
 }

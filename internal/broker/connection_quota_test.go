@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A client that does not heed Receive Maximum keeps its connection while it is the disk that is
-// slow: what it sent too early waits, and its pings do not.
+// A client that exceeds Receive Maximum stays connected if a slow disk is the cause. Its excess
+// messages are delayed, but its pings are answered.
 func TestBurstBeyondReceiveMaximumWaits(t *testing.T) {
 	r, logs := keptRig(t)
 	few := *r.limits.Load()
@@ -32,7 +32,7 @@ func TestBurstBeyondReceiveMaximumWaits(t *testing.T) {
 		burst = (&mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: uint16(i + 1)}).Append(burst, mqtt.V5)
 	}
 	pub.write(burst)
-	for r.Count(PublishReceived1) < 4 { // the fifth came with them
+	for r.Count(PublishReceived1) < 4 { // the fifth message arrived in the same read
 		time.Sleep(time.Millisecond)
 	}
 	pub.quiet()
@@ -49,10 +49,11 @@ func TestBurstBeyondReceiveMaximumWaits(t *testing.T) {
 	if n := r.Count(PublishReceived1); n != many {
 		t.Errorf("%d messages counted, want %d", n, many)
 	}
-	pub.quiet() // the answers of before are not given twice, nor is this one taken for one of them
+	pub.quiet() // earlier pings are not answered twice, and this new one is answered
 }
 
-// slowed is a client that may publish ten messages a second, and one that has all it publishes.
+// slowed returns a publisher that is limited to ten messages per second, and a subscriber to all
+// its messages.
 func slowed(t *testing.T, keepAlive uint16) (r *rig, from, to *peer) {
 	t.Helper()
 	quota := &access.Quota{Name: "slow", ClientMatch: rules.ClientMatch{Clients: []string{"fast"}}}
@@ -63,7 +64,8 @@ func slowed(t *testing.T, keepAlive uint16) (r *rig, from, to *peer) {
 	return r, r.dial(t, mqtt.V5, "fast", func(c *mqtt.Connect) { c.KeepAlive = keepAlive }), to
 }
 
-// backlog is that many messages of QoS 0, with their numbers in front.
+// backlog returns the given number of encoded QoS 0 messages. Each payload starts with its sequence
+// number.
 func backlog(many, size int) (b []byte) {
 	for i := range many {
 		payload := append(fmt.Appendf(nil, "%d ", i), make([]byte, size)...)
@@ -72,13 +74,13 @@ func backlog(many, size int) (b []byte) {
 	return b
 }
 
-// A ping behind messages that a quota holds back is answered, once, and none of them is lost when
-// the client goes.
+// A ping behind rate-limited messages is answered exactly once, and none of the messages is lost
+// when the client disconnects.
 func TestPingBehindAQuotaIsAnswered(t *testing.T) {
-	const many = 500 // 49 seconds of them
+	const many = 500 // 49 seconds' worth at the rate limit
 	for _, goes := range []bool{false, true} {
 		r, from, to := slowed(t, 60)
-		from.write(backlog(many, 300)) // more than one read brings
+		from.write(backlog(many, 300)) // more than fits in one read
 		from.quiet()
 		if n := r.Count(PublishReceived0); n >= many {
 			t.Fatalf("%d messages were taken before the ping was answered", n)
@@ -93,18 +95,18 @@ func TestPingBehindAQuotaIsAnswered(t *testing.T) {
 			}
 		}
 		if !goes {
-			// no second answer comes before that of
+			// A duplicate PINGRESP would arrive before this message's PUBACK.
 			from.publish(mqtt.Publish{Topic: []byte("end"), QoS: 1, PacketID: 1})
 		}
 	}
 }
 
-// When more waits than is looked at, messages of QoS 0 are refused and counted, so that the ping
-// behind them is heard. At QoS 1 and 2 none is.
-func TestPingBehindTooMuchIsAnswered(t *testing.T) {
+// When the delayed input exceeds the lookahead limit, QoS 0 messages are rejected and counted so
+// that the ping behind them is reached. QoS 1 and 2 messages are never rejected.
+func TestPingBeyondLookaheadLimitIsAnswered(t *testing.T) {
 	const many = 60
 	r, from, _ := slowed(t, 1)
-	from.write(append(backlog(many, heldMost/16), (&mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: 1}).Append(nil, from.v)...))
+	from.write(append(backlog(many, maxLookahead/16), (&mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: 1}).Append(nil, from.v)...))
 	from.write((*mqtt.Pingreq)(nil).Append(nil, from.v))
 	var seen []mqtt.Type
 	for len(seen) < 2 {

@@ -4,69 +4,80 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// RightsRechecker is an Access whose decisions about connected clients can change.
+// RightsRechecker is an optional interface for an Access whose decisions about connected clients
+// can change.
 type RightsRechecker interface {
-	// Review gives the rights of a client that was let in, as Connect would now; the error is why
-	// it is to go. It is not called on a loop.
+	// Review returns the current rights of an authenticated client, as Connect would. If it returns
+	// an error, the client is disconnected. It is never called on an event loop.
 	Review(p *ClientIdentity) (Rights, error)
 }
 
-// identity is whom the client has logged in as; nil if that is nobody who could cease to be. What
-// was needed only to find out is let go.
-func (c *Connection) identity(w *Worker, pending *pendingConnect) *ClientIdentity {
+// needsIdentity reports whether p holds data that later authorization checks depend on and that
+// Connection.newIdentity cannot rebuild. This includes the certificates of a client that another
+// node has forwarded, because its connection to this node does not have them.
+func needsIdentity(p *ClientIdentity, forwarded bool) bool {
+	return p.User != "" || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
+		len(p.Groups) > 0 || len(p.Attributes) > 0 || forwarded && len(p.Certificates) > 0
+}
+
+// finalizeIdentity returns the identity to keep with the client, or nil if it can be rebuilt from
+// the connection. It releases the state that only authentication needed.
+func (c *Connection) finalizeIdentity(w *Worker, pending *pendingConnect) *ClientIdentity {
 	m := c.rare
 	if m == nil {
 		return nil
 	}
 	p := m.peer
-	if m.peer = nil; m.user == "" && m.exchange == nil && m.share == nil {
+	if m.peer = nil; m.user == "" && m.exchange == nil && m.quota == nil && m.tracker == nil {
 		c.rare = nil
 	}
-	if p != nil && (p.User != "" || !p.Expires.IsZero()) {
+	if p != nil && needsIdentity(p, pending.forwarded) {
 		return p
 	}
-	// nobody else has them
-	if c.rare == nil && pending.recalled && pending.rights == nil && w.b.o.Quotas.Empty() {
+	// Reuse the identity and the rare fields for the next login if no references to them remain.
+	if c.rare == nil && pending.cachedLogin && pending.rights == nil && w.b.o.Quotas.Empty() {
 		*p, *m = ClientIdentity{}, rareConnectionFields{peer: p}
 		w.spare, w.spareAddress = m, pending.address
 	}
 	return nil
 }
 
-// others tells whether the session of a client is another user's than the one on the link, who gets
-// a new one then: nobody is handed what was kept for somebody else. The caller holds c.mu.
-func (c *Connection) others(client *Client) bool {
-	return keepsOut(client.user(), c.claimant())
+// ownedByOtherUser reports whether the client's session belongs to a different user than the one
+// logged in on this connection. The connection then gets a new session, so that a user never
+// receives another user's messages. The caller must hold the client's mutex.
+func (c *Connection) ownedByOtherUser(client *Client) bool {
+	return blocksTakeover(client.user(), c.loginUser())
 }
 
-// claimant is whom a connection that is not attached yet has logged in as.
-func (c *Connection) claimant() string {
+// loginUser returns the authenticated username of a connection that is not attached yet.
+func (c *Connection) loginUser() string {
 	if c.rare == nil || c.rare.peer == nil {
 		return ""
 	}
 	return c.rare.peer.User
 }
 
-// contested tells whether another user is connected as a client. Nobody ends that connection but
-// the user itself.
-func (c *Connection) contested(client *Client) bool {
+// inUseByOtherUser reports whether a different user is connected with the client's identifier. Only
+// the same user may take over a connection.
+func (c *Connection) inUseByOtherUser(client *Client) bool {
 	client.mu.Lock()
 	defer client.mu.Unlock()
-	return client.link != nil && c.others(client)
+	return client.activeConn != nil && c.ownedByOtherUser(client)
 }
 
-var errContested = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}
+var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}
 
-// watch has the link looked at again when its client will have been silent for too long, in so many
-// milliseconds (0: never), when its login ends, or when it may have acknowledged nothing for long.
-func (c *Connection) watch(t *netpoll.Turn, silence int64) {
-	silence = c.nextLook(silence)
-	if who := c.client.has().who; who != nil && !who.Expires.IsZero() {
+// resetTimer sets the connection's timer to the earliest of the keep alive timeout, the expiry of
+// the client's credentials and the next acknowledgement stall check. silence is the time until the
+// keep alive timeout in milliseconds, or 0 if there is none.
+func (c *Connection) resetTimer(t *netpoll.Turn, silence int64) {
+	silence = c.nextCheckDelay(silence)
+	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {
 		if left := max(1, c.b.clock.FromDate(who.Expires)-t.Now()); left < silence {
 			silence = min(left, int64(24*time.Hour/time.Millisecond))
 		}
@@ -74,27 +85,28 @@ func (c *Connection) watch(t *netpoll.Turn, silence int64) {
 	c.conn.SetAlarm(milliseconds(silence))
 }
 
-// loginExpired tells whether the login of the client has ended.
+// loginExpired reports whether the client's credentials have expired.
 func (c *Connection) loginExpired(t *netpoll.Turn) bool {
-	who := c.client.has().who
+	who := c.client.readRare().identity
 	return who != nil && !who.Expires.IsZero() && c.b.clock.FromDate(who.Expires) <= t.Now()
 }
 
-// Review asks Access anew about all clients that are connected: after users or rules changed. Whom
-// it does not know any more loses the connection, and the others have at once what they may have.
-// Not to be called by a loop.
-func (b *Broker) Review() {
+// RecheckRights reauthorizes all connected clients after users or ACL rules have changed. Clients
+// that Access no longer accepts are disconnected, and the new rights of all other clients apply
+// by the time it returns. It must not be called on an event loop.
+func (b *Broker) RecheckRights() {
 	r, ok := b.o.Access.(RightsRechecker)
 	if !ok {
 		return
 	}
-	b.reviews.Add(1)
-	b.clients.each(func(c *Client) { c.review(r) })
+	b.recheckCount.Add(1)
+	b.clients.each(func(c *Client) { c.recheckRights(r) })
+	b.awaitBulkTasks(b.stop)
 }
 
-func (c *Client) review(r RightsRechecker) {
+func (c *Client) recheckRights(r RightsRechecker) {
 	c.mu.Lock()
-	l, who, had := c.link, c.has().who, c.has().granted
+	l, who, had := c.activeConn, c.readRare().identity, c.readRare().rights
 	_, waiting := c.sess.Outgoing()
 	c.mu.Unlock()
 	if l == nil {
@@ -102,22 +114,22 @@ func (c *Client) review(r RightsRechecker) {
 	}
 	e := &rightsRecheck{l: l, c: c, who: who}
 	if who == nil {
-		who = l.describe(c.id(), "")
+		who = l.newIdentity(c.id(), "")
 	}
 	if e.rights, e.err = r.Review(who); e.err != nil || e.rights != nil || had != nil || waiting > 0 {
-		l.conn.Loop().Post(e)
+		l.conn.Loop().PostBulk(e)
 	}
 }
 
-// reviewLate asks about a client whose CONNECT was answered before the last Review, and which that
-// did not find.
-func (c *Connection) reviewLate(asked uint32) {
-	if r, ok := c.b.o.Access.(RightsRechecker); ok && asked != c.b.reviews.Load() {
-		go c.client.review(r) // ends by itself
+// recheckIfStale reauthorizes a newly attached client if RecheckRights ran while its CONNECT was
+// pending, and so may have missed it. A reattached client is always reauthorized.
+func (c *Connection) recheckIfStale(pending *pendingConnect) {
+	if r, ok := c.b.o.Access.(RightsRechecker); ok && (pending.reattach != nil || pending.reviewCount != c.b.recheckCount.Load()) {
+		go c.client.recheckRights(r) // returns after one call to Access
 	}
 }
 
-// rightsRecheck is the result of checking the rights of a connected client again.
+// rightsRecheck is a task that carries the result of reauthorizing a connected client.
 type rightsRecheck struct {
 	l      *Connection
 	c      *Client
@@ -126,33 +138,34 @@ type rightsRecheck struct {
 	err    error
 }
 
-// Mail is called by the loop of the link.
-func (e *rightsRecheck) Mail(t *netpoll.Turn) {
-	l := e.l
-	if l.state != linkLive || l.client != e.c || e.c.has().who != e.who {
+// RunTask applies the new rights, or disconnects the client, on the connection's event loop.
+func (r *rightsRecheck) RunTask(t *netpoll.Turn) {
+	l := r.l
+	if l.state != connLive || l.client != r.c || r.c.readRare().identity != r.who {
 		return
 	}
 	w := l.b.worker(t)
-	if e.err == nil {
-		e.c.mu.Lock()
-		left := w.grant(e.c, e.rights)
-		if e.c.sess.SignWill(e.c.author(w.b, l)) && e.c.durable != nil {
-			e.c.durable.storeHead()
+	if r.err == nil {
+		r.c.mu.Lock()
+		w.deliverBroadcasts(r.c)
+		left := w.applyRights(r.c, r.rights)
+		if r.c.sess.SetWillAuthor(r.c.author(w.b, l)) && r.c.durable != nil {
+			r.c.durable.storeHead()
 			w.MarkDirty()
 		}
-		e.c.mu.Unlock()
-		w.giveAwayLeftovers(e.c, disconnectLeftovers{moved: left})
+		r.c.mu.Unlock()
+		w.processLeftovers(r.c, disconnectLeftovers{moved: left})
 		return
 	}
-	code, reason := consequence(e.err)
-	l.Log(slog.LevelInfo, "login ended", "detail", reason)
+	code, reason := codeAndReason(r.err)
+	l.Log(slog.LevelInfo, "client disconnected: login is no longer valid", "detail", reason)
 	l.end = session.Kicked
-	l.quit(w, code, reason, "")
+	l.closeWithReason(w, code, reason, "")
 }
 
-// expire ends a link whose login was good until now.
-func (c *Connection) expire(w *Worker) {
-	c.Log(slog.LevelInfo, "login ended", "detail", "it was good until now")
+// closeExpiredLogin closes a connection whose credentials have expired.
+func (c *Connection) closeExpiredLogin(w *Worker) {
+	c.Log(slog.LevelInfo, "client disconnected: login is no longer valid", "detail", "the credentials have expired")
 	c.end = session.Kicked
-	c.quit(w, mqtt.MaximumConnectTime, "the login was good until now", "")
+	c.closeWithReason(w, mqtt.MaximumConnectTime, "the credentials have expired", "")
 }

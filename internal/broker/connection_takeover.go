@@ -2,125 +2,133 @@ package broker
 
 import (
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A client identifier has one connection on all nodes. Before a CONNECT is answered the other nodes
-// end what they have of that client, so that its will comes before whatever it says now, or have it
-// refused, as one of another user stays. Nodes that had no link tell each other afterwards, and the
-// later connection wins likewise.
+// A client identifier has at most one connection in the cluster. Before a CONNECT is answered, the
+// peers close any connection with that identifier, so that the old will message is published before
+// the client's new messages. If that connection belongs to another user, it stays open and the
+// CONNECT is refused. Nodes that could not reach each other compare their connections later, and
+// the newer connection wins under the same rules.
 
-// user is whom the client logged in as; "": nobody in particular. The caller holds c.mu.
+// user returns the client's authenticated username, or "" if it is anonymous. The caller must hold
+// c.mu.
 func (c *Client) user() string {
-	if who := c.has().who; who != nil {
+	if who := c.readRare().identity; who != nil {
 		return who.User
 	}
 	return ""
 }
 
-// keepsOut tells whether what one user has with a client identifier keeps out another one. It is
-// the one rule for that: a connection stays, and a session is handed to nobody else, on this node
-// and for others.
-func keepsOut(owner, user string) bool { return owner != "" && owner != user }
+// blocksTakeover reports whether user is barred from taking over a connection or session that
+// belongs to the user named owner. If so, the connection is not closed and the session is not
+// resumed. All takeovers, local or between nodes, use this rule.
+func blocksTakeover(owner, user string) bool { return owner != "" && owner != user }
 
-// asksOthers has a CONNECT wait for the other nodes; false: they have been asked, or there are
-// none.
-func (c *Connection) asksOthers(w *Worker, pending *pendingConnect) bool {
+// claimFromPeers asks the peers to close their connections with the same client identifier, and
+// suspends the CONNECT until they respond. It returns false if there is no need to wait: the
+// identifier is server-assigned or already claimed, or no peer can be using it.
+func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
 	if w.peers == nil || pending.claimed || pending.assigned != "" {
 		return false
 	}
 	m := &clientIDClaimAnswer{l: c}
-	if !w.peers.Claim(pending.id(), c.claimant(), m.answered) {
+	// A peer may use a server-assigned identifier without having claimed it.
+	id := pending.id()
+	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !strings.HasPrefix(id, assignedPrefix)
+	if !w.peers.Claim(id, c.loginUser(), durable, m.answered) {
 		return false
 	}
-	m.connect = c.suspend(pending) // the mail comes after this turn's handler
+	m.connect = c.suspend(pending) // no race: the task runs on this event loop, after this handler
 	m.connect.claimed = true
 	return true
 }
 
-// clientIDClaimAnswer is mail with the other nodes' answer to the claim of a client identifier.
+// clientIDClaimAnswer is a task that carries the peers' response to a claim of a client identifier.
 type clientIDClaimAnswer struct {
 	l         *Connection
 	connect   *pendingConnect
 	contested bool
 }
 
-func (m *clientIDClaimAnswer) answered(contested bool) {
-	m.contested = contested
-	m.l.Post(m)
+func (a *clientIDClaimAnswer) answered(contested bool) {
+	a.contested = contested
+	a.l.Post(a)
 }
 
-func (m *clientIDClaimAnswer) Mail(t *netpoll.Turn) {
-	l := m.l
-	if !l.awaits(m.connect) {
+func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
+	l := a.l
+	if !l.isWaitingFor(a.connect) {
 		return
 	}
 	w := l.b.worker(t)
-	if !m.contested {
-		l.resumeWith(w, m.connect)
+	if !a.contested {
+		l.resumeWith(w, a.connect)
 		return
 	}
-	l.rare.connect, l.state = nil, linkNew
-	l.refuse(w, errContested, m.connect.packet)
+	l.rare.connect, l.state = nil, connNew
+	l.refuseConnect(w, errClientIDInUse, a.connect.packet)
 }
 
-// Yield ends the connection of a client who wants to connect to another node, and calls then when
-// its will is published; contested: it is another user's, and stays.
-func (b *Broker) Yield(clientID, user string, then func(contested bool)) {
+// ReleaseClientID closes the connection of a client that is connecting to another node as user. It
+// calls the callback once the will message has been published. If the connection belongs to another
+// user, it stays open and the callback receives true.
+func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool)) {
 	c := b.clients.find(clientID)
 	if c == nil {
 		then(false)
 		return
 	}
 	c.mu.Lock()
-	l, owner := c.link, c.user()
+	l, owner := c.activeConn, c.user()
 	c.mu.Unlock()
-	if l == nil || keepsOut(owner, user) {
+	if l == nil || blocksTakeover(owner, user) {
 		then(l != nil)
 		return
 	}
-	l.do(func(t *netpoll.Turn) { l.takenOverElsewhere(b.worker(t), c, false, func() { then(false) }) })
+	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, false, func() { then(false) }) })
 }
 
-// TakeOver ends a client's connection to this node if one to another node has a higher number
-// ([MQTT-3.1.4-3]). lives says that nobody is to hear that the client were gone. Where another user
-// has the higher number it gives false: that connection is to end.
-func (b *Broker) TakeOver(clientID, user string, number uint64, lives bool) bool {
-	if lives {
-		b.forgetHeldWill(clientID, user, number)
-	}
+// TakeOver is called when a client has connected to another node, with the given connection number.
+// If the client has an older connection to this node, TakeOver closes it without publishing its
+// will ([MQTT-3.1.4-3]). If the older connection belongs to another user, it stays open and
+// TakeOver returns false; the newer connection must then be closed.
+func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
+	b.forgetHeldWill(clientID, user, number)
 	c := b.clients.find(clientID)
 	if c == nil {
 		return true
 	}
 	c.mu.Lock()
-	l, owner := c.link, c.user()
-	older := l != nil && c.since < number
+	l, owner := c.activeConn, c.user()
+	older := l != nil && c.connNumber < number
 	c.mu.Unlock()
 	if !older {
 		return true
 	}
-	if lives && keepsOut(owner, user) {
+	if blocksTakeover(owner, user) {
 		return false
 	}
-	l.do(func(t *netpoll.Turn) { l.takenOverElsewhere(b.worker(t), c, lives, nil) })
+	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, true, nil) })
 	return true
 }
 
-// takenOverElsewhere ends the connection of a client that has one to another node now. With lives
-// its will is not published. then, unless nil, is called when that one may go on.
-func (c *Connection) takenOverElsewhere(w *Worker, client *Client, lives bool, then func()) {
+// closeForRemoteTakeover closes the connection of a client that has connected to another node. If
+// lives is true, the will message is discarded. The callback, if not nil, is called when the new
+// connection may proceed.
+func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, lives bool, then func()) {
 	wait := time.Duration(0)
-	if c.client == client { // else it has gone meanwhile
+	if c.client == client { // false if the connection has closed in the meantime
 		if lives {
 			client.dropWill()
 		}
-		wait = c.takenOver(w, "a connection to another node")
+		wait = c.closeForTakeover(w, "a connection to another node")
 	}
 	switch {
 	case then == nil:
@@ -137,76 +145,77 @@ func (c *Client) dropWill() {
 	c.sess.DropWill()
 }
 
-// Evict ends the connection with a number: another user's had been there before, at a node that
-// could not be asked.
+// Evict closes the client's connection if it has the given connection number. It resolves a
+// conflict in which another user connected earlier with the same client identifier, on a node that
+// was unreachable at the time.
 func (b *Broker) Evict(clientID string, number uint64) {
 	c := b.clients.find(clientID)
 	if c == nil {
 		return
 	}
 	c.mu.Lock()
-	l, same := c.link, c.since == number
+	l, same := c.activeConn, c.connNumber == number
 	c.mu.Unlock()
 	if l != nil && same {
-		l.do(l.endContested)
+		l.do(l.closeForIDConflict)
 	}
 }
 
-// endContested ends a connection whose client identifier is contested.
-func (c *Connection) endContested(t *netpoll.Turn) {
-	if c.state != linkLive {
+// closeForIDConflict closes a connection whose client identifier is in use by another user.
+func (c *Connection) closeForIDConflict(t *netpoll.Turn) {
+	if c.state != connLive {
 		return
 	}
-	c.Log(slog.LevelInfo, "connection ended", "detail", errContested.Reason)
+	c.Log(slog.LevelInfo, "connection closed: client identifier conflict", "detail", errClientIDInUse.Reason)
 	c.end = session.Kicked
-	// DISCONNECT has no code of its own for that
-	c.quit(c.b.worker(t), mqtt.NotAuthorized, errContested.Reason, "")
+	// Client Identifier not valid (0x85) is not allowed in DISCONNECT.
+	c.closeWithReason(c.b.worker(t), mqtt.NotAuthorized, errClientIDInUse.Reason, "")
 }
 
-// partTime bounds how long Part waits for the loops.
-const partTime = 5 * time.Second
+// disconnectAllTimeout limits how long DisconnectNonDurable waits for the event loops.
+const disconnectAllTimeout = 5 * time.Second
 
-// Part ends the connections of all clients whose session is not durable, as the other nodes took
-// this one for dead, and returns when that is done. They have published the wills of those whose
-// number is last at most.
-func (b *Broker) Part(last uint64) {
+// DisconnectNonDurable closes the connections of all clients without a durable session, and waits
+// until that is done. It is called after the peers have declared this node dead. They have already
+// published the wills of connections numbered up to last, so those wills are discarded.
+func (b *Broker) DisconnectNonDurable(last uint64) {
 	b.dropHeldWills(func(h *heldWill) bool { return h.number <= last })
 	var all sync.WaitGroup
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
-		l := c.link
+		l := c.activeConn
 		ends := l != nil && c.durable == nil
 		c.mu.Unlock()
 		if ends {
 			all.Add(1)
-			l.do(func(t *netpoll.Turn) {
+			l.conn.Loop().DoBulk(func(t *netpoll.Turn) {
 				defer all.Done()
 				l.dropAsDead(t, c, last)
 			})
 		}
 	})
 	done := make(chan struct{})
-	go func() { // ends with the loops at the latest
+	go func() { // exits when the event loops have run the tasks
 		all.Wait()
 		close(done)
 	}()
 	select {
 	case <-done:
 	case <-b.stop:
-	case <-time.After(partTime):
+	case <-time.After(disconnectAllTimeout):
 	}
 }
 
-// dropAsDead ends the connection of a client that other nodes took for lost: they have published
-// the wills of connections up to the number last.
+// dropAsDead closes a client's connection after the peers have declared this node dead. It discards
+// the will if the connection number is at most last, because a peer has published that will.
 func (c *Connection) dropAsDead(t *netpoll.Turn, client *Client, last uint64) {
 	if c.client != client {
 		return
 	}
 	client.mu.Lock()
-	if client.since <= last {
+	if client.connNumber <= last {
 		client.sess.DropWill()
 	}
 	client.mu.Unlock()
-	(*disconnectAfterOwnerChange)(c).Mail(t)
+	c.leaveSession(t)
 }

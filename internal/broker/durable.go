@@ -3,96 +3,114 @@ package broker
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// This file and its neighbours make sessions outlive the process (package sessionstore):
+// Durable sessions are stored by package sessionstore and survive a restart. The code is in these
+// files:
 //
-//	durable.go            what a client with a durable session has, and does once that is on disk
-//	durable_lifecycle.go  when sessions begin to be durable, change and end
-//	publish_ack.go        acknowledgements that wait for the disk, or for queues
-//	durable_qos2.go       QoS 2 from a durable session: through the outbox, exactly once
-//	durable_restore.go    the start of a node
+//	durable.go            the session journal, and actions that wait for a commit
+//	durable_lifecycle.go  creating, updating and ending durable sessions
+//	publish_ack.go        acknowledgements that wait for the disk or for queues
+//	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
+//	durable_restore.go    restoring sessions at startup
 //
-// What is decided under a client's lock is appended to the client's shard under the same lock, by
-// the session itself where it is about messages (session.Journal). The shard's lock is taken last
-// of all. A turn proposes what was appended to any shard when it ends. No loop waits for the disk:
-// what depends on it (PUBACK, PUBREL, a PUBLISH of QoS 2, ...) is done by mail when it is there, in
-// the order in which it was decided.
+// Each change to a session is appended to its shard while the client's lock is still held. The
+// session itself appends changes to its messages, through session.Journal. The shard's lock is
+// taken after the client's. At the end of a turn, the commands appended to all shards are proposed.
+//
+// Event loops never wait for the disk. Actions that depend on a commit, such as sending PUBACK,
+// PUBREL or a QoS 2 PUBLISH, run later as a posted task, in their original order.
 
-// durableSession is the part of a client that stores its durable session. It is the session's
-// journal, and a sessionstore.CommitWaiter for what its own shard stores. Guarded by the client's
-// mutex but for what is constant or atomic.
+// durableSession writes a client's session to its shard. It implements session.Journal, and
+// sessionstore.CommitWaiter for the commands that it appends. Its fields are guarded by the
+// client's mutex unless they are immutable or atomic.
 type durableSession struct {
-	// constant
+	// These fields are immutable.
 	b     *Broker
 	c     *Client
 	shard *sessionstore.Shard
 	sid   uint64
 
-	posted atomic.Bool // mail to carry out what is due is on its way
+	posted atomic.Bool // a task to run the due actions has been posted
 
-	last    uint64 // the number of the last message that was kept
-	gen     uint64 // the last generation that this waits for
-	after   []afterCommitAction
-	refused uint64 // the last generation that was refused, and why
-	reason  error
-	ending  bool // the session's end has been stored; nothing else is
-	changed bool // by a SUBSCRIBE or UNSUBSCRIBE that was not answered yet
-	// will and expiry are what the state knows of the session: that it has a will, and its expiry
+	last        uint64 // session store's sequence number of the last stored message
+	gen         uint64 // newest shard generation (batch of commands) that must be committed
+	after       []afterCommitAction
+	refused     uint64 // last generation that the store rejected; the reason field holds the error
+	reason      error
+	ending      bool // the session's deletion was appended; no more changes are stored
+	changed     bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
+	inputPaused bool // the connection has stopped its input; see Broker.PauseShards
+	// inBroadcast is set while a broadcast is delivered. Its steps share log entries, and its last
+	// step flushes them.
+	inBroadcast bool
+	// will and expiry mirror the stored session: whether it has a will message, and its expiry
 	// interval.
 	will   bool
 	expiry uint32
 
-	// lane is the loop that routes what the client puts into the outbox, routing how many of that
-	// it has still to route.
+	// token identifies the connection that is attached or may be reattached; 0 if there is none.
+	token uint64
+	// restored is the value of last when the session was restored or its connection was
+	// interrupted.
+	restored uint64
+
+	// lane is the index of the event loop that routes the client's outbox messages. routing is the
+	// number of those messages that the loop has not finished routing.
 	lane    int
 	routing atomic.Int32
+	// unroutedWills counts the session's wills that are in the outbox and not yet published.
+	unroutedWills atomic.Int32
 
-	// waiter and place concern what is being delivered to the session.
+	// waiter, origin and blob describe the message currently being delivered to the session. The
+	// Keep method passes them to the shard.
 	waiter sessionstore.CommitWaiter
-	place  *sessionstore.OutboxOrigin
+	origin *sessionstore.OutboxOrigin
 	blob   *sessionstore.MessageBlob
-	// departure takes what is dropped while others are to have it; nil as a rule.
+	// departure collects the messages that are being reassigned to other clients, so that their
+	// removal from this session is stored only afterwards. It is usually nil.
 	departure *deferredSessionCleanup
 }
 
-// afterCommitAction is something to do once a generation of the shard's commands is on disk.
+// afterCommitAction is an action to run once a generation (a numbered batch) of the shard's
+// commands is committed.
 type afterCommitAction struct {
 	kind   afterCommitKind
-	packet mqtt.Type // of actAck
+	packet mqtt.Type // packet type, for actAck
 	code   mqtt.ReasonCode
 	id     uint16
-	gen    uint64      // that it waits for
-	number uint64      // of the message of actRelease
-	link   *Connection // that it is for; it may be gone by then
-	err    error       // it was refused
+	gen    uint64      // generation that must be committed first
+	number uint64      // message number for actRelease; token for actConnack
+	conn   *Connection // target connection; may have closed in the meantime
+	err    error       // set if the store rejected the generation
 	reply  *deferredSuback
 }
 
 type afterCommitKind uint8
 
 const (
-	actRelease afterCommitKind = iota // send a PUBLISH of QoS 2
+	actRelease afterCommitKind = iota // send a QoS 2 PUBLISH
 	actAck                            // send an acknowledgement
 	actReply                          // send SUBACK or UNSUBACK
-	actConnack                        // let CONNACK go, and what is behind it
-	actConnect                        // let a connection have the client
+	actConnack                        // send the buffered CONNACK and the packets after it
+	actConnect                        // let a waiting connection attach to the client
 )
 
-// refusable tells whether an action is off when the disk refuses what it waits for. What takes
-// away, and what lets a client come, is not refused.
-func (k afterCommitKind) refusable() bool { return k == actRelease }
+// canFail reports whether the action is canceled if the store rejects its generation. Only the
+// delivery of a message can fail. Commands that remove data or accept a connection are never
+// rejected permanently.
+func (k afterCommitKind) canFail() bool { return k == actRelease }
 
-// later has an action done when what has been stored so far is on disk, after those before it. The
-// caller holds c.mu.
-func (d *durableSession) later(a afterCommitAction) {
-	a.gen, a.link = d.gen, d.c.link
-	if a.gen == d.refused && a.kind.refusable() {
+// runAfterCommit schedules a to run once all of the session's changes so far are committed. Actions
+// run in the order in which they were scheduled. The caller must hold the client's mutex.
+func (d *durableSession) runAfterCommit(a afterCommitAction) {
+	a.gen, a.conn = d.gen, d.c.activeConn
+	if a.gen == d.refused && a.kind.canFail() {
 		a.err = d.reason
 	}
 	d.after = append(d.after, a)
@@ -101,18 +119,20 @@ func (d *durableSession) later(a afterCommitAction) {
 	}
 }
 
-// post has Mail called.
+// post posts the session as a task to the client's event loop, which runs the due actions. It does
+// nothing if the task is already posted.
 func (d *durableSession) post() {
 	if !d.posted.Swap(true) {
-		d.b.loops[d.c.loop.Load()].Post(d)
+		d.b.loops[d.c.loopIndex()].Post(d)
 	}
 }
 
-// settled tells whether everything that something of this client waits for is on disk. The caller
-// holds c.mu.
-func (d *durableSession) settled() bool { return len(d.after) == 0 && d.shard.Passed(d.gen) }
+// isCommitted reports whether all changes that the session waits for are committed and no action is
+// pending. The caller must hold the client's mutex.
+func (d *durableSession) isCommitted() bool { return len(d.after) == 0 && d.shard.Passed(d.gen) }
 
-// Keep implements session.Journal, and is called under the client's lock, as its other methods are.
+// Keep implements session.Journal. Like the other journal methods, it is called with the client's
+// mutex held.
 func (d *durableSession) Keep(o *session.SnapshotMessage) uint64 {
 	if d.ending {
 		return 0
@@ -123,12 +143,12 @@ func (d *durableSession) Keep(o *session.SnapshotMessage) uint64 {
 			source = from.whole
 		}
 	}
-	w := sessionstore.CommitWaiters{First: d.waiter}
+	w := sessionstore.CommitWaiters{First: d.waiter, MayDelay: d.inBroadcast, Interleaved: d.inBroadcast}
 	held := o.QoS == 2 && o.PacketID != 0
 	if held {
-		w.Second = d
+		w.Second, w.MayDelay = d, false
 	}
-	number, gen := d.shard.Keep(w, d.sid, d.last, o, source, d.place, d.blob)
+	number, gen := d.shard.Keep(w, d.sid, d.last, o, source, d.origin, d.blob)
 	if held {
 		d.gen = gen
 	}
@@ -155,22 +175,22 @@ func (d *durableSession) Drop(number uint64, id uint16, received bool) {
 	if d.departure != nil {
 		d.departure.dropped = append(d.departure.dropped, droppedMessage{number, id, received})
 	} else if !d.ending {
-		d.shard.Drop(sessionstore.CommitWaiters{Rests: id == 0 || received}, d.sid, number, id != 0, received)
+		d.shard.Drop(sessionstore.CommitWaiters{MayDelay: id == 0 || received}, d.sid, number, id != 0, received)
 	}
 }
 
 // Expect implements sessionstore.CommitWaiter.
 func (d *durableSession) Expect() {}
 
-// Done implements sessionstore.CommitWaiter: some of what the actions wait for is on disk, or was
-// refused.
+// Done implements sessionstore.CommitWaiter. It is called when a generation has been committed or
+// rejected, and schedules the actions that wait for it.
 func (d *durableSession) Done(gen uint64, err error) (again bool) {
 	if err != nil {
 		d.c.mu.Lock()
 		d.refused, d.reason = gen, err
 		again = true
 		for i := range d.after {
-			if a := &d.after[i]; a.gen == gen && a.kind.refusable() {
+			if a := &d.after[i]; a.gen == gen && a.kind.canFail() {
 				a.err = err
 			}
 		}
@@ -180,8 +200,9 @@ func (d *durableSession) Done(gen uint64, err error) (again bool) {
 	return again
 }
 
-// Mail carries out the actions that are due, on the loop of the client's connection.
-func (d *durableSession) Mail(t *netpoll.Turn) {
+// RunTask runs the actions whose generation is committed. It is called on the event loop of the
+// client's connection.
+func (d *durableSession) RunTask(t *netpoll.Turn) {
 	w := d.b.worker(t)
 	d.posted.Store(false)
 	c := d.c
@@ -195,7 +216,7 @@ func (d *durableSession) Mail(t *netpoll.Turn) {
 		if d.after = d.after[1:]; len(d.after) == 0 {
 			d.after = nil
 		}
-		if d.short(w, &a) {
+		if d.applyLocked(w, &a) {
 			continue
 		}
 		c.mu.Unlock()
@@ -206,51 +227,65 @@ func (d *durableSession) Mail(t *netpoll.Turn) {
 	w.MarkDirty()
 }
 
-// short does an action that needs the client's lock, which the caller holds; false when it is none.
-func (d *durableSession) short(w *Worker, a *afterCommitAction) bool {
+// applyLocked runs an action that needs the client's mutex, which the caller must hold. It returns
+// false for other kinds of action, which applyAction handles.
+func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 	c := d.c
-	there := a.link != nil && a.link == c.link && a.link.state == linkLive
+	there := a.conn != nil && a.conn == c.activeConn && a.conn.state == connLive
 	switch a.kind {
 	case actRelease:
+		if a.err != nil && d.shard.Closed() {
+			break // not a drop: the message is stored, or is routed to the shard's next owner
+		}
 		if a.err != nil {
-			c.sess.DropHeld(a.id, a.number) // its sender was told that it was refused
-		} else if del, m, ok := c.sess.Release(w.turn.Now(), a.id, a.number); ok && c.link != nil {
+			c.sess.DropHeld(a.id, a.number) // the publisher has been notified of the failure
+			// Dropping the message freed space in the in-flight window. No acknowledgement will
+			// arrive to trigger sending, so resume it here.
+			if l := c.activeConn; l != nil {
+				l.do(func(t *netpoll.Turn) {
+					if l.state == connLive {
+						l.pump(d.b.worker(t))
+					}
+				})
+			}
+		} else if del, m, ok := c.sess.Release(w.turn.Now(), a.id, a.number); ok && c.activeConn != nil {
 			w.Send(c, m, &del)
 		}
 	case actAck:
 		if there {
-			a.link.sendAck(w, a.packet, a.id, a.code)
+			a.conn.sendAck(w, a.packet, a.id, a.code)
 		}
 	case actConnack:
-		a.link.conn.Uncork()
+		a.conn.releaseConnack(a.number)
 	default:
 		return false
 	}
 	return true
 }
 
-// applyAction does one that takes locks itself.
+// applyAction runs an action that must be called without the client's mutex.
 func (w *Worker) applyAction(d *durableSession, a *afterCommitAction) {
 	switch a.kind {
 	case actConnect:
-		a.link.conn.Loop().Post(&sessionTakeover{c: d.c, to: a.link, back: true})
+		a.conn.conn.Loop().Post(&sessionTakeover{c: d.c, to: a.conn, back: true})
 	case actReply:
-		if a.link != nil && a.link.client == d.c && a.link.state == linkLive {
-			a.reply.send(w, a.link, a.reply.packet)
+		if a.conn != nil && a.conn.client == d.c && a.conn.state == connLive {
+			a.reply.send(w, a.conn, a.reply.packet)
 		}
 	}
 }
 
-// free stores that the client has released a packet identifier of QoS 2. The caller holds c.mu.
-func (d *durableSession) free(id uint16) {
+// storePubrel records that the client has released a QoS 2 packet identifier with PUBREL. The
+// caller must hold the client's mutex.
+func (d *durableSession) storePubrel(id uint16) {
 	if !d.ending {
-		d.gen = d.shard.Free(sessionstore.CommitWaiters{First: d}, d.sid, id)
+		d.gen = d.shard.ReleasePacketID(sessionstore.CommitWaiters{First: d}, d.sid, id)
 	}
 }
 
-// sendSettled sends an acknowledgement at once, or for a durable session when what led to it is on
-// disk. The caller holds the client's mutex.
-func (c *Connection) sendSettled(w *Worker, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
+// sendAckAfterCommit sends an acknowledgement. For a durable session it is delayed until the
+// session's earlier changes are committed. The caller must hold the client's mutex.
+func (c *Connection) sendAckAfterCommit(w *Worker, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
 	if d := c.client.durable; d != nil {
 		d.ackLater(w, c, kind, id, code)
 		return
@@ -258,75 +293,79 @@ func (c *Connection) sendSettled(w *Worker, kind mqtt.Type, id uint16, code mqtt
 	c.sendAck(w, kind, id, code)
 }
 
-// ackLater sends an acknowledgement when what has been stored so far is on disk. The caller holds
-// c.mu.
+// ackLater sends an acknowledgement once all of the session's changes so far are committed. The
+// caller must hold the client's mutex.
 func (d *durableSession) ackLater(w *Worker, l *Connection, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
-	if d.settled() {
+	if d.isCommitted() {
 		l.sendAck(w, kind, id, code)
 		return
 	}
-	d.later(afterCommitAction{kind: actAck, packet: kind, id: id, code: code})
+	d.runAfterCommit(afterCommitAction{kind: actAck, packet: kind, id: id, code: code})
 }
 
-// setRetained is what sessionstore.Shard.Retain calls on a node that is alone.
+// setRetained is the callback for sessionstore.Shard.Retain on a standalone node, where retained
+// messages have no version.
 func (b *Broker) setRetained(m *message.Message) (version uint64, err error) {
 	return 0, b.retained.Set(m)
 }
 
-// errScarce refuses who would add to what is kept while the rest of the disk is left to those who
-// make room.
-var errScarce = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "the disk is nearly full: no session or subscription can be kept"}
+// errLowDisk refuses a new durable session or subscription when the disk is nearly full. The
+// remaining space is reserved for operations that free space.
+var errLowDisk = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "the disk is nearly full: cannot store new sessions or subscriptions"}
 
-// scarce tells whether a client must not have another subscription kept. The caller holds c.mu.
-func (w *Worker) scarce(c *Client, filter string) bool {
+// lacksSpaceForFilter reports whether there is too little free disk space to add a subscription to
+// the client's durable session. The caller must hold c.mu.
+func (w *Worker) lacksSpaceForFilter(c *Client, filter string) bool {
 	return c.durable != nil && c.sess.Subscription(filter) == nil && !w.b.sessions.Grow(len(filter))
 }
 
-// Subscribed notes a subscription that was made; group is that of a consumer. The caller holds
-// c.mu.
-func (c *Client) Subscribed(w *Worker, s *session.Subscription, group string) {
+// RecordSubscribe traces a new or replaced subscription, and stores it if the session is durable.
+// group is the consumer group of a queue subscription. The caller must hold the client's mutex.
+func (c *Client) RecordSubscribe(w *Worker, s *session.Subscription, group string) {
 	if w.traced() {
-		w.note(c.link, TraceEvent{What: "subscribed", Client: c.id(), Topic: s.Filter, QoS: s.QoS})
+		w.traceEvent(c.activeConn, TraceEvent{What: "subscribed", Client: c.id(), Topic: s.Filter, QoS: s.QoS})
 	}
 	d := c.durable
 	if d == nil || d.ending {
 		return
 	}
 	o := s.SubOptions
-	o.Retained = c.owes(s.Filter)
+	o.Retained = c.hasPendingRetained(s.Filter)
 	d.gen, d.changed = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, s.Filter, &o, group), true
 	w.MarkDirty()
 }
 
-// unsubscribed notes that a subscription was taken back. The caller holds c.mu.
-func (c *Client) unsubscribed(w *Worker, filter string) {
+// recordUnsubscribe stores the removal of a subscription if the session is durable. The caller must
+// hold c.mu.
+func (c *Client) recordUnsubscribe(w *Worker, filter string) {
 	if d := c.durable; d != nil && !d.ending {
 		d.gen, d.changed = d.shard.Unsubscribe(sessionstore.CommitWaiters{First: d}, d.sid, filter), true
 		w.MarkDirty()
 	}
 }
 
-// deferredSuback is the answer to a SUBSCRIBE or UNSUBSCRIBE that waits for the disk.
+// deferredSuback is a SUBACK or UNSUBACK that waits for a commit.
 type deferredSuback struct {
 	packet encodedPacket
-	then   func(*Connection, *Worker) // what goes on after it; nil for nothing
+	then   func(*Connection, *Worker) // called after the packet is sent; may be nil
 }
 
-// encodedPacket is a packet that is encoded already.
+// encodedPacket is a packet that is already encoded.
 type encodedPacket []byte
 
 func (e encodedPacket) Append(dst []byte, _ mqtt.Version) []byte { return append(dst, e...) }
 
-// answerSaved answers a SUBSCRIBE or UNSUBSCRIBE when what it changed is on disk, and calls then.
-func (c *Connection) answerSaved(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
+// replyAfterCommit sends a SUBACK or UNSUBACK once the subscription changes are committed. It then
+// calls the callback, which may be nil.
+func (c *Connection) replyAfterCommit(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
 	client := c.client
-	if client.is(isDurable) {
+	if client.hasFlag(isDurable) {
 		client.mu.Lock()
 		d := client.durable
 		waits := d != nil && d.changed
 		if waits {
 			d.changed = false
-			d.later(afterCommitAction{kind: actReply, reply: &deferredSuback{p.Append(nil, c.version), then}})
+			d.runAfterCommit(afterCommitAction{kind: actReply, reply: &deferredSuback{p.Append(nil, c.version), then}})
 		}
 		client.mu.Unlock()
 		if waits {
@@ -336,9 +375,9 @@ func (c *Connection) answerSaved(w *Worker, p encodablePacket, then func(*Connec
 	(&deferredSuback{then: then}).send(w, c, p)
 }
 
-func (r *deferredSuback) send(w *Worker, l *Connection, p encodablePacket) {
+func (s *deferredSuback) send(w *Worker, l *Connection, p encodablePacket) {
 	l.sendPacket(w, p)
-	if r.then != nil {
-		r.then(l, w)
+	if s.then != nil {
+		s.then(l, w)
 	}
 }

@@ -5,113 +5,125 @@ import (
 	"maps"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// noteConnect begins to keep the session of a connection that was accepted, in the shard of its
-// owner, or goes on. In a cluster CONNACK waits until a majority has the session and its will: this
-// node may have lost the shard without knowing it, or die now. The caller holds c.mu.
-func (w *Worker) noteConnect(c *Client, owned *sessionstore.Shard, expiry uint32) {
+// storeConnect stores the session of an accepted connection if it has an expiry interval. If the
+// session is new, it is created in the given shard. token is the result of newToken.
+//
+// In a cluster, the CONNACK is delayed until a quorum has the session and its will, because this
+// node may have lost the shard without noticing, or may crash. The caller must hold c.mu.
+func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64) {
 	if w.b.sessions == nil || expiry == 0 {
 		return
 	}
 	if c.durable == nil {
 		c.makeDurable(w.b, owned, owned.NewSession())
 	}
+	c.durable.token = token
 	if d := c.durable; d.shard.Shared() {
 		head := d.head()
 		d.gen = d.shard.Head(sessionstore.CommitWaiters{First: d}, d.sid, &head)
-		c.link.conn.Cork()
-		d.later(afterCommitAction{kind: actConnack})
+		c.activeConn.conn.Cork()
+		d.runAfterCommit(afterCommitAction{kind: actConnack, number: token})
 	} else {
 		d.storeHead()
 	}
 	w.MarkDirty()
 }
 
-// makeDurable makes a client one whose session is durable. The caller holds c.mu, or nobody else
-// knows the client yet.
+// makeDurable attaches a journal to the client's session. The caller must hold c.mu, unless the
+// client is not registered yet.
 func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *durableSession {
 	c.durable = &durableSession{b: b, c: c, shard: shard, sid: sid}
 	c.sess.SetJournal(c.durable)
-	c.mark(isDurable, true)
+	c.setFlag(isDurable, true)
 	return c.durable
 }
 
-// storeHead stores the session without its lists, its times as node time. That a client has left is
-// no promise, if the session has what it had: without it the next owner gives the session its whole
-// time. The caller holds c.mu, or nobody else knows the client yet.
+// storeHead stores the session's header, which excludes subscriptions and messages.
+//
+// If the only change is that the client went offline, the write may be delayed. Losing it is
+// harmless: the next shard owner just starts the expiry interval from the beginning. The caller
+// must hold the client's mutex, unless the client is not registered yet.
 func (d *durableSession) storeHead() {
 	had, expiry := d.will, d.expiry
 	head := d.head()
 	left := head.EndsAt != 0 && !had && head.Expiry == expiry
-	d.shard.Head(sessionstore.CommitWaiters{Rests: left}, d.sid, &head)
+	d.shard.Head(sessionstore.CommitWaiters{MayDelay: left}, d.sid, &head)
 }
 
-// head is the session without its lists, as it is about to be stored. The caller holds c.mu, or
-// nobody else knows the client yet.
+// head returns the session's header for storing, with its times converted from awake time to node
+// time (see package clock). It also updates the will and expiry fields. The caller must hold the
+// client's mutex, unless the client is not registered yet.
 func (d *durableSession) head() session.Snapshot {
 	head := d.c.sess.Head()
-	if who := d.c.has().who; who != nil {
+	if who := d.c.readRare().identity; who != nil {
 		head.User = who.User
 	}
-	if head.Will != nil && head.Will.Author != "" && d.b.peers != nil && !d.b.peers.KnowAuthors() {
-		will := *head.Will
-		will.Author, head.Will = "", &will // a node that could not read it may be the next owner
-	}
+	head.Token = d.token
 	head.Shift(d.b.clock.Lag())
 	d.will, d.expiry = head.Will != nil, head.Expiry
 	return head
 }
 
-// forget undoes persist.
-func (c *Client) forget() {
+// clearDurable undoes makeDurable.
+func (c *Client) clearDurable() {
 	b := c.durable.b
 	c.durable = nil
 	c.sess.SetJournal(nil)
-	c.mark(isDurable, false)
+	c.setFlag(isDurable, false)
 	if b.peers == nil {
 		return
 	}
-	for s := range c.sess.All() { // they may go on, and stay here when the shard goes
-		if was := s.Shard; lessorOf(s) == nil {
-			b.tellPeers(s)
-			b.tellOf(s, was, -1)
+	// The session is no longer durable, so announce its subscriptions to peers as belonging to this
+	// node instead of the shard.
+	for s := range c.sess.All() {
+		if was := s.Shard; leaseSourceOf(s) == nil {
+			b.announceSubscription(s)
+			b.updatePeerInterest(s, was, -1)
 		}
 	}
 }
 
-// deferConnect tells whether a connection must wait before it can have a client whose session is
-// durable, and arranges that it comes again: what the earlier connection left to the disk must be
-// there, as the client could ask for the same anew; and a session that does not go on, or is not to
-// be kept any more, must be gone from the disk before the client hears of it. The caller holds
-// c.mu.
+// deferConnect reports whether the connection must wait before it attaches to a client with a
+// durable session. If so, it suspends the CONNECT and schedules a retry. goesOn is true if the
+// session is resumed and stays durable. The caller must hold the client's mutex.
+//
+// A resumed session waits until the previous connection's changes are committed, because the client
+// may repeat those requests. Any other session must be deleted from disk before the client receives
+// the CONNACK.
 func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingConnect, goesOn bool) bool {
 	d := client.durable
 	switch {
+	case d.unroutedWills.Load() > 0 && d.isCommitted():
+		// The will must precede the new connection's messages, so wait behind it on its loop.
+		c.suspend(pending)
+		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
+		return true
 	case goesOn && !d.ending:
-		if d.settled() {
+		if d.isCommitted() {
 			return false
 		}
 	case !d.ending:
-		numbers := client.numbers()
+		numbers := client.pendingMessageNumbers()
 		d.ending = true
-		d.gen = d.shard.End(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
-	case d.settled():
-		client.forget()
+		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
+	case d.isCommitted():
+		client.clearDurable()
 		return false
 	}
 	c.suspend(pending)
-	d.later(afterCommitAction{kind: actConnect})
-	d.after[len(d.after)-1].link = c
+	d.runAfterCommit(afterCommitAction{kind: actConnect})
+	d.after[len(d.after)-1].conn = c
 	w.MarkDirty()
 	return true
 }
 
-// numbers are those of the messages that the client is owed and has not got, as the state knows
-// them.
-func (c *Client) numbers() []uint64 {
+// pendingMessageNumbers returns the session store's numbers of the messages that the client has not
+// received yet.
+func (c *Client) pendingMessageNumbers() []uint64 {
 	n := c.sess.Snapshot()
 	var list []uint64
 	for _, part := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
@@ -124,14 +136,15 @@ func (c *Client) numbers() []uint64 {
 	return list
 }
 
-// deferredSessionCleanup notes what the state is told when that which a client leaves behind
-// (messages of shared subscriptions, the will of a session that ends) is on disk elsewhere. A crash
-// before that may repeat these, and loses nothing.
+// deferredSessionCleanup holds the session store updates for a client that disconnects or whose
+// session ends. They are written only after its shared subscription messages, and the will of an
+// ending session, are stored at their new destinations. A crash before then can duplicate those
+// messages but cannot lose them.
 type deferredSessionCleanup struct {
 	d       *durableSession
-	numbers []uint64 // of the messages of a session that ends
+	numbers []uint64 // messages to delete if the session ends
 	ends    bool
-	dropped []droppedMessage // of a session that goes on
+	dropped []droppedMessage // messages to delete if the session continues
 }
 
 type droppedMessage struct {
@@ -140,8 +153,8 @@ type droppedMessage struct {
 	received bool
 }
 
-// beginCleanup begins to note what a client drops that others will have, nil when its session is
-// not durable. The caller holds c.mu.
+// beginCleanup starts to collect the messages that the session drops for redistribution. It returns
+// nil if the session is not durable or is already ending. The caller must hold c.mu.
 func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
 	d := c.durable
 	if d == nil || d.ending {
@@ -149,22 +162,22 @@ func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
 	}
 	d.departure = &deferredSessionCleanup{d: d, ends: ends}
 	if ends {
-		d.departure.numbers = c.numbers()
+		d.departure.numbers = c.pendingMessageNumbers()
 		d.ending = true
 		c.durable = nil
-		c.mark(isDurable, false)
+		c.setFlag(isDurable, false)
 	}
 	return d.departure
 }
 
-// store tells the state. It runs on any goroutine.
-func (lv *deferredSessionCleanup) store() {
-	d := lv.d
-	if lv.ends {
-		d.shard.End(sessionstore.CommitWaiters{}, d.sid, lv.numbers)
+// store appends the collected updates to the session's shard. It may be called from any goroutine.
+func (c *deferredSessionCleanup) store() {
+	d := c.d
+	if c.ends {
+		d.shard.DeleteSession(sessionstore.CommitWaiters{}, d.sid, c.numbers)
 		return
 	}
-	for _, x := range lv.dropped {
+	for _, x := range c.dropped {
 		d.shard.Drop(sessionstore.CommitWaiters{}, d.sid, x.number, x.id != 0, x.received)
 	}
 	d.c.mu.Lock()
@@ -174,31 +187,33 @@ func (lv *deferredSessionCleanup) store() {
 	d.c.mu.Unlock()
 }
 
-// kept is the session that a client leaves, nil when it ends or is not durable.
-func (lv *deferredSessionCleanup) kept() *durableSession {
-	if lv == nil || lv.ends {
+// continuingSession returns the durable session if it continues. It returns nil if the session ends
+// or the receiver is nil.
+func (c *deferredSessionCleanup) continuingSession() *durableSession {
+	if c == nil || c.ends {
 		return nil
 	}
-	return lv.d
+	return c.d
 }
 
-// begin gives who waits until what a client has left is on disk, and tells the state then; nil when
-// it need not know.
-func (lv *deferredSessionCleanup) begin() *pendingAck {
-	if lv == nil {
+// begin stops collecting dropped messages. It returns a waiter that calls store once the reassigned
+// messages and the will are on disk, or nil if the receiver is nil.
+func (c *deferredSessionCleanup) begin() *pendingAck {
+	if c == nil {
 		return nil
 	}
-	lv.d.c.mu.Lock()
-	lv.d.departure = nil
-	lv.d.c.mu.Unlock()
-	s := newPendingAck(lv.d.b, nil)
-	s.then = func(error) { lv.store() }
+	c.d.c.mu.Lock()
+	c.d.departure = nil
+	c.d.c.mu.Unlock()
+	s := newPendingAck(c.d.b, nil)
+	s.then = func(error) { c.store() }
 	return s
 }
 
-// settleSessions waits until everything that there is now is on disk, or ctx is done. Other nodes
-// go on sending what sessions here are to have.
-func (b *Broker) settleSessions(ctx context.Context) error {
+// waitForCommits waits until all commands appended to the session and retained shards so far are
+// committed, or until ctx is done. It does not wait for later commands, because peers may keep
+// sending messages.
+func (b *Broker) waitForCommits(ctx context.Context) error {
 	if b.sessions == nil {
 		return nil
 	}

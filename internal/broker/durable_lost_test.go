@@ -2,36 +2,32 @@ package broker
 
 import (
 	"testing"
-	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// until waits for something that is on its way.
-func (h *sessionOwner) until(what string, done func() bool) {
-	h.t.Helper()
-	for began := time.Now(); !done(); time.Sleep(time.Millisecond) {
-		if time.Since(began) > patience {
-			h.t.Fatal("it never comes to be that " + what)
-		}
-	}
+// until waits until done returns true.
+func (o *sessionOwner) until(what string, done func() bool) {
+	o.t.Helper()
+	awaitCondition(o.t, what, done)
 }
 
-// leave ends the connection of a durable session, and returns when its shard knows.
-func (h *sessionOwner) leave(id string, p *peer) *sessionstore.Shard {
-	h.t.Helper()
+// leave closes the connection of a durable session and waits until its shard has recorded the
+// disconnect.
+func (o *sessionOwner) leave(id string, p *peer) *sessionstore.Shard {
+	o.t.Helper()
 	p.write([]byte{0xe0, 0})
 	p.closed()
-	s := h.sessions.Shard(sessionstore.ShardOf(id))
-	h.until("the client has left", func() bool { return h.link(id) == nil && s.Passed(s.Last()) })
+	s := o.sessions.Shard(sessionstore.ShardOf(id))
+	o.until("the client has left", func() bool { return o.link(id) == nil && s.Passed(s.Last()) })
 	return s
 }
 
-// Nobody sends a will again. So it follows the shard of a session that is to have it, whether that
-// subscribes for itself or for a group.
-func TestWillAcrossLostShard(t *testing.T) {
+// No publisher resends a will, so the broker must requeue it when a subscriber's shard is lost.
+// This applies to both ordinary and shared subscriptions.
+func TestWillIsDeliveredAfterSubscriberShardIsLost(t *testing.T) {
 	for _, filter := range []string{"a", "$share/g/a"} {
 		h := newOwner(t)
 		watcher := h.dial(t, mqtt.V5, "watcher", keep)
@@ -47,21 +43,22 @@ func TestWillAcrossLostShard(t *testing.T) {
 	}
 }
 
-// A member whose shard is lost is given nothing, also before the shard is closed: the message would
-// come back at once, again and again.
-func TestMemberOfLostShard(t *testing.T) {
+// A group member whose shard is lost receives no messages, even before the shard is closed.
+// Otherwise each message would be rejected and retried in a tight loop.
+func TestMemberOfLostShardReceivesNoMessages(t *testing.T) {
 	h := newOwner(t)
 	member := h.dial(t, mqtt.V5, "member", keep)
 	member.subscribe("$share/g/a", 1)
 	h.leave("member", member).Close()
 	m := &message.Message{Topic: []byte("a"), QoS: 1}
-	if found := h.GiveMember(m.Keep(), SharedGroupKey{"g", "a"}, sessionstore.OutboxOrigin{}, nil); found != Later {
+	if found := h.DeliverToGroup(m.Keep(), SharedGroupKey{"g", "a"}, sessionstore.OutboxOrigin{}, nil); found != MemberPending {
 		t.Errorf("the search for a member ends with %d, want Later", found)
 	}
 }
 
-// A will is not published while the log refuses to forget it: the next owner would do so again.
-func TestWillWaitsUntilItsLogTakesIt(t *testing.T) {
+// A will is not published until the log accepts its removal. Otherwise the next shard owner would
+// publish it again.
+func TestWillWaitsUntilItsRemovalIsStored(t *testing.T) {
 	h := newOwner(t)
 	watcher := h.dial(t, mqtt.V5, "watcher", nil)
 	watcher.subscribe("a", 0)
@@ -79,9 +76,9 @@ func TestWillWaitsUntilItsLogTakesIt(t *testing.T) {
 	watcher.quiet()
 }
 
-// What waits at QoS 2 for a durable member stays with it when its connection ends; what waits at
-// QoS 1 goes to another member, and again if that one's shard is lost meanwhile.
-func TestWhatAMemberLeavesBehind(t *testing.T) {
+// When a durable group member disconnects, it keeps its queued QoS 2 messages. Its QoS 1 messages
+// move to another member, and move again if that member's shard is lost.
+func TestOfflineMemberKeepsQoS2AndHandsOverQoS1(t *testing.T) {
 	h := newOwner(t)
 	slow := h.dial(t, mqtt.V5, "slow", func(c *mqtt.Connect) {
 		keep(c)
@@ -90,7 +87,7 @@ func TestWhatAMemberLeavesBehind(t *testing.T) {
 	slow.subscribe("$share/g/a", 2)
 	pub := h.dial(t, mqtt.V5, "pub", nil)
 	pub.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: []byte("sent")})
-	slow.read(mqtt.PUBLISH, new(mqtt.Publish).Decode) // and never acknowledged
+	slow.read(mqtt.PUBLISH, new(mqtt.Publish).Decode) // never acknowledged
 	exact, ack := mqtt.Publish{Topic: []byte("a"), QoS: 2, PacketID: 2, Payload: []byte("stays")}, mqtt.NewPubrec(0, 0)
 	pub.write(exact.Append(nil, pub.v))
 	pub.read(mqtt.PUBREC, ack.Decode)

@@ -6,24 +6,26 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// In a cluster a durable session is served by one node, its owner: the one that leads the log of
-// its shard. Shards are opened and closed here while the node runs.
+// In a cluster, a durable session is served by its shard owner: the node that leads the shard's
+// Raft group. This file opens and closes shards as leadership changes.
 
-// servedShards is the shards whose sessions this node serves, a bit each. Each change makes a new
-// one, so that whoever compares pointers misses none.
+// servedShards is the bit set of the session shards that this node serves. Each change allocates a
+// new value, so comparing pointers detects every change.
 type servedShards struct{ shards uint64 }
 
-// allShards is all durable sessions.
+// allShards is the bit set of all session shards.
 const allShards = 1<<sessionstore.Shards - 1
 
-// Serve has what is published here go to the sessions of some shards from now on, or not any more.
-// The router has all their subscriptions as long as it does.
-func (b *Broker) Serve(shards uint64, yes bool) {
+// SetServing starts or stops delivering messages to the local sessions of the shards in the bit
+// set. While a shard is served, the router must hold all of its subscriptions.
+func (b *Broker) SetServing(shards uint64, yes bool) {
 	for {
 		old := b.serving.Load()
 		now := &servedShards{old.shards &^ shards}
@@ -36,14 +38,17 @@ func (b *Broker) Serve(shards uint64, yes bool) {
 	}
 }
 
-// ServesShard tells whether the sessions of a shard are served here.
+// ServesShard reports whether this node serves the sessions of a shard.
 func (b *Broker) ServesShard(shard int) bool { return b.serving.Load().shards>>shard&1 != 0 }
 
-// serves tells whether the session of a client is served here, and not just coming or going with
-// its shard. One that is lost may wait a second for CloseShards, and gives back at once what it is
-// given meanwhile.
+// ServedShards returns a bit mask of the shards whose sessions this node serves.
+func (b *Broker) ServedShards() uint64 { return b.serving.Load().shards }
+
+// serves reports whether this node serves the client's session. It returns false while the
+// session's shard is opening or closing. A shard counts as closing as soon as this node loses its
+// leadership, although CloseShards may not run for another second.
 func (b *Broker) serves(c *Client) bool {
-	if !c.is(isDurable) || b.peers == nil && b.serving.Load().shards == allShards {
+	if !c.hasFlag(isDurable) || b.peers == nil && b.serving.Load().shards == allShards {
 		return true
 	}
 	shard := sessionstore.ShardOf(c.id())
@@ -51,24 +56,36 @@ func (b *Broker) serves(c *Client) bool {
 	return b.ServesShard(shard) && (s == nil || !s.Closed())
 }
 
-// UseShards is UseState on a node of a cluster. None of the shards of kept is open, and local has
-// the retained messages of this node. It is called once, before Start.
+// UseShards is the equivalent of UseState for a cluster node. The first set holds the session
+// shards, none of which may be open yet. The second holds this node's retained messages. It must be
+// called once, before Start.
 func (b *Broker) UseShards(ctx context.Context, kept, local *sessionstore.ShardSet, owners SessionOwners) error {
 	b.sessions, b.retainedState, b.owners = kept, local, owners
-	b.Serve(allShards, false)
-	r := b.restorer()
+	b.SetServing(allShards, false)
+	r := b.newRestorer()
 	if err := r.load(ctx, local.Shards()); err != nil {
 		return err
 	}
-	b.sweepState()
+	b.persistRetainedExpiry()
 	r.report("retained messages restored")
 	return nil
 }
 
-// OpenShards serves the sessions of shards from now on, and calls opened for each. One goroutine at
-// a time calls it and CloseShards. After an error none of them is open.
+// UseFeatureLevel sets the function that reports whether all nodes of the cluster support a feature
+// level. allows runs on event loops and must not block. UseFeatureLevel must be called before
+// Start.
+func (b *Broker) UseFeatureLevel(allows func(feature.Level) bool) { b.allowsLevel = allows }
+
+// allows reports whether this node is in a cluster that supports a feature level.
+func (b *Broker) allows(level feature.Level) bool {
+	return b.allowsLevel != nil && b.allowsLevel(level)
+}
+
+// OpenShards loads the numbered shards, starts serving their sessions, and calls opened for each
+// shard that opens. If it returns an error, none of the shards is open. Calls to OpenShards and
+// CloseShards must not run concurrently.
 func (b *Broker) OpenShards(ctx context.Context, numbers []int, opened func()) ([]*sessionstore.Shard, error) {
-	r := b.restorer()
+	r := b.newRestorer()
 	if b.peers != nil {
 		b.peers.Opening(numbers)
 	}
@@ -78,6 +95,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, opened func()) (
 	}
 	for _, s := range shards {
 		s.Term = b.owners.Term(s.Index())
+		s.SkipLostSequences(replog.CountRepairs(s.Term))
 	}
 	if err = r.load(ctx, shards); err == nil {
 		err = r.moveRetained(ctx)
@@ -89,43 +107,46 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, opened func()) (
 	lost := make([]*sessionstore.Shard, len(shards))
 	var wg sync.WaitGroup
 	for i, s := range shards {
-		// none waits for another: what this one has still to hear may itself wait for a shard that
-		// is served
+		// Open the shards concurrently, because one shard may wait for responses that arrive only
+		// once another shard is served. Each goroutine exits when its shard is open or lost.
 		wg.Go(func() {
+			if b.allows(feature.FencedBatches) {
+				s.SkipEarlierSequences(r.now)
+			}
 			if b.peers != nil {
 				b.peers.Opened(ctx, s.Index(), b.owners.Term(s.Index()))
 			} else {
-				b.Serve(1<<s.Index(), true)
+				b.SetServing(1<<s.Index(), true)
 			}
-			r.relayPosted(r.postedIn(s), nil)
+			r.routeRecovered(r.outboxMessagesOf(s), nil)
 			if s.Open() {
 				opened()
 				return
 			}
 			lost[i] = s
-			b.Lost(s.Index())
+			b.MarkShardLost(s.Index())
 		})
 	}
 	wg.Wait()
 	if lost = slices.DeleteFunc(lost, func(s *sessionstore.Shard) bool { return s == nil }); len(lost) > 0 {
 		b.CloseShards(lost)
 	}
-	b.clients.each(b.scheduleExpiry)
-	r.report("sessions taken over")
+	r.startTimers()
+	r.report("sessions loaded from newly owned shards")
 	return shards, nil
 }
 
-// Lost says that nobody knows what becomes of what a shard is given, as this node does not lead its
-// log any more. CloseShards follows.
-func (b *Broker) Lost(shard int) {
+// MarkShardLost notifies the broker that this node no longer leads a shard, so the outcome of
+// writes to it is unknown. The caller must call CloseShards afterwards.
+func (b *Broker) MarkShardLost(shard int) {
 	if b.peers != nil {
 		b.peers.Leaving(shard)
 	}
 }
 
-// CloseShards ends the sessions of shards on this node, which does not lead their logs any more:
-// for whoever does they go on. Their clients lose the connection, and nothing is said of what was
-// on its way. It gives how many sessions there were.
+// CloseShards unloads the sessions of shards that this node no longer leads, and returns the number
+// of sessions. The sessions continue on the new shard owner. Their connections follow them, and
+// writes that are still in flight are neither acknowledged nor rejected.
 func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
 	mask := uint64(0)
 	for _, s := range shards {
@@ -134,18 +155,19 @@ func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
 	if b.peers != nil {
 		b.peers.Closing(mask)
 	}
-	b.Serve(mask, false)
-	b.finish(shards)
+	b.SetServing(mask, false)
+	b.flushBroadcasts(mask)
+	b.drainShards(shards)
 	for _, s := range shards {
 		s.Close()
 	}
 	if b.peers != nil {
-		// ends when the log has answered for everything, or with the broker
-		go b.closed(shards, mask)
+		// Exits when all writes to the shards have a result or the broker stops.
+		go b.notifyShardsClosed(shards, mask)
 	}
 	isOf := func(c *Client) bool { return c.durable != nil && slices.Contains(shards, c.durable.shard) }
 	b.clients.each(func(c *Client) {
-		if c.is(isDurable) && b.clients.remove(c, isOf) {
+		if c.hasFlag(isDurable) && b.clients.remove(c, isOf) {
 			b.releaseClient(c)
 			sessions++
 		}
@@ -153,9 +175,16 @@ func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
 	return sessions
 }
 
-// closed tells the other nodes' part when everybody has heard what came of what shards were given
-// here.
-func (b *Broker) closed(shards []*sessionstore.Shard, mask uint64) {
+// notifyShardsClosed notifies the peers once every message written to the closed shards has a
+// result. It returns early if the broker stops.
+func (b *Broker) notifyShardsClosed(shards []*sessionstore.Shard, mask uint64) {
+	for _, l := range b.loops { // an event loop may still be routing a message
+		select {
+		case <-loopBarrier(l):
+		case <-b.stop:
+			return
+		}
+	}
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for slices.ContainsFunc(shards, func(s *sessionstore.Shard) bool { return !s.Ended() }) {
@@ -168,16 +197,17 @@ func (b *Broker) closed(shards []*sessionstore.Shard, mask uint64) {
 	b.peers.Closed(mask)
 }
 
-// finishTime bounds how long the end of shards waits for what was on its way to them.
-const finishTime = time.Second
+// drainTimeout limits how long a closing shard waits for in-flight writes.
+const drainTimeout = time.Second
 
-// finish waits until what has been published to sessions of shards is on disk, as it is when
-// another node is to lead them: then its publishers need not send it again.
-func (b *Broker) finish(shards []*sessionstore.Shard) {
-	limit := time.After(finishTime)
-	for _, l := range b.loops { // one may be in the middle of a message
+// drainShards waits up to drainTimeout until the messages already published to the shards' sessions
+// are committed. That normally succeeds in a planned leadership transfer, and saves the publishers
+// from resending them.
+func (b *Broker) drainShards(shards []*sessionstore.Shard) {
+	limit := time.After(drainTimeout)
+	for _, l := range b.loops { // an event loop may still be routing a message
 		select {
-		case <-mailBarrier(l):
+		case <-loopBarrier(l):
 		case <-limit:
 			return
 		}
@@ -195,67 +225,58 @@ func (b *Broker) finish(shards []*sessionstore.Shard) {
 	}
 }
 
-// left ends a client whose shard was closed while it connected, so that CloseShards may have missed
-// it.
-func (b *Broker) left(c *Client, s *sessionstore.Shard) {
+// removeIfInShard removes the client if its session is in shard s. It is called when s was closed
+// while the client was connecting, because CloseShards may have missed the client.
+func (b *Broker) removeIfInShard(c *Client, s *sessionstore.Shard) {
 	if b.clients.remove(c, func(c *Client) bool { return c.durable != nil && c.durable.shard == s }) {
 		b.releaseClient(c)
 	}
 }
 
-// vacate makes room for the session of a client in a shard that comes to this node: whoever is just
-// connecting looks for the client anew. false: it is connected, with a session that ends with the
-// connection.
-func (b *Broker) vacate(id string) bool {
+// removeOfflineClient removes the client with the given identifier from the registry, so that its
+// stored session can be loaded from a newly owned shard. A CONNECT in progress then looks the
+// client up again. It returns false if the client is connected, which implies a session that is not
+// durable.
+func (b *Broker) removeOfflineClient(id string) bool {
 	c := b.clients.find(id)
-	return c == nil || b.clients.remove(c, func(c *Client) bool { return c.link == nil }) || c.is(dead)
+	return c == nil || b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil }) || c.hasFlag(dead)
 }
 
-// releaseClient ends what a client that is dead had on this node, but for the session itself: who
-// is just giving it a message must hear from the shard that nobody knows what came of it.
+// releaseClient releases the subscriptions, queue consumers and connection of a client that was
+// removed from the registry. It leaves the session intact, so that a concurrent delivery still
+// reaches the closed shard and is reported as having an unknown outcome.
 func (b *Broker) releaseClient(c *Client) {
+	if b.PendingBroadcasts() > 0 {
+		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).flushBroadcastsTo(c) })
+	}
 	c.mu.Lock()
 	for s := range c.sess.All() {
 		b.removeRoute(s)
 	}
-	c.forgiveAll()
+	c.cancelAllRetained()
 	var left []session.ReturnedMessage
 	if g := c.Consumers(); g != nil {
 		left = g.Leave(nil, false)
 	}
-	link := c.link
+	link := c.activeConn
 	for _, a := range c.durable.after {
-		if a.kind == actConnect { // it waits for the client, and looks for it anew
-			a.link.conn.Loop().Post(&sessionTakeover{c: c, to: a.link, back: true})
+		if a.kind == actConnect { // wake the waiting CONNECT, which looks the client up again
+			a.conn.conn.Loop().Post(&sessionTakeover{c: c, to: a.conn, back: true})
 		}
 	}
 	c.mu.Unlock()
 	if len(left) > 0 {
-		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).moveShared(c, left, nil) })
+		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).reassignReturned(c, left, nil) })
 	}
 	if link != nil {
-		link.conn.Loop().Post((*disconnectAfterOwnerChange)(link))
+		link.conn.Loop().DoBulk(link.leaveSession)
 	}
 }
 
-// disconnectAfterOwnerChange ends a connection whose session has another owner. It is closed
-// without a word: there are clients that take any DISCONNECT for the end, and would not come back.
-type disconnectAfterOwnerChange Connection
-
-func (f *disconnectAfterOwnerChange) Mail(t *netpoll.Turn) {
-	l := (*Connection)(f)
-	if l.state != linkLive {
-		return
-	}
-	w := l.b.worker(t)
-	l.state, l.end = linkEnding, session.ShuttingDown
-	l.conn.Close(t)
-	l.detach(w)
-}
-
-// ownedShard gives the shard that is to keep a client's session; ok is false when this node does
-// not serve it, or stops: then it hands the logs over, and would accept a will that none of them
-// gets. The caller holds c.mu.
+// ownedShard returns the shard that stores the client's session, or nil if the session is not
+// durable. ok is false if this node does not serve the shard. It is also false during shutdown,
+// when leadership is being transferred and an accepted will might never be stored. The caller must
+// hold c.mu.
 func (b *Broker) ownedShard(c *Client, expiry uint32) (s *sessionstore.Shard, ok bool) {
 	switch {
 	case b.sessions == nil:

@@ -12,47 +12,49 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// led is the log of a shard that other nodes may lead: what was proposed is applied, unless the
-// leadership is lost.
-type led struct {
+// fakeRaftLog is the log of a replicated shard. It applies every proposal unless the test simulates
+// a loss of leadership.
+type fakeRaftLog struct {
 	machine  *sessionstore.Machine
 	mu       sync.Mutex
 	index    uint64
-	fate     fate
+	fate     proposalOutcome
 	refusals int
-	held     chan struct{} // the outcomes of proposals wait until it is closed; nil: they do not
-	late     bool          // until then the machine does not have them either
+	held     chan struct{} // if not nil, outcomes of proposals are delayed until it is closed
+	late     bool          // also delay applying proposals until held is closed
 }
 
-// fate is what becomes of proposals.
-type fate int
+// proposalOutcome selects how fakeRaftLog treats proposals.
+type proposalOutcome int
 
 const (
-	stored  fate = iota
-	lost         // the leadership is, and the proposal with it
-	unknown      // the leadership is lost, and the next leader has the proposal
-	refused      // as by a leader that hears too little of the others, until somebody insists
+	stored  proposalOutcome = iota
+	lost                    // leadership is lost, and so is the proposal
+	unknown                 // the leadership is lost, and the next leader has the proposal
+	// refused rejects proposals, like a leader without a quorum, until an essential proposal is
+	// retried.
+	refused
 )
 
 // Propose implements sessionstore.ShardLog.
-func (l *led) Propose(data []byte, essential bool, done sessionstore.ProposalWaiter) error {
+func (l *fakeRaftLog) Propose(data []byte, essential bool, done sessionstore.ProposalWaiter) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.fate == refused {
 		if l.refusals++; essential && l.refusals > 1 {
-			l.fate = stored // it was tried again
+			l.fate = stored // the retry succeeds
 		}
 		return sessionstore.ErrRefused
 	}
 	if l.late {
 		data, held := slices.Clone(data), l.held
-		go func() { // ends when it waits no more
+		go func() { // exits after held is closed
 			<-held
 			l.mu.Lock()
 			defer l.mu.Unlock()
@@ -64,8 +66,8 @@ func (l *led) Propose(data []byte, essential bool, done sessionstore.ProposalWai
 	return nil
 }
 
-// propose decides about a proposal. The caller holds mu.
-func (l *led) propose(data []byte, held chan struct{}, done sessionstore.ProposalWaiter) {
+// propose applies or fails a proposal. The caller must hold mu.
+func (l *fakeRaftLog) propose(data []byte, held chan struct{}, done sessionstore.ProposalWaiter) {
 	err := sessionstore.ErrLost
 	if l.fate != lost {
 		l.index = max(l.index, l.machine.Index()) + 1
@@ -76,7 +78,7 @@ func (l *led) propose(data []byte, held chan struct{}, done sessionstore.Proposa
 			l.fate = lost
 		}
 	}
-	go func() { // ends when they wait no more
+	go func() { // exits after reporting the outcome
 		if held != nil {
 			<-held
 		}
@@ -84,62 +86,65 @@ func (l *led) propose(data []byte, held chan struct{}, done sessionstore.Proposa
 	}()
 }
 
-func (l *led) set(f fate) {
+func (l *fakeRaftLog) set(f proposalOutcome) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fate = f
 }
 
-// absent are the other nodes of a cluster when all of them are down. What a shard was lost with
-// waits until it is here again.
-type absent struct {
-	b      *Broker
-	doubts atomic.Bool    // this node is not sure that the others do not take it for dead
-	ends   sync.WaitGroup // of shards that are closed
-	mu     sync.Mutex
-	back   map[int][]func() // guarded by mu, by shard
-	hold   func(shard int)  // a shard is not served before it returns; nil: at once
+// downPeers simulates a cluster in which all other nodes are down. Messages requeued for a lost
+// shard wait until this node reopens it.
+type downPeers struct {
+	b       *Broker
+	doubts  atomic.Bool    // this node is unsure whether its peers consider it dead
+	buffers atomic.Bool    // the result of BuffersForLivePeer
+	ends    sync.WaitGroup // tracks the shards that are closing
+	mu      sync.Mutex
+	back    map[int][]func() // guarded by mu; requeued deliveries, by shard
+	hold    func(shard int)  // if not nil, a shard is not served until it returns
 }
 
-func (*absent) Subscribed(int, string, int)                                  {}
-func (*absent) Opening([]int)                                                {}
-func (*absent) Leaving(int)                                                  {}
-func (a *absent) Closing(uint64)                                             { a.ends.Add(1) }
-func (a *absent) Closed(uint64)                                              { a.ends.Done() }
-func (*absent) Disconnected(string, uint64)                                  {}
-func (*absent) Restored(*message.Message, uint64) bool                       { return true }
-func (a *absent) Vouched() bool                                              { return !a.doubts.Load() }
-func (*absent) WillInherited(*message.Message) bool                          { return false }
-func (*absent) Leftovers() bool                                              { return false }
-func (*absent) KnowAuthors() bool                                            { return true }
-func (*absent) Expired([]byte) uint64                                        { return 0 }
-func (*absent) Retain(_ *message.Message, _ *uint64, set func() error) error { return set() }
-func (*absent) Worker(*Worker) WorkerPeers                                   { return nobody{} }
+func (*downPeers) Subscribed(int, string, int)                                  {}
+func (*downPeers) Opening([]int)                                                {}
+func (*downPeers) Leaving(int)                                                  {}
+func (p *downPeers) Closing(uint64)                                             { p.ends.Add(1) }
+func (p *downPeers) Closed(uint64)                                              { p.ends.Done() }
+func (*downPeers) Disconnected(string, uint64)                                  {}
+func (*downPeers) Restored(*message.Message, uint64) bool                       { return true }
+func (p *downPeers) IsConfirmedAlive() bool                                     { return !p.doubts.Load() }
+func (*downPeers) WillPublishedByPeer(*message.Message) bool                    { return false }
+func (*downPeers) NewWillOrigin() sessionstore.OutboxOrigin                     { return sessionstore.OutboxOrigin{} }
+func (*downPeers) IsReassigning() bool                                          { return false }
+func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
+func (*downPeers) AwaitReceipts(context.Context)                                {}
+func (*downPeers) Expired([]byte) uint64                                        { return 0 }
+func (*downPeers) Retain(_ *message.Message, _ *uint64, set func() error) error { return set() }
+func (*downPeers) Worker(*Worker) WorkerPeers                                   { return nobody{} }
 
-func (a *absent) Opened(_ context.Context, shard int, _ uint64) {
-	a.ends.Wait()
-	if a.hold != nil {
-		a.hold(shard)
+func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
+	p.ends.Wait()
+	if p.hold != nil {
+		p.hold(shard)
 	}
-	a.mu.Lock()
-	back := a.back[shard]
-	delete(a.back, shard)
-	a.mu.Unlock()
+	p.mu.Lock()
+	back := p.back[shard]
+	delete(p.back, shard)
+	p.mu.Unlock()
 	for _, give := range back {
 		give()
 	}
-	a.b.Serve(1<<shard, true)
+	p.b.SetServing(1<<shard, true)
 }
 
-func (a *absent) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.back == nil {
-		a.back = map[int][]func(){}
+func (p *downPeers) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.back == nil {
+		p.back = map[int][]func(){}
 	}
 	m = m.Keep()
-	a.back[shard] = append(a.back[shard], func() {
-		a.b.DeliverHeld(m, place, shard, func(err error) {
+	p.back[shard] = append(p.back[shard], func() {
+		p.b.DeliverHeld(m, place, shard, func(err error) {
 			m.Release()
 			if s != nil {
 				s.Done(0, err)
@@ -148,9 +153,9 @@ func (a *absent) Requeue(shard int, m *message.Message, place sessionstore.Outbo
 	})
 }
 
-func (a *absent) FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
-	go func() { // ends when there is a member
-		for a.b.GiveMember(m, with, place, s) != HasIt {
+func (p *downPeers) FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
+	go func() { // exits when a group member has the message
+		for p.b.DeliverToGroup(m, with, place, s) != MemberFound {
 			time.Sleep(time.Millisecond)
 		}
 	}()
@@ -163,32 +168,32 @@ func (nobody) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGrou
 }
 func (nobody) ForwardToMember(*Publication, SharedGroupKey)      {}
 func (nobody) Connected(string, string, *message.Message) uint64 { return 1 }
-func (nobody) Claim(string, string, func(bool)) bool             { return false }
+func (nobody) Claim(string, string, bool, func(bool)) bool       { return false }
 func (nobody) Pace()                                             {}
 func (nobody) WhenKnown(func()) bool                             { return false }
 func (nobody) EndTurn()                                          {}
 
-// nowhere leads to owners at other nodes, of which there are none.
-type nowhere struct{}
+// noRemoteOwners is a SessionOwners that finds no owner on any other node.
+type noRemoteOwners struct{}
 
-func (nowhere) Owner(int, func(uint64))               {}
-func (nowhere) Serves(int, func(bool))                {}
-func (nowhere) Connect(uint64) (net.Conn, int, error) { return nil, 0, net.ErrClosed }
-func (nowhere) Term(int) uint64                       { return 1 }
+func (noRemoteOwners) Owner(int, func(uint64))          {}
+func (noRemoteOwners) Serves(int, func(bool))           {}
+func (noRemoteOwners) Connect(uint64) (net.Conn, error) { return nil, net.ErrClosed }
+func (noRemoteOwners) Term(int) uint64                  { return 1 }
 
-// sessionOwner is a broker on a node of a cluster, which has all shards at first.
+// sessionOwner is a test broker on a cluster node that initially owns all shards.
 type sessionOwner struct {
 	*rig
 	t    *testing.T
-	logs [sessionstore.Machines]led
+	logs [sessionstore.Machines]fakeRaftLog
 }
 
 func newOwner(t *testing.T) *sessionOwner {
 	t.Helper()
-	return newOwnerWith(t, func(*Broker) SessionOwners { return nowhere{} })
+	return newOwnerWith(t, func(*Broker) SessionOwners { return noRemoteOwners{} })
 }
 
-// newOwnerWith is newOwner with a way to other nodes.
+// newOwnerWith is like newOwner but uses the given SessionOwners.
 func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwner {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -208,7 +213,7 @@ func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwne
 	shared := sessionstore.NewShared(store, log, func(i int) sessionstore.ShardLog { return &h.logs[i] }, func(int) {})
 	local := sessionstore.NewLocal(store, log, func(i int) sessionstore.ShardLog { return &h.logs[sessionstore.LocalMachine+i] })
 	h.rig = startRig(t, nil, func(b *Broker) {
-		b.UsePeers(&absent{b: b})
+		b.UsePeers(&downPeers{b: b})
 		b.sessions = shared
 		if err := b.UseShards(t.Context(), shared, local, others(b)); err != nil {
 			t.Fatal(err)
@@ -222,52 +227,52 @@ func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwne
 	return h
 }
 
-func (h *sessionOwner) open(shards ...int) {
-	h.t.Helper()
+func (o *sessionOwner) open(shards ...int) {
+	o.t.Helper()
 	for _, i := range shards {
-		h.logs[i].set(stored)
+		o.logs[i].set(stored)
 	}
-	if _, err := h.OpenShards(h.t.Context(), shards, func() {}); err != nil {
-		h.t.Fatal(err)
+	if _, err := o.OpenShards(o.t.Context(), shards, func() {}); err != nil {
+		o.t.Fatal(err)
 	}
 }
 
-// shut has the node lose the shard of a client.
-func (h *sessionOwner) shut(id string) (shard int) {
+// shut makes the node lose the shard of a client.
+func (o *sessionOwner) shut(id string) (shard int) {
 	shard = sessionstore.ShardOf(id)
-	h.logs[shard].set(lost)
-	if s := h.find(id).durable.shard; s != nil {
-		h.CloseShards([]*sessionstore.Shard{s})
+	o.logs[shard].set(lost)
+	if s := o.find(id).durable.shard; s != nil {
+		o.CloseShards([]*sessionstore.Shard{s})
 	}
 	return shard
 }
 
-// untilSent waits until the outbox of a client's shard has nothing before a place.
-func (h *sessionOwner) untilSent(id string, place uint64) {
-	h.t.Helper()
-	s := h.sessions.Shard(sessionstore.ShardOf(id))
+// untilSent waits until the outbox of a client's shard has no message before the given position.
+func (o *sessionOwner) untilSent(id string, place uint64) {
+	o.t.Helper()
+	s := o.sessions.Shard(sessionstore.ShardOf(id))
 	for began := time.Now(); max(s.Floor(0), s.Floor(1)) < place; time.Sleep(time.Millisecond) {
 		if time.Since(began) > patience {
-			h.t.Fatal("the message stays in the outbox")
+			o.t.Fatal("the message stays in the outbox")
 		}
 	}
 }
 
-// resume connects a client whose session is durable, and goes on with it.
-func (h *sessionOwner) resume(id string) *peer {
-	h.t.Helper()
-	p := h.dial(h.t, mqtt.V5, id, func(c *mqtt.Connect) {
+// resume connects a client and resumes its durable session.
+func (o *sessionOwner) resume(id string) *peer {
+	o.t.Helper()
+	p := o.dial(o.t, mqtt.V5, id, func(c *mqtt.Connect) {
 		keep(c)
 		c.CleanStart = false
 	})
 	if !p.ack.SessionPresent {
-		h.t.Fatalf("the session of %s is gone", id)
+		o.t.Fatalf("the session of %s is gone", id)
 	}
 	return p
 }
 
-// A session leaves this node with its shard, without a word to its client, and is there again, with
-// all that it had, when the shard is.
+// When a shard leaves the node, its clients are closed without a DISCONNECT. When it returns, their
+// sessions are restored completely.
 func TestSessionFollowsItsShard(t *testing.T) {
 	h := newOwner(t)
 	first := h.dial(t, mqtt.V5, "camera", keep)
@@ -280,7 +285,7 @@ func TestSessionFollowsItsShard(t *testing.T) {
 	if h.find("camera") != nil || h.State().Subscriptions != 0 {
 		t.Error("the node still knows the client, or its subscription")
 	}
-	other.quiet() // it has nothing to do with it
+	other.quiet() // the other client stays connected
 	h.open(shard)
 	other.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: []byte("1")})
 	if m := h.resume("camera").next(); string(m.Payload) != "1" {
@@ -288,14 +293,15 @@ func TestSessionFollowsItsShard(t *testing.T) {
 	}
 }
 
-// A shard is served, and stores what comes, while another one that came with it has still to wait.
+// A shard is served and stores messages while another shard opened in the same call is still
+// waiting.
 func TestShardsDoNotWaitForEachOther(t *testing.T) {
 	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
 	h.dial(t, mqtt.V5, "lamp", keep).subscribe("b", 1)
 	other, ready, late := h.dial(t, mqtt.V5, "other", nil), h.shut("camera"), h.shut("lamp")
 	held, done := make(chan struct{}), make(chan struct{})
-	h.peers.(*absent).hold = func(shard int) {
+	h.peers.(*downPeers).hold = func(shard int) {
 		if shard == late {
 			<-held
 		}
@@ -321,8 +327,8 @@ func TestShardsDoNotWaitForEachOther(t *testing.T) {
 	h.resume("lamp")
 }
 
-// Nobody is told that a message was stored, or refused, if the shard of a session that is to have
-// it was lost meanwhile.
+// A publish is neither acknowledged nor rejected if a subscriber's shard is lost before the write
+// completes.
 func TestOutcomeIsUnknownWhenShardIsLost(t *testing.T) {
 	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
@@ -335,7 +341,8 @@ func TestOutcomeIsUnknownWhenShardIsLost(t *testing.T) {
 	}
 }
 
-// What a client published is stored after its session has left the node: there is nobody to tell.
+// A message may finish storing after the publisher's session has left the node. No acknowledgement
+// is sent then.
 func TestStoredWhenPublisherHasAnotherOwner(t *testing.T) {
 	h := newOwner(t)
 	camera := h.dial(t, mqtt.V5, "camera", keep)
@@ -358,17 +365,17 @@ func TestStoredWhenPublisherHasAnotherOwner(t *testing.T) {
 	log.held = nil
 	log.mu.Unlock()
 	close(held)
-	// stored after the first one
+	// This message is stored after the first one.
 	other.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1})
 	told := make(chan struct{})
 	loop.Post(mailFunc(func(*netpoll.Turn) { close(told) }))
 	<-told
 }
 
-// A message of QoS 2 comes once, though the shard of its receiver is lost while it is on its way,
-// and nobody knows whether it was stored.
+// A QoS 2 message is delivered exactly once, even if the subscriber's shard is lost while the
+// outcome of the write is unknown.
 func TestExactlyOnceAcrossLostShard(t *testing.T) {
-	for _, f := range []fate{lost, unknown} {
+	for _, f := range []proposalOutcome{lost, unknown} {
 		h := newOwner(t)
 		h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 2)
 		pub := h.dial(t, mqtt.V5, "pub", keep)
@@ -391,16 +398,16 @@ func TestExactlyOnceAcrossLostShard(t *testing.T) {
 	}
 }
 
-// Messages of QoS 2 keep their order when the shard of their receiver is lost while one is on its
-// way to the disk, and others wait for that.
+// QoS 2 messages keep their order if the subscriber's shard is lost while one is being written and
+// more are queued behind it.
 func TestOrderAcrossLostShard(t *testing.T) {
-	for _, f := range []fate{lost, unknown} {
+	for _, f := range []proposalOutcome{lost, unknown} {
 		h := newOwner(t)
 		h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 2)
 		pub := h.dial(t, mqtt.V5, "pub", keep)
 		shard, held := sessionstore.ShardOf("camera"), make(chan struct{})
 		log := &h.logs[shard]
-		hold := func(f fate, until chan struct{}) {
+		hold := func(f proposalOutcome, until chan struct{}) {
 			log.mu.Lock()
 			defer log.mu.Unlock()
 			log.fate, log.held = f, until
@@ -415,7 +422,7 @@ func TestOrderAcrossLostShard(t *testing.T) {
 				t.Errorf("PUBREC with %v", ack.Code)
 			}
 		}
-		h.shut("camera") // it does not wait for ever
+		h.shut("camera") // must return although a write is still pending
 		close(held)
 		hold(lost, nil)
 		h.open(shard)
@@ -431,9 +438,8 @@ func TestOrderAcrossLostShard(t *testing.T) {
 	}
 }
 
-// A shard that was to go to another node stays after all, while its log still has something that is
-// not decided. What a client sends again then is known, and what it sends for the first time is not
-// taken for that.
+// A shard transfer is aborted while the log still has uncommitted proposals. Messages that the
+// client then resends are detected as duplicates, and new messages are not.
 func TestExactlyOnceWhenShardStays(t *testing.T) {
 	for name, again := range map[string]bool{"again": true, "another": false} {
 		t.Run(name, func(t *testing.T) {
@@ -453,11 +459,13 @@ func TestExactlyOnceWhenShardStays(t *testing.T) {
 			pub.write(m.Append(nil, pub.v))
 			pub.quiet()
 			shard := h.find("pub").durable.shard
-			h.CloseShards([]*sessionstore.Shard{shard}) // it does not wait for ever
+			// Must return although a write is still pending.
+			h.CloseShards([]*sessionstore.Shard{shard})
 			hold(nil)
 			time.AfterFunc(50*time.Millisecond, func() { close(held) })
 			h.open(shard.Index())
-			// each has places of its own in the outbox
+			// Each event loop has its own outbox lane, so reconnect until the client is on the loop
+			// that this case needs.
 			for pub = h.resume("pub"); (h.link("pub").conn.Loop() == loop) == again; {
 				pub = h.resume("pub")
 			}
@@ -483,9 +491,9 @@ func TestExactlyOnceWhenShardStays(t *testing.T) {
 	}
 }
 
-// A publisher that was not read because too much was on its way to the disk is read again when that
-// is there, though nothing of it was the publisher's.
-func TestPublisherIsReadAgain(t *testing.T) {
+// A publisher that was paused by back pressure from the session store resumes when the store
+// catches up, even if none of the pending writes were its own.
+func TestPausedPublisherResumesWhenStoreCatchesUp(t *testing.T) {
 	h := newOwner(t)
 	h.dial(t, mqtt.V5, "archive", keep).subscribe("large", 1)
 	h.dial(t, mqtt.V5, "camera", keep).subscribe("a", 1)
@@ -506,32 +514,32 @@ func TestPublisherIsReadAgain(t *testing.T) {
 	pub.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 2})
 }
 
-// A session is there with its shard although its client was just coming when that was opened: it
-// had looked for the session while the shard was away.
-func TestSessionOutlivesEarlyClient(t *testing.T) {
+// A session is restored with its shard even if its client began to connect, and looked for the
+// session, before the shard was open.
+func TestSessionIsRestoredWhileClientConnects(t *testing.T) {
 	h := newOwner(t)
 	h.dial(t, mqtt.V5, "camera", keep)
 	shard := h.shut("camera")
-	early, _ := h.clients.claim("camera", func() *Client { return h.newClient("camera") })
+	early, _ := h.clients.findOrCreate("camera", func() *Client { return h.newClient("camera") })
 	h.open(shard)
-	if !early.is(dead) {
+	if !early.hasFlag(dead) {
 		t.Error("who comes does not look again")
 	}
 	h.resume("camera")
 }
 
-// A client whose shard leaves the node at the moment when it gets its first session loses the
-// connection, as others do.
-func TestClientIsNotLeftBehind(t *testing.T) {
+// A client is disconnected like any other if its shard leaves the node just as its first session is
+// created.
+func TestConnectingClientIsClosedWhenShardLeaves(t *testing.T) {
 	var leaves atomic.Bool
 	h := newOwnerWith(t, func(b *Broker) SessionOwners {
 		b.sessions.LimitGrowth(func() bool {
-			if leaves.Swap(false) { // the connection has found its shard
+			if leaves.Swap(false) { // the connection has already looked up its shard
 				b.CloseShards([]*sessionstore.Shard{b.sessions.Shard(sessionstore.ShardOf("camera"))})
 			}
 			return false
 		}, 0)
-		return nowhere{}
+		return noRemoteOwners{}
 	})
 	leaves.Store(true)
 	if last, _ := h.knock("camera", false).closed(); last.Type != 0 {
@@ -542,16 +550,16 @@ func TestClientIsNotLeftBehind(t *testing.T) {
 	}
 }
 
-// knock sends the CONNECT of a session that is kept, and waits for no answer.
-func (h *sessionOwner) knock(id string, will bool) *peer {
-	p := h.rig.open(h.t, mqtt.V5)
+// knock sends a CONNECT for a durable session without waiting for the CONNACK.
+func (o *sessionOwner) knock(id string, will bool) *peer {
+	p := o.rig.open(o.t, mqtt.V5)
 	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte(id), CleanStart: true, HasWill: will, Will: mqtt.Will{Topic: []byte("will")}}
 	keep(&hello)
 	p.write(hello.Append(nil, mqtt.V5))
 	return p
 }
 
-// A client is not told that it is accepted by a node whose log never gets its session, or its will.
+// A client receives no successful CONNACK unless its session and its will are committed.
 func TestConnackWaitsForSession(t *testing.T) {
 	for _, will := range []bool{false, true} {
 		h := newOwner(t)
@@ -567,20 +575,20 @@ func TestConnackWaitsForSession(t *testing.T) {
 	}
 }
 
-// A will is published when this node is sure that no other one does so, and not at all if another
-// one has.
+// A will is published only once this node is certain that no peer will publish it, and is discarded
+// if a peer already has.
 func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 	h := newOwner(t)
 	sub := h.dial(t, mqtt.V5, "sub", nil)
 	sub.subscribe("will/+", 0)
-	h.peers.(*absent).doubts.Store(true)
+	h.peers.(*downPeers).doubts.Store(true)
 	for _, taken := range []bool{false, true} {
 		h.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
 			c.HasWill, c.Will.Topic, c.Will.Payload = true, []byte("will/camera"), []byte("gone")
 		}).c.Close()
 		for began := time.Now(); ; time.Sleep(time.Millisecond) {
 			h.wills.mu.Lock()
-			held := len(h.wills.list)
+			held := len(h.wills.byClient)
 			h.wills.mu.Unlock()
 			if held == 1 {
 				break
@@ -591,7 +599,7 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 		}
 		sub.quiet()
 		if taken {
-			if h.Part(1); len(h.wills.list) > 0 {
+			if h.DisconnectNonDurable(1); len(h.wills.byClient) > 0 {
 				t.Error("the will would be published a second time")
 			}
 			return
@@ -603,10 +611,10 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 	}
 }
 
-// The will of a durable session is published once, though its shard is lost while the will leaves
-// the session, and nobody knows whether that was stored.
+// The will of a durable session is published exactly once, even if the shard is lost while the
+// outcome of removing the will from the session is unknown.
 func TestWillOnceAcrossLostShard(t *testing.T) {
-	for _, f := range []fate{stored, lost, unknown} {
+	for _, f := range []proposalOutcome{stored, lost, unknown} {
 		h := newOwner(t)
 		sub := h.dial(t, mqtt.V5, "sub", nil)
 		sub.subscribe("will/+", 1)
@@ -631,3 +639,5 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 		sub.quiet()
 	}
 }
+
+func (*downPeers) DeferRetained(uint64) bool { return false }

@@ -2,42 +2,49 @@ package broker
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// qos2OutboxEntry is a message of QoS 2, or a will, that is being put into the outbox. It is a
-// sessionstore.CommitWaiter, and its mail goes to the loop that its lane is routed by. The shard
-// decides about the messages of a lane in the order of their places, and tells each of them by
-// itself, so that they are routed in that order whatever else their clients wait for.
+// qos2OutboxEntry is a QoS 2 message or a will message that is being written to the outbox. The
+// outbox has one lane (an ordered sequence of messages) per event loop. The entry is a
+// sessionstore.CommitWaiter that posts itself to its lane's event loop once it is committed. The
+// shard completes a lane's entries one at a time and in order, so they are also routed in order.
 type qos2OutboxEntry struct {
-	d      *durableSession
-	m      *message.Message // kept, to be routed
-	origin sessionstore.OutboxOrigin
-	sid    uint64 // of the session that has its packet identifier
-	id     uint16
-	s      *pendingAck // whom to tell; nil for a will
-	err    error       // it was refused
+	d        *durableSession
+	m        *message.Message // holds a reference until the message is routed
+	origin   sessionstore.OutboxOrigin
+	sid      uint64 // session that holds the packet identifier
+	id       uint16
+	s        *pendingAck // the publisher's acknowledgement; nil for a will
+	err      error       // set if the write failed
+	reserved *reservedSpace
+	resend   *expectedResend // see AckTarget; nil unless a queue may reject the message
 }
 
-// publishOnce publishes a message of the client. One of QoS 2 from a durable session is stored
-// before anything that is kept comes of it; then receivers is -1 if it is routed later.
-func (c *Connection) publishOnce(p *Publication, id uint16) (receivers int, err error) {
+// publishOnce publishes a message from the client. A QoS 2 message from a durable session is
+// recorded on disk before any durable copy of it is made. If the message goes through the outbox,
+// it is routed later and receivers is -1.
+func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture) (receivers int, err error) {
 	client := c.client
-	if p.m.QoS < 2 || !client.is(isDurable) {
+	if p.m.QoS < 2 || !client.hasFlag(isDurable) {
 		return p.publish()
 	}
-	// on other nodes there may be some
-	if p.m.Retain || p.captured || p.w.b.sessions.Shared() || p.mayReach(1) {
-		if p.post(client, id) {
+	if p.needsOutbox(client) {
+		if p.reserved, err = p.reserveSpace(capture); err != nil {
+			return 0, err
+		}
+		if p.appendToOutbox(client, id, nil) {
 			return -1, nil
 		}
+		defer p.reserved.release()
 		return p.publish()
 	}
 	client.mu.Lock()
@@ -46,34 +53,36 @@ func (c *Connection) publishOnce(p *Publication, id uint16) (receivers int, err 
 		client.mu.Unlock()
 		return p.publish()
 	}
-	d.gen = d.shard.Take(sessionstore.CommitWaiters{First: d, Second: p.waiter()}, d.sid, id)
+	d.gen = d.shard.StorePacketID(sessionstore.CommitWaiters{First: d, Second: p.waiter()}, d.sid, id)
 	client.mu.Unlock()
 	p.w.MarkDirty()
-	p.waits = false // nobody else waits for the disk
+	p.waits = false // the acknowledgement waits only for the packet identifier to be stored
 	return p.publish()
 }
 
-// Post has a message for a queue go through the outbox, where that is what makes it exactly once:
-// of QoS 2, from a durable session. Then to is told; false when it is another.
-func (p *Publication) Post(l *Connection, to AckTarget) bool {
-	if p.m.QoS < 2 || !to.client.is(isDurable) {
+// SendViaOutbox routes a message for a queue through the outbox if exactly-once delivery requires
+// it, which is the case for QoS 2 from a durable session. The result is then reported to the
+// AckTarget. For any other message it does nothing and returns false.
+func (p *Publication) SendViaOutbox(l *Connection, to AckTarget) bool {
+	if p.m.QoS < 2 || !to.client.hasFlag(isDurable) {
 		return false
 	}
-	if p.w.b.sessions.Full(p.w.turn.Now()) {
+	if p.w.b.sessions.Full() {
 		p.w.Acknowledge(to, RefusedWith(sessionstore.ErrFull))
 		return true
 	}
 	p.waits = true
-	if !p.post(to.client, to.ticket.PacketID()) {
+	if !p.appendToOutbox(to.client, to.ticket.PacketID(), to.resend) {
 		return false
 	}
 	l.ackWhenSaved(p, p.unsaved(), to, session.PublishAck{})
 	return true
 }
 
-// post puts a message of QoS 2 into the outbox, to be routed when it is on disk; false when the
-// session is not durable. p.pending is told how that ended.
-func (p *Publication) post(c *Client, id uint16) bool {
+// appendToOutbox writes a QoS 2 message to the outbox, to be routed once it is committed. The
+// result is reported to the publication's pending acknowledgement. It returns false if the session
+// is not durable.
+func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResend) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.durable
@@ -82,10 +91,10 @@ func (p *Publication) post(c *Client, id uint16) bool {
 	}
 	p.waiter().Expect()
 	t := d.newEntry(p.m, p.w.index)
-	t.sid, t.id, t.s = d.sid, id, p.pending
+	t.sid, t.id, t.s, t.reserved, t.resend = d.sid, id, p.pending, p.reserved, resend
 	t.origin.Seq, d.gen = d.shard.Post(sessionstore.CommitWaiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m)
 	p.m.Return()
-	p.posted = true
+	p.inOutbox = true
 	p.w.MarkDirty()
 	if p.w.peers != nil {
 		p.w.peers.Pace()
@@ -93,10 +102,11 @@ func (p *Publication) post(c *Client, id uint16) bool {
 	return true
 }
 
-// newEntry begins to put a message into the outbox, in the lane of a loop. The caller holds the
+// newEntry returns an outbox entry for m, to be routed by the given event loop. If earlier messages
+// of the session are still being routed, their event loop is used instead. The caller must hold the
 // client's mutex.
 func (d *durableSession) newEntry(m *message.Message, loop int) *qos2OutboxEntry {
-	if d.routing.Load() == 0 { // else it would overtake those before it
+	if d.routing.Load() == 0 { // switching loops while messages are being routed could reorder them
 		d.lane = loop
 	}
 	d.routing.Add(1)
@@ -107,74 +117,102 @@ func (d *durableSession) newEntry(m *message.Message, loop int) *qos2OutboxEntry
 func (*qos2OutboxEntry) Expect() {}
 
 // Done implements sessionstore.CommitWaiter.
-func (t *qos2OutboxEntry) Done(_ uint64, err error) (again bool) {
-	t.err = err
-	t.d.b.loops[t.origin.Lane].Post(t)
+func (e *qos2OutboxEntry) Done(_ uint64, err error) (again bool) {
+	e.err = err
+	e.d.b.loops[e.origin.Lane].Post(e)
 	return false
 }
 
-// Mail routes the message, which is on disk unless it was refused.
-func (t *qos2OutboxEntry) Mail(turn *netpoll.Turn) {
-	w, d := t.d.b.worker(turn), t.d
-	if t.err == nil {
-		w.relay(&qos2OutboxRouting{b: w.b, loop: turn.Loop(), shard: d.shard, m: t.m, origin: t.origin, sid: t.sid, id: t.id, s: t.s, from: d}, false)
+// RunTask routes the committed message, or handles the failure to store it.
+func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
+	w, d := e.d.b.worker(turn), e.d
+	if e.s == nil {
+		defer d.unroutedWills.Add(-1)
+	}
+	if e.err == nil {
+		w.routeFromOutbox(&qos2OutboxRouting{b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: e.origin, sid: e.sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend}, false)
 	} else {
 		defer d.routing.Add(-1)
-		d.shard.Vacate(t.origin.Lane, t.origin.Seq)
-		if t.s != nil {
-			t.s.Done(0, t.err)
-		} else if !errors.Is(t.err, sessionstore.ErrLost) { // else the next owner finds it
-			w.publishLast(d.c.id(), t.m, nil)
+		d.shard.Vacate(e.origin.Lane, e.origin.Seq)
+		e.reserved.release()
+		switch lost := errors.Is(e.err, sessionstore.ErrLost); {
+		case e.s != nil && lost:
+			e.s.Done(0, e.err)
+		case e.s != nil: // the message was not routed, so it can still be rejected
+			e.s.answer = RefusedWith(e.err).Answer
+			e.s.Done(0, nil)
+		case !lost: // a will message; if the shard was lost, its next owner publishes it instead
+			w.publishWillNow(d.c.id(), e.m, nil)
 		}
-		t.m.Release()
+		e.m.Release()
 	}
 }
 
-// qos2OutboxRouting is a message of the outbox while it is routed. The publisher is told when all
-// the queues that are to have it have answered; the sessions that are to have it will, since it is
-// in the outbox.
+// qos2OutboxRouting is an outbox message that is being routed. The publisher is acknowledged once
+// all destination queues have responded. It does not wait for the subscribers' sessions, because
+// the outbox guarantees delivery to them.
 type qos2OutboxRouting struct {
 	b      *Broker
-	loop   *netpoll.Loop       // that it is stored in queues by
-	shard  *sessionstore.Shard // whose outbox it is
-	m      *message.Message    // kept
+	loop   *netpoll.Loop       // event loop that writes the message to queues
+	shard  *sessionstore.Shard // shard whose outbox holds the message
+	m      *message.Message    // holds a reference
 	origin sessionstore.OutboxOrigin
-	sid    uint64 // of the session that it is from
+	sid    uint64 // the publisher's session
 	id     uint16
-	s      *pendingAck     // whom to tell; nil for a will, and when the node starts
-	from   *durableSession // keeps its lane until queues have the message; nil when the node starts
-	ended  func()          // what follows in place of telling
+	s      *pendingAck // the publisher's acknowledgement; nil for a will or a recovered message
+	// from is the publisher's session, or nil for a message recovered from disk. The session's
+	// later messages use the same event loop until the queues have responded.
+	from *durableSession
+	// restored is like from for a recovered message. It is nil if the session no longer exists.
+	restored *durableSession
+	ended    func() // called when routing of a recovered message ends; may be nil
 
-	arrival *pendingAck // waits until it is on disk wherever it belongs
+	reserved *reservedSpace
+	resend   *expectedResend
+	arrival  *pendingAck // completes when all destinations have stored the message
 }
 
-// relay routes a message of the outbox, and has it taken out when it is on disk wherever it
-// belongs. It is delivered by this loop alone, whatever the number of receivers, so that it is at
-// once in all the shards. One that finds no room to be retained is refused, and nobody gets it; but
-// one that was in the outbox before this node had it is delivered all the same.
-func (w *Worker) relay(o *qos2OutboxRouting, old bool) {
+// routeFromOutbox routes an outbox message, and removes it from the outbox once all destinations
+// have stored it. The current event loop makes all deliveries itself, however many there are, so
+// that the message is appended to all shards at once.
+//
+// If the retained store is full, the message is rejected and not delivered. A recovered message
+// (old is true) is delivered anyway.
+func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, old bool) {
 	var r PublishResult
-	o.arrival = newPendingAck(w.b, nil) // it ends in finish
-	o.arrival.then = o.arrived
+	// The queues have reserved their own space by the time this runs.
+	defer o.reserved.release()
+	o.arrival = newPendingAck(w.b, nil) // held open until the finish method calls Done
+	o.arrival.then = o.onStored
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
+		if o.s != nil { // the message history requires the timestamp of the current turn
+			w.setTimestamp(o.m)
+		}
 		p := o.begin(w)
-		p.again, p.old, p.answered = p.again || old, old, o.s != nil
+		p.maybeDuplicate, p.inherited, p.acknowledged, p.reserved = p.maybeDuplicate || old, old, o.s != nil, o.reserved
 		n, err := p.publish()
 		switch {
 		case err != nil:
-			w.b.o.Log.Warn("message not retained", "topic", string(o.m.Topic), "error", err)
-			if p.answered {
+			w.b.o.Log.Warn("failed to store retained message", "topic", string(o.m.Topic), "error", err)
+			if p.acknowledged {
 				r = RefusedWith(err)
 			}
 		case n == 0:
 			r.Answer.Code = mqtt.NoMatchingSubscribers
+		}
+		if o.s != nil && err == nil {
+			w.recordMessage(o.from.c.id(), o.m, n)
+			// The shard's previous owner may not have recorded a recovered message in the history,
+			// so record a gap.
+		} else if h := w.b.history.recorder; old && h != nil {
+			h.AddGap(w.turn.Now(), o.m.Topic)
 		}
 	}
 	o.origin.Arrive(o.waiter)
 	w.MarkDirty()
 	switch {
 	case w.queues == nil || r.Answer.Code.IsError():
-		o.conclude(w, r)
+		o.handleResult(w, r)
 	case w.turn.Loop() != o.loop:
 		o.loop.Post(o)
 	default:
@@ -182,21 +220,24 @@ func (w *Worker) relay(o *qos2OutboxRouting, old bool) {
 	}
 }
 
-// begin puts the message on its way to sessions. In a cluster it may come to any of them again, and
-// waits for all.
+// begin starts the publication to subscribers. In a cluster the message may reach a session more
+// than once, so shards deduplicate it, and the outbox waits for all sessions to store it.
 func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	p := w.Begin(o.m)
 	if p.origin = &o.origin; w.b.sessions.Shared() {
 		o.origin.Floor = o.shard.Floor(o.origin.Lane)
-		p.again, p.waits, p.pending = true, true, o.arrival
+		p.maybeDuplicate, p.waits, p.pending = true, true, o.arrival
 	}
 	return p
 }
 
-// arrived lets the outbox forget the message. It runs on any goroutine. An error only comes when
-// this node ends: then the next owner of the publisher's session routes it again. Or the log of
-// some session takes no message of that length, and never will.
-func (o *qos2OutboxRouting) arrived(err error) {
+// onStored removes the message from the outbox once all destinations have stored it. It may be
+// called from any goroutine.
+//
+// The message is also removed after ErrTooLarge, because a retry would fail again. Any other error
+// means that this node is stopping. The message then stays in the outbox, and the next owner of the
+// publisher's session routes it again.
+func (o *qos2OutboxRouting) onStored(err error) {
 	if !o.b.sessions.Shared() {
 		o.shard.Sent(&o.origin)
 		return
@@ -207,7 +248,7 @@ func (o *qos2OutboxRouting) arrived(err error) {
 	o.m.Release()
 }
 
-// waiter gives who waits until the message is on disk in a shard of this node.
+// waiter returns the CommitWaiter for writing the message to the local shard s.
 func (o *qos2OutboxRouting) waiter(s *sessionstore.Shard) sessionstore.CommitWaiter {
 	if o.b.peers == nil || !s.Shared() {
 		return o.arrival
@@ -215,63 +256,80 @@ func (o *qos2OutboxRouting) waiter(s *sessionstore.Shard) sessionstore.CommitWai
 	return &outboxShardDelivery{o, s.Index()}
 }
 
-// outboxShardDelivery is a message of the outbox on its way into a shard that other nodes may lead.
-// It is a sessionstore.CommitWaiter. When the shard is lost the message goes to its next owner, in
-// its order.
+// outboxShardDelivery is the sessionstore.CommitWaiter for writing an outbox message to a
+// replicated shard. If this node loses the shard, the message is requeued for the next owner, in
+// its original order.
 type outboxShardDelivery struct {
 	*qos2OutboxRouting
-	to int // the shard
+	to int // index of the destination shard
 }
 
 // Expect implements sessionstore.CommitWaiter.
-func (c *outboxShardDelivery) Expect() { c.arrival.Expect() }
+func (d *outboxShardDelivery) Expect() { d.arrival.Expect() }
 
 // Done implements sessionstore.CommitWaiter.
-func (c *outboxShardDelivery) Done(generation uint64, err error) (again bool) {
+func (d *outboxShardDelivery) Done(generation uint64, err error) (again bool) {
 	if !errors.Is(err, sessionstore.ErrLost) {
-		return c.arrival.Done(generation, err)
+		return d.arrival.Done(generation, err)
 	}
-	c.b.peers.Requeue(c.to, c.m, c.origin.Copy(), c.arrival)
+	d.b.peers.Requeue(d.to, d.m, d.origin.Copy(), d.arrival)
 	return false
 }
 
-// Mail stores the message in its queues.
-func (o *qos2OutboxRouting) Mail(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
+// RunTask stores the message in its queues.
+func (o *qos2OutboxRouting) RunTask(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
 
-// enqueue stores the message in the queue that it is published to, or in those that capture it. A
-// queue that has it by now knows it by its place in the outbox. r is the answer if there is none.
+// enqueue stores the message in the queue that it is addressed to, or in the queues that capture
+// its topic. Queues detect duplicates by the message's outbox position. r is the result to report
+// if there is no such queue.
 func (o *qos2OutboxRouting) enqueue(w *Worker, r PublishResult) {
 	from := partition.DedupOrigin{
 		Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,
 		Floor: o.shard.Floor(o.origin.Lane),
 	}
-	if !w.queues.Relay(o.m, from, AckTarget{relay: o}) {
-		o.conclude(w, r)
+	if !w.queues.Relay(o.m, from, AckTarget{relay: o, resend: o.resend, admitted: !o.rejectable()}) {
+		o.handleResult(w, r)
 	}
 }
 
-// conclude takes what became of the message: it is told, once the outbox is right. Of a message
-// that is refused, the client may use the packet identifier again, so that the disk must have that
-// before.
-func (o *qos2OutboxRouting) conclude(w *Worker, r PublishResult) {
+// rejectable reports whether a queue may still reject the message.
+func (o *qos2OutboxRouting) rejectable() bool {
+	recovered := o.from == nil
+	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
+		// Only a will can be rejected; other messages have already reached subscribers.
+		return !recovered && o.s == nil
+	}
+	// In a cluster, a recovered message cannot be rejected: the publisher may already have resent
+	// it and received an acknowledgement. A standalone node can reject it, because it accepts no
+	// clients until it has the result.
+	return !recovered || !o.b.sessions.Shared()
+}
+
+// handleResult completes routing with the result r. A rejection is committed to the outbox before
+// the publisher is notified, because the publisher may then reuse the packet identifier.
+func (o *qos2OutboxRouting) handleResult(w *Worker, r PublishResult) {
+	if r.Unknown { // retrying cannot help, and the queue has already reported the drop
+		r = PublishResult{}
+	}
 	if !r.Answer.Code.IsError() {
 		o.finish(r)
 		w.MarkDirty()
 		return
 	}
 	if o.s == nil {
-		w.b.forgetReceived(o)
+		w.b.releasePacketID(o)
 	}
-	o.shard.Free(sessionstore.CommitWaiters{First: &removalWaiter{func() { o.finish(r) }}}, o.sid, o.id)
+	o.shard.Reject(sessionstore.CommitWaiters{First: &removalWaiter{func() { o.finish(r) }}}, &o.origin, o.sid, o.id)
 	w.MarkDirty()
 }
 
-// finish lets the outbox forget the message, and tells. It runs on any goroutine.
+// finish reports the result to the publisher and allows the message to be removed from the outbox.
+// It may be called from any goroutine.
 func (o *qos2OutboxRouting) finish(r PublishResult) {
-	if o.from != nil {
-		o.from.routing.Add(-1)
+	if d := cmp.Or(o.from, o.restored); d != nil {
+		d.routing.Add(-1)
 	}
-	if !o.b.sessions.Shared() { // else arrived does
+	if !o.b.sessions.Shared() { // in a cluster, onStored releases the message
 		o.m.Release()
 	}
 	o.arrival.Done(0, nil)
@@ -284,8 +342,9 @@ func (o *qos2OutboxRouting) finish(r PublishResult) {
 	}
 }
 
-// forgetReceived lets the session that a message was from use its packet identifier again.
-func (b *Broker) forgetReceived(o *qos2OutboxRouting) {
+// releasePacketID frees the packet identifier of a rejected outbox message in the publisher's
+// session.
+func (b *Broker) releasePacketID(o *qos2OutboxRouting) {
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -295,7 +354,8 @@ func (b *Broker) forgetReceived(o *qos2OutboxRouting) {
 	})
 }
 
-// removalWaiter is a sessionstore.CommitWaiter for commands that remove something.
+// removalWaiter is a sessionstore.CommitWaiter for commands that remove data. Such a command is
+// retried after a failure, and the callback runs once it is committed.
 type removalWaiter struct{ then func() }
 
 // Expect implements sessionstore.CommitWaiter.

@@ -4,15 +4,18 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// slowLog is a shard's log that says when asked, or at once, that something is on disk.
+// slowLog is a shard log that commits proposals immediately, or holds them until the test releases
+// them.
 type slowLog struct {
 	mu   sync.Mutex
 	slow bool
@@ -31,14 +34,14 @@ func (l *slowLog) Propose(_ []byte, _ bool, done sessionstore.ProposalWaiter) er
 	return nil
 }
 
-// hold has the log wait until release.
+// hold delays all commits until release is called.
 func (l *slowLog) hold() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.slow = true
 }
 
-// release tells of everything that waits, with err, and of what comes at once.
+// release completes all held proposals with err. Later proposals complete immediately.
 func (l *slowLog) release(err error) {
 	l.mu.Lock()
 	held := l.held
@@ -49,8 +52,23 @@ func (l *slowLog) release(err error) {
 	}
 }
 
-// keptRig is a broker that keeps sessions in a log in memory.
-func keptRig(t *testing.T) (*rig, *[sessionstore.Logs]slowLog) {
+// awaitProposal waits until the log holds a proposal. A PINGRESP does not show that, because a
+// shard may propose a write after the turn that caused it.
+func (l *slowLog) awaitProposal(t *testing.T) {
+	t.Helper()
+	for start := time.Now(); time.Since(start) < patience; time.Sleep(time.Millisecond) {
+		l.mu.Lock()
+		held := len(l.held)
+		l.mu.Unlock()
+		if held > 0 {
+			return
+		}
+	}
+	t.Fatal("the shard proposed nothing")
+}
+
+// keptRig starts a test broker that stores durable sessions in an in-memory log.
+func keptRig(t *testing.T, options ...func(*sessionstore.ShardSet)) (*rig, *[sessionstore.Logs]slowLog) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	store, err := sessionstore.OpenStore(sessionstore.StoreOptions{FS: vfs.NewMem(), Dir: "db", Log: log})
@@ -64,10 +82,20 @@ func keptRig(t *testing.T) (*rig, *[sessionstore.Logs]slowLog) {
 	})
 	logs := new([sessionstore.Logs]slowLog)
 	return startRig(t, nil, func(b *Broker) {
-		if err := b.UseState(t.Context(), sessionstore.NewShardSet(store, log, func(i int) sessionstore.ShardLog { return &logs[i] }), nil); err != nil {
+		set := sessionstore.NewShardSet(store, log, func(i int) sessionstore.ShardLog { return &logs[i] })
+		for _, option := range options {
+			option(set)
+		}
+		if err := b.UseState(t.Context(), set, nil); err != nil {
 			t.Fatal(err)
 		}
 	}), logs
+}
+
+// exhaustedReserve returns an option for keptRig. While exhausted is true, the session store has no
+// reserve left for admitted messages.
+func exhaustedReserve(exhausted *atomic.Bool) func(*sessionstore.ShardSet) {
+	return func(set *sessionstore.ShardSet) { set.LimitGrowth(exhausted.Load, 0) }
 }
 
 func keep(c *mqtt.Connect) {
@@ -75,9 +103,9 @@ func keep(c *mqtt.Connect) {
 	c.Properties.SessionExpiry = 60
 }
 
-// Messages of a lane are routed in the order of their places, whatever else their clients wait for:
-// what a shard knows of a lane is the last place that has been there, and after a crash it would
-// take one that was passed for one that it has.
+// The messages of an outbox lane are routed in sequence order, regardless of other commits that
+// their clients wait for. A shard stores only the highest sequence number per lane, so after a
+// crash it would mistake an overtaken message for a duplicate.
 func TestLaneIsRoutedInOrder(t *testing.T) {
 	r, logs := keptRig(t)
 	sub := r.dial(t, mqtt.V5, "sub", nil)
@@ -90,7 +118,7 @@ func TestLaneIsRoutedInOrder(t *testing.T) {
 		p.write(s.Append(nil, p.v))
 		p.quiet()
 	}
-	ask(second, "a") // the log has this, so that the rest is proposed together
+	ask(second, "a") // keeps the log busy, so that the following commands share one proposal
 	ask(second, "b")
 	first.put(1, "first")
 	second.put(1, "second")
@@ -106,13 +134,15 @@ func TestLaneIsRoutedInOrder(t *testing.T) {
 	}
 }
 
-// A message that is refused is told, and holds up nothing of its lane.
-func TestRefusedDoesNotBlockItsLane(t *testing.T) {
-	r, logs := keptRig(t)
+// The failure to store a message is reported, and does not block later messages of its lane.
+func TestRejectedMessageDoesNotBlockItsLane(t *testing.T) {
+	var exhausted atomic.Bool
+	r, logs := keptRig(t, exhaustedReserve(&exhausted))
 	sub := r.dial(t, mqtt.V5, "sub", nil)
 	sub.subscribe("t", 0)
 	first, second := neighbours(t, r)
 	log := &logs[sessionstore.ShardOf("p0")]
+	exhausted.Store(true)
 	for _, step := range []struct {
 		p       *peer
 		id      uint16
@@ -121,6 +151,7 @@ func TestRefusedDoesNotBlockItsLane(t *testing.T) {
 	}{{first, 1, "refused", sessionstore.ErrRefused}, {second, 1, "second", nil}, {first, 2, "first", nil}} {
 		log.hold()
 		step.p.put(step.id, step.payload)
+		log.awaitProposal(t)
 		log.release(step.err)
 		ack := mqtt.NewPubrec(0, 0)
 		if step.p.read(mqtt.PUBREC, ack.Decode); ack.PacketID != step.id || ack.Code.IsError() != (step.err != nil) {
@@ -134,7 +165,7 @@ func TestRefusedDoesNotBlockItsLane(t *testing.T) {
 	}
 }
 
-// put publishes a retained message of QoS 2, and sees the broker take it.
+// put publishes a retained QoS 2 message and waits until the broker has processed it.
 func (p *peer) put(id uint16, payload string) {
 	p.tb.Helper()
 	m := mqtt.Publish{Topic: []byte("t"), QoS: 2, PacketID: id, Retain: true, Payload: []byte(payload)}
@@ -142,8 +173,8 @@ func (p *peer) put(id uint16, payload string) {
 	p.quiet()
 }
 
-// neighbours connects two clients whose sessions are durable in the shard of p0, and that one loop
-// serves.
+// neighbours connects two clients that have durable sessions in the shard of p0 and share an event
+// loop.
 func neighbours(t *testing.T, r *rig) (first, second *peer) {
 	t.Helper()
 	first = r.dial(t, mqtt.V5, "p0", keep)
@@ -153,7 +184,7 @@ func neighbours(t *testing.T, r *rig) (first, second *peer) {
 			continue
 		}
 		second = r.dial(t, mqtt.V5, id, keep)
-		if r.find(id).loop.Load() == r.find("p0").loop.Load() {
+		if r.find(id).loopIndex() == r.find("p0").loopIndex() {
 			return first, second
 		}
 	}

@@ -11,20 +11,22 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// UseState gives the broker the state that it keeps sessions and retained messages in, and restores
-// what is there. It is called once, before Start, and after UseQueues. It returns early when ctx is
-// done, and the broker is then of no use. left has the retained messages of a node that was in a
-// cluster, which are taken out of it; nil: it was in none.
+// UseState sets the store for sessions and retained messages, and restores its contents. It must be
+// called once, after UseQueues and before Start. If ctx is done first, it returns an error and the
+// broker must not be used.
+//
+// The first shard set is the store. The second is nil unless the node used to be in a cluster. It
+// then holds the retained messages from that time, which are moved into the store.
 func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.ShardSet) error {
 	b.sessions, b.retainedState = kept, kept
-	r := b.restorer()
+	r := b.newRestorer()
 	shards := kept.Shards()
 	if left != nil {
 		shards = append(shards, left.Shards()...)
@@ -34,14 +36,14 @@ func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.ShardSet
 		err = r.moveRetained(ctx)
 	}
 	if err == nil && left != nil {
-		err = settled(ctx, left)
+		err = flushShardSet(ctx, left)
 	}
 	if err != nil {
 		return fmt.Errorf("restoring sessions: %w", err)
 	}
-	b.sweepState()
+	b.persistRetainedExpiry()
 	if err := r.resume(ctx); err != nil {
-		return fmt.Errorf("messages that were on their way: %w", err)
+		return fmt.Errorf("routing recovered QoS 2 messages: %w", err)
 	}
 	kept.Restored()
 	kept.FlushDirty()
@@ -49,71 +51,75 @@ func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.ShardSet
 	return nil
 }
 
-func (b *Broker) restorer() *sessionRestorer {
+func (b *Broker) newRestorer() *sessionRestorer {
 	return &sessionRestorer{b: b, now: b.clock.Now(), began: time.Now(), log: b.o.Log}
 }
 
-// sweepState has the state forget retained messages that have expired.
-func (b *Broker) sweepState() {
+// persistRetainedExpiry registers a callback that deletes expired retained messages from disk.
+func (b *Broker) persistRetainedExpiry() {
 	b.retained.OnSweep(func(topic []byte) {
 		b.retainedState.Shard(sessionstore.TopicShard(topic)).Clear(topic, func() (version uint64, gone bool) {
 			if b.retained.Has(string(topic)) {
 				return 0, false
 			}
-			return b.expired(topic), true
+			return b.expireRetained(topic), true
 		})
 	})
 }
 
-// expired gives the version of a message that has expired, for the state to remember; 0 on a node
-// that is alone.
-func (b *Broker) expired(topic []byte) (version uint64) {
+// expireRetained notifies the cluster layer that a topic's retained message has expired, and
+// returns the message's version to store as a tombstone. It returns 0 on a standalone node.
+func (b *Broker) expireRetained(topic []byte) (version uint64) {
 	if b.peers == nil {
 		return 0
 	}
 	return b.peers.Expired(topic)
 }
 
-// sessionRestorer loads shards: all when a node starts, and in a cluster those that it gains.
+// sessionRestorer loads session shards: all of them when a standalone node starts, or the shards
+// that a cluster node has become the owner of.
 type sessionRestorer struct {
 	b     *Broker
-	now   int64 // node time
+	now   int64 // when the restore began, on the node's clock
 	began time.Time
 	log   *slog.Logger
 
 	sessions, subscriptions, messages, retained atomic.Int64
 	shards                                      atomic.Int64
-	of                                          int // shards
+	totalShards                                 int // number of shards to load
 
 	mu struct {
 		sync.Mutex
 		posted []unroutedOutboxMessage
+		wills  []restoredWill
 		away   []retainedInWrongShard
 	}
 }
 
-// retainedInWrongShard is a retained message in another shard than its topic's.
+// retainedInWrongShard is a retained message that is stored in a different shard than the one its
+// topic maps to.
 type retainedInWrongShard struct {
 	m    *message.Message
 	from *sessionstore.Shard
 }
 
-// unroutedOutboxMessage is a message that was found in an outbox at a restore, and has to be routed
-// again.
+// unroutedOutboxMessage is a message that was recovered from an outbox and must be routed again.
 type unroutedOutboxMessage struct {
 	shard  *sessionstore.Shard
 	m      *message.Message
 	origin sessionstore.OutboxOrigin
 	sid    uint64
 	id     uint16
+	from   *durableSession // nil if the session no longer exists
 }
 
-// reportEvery is the time between two lines of progress.
+// reportEvery is the interval between progress log records during a restore.
 const reportEvery = 2 * time.Second
 
-// load loads shards, several at a time.
+// load loads the shards in parallel. Its goroutines exit when all shards are loaded, a load fails
+// or ctx is done.
 func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard) error {
-	r.of = len(shards)
+	r.totalShards = len(shards)
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	errs := make(chan error, len(shards))
@@ -124,7 +130,7 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 				if i >= len(shards) {
 					return
 				}
-				if err := shards[i].Load(&shardRestorer{r, shards[i], map[string]uint64{}}); err != nil {
+				if err := shards[i].Load(&shardRestorer{r, shards[i], map[string]uint64{}, map[uint64]*durableSession{}}); err != nil {
 					errs <- err
 					return
 				}
@@ -133,7 +139,7 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 		})
 	}
 	done := make(chan struct{})
-	go func() { // ends with the loaders
+	go func() { // exits when all loading goroutines have returned
 		wg.Wait()
 		close(done)
 	}()
@@ -162,29 +168,38 @@ func (r *sessionRestorer) report(what string) {
 		return
 	}
 	r.log.Info(what, "sessions", r.sessions.Load(), "subscriptions", r.subscriptions.Load(), "messages", r.messages.Load(),
-		"retained", r.retained.Load(), "shards", fmt.Sprintf("%d/%d", r.shards.Load(), r.of),
+		"retained", r.retained.Load(), "shards", fmt.Sprintf("%d/%d", r.shards.Load(), r.totalShards),
 		"took", time.Since(r.began).Round(time.Millisecond).String())
 }
 
-// resume does what was due while the node was away, and routes what had been on its way. It returns
-// when the queues that are to have some of that have answered: a client that sends it again is told
-// that it was stored.
+// maxResumeWait is how long a starting node waits for queues to store recovered outbox messages.
+const maxResumeWait = 30 * time.Second
+
+// resume routes the messages that were left in outboxes, and schedules the expiry of sessions.
+//
+// It waits until the queues have stored those messages, because a client that resends one is
+// acknowledged immediately. On a full disk, a queue cannot store them until consumers have freed
+// space, so resume stops waiting after maxResumeWait.
 func (r *sessionRestorer) resume(ctx context.Context) error {
 	answered := make(chan struct{}, len(r.mu.posted))
-	r.relayPosted(r.mu.posted, func() { answered <- struct{}{} })
-	for range r.mu.posted {
+	r.routeRecovered(r.mu.posted, func() { answered <- struct{}{} })
+	timeout := time.After(maxResumeWait)
+	for left := len(r.mu.posted); left > 0; left-- {
 		select {
 		case <-answered:
+		case <-timeout:
+			r.b.o.Log.Warn("queues have not stored all recovered QoS 2 messages; retrying in the background", "messages", left)
+			left = 0
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
-	r.b.clients.each(r.b.scheduleExpiry)
+	r.startTimers()
 	return nil
 }
 
-// postedIn gives what a shard had on its way.
-func (r *sessionRestorer) postedIn(s *sessionstore.Shard) (list []unroutedOutboxMessage) {
+// outboxMessagesOf returns the messages recovered from the outbox of shard s.
+func (r *sessionRestorer) outboxMessagesOf(s *sessionstore.Shard) (list []unroutedOutboxMessage) {
 	for _, p := range r.mu.posted {
 		if p.shard == s {
 			list = append(list, p)
@@ -193,9 +208,9 @@ func (r *sessionRestorer) postedIn(s *sessionstore.Shard) (list []unroutedOutbox
 	return list
 }
 
-// relayPosted routes what had been on its way, in the order in which each shard had taken it. ended
-// is called for each message that has been answered for; it may be nil.
-func (r *sessionRestorer) relayPosted(list []unroutedOutboxMessage, ended func()) {
+// routeRecovered routes recovered outbox messages in their original order within each shard. ended,
+// if not nil, is called for each message when its routing completes.
+func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, ended func()) {
 	b := r.b
 	slices.SortFunc(list, func(x, y unroutedOutboxMessage) int {
 		return cmp.Or(x.origin.Shard-y.origin.Shard, cmp.Compare(x.origin.Seq, y.origin.Seq))
@@ -204,7 +219,7 @@ func (r *sessionRestorer) relayPosted(list []unroutedOutboxMessage, ended func()
 		w := b.worker(t)
 		for i := range list {
 			p := &list[i]
-			w.relay(&qos2OutboxRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, ended: ended}, true)
+			w.routeFromOutbox(&qos2OutboxRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: ended}, true)
 		}
 	})
 }
@@ -212,43 +227,46 @@ func (r *sessionRestorer) relayPosted(list []unroutedOutboxMessage, ended func()
 // shardRestorer is the sessionstore.LoadVisitor that restores one shard.
 type shardRestorer struct {
 	*sessionRestorer
-	shard *sessionstore.Shard
-	seen  map[string]uint64 // client identifier -> number of the session
+	shard    *sessionstore.Shard
+	seen     map[string]uint64 // maps client identifiers to session numbers
+	byNumber map[uint64]*durableSession
 }
 
-// Session implements state.Visitor.
+// Session implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	b, shard := r.b, r.shard
-	if n.Expiry == 0 {
-		shard.End(sessionstore.CommitWaiters{}, sid, owed(n)) // it ended with its connection
+	if n.Expiry == 0 && n.Will == nil {
+		// The session ended with its connection.
+		shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
 		return nil
 	}
-	// Two sessions of one client: the older one had ended, which the disk has not heard.
+	// If a client has two stored sessions, the older one ended but its deletion was not stored.
 	if old, ok := r.seen[n.ClientID]; ok {
 		c := b.clients.find(n.ClientID)
 		if old > sid {
-			shard.End(sessionstore.CommitWaiters{}, sid, owed(n))
+			shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
 			return nil
 		}
-		shard.End(sessionstore.CommitWaiters{}, old, c.numbers())
+		shard.DeleteSession(sessionstore.CommitWaiters{}, old, c.pendingMessageNumbers())
 		for s := range c.sess.All() {
 			b.removeRoute(s)
 		}
 		c.sess.End()
 		b.clients.remove(c, func(*Client) bool { return true })
-	} else if b.sessions.Shared() && !b.vacate(n.ClientID) {
-		shard.End(sessionstore.CommitWaiters{}, sid, owed(n))
+	} else if b.sessions.Shared() && !b.removeOfflineClient(n.ClientID) {
+		b.reportStoredBacklog(n)
+		shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
 		return nil
 	}
 	r.seen[n.ClientID] = sid
 	c := &Client{}
 	if n.User != "" {
-		c.gets().who = &ClientIdentity{ClientID: n.ClientID, User: n.User}
+		c.ensureRare().identity = &ClientIdentity{ClientID: n.ClientID, User: n.User}
 	}
-	r.adopt(c, n)
+	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())
-	c.sess = session.New(b.limitsOf(c.has().who, n.ClientID), n.ClientID)
-	c.sess.Restore(b.awake(), n)
+	c.sess = session.New(b.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
+	c.restoreSession(b.awake(), n)
 	d := c.makeDurable(b, shard, sid)
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		r.messages.Add(int64(len(list)))
@@ -256,23 +274,30 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 			d.last = max(d.last, list[i].Number)
 		}
 	}
-	c.loop.Store(int32(sid % uint64(len(b.loops))))
-	_, existed := b.clients.claim(n.ClientID, func() *Client {
-		c.mu.Lock() // in a cluster it may come at once
+	r.byNumber[sid] = d
+	d.token, d.restored = n.Token, d.last
+	d.expectReattach(b.clock.Now())
+	c.setLoopIndex(int(sid % uint64(len(b.loops))))
+	_, existed := b.clients.findOrCreate(n.ClientID, func() *Client {
+		c.mu.Lock() // in a cluster the client can connect as soon as it is registered
 		return c
 	})
 	if existed {
-		return fmt.Errorf("client %q is there already", n.ClientID)
+		return fmt.Errorf("cannot restore session: client %q is already registered", n.ClientID)
 	}
 	defer c.mu.Unlock()
 	for s := range c.sess.All() {
 		if s.Retained {
 			s.Retained = false
-			c.owe(b, s)
+			c.scheduleRetained(b, s)
+		}
+		if r := rewindOf(s); r != nil && r.phase < isLive {
+			r.storeBookmark() // restoreRewind may have changed the replay's boundary
 		}
 		b.addRoute(s)
 	}
-	if n.EndsAt == 0 { // it was connected: its time begins now
+	r.postponeRestoredWill(c, n)
+	if n.EndsAt == 0 { // the client was connected, so its expiry interval starts now
 		d.storeHead()
 	}
 	r.sessions.Add(1)
@@ -280,8 +305,9 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	return nil
 }
 
-// owed are the numbers of messages that a session has not handed over.
-func owed(n *session.Snapshot) (list []uint64) {
+// undeliveredNumbers returns the numbers of the stored session's messages that the client has not
+// received yet.
+func undeliveredNumbers(n *session.Snapshot) (list []uint64) {
 	for _, part := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		for i := range part {
 			if !part[i].Released {
@@ -292,9 +318,9 @@ func owed(n *session.Snapshot) (list []uint64) {
 	return list
 }
 
-// adopt makes subscriptions and messages refer to what they come from: the client, shared groups
-// and queues.
-func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
+// resolveReferences links the subscriptions and messages of a stored session to their client,
+// shared subscription groups, queues and history replays.
+func (r *shardRestorer) resolveReferences(c *Client, n *session.Snapshot) {
 	sources := map[string]*session.RareSubOptions{}
 	subs := n.Subscriptions[:0]
 	for _, s := range n.Subscriptions {
@@ -310,7 +336,7 @@ func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
 			continue
 		}
 		if s.Shared() {
-			s.More = shareOf(s.Filter)
+			s.More = sharedSubOptions(s.Filter)
 			sources[s.Filter] = s.More
 		}
 		subs = append(subs, s)
@@ -324,7 +350,7 @@ func (r *shardRestorer) adopt(c *Client, n *session.Snapshot) {
 				continue
 			}
 			if sources[name] == nil {
-				sources[name] = shareOf(name)
+				sources[name] = sharedSubOptions(name)
 			}
 			o.More = &session.RareSubOptions{IDs: o.More.IDs, Source: sources[name].Source}
 		}
@@ -339,17 +365,17 @@ func sourceName(m *session.RareSubOptions) (string, bool) {
 	return name, ok
 }
 
-// shareOf is what subscriptions to a shared filter have.
-func shareOf(filter string) *session.RareSubOptions {
+// sharedSubOptions returns the options that identify the group of a shared subscription filter.
+func sharedSubOptions(filter string) *session.RareSubOptions {
 	group, rest, _, _ := topic.ParseShared(filter)
 	return &session.RareSubOptions{Source: &sharedSubscriptionSource{group: group, filter: rest, whole: filter}}
 }
 
-// Retained implements state.Visitor.
+// Retained implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	belongs := r.b.retainedState.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
 	if !belongs || r.b.peers == nil {
-		version = 0 // of a cluster that the node has left
+		version = 0 // the version is from a cluster that the node has left
 	}
 	if expired := m.Expired(r.now); expired || len(m.Payload) == 0 {
 		if m.Payload = nil; version != 0 {
@@ -377,9 +403,10 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	return nil
 }
 
-// moveRetained moves retained messages to the shard of their topic. Earlier versions had them in
-// all shards, and a node that is in no cluster in those of sessions. What a topic's own shard has
-// is newer.
+// moveRetained moves misplaced retained messages to the shard of their topic. Messages can be
+// misplaced because earlier versions spread them over all shards, and because a standalone node
+// stores them in the session shards. If the topic's own shard already has a message, that message
+// is newer and is kept.
 func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 	if len(r.mu.away) == 0 {
 		return nil
@@ -397,20 +424,21 @@ func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 			return errTooManyRetained(err)
 		}
 	}
-	// Nobody may change a topic before the move is on disk, and the old place goes after the new
-	// one is there.
-	if err := b.settleSessions(ctx); err != nil {
+	// Commit the new copies before deleting the old ones, and commit the whole move before clients
+	// can change these topics.
+	if err := b.waitForCommits(ctx); err != nil {
 		return err
 	}
 	for _, p := range r.mu.away {
 		p.from.Clear(p.m.Topic, func() (uint64, bool) { return 0, true })
 		p.m.Release()
 	}
-	return b.settleSessions(ctx)
+	return b.waitForCommits(ctx)
 }
 
-// settled waits until a set has everything on disk.
-func settled(ctx context.Context, t *sessionstore.ShardSet) error {
+// flushShardSet blocks until all commands of the shard set are committed, the set fails or ctx is
+// done.
+func flushShardSet(ctx context.Context, t *sessionstore.ShardSet) error {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for t.FlushDirty(); !t.Idle(); t.FlushDirty() {
@@ -426,12 +454,18 @@ func settled(ctx context.Context, t *sessionstore.ShardSet) error {
 }
 
 func errTooManyRetained(err error) error {
-	return fmt.Errorf("limits.max_retained_messages and limits.max_retained_bytes are below what is stored: %w", err)
+	return fmt.Errorf("the stored retained messages exceed limits.max_retained_messages or limits.max_retained_bytes; raise the limit: %w", err)
 }
 
-// Posted implements state.Visitor.
+// Posted implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
+	// The first event loop routes recovered messages. The session's new messages must follow them
+	// there, and its lane is still 0.
+	d := r.byNumber[sid]
+	if d != nil {
+		d.routing.Add(1)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id})
+	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id, d})
 }

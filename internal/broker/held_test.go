@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// burst is n PUBLISHes of QoS 1, with the packet identifiers 1 to n.
+// burst returns n encoded QoS 1 PUBLISH packets with the packet identifiers 1 to n.
 func burst(v mqtt.Version, topic string, n int) []byte {
 	var b []byte
 	for id := range n {
@@ -27,9 +27,9 @@ func (p *peer) expectAcks(n int) {
 	}
 }
 
-// What a client sends at once leaves at once: its messages in one write to the subscriber, their
-// acknowledgements in one to it.
-func TestWhatCameTogetherLeavesTogether(t *testing.T) {
+// Messages that arrive in one read are sent to the subscriber in one write, and are acknowledged in
+// one write.
+func TestMessagesFromOneReadAreWrittenTogether(t *testing.T) {
 	const messages = 200
 	r := newRig(t, nil)
 	sub := r.dial(t, mqtt.V5, "sub", nil)
@@ -44,15 +44,15 @@ func TestWhatCameTogetherLeavesTogether(t *testing.T) {
 			t.Fatalf("message %s, want %d", m.Payload, id)
 		}
 	}
-	// Two, if the kernel hands over the burst in one piece.
+	// There are only two writes if the kernel delivers the burst in one read.
 	if n := r.poller.Calls().Writes - before; n > messages/10 {
 		t.Errorf("%d writes for %d messages and as many acknowledgements", n, messages)
 	}
 }
 
-// A connection that ends for what its client sent, or that the client ends, has had the
-// acknowledgements of what came before.
-func TestAcksLeaveBeforeTheEnd(t *testing.T) {
+// Acknowledgements for earlier packets are sent before the connection closes, whether because of a
+// protocol error or a DISCONNECT.
+func TestAcksAreSentBeforeConnectionCloses(t *testing.T) {
 	for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
 		for _, last := range [][]byte{{0, 0}, (&mqtt.Disconnect{}).Append(nil, v)} {
 			t.Run(fmt.Sprintf("%v, %x", v, last), func(t *testing.T) {

@@ -11,56 +11,70 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// historyState is the broker's access to the history of published messages.
+// historyState connects the broker to the message history.
 type historyState struct {
-	recorder *history.Recorder // nil: nothing is remembered
-	source   history.Source
+	recorder *history.Recorder // nil if the message history is disabled
+	source   HistorySource
 	node     uint16
-	readers  chan struct{}   // one for each page that is being read
-	ctx      context.Context // of their reading; it ends with the broker
+	readers  chan struct{}   // semaphore that limits concurrent page reads
+	ctx      context.Context // context for history reads; canceled when the broker stops
 	end      context.CancelFunc
-	held     atomic.Int64 // bytes that all rewinds hold
+	held     atomic.Int64 // total bytes of live messages that replays have buffered
+
+	boundaries boundaryRequests
 }
 
-// maxReaders is how many pages are read for subscribers at a time. Others wait.
+// HistorySource reads the message history of the whole cluster. Its methods block, and are safe for
+// concurrent use.
+type HistorySource interface {
+	history.Source
+	// CutTimes is like Cut but does not wait for the history log, so the result has no End. A
+	// SUBACK waits for the call, so it gives up on an unresponsive node after a few seconds.
+	CutTimes(ctx context.Context) *history.LiveCutover
+}
+
+// maxReaders is the maximum number of history pages that are read for subscribers concurrently.
 const maxReaders = 16
 
-// UseHistory has messages remembered, before there are any, and lets subscriptions begin in the
-// past. node is this one, as message.NodeTimestamp has it.
-func (b *Broker) UseHistory(r *history.Recorder, all history.Source, node uint16) {
-	b.past.recorder, b.past.source, b.past.node, b.past.readers = r, all, node, make(chan struct{}, maxReaders)
+// UseHistory enables the recording and replay of the message history. It must be called before any
+// message is published. node is this node's number in message timestamps.
+func (b *Broker) UseHistory(r *history.Recorder, all HistorySource, node uint16) {
+	b.history.recorder, b.history.source, b.history.node, b.history.readers = r, all, node, make(chan struct{}, maxReaders)
 }
 
-// stamp is for each message that somebody publishes here, before anybody has it.
-func (w *Worker) stamp(m *message.Message) {
-	if p := &w.b.past; p.recorder != nil {
+// setTimestamp sets the timestamp of a message published on this node, if the message history is
+// enabled. It must be called before the message is delivered.
+func (w *Worker) setTimestamp(m *message.Message) {
+	if p := &w.b.history; p.recorder != nil {
 		m.Stamp = message.StampOf(p.node, w.turn.Now())
 	}
 }
 
-// remember follows in the same turn, for those to ordinary topics that were not refused.
-func (w *Worker) remember(client string, m *message.Message, receivers int) {
-	if r := w.b.past.recorder; r != nil {
+// recordMessage adds an accepted message on an ordinary (non-queue) topic to the message history.
+// It must be called in the same turn as setTimestamp.
+func (w *Worker) recordMessage(client string, m *message.Message, receivers int) {
+	if r := w.b.history.recorder; r != nil {
 		r.Add(w.index, w.turn.Now(), client, m, receivers)
 	}
 }
 
-// rememberAll is remember of the message with each of the payloads.
-func (w *Worker) rememberAll(client string, m *message.Message, payloads [][]byte, receivers int) {
-	if r := w.b.past.recorder; r != nil {
+// recordBurst is like recordMessage for a burst: it records m once for each payload.
+func (w *Worker) recordBurst(client string, m *message.Message, payloads [][]byte, receivers int) {
+	if r := w.b.history.recorder; r != nil {
 		r.AddAll(w.index, w.turn.Now(), client, m, payloads, receivers)
 	}
 }
 
-// NextMoment gives a node time after that of the call, and returns when no loop is in a turn that
-// began before it: the recorder has all that is older.
-func (b *Broker) NextMoment(ctx context.Context) (int64, error) {
+// TimeBarrier returns a time on the node's clock that is later than the call. It blocks until every
+// event loop has finished the turns that began before that time. The history recorder then has all
+// older messages.
+func (b *Broker) TimeBarrier(ctx context.Context) (int64, error) {
 	moment := b.clock.Now() + 1
 	for _, l := range b.loops {
 		for began := int64(0); began < moment; {
@@ -77,23 +91,25 @@ func (b *Broker) NextMoment(ctx context.Context) (int64, error) {
 	return moment, nil
 }
 
-// routed is the filter that topics are matched against, for one that a client has sent.
-func routed(filter string) string {
+// routingFilter returns the filter to match topics against: the client's filter without any history
+// prefix.
+func routingFilter(filter string) string {
 	_, rest, _ := history.CutSince(filter)
 	return rest
 }
 
-// published is the topic that a message was published to, for one that a client is sent.
-func published(topic []byte) []byte {
+// originalTopic returns the topic that a message was published to, by removing any history prefix
+// from the topic that is sent to the client.
+func originalTopic(topic []byte) []byte {
 	if after, ok := bytes.CutPrefix(topic, []byte(history.FilterPrefix)); ok {
 		_, topic, _ = bytes.Cut(after, []byte{'/'})
 	}
 	return topic
 }
 
-// askedSince gives a subscription its rewind, if its filter or the SUBSCRIBE asks for the past. The
-// error refuses the filter.
-func (w *Worker) askedSince(s *subscription, wishes mqtt.UserProperties) error {
+// parseReplayRequest attaches a historyRewind to s if its filter or the user properties of the
+// SUBSCRIBE request a replay from history. If it returns an error, the filter must be rejected.
+func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties) error {
 	text, rest, inFilter := history.CutSince(s.Filter)
 	if !inFilter {
 		value, ok := wishes.Get(history.SinceProperty)
@@ -106,18 +122,19 @@ func (w *Worker) askedSince(s *subscription, wishes mqtt.UserProperties) error {
 	switch {
 	case !ok:
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: fmt.Sprintf(
-			"%q is no time in the past: write 10m, 2026-12-24T14:32:00Z or Unix milliseconds, as %s or in %s<since>/<filter>", clip(text, longestNote), history.SinceProperty, history.FilterPrefix)}
+			"invalid replay start time %q: use a duration (10m), a timestamp (2026-12-24T14:32:00Z) or Unix milliseconds, in the user property %s or in %s<since>/<filter>", truncateCopy(text, maxRecordedTopic), history.SinceProperty, history.FilterPrefix)}
 	case message.Reserved([]byte(rest)):
-		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: "only ordinary topics have a past, and no shared subscription begins there"}
-	case w.b.past.recorder == nil:
-		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "the node remembers nothing: history.enabled is false"}
+		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: "replay from history is not available for reserved topics or shared subscriptions"}
+	case w.b.history.recorder == nil:
+		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "message history is disabled on this node (history.enabled is false)"}
 	}
-	newHistoryRewind(w.b, s).rewindTo(since)
+	r := newHistoryRewind(w.b, s)
+	r.phase, r.Since, r.holding = awaitingBoundary, since, true
 	return nil
 }
 
-// parseSince gives the node time of how long ago, of a date, or of Unix milliseconds. One that is
-// still to come is now.
+// parseSince parses a duration before now, an RFC 3339 timestamp or Unix milliseconds, and returns
+// it as node time. A time in the future is clamped to now.
 func (w *Worker) parseSince(text string) (since int64, ok bool) {
 	now := w.turn.Now()
 	if ms, err := strconv.ParseUint(text, 10, 47); err == nil {
@@ -132,42 +149,14 @@ func (w *Worker) parseSince(text string) (since int64, ok bool) {
 	return max(0, min(since, now)), true
 }
 
-// bookmarkPrefix begins what a durable session stores, in place of a consumer group, with a
-// subscription that has not caught up. Unix milliseconds follow.
-const bookmarkPrefix = "history/"
-
-// bookmark says where the subscription goes on if its node is lost; "": live. r may be nil.
-func (r *historyRewind) bookmark() string {
-	if r == nil || r.phase >= isLive {
-		return ""
-	}
-	return bookmarkPrefix + strconv.FormatInt(max(0, r.b.clock.Date(r.position).UnixMilli()), 10)
-}
-
-// restoreRewind gives a stored subscription its rewind, if it had one that still matters.
-func (b *Broker) restoreRewind(s *subscription) bool {
-	name, _ := sourceName(s.More)
-	date, behind := strings.CutPrefix(name, bookmarkPrefix)
-	behind = behind && !message.Reserved([]byte(routed(s.Filter))) // else it is of a queue
-	if !behind && routed(s.Filter) == s.Filter {
-		return false
-	}
-	r := newHistoryRewind(b, s)
-	if ms, err := strconv.ParseInt(date, 10, 64); behind && err == nil {
-		r.rewindTo(max(0, b.clock.FromDate(time.UnixMilli(ms))))
-	}
-	r.begin(s)
-	return true
-}
-
-// newHistoryRewind gives a subscription one that is live.
+// newHistoryRewind creates a replay in the isLive phase and sets it as the source of s.
 func newHistoryRewind(b *Broker, s *subscription) *historyRewind {
-	r := &historyRewind{b: b, s: s, prefix: strings.TrimSuffix(s.Filter, routed(s.Filter)), phase: isLive}
+	r := &historyRewind{b: b, s: s, prefix: strings.TrimSuffix(s.Filter, routingFilter(s.Filter)), phase: isLive}
 	s.More = &session.RareSubOptions{Source: r}
 	return r
 }
 
-// rewindOf gives that of a subscription that began in the past, nil for others.
+// rewindOf returns the replay of s, or nil if s did not request one.
 func rewindOf(s *subscription) *historyRewind {
 	if s.More == nil {
 		return nil

@@ -3,157 +3,244 @@ package broker
 import (
 	"context"
 	"encoding/json"
-	"math"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// historyRewind delivers the history to a subscription that begins in the past. The router knows it
-// from the start, and all that comes for it passes here. It catches up in rounds:
+// historyRewind replays the history to a subscription that starts in the past.
 //
-//  1. From now on what comes is held.
-//  2. The nodes make a history.LiveCutover, and the client is sent what the log has before it, a
-//     page at a time and at its own pace.
-//  3. It is sent what was held and is not from before the cut, by the stamps. Then it is live.
-//
-// When more comes than can be held, all that is let go: the log will have it, and another round
-// follows. So memory is bounded however long the past is, and a client that is slower than the
-// publishers stays in the past.
+//  1. The subscription enters the router, and every node names a time from which it routes to it.
+//     These times are the history.Boundary. The SUBACK waits for it (history_boundary.go).
+//  2. Messages before the boundary are read from the history, a page at a time, and sent at the
+//     client's pace. Progress is stored with a persistent session (history_bookmark.go).
+//  3. Messages after the boundary are live (history_live.go). At QoS 1 and 2 they enter the session
+//     like those of any subscription, deferred until the replay ends; they never depend on the
+//     history. If too many wait, the replay is interrupted and the client is sent a gap notice.
+//  4. Live QoS 0 messages are held in memory. If they do not fit, or the client is offline, they
+//     are dropped, and a further round reads the QoS 0 messages from the history.
 //
 // It is guarded by the mutex of its client.
 type historyRewind struct {
 	b      *Broker
 	s      *subscription
-	prefix string // of the topics that the client sees: its filter has to match them
+	prefix string // prefix added to delivered topics so that they match the client's filter
+	qos    byte   // QoS of the subscription when the replay began
 	phase  historyRewindPhase
+	replayProgress
 
-	cursor   *history.Cursor    // belongs to read while that runs
-	cancel   context.CancelFunc // ends read; nil: it does not run
-	page     *history.Page      // what is left of it to send; nil: nothing
-	position int64              // all before has been given to the session
-	posted   bool               // mail to go on is under way
+	// replaced is true if the subscription replaced one with the same filter. The flow of live
+	// messages must then not be interrupted ([MQTT-3.8.4-4]), so a live message is delivered even
+	// if the history also has it.
+	replaced  bool
+	requested int64    // when the SUBSCRIBE arrived, on the node's clock
+	subacks   []func() // send the waiting SUBACKs; called once the boundary is known
 
-	holding bool // held is all that came in this round
-	held    []*message.Message
-	bytes   int
+	cursor *history.Cursor    // owned by readPage while it runs
+	cancel context.CancelFunc // cancels readPage; nil if it is not running
+	page   *history.Page      // unsent remainder of the current page, or nil
+	gaps   []history.Gap      // missing time ranges to report to the client with the next page
+	posted bool               // a task to continue the replay has been posted
 
-	had      history.NodeTimes // what came by the log
-	hadUntil int64             // in time awake; see straggling
+	retrying bool // the timer of retryLater is running
+
+	holding bool // all live QoS 0 messages of this pass are buffered in held
+	held    []heldMessage
+	bytes   int // total size of held
+
+	roundEnd history.NodeTimes // per-node times at which the last pass for QoS 0 messages ended
+	// boundaryUntil and roundEndUntil limit how long live messages are checked against Boundary and
+	// roundEnd to detect duplicates of replayed messages. Both are in awake time. See
+	// lateCopyWindow.
+	boundaryUntil, roundEndUntil int64
+
+	notified *Connection // connection on which the client was first notified of the Missed range
 }
 
 type historyRewindPhase uint8
 
 const (
-	betweenRounds historyRewindPhase = iota
+	awaitingBoundary historyRewindPhase = iota
+	betweenRounds
 	inRound
-	draining // what was held is sent
+	draining // the history has been sent; the buffered live messages are being sent
 	isLive
-	isOver // the subscription is gone, or has been made anew
+	isOver    // the subscription was removed or replaced
+	isAborted // the session has ended, or continues on another node
 )
 
 const (
-	// maxHeld bounds what is held for a subscription, in bytes. While all of a node hold more than
-	// maxAllHeld, leastHeld does.
-	maxHeld    = 4 << 20
-	maxAllHeld = 64 << 20
-	leastHeld  = 128 << 10
-	// heldOverhead is what a message takes beside its bytes, about.
-	heldOverhead = 200
-	// rewindStep is how many messages are sent under one hold of the client's mutex.
+	// rewindStep is the maximum number of messages sent each time the client's mutex is locked.
 	rewindStep = 128
-	// straggling is for how long after a round messages from before its cut are looked out for, in
-	// milliseconds: another node keeps them for a minute while there is no link. Not for ever, as
-	// the clock of a node may go back when it loses power.
-	straggling = 70_000
+	// lateCopyWindow is how long, in milliseconds, live copies of replayed messages can still
+	// arrive. A peer buffers messages for a minute while its link is down. The window is finite
+	// because a node's clock may go back after a power loss.
+	lateCopyWindow = 70_000
+	// lowDiskPause is the retry interval of a replay that is waiting for free disk space.
+	lowDiskPause = 250 * time.Millisecond
 )
 
-// rewindTo says where it begins.
-func (r *historyRewind) rewindTo(since int64) {
-	r.phase, r.cursor, r.position = betweenRounds, history.NewCursor(routed(r.s.Filter), since), since
-}
-
-// begin says which subscription the session has for it. The next pump goes on.
-func (r *historyRewind) begin(s *subscription) {
-	if r.s = s; r.phase < isLive {
-		x := owner(s).gets()
+// attach binds the replay to the session's subscription s and adds it to the client's unfinished or
+// interrupted replays. The caller must hold the client's mutex, unless the client is not registered
+// yet.
+func (r *historyRewind) attach(s *subscription) {
+	r.s, r.qos = s, s.QoS
+	x := owner(s).ensureRare()
+	if r.phase < isLive {
 		x.rewinding = append(x.rewinding, r)
+	} else if r.Missed != nil {
+		x.interrupted = append(x.interrupted, r)
 	}
 }
 
-// endRewind ends what a subscription is still to get of the past. The caller holds c.mu.
-func (c *Client) endRewind(s *subscription) {
-	list := c.has().rewinding
-	if i := slices.IndexFunc(list, func(r *historyRewind) bool { return r.s == s }); i >= 0 {
-		list[i].leave(isOver)
+// beginReplay starts the replay r that a SUBSCRIBE asked for, and returns the replay that serves
+// the subscription. s is the subscription in the session; replaced is true if it existed before.
+// The caller holds c.mu.
+func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, replaced bool) *historyRewind {
+	if old := c.findReplay(s); old != nil && old.canRestart() {
+		old.restart(r.Since)
+		s.More = &session.RareSubOptions{Source: old}
+		return old
+	}
+	c.finishReplay(w, s)
+	r.replaced = replaced
+	r.attach(s)
+	r.requestBoundary(w)
+	return r
+}
+
+// canRestart reports whether a repeated SUBSCRIBE can restart this replay with its existing
+// boundary. That requires that all QoS 1 and 2 messages after the boundary are still in the
+// session. The client then receives none of them twice.
+func (r *historyRewind) canRestart() bool {
+	return r.phase < draining && !r.OnlyQoS0 && !r.Overflowed && r.qos == r.s.QoS
+}
+
+// restart starts the replay over from since, a time on the node's clock.
+func (r *historyRewind) restart(since int64) {
+	r.stopReading()
+	r.Since, r.After = since, history.MessagePosition{}
+	if r.phase != awaitingBoundary {
+		r.openCursor()
 	}
 }
 
-// leave takes it out of the line of its client.
-func (r *historyRewind) leave(next historyRewindPhase) {
+// openCursor creates the history cursor at the replay's current position.
+func (r *historyRewind) openCursor() {
+	r.phase, r.cursor = inRound, history.NewCursor(routingFilter(r.s.Filter), r.Since)
+	r.cursor.ResumeAfter(r.After)
+	if r.OnlyQoS0 {
+		r.phase = betweenRounds
+	} else {
+		r.cursor.EndAt(r.Boundary)
+	}
+}
+
+// stopReading discards the current page and cancels any read in progress.
+func (r *historyRewind) stopReading() {
 	if r.cancel != nil {
 		r.cancel()
 	}
-	r.letGo(len(r.held))
-	r.phase, r.cursor, r.page = next, nil, nil
-	x := owner(r.s).gets()
-	x.rewinding = slices.DeleteFunc(x.rewinding, func(o *historyRewind) bool { return o == r })
+	r.cancel, r.cursor, r.page = nil, nil, nil
 }
 
-// arrive takes a message that is published, in place of the session, and ends what deliverToClient
-// has begun.
-func (r *historyRewind) arrive(w *Worker, m *message.Message) {
-	c := owner(r.s)
-	if d := c.durable; d != nil {
-		d.blob = nil // it may have another topic
-		defer func() { d.waiter, d.place = nil, nil }()
-	}
-	size, most := m.Size()+heldOverhead, maxHeld
-	if r.b.past.held.Load() > maxAllHeld {
-		most = leastHeld
-	}
-	switch room := c.link != nil && r.bytes < most; {
-	case r.phase == isLive:
-		r.sendLive(w, m)
-	case r.holding && room:
-		r.held, r.bytes = append(r.held, m.Keep()), r.bytes+size
-		r.b.past.held.Add(int64(size))
-	case r.phase == draining: // the client does not keep up, and fares as others then
-		for _, old := range r.held {
-			r.sendLive(w, old)
+// findReplay returns the unfinished replay of a subscription, or nil. The caller holds c.mu.
+func (c *Client) findReplay(s *subscription) *historyRewind {
+	for _, r := range c.readRare().rewinding {
+		if r.s == s {
+			return r
 		}
-		r.goLive(w)
-		r.sendLive(w, m)
-	default:
-		r.holding = false
-		r.letGo(len(r.held))
+	}
+	return nil
+}
+
+// finishReplay ends the replay of a subscription that the client has removed or replaced. The live
+// messages that the replay has buffered are still delivered (MQTT 5.0, section 3.10.4). The caller
+// must hold c.mu.
+func (c *Client) finishReplay(w *Worker, s *subscription) {
+	if r := c.findReplay(s); r != nil {
+		r.flushHeld(w)
+		r.finish(isOver)
+		r.schedule()
 	}
 }
 
-// letGo releases the first n that are held.
-func (r *historyRewind) letGo(n int) {
-	size := 0
-	for _, m := range r.held[:n] {
-		size += m.Size() + heldOverhead
-		m.Release()
+// abortReplay ends the replay of a subscription whose session ends or leaves this node. The caller
+// holds c.mu.
+func (c *Client) abortReplay(s *subscription) {
+	if r := c.findReplay(s); r != nil {
+		r.reportHeldLost()
+		r.finish(isAborted)
 	}
-	clear(r.held[:n])
-	if r.held, r.bytes = r.held[n:], r.bytes-size; len(r.held) == 0 {
-		r.held = nil
-	}
-	r.b.past.held.Add(int64(-size))
 }
 
-// rewindBytes is the memory of what is read or held for the client. The caller holds c.mu.
+// finish removes the replay from the client's unfinished replays, releases its held messages and
+// sets its final phase.
+func (r *historyRewind) finish(next historyRewindPhase) {
+	r.stopReading()
+	r.releaseHeld(len(r.held))
+	r.phase, r.holding = next, false
+	c := owner(r.s)
+	x := c.ensureRare()
+	x.rewinding = slices.DeleteFunc(x.rewinding, func(o *historyRewind) bool { return o == r })
+	if next != isAborted { // an aborted replay continues on the next shard owner, so keep deferring
+		c.resumeDeferred()
+	}
+}
+
+// defersLive reports whether live QoS 1 and 2 messages must wait for this replay.
+func (r *historyRewind) defersLive() bool {
+	return (r.phase < isLive || r.phase == isAborted) && !r.OnlyQoS0
+}
+
+// resumeDeferred lets the session send the live messages that it has deferred, unless they must
+// still wait for a replay. The caller must hold c.mu.
+func (c *Client) resumeDeferred() {
+	if !slices.ContainsFunc(c.readRare().rewinding, (*historyRewind).defersLive) {
+		c.sess.Resume()
+	}
+}
+
+// interrupt abandons the rest of the replay and sends the client a gap notice. The client must be
+// connected.
+func (r *historyRewind) interrupt(w *Worker) {
+	c := owner(r.s)
+	r.Missed = &history.Gap{Since: max(r.Since, r.After.Time), Until: w.turn.Now() + 1, Why: history.Interrupted}
+	r.notified = c.activeConn
+	c.ensureRare().interrupted = append(c.readRare().interrupted, r)
+	r.sendGap(w, *r.Missed)
+	r.goLive(w)
+}
+
+// repeatGapNotices reports each interrupted replay once more, on the client's next connection: a
+// client that was too slow for the replay may never have read the first notice. The caller holds
+// c.mu.
+func (c *Client) repeatGapNotices(w *Worker) {
+	x := c.ensureRare()
+	x.interrupted = slices.DeleteFunc(x.interrupted, func(r *historyRewind) bool {
+		if c.sess.Subscription(r.s.Filter) != r.s || rewindOf(r.s) != r {
+			return true
+		}
+		if c.activeConn == nil || c.activeConn == r.notified {
+			return false
+		}
+		r.sendGap(w, *r.Missed)
+		r.Missed, r.notified = nil, nil
+		r.storeBookmark()
+		return true
+	})
+}
+
+// rewindBytes returns the memory that the client's replays use for history pages and buffered live
+// messages, in bytes. The caller must hold c.mu.
 func (c *Client) rewindBytes() (n int) {
-	for _, r := range c.has().rewinding {
+	for _, r := range c.readRare().rewinding {
 		if n += r.bytes; r.page != nil {
 			for i := range r.page.List {
 				n += len(r.page.List[i].Payload) + heldOverhead
@@ -163,36 +250,36 @@ func (c *Client) rewindBytes() (n int) {
 	return n
 }
 
-// catchUp goes on with the subscription whose turn it is, as far as the client takes it. The caller
-// holds c.mu.
+// catchUp continues the client's first unfinished replay for as long as the client can accept
+// messages. The caller must hold c.mu.
 func (c *Client) catchUp(w *Worker) {
-	list := c.has().rewinding
-	if len(list) == 0 || c.link == nil {
+	list := c.readRare().rewinding
+	if len(list) == 0 || c.activeConn == nil {
 		return
 	}
 	switch r := list[0]; {
+	case r.phase == awaitingBoundary:
 	case r.phase == draining:
-		r.drain(w)
+		r.drainHeld(w)
 	case r.page != nil:
 		r.sendPage(w)
 	case r.cancel == nil:
-		if r.phase == betweenRounds {
+		// Buffer live QoS 0 messages again, so that this pass over the history can be the last.
+		if r.phase == betweenRounds || r.b.history.source == nil {
 			r.phase, r.holding = inRound, true
 		}
-		ctx, cancel := context.WithCancel(r.b.past.ctx)
+		ctx, cancel := context.WithCancel(r.b.history.ctx)
 		r.cancel = cancel
-		go r.read(ctx, r.cursor) // ends with the page, the subscription or the node
-	}
-	if c.durable != nil {
-		w.MarkDirty()
+		// Exits when the page is read, the replay ends or the broker stops.
+		go r.readPage(ctx, r.cursor)
 	}
 }
 
-// read fetches the next page.
-func (r *historyRewind) read(ctx context.Context, cursor *history.Cursor) {
-	past := &r.b.past
+// readPage fetches the next page and schedules its delivery.
+func (r *historyRewind) readPage(ctx context.Context, cursor *history.Cursor) {
+	past := &r.b.history
 	page := &history.Page{Gaps: []history.Gap{{Since: cursor.Position(), Until: r.b.clock.Now(), Why: history.Unreadable}}}
-	if past.source != nil { // else it was turned off while the session was stored
+	if past.source != nil { // nil if the history was disabled after the session was stored
 		select {
 		case past.readers <- struct{}{}:
 		case <-ctx.Done():
@@ -204,152 +291,188 @@ func (r *historyRewind) read(ctx context.Context, cursor *history.Cursor) {
 	c := owner(r.s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r.cancel()
-	if r.cancel = nil; r.phase != isOver && !r.b.closing.Load() {
-		r.page = page
-		r.later()
+	if ctx.Err() != nil || r.b.closing.Load() {
+		return
 	}
+	r.cancel()
+	for _, g := range r.gaps {
+		if i := slices.IndexFunc(page.Gaps, func(x history.Gap) bool { return x.Why == g.Why }); i >= 0 {
+			page.Gaps[i].Since, page.Gaps[i].Until = min(page.Gaps[i].Since, g.Since), max(page.Gaps[i].Until, g.Until)
+		} else {
+			page.Gaps = append(page.Gaps, g)
+		}
+	}
+	r.cancel, r.page, r.gaps = nil, page, nil
+	r.schedule()
 }
 
-// later has the client's loop go on.
-func (r *historyRewind) later() {
+// schedule posts a task to the client's event loop that continues the replays and sends the
+// messages that the session no longer defers.
+func (r *historyRewind) schedule() {
 	if !r.posted {
 		r.posted = true
 		r.b.Post(owner(r.s), r)
 	}
 }
 
-// Mail implements netpoll.Mail.
-func (r *historyRewind) Mail(t *netpoll.Turn) {
+// RunTask implements netpoll.Task.
+func (r *historyRewind) RunTask(t *netpoll.Turn) {
 	c := owner(r.s)
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	r.posted = false
-	c.catchUp(r.b.worker(t))
+	l := c.activeConn
+	moved := l != nil && l.conn.Loop() != t.Loop()
+	r.posted = moved
+	c.mu.Unlock()
+	switch {
+	case moved:
+		l.conn.Loop().Post(r)
+	case l != nil && l.state == connLive && l.client == c:
+		l.pump(r.b.worker(t))
+	}
 }
 
-// sendPage sends a step of the page. Where the client takes no more, Drained or an acknowledgement
-// goes on.
+// sendPage sends up to rewindStep messages of the current page. If the client cannot accept more,
+// the replay resumes when its outbound buffer drains or it sends an acknowledgement.
 func (r *historyRewind) sendPage(w *Worker) {
-	for p, n := r.page, 0; len(p.Gaps)+len(p.List) > 0; n++ {
-		switch {
-		case n == rewindStep:
-			r.later()
-			return
-		case !r.writable(w):
-			return
-		case len(p.Gaps) > 0:
+	p, before := r.page, r.After
+	n := 0
+	for ; n < rewindStep && len(p.Gaps)+len(p.List) > 0 && r.writable(w); n++ {
+		if len(p.Gaps) > 0 {
 			r.sendGap(w, p.Gaps[0])
 			p.Gaps = p.Gaps[1:]
-		case r.sendPast(w, &p.List[0]):
+		} else if r.replayMessage(w, &p.List[0]) {
 			p.List = p.List[1:]
-		default:
-			return
+		} else {
+			break
 		}
 	}
-	if !r.page.More {
-		r.endRound(w)
+	done := len(p.Gaps)+len(p.List) == 0
+	if done {
+		if r.page = nil; !p.More {
+			r.endRound(w)
+		}
 	}
-	r.page, r.position = nil, r.cursor.Position()
-	r.store()
-	r.later()
+	if done || r.After != before {
+		r.storeBookmark()
+	}
+	if done || n == rewindStep {
+		r.schedule()
+	}
 }
 
 func (r *historyRewind) writable(w *Worker) bool {
 	c := owner(r.s)
-	return w.Ready(c) && c.link.conn.Backlog() <= replayBacklog
+	return w.Ready(c) && c.activeConn.conn.Backlog() <= replayBacklog
 }
 
-// endRound follows the last page before a cut.
+// endRound is called after the last page of a pass over the history. It starts sending the buffered
+// live messages, or schedules another pass if live QoS 0 messages were dropped.
 func (r *historyRewind) endRound(w *Worker) {
-	if r.had, r.hadUntil = r.cursor.Had(), math.MaxInt64; r.holding {
+	if r.OnlyQoS0 {
+		r.roundEnd, r.roundEndUntil = r.cursor.Covered(), w.turn.Awake()+lateCopyWindow
+		r.filterHeld(func(h *heldMessage) bool { return !h.own || !r.roundEnd.Covers(h.m.Stamp) })
+	}
+	if r.holding {
 		r.phase = draining
 		return
 	}
-	r.phase = betweenRounds
-	list := owner(r.s).has().rewinding // it may never catch up, and others have their turn
+	r.phase, r.OnlyQoS0 = betweenRounds, true
+	r.Since, r.After = r.cursor.Position(), history.MessagePosition{}
+	c := owner(r.s)
+	c.resumeDeferred()
+	// Move this replay to the end, so that it cannot starve the others.
+	list := c.readRare().rewinding
 	copy(list, list[1:])
 	list[len(list)-1] = r
 }
 
-// drain sends a step of what was held. None of it is to be dropped for lack of room.
-func (r *historyRewind) drain(w *Worker) {
-	s, n := &owner(r.s).sess, 0
-	for ; n < min(len(r.held), rewindStep) && r.writable(w); n++ {
-		if _, waiting := s.Outgoing(); s.Room() == 0 && waiting >= min(rewindStep, s.Limits().MaxQueued/2) {
-			break
-		}
-		r.sendLive(w, r.held[n])
-	}
-	if r.letGo(n); len(r.held) == 0 {
-		r.goLive(w)
-	} else if n == rewindStep {
-		r.later()
-	}
-}
-
+// goLive ends the replay. All buffered live messages are passed to the session at once, even if the
+// client is slow.
 func (r *historyRewind) goLive(w *Worker) {
-	r.holding, r.hadUntil = false, w.turn.Awake()+straggling
-	r.leave(isLive)
-	r.store()
-	r.later() // the next one has its turn
+	r.flushHeld(w)
+	r.finish(isLive)
+	r.storeBookmark()
+	r.schedule()
+	w.MarkDirty()
 }
 
-// store has a durable session know how far the subscription is, behind the messages that it has
-// been given.
-func (r *historyRewind) store() {
-	if d := owner(r.s).durable; d != nil && !d.ending {
-		d.shard.Subscribe(sessionstore.CommitWaiters{}, d.sid, r.s.Filter, &r.s.SubOptions, r.bookmark())
+// shouldReplay reports whether a message from the history belongs to the current round and the
+// client may receive it.
+func (r *historyRewind) shouldReplay(old *history.PastMessage) bool {
+	c := owner(r.s)
+	// Check the boundary again. The cursor uses a copy of it, and precedesBoundary may have moved
+	// it since.
+	if live := old.Time >= r.Boundary.At(old.Node); live != r.OnlyQoS0 || live && min(old.QoS, r.s.QoS) > 0 {
+		return false
 	}
+	return !(r.s.NoLocal && old.Client == c.id()) && c.mayReceiveReplayed(r.s, []byte(old.Topic))
 }
 
-// sendLive gives the session a message that came by the router, unless it came by the log too.
-func (r *historyRewind) sendLive(w *Worker, m *message.Message) {
-	if r.had != nil && w.turn.Awake() > r.hadUntil {
-		r.had = nil
-	}
-	// rights may have changed while it was held
-	if r.had.Covers(m.Stamp) || r.s.Reach != session.ReachAll && !owner(r.s).mayHave(r.s.Reach, m.Topic) {
-		return
-	}
-	if r.prefix != "" {
-		m = &message.Message{
-			Topic: append([]byte(r.prefix), m.Topic...), Props: m.Props, Payload: m.Payload,
-			Expires: m.Expires, Sender: m.Sender, Stamp: m.Stamp, QoS: m.QoS, Retain: m.Retain,
-		}
-		defer m.Return()
-	}
-	r.send(w, m, false)
-}
-
-// sendPast gives the session a message of the log, marked as old; false: it has no room now.
-func (r *historyRewind) sendPast(w *Worker, old *history.PastMessage) bool {
-	c, name := owner(r.s), []byte(r.prefix+old.Topic)
-	if r.s.NoLocal && old.Client == c.id() || !c.mayHavePast(r.s, name[len(r.prefix):]) {
+// replayMessage sends a message from the history, marked as replayed, and advances the replay. It
+// returns false if the client cannot accept the message now or the session store is full.
+func (r *historyRewind) replayMessage(w *Worker, old *history.PastMessage) (passed bool) {
+	if !r.shouldReplay(old) {
+		r.After = old.MessagePosition
 		return true
 	}
+	c, o := owner(r.s), r.s.SubOptions
+	o.More, o.Retained = nil, true
 	props := mqtt.UserProperties(nil).Append(history.TimeProperty, strconv.FormatInt(r.b.clock.Date(old.Time).UnixMilli(), 10))
-	m := &message.Message{Topic: name, Props: append(props, old.Props...), Payload: old.Payload, QoS: old.QoS}
+	m := &message.Message{Topic: []byte(r.prefix + old.Topic), Props: append(props, old.Props...), Payload: old.Payload, QoS: old.QoS}
 	defer m.Return()
-	return r.send(w, m, true)
+	send := func() {
+		d := c.sess.DeliverAhead(w.turn.Now(), m, &o, true)
+		if passed = d.Reason != session.NoRoom && d.Reason != session.ClientOffline; passed {
+			w.Send(c, m, &d)
+			r.After = old.MessagePosition
+			if r.Sent == nil {
+				r.Sent = history.NodeTimes{}
+			}
+			r.Sent[old.Node] = old.Time + 1
+		}
+	}
+	if c.durable == nil || min(m.QoS, o.QoS) < 2 {
+		send()
+		return passed
+	}
+	if r.b.sessions.Full() { // the session must store the message before it sends it
+		r.retryLater()
+		return false
+	}
+	// Store the message and the replay's progress atomically. A crash between the two would deliver
+	// the message twice.
+	c.durable.shard.Atomically(m, func() bool {
+		if send(); passed {
+			r.storeBookmark()
+		}
+		return passed
+	})
+	return passed
 }
 
-// sendGap tells the client that something may be missing, whatever it subscribes to.
+// retryLater continues the replay after lowDiskPause.
+func (r *historyRewind) retryLater() {
+	if r.retrying {
+		return
+	}
+	r.retrying = true
+	c := owner(r.s)
+	time.AfterFunc(lowDiskPause, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if r.retrying = false; r.phase < isLive && !r.b.closing.Load() {
+			r.schedule()
+		}
+	})
+}
+
+// sendGap notifies the connected client that messages may be missing. The notice needs no
+// subscription, and is written even if the client is not reading.
 func (r *historyRewind) sendGap(w *Worker, g history.Gap) {
 	date := func(t int64) time.Time { return r.b.clock.Date(t).UTC() }
 	notice := history.GapNotice{Filter: r.s.Filter, Since: date(g.Since), Until: date(g.Until), Cause: g.Why, Detail: g.Why.Explain()}
-	text, _ := json.Marshal(notice) // times and strings
-	r.send(w, &message.Message{Topic: []byte(history.GapTopic), Payload: text}, false)
-}
-
-// send gives a message to the session; false: it is an old one, which does not wait there.
-func (r *historyRewind) send(w *Worker, m *message.Message, old bool) bool {
-	c, o := owner(r.s), r.s.SubOptions
-	o.More, o.Retained = nil, old
-	d := c.sess.Deliver(w.turn.Now(), m, &o, w.Ready(c))
-	if old && (d.Reason == session.NoRoom || d.Reason == session.NotHere || d.Reason == session.NotReady) {
-		return false
-	}
+	text, _ := json.Marshal(notice) // marshaling times and strings cannot fail
+	c, m := owner(r.s), &message.Message{Topic: []byte(history.GapTopic), Payload: text}
+	d := c.sess.Deliver(w.turn.Now(), m, &session.SubOptions{ID: r.s.ID}, true)
 	w.Send(c, m, &d)
-	return true
 }

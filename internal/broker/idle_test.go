@@ -8,13 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// What an idle client costs of the heap, on the broker's side: connection, link, client, session,
-// place in the registry. 330 bytes of resident memory are the aim, and 500 with a subscription:
-// the limits fail when one of the objects grows into the next size class.
+// TestIdleClientBytes measures the broker's heap use per idle client: socket, Connection, Client,
+// session and registry entry. The target is 330 bytes of resident memory, or 500 with a
+// subscription. The test fails if one of the objects grows into the next size class.
 func TestIdleClientBytes(t *testing.T) {
 	const clients = 8000
 	dialed := dialedBytes(t)
@@ -26,7 +26,7 @@ func TestIdleClientBytes(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, nil)
 			conns := make([]net.Conn, 0, clients)
-			for i := range 32 { // both loops have made their arenas
+			for i := range 32 { // warm up, so that both event loops have allocated their arenas
 				r.dial(t, mqtt.V311, fmt.Sprint("warm-up-", i), nil).subscribe("warm/up", 0)
 			}
 			before := liveHeap()
@@ -72,8 +72,8 @@ func TestIdleClientBytes(t *testing.T) {
 	}
 }
 
-// dialedBytes is what a dialed connection of this test costs itself. What earlier tests let go
-// meanwhile makes it look smaller, so the greatest of some figures is right.
+// dialedBytes returns the heap cost of the test's own end of a connection. Memory freed by earlier
+// tests can lower a measurement, so it returns the maximum of several.
 func dialedBytes(t *testing.T) (most int) {
 	const n = 500
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -108,24 +108,24 @@ func liveHeap() uint64 {
 	return m.HeapAlloc
 }
 
-// What a client leaves behind as it connects lies in memory until the heap has doubled: one that
-// nobody listens for, and that has no name, leaves nothing.
-func TestConnectLeavesLittle(t *testing.T) {
+// Garbage from connecting stays in memory until the heap has doubled, so an anonymous client whose
+// connect event has no subscribers must produce almost none.
+func TestConnectProducesLittleGarbage(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.SysInterval = time.Hour })
 	r.dial(t, mqtt.V311, "c", nil)
 	done := make(chan struct{})
 	r.clients.each(func(c *Client) {
 		c.mu.Lock()
-		l := c.link
+		l := c.activeConn
 		c.mu.Unlock()
 		l.Post(mailFunc(func(turn *netpoll.Turn) {
 			defer close(done)
 			w := r.worker(turn)
-			pending := &pendingConnect{assigned: "c", recalled: true}
+			pending := &pendingConnect{assigned: "c", cachedLogin: true}
 			left := testing.AllocsPerRun(5000, func() {
-				l.introduce(w, pending)
-				l.identity(w, pending)
-				l.tellConnected(w, c, false)
+				l.prepareIdentity(w, pending)
+				l.finalizeIdentity(w, pending)
+				l.publishConnectedEvent(w, c, false)
 			})
 			if left > 0 {
 				t.Errorf("%g objects of garbage", left)
@@ -135,28 +135,31 @@ func TestConnectLeavesLittle(t *testing.T) {
 	<-done
 }
 
-// openDoor is an Access that lets everybody do everything, and knows it by heart.
-type openDoor struct{}
+// allowAllAccess is an Access that allows everything without blocking.
+type allowAllAccess struct{}
 
-func (openDoor) Connect(context.Context, *ClientIdentity, []byte) (Rights, error) { return nil, nil }
-func (openDoor) Recall(*ClientIdentity, []byte) (Rights, bool, error)             { return nil, true, nil }
+func (allowAllAccess) Connect(context.Context, *ClientIdentity, []byte) (Rights, error) {
+	return nil, nil
+}
+func (allowAllAccess) Recall(*ClientIdentity, []byte) (Rights, bool, error) { return nil, true, nil }
 
-// A client allocates what it keeps and nothing else. It comes and goes on one connection here.
-func TestAllocationsOfAVisit(t *testing.T) {
+// Connecting and disconnecting allocates only the client's long-lived objects. The test reuses one
+// connection.
+func TestConnectDisconnectAllocations(t *testing.T) {
 	const (
-		connecting  = 2 // the client, its identifier
-		subscribing = 3 // the subscription, its filter, its node of the router
+		connecting  = 2 // the Client and its identifier
+		subscribing = 3 // the subscription, its filter and its router node
 		leaving     = 1 // when the session ends
 	)
-	r := newRig(t, func(o *Options) { o.Access, o.SysInterval = openDoor{}, time.Hour })
+	r := newRig(t, func(o *Options) { o.Access, o.SysInterval = allowAllAccess{}, time.Hour })
 	r.dial(t, mqtt.V311, "host", nil)
 	packets := (&mqtt.Connect{Version: mqtt.V311, CleanStart: true, KeepAlive: 60, ClientID: []byte("visitor")}).Append(nil, mqtt.V311)
 	packets = (&mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("a/b")}}}).Append(packets, mqtt.V311)
 	r.onLoop("host", func(l *Connection, turn *netpoll.Turn) {
-		// so many that what other goroutines allocate meanwhile does not count
+		// Use many runs, so that allocations by other goroutines average out.
 		got := testing.AllocsPerRun(5000, func() {
 			l.detach(r.worker(turn))
-			l.state = linkNew
+			l.state = connNew
 			if n, err := l.Data(turn, packets); n != len(packets) || err != nil || !l.Live() {
 				t.Errorf("%d bytes were taken: %v", n, err)
 			}

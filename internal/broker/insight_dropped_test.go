@@ -5,13 +5,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// Who does not get messages is named, with the limit that it has met.
-func TestLossesAreNamed(t *testing.T) {
+// The drop report names the client that lost messages and the limit that it reached.
+func TestDropReportNamesClientAndLimit(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.Session.MaxQueued = 10 })
-	slow := r.staying(t, "slow", 1)
+	slow := r.persistentClient(t, "slow", 1)
 	slow.subscribe("heat", 1)
 	publish := func(bytes, times int) {
 		t.Helper()
@@ -21,9 +21,9 @@ func TestLossesAreNamed(t *testing.T) {
 			}
 		}
 	}
-	publish(1000, 16) // one is in flight, ten wait
+	publish(1000, 16) // one message is in flight, ten are queued, five are dropped
 	list := r.Refusals("slow", netip.Addr{}, 10)
-	if len(list) != 1 || list[0].What != MessagesDropped || list[0].Times != 5 || list[0].About != "heat" || !strings.Contains(list[0].Why, "10 messages wait for it, its limit") {
+	if len(list) != 1 || list[0].What != MessagesDropped || list[0].Times != 5 || list[0].About != "heat" || !strings.Contains(list[0].Why, "10 messages are queued, which is the limit") {
 		t.Errorf("%+v", list)
 	}
 }

@@ -3,57 +3,88 @@ package broker
 import (
 	"bytes"
 	"encoding/json"
+	"net"
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/logging"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Who connects and goes is told on $SYS/broker/clients/<client identifier>/connected and
-// /disconnected, to whoever may subscribe to that. Nothing is encoded unless somebody does.
+// ConnectionEvent describes a client's connect or disconnect for Options.OnConnectionEvent.
+type ConnectionEvent struct {
+	Time                     time.Time
+	ClientID, User, Listener string
+	Remote                   net.Addr // nil if the address is no longer known
+	Version                  mqtt.Version
+	Connected                bool                    // false for a disconnect
+	Resumed                  bool                    // whether a connect resumed a session
+	Cause                    session.DisconnectCause // the cause of a disconnect
+}
+
+// reportConnection completes e and passes it to Options.OnConnectionEvent. The caller must hold the
+// client's mutex, which orders the events of successive connections.
+func (c *Connection) reportConnection(w *Worker, client *Client, e ConnectionEvent) {
+	report := c.b.o.OnConnectionEvent
+	if report == nil {
+		return
+	}
+	e.Time, e.ClientID, e.User = c.b.clock.Date(w.turn.Now()), client.id(), client.user()
+	e.Listener, e.Remote, e.Version = c.listener, c.conn.RemoteAddr(), c.version
+	if who := client.readRare().identity; e.Remote == nil && who != nil {
+		e.Remote = who.Remote
+	}
+	report(e)
+}
+
+// Client connects and disconnects are published to $SYS/broker/clients/<client
+// identifier>/connected and /disconnected. An event is encoded only if its topic has a subscriber.
 
 // clientEvent is the payload that announces a client's connect or disconnect.
 type clientEvent struct {
 	Client string `json:"client"`
 	User   string `json:"user,omitempty"`
-	// nobody knows that of a lost client without a user any more
+	// Address may be empty when an anonymous client has lost its connection, because the address is
+	// then no longer available.
 	Address  string `json:"address,omitempty"`
 	Listener string `json:"listener"`
 	Node     string `json:"node,omitempty"`
 	Time     string `json:"time"`
 	Protocol string `json:"protocol,omitempty"`
-	Resumed  *bool  `json:"resumed,omitempty"` // whether the session is one from before
-	Reason   string `json:"reason,omitempty"`  // why the connection has ended
+	Resumed  *bool  `json:"resumed,omitempty"` // whether an existing session was resumed
+	Reason   string `json:"reason,omitempty"`  // cause of the disconnect
 }
 
-// asLevel has a client identifier be one level of a topic, whatever is in it.
-var asLevel = strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23")
+// topicLevelEscaper escapes a client identifier so that it forms exactly one topic level.
+var topicLevelEscaper = strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23")
 
-// tellConnected tells that a client has connected.
-func (c *Connection) tellConnected(w *Worker, client *Client, resumed bool) {
-	if name := c.heard(w, client, "/connected"); name != nil {
-		c.tell(w, client, name, client.has().who, &clientEvent{Protocol: c.version.String(), Resumed: new(resumed)})
+// publishConnectedEvent publishes the client's "connected" event if it has subscribers.
+func (c *Connection) publishConnectedEvent(w *Worker, client *Client, resumed bool) {
+	if name := c.subscribedEventTopic(w, client, "/connected"); name != nil {
+		c.publishClientEvent(w, client, name, client.readRare().identity, &clientEvent{Protocol: c.version.String(), Resumed: new(resumed)})
 	}
 }
 
-// tellDisconnected tells that it has gone. who is whom it had logged in as.
-func (c *Connection) tellDisconnected(w *Worker, client *Client, who *ClientIdentity, why session.DisconnectCause) {
-	if name := c.heard(w, client, "/disconnected"); name != nil {
-		c.tell(w, client, name, who, &clientEvent{Reason: why.String()})
+// publishDisconnectedEvent publishes the client's "disconnected" event if it has subscribers. The
+// who argument is the identity that the client authenticated as.
+func (c *Connection) publishDisconnectedEvent(w *Worker, client *Client, who *ClientIdentity, why session.DisconnectCause) {
+	if name := c.subscribedEventTopic(w, client, "/disconnected"); name != nil {
+		c.publishClientEvent(w, client, name, who, &clientEvent{Reason: why.String()})
 	}
 }
 
-// heard gives the topic on which something is told of a client; nil: nobody subscribes to it. Then
-// it leaves no garbage, which would be a third of what idle clients take until it is collected.
-func (c *Connection) heard(w *Worker, client *Client, what string) []byte {
+// subscribedEventTopic returns the topic for a client event, or nil if the topic has no subscribers
+// or $SYS is disabled. It does not allocate when it returns nil. An allocation per CONNECT would
+// raise the memory use of idle clients by a third until the next garbage collection.
+func (c *Connection) subscribedEventTopic(w *Worker, client *Client, what string) []byte {
 	if c.b.o.SysInterval == 0 {
 		return nil
 	}
 	e := &w.events
-	e.name = append(append(append(e.name[:0], "$SYS/broker/clients/"...), asLevel.Replace(client.id())...), what...)
+	e.name = append(append(append(e.name[:0], "$SYS/broker/clients/"...), topicLevelEscaper.Replace(client.id())...), what...)
 	w.b.router.Match(e.name, &e.to)
 	heard := len(e.to.Sets)+len(e.to.Groups) > 0
 	e.to.Reset()
@@ -69,7 +100,7 @@ type eventSubscriberScratch struct {
 	to   topic.Matches[subscription]
 }
 
-func (c *Connection) tell(w *Worker, client *Client, name []byte, who *ClientIdentity, e *clientEvent) {
+func (c *Connection) publishClientEvent(w *Worker, client *Client, name []byte, who *ClientIdentity, e *clientEvent) {
 	e.Client, e.Listener, e.Node = client.id(), c.listener, c.b.o.Node
 	at := c.conn.RemoteAddr()
 	if at == nil && who != nil {
@@ -84,8 +115,8 @@ func (c *Connection) tell(w *Worker, client *Client, name []byte, who *ClientIde
 	}
 	text, err := json.Marshal(e)
 	if err != nil {
-		panic(err) // it is text
+		panic(err) // cannot happen: the event holds only strings and a bool
 	}
-	// it is not retained
+	// Only retained messages can fail to publish, and this one is not retained.
 	_, _ = w.Begin(&message.Message{Topic: name, Payload: text, QoS: 1}).publish()
 }

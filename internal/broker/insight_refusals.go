@@ -9,16 +9,19 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// refusalTracker remembers who was refused. Clients come back after it with the same packet, most
-// of them each second and some without any pause, for as long as they run: many do not heed the
-// limits in CONNACK, and 3.1.1 cannot even tell them why. So the log names each once and counts the
-// rest, and who comes too often waits for the answer.
+// refusalTracker counts refusals by client and address.
+//
+// A refused client usually reconnects and sends the same packet again indefinitely, once per second
+// or with no pause at all. Many clients ignore the limits in CONNACK, and MQTT 3.1.1 cannot report
+// a reason. The counts let the broker limit logging of repeated refusals and delay its response to
+// clients that retry too often.
 type refusalTracker struct {
-	patience time.Duration // the longest wait; 0: nobody waits
+	maxDelay time.Duration // maximum response delay; 0 disables delays
 
 	mu struct {
 		sync.Mutex
@@ -26,32 +29,33 @@ type refusalTracker struct {
 	}
 }
 
-// refusedAddress is what an address counts for that clients were refused at.
+// refusedAddress holds the refusal counts and the rate limit state for one client address.
 type refusedAddress struct {
-	last    int64 // time awake, in milliseconds
+	last    int64 // time of the last refusal, in milliseconds of awake time (see package clock)
 	pace    rateLimitState
 	clients map[refusalKey]*refusalCount
 }
 
-// refusalKey is what tells refusals of one origin apart.
+// refusalKey distinguishes the refusals recorded for one address.
 type refusalKey struct {
-	client string // empty: it has not said who it is, or there are too many
-	what   string // of the log
+	client string // empty if the client identifier is unknown or the address has too many entries
+	event  string // log message, such as "publish refused"
 	code   mqtt.ReasonCode
 }
 
 type refusalCount struct {
 	times       uint64
 	pace        rateLimitState
-	first, last int64 // node time
+	first, last int64 // times of the first and the last refusal, on the node's clock
 	about, why  string
 }
 
-// longestNote bounds what is kept of a topic, in bytes; a reason may be twice as long.
-const longestNote = 100
+// maxRecordedTopic is the maximum number of bytes of a topic stored in diagnostic records.
+// Explanations are limited to a small multiple of it.
+const maxRecordedTopic = 100
 
-// clip gives the beginning of a text, with bytes of its own.
-func clip(text string, most int) string {
+// truncateCopy returns a copy of text. Text longer than most bytes is truncated and ends in "...".
+func truncateCopy(text string, most int) string {
 	if len(text) > most {
 		text = strings.ToValidUTF8(text[:most], "") + "..."
 	}
@@ -59,46 +63,54 @@ func clip(text string, most int) string {
 }
 
 const (
-	maxOrigins   = 1000
-	maxRefused   = 64             // of an origin that are told apart; the others count as one
-	refusedAfter = 60 * 60 * 1000 // milliseconds after which an origin begins anew
+	maxOrigins = 1000
+	maxRefused = 64 // entries per address; further refusals share one entry
+	// refusalResetAfter is the idle time after which an address's entries are reset, in
+	// milliseconds.
+	refusalResetAfter = 60 * 60 * 1000
 )
 
-// Who may be refused how often before it waits: one client, and all of an address, behind which
-// there may be thousands.
+// Refusal rates above which responses are delayed, per client and per address. The address rate is
+// higher because thousands of clients can share an address.
 var (
 	clientRate  = rateLimit{every: 5000, burst: 50}
 	addressRate = rateLimit{every: 50, burst: 1000}
 )
 
-// rateLimit is one event each so many milliseconds, and a number of them at once.
+// rateLimit is a token bucket. The every field is the refill interval in milliseconds, and burst is
+// the capacity.
 type rateLimit struct{ every, burst int64 }
 
 // rateLimitState is the state of a rateLimit: the time at which the whole burst is available again.
 type rateLimitState int64
 
-// spend takes one event of the allowance, and gives the milliseconds until it was there.
-func (p *rateLimitState) spend(now int64, a rateLimit, most int64) int64 {
-	*p = min(max(*p, rateLimitState(now))+rateLimitState(a.every), rateLimitState(now+a.burst*a.every+most))
-	return max(0, int64(*p)-now-a.burst*a.every)
+// spend consumes one token and returns the number of milliseconds until that token is available.
+// The most argument caps the result.
+func (s *rateLimitState) spend(now int64, a rateLimit, most int64) int64 {
+	*s = min(max(*s, rateLimitState(now))+rateLimitState(a.every), rateLimitState(now+a.burst*a.every+most))
+	return max(0, int64(*s)-now-a.burst*a.every)
 }
 
-// nodeAndAwakeTime is one moment, as node time and as time awake (see package clock).
+// nodeAndAwakeTime is one instant expressed in both node time and awake time (see package clock).
 type nodeAndAwakeTime struct{ node, awake int64 }
 
 func newRefusalTracker(patience time.Duration) *refusalTracker {
-	r := &refusalTracker{patience: patience}
+	r := &refusalTracker{maxDelay: patience}
 	r.mu.from = make(map[netip.Addr]*refusedAddress)
 	return r
 }
 
-// note counts a refusal, and gives how many there were of its kind. about is a topic or filter, why
-// says more than the code. wait is for how long the answer is to be held back, if it ends a
-// connection, or that of a client which has taken a session over again and again.
-func (r *refusalTracker) note(peer net.Addr, who refusalKey, about, why string, ends bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
+// record counts a refusal and returns the total for its address and key. The about argument is the
+// topic or filter, why is a detailed reason, and ends indicates that the refusal closes the
+// connection.
+//
+// The wait result is how long to delay the response. It can be nonzero only for refusals that close
+// the connection and for repeated session takeovers.
+func (r *refusalTracker) record(peer net.Addr, who refusalKey, about, why string, ends bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
 	now := t.awake
 	if strings.HasPrefix(who.client, assignedPrefix) {
-		who.client = assignedPrefix // a new one each time
+		// Assigned identifiers differ on every connect, so count them together.
+		who.client = assignedPrefix
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -116,14 +128,15 @@ func (r *refusalTracker) note(peer net.Addr, who refusalKey, about, why string, 
 		c.first = t.node
 	}
 	if c.last = t.node; c.about != about || c.why != why {
-		c.about, c.why = clip(about, longestNote), clip(why, 2*longestNote)
+		c.about, c.why = truncateCopy(about, maxRecordedTopic), truncateCopy(why, 2*maxRecordedTopic)
 	}
-	// two clients that think they are one go on like that for ever
+	// Two clients that share an identifier take the session over from each other indefinitely, so
+	// takeovers are rate limited too.
 	fight := who.code == mqtt.SessionTakenOver
 	if !ends && !fight {
 		return c.times, 0
 	}
-	most, ms := r.patience.Milliseconds(), int64(0)
+	most, ms := r.maxDelay.Milliseconds(), int64(0)
 	if ends {
 		ms = o.pace.spend(now, addressRate, most)
 	}
@@ -133,8 +146,8 @@ func (r *refusalTracker) note(peer net.Addr, who refusalKey, about, why string, 
 	return c.times, milliseconds(ms)
 }
 
-// address finds or makes the entry of an address, in place of the one that was quiet longest if
-// there are too many. The caller holds mu.
+// address returns the entry for an address, creating it if necessary. If the table is full, it
+// evicts the least recently used entry. The caller must hold mu.
 func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 	o := r.mu.from[at]
 	if o == nil && len(r.mu.from) >= maxOrigins {
@@ -147,7 +160,7 @@ func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 		}
 		delete(r.mu.from, oldest)
 	}
-	if o == nil || now-o.last > refusedAfter {
+	if o == nil || now-o.last > refusalResetAfter {
 		o = &refusedAddress{clients: make(map[refusalKey]*refusalCount)}
 		r.mu.from[at] = o
 	}
@@ -155,45 +168,51 @@ func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 	return o
 }
 
-// worthSaying tells whether the log has a record for the so-manieth refusal: the first, and then
-// each power of ten.
-func worthSaying(times uint64) bool {
+// shouldLogRefusal reports whether a refusal with the given repeat count is logged. Only the 1st,
+// 10th, 100th and so on are.
+func shouldLogRefusal(times uint64) bool {
 	for times >= 10 && times%10 == 0 {
 		times /= 10
 	}
 	return times == 1
 }
 
-// What a Refusal is if nothing was refused by the broker.
+// Values of Refusal.What for problems other than a request that the broker refused.
 const (
 	TakenOver        = "session taken over"
 	MessagesDropped  = "messages dropped"
-	MessagesRejected = "messages rejected" // by a consumer of a queue
+	MessagesRejected = "messages rejected" // rejected by a queue consumer
 	NotAcknowledged  = "nothing acknowledged"
 )
 
-// Refusal is what went wrong with one client, or with those of an address that sent no valid
-// CONNECT, again and again.
+// Refusal summarizes repeated occurrences of one problem for a client, or for connections from one
+// address that sent no valid CONNECT.
 type Refusal struct {
 	Client      string
-	Address     netip.Addr // of IPv6 the first 64 bits; not valid: a unix socket
-	What        string     // such as "publish refused"
+	Address     netip.Addr // first 64 bits only for IPv6; invalid for a Unix socket
+	What        string     // kind of problem, such as "publish refused"
 	Code        mqtt.ReasonCode
-	About       string // the last topic or filter, its beginning at least
-	Why         string // more than the client is told
+	About       string // most recent topic or filter, possibly truncated
+	Why         string // explanation, more detailed than the one sent to the client
 	Times       uint64
-	First, Last int64 // node time
+	First, Last int64 // times of the first and the last occurrence, on the node's clock
+
+	// Drop and To are the reason and the destination of dropped messages. They are set only if the
+	// What field is MessagesDropped. Client then holds the destination's name.
+	Drop drop.Reason
+	To   drop.Destination
 }
 
-// Rejected notes that a consumer did not take a message of a queue, and what becomes of that.
-func (w *Worker) Rejected(c *Client, topic string, code mqtt.ReasonCode, then string) {
+// RecordRejection records that a consumer rejected a queue message. The then argument describes how
+// the queue handles the message next.
+func (w *Worker) RecordRejection(c *Client, topic string, code mqtt.ReasonCode, then string) {
 	if l := c.connection(); l != nil {
-		w.b.refusals.note(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, then, false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
+		w.b.refusals.record(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, then, false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 	}
 }
 
-// Refusals gives those of a client and of an address, the latest first; "" and the zero address are
-// for all.
+// Refusals returns up to limit refusals and drops for the given client and address, most recent
+// first. An empty client matches all clients, and the zero address matches all addresses.
 func (b *Broker) Refusals(client string, from netip.Addr, limit int) (list []Refusal) {
 	r := b.refusals
 	r.mu.Lock()
@@ -203,14 +222,16 @@ func (b *Broker) Refusals(client string, from netip.Addr, limit int) (list []Ref
 		}
 		for who, c := range o.clients {
 			if client == "" || client == who.client {
-				list = append(list, Refusal{who.client, at, who.what, who.code, c.about, c.why, c.times, c.first, c.last})
+				list = append(list, Refusal{
+					Client: who.client, Address: at, What: who.event, Code: who.code, About: c.about, Why: c.why, Times: c.times, First: c.first, Last: c.last,
+				})
 			}
 		}
 	}
 	r.mu.Unlock()
-	for _, x := range b.lossesOf(client) {
+	for _, x := range b.dropTable.list(client) {
 		if !from.IsValid() || x.Address == from {
-			list = append(list, *x)
+			list = append(list, x)
 		}
 	}
 	slices.SortFunc(list, func(a, b Refusal) int {

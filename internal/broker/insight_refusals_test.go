@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// lines is a log that the test reads.
+// lines captures log output for the test to inspect.
 type lines struct {
 	sync.Mutex
 	strings.Builder
@@ -38,10 +38,10 @@ func (l *lines) with(part string) (found []string) {
 	return found
 }
 
-// A camera does not heed Maximum Packet Size, and sends the same picture each time it is back. The
-// log names it once and then counts; after a while the camera waits for the end of its connection,
-// while its session is over and others are served.
-func TestRefusedAgainAndAgain(t *testing.T) {
+// A camera ignores Maximum Packet Size and resends the same picture after every reconnect. The
+// broker logs the first refusal and counts the rest. Eventually it delays closing the connection,
+// but still ends the session immediately and keeps serving other clients.
+func TestRepeatedRefusalsAreCountedAndDelayed(t *testing.T) {
 	var log lines
 	r := newRig(t, func(o *Options) {
 		o.Session.MaxPacketSize = 1000
@@ -70,8 +70,8 @@ func TestRefusedAgainAndAgain(t *testing.T) {
 			t.Errorf("no %s in %q", want, named[0])
 		}
 	}
-	for range 2 * clientRate.burst { // as if it had gone on
-		r.refusals.note(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"camera", "connection refused", mqtt.PacketTooLarge}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
+	for range 2 * clientRate.burst { // simulate many more refusals
+		r.refusals.record(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"camera", "connection refused", mqtt.PacketTooLarge}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
 	}
 	watcher := r.dial(t, mqtt.V5, "watcher", nil)
 	watcher.subscribe("lost", 0)
@@ -81,20 +81,21 @@ func TestRefusedAgainAndAgain(t *testing.T) {
 	if _, err := held.r.ReadByte(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("who is refused again and again is answered at once: %v", err)
 	}
-	r.dial(t, mqtt.V5, "camera", nil).quiet() // it may be back while it waits
+	// The client can reconnect while its refusal is delayed.
+	r.dial(t, mqtt.V5, "camera", nil).quiet()
 	p := r.open(t, mqtt.V311)
 	p.write([]byte("GET / HTTP/1.1\r\n\r\n"))
-	p.closed() // nor does anybody else wait
+	p.closed() // other connections are refused without delay
 }
 
-// The answer comes when the wait is over, with its code.
-func TestHeldAnswerComes(t *testing.T) {
+// A delayed refusal is sent with its reason code once the delay has passed.
+func TestDelayedRefusalIsSent(t *testing.T) {
 	r := newRig(t, func(o *Options) {
 		o.Access = guard{}
 		o.RefusalDelay = 100 * time.Millisecond
 	})
 	for range 2 * clientRate.burst {
-		r.refusals.note(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"somebody", "connect refused", mqtt.BadUserNameOrPassword}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
+		r.refusals.record(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"somebody", "connect refused", mqtt.BadUserNameOrPassword}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
 	}
 	for _, v := range []mqtt.Version{mqtt.V31, mqtt.V311, mqtt.V5} {
 		begin := time.Now()
@@ -106,11 +107,11 @@ func TestHeldAnswerComes(t *testing.T) {
 	}
 }
 
-func TestRefusalsAreToldApart(t *testing.T) {
+func TestRefusalsAreTrackedSeparately(t *testing.T) {
 	r := newRefusalTracker(time.Second)
 	here, there := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)}, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 2)}
 	note := func(at net.Addr, client string, code mqtt.ReasonCode, now int64) (uint64, time.Duration) {
-		return r.note(at, refusalKey{client, "refused", code}, "", "", true, nodeAndAwakeTime{awake: now})
+		return r.record(at, refusalKey{client, "refused", code}, "", "", true, nodeAndAwakeTime{awake: now})
 	}
 	var times uint64
 	var wait time.Duration
@@ -131,7 +132,7 @@ func TestRefusalsAreToldApart(t *testing.T) {
 		{"another reason", here, "a", mqtt.PacketTooLarge, 0},
 		{"another address", there, "a", mqtt.NotAuthorized, 0},
 		{"a unix socket", &net.UnixAddr{}, "a", mqtt.NotAuthorized, 0},
-		{"after a long time", here, "a", mqtt.NotAuthorized, refusedAfter + 1},
+		{"after a long time", here, "a", mqtt.NotAuthorized, refusalResetAfter + 1},
 	} {
 		if times, wait := note(c.at, c.client, c.code, c.now); times != 1 || wait != 0 {
 			t.Errorf("%s: time %d, waits %v", c.what, times, wait)
@@ -139,12 +140,12 @@ func TestRefusalsAreToldApart(t *testing.T) {
 	}
 }
 
-// Whoever invents identifiers and addresses takes no more memory than so much, and waits as well.
+// Clients that vary their identifiers and addresses use bounded memory and are still delayed.
 func TestRefusalsAreBounded(t *testing.T) {
 	r := newRefusalTracker(time.Second)
 	var wait time.Duration
 	for i := range addressRate.burst + 2 {
-		_, wait = r.note(&net.TCPAddr{IP: net.ParseIP(fmt.Sprintf("2001:db8::%x", i+1))}, refusalKey{client: fmt.Sprint(i)}, "", "", true, nodeAndAwakeTime{awake: 0})
+		_, wait = r.record(&net.TCPAddr{IP: net.ParseIP(fmt.Sprintf("2001:db8::%x", i+1))}, refusalKey{client: fmt.Sprint(i)}, "", "", true, nodeAndAwakeTime{awake: 0})
 	}
 	if wait == 0 {
 		t.Error("a network that is refused under many identifiers does not wait")
@@ -153,16 +154,16 @@ func TestRefusalsAreBounded(t *testing.T) {
 		t.Errorf("its entry is %v", o)
 	}
 	for i := range 2 * maxOrigins {
-		r.note(&net.TCPAddr{IP: net.IPv4(10, 0, byte(i>>8), byte(i))}, refusalKey{}, "", "", true, nodeAndAwakeTime{awake: int64(i)})
+		r.record(&net.TCPAddr{IP: net.IPv4(10, 0, byte(i>>8), byte(i))}, refusalKey{}, "", "", true, nodeAndAwakeTime{awake: int64(i)})
 	}
 	if len(r.mu.from) != maxOrigins || r.mu.from[fairshare.Origin(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 0)})] != nil {
 		t.Errorf("%d addresses, the first one among them", len(r.mu.from))
 	}
 }
 
-// Two clients with one identifier take it from each other for ever. After a while each waits for
-// its turn.
-func TestClientsThatFightAreSlowedDown(t *testing.T) {
+// Two clients with the same identifier take the session over from each other indefinitely.
+// Eventually both are delayed.
+func TestRepeatedTakeoversAreDelayed(t *testing.T) {
 	const delay = 200 * time.Millisecond
 	r := newRig(t, func(o *Options) { o.RefusalDelay = delay })
 	for range clientRate.burst + 1 {

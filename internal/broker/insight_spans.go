@@ -4,15 +4,15 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/telemetry"
+	"github.com/millrace-mq/millrace/internal/platform/telemetry"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Some messages have spans (package telemetry): one from when they come until their publisher has
-// its answer, and one for each client that they are sent to, or are kept for. Nothing here is
-// called on a node without a Tracer.
+// Sampled messages get OpenTelemetry spans (package telemetry): one from receipt until the
+// publisher is acknowledged, and one for each client that the message is sent to or queued for.
+// Spans are created only on a node that has a Tracer.
 
 // openSpan is the telemetry span of a message that has not been acknowledged to its publisher yet.
 type openSpan struct {
@@ -20,8 +20,8 @@ type openSpan struct {
 	telemetry.Span
 }
 
-// mayHaveSpan tells whether a message that is published may be among those: its publisher sent a
-// context, or it is the one in so many others.
+// mayHaveSpan reports whether a published message is a candidate for a span: either it carries a
+// trace context, or sampling selects it.
 func (w *Worker) mayHaveSpan(p *mqtt.Publish) bool {
 	if len(p.Properties.User) > 0 {
 		if _, ok := p.Properties.User.Get(telemetry.Property); ok {
@@ -32,34 +32,35 @@ func (w *Worker) mayHaveSpan(p *mqtt.Publish) bool {
 	return w.unsampled <= 0
 }
 
-// publishWithSpan publishes a message that mayHaveSpan picked, and has it carry its context. Its
-// span ends with the acknowledgement, or at once if there is none.
+// publishWithSpan publishes a message selected by mayHaveSpan and attaches the trace context to it
+// as a user property. The span ends when the message is acknowledged, or immediately for QoS 0.
 func (c *Connection) publishWithSpan(w *Worker, p *mqtt.Publish, in session.PublishVerdict) error {
 	tracer, props := w.b.o.Tracer, &p.Properties
 	its, ok := props.User.Get(telemetry.Property)
 	if !ok {
-		w.unsampled = tracer.Pause()
-		w.rooted = AppendUser(append(w.rooted[:0], props.User...), telemetry.Property, noContext[:])
-		props.User, props.Has = w.rooted, props.Has.With(mqtt.PropUser)
-		its = w.rooted[len(w.rooted)-telemetry.ContextSize:]
+		w.unsampled = tracer.NextSampleGap()
+		w.sampledProps = AppendUser(append(w.sampledProps[:0], props.User...), telemetry.Property, noContext[:])
+		props.User, props.Has = w.sampledProps, props.Has.With(mqtt.PropUser)
+		its = w.sampledProps[len(w.sampledProps)-telemetry.ContextSize:]
 	}
 	span, ok := tracer.Begin(its, !ok, telemetry.MessageAttributes{Client: c.clientID(), Topic: p.Topic, Size: len(p.Payload), QoS: p.QoS})
 	if !ok || in.Ticket == 0 {
-		err := c.publishOn(w, p, in)
+		err := c.publishAuthorized(w, p, in)
 		tracer.End(&span, "")
 		return err
 	}
 	span.Keep()
 	c.client.mu.Lock()
-	r := c.client.gets()
+	r := c.client.ensureRare()
 	r.spans = append(r.spans, openSpan{in.Ticket, span})
 	c.client.mu.Unlock()
-	return c.publishOn(w, p, in)
+	return c.publishAuthorized(w, p, in)
 }
 
 var noContext [telemetry.ContextSize]byte
 
-// endSpan ends the span of a message whose publisher is answered. The caller holds c.mu.
+// endSpan ends the span of the message with ticket t when its publisher is acknowledged. The caller
+// must hold c.mu.
 func (w *Worker) endSpan(c *Client, t session.AckTicket, v session.PublishAck) {
 	if c.rare == nil || len(c.rare.spans) == 0 {
 		return
@@ -76,25 +77,27 @@ func (w *Worker) endSpan(c *Client, t session.AckTicket, v session.PublishAck) {
 	c.rare.spans = slices.Delete(c.rare.spans, at, at+1)
 }
 
-// endSpans ends those of a connection that is over. The caller holds c.mu.
+// endSpans ends all open spans of a client whose connection has closed. The caller must hold c.mu.
 func (w *Worker) endSpans(c *Client) {
 	if c.rare == nil {
 		return
 	}
 	for i := range c.rare.spans {
-		w.b.o.Tracer.End(&c.rare.spans[i].Span, "the connection ended before the answer")
+		w.b.o.Tracer.End(&c.rare.spans[i].Span, "connection closed before the message was acknowledged")
 	}
 	c.rare.spans = nil
 }
 
-// contextMark stands before the context in the properties of a message.
+// contextMark is the byte sequence that precedes the trace context in a message's encoded
+// properties.
 var contextMark = func() []byte {
 	whole := AppendUser(nil, telemetry.Property, noContext[:])
 	return whole[:len(whole)-telemetry.ContextSize]
 }()
 
-// spanOfDelivery notes what became of a message for a client.
-func (w *Worker) spanOfDelivery(c *Client, m *message.Message, d *session.Delivery) {
+// recordDeliverySpan records a span for the delivery of m to client c, if m carries a trace
+// context.
+func (w *Worker) recordDeliverySpan(c *Client, m *message.Message, d *session.Delivery) {
 	at := bytes.Index(m.Props, contextMark)
 	if at < 0 || len(m.Props) < at+len(contextMark)+telemetry.ContextSize {
 		return

@@ -3,37 +3,32 @@ package broker
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Counter names one of the counts that the broker keeps of its work.
+// Counter identifies one of the broker's statistics counters.
 type Counter int
 
-// The counts, all of them totals since the start.
+// The broker's counters. All are totals since the broker started.
 const (
 	BytesReceived Counter = iota
 	BytesSent
 	PacketsReceived
 	PacketsSent
-	PublishReceived0 // by quality of service, three in a row
+	PublishReceived0 // one counter per QoS level; the three must be consecutive
 	PublishReceived1
 	PublishReceived2
 	PublishSent0
 	PublishSent1
 	PublishSent2
-	PublishBytesReceived // payloads
+	PublishBytesReceived // payload bytes only
 	PublishBytesSent
-	PublishUnmatched // nobody had subscribed
-	PublishRefused   // not authorized, quota, bad name
-	DroppedSlow      // QoS 0 for a subscriber that does not read
-	DroppedNode      // QoS 0 for another node that does not keep up
-	DroppedQueueFull // the offline queue's limit
-	DroppedExpired   // the message expired first
-	DroppedTooLarge  // beyond the client's maximum packet size
+	PublishUnmatched // messages that matched no subscription
+	PublishRefused   // rejected messages: not authorized, over quota or invalid name
 	ConnectsAccepted
 	ConnectsRefused
-	RefusedPassword // connects, by why: see refusedBy
+	RefusedPassword // this and the next four count refused connections by cause
 	RefusedRight
 	RefusedIdentifier
 	RefusedUnanswered
@@ -42,26 +37,29 @@ const (
 	SessionsCreated
 	SessionsResumed
 	SessionsExpired
-	Subscribes // topic filters accepted
+	Reattached       // connections that followed their session to another owner
+	ReattachFailures // connections that closed instead
+	Subscribes       // topic filters accepted
 	Unsubscribes
 	WillsPublished
 	RetainedSent
-	RetainedRefused // the store is full
-	ReclaimedOutput // clients that paid when memory was short, by what they held most of
+	RetainedRefused // messages not retained because the retained store was full
+	// This and the next four count clients whose memory was reclaimed, by largest use.
+	ReclaimedOutput
 	ReclaimedInput
 	ReclaimedInflight
 	ReclaimedWaiting
-	ReclaimedFilters // subscriptions refused
-	SharedMoved      // messages of a shared subscription given to another member
-	QueueStored      // messages stored in durable queues, repeats of a dedup-id among them
+	ReclaimedFilters // also counts subscriptions rejected under memory pressure
+	SharedMoved      // shared subscription messages reassigned to another member
+	QueueStored      // messages stored in durable queues, including duplicates detected by dedup-id
 	QueueDelivered
-	QueueSettled // acknowledged by a consumer, with any code
-	Disconnects  // of clients, by session.DisconnectCause: the last, as it takes one place for each
+	QueueSettled // queue messages acknowledged by a consumer, with any reason code
+	Disconnects  // base index of the per-cause counters (session.DisconnectCause); must stay last
 	counters     = Disconnects + Counter(session.Causes)
 )
 
-// Stats are the counts of one worker. Only the worker that owns them writes, so a
-// count costs a load and a store; anybody may read.
+// workerStats holds the counters of one worker. Only that worker writes them, so an increment is an
+// atomic load and a store. Any goroutine may read them.
 type workerStats struct {
 	counts [counters]atomic.Uint64
 	_      [64]byte
@@ -72,8 +70,9 @@ func (s *workerStats) add(c Counter, n uint64) {
 	v.Store(v.Load() + n)
 }
 
-// refusedBy is the count of CONNECTs that were refused for the same reason.
-func refusedBy(code mqtt.ReasonCode, answered bool) Counter {
+// connectRefusalCounter returns the counter for a CONNECT refused with the given code. The answered
+// argument is false if the connection was closed without a CONNACK.
+func connectRefusalCounter(code mqtt.ReasonCode, answered bool) Counter {
 	switch {
 	case !answered:
 		return RefusedUnanswered
@@ -87,21 +86,22 @@ func refusedBy(code mqtt.ReasonCode, answered bool) Counter {
 	return RefusedOtherwise
 }
 
-// Gauges are the broker's present numbers of connections, sessions and the like.
+// Gauges holds the broker's current numbers of connections, sessions, subscriptions and retained
+// messages.
 type Gauges struct {
-	Connections      uint64 // whether they have sent CONNECT or not
-	Clients          uint64 // connected
-	Sessions         uint64 // of connected clients and of those that are away
+	Connections      uint64 // including connections that have not sent CONNECT yet
+	Clients          uint64 // connected clients
+	Sessions         uint64 // sessions of both connected and offline clients
 	Subscriptions    uint64
 	RetainedMessages uint64
 	RetainedBytes    uint64
 }
 
-// State counts what there is. Each number is right by itself; together they may be of slightly
-// different moments.
+// State returns the current gauges. The values are read one at a time, so they do not form a
+// consistent snapshot.
 func (b *Broker) State() Gauges {
 	return Gauges{
-		Connections:      uint64(max(0, b.links.Load())),
+		Connections:      uint64(max(0, b.connections.Load())),
 		Clients:          uint64(max(0, b.connected.Load())),
 		Sessions:         uint64(b.clients.count()),
 		Subscriptions:    uint64(b.router.Counts().Subscriptions),
@@ -110,8 +110,8 @@ func (b *Broker) State() Gauges {
 	}
 }
 
-// Connected gives the number of connections and of clients that are connected, at the price of two
-// loads.
+// Connected returns the number of open connections and of connected clients. It costs only two
+// atomic loads.
 func (b *Broker) Connected() (connections, clients int64) {
-	return max(0, b.links.Load()), max(0, b.connected.Load())
+	return max(0, b.connections.Load()), max(0, b.connected.Load())
 }

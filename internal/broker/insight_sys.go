@@ -5,17 +5,17 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// sysTree publishes what the broker counts below $SYS/broker, in the tree that
-// Mosquitto's users know. Values that did not change are not published again.
+// sysTree publishes the broker's statistics under $SYS/broker, using the same topics as Mosquitto.
+// Unchanged values are not republished.
 type sysTree struct {
 	b     *Broker
 	since time.Time
 	last  map[string]string
-	// loads holds, for each rate and each of 1, 5 and 15 minutes, the moving average.
+	// loads holds the 1, 5 and 15 minute moving averages of each rate.
 	loads  map[string]*[3]float64
 	before map[string]float64
 }
@@ -24,7 +24,7 @@ func newSysTree(b *Broker) *sysTree {
 	return &sysTree{b: b, since: time.Now(), last: map[string]string{}, loads: map[string]*[3]float64{}, before: map[string]float64{}}
 }
 
-// run publishes every interval until stop is closed.
+// run publishes the statistics once per interval until stop is closed.
 func (s *sysTree) run(interval time.Duration, stop <-chan struct{}) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -40,7 +40,7 @@ func (s *sysTree) run(interval time.Duration, stop <-chan struct{}) {
 
 func (s *sysTree) publish(interval time.Duration) {
 	values := s.values()
-	s.rates(values, interval)
+	s.addRates(values, interval)
 	s.b.poller.Turn(func(t *netpoll.Turn) {
 		w := s.b.worker(t)
 		for name, v := range values {
@@ -49,7 +49,7 @@ func (s *sysTree) publish(interval time.Duration) {
 			}
 			s.last[name] = v
 			m := &message.Message{Topic: []byte("$SYS/broker/" + name), Payload: []byte(v), Retain: true}
-			_, _ = w.Begin(m).publish() // a full store keeps the old value
+			_, _ = w.Begin(m).publish() // if the retained store is full, the old value stays
 		}
 	})
 }
@@ -69,7 +69,7 @@ func (s *sysTree) values() map[string]string {
 	set("clients/disconnected", total-min(total, connected))
 	set("clients/inactive", total-min(total, connected))
 	set("clients/expired", b.Count(SessionsExpired))
-	s.noteMaximum(v, "clients/maximum", connected)
+	s.updateMaximum(v, "clients/maximum", connected)
 	set("subscriptions/count", uint64(b.router.Counts().Subscriptions))
 	set("retained messages/count", uint64(b.retained.Len()))
 	set("store/messages/count", uint64(b.retained.Len()))
@@ -80,30 +80,31 @@ func (s *sysTree) values() map[string]string {
 	set("bytes/sent", b.Count(BytesSent))
 	set("publish/messages/received", b.Count(PublishReceived0)+b.Count(PublishReceived1)+b.Count(PublishReceived2))
 	set("publish/messages/sent", b.Count(PublishSent0)+b.Count(PublishSent1)+b.Count(PublishSent2))
-	set("publish/messages/dropped", b.dropped())
+	set("publish/messages/dropped", b.drops.Total())
 	set("publish/bytes/received", b.Count(PublishBytesReceived))
 	set("publish/bytes/sent", b.Count(PublishBytesSent))
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	set("heap/current size", m.HeapAlloc)
-	s.noteMaximum(v, "heap/maximum size", m.HeapAlloc)
+	s.updateMaximum(v, "heap/maximum size", m.HeapAlloc)
 	return v
 }
 
-func (s *sysTree) noteMaximum(v map[string]string, name string, n uint64) {
+func (s *sysTree) updateMaximum(v map[string]string, name string, n uint64) {
 	s.before[name] = max(s.before[name], float64(n))
 	v[name] = strconv.FormatUint(uint64(s.before[name]), 10)
 }
 
-// rates adds load/...: per minute, averaged over 1, 5 and 15 minutes.
-func (s *sysTree) rates(v map[string]string, interval time.Duration) {
+// addRates adds the load/... topics to v. They are per-minute rates averaged over 1, 5 and 15
+// minutes.
+func (s *sysTree) addRates(v map[string]string, interval time.Duration) {
 	b := s.b
 	for name, total := range map[string]uint64{
 		"messages/received": b.Count(PacketsReceived),
 		"messages/sent":     b.Count(PacketsSent),
 		"publish/received":  b.Count(PublishReceived0) + b.Count(PublishReceived1) + b.Count(PublishReceived2),
 		"publish/sent":      b.Count(PublishSent0) + b.Count(PublishSent1) + b.Count(PublishSent2),
-		"publish/dropped":   b.dropped(),
+		"publish/dropped":   b.drops.Total(),
 		"bytes/received":    b.Count(BytesReceived),
 		"bytes/sent":        b.Count(BytesSent),
 		"sockets":           b.Count(ConnectsAccepted) + b.Count(ConnectsRefused),

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// The tree has the topics that Mosquitto's users know, and their values follow what happens.
+// The $SYS tree has the same topics as Mosquitto's, and their values track broker activity.
 func TestSysTree(t *testing.T) {
 	r := newRig(t, nil)
 	sys := newSysTree(r.Broker)
@@ -51,8 +51,8 @@ func TestSysTree(t *testing.T) {
 	}
 }
 
-// Wildcards do not reach $SYS ([MQTT-4.7.2-1]), a filter that names it does.
-func TestSysIsSeenByName(t *testing.T) {
+// A leading wildcard does not match $SYS ([MQTT-4.7.2-1]), but a filter that starts with $SYS does.
+func TestSysRequiresExplicitFilter(t *testing.T) {
 	r := newRig(t, nil)
 	newSysTree(r.Broker).publish(time.Second)
 	p := r.dial(t, mqtt.V311, "reader", nil)
@@ -64,9 +64,9 @@ func TestSysIsSeenByName(t *testing.T) {
 	}
 }
 
-// Who asks for it hears who comes and goes, by the identifier as one level of the topic; of an
-// address, a user and a reason.
-func TestComingAndGoingIsTold(t *testing.T) {
+// Subscribers receive connect and disconnect events with the address, user and reason. The client
+// identifier forms one topic level.
+func TestClientEventsArePublished(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.SysInterval, o.Node = time.Hour, "n1" })
 	p := r.dial(t, mqtt.V5, "reader", nil)
 	p.subscribe("$SYS/broker/clients/+/connected", 0)

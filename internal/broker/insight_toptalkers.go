@@ -8,32 +8,35 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// TrafficCount is what a client does, or what passes on a topic: messages and bytes of payload, to
-// the broker and from it.
+// TrafficCount is the traffic of one client or topic: the messages and payload bytes that the
+// broker received (In) and sent (Out).
 type TrafficCount struct {
 	Name              string
 	In, Out           uint64
 	BytesIn, BytesOut uint64
 }
 
-func (a *TrafficCount) messages() uint64 { return a.In + a.Out }
+func (c *TrafficCount) messages() uint64 { return c.In + c.Out }
 
-// topTalkers counts the traffic of clients and topics, but only while an operator asks for it.
+// topTalkers measures traffic per client and topic. It is active only during a measurement
+// requested through Broker.Busiest.
 type topTalkers struct {
-	running atomic.Pointer[topTalkersRun] // nil: nobody asks; that is what each message looks at
-	mu      sync.Mutex                    // of whoever starts one
+	// running is the measurement in progress, or nil. It is read for every message.
+	running atomic.Pointer[topTalkersRun]
+	mu      sync.Mutex // serializes the start of measurements
 }
 
-// topTalkersRun is one period of counting. Whoever asks while it goes on gets its result.
+// topTalkersRun is one measurement period. All callers that arrive while it runs share its result.
 type topTalkersRun struct {
-	// one for each of Broker.lanes, and the first for what is outside
+	// parts holds the counts, sharded by worker. parts[0] is for workers outside the event loops.
+	// It is followed by one shard for each Worker.index.
 	parts           []topTalkersShard
 	lasting         time.Duration
-	done            chan struct{}  // closed when there are results
-	clients, topics []TrafficCount // then, the busiest first
+	done            chan struct{}  // closed when the results are ready
+	clients, topics []TrafficCount // results, busiest first; valid once done is closed
 }
 
 type topTalkersShard struct {
@@ -44,18 +47,19 @@ type topTalkersShard struct {
 // trafficCounts holds the traffic by client identifier or by topic.
 type trafficCounts map[string]*TrafficCount
 
-// maxTalkers bounds a tally. The idlest half goes when it is full: who is busy is there again at
-// once.
+// maxTalkers is the maximum size of a trafficCounts map. When the map is full, its less active half
+// is evicted. A busy client or topic reappears with its next message.
 const maxTalkers = 10_000
 
-// Busiest counts for a time, and gives the clients and the topics with the most messages, and for
-// how long they were counted.
+// Busiest measures traffic for the given duration and returns clients and topics sorted by message
+// count, highest first. If a measurement is already running, Busiest returns its result instead;
+// counted is the duration actually measured. It blocks until the measurement ends or ctx is done.
 func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
 	s := &b.topTalkers
 	s.mu.Lock()
 	c := s.running.Load()
 	if c == nil {
-		c = b.countTalkers(lasting)
+		c = b.newTopTalkersRun(lasting)
 		s.running.Store(c)
 		time.AfterFunc(lasting, func() { s.finish(c) })
 	}
@@ -68,16 +72,16 @@ func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, t
 	}
 }
 
-func (b *Broker) countTalkers(lasting time.Duration) *topTalkersRun {
-	c := &topTalkersRun{parts: make([]topTalkersShard, len(b.lanes)+1), lasting: lasting, done: make(chan struct{})}
+func (b *Broker) newTopTalkersRun(lasting time.Duration) *topTalkersRun {
+	c := &topTalkersRun{parts: make([]topTalkersShard, len(b.loops)+peerWorkerIndexes+1), lasting: lasting, done: make(chan struct{})}
 	for i := range c.parts {
 		c.parts[i].clients, c.parts[i].topics = trafficCounts{}, trafficCounts{}
 	}
 	return c
 }
 
-func (s *topTalkers) finish(c *topTalkersRun) {
-	s.running.Store(nil)
+func (t *topTalkers) finish(c *topTalkersRun) {
+	t.running.Store(nil)
 	clients, topics := trafficCounts{}, trafficCounts{}
 	for i := range c.parts {
 		p := &c.parts[i]
@@ -90,41 +94,42 @@ func (s *topTalkers) finish(c *topTalkersRun) {
 	close(c.done)
 }
 
-// count counts a message of a client's: one that it has sent, or one that it is given.
-func (x *topTalkersRun) count(w *Worker, c *Client, m *message.Message, in bool) {
-	p := &x.parts[w.index-outside]
+// count records a message received from client c (if in is true) or sent to it.
+func (r *topTalkersRun) count(w *Worker, c *Client, m *message.Message, in bool) {
+	p := &r.parts[w.index-noLoop]
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.clients.find([]byte(c.id())).add(len(m.Payload), in)
 	p.topics.find(m.Topic).add(len(m.Payload), in)
 }
 
-func (a *TrafficCount) add(bytes int, in bool) {
+func (c *TrafficCount) add(bytes int, in bool) {
 	if in {
-		a.In++
-		a.BytesIn += uint64(bytes)
+		c.In++
+		c.BytesIn += uint64(bytes)
 		return
 	}
-	a.Out++
-	a.BytesOut += uint64(bytes)
+	c.Out++
+	c.BytesOut += uint64(bytes)
 }
 
-// find gives the entry of a name, of which the beginning counts.
+// find returns the entry for name, creating it if necessary. Names are truncated to
+// maxRecordedTopic bytes.
 func (t trafficCounts) find(name []byte) *TrafficCount {
-	name = name[:min(len(name), longestNote)]
+	name = name[:min(len(name), maxRecordedTopic)]
 	if a := t[string(name)]; a != nil {
 		return a
 	}
 	if len(t) >= maxTalkers {
-		t.thin()
+		t.evictIdle()
 	}
 	a := &TrafficCount{Name: string(name)}
 	t[a.Name] = a
 	return a
 }
 
-// thin takes out those with fewer messages than half of the others, or as few.
-func (t trafficCounts) thin() {
+// evictIdle removes the entries whose message count is at or below the median.
+func (t trafficCounts) evictIdle() {
 	all := t.sorted()
 	least := all[len(all)/2].messages()
 	for name, a := range t {

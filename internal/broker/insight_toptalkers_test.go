@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Among many who send once, the one who sends much is found, however late he comes.
-func TestCensusFindsTheBusiest(t *testing.T) {
+// A busy client is found among many clients that send only once, even if it starts late.
+func TestTopTalkersFindsBusiest(t *testing.T) {
 	x := trafficCounts{}
 	for i := range 10 * maxTalkers {
 		x.find([]byte(fmt.Sprint("idle", i))).add(1, true)
@@ -25,20 +25,20 @@ func TestCensusFindsTheBusiest(t *testing.T) {
 	}
 }
 
-// What another node sends is counted like what a client here does.
-func TestCensusCountsArrivals(t *testing.T) {
-	r := startRig(t, nil, func(b *Broker) { b.addLanes(arrivalLanes) })
+// Messages from another node are counted like messages from local clients.
+func TestTopTalkersCountsPeerMessages(t *testing.T) {
+	r := newRig(t, nil)
 	r.dial(t, mqtt.V5, "a", nil).subscribe("x", 0)
-	c := r.countTalkers(0)
+	c := r.newTopTalkersRun(0)
 	r.topTalkers.running.Store(c)
-	for node := range uint64(arrivalLanes) {
+	for node := range uint64(peerWorkerIndexes) {
 		from := r.NewPeerReceiver(node)
 		from.Turn(func() {
 			from.Deliver(&message.Message{Topic: []byte("x"), Payload: []byte("1")}, &LocalRecipients{Clean: true}, nil)
 		})
 	}
 	r.topTalkers.finish(c)
-	if len(c.clients) != 1 || c.clients[0] != (TrafficCount{Name: "a", Out: arrivalLanes, BytesOut: arrivalLanes}) {
+	if len(c.clients) != 1 || c.clients[0] != (TrafficCount{Name: "a", Out: peerWorkerIndexes, BytesOut: peerWorkerIndexes}) {
 		t.Errorf("counted %+v", c.clients)
 	}
 }

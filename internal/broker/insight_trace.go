@@ -11,69 +11,71 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/fairshare"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// TraceEvent is one record of a trace: something that the broker decided about a client or a
-// message.
+// TraceEvent is one record of a trace. It describes a decision that the broker made about a client
+// or a message.
 type TraceEvent struct {
-	Seq    uint64 // of the trace, from 1
-	Time   int64  // node time
-	What   string // a word, such as publish, sent or dropped: see the hooks
-	Client string // whose connection, message or subscription it is; "": nobody's
+	Seq    uint64 // sequence number within the trace, starting at 1
+	Time   int64  // when the event occurred, on the node's clock
+	What   string // event name, such as "publish", "sent" or "dropped"
+	Client string // identifier of the affected client; empty if the event concerns no client
 	Remote net.Addr
-	Topic  string // or the filter of a subscription; its beginning, if it is long
+	Topic  string // topic name or subscription filter, possibly truncated
 	QoS    byte
-	ID     uint16 // packet identifier; 0: none
+	ID     uint16 // packet identifier; 0 if the packet has none
 	Code   mqtt.ReasonCode
 	Detail string
 
-	sender  uint64 // message.Message.Sender
-	inbound bool   // ID is of a packet that the client has sent first
+	sender  uint64 // the publisher, as in message.Message.Sender
+	inbound bool   // whether ID was assigned by the client rather than the broker
 }
 
-// TraceQuery says what a trace is about. What is given must all fit.
+// TraceQuery selects the events that a trace records. An event must match every field that is set.
 type TraceQuery struct {
-	Client  string       // what it does and gets, and what becomes of its messages; "": any
-	Topic   string       // filter; "": any
-	Address netip.Prefix // of clients; not valid: any
+	// Client selects the events of this client and of the messages that it published. An empty
+	// string matches all clients.
+	Client  string
+	Topic   string       // topic filter; empty matches all
+	Address netip.Prefix // range of client addresses; the zero value matches all
 }
 
-// Bounds of traces. A decision takes some 300 bytes.
+// Limits on traces. An event takes about 300 bytes.
 const (
-	maxTraces    = 16
-	maxDecisions = 2000
-	// LongestTrace is how long one may last.
+	maxTraces      = 16
+	maxTraceEvents = 2000
+	// LongestTrace is the maximum duration of a trace.
 	LongestTrace = time.Hour
 )
 
-// ErrTraces refuses one more trace.
-var ErrTraces = errors.New("there are 16 traces that go on: end one first")
+// ErrTraces is returned by StartTrace when the maximum number of traces is already running.
+var ErrTraces = errors.New("the maximum of 16 traces is already running; stop one first")
 
-// Trace records decisions for a while. Any goroutine may use it.
+// Trace records the events that match a query for a limited time. It is safe for concurrent use.
 type Trace struct {
 	Number int
 	TraceQuery
-	Ends int64 // node time
+	Ends int64 // when the trace ends, on the node's clock
 
 	sender uint64
 	timer  *time.Timer
 
 	mu      sync.Mutex
-	ring    []TraceEvent  // guarded by mu, as what follows; the latest, in their order from at
-	at      int           // the oldest, once the ring is full
-	last    uint64        // number of the latest
-	changed chan struct{} // closed with the next decision, and at the end
+	ring    []TraceEvent  // most recent events; mu guards this and the following fields
+	at      int           // index of the oldest event once the ring is full
+	last    uint64        // sequence number of the newest event
+	changed chan struct{} // closed on the next event or when the trace ends
 	ended   bool
-	open    map[tracedPacketKey]struct{} // messages of its topic that are not acknowledged yet
+	open    map[tracedPacketKey]struct{} // unacknowledged messages that matched the topic filter
 }
 
-// tracedPacketKey is a packet identifier in use.
+// tracedPacketKey identifies an in-flight packet of a client.
 type tracedPacketKey struct {
 	client  string
 	id      uint16
@@ -82,13 +84,17 @@ type tracedPacketKey struct {
 
 // traces holds the running and the ended traces of a broker.
 type traces struct {
-	active atomic.Pointer[[]*Trace] // nil: nobody looks; that is what each decision asks
+	// active lists the running traces, or is nil if no trace is running. It is read for every
+	// event.
+	active atomic.Pointer[[]*Trace]
 	mu     sync.Mutex
-	all    []*Trace // guarded by mu, as what follows: also those that have ended
+	all    []*Trace // running and ended traces; mu guards this field and number
 	number int
 }
 
-// StartTrace records what fits a query, for a time or until EndTrace.
+// StartTrace starts recording events that match q. The trace runs for the given duration or until
+// EndTrace is called. If maxTraces traces exist, the oldest ended one is discarded; if all are
+// running, StartTrace returns ErrTraces.
 func (b *Broker) StartTrace(q TraceQuery, lasting time.Duration) (*Trace, error) {
 	s := &b.traces
 	s.mu.Lock()
@@ -107,18 +113,18 @@ func (b *Broker) StartTrace(q TraceQuery, lasting time.Duration) (*Trace, error)
 	}
 	t.timer = time.AfterFunc(lasting, func() { b.traces.stop(t) })
 	s.all = append(s.all, t)
-	s.activate()
+	s.updateActive()
 	return t, nil
 }
 
-// Traces gives those that there are, also such as have ended lately.
+// Traces returns all traces, including recently ended ones.
 func (b *Broker) Traces() []*Trace {
 	b.traces.mu.Lock()
 	defer b.traces.mu.Unlock()
 	return slices.Clone(b.traces.all)
 }
 
-// EndTrace forgets a trace, and tells whether there was one of that number.
+// EndTrace stops and deletes the trace with the given number. It reports whether the trace existed.
 func (b *Broker) EndTrace(number int) bool {
 	s := &b.traces
 	s.mu.Lock()
@@ -135,45 +141,45 @@ func (b *Broker) EndTrace(number int) bool {
 	return true
 }
 
-// stop ends a trace, whose decisions can still be read.
-func (s *traces) stop(t *Trace) {
+// stop ends a trace. Its recorded events remain readable.
+func (tr *traces) stop(t *Trace) {
 	t.mu.Lock()
 	if !t.ended {
 		t.ended = true
 		close(t.changed)
 	}
 	t.mu.Unlock()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.activate()
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.updateActive()
 }
 
-// activate says which traces go on. The caller holds mu.
-func (s *traces) activate() {
+// updateActive rebuilds the list of running traces. The caller must hold mu.
+func (tr *traces) updateActive() {
 	var on []*Trace
-	for _, t := range s.all {
+	for _, t := range tr.all {
 		if _, _, ended := t.State(); !ended {
 			on = append(on, t)
 		}
 	}
 	if on == nil {
-		s.active.Store(nil)
+		tr.active.Store(nil)
 		return
 	}
-	s.active.Store(&on)
+	tr.active.Store(&on)
 }
 
-// State tells how many decisions there were, of how many the oldest are forgotten, and whether the
-// trace has ended.
+// State returns the total number of events recorded, the number of old events that have been
+// overwritten, and whether the trace has ended.
 func (t *Trace) State() (decisions, forgotten uint64, ended bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.last, t.last - uint64(len(t.ring)), t.ended
 }
 
-// Decisions gives those after a number, as many as limit. changed is closed when there are more, or
-// when the trace has ended.
-func (t *Trace) Decisions(after uint64, limit int) (list []TraceEvent, changed <-chan struct{}, ended bool) {
+// Events returns up to limit events with sequence numbers greater than after. The changed channel
+// is closed when another event is recorded or the trace ends.
+func (t *Trace) Events(after uint64, limit int) (list []TraceEvent, changed <-chan struct{}, ended bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range t.ring {
@@ -184,13 +190,13 @@ func (t *Trace) Decisions(after uint64, limit int) (list []TraceEvent, changed <
 	return list, t.changed, t.ended
 }
 
-// traced tells whether anybody looks. Whoever is about to note a decision asks before he describes
-// it.
+// traced reports whether any trace is running. Callers check it first to avoid the cost of building
+// a TraceEvent.
 func (w *Worker) traced() bool { return w.b.traces.active.Load() != nil }
 
-// note gives a decision to the traces that it fits. l is the connection that it is about, nil for
-// none.
-func (w *Worker) note(l *Connection, d TraceEvent) {
+// traceEvent records an event in every running trace that it matches. l is the affected connection
+// and may be nil.
+func (w *Worker) traceEvent(l *Connection, d TraceEvent) {
 	active := w.b.traces.active.Load()
 	if active == nil {
 		return
@@ -200,37 +206,38 @@ func (w *Worker) note(l *Connection, d TraceEvent) {
 		d.Remote = l.conn.RemoteAddr()
 	}
 	for _, t := range *active {
-		t.take(d)
+		t.record(d)
 	}
 }
 
-// noteMessage is note for what becomes of a message.
-func (w *Worker) noteMessage(l *Connection, what, client string, m *message.Message, detail string) {
-	w.note(l, TraceEvent{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, sender: m.Sender})
+// traceMessage records a trace event about message m.
+func (w *Worker) traceMessage(l *Connection, what, client string, m *message.Message, detail string) {
+	w.traceEvent(l, TraceEvent{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, sender: m.Sender})
 }
 
-// noteDelivery notes what the session of a client decided about a message. The caller holds the
-// client's mutex.
-func (w *Worker) noteDelivery(c *Client, m *message.Message, d *session.Delivery) {
+// traceDelivery records a trace event for a session's decision to send, queue or drop a message.
+// The caller must hold the client's mutex.
+func (w *Worker) traceDelivery(c *Client, m *message.Message, d *session.Delivery) {
 	x := TraceEvent{Client: c.id(), Topic: string(m.Topic), QoS: d.QoS, ID: d.PacketID, sender: m.Sender}
 	switch d.Verdict {
 	case session.Send:
 		x.What = "sent"
 	case session.Queued:
-		x.What, x.Detail = "queued", "the client is away, or has enough to acknowledge"
+		x.What, x.Detail = "queued", "the client is offline or has too many unacknowledged messages"
 	case session.Dropped:
+		if _, lost := d.Reason.Loss(); lost {
+			return // ObserveDrop traces this drop when it is reported
+		}
 		x.What, x.Detail = "dropped", d.Reason.String()
-	default: // it comes again
+	default: // the message is not sent yet, or only a PUBREL is sent
 		return
 	}
-	w.note(c.link, x)
-	if n := d.Lapsed + d.Evicted; n > 0 {
-		w.note(c.link, TraceEvent{What: "dropped", Client: c.id(), Detail: fmt.Sprint(n, " older messages, to make room")})
-	}
+	w.traceEvent(c.activeConn, x)
 }
 
-// noteAnswer notes what a publisher is told. The caller holds its mutex.
-func (w *Worker) noteAnswer(l *Connection, id uint16, v session.PublishAck) {
+// tracePublishAck records a trace event for the acknowledgement sent to a publisher. The caller
+// must hold the publisher's mutex.
+func (w *Worker) tracePublishAck(l *Connection, id uint16, v session.PublishAck) {
 	x := TraceEvent{What: "answered", Client: w.emitFor.id(), ID: id, Code: v.Code, inbound: true}
 	switch {
 	case v.Code.IsError():
@@ -238,31 +245,31 @@ func (w *Worker) noteAnswer(l *Connection, id uint16, v session.PublishAck) {
 	case v.Note != 0:
 		x.Detail = fmt.Sprintf("stored in partition %d at offset %d", v.Note>>offsetBits-1, v.Note&(1<<offsetBits-1))
 	}
-	w.note(l, x)
+	w.traceEvent(l, x)
 }
 
-func (t *Trace) take(d TraceEvent) {
+func (t *Trace) record(d TraceEvent) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.ended || !t.wants(&d) {
+	if t.ended || !t.matches(&d) {
 		return
 	}
-	d.Topic, d.Detail = clip(d.Topic, longestNote), clip(d.Detail, 2*longestNote)
+	d.Topic, d.Detail = truncateCopy(d.Topic, maxRecordedTopic), truncateCopy(d.Detail, 2*maxRecordedTopic)
 	t.last++
 	d.Seq = t.last
-	if len(t.ring) < maxDecisions {
+	if len(t.ring) < maxTraceEvents {
 		t.ring = append(t.ring, d)
 	} else {
 		t.ring[t.at] = d
-		t.at = (t.at + 1) % maxDecisions
+		t.at = (t.at + 1) % maxTraceEvents
 	}
 	close(t.changed)
 	t.changed = make(chan struct{})
 }
 
-// wants tells whether a decision fits. The acknowledgement of a message is about its topic, which
-// it does not say.
-func (t *Trace) wants(d *TraceEvent) bool {
+// matches reports whether an event matches the trace's query. Acknowledgements carry no topic, so
+// they are matched by the packet identifier of an earlier matching message.
+func (t *Trace) matches(d *TraceEvent) bool {
 	if t.Client != "" && t.Client != d.Client && (d.sender == 0 || d.sender != t.sender) {
 		return false
 	}
@@ -278,17 +285,18 @@ func (t *Trace) wants(d *TraceEvent) bool {
 		delete(t.open, x)
 		return ok && d.ID != 0
 	}
-	if t.Topic != d.Topic && !topic.Match([]byte(t.Topic), []byte(d.Topic)) && !history.Reaches(d.Topic, t.Topic) {
+	if t.Topic != d.Topic && !topic.Match([]byte(t.Topic), []byte(d.Topic)) && !history.SubscriptionMatches(d.Topic, t.Topic) {
 		return false
 	}
 	if d.ID != 0 {
-		if len(t.open) >= maxDecisions {
-			clear(t.open) // clients that never answer
+		if len(t.open) >= maxTraceEvents {
+			clear(t.open) // bound the memory used by clients that never acknowledge
 		}
 		t.open[x] = struct{}{}
 	}
 	return true
 }
 
-// word makes one of what the log says: publish_refused.
-func word(what string) string { return strings.ReplaceAll(what, " ", "_") }
+// traceEventName converts a log message to a trace event name, such as "publish refused" to
+// "publish_refused".
+func traceEventName(what string) string { return strings.ReplaceAll(what, " ", "_") }

@@ -5,26 +5,26 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// A trace keeps the latest decisions, in their order.
-func TestTraceForgetsTheOldest(t *testing.T) {
+// A trace keeps the most recent events, in order.
+func TestTraceOverwritesOldestEvents(t *testing.T) {
 	x := &Trace{changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
 	const more = 500
-	for range maxDecisions + more {
-		x.take(TraceEvent{What: "sent", Topic: "a"})
+	for range maxTraceEvents + more {
+		x.record(TraceEvent{What: "sent", Topic: "a"})
 	}
-	if n, forgotten, _ := x.State(); n != maxDecisions+more || forgotten != more {
+	if n, forgotten, _ := x.State(); n != maxTraceEvents+more || forgotten != more {
 		t.Errorf("%d decisions, %d forgotten", n, forgotten)
 	}
-	list, _, _ := x.Decisions(maxDecisions, more+1)
-	if len(list) != more || list[0].Seq != maxDecisions+1 || list[more-1].Seq != maxDecisions+more {
-		t.Errorf("%d after %d, from %d on", len(list), maxDecisions, list[0].Seq)
+	list, _, _ := x.Events(maxTraceEvents, more+1)
+	if len(list) != more || list[0].Seq != maxTraceEvents+1 || list[more-1].Seq != maxTraceEvents+more {
+		t.Errorf("%d after %d, from %d on", len(list), maxTraceEvents, list[0].Seq)
 	}
 }
 
-func TestTraceWants(t *testing.T) {
+func TestTraceMatches(t *testing.T) {
 	at := func(ip string) net.Addr { return &net.TCPAddr{IP: net.ParseIP(ip), Port: 1} }
 	for _, c := range []struct {
 		name  string
@@ -48,7 +48,7 @@ func TestTraceWants(t *testing.T) {
 		if c.query.Client != "" {
 			x.sender = session.SenderOf(c.query.Client)
 		}
-		if got := x.wants(&c.d); got != c.want {
+		if got := x.matches(&c.d); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}

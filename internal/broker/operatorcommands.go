@@ -4,16 +4,19 @@ import (
 	"context"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Disconnect ends the connection of a client, which is told that an operator did (0x98). Its
-// session stays, unless ends is set. It returns when that is done or ctx ends, and tells whether
-// there was such a client, of a connection if the session is to stay. Not to be called by a loop.
+// Disconnect closes a client's connection with Administrative action (0x98). If ends is true, it
+// also deletes the session. It reports whether it found a connection to close or a session to
+// delete.
+//
+// Disconnect blocks until the operation completes or ctx is done. It must not be called from an
+// event loop.
 func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bool, err error) {
 	c := b.clients.find(id)
 	if c == nil {
@@ -36,7 +39,7 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 		b.poller.Turn(func(t *netpoll.Turn) {
 			w := b.worker(t)
 			c.mu.Lock()
-			c.sess.Cut(t.Awake())
+			c.sess.ForceExpiry(t.Awake())
 			c.mu.Unlock()
 			found = w.expire(c, t.Awake())
 		})
@@ -44,45 +47,48 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 	return found, nil
 }
 
-// disconnectByOperator ends the connection because an operator wants it, with ends the session too.
+// disconnectByOperator closes the connection at an operator's request. If ends is true, it also
+// ends the session.
 func (c *Connection) disconnectByOperator(w *Worker, ends bool) {
-	if c.state != linkLive {
+	if c.state != connLive {
 		return
 	}
 	if ends {
 		c.end = session.Removed
 	}
-	c.quit(w, mqtt.AdministrativeAction, "an operator ended the connection", "")
+	c.closeWithReason(w, mqtt.AdministrativeAction, "disconnected by an administrator", "")
 	if c.conn.Backlog() > 0 {
-		c.conn.Abort() // it does not read
+		c.conn.Abort() // the client is not reading, so a graceful close would stall
 	}
 	c.detach(w)
 }
 
-// RetainedStore has the retained messages.
+// RetainedStore returns the retained message store.
 func (b *Broker) RetainedStore() *retained.Store { return b.retained }
 
-// clearedAtOnce is how many messages are cleared in one turn.
-const clearedAtOnce = 100
+// clearRetainedBatch is the number of retained messages that ClearRetained clears per turn.
+const clearRetainedBatch = 100
 
-// ClearRetained clears the retained messages whose topics match a filter, most at most, as a client
-// would: by an empty message, which who subscribes gets too. done tells that none is left. It takes
-// time; not to be called by a loop.
+// ClearRetained clears the retained messages that match filter; the most argument limits their
+// number. Like a client, it publishes an empty retained message to each topic, which subscribers
+// also receive. The done result reports that no matching messages remain.
+//
+// ClearRetained can be slow and must not be called from an event loop.
 func (b *Broker) ClearRetained(ctx context.Context, filter string, most int) (cleared int, done bool, err error) {
 	c := b.retained.Walk(filter)
-	found := make([]retained.WalkResult, clearedAtOnce)
+	found := make([]retained.WalkResult, clearRetainedBatch)
 	for !done && cleared < most && err == nil {
 		var n int
-		n, done = c.Find(10*clearedAtOnce, found[:min(len(found), most-cleared)])
+		n, done = c.Find(10*clearRetainedBatch, found[:min(len(found), most-cleared)])
 		b.poller.Turn(func(t *netpoll.Turn) {
 			w := b.worker(t)
 			for i := range n {
 				var m message.Message
-				if found[i].Lend(0, &m) { // expired ones too
+				if found[i].Lend(0, &m) { // a time of 0 includes expired messages
 					empty := &message.Message{Topic: slices.Clone(m.Topic), Retain: true}
-					w.stamp(empty)
+					w.setTimestamp(empty)
 					if receivers, err := w.Begin(empty).publish(); err == nil {
-						w.remember("", empty, receivers)
+						w.recordMessage("", empty, receivers)
 						cleared++
 					}
 				}

@@ -9,10 +9,11 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A message for many is mailed to the other loops, one for few is written by the publisher's own.
-// Whoever gets both from one publisher gets them in the order of publishing ([MQTT-4.6.0-5]).
+// A message with many subscribers is delivered in steps by all loops, while one with few is written
+// by the publisher's loop. A subscriber that gets both kinds from one publisher receives them in
+// publish order ([MQTT-4.6.0-5]).
 func TestOrderAcrossWideAndNarrowFanOut(t *testing.T) {
-	const receivers, rounds = 2 * spreadFrom, 400
+	const receivers, rounds = 2 * defaultBroadcastFrom, 400
 	r := newRig(t, nil)
 	peers := make([]*peer, receivers)
 	for i := range peers {
@@ -21,12 +22,12 @@ func TestOrderAcrossWideAndNarrowFanOut(t *testing.T) {
 		peers[i].subscribe(fmt.Sprintf("narrow/%d", i), 0)
 	}
 	publisher := r.dial(t, mqtt.V311, "publisher", nil)
-	var sent [receivers][]uint32 // what each is to get
+	var sent [receivers][]uint32 // expected messages per receiver
 	var out []byte
 	for n := range uint32(rounds) {
 		payload := binary.BigEndian.AppendUint32(nil, n)
-		// Two wide ones and then a narrow one at once, while the wide ones may still be in the
-		// mail.
+		// Publish two messages to all receivers and then one to a single receiver, while the first
+		// two may still be pending on another event loop.
 		if n%3 < 2 {
 			for i := range sent {
 				sent[i] = append(sent[i], n)
@@ -64,9 +65,9 @@ func TestOrderAcrossWideAndNarrowFanOut(t *testing.T) {
 	wg.Wait()
 }
 
-// What a client publishes last before it leaves arrives, though it comes back at once and so takes
-// its own session over while the message is still unread.
-func TestTakeoverReadsWhatWasSent(t *testing.T) {
+// A client's last message is delivered even if the client reconnects and takes over its own session
+// before the message has been read.
+func TestTakeoverDrainsOldConnection(t *testing.T) {
 	r := newRig(t, nil)
 	sub := r.dial(t, mqtt.V311, "subscriber", nil)
 	sub.subscribe("last/words", 0)
@@ -82,8 +83,8 @@ func TestTakeoverReadsWhatWasSent(t *testing.T) {
 	}
 }
 
-// Many connections that fight for one client identifier: one of them has it in the end, and the
-// client exists once.
+// When many connections compete for one client identifier, exactly one wins and the client is
+// registered once.
 func TestTakeoverStorm(t *testing.T) {
 	r := newRig(t, nil)
 	var wg sync.WaitGroup

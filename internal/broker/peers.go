@@ -5,170 +5,243 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Peers is the port to the other nodes of a cluster: what the broker asks of them for ordinary
-// topics (package routing). A node alone has none.
+// Peers is the interface through which the broker routes messages on ordinary (non-queue) topics to
+// the other nodes of a cluster. Package routing implements it. A standalone node has no Peers.
 type Peers interface {
-	// Subscribed tells that a subscription has come here (by 1), or has gone (-1), with the filter
-	// as the client sent it. Its owner is a shard, where the session is durable, or this node:
-	// sessionstore.Shards. It is called under the client's mutex.
+	// Subscribed reports that a subscription to filter was added (by is 1) or removed (by is -1).
+	// For a durable session, owner is the index of its shard. For any other session it is
+	// sessionstore.Shards, which stands for this node. It is called with the client's mutex held.
 	Subscribed(owner int, filter string, by int)
-	// Opening begins with shards that this node is to serve: what their sessions subscribe to
-	// follows, and Opened.
+	// Opening announces that this node is about to serve the given shards. It is followed by calls
+	// to Subscribed for their sessions, and then by Opened.
 	Opening(shards []int)
-	// Opened gives a shard what has waited for it, calls Broker.Serve, and tells the other nodes
-	// that this one is its owner, in a term of its log. It returns when that is done, or ctx.
+	// Opened delivers the messages that were held for a shard, calls Broker.SetServing, and
+	// announces to the peers that this node owns the shard in the given Raft term. It blocks until
+	// that is complete or ctx is done.
 	Opened(ctx context.Context, shard int, term uint64)
-	// Leaving has what is published for a shard's sessions wait, as this node cannot serve them any
-	// more. Closing follows.
+	// Leaving starts holding messages for a shard's sessions, because this node can no longer serve
+	// them. It is followed by Closing.
 	Leaving(shard int)
-	// Closing tells them that this node serves some shards no more, a bit each. What is published
-	// for their sessions from now on waits for another owner.
+	// Closing announces to the peers that this node no longer serves the shards in the bit mask.
+	// New messages for their sessions are held for the next owner.
 	Closing(shards uint64)
-	// Closed follows when everybody has heard what came of all that these shards were given here.
+	// Closed follows Closing, once the outcome of every message delivered to these shards on this
+	// node has been reported.
 	Closed(shards uint64)
-	// Requeue has a message go to a shard's next owner, before all that follows: it may have been
-	// lost with the shard here. s, unless nil, is told when it is there.
+	// Requeue sends a message to a shard's next owner, ahead of later messages. It is used for a
+	// message that may have been lost when this node lost the shard. If s is not nil, it is
+	// notified when the message has arrived.
 	Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
-	// FindMember has a message go to a member of a group; one of an outbox unless a member has it
-	// by now. s, unless nil, is told when that is so, and the message released.
+	// FindMember delivers a message to a member of a shared subscription group. An outbox message
+	// is delivered only if no member has received it yet. On completion, s is notified if it is not
+	// nil, and the message is released.
 	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
-	// Disconnected tells that a client has gone that had such a will.
+	// Disconnected reports the end of a connection whose will message was registered with
+	// WorkerPeers.Connected. number is the connection number.
 	Disconnected(clientID string, number uint64)
-	// Retain has set keep a retained message, or clear its topic, unless a newer one of the topic
-	// was there: of all nodes the newest wins. version is 0 for one that is published here, and
-	// becomes its own.
+	// Retain calls set to store or clear a retained message, unless the topic already has a newer
+	// version. The newest version wins across the cluster. For a message published on this node,
+	// *version is 0 and Retain assigns it.
 	Retain(m *message.Message, version *uint64, set func() error) error
-	// Restored tells what the disk has of a topic, and the version that it was stored with, or 0:
-	// it has none. A message without payload says that the topic was cleared. false: there is
-	// something newer.
+	// DeferRetained is called after a retained message from a peer has been stored in memory. If it
+	// returns true, this node is low on disk space and must not write the message now. The Peers
+	// then calls Broker.SaveRetained once there is space.
+	DeferRetained(version uint64) bool
+	// Restored reports a retained message loaded from disk, with its stored version or 0 if it has
+	// none. An empty payload means that the topic was cleared. It returns false if a newer version
+	// is known.
 	Restored(m *message.Message, version uint64) bool
-	// Expired tells that the message of a topic has expired, and gives its version: no older one is
-	// to come back.
+	// Expired reports that a topic's retained message has expired. It returns the message's
+	// version, which is needed to prevent an older message from reappearing.
 	Expired(topic []byte) (version uint64)
-	// Vouched tells whether this node is sure that the others do not take it for dead: then they
-	// publish no wills of its clients.
-	Vouched() bool
-	// WillInherited tells whether the will of a client of this node has come from another one,
-	// which took this one for dead.
-	WillInherited(will *message.Message) bool
-	// Leftovers tells whether messages that members of groups have left behind are still on their
-	// way to others.
-	Leftovers() bool
-	// KnowAuthors tells whether other nodes can read who has left a message, in the shard of a
-	// session.
-	KnowAuthors() bool
-	// Worker gives what a worker sends messages with.
+	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
+	// so, they will not publish the will messages of its clients.
+	IsConfirmedAlive() bool
+	// WillPublishedByPeer reports whether a local client's will message was already published by a
+	// peer that considered this node dead.
+	WillPublishedByPeer(will *message.Message) bool
+	// NewWillOrigin returns a unique position for a will message that is in no outbox; see
+	// sessionstore.NewWillOrigin.
+	NewWillOrigin() sessionstore.OutboxOrigin
+	// IsReassigning reports whether messages left by departed members of shared subscription groups
+	// are still being reassigned.
+	IsReassigning() bool
+	// BuffersForLivePeer reports whether acknowledged messages may not have reached a peer that the
+	// cluster considers alive, because the link to it was down. It takes no lock.
+	BuffersForLivePeer() bool
+	// AwaitReceipts blocks until the linked peers have received all messages routed so far, or ctx
+	// is done.
+	AwaitReceipts(ctx context.Context)
+	// Worker returns the per-worker state that w uses to send messages to peers.
 	Worker(w *Worker) WorkerPeers
 }
 
-// WorkerPeers is what one worker sends to other nodes. Only the worker calls it.
+// WorkerPeers sends one worker's messages to the other nodes. Only that worker may call its
+// methods.
 type WorkerPeers interface {
-	// Forward sends the message to the nodes that have subscribers, and gives how many they are. Of
-	// the groups on its topic, which are those that have members here, it leaves those whose turn
-	// it is here. The publication's waiter is told when the nodes have the message. moved are
-	// shards of sessions that this node has begun to serve since the publication was matched: they
-	// are to have it here.
+	// CheckPeers returns an error if another node would have to store m, of QoS 1 or 2, and is
+	// known to be unable to. It has no side effects and does not block.
+	CheckPeers(m *message.Message) error
+	// Forward sends the message to the peers that have subscribers and returns their number. The
+	// publication's waiter is notified when those peers have the message.
+	//
+	// groups are the matching shared subscription groups that have local members; here is the
+	// subset that this node must deliver to. moved is a bit mask of the session shards that this
+	// node began serving after the publication was matched; the caller must deliver to them
+	// locally.
 	Forward(p *Publication, groups []*SharedGroup) (nodes int, here []*SharedGroup, moved uint64)
-	// ForwardToMember has the message, of QoS 1 or 2, go to a member of a group on another node, as
-	// there is none here at the moment, or to one that comes here.
+	// ForwardToMember handles a QoS 1 or 2 message for a shared subscription group that currently
+	// has no local member. The message goes to a member on another node, or to one that later
+	// appears on this node.
 	ForwardToMember(p *Publication, with SharedGroupKey)
-	// Pace stops to read the publisher whose packets the worker takes, for as long as too much
-	// waits for owners of shards.
+	// Pace applies back pressure: it pauses reading from the worker's current publisher while too
+	// many messages are held for shard owners.
 	Pace()
-	// WhenKnown has then called by any goroutine when the nodes that live know what was subscribed
-	// to here so far, or have had the time for it; false: they know already, and it is not called.
+	// WhenKnown waits until all live peers have learned of the subscriptions made on this node so
+	// far, or until a timeout. It then runs the callback, from any goroutine. If the peers are
+	// already up to date, it returns false and does not run the callback.
 	WhenKnown(then func()) bool
-	// Claim has the other nodes end what connections they have of a client, before it is let in
-	// here as a user. then is called by any goroutine when they have; contested: one is of another
-	// user, and stays. false: there is nobody to ask, and it is not called.
-	Claim(clientID, user string, then func(contested bool)) bool
-	// Connected tells that a client has connected here, and numbers the connection: of two of one
-	// client, on whichever nodes, the later has the higher number. will is to be published if this
-	// node is lost with the client; nil: nothing is. It is called under the client's mutex.
+	// Claim requests that the peers close their connections for clientID before the client is
+	// accepted here as user. When they have, the callback runs, from any goroutine. Its contested
+	// argument is true if a connection belongs to a different user and remains open. If there are
+	// no peers to contact, Claim returns false and does not run the callback.
+	//
+	// durable means that the session will be durable and is owned by this node. The peers are then
+	// contacted only if one of them may have claimed clientID.
+	Claim(clientID, user string, durable bool, then func(contested bool)) bool
+	// Connected reports that a client has connected to this node and returns a connection number.
+	// For a given client, a later connection has a higher number, on whichever node it is. If will
+	// is not nil, a peer publishes it should this node fail. Connected is called with the client's
+	// mutex held.
 	Connected(clientID, user string, will *message.Message) (number uint64)
-	// EndTurn hands over what was gathered since the last time.
+	// EndTurn sends the data buffered since the previous call.
 	EndTurn()
 }
 
-// SharedGroup is the members of a shared subscription on this node.
+// SharedGroup holds the members of a shared subscription on this node.
 type SharedGroup = topic.Group[session.Subscription]
 
-// arrivalLanes is how many other nodes have lanes of their own. More of them share these, which
-// costs no more than a detour by mail.
-const arrivalLanes = 8
+// peerWorkerIndexes is the number of values of Worker.index for the receivers of peers' messages.
+// In a larger cluster, several receivers use the same index.
+const peerWorkerIndexes = 8
 
-// UsePeers gives the broker the other nodes, before it has a client.
+// UsePeers connects the broker to the other nodes. It must be called before any client connects.
 func (b *Broker) UsePeers(p Peers) {
 	b.peers = p
-	b.addLanes(arrivalLanes)
 }
 
-// EachConnected visits the clients that are connected, as WorkerPeers.Connected is told of them,
-// with the numbers of their connections.
+// EachConnected calls visit for each connected client, with the values passed to
+// WorkerPeers.Connected and the connection number. visit runs with the client's mutex held.
 func (b *Broker) EachConnected(visit func(clientID, user string, number uint64, will *message.Message)) {
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.link != nil {
-			visit(c.id(), c.user(), c.since, b.lossWill(c))
+		if c.activeConn != nil {
+			visit(c.id(), c.user(), c.connNumber, b.failoverWill(c))
 		}
 	})
 }
 
-// lossWill is the will that is lost with this node, nil for none: of a client whose session is not
-// durable. The caller holds c.mu.
-func (b *Broker) lossWill(c *Client) *message.Message {
+// EachNonDurable calls visit for each client without a durable session.
+func (b *Broker) EachNonDurable(visit func(clientID string)) {
+	b.clients.each(func(c *Client) {
+		if !c.hasFlag(isDurable) {
+			visit(c.id())
+		}
+	})
+}
+
+// failoverWill returns the will message that a peer must publish if this node fails, or nil. It
+// returns nil for a durable session, whose will is stored with the session. The caller must hold
+// c.mu.
+func (b *Broker) failoverWill(c *Client) *message.Message {
 	if c.durable != nil {
 		return nil
 	}
-	will := b.lastWish(c, c.sess.Will())
-	if will == nil {
+	will := c.sess.Will()
+	if will == nil || !b.mayPublishWill(c, will) {
 		return nil
 	}
 	return will.Message(b.clock.Now(), c.sess.Sender())
 }
 
-// PublishWill publishes the will of a client that was lost with its node.
+// PublishWill publishes the will message of a client whose node has failed. The will is dropped if
+// its author is no longer authorized to publish it.
 func (b *Broker) PublishWill(clientID string, m *message.Message) {
-	if !b.closing.Load() && b.stands(m) {
+	if !b.isStillAuthorized(m) {
+		b.reportDeniedWill(clientID, m.Topic)
+	} else if !b.closing.Load() {
 		b.poller.Turn(func(t *netpoll.Turn) {
 			w := b.worker(t)
 			w.countWill(clientID, m)
-			w.publishLast(clientID, m, nil)
+			w.publishWillNow(clientID, m, nil)
 		})
 	}
 }
 
-// ErrOlder: a newer message is retained for the topic.
+// ErrOlder indicates that the topic already has a newer retained message.
 var ErrOlder = errors.New("broker: a newer message is retained")
 
-// setNewest is setRetained for a message that is retained on all nodes.
-func (p *Publication) setNewest(m *message.Message) (version uint64, err error) {
-	err = p.w.b.peers.Retain(m, &p.version, func() error { return p.w.b.retained.Set(m) })
+// setRetainedIfNewest is the cluster variant of setRetained. It stores m only if the topic has no
+// newer version. It returns errWriteDeferred if m was stored but must not be written to disk yet.
+func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, err error) {
+	err = p.w.b.peers.Retain(m, &p.version, func() error {
+		_, err := p.setRetained(m)
+		return err
+	})
+	if err == nil && p.fromPeer && len(m.Payload) > 0 && p.w.b.sessions != nil && p.w.b.peers.DeferRetained(p.version) {
+		err = errWriteDeferred
+	}
 	return p.version, err
 }
 
-// Version is that of a retained message, see Peers.Retain; 0: it is not retained.
-func (p *Publication) Version() uint64 { return p.version }
+var errWriteDeferred = errors.New("broker: the retained message is written when there is disk space")
 
-// Retained gives the retained message of a topic, kept for the caller; nil: there is none.
-func (b *Broker) Retained(topic []byte) *message.Message { return b.retained.Get(topic, b.clock.Now()) }
-
-// Takes tells whether durable sessions can have a message stored: it is not longer than a log
-// takes.
-func (b *Broker) Takes(m *message.Message) bool {
-	return b.sessions == nil || b.sessions.Takes(m.Size())
+// SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained. The
+// function version returns the topic's current version. done is called on any goroutine with the
+// result, which is also nil if the message has been replaced or cleared in the meantime.
+func (b *Broker) SaveRetained(topic []byte, version func() uint64, done func(error)) {
+	a := newPendingAck(b, nil)
+	a.then = done
+	defer a.Done(0, nil)
+	v := version()
+	m := b.Retained(topic)
+	if m == nil {
+		return
+	}
+	defer m.Release()
+	// The only possible error is ErrOlder.
+	_, _ = b.retainedState.Shard(sessionstore.TopicShard(topic)).Retain(sessionstore.CommitWaiters{First: a}, m, nil, func(*message.Message) (uint64, error) {
+		if version() != v {
+			return 0, ErrOlder
+		}
+		return v, nil
+	})
+	b.retainedState.FlushDirty()
 }
 
-// ForgetCleared has the disk forget that a topic was cleared, if gone says that nobody needs to
-// know it any more.
+// Version returns the version of a retained message (see Peers.Retain), or 0 if the message is not
+// retained.
+func (p *Publication) Version() uint64 { return p.version }
+
+// Retained returns the retained message for a topic, or nil. The caller must release the message.
+func (b *Broker) Retained(topic []byte) *message.Message { return b.retained.Get(topic, b.clock.Now()) }
+
+// FitsSessionStore reports whether m is small enough to be stored for durable sessions, that is,
+// whether it fits in a log entry.
+func (b *Broker) FitsSessionStore(m *message.Message) bool {
+	return b.sessions == nil || b.sessions.Fits(m.Size())
+}
+
+// ForgetCleared deletes the on-disk tombstone of a cleared retained topic if the callback returns
+// true.
 func (b *Broker) ForgetCleared(topic []byte, gone func() bool) {
 	if b.retainedState == nil {
 		gone()
@@ -177,52 +250,55 @@ func (b *Broker) ForgetCleared(topic []byte, gone func() bool) {
 	b.retainedState.Shard(sessionstore.TopicShard(topic)).Clear(topic, func() (uint64, bool) { return 0, gone() })
 }
 
-// Now is the node time.
+// Now returns the current time on the node's clock, in milliseconds (see package clock).
 func (b *Broker) Now() int64 { return b.clock.Now() }
 
-// SharedStrategy is how members of groups take turns.
+// SharedStrategy returns the configured load balancing strategy for shared subscriptions.
 func (b *Broker) SharedStrategy() ShareStrategy { return b.o.SharedStrategy }
 
-// GiveMember gives a message to a member of a group here, if there is one: then s is told what has
-// become of it, and the message released. place is that in an outbox; Seq 0: it is in none.
-func (b *Broker) GiveMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
-	a := b.moving(m, with, place, s)
+// DeliverToGroup delivers a message to a local member of a shared subscription group. If it finds a
+// member, s is notified of the outcome and the message is released. place is the message's outbox
+// position; its Seq is 0 if the message is not from an outbox.
+func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
+	a := b.newMemberDeliveryAck(m, with, place, s)
 	b.poller.Turn(func(t *netpoll.Turn) {
 		p := b.worker(t).Begin(m)
 		p.pending, p.waits = a, true
 		if place.Seq != 0 {
-			p.origin, p.again = &place, true
+			p.origin, p.maybeDuplicate = &place, true
 		}
-		if found = p.share(with); found == HasIt {
+		if found = p.deliverToGroup(with); found == MemberFound {
 			p.w.Count(SharedMoved, 1)
 		}
 		p.end()
 	})
-	if found == HasIt {
+	if found == MemberFound {
 		a.Done(0, nil)
 	}
 	return found
 }
 
-// Missed ends the connections of clients whose sessions are not durable and who subscribe to a
-// topic with QoS 1 or 2, as they lack a message: so they know. AllTopics stands for all. It
-// returns when they have ended: the messages that follow would show them a gap.
-func (a *PeerReceiver) Missed(name string) {
-	a.turn.Flush()
-	a.b.endSubscribers(name)
-	for _, l := range a.b.loops {
-		a.awaitMail(l)
-	}
+// DisconnectSubscribers is called when a message to the named topic was lost between nodes. It
+// disconnects the non-durable QoS 1 and 2 subscribers of the topic so that they can detect the
+// loss. The name AllTopics selects every topic.
+//
+// It blocks until the connections are closed, so that no subscriber receives a later message after
+// the gap.
+func (r *PeerReceiver) DisconnectSubscribers(name string) {
+	r.turn.Flush()
+	r.b.endSubscribers(name)
+	r.b.awaitBulkTasks(r.b.stop)
 }
 
-// endSubscribers sends the mail for Missed.
+// endSubscribers posts a disconnect task for each subscriber affected by
+// PeerReceiver.DisconnectSubscribers.
 func (b *Broker) endSubscribers(name string) {
 	end := func(s *subscription) bool {
-		if c := owner(s); s.QoS > 0 && !s.Shared() && lessorOf(s) == nil && !c.is(isDurable) {
+		if c := owner(s); s.QoS > 0 && !s.Shared() && leaseSourceOf(s) == nil && !c.hasFlag(isDurable) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if c.link != nil {
-				c.link.Post((*disconnectAfterMessageLoss)(c.link))
+			if c.activeConn != nil {
+				c.activeConn.conn.Loop().PostBulk((*disconnectAfterMessageLoss)(c.activeConn))
 			}
 		}
 		return true
@@ -245,26 +321,31 @@ func (b *Broker) endSubscribers(name string) {
 	})
 }
 
-// AllTopics is no topic name.
+// AllTopics stands for every topic in PeerReceiver.DisconnectSubscribers. It is not a valid topic
+// name, so it cannot collide with one.
 const AllTopics = "#"
 
-// disconnectAfterMessageLoss is a connection whose client lacks a message. It ends without a word,
-// as if the network had broken: see disconnectAfterOwnerChange.
+// disconnectAfterMessageLoss is a task that closes the connection of a client that has missed a
+// message. It sends no DISCONNECT, so the client sees a network failure; see
+// Connection.leaveSession.
 type disconnectAfterMessageLoss Connection
 
-func (m *disconnectAfterMessageLoss) Mail(t *netpoll.Turn) {
+func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 	l := (*Connection)(m)
-	if l.state == linkLive {
-		l.state = linkEnding
+	if l.state == connLive {
+		l.state = connClosing
 		l.conn.Close(t)
 		l.detach(l.b.worker(t))
 	}
 }
 
-// moving gives who waits until a member of a group has a message, which is released then, for
-// somebody who expects that; nil for nobody. If nobody knows whether the member has it, one of an
-// outbox is searched for, and one of QoS 1 is given again.
-func (b *Broker) moving(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
+// newMemberDeliveryAck returns a pendingAck for the delivery of m to a member of a shared
+// subscription group. On completion it releases m and notifies the given waiter, which may be nil.
+//
+// If this node loses the member's shard, the outcome is unknown. An outbox message or a QoS 1
+// message is then passed to Peers.FindMember instead. An outbox message is redelivered only if no
+// member has it; a QoS 1 message is always redelivered.
+func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
 	a := newPendingAck(b, nil)
 	a.then = func(err error) {
 		if (place.Seq != 0 || m.QoS == 1) && errors.Is(err, sessionstore.ErrLost) && !b.closing.Load() {
@@ -279,120 +360,130 @@ func (b *Broker) moving(m *message.Message, with SharedGroupKey, place sessionst
 	return a
 }
 
-// PeerReceiver delivers what another node sends. It belongs to one goroutine, which writes to
-// clients itself, as a loop does: so what the node sends keeps its order, and while the clients'
-// loops and the disk do not keep up it sends no more.
+// PeerReceiver delivers the messages received from one peer. It is used by a single goroutine,
+// which writes to clients directly, as an event loop does. This preserves the order of the peer's
+// messages and applies back pressure to the peer when the event loops or the disk fall behind.
 type PeerReceiver struct {
 	b    *Broker
 	turn netpoll.Turn
 	w    *Worker
 }
 
-// NewPeerReceiver makes those of a node by its number.
+// NewPeerReceiver returns a receiver for the peer with the given node number.
 func (b *Broker) NewPeerReceiver(node uint64) *PeerReceiver {
 	a := &PeerReceiver{b: b}
-	a.w = b.newWorker(len(b.loops) + int(node%arrivalLanes))
+	a.w = b.newWorker(len(b.loops) + int(node%peerWorkerIndexes))
 	a.w.turn, a.turn.State = &a.turn, a.w
 	return a
 }
 
-// Turn calls deliver, which may call Deliver, and sends what that led to. It returns when there is
-// not too much under way.
-func (a *PeerReceiver) Turn(deliver func()) {
-	a.b.poller.TurnOf(&a.turn, func(*netpoll.Turn) { deliver() })
-	for to, l := range a.b.loops {
-		if a.b.lane(a.w.index, to).Load() > maxMailed {
-			a.awaitMail(l)
+// Turn runs the callback, which may call Deliver, as one turn and flushes the resulting output. It
+// then waits if too many broadcasts are unfinished; see Publication.pausePublisher.
+func (r *PeerReceiver) Turn(deliver func()) {
+	r.b.poller.TurnWith(&r.turn, func(*netpoll.Turn) { deliver() })
+	if resumed := r.w.peerResumed; resumed != nil {
+		r.w.peerResumed = nil
+		select {
+		case <-resumed:
+		case <-r.b.stop:
 		}
 	}
 }
 
-// awaitMail returns when a loop has taken what was mailed to it so far, or the broker stops.
-func (a *PeerReceiver) awaitMail(l *netpoll.Loop) {
-	select {
-	case <-mailBarrier(l):
-	case <-a.b.stop:
+// awaitBulkTasks blocks until the event loops have run the bulk tasks posted so far, or cancel is
+// closed.
+func (b *Broker) awaitBulkTasks(cancel <-chan struct{}) {
+	for _, l := range b.loops {
+		passed := make(chan struct{})
+		l.DoBulk(func(*netpoll.Turn) { close(passed) })
+		select {
+		case <-passed:
+		case <-cancel:
+			return
+		}
 	}
 }
 
-// maxMailed is how many messages from another node may wait for a loop.
-const maxMailed = 256
-
-// mailBarrier gives a channel that is closed when a loop has delivered what was mailed before.
-func mailBarrier(l *netpoll.Loop) <-chan struct{} {
+// loopBarrier returns a channel that is closed once l has run all previously posted tasks.
+func loopBarrier(l *netpoll.Loop) <-chan struct{} {
 	passed := make(chan struct{})
 	l.Do(func(*netpoll.Turn) { close(passed) })
 	return passed
 }
 
-// Now is the node time of the turn.
-func (a *PeerReceiver) Now() int64 { return a.turn.Now() }
+// Now returns the time of the current turn on the node's clock.
+func (r *PeerReceiver) Now() int64 { return r.turn.Now() }
 
-// LocalRecipients says for whom on this node a message is.
+// LocalRecipients specifies which clients on this node receive a message from a peer.
 type LocalRecipients struct {
-	Clean  bool             // for all whose session is not durable, and who do not share it
-	Shards uint64           // for the durable sessions of these, a bit each
-	Shares []SharedGroupKey // and for a member of each of these
-	// Seeks: the node that it comes from looks for another member of these where there is none
-	// here, or where nobody knows whether one has it. Else this one does.
-	Seeks   bool
-	Version uint64 // it is to be retained, see Peers.Retain; 0: it is not
-	// Origin is where it is in an outbox, from which it may come again; Seq 0: in none.
+	Clean bool // deliver to non-shared subscriptions of non-durable sessions
+	// Bit mask of the shards whose durable sessions receive the message.
+	Shards uint64
+	// Shared subscription groups in which one member receives the message.
+	SharedGroups []SharedGroupKey
+	Version      uint64 // retained message version (see Peers.Retain); 0 if not retained
+	// Origin is the message's outbox position, used to detect duplicates. Its Seq is 0 if the
+	// message is not from an outbox.
 	Origin sessionstore.OutboxOrigin
-	Stamp  message.NodeTimestamp // of the message
+	Stamp  message.NodeTimestamp // timestamp of the message
 }
 
-// PeerDeliveryResult is what has become of a message of another node. The zero value: all have it.
+// PeerDeliveryResult is the outcome of delivering a peer's message. The zero value means that all
+// recipients have it.
 type PeerDeliveryResult struct {
-	Elsewhere uint64             // the shards of these that are not served here
-	Missed    []EmptySharedGroup // groups without a member here
-	Err       error              // it is unknown whether the others have it on disk
+	UnservedShards uint64 // bit mask of the requested shards that this node does not serve
+	// Requested shared subscription groups that have no member on this node.
+	Missed []EmptySharedGroup
+	// Err is non-nil if it is unknown whether the remaining recipients have the message on disk.
+	Err error
+	// NotRetained reports that the retained store was full.
+	NotRetained bool
 }
 
-// EmptySharedGroup is a group, by its place in LocalRecipients.Shares, that has no member here.
+// EmptySharedGroup identifies a shared subscription group that has no member on this node. Group is
+// an index into LocalRecipients.SharedGroups.
 type EmptySharedGroup struct {
 	Group int
-	Later bool // there may be one in a moment
+	Later bool // a member may become available shortly
 }
 
-// Deliver gives a message, which may be borrowed, to those that it is for. then is called when
-// durable sessions have it on disk, or nobody knows whether they do, by any goroutine; waits is
-// false if there is nothing to wait for, and then it is not called.
-func (a *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
+// Deliver delivers m, which may be borrowed, to the given recipients. If waits is false, o is the
+// final result and the callback is not used. Otherwise the callback runs, from any goroutine, once
+// durable sessions have the message on disk or the write has an unknown outcome.
+func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
-	p := a.w.Begin(m)
-	p.waits, p.seeks, p.shards, p.durableOnly = m.QoS > 0, to.Seeks, to.Shards, !to.Clean
+	p := r.w.Begin(m)
+	p.waits, p.fromPeer, p.shards, p.durableOnly = m.QoS > 0, true, to.Shards, !to.Clean
 	if to.Origin.Seq != 0 {
 		place := to.Origin
-		p.origin, p.again = &place, true
+		p.origin, p.maybeDuplicate = &place, true
 	}
 	if p.version = to.Version; p.version != 0 {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
 		if err := p.retain(); err != nil && err != ErrOlder {
+			o.NotRetained = true
 			p.w.Count(RetainedRefused, 1)
-			a.b.o.Log.Warn("message of another node not retained", "topic", string(m.Topic), "error", err)
+			p.reportNotRetained()
+			r.b.o.Log.Warn("failed to retain message from another node", "topic", string(m.Topic), "error", err)
 		}
 	}
 	p.match()
-	p.storeOnce()
-	o.Elsewhere = to.Shards &^ p.here
-	if to.Clean || to.Shards != o.Elsewhere {
+	p.storeBlob()
+	o.UnservedShards = to.Shards &^ p.localShards
+	if to.Clean || to.Shards != o.UnservedShards {
 		p.routeSets()
 	}
-	for i, with := range to.Shares {
-		switch found := p.share(with); {
-		case found == HasIt:
-		case to.Seeks:
-			o.Missed = append(o.Missed, EmptySharedGroup{i, found == Later})
-		default:
-			a.w.peers.ForwardToMember(p, with)
+	for i, with := range to.SharedGroups {
+		// If the group has no member here, report that, so that the sender tries another node.
+		if found := p.deliverToGroup(with); found != MemberFound {
+			o.Missed = append(o.Missed, EmptySharedGroup{i, found == MemberPending})
 		}
 	}
 	p.end()
-	p.arrive()
+	p.recordOutboxArrival()
 	m.Return()
-	a.turn.Cycle()
+	r.turn.FlushIfFull()
 	waiting := p.pending
 	if waiting == nil {
 		return o, false
@@ -402,30 +493,32 @@ func (a *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then fun
 		result.Err = err
 		then(result)
 	}
-	waiting.Done(0, nil) // the message has been routed
+	waiting.Done(0, nil) // routing is complete; release the initial count
 	return o, true
 }
 
-// arrive writes down where the message has been, if it is one of an outbox.
-func (p *Publication) arrive() {
+// recordOutboxArrival records in each affected shard that it has received this outbox message, so
+// that duplicates can be detected. It does nothing for other messages.
+func (p *Publication) recordOutboxArrival() {
 	if p.origin != nil {
 		p.origin.Arrive(func(*sessionstore.Shard) sessionstore.CommitWaiter { return p.waiter() })
 		p.w.MarkDirty()
 	}
 }
 
-// Elsewhere are the shards of sessions that it is for and that this node does not serve, a bit
-// each.
-func (p *Publication) Elsewhere() uint64 { return p.shards &^ p.here }
+// RemoteShards returns a bit mask of the message's target shards that this node does not serve.
+func (p *Publication) RemoteShards() uint64 { return p.shards &^ p.localShards }
 
-// DurableOnly tells that it is for durable sessions alone, as all others have had it.
+// DurableOnly reports whether the message is for durable sessions only, because all other
+// subscribers have already received it.
 func (p *Publication) DurableOnly() bool { return p.durableOnly }
 
-// Origin is where the message is in an outbox; nil: in none.
+// Origin returns the message's outbox position, or nil if it is not from an outbox.
 func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
 
-// DeliverHeld gives a message that has waited for a shard to its sessions, before the node serves
-// them. then is called as by PeerReceiver.Deliver, in any case.
+// DeliverHeld delivers a message that was buffered while a shard had no owner. It is called for the
+// shard's sessions before this node starts serving them. The callback always runs, once the message
+// is on disk or the write has failed.
 func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, then func(error)) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
@@ -434,28 +527,31 @@ func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin
 		p := w.Begin(m)
 		p.shards, p.durableOnly, p.waits, p.pending = 1<<shard, true, true, a
 		if place.Seq != 0 {
-			p.origin, p.again = &place, true
+			p.origin, p.maybeDuplicate = &place, true
 		}
 		p.match()
-		p.here |= 1 << shard
-		p.storeOnce()
+		p.localShards |= 1 << shard
+		p.storeBlob()
 		p.routeSets()
 		p.end()
-		p.arrive()
+		p.recordOutboxArrival()
 		a.Done(0, nil)
 	})
 }
 
-// DeliveredHere tells whether a client of this node whose session is not durable has had the
-// message of a place.
+// DeliveredHere reports whether the message at the given outbox position was delivered to a
+// non-durable session on this node.
 func (b *Broker) DeliveredHere(place *sessionstore.OutboxOrigin) bool { return b.delivered.Has(place) }
 
-// ErrDelivered: a shard has had the message.
-var ErrDelivered = errors.New("broker: the shard has had the message")
+// ErrDelivered indicates that an outbox message has already been delivered.
+var ErrDelivered = errors.New("broker: message was already delivered to the shard")
 
-// Delivered finds out whether a shard that is served here, or just opening, has had the message of
-// a place, or a client of this node whose session is not durable. then is told, by any goroutine:
-// ErrDelivered, nil if it has not, and sessionstore.ErrLost if another node has to be asked.
+// Delivered checks whether the message at the given outbox position was delivered to the shard or
+// to a non-durable session on this node. This node must serve the shard. If the opening argument is
+// true, the shard may also still be opening.
+//
+// The callback runs from any goroutine. It receives ErrDelivered if the message was delivered, nil
+// if it was not, or sessionstore.ErrLost if the caller must query another node.
 func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, opening bool, then func(error)) {
 	if b.DeliveredHere(&place) {
 		then(ErrDelivered)
@@ -482,56 +578,50 @@ func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, opening b
 	a.Done(0, nil)
 }
 
-// From is the connection whose packets are taken, if the message is one of these and its publisher
-// waits for an answer; nil for others.
-func (p *Publication) From() *Connection {
-	if !p.answered || p.origin != nil {
-		return nil
-	}
-	return p.w.reading
-}
-
-// Throttle stops to read the publisher whose packets the worker takes, if it takes any. Proceed has
-// it go on.
+// Throttle pauses reading from the connection whose packets the worker is processing, and returns
+// that connection. It returns nil if there is none or it was not paused by this call. Use
+// Connection.ResumeReadingLater to resume.
 func (w *Worker) Throttle() *Connection {
-	if w.reading == nil || w.reading.state != linkLive || !w.reading.PauseReading(StopPeers) {
+	if w.reading == nil || w.reading.state != connLive || !w.reading.PauseReading(StopPeers) {
 		return nil
 	}
 	return w.reading
 }
 
-// ResumeReadingLater goes on to read a connection that Throttle has stopped. Any goroutine may call
-// it.
+// ResumeReadingLater resumes reading from a connection that Worker.Throttle paused. It may be
+// called from any goroutine.
 func (c *Connection) ResumeReadingLater() { c.Post((*resumeReading)(c)) }
 
-// resumeReading is mail that resumes reading a connection.
+// resumeReading is a task that resumes reading from a connection.
 type resumeReading Connection
 
-func (m *resumeReading) Mail(*netpoll.Turn) { (*Connection)(m).ResumeReading(StopPeers) }
+func (r *resumeReading) RunTask(*netpoll.Turn) { (*Connection)(r).ResumeReading(StopPeers) }
 
-// answerKnown answers a SUBSCRIBE when the other nodes know of it, and it is on disk, and calls
-// then: what anybody publishes after the SUBACK comes.
-func (c *Connection) answerKnown(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
+// subackAfterPropagation sends a SUBACK once the subscription has reached the other nodes and is on
+// disk, and then runs the callback. This guarantees that the client receives any message published
+// on any node after the SUBACK.
+func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
 	if w.peers != nil {
-		m := &subackMail{l: c}
+		m := &subackTask{l: c}
 		if w.peers.WhenKnown(func() { c.Post(m) }) {
-			// the mail comes after this turn's handler
+			// Setting the fields here is safe: the posted task runs on this loop, after the current
+			// handler returns.
 			m.packet, m.then = p.Append(nil, c.version), then
 			return
 		}
 	}
-	c.answerSaved(w, p, then)
+	c.replyAfterCommit(w, p, then)
 }
 
-// subackMail is mail with a SUBACK that has waited for other nodes.
-type subackMail struct {
+// subackTask is a task that sends a SUBACK once the subscription has reached the other nodes.
+type subackTask struct {
 	l      *Connection
 	packet encodedPacket
 	then   func(*Connection, *Worker)
 }
 
-func (m *subackMail) Mail(t *netpoll.Turn) {
-	if m.l.state == linkLive {
-		m.l.answerSaved(m.l.b.worker(t), m.packet, m.then)
+func (s *subackTask) RunTask(t *netpoll.Turn) {
+	if s.l.state == connLive {
+		s.l.replyAfterCommit(s.l.b.worker(t), s.packet, s.then)
 	}
 }

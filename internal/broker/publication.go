@@ -1,91 +1,103 @@
 package broker
 
 import (
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Publication is one message on its way to everybody who is to have it. Whoever publishes begins
-// one with Worker.Begin and says what is special about it; each step (retain, route, deliver,
-// capture) takes from it what it needs.
+// Publication holds the state of one message while it is being published. The caller obtains it
+// from Worker.Begin and sets any options. Each stage (retain, route, deliver, capture) then reads
+// the fields it needs.
 //
-// A worker has one message on its way at a time, and so one publication, which it uses again. Its
-// functions are bound once, since a closure made for each message would be garbage.
+// A worker publishes one message at a time and reuses a single Publication. The callbacks are bound
+// once to avoid allocating closures per message.
 type Publication struct {
 	w *Worker
-	m *message.Message // may be borrowed
+	m *message.Message // its bytes may be borrowed from a read buffer
 
-	answered  bool        // the publisher is told how it ended, and may send it again
-	last      bool        // nobody will: it is a will, or a member has left it behind
-	waits     bool        // the publisher waits for the disk
-	pending   *pendingAck // who waits; nil until something has to be waited for
-	posted    bool        // it is in the outbox, and is routed later
-	captured  bool        // queues store it as well
-	forwarded bool        // it is for other nodes too
-	// of a retained message, among those of its topic on all nodes; 0: it is not retained, or the
-	// node is alone
-	version uint64
-	seeks   bool // see LocalRecipients
+	acknowledged bool // the publisher receives the outcome and can resend the message
+	// lastAttempt is set if no publisher would resend the message after a failure. That applies to
+	// a will, and to a message left by a departed member of a shared subscription group.
+	lastAttempt bool
+	waits       bool        // the acknowledgement waits until the message is on disk
+	pending     *pendingAck // tracks outstanding writes; nil until there is one
+	inOutbox    bool        // the message was written to the outbox and is routed later
+	captured    bool        // at least one queue captures the message
+	forwarded   bool        // the message was forwarded to other nodes
+	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
+	// retained or the node is standalone.
+	version  uint64
+	fromPeer bool // received from a peer, which retries if the shared subscription delivery fails
 
-	origin *sessionstore.OutboxOrigin // in the outbox that it comes from; nil for most
-	// it may have been routed before: shards know by its place what they have had
-	again bool
-	// it may have been, by the owner before: members of groups may have it
-	old bool
-	// the durable sessions that it is for, by their shards, a bit each; allShards for most
-	shards      uint64
-	durableOnly bool                      // it is for these alone: all others have had it
-	blob        *sessionstore.MessageBlob // it is stored for all sessions together; nil for most
-	avoid       *Client                   // the member of a group that just went
-	delivered   localDeliveryState        // see wasDelivered
-	retries     []*willShardDelivery      // see waiterIn
+	// Position in the publisher's outbox; nil if the message is not from one.
+	origin   *sessionstore.OutboxOrigin
+	reserved *reservedSpace // space reserved for an outbox message; may be nil
+	// maybeDuplicate is set if the message may have been routed before. Shards detect duplicates by
+	// their outbox position.
+	maybeDuplicate bool
+	// inherited is set if a previous shard owner may have routed the message, so members of shared
+	// subscription groups may already have it.
+	inherited bool
+	// shards is a bit mask of the shards whose durable sessions receive the message. It is usually
+	// allShards.
+	shards uint64
+	// durableOnly skips non-durable sessions, which have already received the message.
+	durableOnly bool
+	blob        *sessionstore.MessageBlob // stored copy shared by all sessions; usually nil
+	// Departed member of a shared subscription group; must not be picked.
+	avoid     *Client
+	delivered localDeliveryState   // cached result of wasDelivered
+	retries   *willShardDeliveries // per-shard waiters created by waiterIn
 
-	matched bool   // matches are of its topic
-	here    uint64 // the shards that this node served then
-	matches topic.Matches[subscription]
-	missing int // see mayReach
-	memory  *matchCache
-	learns  *matchCacheEntry // to be filled in; nil for most
-	merged  overlapMerger
-	plain   encodedPublishCache
-	burst   burstState
-	buckets [][]*subscription // receivers that get it by mail, by loop
+	matched     bool   // whether matches is valid for this message
+	premerged   bool   // matches holds a set from the match cache, not sets of the router
+	localShards uint64 // bit mask of the shards that this node served at match time
+	matches     topic.Matches[subscription]
+	missing     int // durable subscriptions that matchesDurable still has to find
+	cache       *matchCache
+	cacheFill   *matchCacheEntry // cache entry to fill with the match result; usually nil
+	merged      overlapMerger
+	plain       encodedPublishCache
+	burst       burstState
+	filters     []string // scratch buffer for listMatchedFilters
 
-	// functions bound once
-	deliver, bucket, merge, isOnline, isOther, isDurable func(*subscription) bool
+	// Method values, bound once to avoid allocations.
+	deliver, merge, isOnline, isEligible, isDurable func(*subscription) bool
 }
 
 func newPublication(w *Worker) *Publication {
-	p := &Publication{w: w, buckets: make([][]*subscription, len(w.b.loops))}
+	p := &Publication{w: w}
 	p.merged.index = make(map[*Client]int)
-	p.deliver, p.bucket, p.merge = p.deliverTo, p.bucketOf, p.merged.add
-	p.isOnline, p.isOther, p.isDurable = p.acceptsOnline, p.acceptsOther, p.countDurable
+	p.deliver, p.merge = p.deliverTo, p.merged.add
+	p.isOnline, p.isEligible, p.isDurable = p.isOnlineMember, p.isEligibleMember, p.countDurable
 	return p
 }
 
-// Begin puts a message on its way. What was there of the one before is forgotten.
+// Begin resets the worker's Publication for message m and returns it. The previous publication
+// becomes invalid.
 func (w *Worker) Begin(m *message.Message) *Publication {
 	p := w.current
 	p.m = m
-	p.answered, p.waits, p.pending, p.posted, p.captured, p.version, p.seeks = false, false, nil, false, false, 0, false
-	p.origin, p.again, p.old, p.shards, p.durableOnly, p.avoid, p.delivered, p.matched = nil, false, false, allShards, false, nil, unclear, false
-	p.learns, p.last, p.retries, p.forwarded = nil, false, nil, false
+	p.acknowledged, p.waits, p.pending, p.inOutbox, p.captured, p.version, p.fromPeer = false, false, nil, false, false, 0, false
+	p.origin, p.maybeDuplicate, p.inherited, p.shards, p.durableOnly, p.avoid, p.delivered, p.matched = nil, false, false, allShards, false, nil, deliveryUnchecked, false
+	p.cacheFill, p.lastAttempt, p.retries, p.forwarded, p.reserved = nil, false, nil, false, nil
 	p.plain.reset()
 	return p
 }
 
-// Old tells that it may have been routed before, by the owner before: members of groups may have
-// it.
-func (p *Publication) Old() bool { return p.old }
+// Inherited reports whether a previous shard owner may have routed the message, so that members of
+// shared subscription groups may already have it.
+func (p *Publication) Inherited() bool { return p.inherited }
 
-// Last tells that nobody will send it again, whatever becomes of it.
-func (p *Publication) Last() bool { return p.last }
+// LastAttempt reports whether the message has no publisher that would resend it after a failure.
+func (p *Publication) LastAttempt() bool { return p.lastAttempt }
 
-// Message is the message itself.
+// Message returns the message being published.
 func (p *Publication) Message() *message.Message { return p.m }
 
-// Waiter is who has to be told when somebody else has the message too, nil for nobody.
+// Waiter returns the waiter to notify when a destination has stored the message, or nil if no
+// confirmation is needed.
 func (p *Publication) Waiter() sessionstore.CommitWaiter {
 	if p.m.QoS == 0 {
 		return nil

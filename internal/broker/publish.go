@@ -4,14 +4,15 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// onPublish takes a message of the client through its whole way: session, rights, retained
-// store, subscribers, acknowledgement.
+// onPublish handles a PUBLISH packet from start to finish: session checks, quota, authorization,
+// retained store, delivery to subscribers and acknowledgement.
 func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	p := &w.publish
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
@@ -21,25 +22,26 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	client.mu.Lock()
 	in, err := client.sess.Publish(p)
 	if in.Freed && client.durable != nil {
-		client.durable.free(p.PacketID)
+		client.durable.storePubrel(p.PacketID)
 	}
 	client.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if err := c.charge(w, p.QoS, int(h.Len())); err != nil {
-		return c.decline(w, p, in.Ticket, err)
+	if err := c.chargePublish(w, p.QoS, int(h.Len())); err != nil {
+		return c.rejectPublish(w, p, in.Ticket, err)
 	}
 	w.Count(PublishReceived0+Counter(p.QoS), 1)
 	w.Count(PublishBytesReceived, len(p.Payload))
 	if w.traced() {
-		w.note(c, TraceEvent{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), inbound: true})
+		w.traceEvent(c, TraceEvent{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), inbound: true})
 	}
 	return c.publish(w, p, in)
 }
 
-// publish takes a message that the session has let pass: to a queue by its name, or to subscribers
-// and to the queues that capture it.
+// publish acts on the session's verdict for a PUBLISH. It acknowledges duplicates and rejected
+// messages immediately. For other messages it validates the topic, authorizes the client and calls
+// publishAuthorized.
 func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
 	if in.Duplicate || in.Refuse != mqtt.Success {
 		return c.acknowledge(w, packet, in.Ticket, session.PublishAck{Code: in.Refuse})
@@ -47,48 +49,59 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 	if err := topic.ValidateName(packet.Topic, w.b.limits.Load().MaxTopicLevels); err != nil {
 		return &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: err.Error()}
 	}
-	if err := c.mayPublish(packet); err != nil {
-		return c.decline(w, packet, in.Ticket, err)
+	if err := c.authorizePublish(packet); err != nil {
+		return c.rejectPublish(w, packet, in.Ticket, err)
 	}
 	if w.b.o.Tracer != nil && w.mayHaveSpan(packet) {
 		return c.publishWithSpan(w, packet, in)
 	}
-	return c.publishOn(w, packet, in)
+	return c.publishAuthorized(w, packet, in)
 }
 
-// publishOn takes on a message that its client may publish.
-func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
+// publishAuthorized admits and publishes an authorized message. A message to $queue/<name> goes to
+// that queue only. Any other message goes to the subscribers and to the queues that capture its
+// topic.
+func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
 	var err error
-	p, to := c.received(w, packet), AckTarget{client: c.client, ticket: in.Ticket}
+	p, to := c.beginPublication(w, packet), AckTarget{client: c.client, ticket: in.Ticket, repeated: c.isRepeated(packet)}
 	if x := w.b.topTalkers.running.Load(); x != nil {
 		x.count(w, c.client, p.m, true)
 	}
-	if w.b.ofQueue(packet.Topic) {
-		p.m.Retain = false // a queue retains nothing
-		if err = w.queues.Publish(c, p, &packet.Properties, to.into(c)); err != nil {
-			return c.decline(w, packet, in.Ticket, err)
+	if w.b.isQueueTopic(packet.Topic) {
+		p.m.Retain = false // queues do not retain messages
+		if err = w.queues.Publish(c, p, &packet.Properties, to.withConnection(c)); err != nil {
+			name, _ := queues.Split(packet.Topic[len(queuePrefix):])
+			w.ReportQueueFailure(to, RefusedWith(err), string(name))
+			return c.rejectPublish(w, packet, in.Ticket, err)
 		}
 		return nil
 	}
-	if p.m.Retain && w.b.needlessEcho(p.m) {
+	if p.m.Retain && w.b.isRedundantEcho(p.m) {
 		return c.acknowledge(w, packet, in.Ticket, session.PublishAck{})
 	}
 	var capture QueueCapture
 	if w.queues != nil {
 		if capture, err = w.queues.Capture(p.m, &packet.Properties); err != nil {
-			return c.decline(w, packet, in.Ticket, err)
+			return c.rejectPublish(w, packet, in.Ticket, err)
 		}
 		p.captured = capture != nil
 	}
-	answer := c.accept(p, packet.PacketID)
-	p.burst.follows = !answer.Code.IsError()
+	if err = p.admit(c.client, capture); err != nil {
+		return c.rejectPublish(w, packet, in.Ticket, err)
+	}
+	answer, err := c.accept(p, packet.PacketID, capture)
+	if err != nil {
+		return c.rejectPublish(w, packet, in.Ticket, err)
+	}
+	p.burst.follows = true
+	to.admitted = !p.inOutbox // an outbox message can still be rejected by the outbox
 	unsaved := p.unsaved()
-	stored := p.captured && !p.posted && !answer.Code.IsError()
+	stored := p.captured && !p.inOutbox
 	if stored {
-		if unsaved != nil { // durable sessions have it as well
-			to = to.Among(capture.Queues() + 1)
+		if unsaved != nil { // also wait for the durable sessions that store the message
+			to = to.WithDestinations(capture.Queues() + 1)
 		}
-		capture.Store(to.into(c))
+		capture.Store(to.withConnection(c))
 		w.queues.Throttle(c)
 	}
 	if c.ackWhenSaved(p, unsaved, to, answer) || stored {
@@ -97,78 +110,86 @@ func (c *Connection) publishOn(w *Worker, packet *mqtt.Publish, in session.Publi
 	return c.acknowledge(w, packet, in.Ticket, answer)
 }
 
-// received puts the message of a PUBLISH on its way. Nothing is copied but its properties: those
-// that are passed on, as they are sent.
-func (c *Connection) received(w *Worker, packet *mqtt.Publish) *Publication {
+// beginPublication starts a Publication for a PUBLISH packet. The topic and payload are borrowed
+// from the packet. Only the properties that are forwarded to subscribers are copied, in wire
+// format.
+func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publication {
 	m := &w.inbound
 	m.Topic, m.Payload, m.QoS, m.Retain = packet.Topic, packet.Payload, packet.QoS, packet.Retain
 	m.Sender, m.Expires, m.Props, m.Author = c.client.sess.Sender(), 0, nil, ""
-	w.stamp(m)
-	if m.Retain || m.QoS > 0 { // it may outlast his right to publish it
+	w.setTimestamp(m)
+	// The message may be stored, so record its author for later ACL checks.
+	if m.Retain || m.QoS > 0 {
 		m.Author = c.client.author(w.b, c)
-		w.b.anonymize(m)
 	}
-	if props := &packet.Properties; props.Has != 0 { // of 3.1.1 too: a span may add one
-		w.props = props.AppendForward(w.props[:0])
+	// Even an MQTT 3.1.1 message can have properties here, because tracing adds one.
+	if props := &packet.Properties; props.Has != 0 {
+		w.props = c.sanitizePath(props.AppendForward(w.props[:0]), m)
 		m.Props = w.props
 		if props.Has.Contains(mqtt.PropMessageExpiry) {
-			m.Expires = expires(w.turn.Now(), props.MessageExpiry)
+			m.Expires = expiryTime(w.turn.Now(), props.MessageExpiry)
 		}
 	}
 	p := w.Begin(m)
-	p.answered, p.waits = true, true
+	p.acknowledged, p.waits = true, true
 	return p
 }
 
-// accept publishes what the client may publish. A code of 0x80 and more refuses this message alone.
-func (c *Connection) accept(p *Publication, id uint16) session.PublishAck {
+// accept publishes an admitted message and records it in the history. It returns an error if the
+// retained store is too full for a QoS 1 or 2 message. In that case no destination has received the
+// message.
+func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (session.PublishAck, error) {
 	w, m := p.w, p.m
-	if p.full() {
-		w.Count(PublishRefused, 1)
-		c.refused(w, "publish refused", c.clientID(), mqtt.QuotaExceeded, false, "topic", string(m.Topic), "detail", "the disk is full")
-		return RefusedWith(sessionstore.ErrFull).Answer
-	}
-	n, err := c.publishOnce(p, id)
-	if err == nil || m.QoS == 0 {
-		w.remember(c.client.id(), m, n)
-	}
-	switch {
-	case err != nil:
-		c.Log(slog.LevelWarn, "message not retained", "topic", string(m.Topic), "error", err)
-		if m.QoS == 0 {
-			return session.PublishAck{} // it was delivered
+	n, err := c.publishOnce(p, id, capture)
+	if err != nil {
+		c.Log(slog.LevelWarn, "failed to retain message", "topic", string(m.Topic), "error", err)
+		if m.QoS > 0 {
+			return session.PublishAck{}, err
 		}
-		return RefusedWith(err).Answer
-	case n == 0:
-		return session.PublishAck{Code: mqtt.NoMatchingSubscribers}
 	}
-	return session.PublishAck{}
+	if !p.inOutbox { // outbox messages are recorded later, once they can no longer be rejected
+		w.recordMessage(c.client.id(), m, n)
+	}
+	if n == 0 {
+		return session.PublishAck{Code: mqtt.NoMatchingSubscribers}, nil
+	}
+	return session.PublishAck{}, nil
 }
 
-// decline refuses a PUBLISH of which nothing came, and tells the client why where the protocol can.
-// 3.1.1 has no acknowledgement that says no: its client is acknowledged as if all was well
-// ([MQTT-3.3.5-2]), unless it relies on a queue to have the message: then its connection ends, so
-// that it sends it again. Without a right that would be in vain.
-func (c *Connection) decline(w *Worker, packet *mqtt.Publish, t session.AckTicket, err error) error {
+// rejectPublish rejects a PUBLISH that has had no effect. MQTT 3.1.1 has no negative
+// acknowledgement, so the connection is closed instead. The exception is an unauthorized publish,
+// which would fail again after a reconnect. It is dropped and acknowledged, as [MQTT-3.3.5-2]
+// allows.
+func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.AckTicket, err error) error {
 	answer := RefusedWith(err).Answer
+	if c.isRepeated(packet) && isTemporary(answer.Code) {
+		c.PauseReading(stopLeaving)
+		w.Acknowledge(AckTarget{client: c.client, ticket: t}, PublishResult{Answer: answer, Unknown: true})
+		return nil
+	}
 	w.Count(PublishRefused, 1)
 	denied, why := answer.Code == mqtt.NotAuthorized, reasonOf(answer)
 	if denied {
-		why = detail(err)
+		why = denialDetail(err)
 	}
-	c.refused(w, "publish refused", c.clientID(), answer.Code, false, "topic", string(packet.Topic), "detail", why)
-	if c.version != mqtt.V5 && (denied || !w.b.ofQueue(packet.Topic)) {
+	c.recordRefusal(w, "publish refused", c.clientID(), answer.Code, false, "topic", string(packet.Topic), "detail", why)
+	// After a temporary rejection, a connector reconnects and resends the message. Mark the
+	// connection as failed, so that queues do not store its later messages first.
+	if c.rare != nil && c.rare.connector && why != message.TooLargeForQueue && why != message.TooLargeToStore {
+		AckTarget{ticket: t}.withConnection(c).Failed(PublishResult{Answer: answer})
+	}
+	if c.version != mqtt.V5 && denied {
 		answer = session.PublishAck{}
 	}
 	return c.acknowledge(w, packet, t, answer)
 }
 
-// expires is the time at which a message with an expiry interval is over; an interval of zero
-// is over at once, and 0 would mean never.
-func expires(now int64, seconds uint32) int64 { return now + int64(seconds)*1000 }
+// expiryTime returns the time on the node's clock at which a message with the given expiry interval
+// expires. An interval of zero means that the message expires immediately.
+func expiryTime(now int64, seconds uint32) int64 { return now + int64(seconds)*1000 }
 
-// acknowledge answers a PUBLISH when all that came before it is answered. Of QoS 0 nobody is told
-// anything.
+// acknowledge sends the acknowledgement for a QoS 1 or 2 PUBLISH once all earlier ones have been
+// sent. If it returns an error, the connection must be closed.
 func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckTicket, v session.PublishAck) error {
 	if packet.QoS == 0 {
 		return nil
@@ -178,7 +199,17 @@ func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckT
 	client.mu.Lock()
 	w.endSpan(client, t, v)
 	err := client.sess.Acknowledge(t, v, w.emit)
-	w.acknowledged(client)
+	w.resumeIfBelowReceiveMax(client)
+	// If the connection fails before a rejection is sent, the client resends that message. It may
+	// be accepted then, so later messages must wait for the rejection.
+	if c.version == mqtt.V5 && isTemporary(v.Code) && client.sess.AwaitAcks() {
+		c.PauseReading(stopQuota)
+	}
 	client.mu.Unlock()
-	return err
+	if err == nil && v.Code.IsError() && c.version != mqtt.V5 {
+		// The connection closes when the earlier messages are acknowledged. The client will resend
+		// the later ones, so they must not be delivered now.
+		c.PauseReading(stopLeaving)
+	}
+	return explainRejection(err)
 }

@@ -5,111 +5,139 @@ import (
 	"strconv"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Acknowledgements that wait: for the disk (pendingAck), for queues, or for both (multiStoreAck).
-// No loop waits for them: who decides what became of a message tells its publisher, by
-// Worker.Acknowledge.
+// This file implements deferred acknowledgements, which wait for the session store (pendingAck),
+// for queues, or for both (multiStoreAck). Event loops never block on them. The code that learns
+// the outcome of a message reports it to the publisher with Worker.Acknowledge.
 
-// AckTarget says whom to tell what became of a published message. The zero value: nobody.
+// AckTarget identifies the recipient of a publish outcome. The zero value has no recipient.
 type AckTarget struct {
 	client *Client
 	ticket session.AckTicket
-	relay  *qos2OutboxRouting // in place of a client: the message is from an outbox
-	joint  *multiStoreAck     // the message goes to several places
-	resend *expectedResend    // of the connection that it came by; nil: it is not sent again
+	relay  *qos2OutboxRouting // set instead of client for an outbox message
+	joint  *multiStoreAck     // set if the message is stored in several destinations
+	// resend records whether a message from the publisher's connection has failed. It is nil if the
+	// message is never resent.
+	resend *expectedResend
+	// admitted is set when the message has passed Publication.admit and can no longer be rejected.
+	admitted bool
+	repeated bool // see Connection.isRepeated
 }
 
-// expectedResend says of a connection that its client is going to send a message again, by the next
-// one, and so all that it has sent behind that. Queues must not store those first.
+// Admitted reports whether the message can no longer be rejected, so that a queue must store it
+// even if the queue has become full.
+func (t AckTarget) Admitted() bool { return t.admitted }
+
+// Rejectable returns a copy of the target that can be rejected again. Use it when an admitted
+// message has reached no destination.
+func (t AckTarget) Rejectable() AckTarget {
+	t.admitted = false
+	return t
+}
+
+// expectedResend records that a client will reconnect and resend a failed message, along with every
+// message it sent after that one. Queues must not store the later messages first.
 type expectedResend struct {
 	due atomic.Bool
-	// A refusal for the moment ends the connection too: 3.1.1 has no other way to say it, and
-	// connectors end it themselves. It is set before there is any AckTarget.
+	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
+	// 3.1.1, which has no negative acknowledgement, and to connectors, which reconnect on their
+	// own. It is set before any AckTarget refers to this value.
 	onRefusal bool
 }
 
-// into is the same publisher, of a message that has come by a connection and goes into queues.
-func (to AckTarget) into(c *Connection) AckTarget {
-	if to.ticket != 0 {
-		if to.resend = &c.rest().resend; c.version != mqtt.V5 && !to.resend.onRefusal {
-			to.resend.onRefusal = true
+// withConnection returns a copy of the target that is linked to the resend state of connection c.
+// It is used for messages that go into queues.
+func (t AckTarget) withConnection(c *Connection) AckTarget {
+	if t.ticket != 0 {
+		if t.resend = &c.ensureRare().resend; c.version != mqtt.V5 && !t.resend.onRefusal {
+			t.resend.onRefusal = true
 		}
 	}
-	return to
+	return t
 }
 
-// Failed notes a failure as soon as it is known, before the publisher is told. It may be called by
-// any goroutine, as may Overtakes.
-func (to AckTarget) Failed(r PublishResult) {
-	passing := r.Answer.Code == mqtt.QuotaExceeded || r.Answer.Code == mqtt.ImplementationSpecificError
-	if to.resend != nil && (r.Lost || passing && to.resend.onRefusal) {
-		to.resend.due.Store(true)
+// Failed records a failure before the publisher is notified, so that Overtakes holds back later
+// messages from the same connection. Both methods may be called from any goroutine.
+func (t AckTarget) Failed(r PublishResult) {
+	r = t.outcome(r)
+	if t.resend != nil && (r.Unknown || isTemporary(r.Answer.Code) && t.resend.onRefusal) {
+		t.resend.due.Store(true)
 	}
 }
 
-// Overtakes tells that the message is not to be stored: another one of its connection has failed,
-// and both come again.
-func (to AckTarget) Overtakes() bool { return to.resend != nil && to.resend.due.Load() }
-
-// Among is the same publisher, told when each of n places has answered, unless they are among
-// others that it waits for already.
-func (to AckTarget) Among(n int) AckTarget {
-	if n > 1 && to.joint == nil {
-		to.joint = &multiStoreAck{left: n}
-	}
-	return to
+// isTemporary reports whether a message that was rejected with code may be accepted later.
+func isTemporary(code mqtt.ReasonCode) bool {
+	return code == mqtt.QuotaExceeded || code == mqtt.ImplementationSpecificError
 }
 
-// Absent tells that nobody waits for the answer: the message is a will, or was found in an outbox.
-func (to AckTarget) Absent() bool { return to.relay != nil && to.relay.s == nil }
+// Overtakes reports whether storing the message would break ordering, because another message from
+// its connection has failed. Such a message must not be stored; the client will resend both.
+func (t AckTarget) Overtakes() bool { return t.resend != nil && t.resend.due.Load() }
 
-// multiStoreAck gathers the results for one PUBLISH that is stored in several places. It belongs to
-// the loop of the publisher.
+// WithDestinations returns a copy of the target that acknowledges the publisher only after n
+// destinations have reported a result. If the target already waits for several destinations, it is
+// returned unchanged.
+func (t AckTarget) WithDestinations(n int) AckTarget {
+	if n > 1 && t.joint == nil {
+		t.joint = &multiStoreAck{left: n}
+	}
+	return t
+}
+
+// HasNoPublisher reports whether the target is an outbox message with no waiting publisher: a will
+// message, or a message recovered from a stored outbox.
+func (t AckTarget) HasNoPublisher() bool { return t.relay != nil && t.relay.s == nil }
+
+// multiStoreAck combines the results for a PUBLISH that is stored in several destinations. Only the
+// publisher's event loop may use it.
 type multiStoreAck struct {
 	left   int
-	result PublishResult // the worst
+	result PublishResult // worst result so far
 }
 
-// add notes one of the results, and gives true when it was the last.
-func (j *multiStoreAck) add(r PublishResult) bool {
-	j.left--
-	j.result.Lost = j.result.Lost || r.Lost
-	if j.result.Answer.Note == 0 || r.Answer.Code > j.result.Answer.Code {
-		j.result.Answer = r.Answer
+// add merges the result of one destination and reports whether it was the last.
+func (a *multiStoreAck) add(r PublishResult) bool {
+	a.left--
+	a.result.Unknown = a.result.Unknown || r.Unknown
+	if a.result.Answer.Note == 0 || r.Answer.Code > a.result.Answer.Code {
+		a.result.Answer = r.Answer
 	}
-	return j.left == 0
+	return a.left == 0
 }
 
-// PublishResult is what became of one message. The zero value: it was stored, and there is nothing
-// to say of it.
+// PublishResult is the outcome of publishing one message. The zero value means success with no
+// further details.
 type PublishResult struct {
 	Answer session.PublishAck
-	// Lost: the outcome is unknown. Nothing may be said of it, so the connection ends; the client
-	// sends the message again.
-	Lost bool
+	// Unknown reports that the message may or may not have been stored. The connection closes
+	// without an acknowledgement, and the client resends the message. Answer then holds the cause,
+	// if there is one.
+	Unknown bool
 }
 
-// A note of an answer (session.PublishAck) is, of a message that was stored, its partition plus one
-// above 48 bits of offset; of a refusal, the place of its reason in refusals.
+// offsetBits is the width of the offset in session.PublishAck.Note. For a stored message, Note
+// holds the partition number plus one in the high bits and the offset in the low 48 bits. For a
+// rejected message, Note is an index into publishRefusals.
 const offsetBits = 48
 
-// StoredAt is the result of a message that a queue has stored.
+// StoredAt returns the result for a message stored in partition p at the given offset.
 func StoredAt(p *queues.Partition, offset uint64) PublishResult {
 	return PublishResult{Answer: session.PublishAck{Note: uint64(p.Number+1)<<offsetBits | offset&(1<<offsetBits-1)}}
 }
 
-// publishRefusals are the errors for which a PUBLISH is refused, with what the client is told. The
-// first stands for none.
+// publishRefusals maps the errors that reject a PUBLISH to the reason code and reason string sent
+// to the client. Entry 0 means no reason.
 var publishRefusals = [...]struct {
 	err    error
 	code   mqtt.ReasonCode
@@ -117,32 +145,33 @@ var publishRefusals = [...]struct {
 }{
 	{},
 	{catalog.ErrNotFound, mqtt.TopicNameInvalid, "no such queue"},
-	{catalog.ErrName, mqtt.TopicNameInvalid, "a queue's name is 1 to 128 of A-Z a-z 0-9 . _ -"},
+	{catalog.ErrName, mqtt.TopicNameInvalid, "a queue name must be 1 to 128 characters from A-Z a-z 0-9 . _ -"},
 	{catalog.ErrTooMany, mqtt.QuotaExceeded, "too many queues"},
 	{partition.ErrFull, mqtt.QuotaExceeded, "the queue is full"},
-	{partition.ErrTooLarge, mqtt.QuotaExceeded, "the message is larger than the queue's max_message_size"},
-	{ErrNotUTF8, mqtt.PayloadFormatInvalid, "the payload is not UTF-8, which it is declared to be"},
-	{ErrDelay, mqtt.ImplementationSpecificError, "delay is not a duration such as 5s or 2h"},
+	{partition.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeForQueue},
+	{ErrNotUTF8, mqtt.PayloadFormatInvalid, "the payload is declared as UTF-8 but is not valid UTF-8"},
+	{ErrDelay, mqtt.ImplementationSpecificError, "delay must be a duration such as 5s or 2h"},
 	{replog.ErrFull, mqtt.QuotaExceeded, "the disk is full"},
-	{replog.ErrBusy, mqtt.QuotaExceeded, "too much is being stored at once"},
+	{replog.ErrBusy, mqtt.QuotaExceeded, "too many writes are pending; retry later"},
 	{replog.ErrTooFewInSync, mqtt.ImplementationSpecificError, "too few replicas in sync"},
-	{replog.ErrNotLeader, mqtt.ImplementationSpecificError, "the partition has no leader here"},
+	{replog.ErrNotLeader, mqtt.ImplementationSpecificError, "the partition leader is not available from this node"},
 	{replog.ErrStopped, mqtt.ImplementationSpecificError, "the queue is being stopped"},
-	{retained.ErrFull, mqtt.QuotaExceeded, "no room for another retained message"},
+	{retained.ErrFull, mqtt.QuotaExceeded, "the retained message store is full"},
 	{sessionstore.ErrFull, mqtt.QuotaExceeded, "the disk is full"},
-	{replog.ErrTooLarge, mqtt.QuotaExceeded, "the message is larger than can be stored"},
+	{replog.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeToStore},
 	{sessionstore.ErrRefused, mqtt.ImplementationSpecificError, "the message could not be stored"},
-	{catalog.ErrTooManyMade, mqtt.QuotaExceeded, "the user has made as many queues as its quota has"},
-	{sessionstore.ErrTooLarge, mqtt.QuotaExceeded, "the message is larger than can be stored"},
-	{errTooFast, mqtt.QuotaExceeded, "the client publishes more than its quota has, and its pings would not be answered"},
+	{catalog.ErrTooManyMade, mqtt.QuotaExceeded, "the user has reached its quota of automatically created queues"},
+	{sessionstore.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeToStore},
+	{errTooFast, mqtt.QuotaExceeded, "publish rate quota exceeded; publish more slowly"},
 }
 
 var (
-	ErrNotUTF8 = errors.New("broker: the payload is declared to be UTF-8 and is not")
-	ErrDelay   = errors.New("broker: delay is no duration")
+	ErrNotUTF8 = errors.New("broker: payload is declared as UTF-8 but is not valid UTF-8")
+	ErrDelay   = errors.New("broker: delay is not a valid duration")
 )
 
-// RefusedWith is the result of an error that says that nothing was stored.
+// RefusedWith returns the rejection result for err. The error must guarantee that the message was
+// not stored.
 func RefusedWith(err error) PublishResult {
 	if e, ok := errors.AsType[*mqtt.Error](err); ok {
 		return PublishResult{Answer: session.PublishAck{Code: e.Code}}
@@ -155,7 +184,7 @@ func RefusedWith(err error) PublishResult {
 	return PublishResult{Answer: session.PublishAck{Code: mqtt.UnspecifiedError}}
 }
 
-// reasonOf gives the reason string of a refusal.
+// reasonOf returns the reason string for a rejection, or "" if there is none.
 func reasonOf(v session.PublishAck) string {
 	if v.Code.IsError() && v.Note < uint64(len(publishRefusals)) {
 		return publishRefusals[v.Note].reason
@@ -163,19 +192,22 @@ func reasonOf(v session.PublishAck) string {
 	return ""
 }
 
-// pendingAck waits until everything that a message led to is on disk, and then tells the publisher,
-// or does something else. It is a sessionstore.CommitWaiter; its mail goes to the loop that took
-// the message.
+// pendingAck counts the outstanding writes caused by one message. When all have finished, it posts
+// itself to the publisher's event loop to send the acknowledgement, or runs its callback. It
+// implements sessionstore.CommitWaiter.
 type pendingAck struct {
 	b      *Broker
-	loop   *netpoll.Loop // nil when only then is to be done
+	loop   *netpoll.Loop // the publisher's event loop; nil if a callback is used instead
 	to     AckTarget
 	answer session.PublishAck
-	// then is called instead of telling anybody, by a goroutine of the log or of a loop; it must
-	// not block.
+	// then is an optional callback that runs instead of acknowledging the publisher. It runs on a
+	// goroutine of the Raft log or on an event loop, and must not block.
 	then func(err error)
+	// sequence is marked as broken as soon as the outcome is unknown, which holds back the
+	// publisher's later messages. It may be nil.
+	sequence *PublishSequence
 
-	left atomic.Int32 // what is not decided, and one until the message has been routed
+	left atomic.Int32 // outstanding writes, plus one until the message has been routed
 	err  atomic.Pointer[error]
 }
 
@@ -191,8 +223,11 @@ func (a *pendingAck) Expect() { a.left.Add(1) }
 // Done implements sessionstore.CommitWaiter.
 func (a *pendingAck) Done(_ uint64, err error) bool {
 	if err != nil {
-		kept := err // on the heap, where err would be otherwise whatever it is
+		kept := err // copy, so that err escapes to the heap only on this path
 		a.err.CompareAndSwap(nil, &kept)
+		if errors.Is(err, sessionstore.ErrLost) {
+			a.sequence.MarkBroken()
+		}
 	}
 	if a.left.Add(-1) > 0 {
 		return false
@@ -212,65 +247,67 @@ func (a *pendingAck) reason() error {
 	return nil
 }
 
-// Mail tells the publisher.
-func (a *pendingAck) Mail(t *netpoll.Turn) { a.send(a.b.worker(t)) }
+// RunTask sends the acknowledgement on the publisher's event loop.
+func (a *pendingAck) RunTask(t *netpoll.Turn) { a.send(a.b.worker(t)) }
 
 func (a *pendingAck) send(w *Worker) {
 	r := PublishResult{Answer: a.answer}
-	if err := a.reason(); errors.Is(err, sessionstore.ErrLost) {
-		r = PublishResult{Lost: true}
-	} else if err != nil {
+	if err := a.reason(); err != nil { // the message has been routed, so it cannot be rejected
 		r = RefusedWith(err)
+		r.Unknown = true
 	}
 	w.Acknowledge(a.to, r)
 }
 
-// waiter is who waits until what is stored of the message is on disk; nil when nobody does.
+// waiter returns the CommitWaiter for the message's writes, creating it on first use. It returns
+// nil if the publication does not wait for the disk.
 func (p *Publication) waiter() sessionstore.CommitWaiter {
 	if !p.waits {
 		return nil
 	}
 	if p.pending == nil {
 		p.pending = newPendingAck(p.w.b, p.w.turn.Loop())
+		p.pending.sequence = p.Sequence()
 	}
 	return p.pending
 }
 
-// unsaved gives who waits for the disk, nil when everything is on disk already, or nothing came of
-// the message.
+// unsaved returns the pendingAck that the acknowledgement must wait for. It returns nil if the
+// message caused no writes or all of them have already succeeded.
 func (p *Publication) unsaved() *pendingAck {
-	if a := p.pending; a != nil && (p.posted || a.left.Load() != 1 || a.reason() != nil) {
+	if a := p.pending; a != nil && (p.inOutbox || a.left.Load() != 1 || a.reason() != nil) {
 		return a
 	}
 	return nil
 }
 
-// ackWhenSaved answers a PUBLISH when a is on disk; false when there is nothing to wait for.
+// ackWhenSaved arranges for a PUBLISH to be acknowledged when the writes tracked by the pendingAck
+// have finished. If the pendingAck is nil, it does nothing and returns false.
 func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, answer session.PublishAck) bool {
 	if a == nil {
 		return false
 	}
 	a.to = to
-	if !p.posted { // else whoever routes the message says
+	if !p.inOutbox { // for an outbox message, the answer is set when it is routed
 		a.answer = answer
 	}
 	p.w.throttleStored(c)
-	if a.left.Add(-1) == 0 { // it is on disk meanwhile
+	if a.left.Add(-1) == 0 { // the writes have finished in the meantime
 		a.send(p.w)
 	}
 	return true
 }
 
-// Acknowledge tells the publisher of a message what became of it. The caller holds no client's
-// mutex.
+// Acknowledge reports the outcome of a message to its publisher. The caller must not hold any
+// client's mutex.
 func (w *Worker) Acknowledge(to AckTarget, r PublishResult) {
 	w.AcknowledgeAll([]AckTarget{to}, func(int) PublishResult { return r }, "")
 }
 
-// AcknowledgeAll tells the publishers of messages that were stored together, by the queue of a
-// name.
+// AcknowledgeAll is like Acknowledge for a batch of messages. result returns the outcome for to[i].
+// queue is the name of the queue that stored the batch, or "" if the batch was not for a queue.
 func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult, queue string) {
-	var held *Client // whose mutex is held, since messages of one publisher stand together
+	var held *Client // currently locked client; messages from one publisher are usually adjacent
 	release := func() {
 		if held != nil {
 			held.mu.Unlock()
@@ -278,7 +315,10 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 		}
 	}
 	for i := range to {
-		p, r := &to[i], result(i)
+		p, r := &to[i], to[i].outcome(result(i))
+		if queue != "" {
+			w.ReportQueueFailure(*p, r, queue)
+		}
 		if j := p.joint; j != nil {
 			if !j.add(r) {
 				continue
@@ -287,7 +327,7 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 		}
 		if p.relay != nil {
 			release()
-			p.relay.conclude(w, r)
+			p.relay.handleResult(w, r)
 		}
 		if p.client == nil {
 			continue
@@ -297,12 +337,12 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 			held = p.client
 			held.mu.Lock()
 		}
-		if r.Answer.Code.IsError() && held.link != nil && queue != "" {
+		if r.Answer.Code.IsError() && !r.Unknown && held.activeConn != nil && queue != "" {
 			who := refusalKey{held.id(), "publish refused", r.Answer.Code}
-			w.b.refusals.note(held.link.conn.RemoteAddr(), who, "$queue/"+queue, reasonOf(r.Answer), false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
+			w.b.refusals.record(held.activeConn.conn.RemoteAddr(), who, "$queue/"+queue, reasonOf(r.Answer), false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 		}
 		if err := w.answerPublisher(held, p.ticket, r); err != nil {
-			l := held.link
+			l := held.activeConn
 			release()
 			if e, ok := errors.AsType[*mqtt.Error](err); ok && queue != "" {
 				err = &mqtt.Error{Code: e.Code, Reason: "queue " + queue + ": " + e.Reason}
@@ -313,65 +353,90 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 	release()
 }
 
-// answerPublisher acknowledges a PUBLISH. The caller holds the client's mutex. An error ends the
-// client's connection.
+// answerPublisher acknowledges a PUBLISH. The caller must hold the client's mutex, and must close
+// the client's connection if an error is returned.
 func (w *Worker) answerPublisher(c *Client, t session.AckTicket, r PublishResult) error {
-	if r.Answer.Code.IsError() {
+	if r.Answer.Code.IsError() && !r.Unknown {
 		w.Count(PublishRefused, 1)
 	}
 	if t == 0 {
 		return nil
 	}
-	if r.Lost {
-		if c.link == nil {
+	if r.Unknown {
+		if c.durable == nil { // a durable session's next owner recovers the state from the outbox
+			c.sess.Abandon(t)
+		}
+		// If the publisher's session is moving, the next owner receives the message again.
+		if d := c.durable; c.activeConn == nil || d != nil && d.token != 0 && d.shard.Closed() {
 			return nil
 		}
-		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "it is unknown whether a message was stored"}
+		c.setFlag(willInGrace, w.peers != nil) // the cluster causes the disconnect
+		reason := "unable to confirm that the message was stored"
+		if cause := reasonOf(r.Answer); cause != "" {
+			reason += ": " + cause
+		}
+		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: reason}
 	}
 	w.endSpan(c, t, r.Answer)
-	// not the link that it came by: a duplicate of it may have come by another
-	w.emitTo, w.emitFor = c.link, c
+	// Use the client's current connection. It may have reconnected and resent the message since the
+	// original arrived.
+	w.emitTo, w.emitFor = c.activeConn, c
 	err := c.sess.Acknowledge(t, r.Answer, w.emit)
-	w.acknowledged(c)
-	// the log is where it can be read
-	if e, ok := errors.AsType[*mqtt.Error](err); ok && reasonOf(r.Answer) != "" {
-		return &mqtt.Error{Code: e.Code, Reason: reasonOf(r.Answer) + "; " + e.Reason}
-	}
-	return err
+	w.resumeIfBelowReceiveMax(c)
+	return explainRejection(err)
 }
 
-// failConnection ends a connection because of what became of a message.
+// explainRejection converts a session.RejectedError into the error that ends the connection, with
+// the cause of the rejection for the log. It returns other errors unchanged.
+func explainRejection(err error) error {
+	e, ok := errors.AsType[*session.RejectedError](err)
+	if !ok {
+		return err
+	}
+	reason := e.Error()
+	if cause := reasonOf(e.Ack); cause != "" {
+		reason = cause + "; " + reason
+	}
+	return &mqtt.Error{Code: e.Ack.Code, Reason: reason}
+}
+
+// failConnection closes l with an error, on the event loop that owns it. l may be nil.
 func (w *Worker) failConnection(l *Connection, err error) {
 	switch {
 	case l == nil:
 	case l.conn.Loop() == w.turn.Loop():
-		_ = l.Fail(w, err) // the connection ends
+		_ = l.Fail(w, err) // the result only signals that the connection is closing
 	default:
 		l.failSoon(err)
 	}
 }
 
-// failSoon has the connection's own loop end it.
+// failSoon posts a task to the connection's event loop that closes it with err.
 func (c *Connection) failSoon(err error) {
 	c.do(func(t *netpoll.Turn) {
-		if c.state == linkLive {
-			_ = c.Fail(c.b.worker(t), err) // the connection ends
+		if c.state == connLive {
+			_ = c.Fail(c.b.worker(t), err) // the result only signals that the connection is closing
 		}
 	})
 }
 
-// answerPublish sends a PUBACK or PUBREC to w.emitFor, whose mutex the caller holds, with what its
-// note says where the client wants to know (3.1.2.11.7).
+// answerPublish sends a PUBACK or PUBREC to w.emitFor, whose mutex the caller must hold. The packet
+// includes the reason string, or the partition and offset at which the message was stored. These
+// details are omitted if the client did not request problem information (MQTT 5.0, section
+// 3.1.2.11.7) or if they make the packet too large.
 func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.PublishAck) {
 	s := &w.emitFor.sess
+	if c.tracking != untracked && w.b.peers.BuffersForLivePeer() {
+		c.reportBuffering(w.turn, proxyBuffering)
+	}
 	if w.traced() {
-		w.noteAnswer(c, id, v)
+		w.tracePublishAck(c, id, v)
 	}
 	if v.Note == 0 || c.version != mqtt.V5 || !s.ProblemInformation() {
 		c.sendAck(w, kind, id, v.Code)
 		return
 	}
-	a := &w.noted
+	a := &w.detailedAck
 	a.Type, a.PacketID, a.Code = kind, id, v.Code
 	a.Properties.Reset()
 	if v.Code.IsError() {
@@ -389,7 +454,7 @@ func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v sessi
 		c.sendAck(w, kind, id, v.Code)
 		return
 	}
-	c.put(w, b)
+	c.write(w, b)
 	w.Count(PacketsSent, 1)
 }
 
@@ -399,7 +464,8 @@ func AppendNumber(dst []byte, key string, n uint64) []byte {
 	return AppendUser(dst, key, strconv.AppendUint(text[:0], n, 10))
 }
 
-// AppendUser appends an encoded user property. Both must be short.
+// AppendUser appends an encoded user property. The key and the value must each be shorter than 64
+// KiB.
 func AppendUser(dst []byte, key string, value []byte) []byte {
 	dst = append(dst, byte(mqtt.PropUser), byte(len(key)>>8), byte(len(key)))
 	dst = append(dst, key...)
@@ -407,17 +473,18 @@ func AppendUser(dst []byte, key string, value []byte) []byte {
 	return append(dst, value...)
 }
 
-// SubscribeRefusal is what a client is told of a subscription to a queue that is refused. Where
-// PUBLISH has a code of its own, SUBACK has only that the filter is not allowed.
+// SubscribeRefusal returns the SUBACK reason code and reason string for a rejected queue
+// subscription. SUBACK has no code for an invalid topic name, so that case becomes Topic Filter
+// invalid (0x8F).
 func SubscribeRefusal(err error) (mqtt.ReasonCode, string) {
-	if code, reason := consequence(err); code != mqtt.UnspecifiedError {
+	if code, reason := codeAndReason(err); code != mqtt.UnspecifiedError {
 		return code, reason
 	}
 	switch err {
 	case partition.ErrFilter:
-		return mqtt.TopicFilterInvalid, "the group has another filter"
+		return mqtt.TopicFilterInvalid, "the consumer group already exists with a different filter"
 	case partition.ErrTooManyGroups:
-		return mqtt.QuotaExceeded, "the queue has too many groups"
+		return mqtt.QuotaExceeded, "the queue has too many consumer groups"
 	}
 	answer := RefusedWith(err).Answer
 	if answer.Code == mqtt.TopicNameInvalid {

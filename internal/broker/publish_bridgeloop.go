@@ -7,127 +7,148 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// Two brokers that send each other one topic may each retain something while the other's message is
-// on its way, and would end with each other's. So the order at one of them counts for both: a
-// retained message that went there comes back as an echo, behind all that was published there
-// before it. As a rule the echo is needless. But where the last state here has come from that side,
-// the two have crossed, and the echo is published, since that is what the other side retains now.
+// When two brokers bridge a topic in both directions, each can retain a message while the other's
+// message is in flight. They would then end up with each other's value.
+//
+// To converge, the order at the remote broker is authoritative. A retained message sent there comes
+// back as an echo, after everything published there before it. The echo is normally redundant and
+// is discarded. But if the topic's latest local value came from that broker, the two messages
+// crossed. The echo is then published, because it is the value that the remote broker now retains.
 
-// connectorHops is the way that a message has taken through connectors, from its
-// session.ViaProperty.
+// connectorHops summarizes the path of a message through connectors (see message.ViaProperty).
 type connectorHops struct {
 	hops        int
 	first, last []byte
 }
 
 func pathOf(m *message.Message) (p connectorHops) {
-	if !bytes.Contains(m.Props, []byte(session.ViaProperty)) {
-		return p
-	}
-	var props mqtt.Properties
-	if props.DecodeForward(m.Props) != nil {
-		return p
-	}
-	if via := session.Via(props.User); len(via) > 0 {
+	if via, _ := message.ReadPath(m.Props); len(via) > 0 {
 		p.hops, p.first, p.last = len(via), via[0], via[len(via)-1]
 	}
 	return p
 }
 
-// needlessEcho looks at a message that a client wants retained, and tells whether it is an echo
-// that nobody is to have.
-func (b *Broker) needlessEcho(m *message.Message) bool {
+// sanitizePath removes the record of traversed connectors (see message.ViaProperty) from props if
+// the client copied it from a different message. It modifies props in place and returns them.
+// Properties from a connector are returned unchanged, because connectors verify the record
+// themselves.
+func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
+	if c.rare != nil && c.rare.connector {
+		return props
+	}
+	return message.SanitizePath(props, m.Topic, m.Payload)
+}
+
+// selectProps returns the properties of m to send in a delivery. They are valid until the next
+// call.
+func (w *Worker) selectProps(m *message.Message, d *session.Delivery) []byte {
+	if d.Path != session.HidePath {
+		return m.Props
+	}
+	w.visible = message.AppendWithoutPath(w.visible[:0], m.Props)
+	return w.visible
+}
+
+// isRedundantEcho reports whether a retained message must be discarded because it was published
+// here and has only come back through a two-way bridge. As a side effect, it records other bridged
+// QoS 2 messages as pending.
+func (b *Broker) isRedundantEcho(m *message.Message) bool {
 	p := pathOf(m)
 	echo := p.hops == 2 && len(p.first) > 0 && strings.HasPrefix(b.identity, string(p.first))
-	if echo && !b.crossed(m, p.last) {
+	if echo && !b.crossedInTransit(m, p.last) {
 		return true
 	}
-	if p.hops > 0 && m.QoS == 2 { // the outbox holds it for a moment
-		b.arrivals.note(m.Topic, bridgedRetained{string(p.last), true})
+	// A QoS 2 message reaches the retained store only after it has passed through the outbox.
+	// Record it as pending until then.
+	if p.hops > 0 && m.QoS == 2 {
+		b.bridgedRetained.set(m.Topic, bridgedRetained{string(p.last), true})
 	}
 	return false
 }
 
-// crossed tells whether the last state of an echo's topic is another one, from the echo's side.
-func (b *Broker) crossed(echo *message.Message, side []byte) bool {
-	last := b.arrivals.of(echo.Topic)
-	if last.side == string(side) && last.pending {
+// crossedInTransit reports whether a message that came back through a bridge (an echo) crossed a
+// message from the named remote broker. That is the case if the topic's latest value came from that
+// broker and differs from the echo.
+func (b *Broker) crossedInTransit(echo *message.Message, side []byte) bool {
+	last := b.bridgedRetained.get(echo.Topic)
+	if last.remote == string(side) && last.pending {
 		return true
 	}
 	held := b.Retained(echo.Topic)
 	if held == nil {
-		return last.side == string(side) && len(echo.Payload) > 0
+		return last.remote == string(side) && len(echo.Payload) > 0
 	}
 	defer held.Release()
 	return bytes.Equal(pathOf(held).last, side) && !bytes.Equal(held.Payload, echo.Payload)
 }
 
-// bridgedRetained is a retained message from another broker that the retained store does not show:
-// it has cleared its topic, or is not stored yet.
+// bridgedRetained describes a retained message from a remote broker that is not visible in the
+// retained store, because it either cleared its topic or is still pending.
 type bridgedRetained struct {
-	side    string
+	remote  string
 	pending bool
 }
 
-// bridgedRetainedTable holds the last bridgedRetained of each topic. It is in memory alone, and
-// forgets some when it is full. Its methods may be called by any goroutine.
+// bridgedRetainedTable holds the latest bridgedRetained for each topic. It is not persisted, and it
+// evicts arbitrary entries when full. It is safe for concurrent use.
 type bridgedRetainedTable struct {
 	count  atomic.Int64
 	mu     sync.Mutex
-	topics map[uint64]bridgedRetained // guarded by mu; by a hash
+	topics map[uint64]bridgedRetained // keyed by topic hash; guarded by mu
 }
 
-// maxArrivals bounds the topics, and maxSide the bytes of what names a broker.
+// maxBridgedTopics is the maximum number of topics in a bridgedRetainedTable. maxRemoteName is the
+// maximum length of a remote broker's name, in bytes.
 const (
-	maxArrivals = 16 << 10
-	maxSide     = 256
+	maxBridgedTopics = 16 << 10
+	maxRemoteName    = 256
 )
 
 var arrivalSeed = maphash.MakeSeed()
 
-// stored hears of each message that this node has retained.
-func (a *bridgedRetainedTable) stored(m *message.Message) {
+// onRetained updates the table after this node has retained m. It records a bridged message that
+// clears its topic; any other message removes the topic's entry.
+func (t *bridgedRetainedTable) onRetained(m *message.Message) {
 	if len(m.Payload) == 0 {
 		if p := pathOf(m); p.hops > 0 {
-			a.note(m.Topic, bridgedRetained{side: string(p.last)})
+			t.set(m.Topic, bridgedRetained{remote: string(p.last)})
 			return
 		}
 	}
-	if a.count.Load() > 0 {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		delete(a.topics, maphash.Bytes(arrivalSeed, m.Topic))
-		a.count.Store(int64(len(a.topics)))
+	if t.count.Load() > 0 {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.topics, maphash.Bytes(arrivalSeed, m.Topic))
+		t.count.Store(int64(len(t.topics)))
 	}
 }
 
-func (a *bridgedRetainedTable) note(topic []byte, last bridgedRetained) {
-	if len(last.side) > maxSide {
+func (t *bridgedRetainedTable) set(topic []byte, last bridgedRetained) {
+	if len(last.remote) > maxRemoteName {
 		return
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.topics == nil {
-		a.topics = map[uint64]bridgedRetained{}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.topics == nil {
+		t.topics = map[uint64]bridgedRetained{}
 	}
-	for key := range a.topics {
-		if len(a.topics) < maxArrivals {
+	for key := range t.topics {
+		if len(t.topics) < maxBridgedTopics {
 			break
 		}
-		delete(a.topics, key)
+		delete(t.topics, key)
 	}
-	a.topics[maphash.Bytes(arrivalSeed, topic)] = last
-	a.count.Store(int64(len(a.topics)))
+	t.topics[maphash.Bytes(arrivalSeed, topic)] = last
+	t.count.Store(int64(len(t.topics)))
 }
 
-// of gives the arrival of a topic, zero for none.
-func (a *bridgedRetainedTable) of(topic []byte) bridgedRetained {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.topics[maphash.Bytes(arrivalSeed, topic)]
+// get returns the entry for a topic, or the zero value if there is none.
+func (t *bridgedRetainedTable) get(topic []byte) bridgedRetained {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.topics[maphash.Bytes(arrivalSeed, topic)]
 }

@@ -4,40 +4,44 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A burst is messages that one read brought behind another, from which they differ by their
-// payloads and packet identifiers alone. What was found for that one holds for them: that the topic
-// is valid and allowed, and who has subscribed. A receiver gets all that are for it under one lock,
-// as one run of the arena. Nobody can tell them from messages that took the whole way each.
+// A burst is a sequence of PUBLISH packets from one read that differ from the preceding PUBLISH
+// only in payload and packet identifier. They reuse its topic validation, authorization and matched
+// subscribers. Each receiver gets its part of the burst under one lock acquisition, as one
+// contiguous arena slice. The observable result is the same as publishing the messages one by one.
 const (
 	burstMessages = 64
-	burstBytes    = 32 << 10 // of their packets together
+	burstBytes    = 32 << 10 // maximum total packet size of a burst
 )
 
-// burstState is the part of a Publication that serves bursts.
+// burstState holds the fields of a Publication that are used for bursts.
 type burstState struct {
-	// follows: the packet that was taken last was a PUBLISH, and is routed.
+	// follows is set if the last packet processed was a PUBLISH that has been routed, so a burst
+	// may follow it.
 	follows bool
-	// rest are payloads that the receiver of the message is to get behind it. Who sends some
-	// takes them out.
+	// rest holds the payloads that the current receiver gets after the current message. sendRest
+	// removes the ones it sends.
 	rest    [][]byte
-	encoded [2]netpoll.ArenaSlice // rest for 3.1.1 and 5.0, if it was encoded
+	encoded [2]netpoll.ArenaSlice // cached encodings of rest for MQTT 3.1.1 and 5.0
 
-	all, share [burstMessages][]byte // payloads of the burst, and those of one member of a group
+	// all holds the payloads of the burst. share holds the subset that goes to one member of a
+	// shared subscription group.
+	all, share [burstMessages][]byte
 	members    [burstMessages]*subscription
 
-	// of QoS 1 and 2
-	tickets [burstMessages]session.AckTicket // of the publisher, by payload
-	ids     [burstMessages]uint16            // of the receiver, for rest
+	// The following fields are used only for QoS 1 and 2.
+	tickets [burstMessages]session.AckTicket // the publisher's ticket for each payload
+	ids     [burstMessages]uint16            // the receiver's packet identifiers for rest
 }
 
-// mayLeadBurst tells whether the message, which was just routed, went a way that others can follow:
-// to the subscribers of one filter or to one group, here, and unwatched.
+// mayLeadBurst reports whether the message that was just routed can be followed by a burst. It must
+// have matched at most one filter or one shared subscription group, all on this node, and no
+// tracing or traffic measurement may be active.
 func (c *Connection) mayLeadBurst(p *Publication) bool {
 	w, m, sets, groups := p.w, p.m, p.matches.Sets, p.matches.Groups
 	switch {
@@ -45,29 +49,35 @@ func (c *Connection) mayLeadBurst(p *Publication) bool {
 		return false
 	case w.traced() || w.b.o.Tracer != nil || w.b.topTalkers.running.Load() != nil:
 		return false
-	case c.rare != nil && c.rare.share != nil: // a quota counts each
+	case c.rare != nil && c.rare.quota != nil: // quotas are charged per message
 		return false
-	case p.memory != nil: // its sets may have a client twice, whose copies belong side by side
+	case p.cache != nil: // cached matches can list a client twice, and its copies must be adjacent
 		return false
-	case m.QoS == 2 && c.client.is(isDurable): // each is stored before anybody has it
+	// QoS 2 messages of a durable session must be stored in the outbox one by one before they are
+	// delivered.
+	case m.QoS == 2 && c.client.hasFlag(isDurable):
 		return false
-	case m.QoS > 0 && p.pending != nil && w.peers != nil: // the session may leave for another node
+	// The message waits for a write to a durable session, and in a cluster that session may move to
+	// another node during the burst.
+	case m.QoS > 0 && p.pending != nil && w.peers != nil:
 		return false
 	case len(groups) > 0:
 		return len(groups) == 1 && len(sets) == 0 && w.peers == nil
 	}
-	return len(sets) == 0 || len(sets) == 1 && sets[0].Len() < spreadFrom
+	return len(sets) == 0 || len(sets) == 1 && sets[0].Len() < w.b.o.BroadcastFrom
 }
 
-// takeBurst publishes the burst that b begins with, if any, and gives the number of its bytes. body
-// is that of the PUBLISH before.
-func (c *Connection) takeBurst(w *Worker, body, b []byte) (used int) {
+// publishBurst publishes the burst at the start of b, if there is one, and returns the number of
+// bytes consumed. body is the body of the preceding PUBLISH.
+func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 	p := w.current
 	var only *subscription
 	if p.m.QoS > 0 && len(p.matches.Sets) == 1 {
 		for s := range p.matches.Sets[0].Each {
 			if only != nil {
-				return 0 // they share one copy of a message, so all get it before the next
+				// With several receivers, each message is copied once for all of them. That
+				// requires publishing the messages one at a time, so do not use a burst.
+				return 0
 			}
 			only = s
 		}
@@ -76,31 +86,33 @@ func (c *Connection) takeBurst(w *Worker, body, b []byte) (used int) {
 	if len(payloads) == 0 {
 		return 0
 	}
+	c.trackInput(w, b[:used])
 	w.Count(PublishReceived0+Counter(p.m.QoS), len(payloads))
 	w.Count(PublishBytesReceived, totalLen(payloads))
 	var n int
 	if p.m.QoS == 0 {
 		n = p.routeBurst(payloads)
 	} else {
-		n = c.answerBurst(p, only, payloads)
+		n = c.routeAndAckBurst(p, only, payloads)
 	}
 	p.m.Return()
 	if n == 0 {
 		w.Count(PublishUnmatched, len(payloads))
 	}
-	w.rememberAll(c.client.id(), p.m, payloads, n)
+	w.recordBurst(c.client.id(), p.m, payloads, n)
 	w.work.packets += len(payloads)
 	w.work.work += n * len(payloads)
 	clear(payloads)
 	return used
 }
 
-// readBurst gives the payloads of the packets at the beginning of b that are like the one with
-// body. Of QoS 1 and 2 the session has taken them, and p.burst has their tickets.
+// readBurst parses the packets at the start of b that differ from body only in payload and packet
+// identifier, and returns their payloads and total size. For QoS 1 and 2, it registers each packet
+// with the session and stores its ticket in p.burst.
 func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byte, used int) {
 	qos, s := p.m.QoS, &c.client.sess
 	first, limit := byte(mqtt.PUBLISH)<<4|qos<<1, int(s.Limits().MaxPacketSize)
-	// What comes before the packet identifier and behind it has to be the same.
+	// The header bytes before and after the packet identifier must be identical.
 	before, behind, idSize := body[:len(body)-len(p.m.Payload)], []byte(nil), 0
 	if qos > 0 {
 		at := 2 + int(binary.BigEndian.Uint16(body))
@@ -109,9 +121,12 @@ func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byt
 		defer c.client.mu.Unlock()
 	}
 	payloads = p.burst.all[:0]
-	most := min(burstMessages, burstBytes/len(p.m.Topic)) // with an alias no packet has the topic
+	// Limit the burst by topic length too. If the publisher uses a topic alias, outgoing packets
+	// can be much larger than incoming ones.
+	most := min(burstMessages, burstBytes/len(p.m.Topic))
 	for len(payloads) < most && used < len(b) && b[used] == first {
-		h, ok, _ := mqtt.ParseHeader(b[used:]) // a bad one is refused in its turn
+		// A malformed header is rejected later by the normal path.
+		h, ok, _ := mqtt.ParseHeader(b[used:])
 		end := used + int(h.Len())
 		if !ok || end > len(b) || end-used > limit || h.Size > 2 && h.Check(c.version) != nil {
 			break
@@ -138,24 +153,26 @@ func totalLen(payloads [][]byte) (n int) {
 	return n
 }
 
-// answerBurst is routeBurst for QoS 1 and 2, where a message is for the only subscriber, for a
-// member of the only group, or for nobody. It is acknowledged at once, or when its receiver's
-// session has it on disk.
-func (c *Connection) answerBurst(p *Publication, only *subscription, payloads [][]byte) (matches int) {
+// routeAndAckBurst is routeBurst for QoS 1 and 2. Each message has at most one receiver: the only
+// subscriber, or a member of the only group. A message is acknowledged immediately, or once it is
+// on disk if the receiver's session is durable.
+func (c *Connection) routeAndAckBurst(p *Publication, only *subscription, payloads [][]byte) (matches int) {
 	w, client, tickets := p.w, c.client, p.burst.tickets[:len(payloads)]
 	answer := session.PublishAck{Code: mqtt.NoMatchingSubscribers}
 	if only != nil || len(p.matches.Groups) > 0 {
 		answer, matches = session.PublishAck{}, 1
 	}
 	for i := 0; i < len(payloads) && matches > 0; i++ {
-		p.carry(payloads[i])
+		p.setPayload(payloads[i])
 		p.pending = nil
 		ticket := &tickets[i]
 		if only != nil {
 			p.burst.rest = payloads[i+1:]
 			p.deliverTo(only)
 			i, p.burst.rest = len(payloads)-len(p.burst.rest)-1, nil
-		} else if s := p.pick(p.matches.Groups[0]); s != nil { // its load counts for the next
+			// Pick a group member for each message, because each delivery changes the members'
+			// load.
+		} else if s := p.pick(p.matches.Groups[0]); s != nil {
 			p.deliverTo(s)
 		}
 		if c.ackWhenSaved(p, p.unsaved(), AckTarget{client: client, ticket: *ticket}, answer) {
@@ -167,17 +184,16 @@ func (c *Connection) answerBurst(p *Publication, only *subscription, payloads []
 	defer client.mu.Unlock()
 	for _, t := range tickets {
 		if t != 0 {
-			_ = client.sess.Acknowledge(t, answer, w.emit) // only a refusal gives an error
+			_ = client.sess.Acknowledge(t, answer, w.emit) // only a rejection can return an error
 		}
 	}
-	w.acknowledged(client)
+	w.resumeIfBelowReceiveMax(client)
 	return matches
 }
 
-// routeBurst delivers the message once with each payload, and gives the number of subscriptions
-// that match.
+// routeBurst delivers one message per payload and returns the number of matching subscriptions.
 func (p *Publication) routeBurst(payloads [][]byte) int {
-	p.carry(payloads[0])
+	p.setPayload(payloads[0])
 	switch m := &p.matches; {
 	case len(m.Groups) > 0:
 		p.shareBurst(m.Groups[0], payloads)
@@ -193,7 +209,8 @@ func (p *Publication) routeBurst(payloads [][]byte) int {
 	return n
 }
 
-// shareBurst chooses a member for each message, and then gives each member its own.
+// shareBurst picks a member of the shared subscription group for each payload, and then delivers
+// each member's payloads as one batch.
 func (p *Publication) shareBurst(g *SharedGroup, payloads [][]byte) {
 	members := p.burst.members[:len(payloads)]
 	for i := range members {
@@ -209,49 +226,55 @@ func (p *Publication) shareBurst(g *SharedGroup, payloads [][]byte) {
 				share, members[i] = append(share, payloads[i]), nil
 			}
 		}
-		p.carry(share[0])
+		p.setPayload(share[0])
 		p.deliverAll(s, share)
 		clear(share)
 	}
 }
 
-// deliverAll gives a receiver the message with each payload. It has the first one before and after.
+// deliverAll delivers one message per payload to s. The publication's message must hold the first
+// payload on entry, and holds it again on return.
 func (p *Publication) deliverAll(s *subscription, payloads [][]byte) {
 	p.burst.rest = payloads[1:]
 	p.deliverTo(s)
 	left := p.burst.rest
 	p.burst.rest = nil
-	for _, payload := range left { // the receiver has something of its own in each, or is away
-		p.carry(payload)
+	// Deliver the payloads that sendRest could not batch one by one, for example because the client
+	// is offline.
+	for _, payload := range left {
+		p.setPayload(payload)
 		p.deliverTo(s)
 	}
 	if len(left) > 0 {
-		p.carry(payloads[0])
+		p.setPayload(payloads[0])
 	}
 }
 
-// carry gives the message another payload.
-func (p *Publication) carry(payload []byte) {
+// setPayload replaces the message's payload and discards the cached encodings.
+func (p *Publication) setPayload(payload []byte) {
 	p.m.Return()
 	p.m.Payload, p.burst.encoded = payload, [2]netpoll.ArenaSlice{}
 	p.plain.reset()
 }
 
-// sendRest sends the rest of a burst to a client whose session has decided d about the message
-// before it, as far as it would decide the same. The caller holds c.mu.
+// sendRest sends as many of the burst's remaining payloads to c as possible, reusing the delivery
+// decision d that its session made for the preceding message. Payloads that need a decision of
+// their own stay in the burst's rest field. The caller must hold c.mu.
 func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) {
 	w, m, rest, h := p.w, p.m, p.burst.rest, d.Head()
 	if d.Verdict != session.Send || d.Alias != 0 || d.QoS > 0 && c.durable != nil {
 		return
 	}
-	largest := mqtt.PublishSize(c.link.version, h, len(m.Topic), len(m.Props), burstBytes)
+	props := w.selectProps(m, d)
+	largest := mqtt.PublishSize(c.activeConn.version, h, len(m.Topic), len(props), burstBytes)
 	if !c.sess.Fits(largest) {
 		return
 	}
 	encoded := &p.burst.encoded[0]
 	if !d.Plain() {
-		encoded = new(netpoll.ArenaSlice) // for this client alone
-	} else if c.link.version == mqtt.V5 {
+		// This encoding is specific to the client, so do not cache it.
+		encoded = new(netpoll.ArenaSlice)
+	} else if c.activeConn.version == mqtt.V5 {
 		encoded = &p.burst.encoded[1]
 	}
 	var ids []uint16
@@ -266,13 +289,13 @@ func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) 
 			if ids != nil {
 				h.PacketID = ids[i]
 			}
-			buf = mqtt.AppendPublish(buf, c.link.version, h, m.Topic, m.Props, payload)
+			buf = mqtt.AppendPublish(buf, c.activeConn.version, h, m.Topic, props, payload)
 		}
 		*encoded = w.turn.End(buf)
 	}
 	w.Count(PublishSent0+Counter(d.QoS), len(rest))
 	w.Count(PublishBytesSent, size)
 	w.Count(PacketsSent, len(rest))
-	c.link.putNow(w, *encoded)
+	c.activeConn.writeNow(w, *encoded)
 	p.burst.rest = p.burst.rest[len(rest):]
 }

@@ -7,15 +7,16 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// burstOf gives packets to two topics, with payloads of all lengths about those at which a packet's
-// length takes a second byte, and some that are not as their neighbours.
+// burstOf returns PUBLISH packets for two topics. The payload sizes cover the boundary at which
+// Remaining Length needs a second byte, and some packets differ from their neighbors.
 func burstOf(v mqtt.Version, qos byte) (packets [][]byte) {
 	for i := range 3 * burstMessages {
 		m := mqtt.Publish{Topic: []byte("area/1"), QoS: qos, PacketID: uint16(i + 1), Payload: bytes.Repeat([]byte{byte(i)}, i)}
@@ -27,7 +28,7 @@ func burstOf(v mqtt.Version, qos byte) (packets [][]byte) {
 		case i > 20 && i < 30:
 			m.Properties.ContentType = []byte("text")
 			m.Properties.Has = m.Properties.Has.With(mqtt.PropContentType)
-		case i == 40 || i == 50: // of QoS 2 these are duplicates
+		case i == 40 || i == 50: // at QoS 2, these are duplicates
 			m.PacketID = 39
 		case i == 60:
 			m.QoS = (qos + 1) % 3
@@ -37,11 +38,12 @@ func burstOf(v mqtt.Version, qos byte) (packets [][]byte) {
 	return packets
 }
 
-// received gives the packets that are on their way to a client.
+// received reads and returns the packets pending for a client.
 func (p *peer) received() []string { return p.converse(nil, nil) }
 
-// converse sends packets, if any, and then what the packets that come ask for, until none does. It
-// gives these. batch says which packets go in one write; nil: nothing is answered.
+// converse sends packets, acknowledges incoming packets until none needs a response, and returns
+// the packets received. batch groups packets into writes; if it is nil, no acknowledgements are
+// sent.
 func (p *peer) converse(packets [][]byte, batch func([][]byte) [][]byte) (got []string) {
 	for first := true; first || len(packets) > 0; first = false {
 		writes := [][]byte{nil}
@@ -54,7 +56,8 @@ func (p *peer) converse(packets [][]byte, batch func([][]byte) [][]byte) (got []
 				if answer := answerTo(p.v, h, body); answer != nil && batch != nil {
 					packets = append(packets, answer)
 				}
-				if h.Type == mqtt.PUBLISH && h.Flags&6 != 0 { // any free identifier is right
+				// Ignore the packet identifier, because any free one is valid.
+				if h.Type == mqtt.PUBLISH && h.Flags&6 != 0 {
 					clear(body[2+binary.BigEndian.Uint16(body):][:2])
 				}
 				got = append(got, fmt.Sprintf("%v %x", h, body))
@@ -64,7 +67,7 @@ func (p *peer) converse(packets [][]byte, batch func([][]byte) [][]byte) (got []
 	return got
 }
 
-// answerTo gives what a client answers to a packet, nil for nothing.
+// answerTo returns a client's response to a packet, or nil if none is needed.
 func answerTo(v mqtt.Version, h mqtt.Header, body []byte) []byte {
 	var m mqtt.Publish
 	switch {
@@ -76,11 +79,11 @@ func answerTo(v mqtt.Version, h mqtt.Header, body []byte) []byte {
 	return nil
 }
 
-// burstReceivers each want something else of a message.
+// burstReceivers are subscribers that each need a different encoding of a message.
 var burstReceivers = []struct {
 	v       mqtt.Version
 	qos     byte
-	id      uint32 // of the subscription
+	id      uint32 // subscription identifier
 	connect mqtt.Properties
 }{
 	{v: mqtt.V5, qos: 2}, {v: mqtt.V311, qos: 1}, {v: mqtt.V5}, {v: mqtt.V5, qos: 2, id: 7}, {v: mqtt.V5, id: 7},
@@ -89,8 +92,8 @@ var burstReceivers = []struct {
 	{v: mqtt.V5, qos: 2, connect: mqtt.Properties{ReceiveMaximum: 15, Has: 1 << mqtt.PropReceiveMaximum}},
 }
 
-// playBurst has burstOf published to burstReceivers from and up to an index. It gives what each
-// client got, the publisher first, and at the end the counts of the broker.
+// playBurst publishes the packets of burstOf to burstReceivers[from:to]. It returns the packets
+// that each client received, publisher first, followed by the broker's counters.
 func playBurst(t *testing.T, v mqtt.Version, qos byte, filter string, from, to int, batch func([][]byte) [][]byte) (got [][]string) {
 	r := newRig(t, func(o *Options) { o.Limits.Session.TopicAliasMaximumOut = 8 })
 	var receivers []*peer
@@ -106,7 +109,7 @@ func playBurst(t *testing.T, v mqtt.Version, qos byte, filter string, from, to i
 	}
 	got = append(got, r.dial(t, v, "publisher", nil).converse(burstOf(v, qos), batch))
 	for i, p := range receivers {
-		// messages may overtake acknowledgements
+		// Ignore PUBRELs, because messages may overtake them.
 		got = append(got, slices.DeleteFunc(p.converse(nil, batch), func(s string) bool { return strings.Contains(s, "PUBREL") }))
 		if n := r.find(fmt.Sprint("r", i)).load(); n > 0 {
 			t.Errorf("receiver %d has acknowledged all, and %d are in flight", i, n)
@@ -119,7 +122,7 @@ func playBurst(t *testing.T, v mqtt.Version, qos byte, filter string, from, to i
 	return append(got, []string{fmt.Sprint(counts)})
 }
 
-func TestABurstIsAsItsMessagesOneByOne(t *testing.T) {
+func TestBurstEqualsIndividualPublishes(t *testing.T) {
 	compare := func(filter string, from, to int) {
 		for qos := range byte(3) {
 			for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
@@ -143,36 +146,45 @@ func TestABurstIsAsItsMessagesOneByOne(t *testing.T) {
 	}
 }
 
-// The publisher is told of a message when the session that gets it has it on disk, and of a refusal
-// too: also where the message before went to a member that keeps nothing.
-func TestABurstIsAcknowledgedWhenItIsOnDisk(t *testing.T) {
+// Messages in a burst are acknowledged only once their durable subscriber has them on disk, even if
+// the preceding message went to a non-durable group member. If the log rejects them, they are
+// proposed again. If the disk reserve is exhausted, their outcome is unknown.
+func TestBurstIsAcknowledgedOnceOnDisk(t *testing.T) {
 	const messages = 8
 	for filter, stored := range map[string]int{"a": messages, "$share/g/a": messages / 2} {
-		r, logs := keptRig(t)
-		r.dial(t, mqtt.V5, "kept", keep).subscribe(filter, 1)
-		if stored < messages {
-			r.dial(t, mqtt.V5, "clean", nil).subscribe(filter, 1)
-		}
-		publisher, log := r.dial(t, mqtt.V5, "publisher", nil), &logs[sessionstore.ShardOf("kept")]
-		log.hold()
-		publisher.write(burst(mqtt.V5, "a", messages))
-		early := len(publisher.received())
-		log.release(sessionstore.ErrRefused)
-		refused := 0
-		for range messages - early {
-			ack := mqtt.NewPuback(0, 0)
-			if publisher.read(mqtt.PUBACK, ack.Decode); ack.Code.IsError() {
-				refused++
+		for _, noReserve := range []bool{false, true} {
+			var exhausted atomic.Bool
+			r, logs := keptRig(t, exhaustedReserve(&exhausted))
+			r.dial(t, mqtt.V5, "kept", keep).subscribe(filter, 1)
+			if stored < messages {
+				r.dial(t, mqtt.V5, "clean", nil).subscribe(filter, 1)
 			}
-		}
-		if refused != stored {
-			t.Errorf("%s: %d were acknowledged at once and %d refused, want all %d of the kept session refused", filter, early, refused, stored)
+			publisher, log := r.dial(t, mqtt.V5, "publisher", nil), &logs[sessionstore.ShardOf("kept")]
+			exhausted.Store(noReserve)
+			log.hold()
+			publisher.write(burst(mqtt.V5, "a", messages))
+			log.awaitProposal(t)
+			early := len(publisher.received())
+			if most := min(1, messages-stored); early > most {
+				t.Fatalf("%s: %d messages were acknowledged before the disk had any, want at most %d", filter, early, most)
+			}
+			log.release(sessionstore.ErrRefused)
+			if noReserve {
+				publisher.read(mqtt.DISCONNECT, new(mqtt.Disconnect).Decode)
+				continue
+			}
+			for range messages - early {
+				ack := mqtt.NewPuback(0, 0)
+				if publisher.read(mqtt.PUBACK, ack.Decode); ack.Code.IsError() {
+					t.Errorf("%s: message %d was rejected with %v after it was routed", filter, ack.PacketID, ack.Code)
+				}
+			}
 		}
 	}
 }
 
-// A client that does not wait for acknowledgements is stopped in a burst as anywhere else.
-func TestABurstKeepsToReceiveMaximum(t *testing.T) {
+// Receive Maximum is enforced within a burst, as it is for single messages.
+func TestBurstRespectsReceiveMaximum(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.Limits.Session.ReceiveMaximum = 4 })
 	receiver, publisher := r.dial(t, mqtt.V5, "receiver", nil), r.dial(t, mqtt.V5, "publisher", nil)
 	receiver.subscribe("area/1", 0)
@@ -185,7 +197,7 @@ func TestABurstKeepsToReceiveMaximum(t *testing.T) {
 	}
 }
 
-func TestAcknowledgementsEndAtOneThatIsRefused(t *testing.T) {
+func TestAckBatchStopsAtInvalidAck(t *testing.T) {
 	for name, bad := range map[string][]byte{"another QoS": {0x50, 2, 0, 3}, "flags": {0x42, 2, 0, 3}, "no identifier": {0x40, 2, 0, 0}} {
 		r := newRig(t, nil)
 		receiver := r.dial(t, mqtt.V5, "receiver", keep)
@@ -200,13 +212,14 @@ func TestAcknowledgementsEndAtOneThatIsRefused(t *testing.T) {
 	}
 }
 
-func TestABurstEndsAtAPacketThatIsRefused(t *testing.T) {
+func TestBurstStopsAtInvalidPacket(t *testing.T) {
 	packet := func(n int) []byte {
 		return (&mqtt.Publish{Topic: []byte("a"), Payload: make([]byte, n)}).Append(nil, mqtt.V5)
 	}
 	for want, bad := range map[mqtt.ReasonCode][]byte{
-		mqtt.PacketTooLarge:  packet(1000),
-		mqtt.MalformedPacket: append([]byte{0x30, 0x85, 0}, packet(1)[2:]...), // a padded length
+		mqtt.PacketTooLarge: packet(1000),
+		// Remaining length is not minimally encoded.
+		mqtt.MalformedPacket: append([]byte{0x30, 0x85, 0}, packet(1)[2:]...),
 	} {
 		r := newRig(t, func(o *Options) { o.Limits.Session.MaxPacketSize = 1000 })
 		receiver, publisher := r.dial(t, mqtt.V5, "receiver", nil), r.dial(t, mqtt.V5, "publisher", nil)
@@ -221,8 +234,8 @@ func TestABurstEndsAtAPacketThatIsRefused(t *testing.T) {
 	}
 }
 
-// The router is walked for the message before a burst, and for none of it.
-func TestABurstIsRoutedOnce(t *testing.T) {
+// The router is queried only for the message that precedes a burst.
+func TestBurstIsRoutedOnce(t *testing.T) {
 	r := newRig(t, nil)
 	receiver := r.dial(t, mqtt.V311, "receiver", nil)
 	receiver.subscribe("area/+", 0)
@@ -243,8 +256,9 @@ func TestABurstIsRoutedOnce(t *testing.T) {
 	}
 }
 
-// An alias makes packets of a few bytes long ones for those who get them.
-func TestABurstByAliasKeepsToTheOutboundBuffer(t *testing.T) {
+// With a topic alias, tiny incoming packets expand into large outgoing ones. The outbound buffer
+// limit must still apply.
+func TestAliasedBurstRespectsOutboundBuffer(t *testing.T) {
 	const limit, receivers = 16 << 10, 16
 	r := newRig(t, func(o *Options) { o.Limits.MaxOutboundBuffer = limit })
 	for i := range receivers {
@@ -267,7 +281,7 @@ func TestABurstByAliasKeepsToTheOutboundBuffer(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		l.Data(turn, in)
 		runtime.ReadMemStats(&after)
-		made <- int64(after.HeapSys) - int64(before.HeapSys) // it may shrink too
+		made <- int64(after.HeapSys) - int64(before.HeapSys) // signed, because the heap may shrink
 	})
 	grown := <-made
 	t.Logf("%d bytes of input have grown the heap by %d KiB", len(in), grown>>10)

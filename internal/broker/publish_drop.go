@@ -1,47 +1,138 @@
 package broker
 
 import (
-	"sync/atomic"
+	"iter"
+	"unsafe"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// dropCounters says what each reason to drop a message is counted as. The others are no losses and
-// have 0: a message was not meant for the client, or somebody else keeps it.
-var dropCounters = [session.Reasons]Counter{
-	session.NotReady:  DroppedSlow,
-	session.QueueFull: DroppedQueueFull,
-	session.Expired:   DroppedExpired,
-	session.TooLarge:  DroppedTooLarge,
+// Drops returns the node's drop reporter. Code that discards an accepted message outside a turn
+// calls its Report method; within a turn it calls Worker.ReportDrop.
+func (b *Broker) Drops() *drop.Reporter { return b.drops }
+
+// ReportDrop is like drop.Reporter.Report, for code that runs in a turn. The drop is recorded with
+// the turn's time, in the event loop's own history buffer.
+func (w *Worker) ReportDrop(e drop.Event) {
+	e.Source.Worker = w
+	w.b.drops.Report(e)
 }
 
-// dropLogTimes is when the log last told of dropped messages, by session.DropReason, in time awake.
-type dropLogTimes [session.Reasons]atomic.Int64
+// reportClientDrop reports that client c will not receive m. The caller holds c.mu.
+func (w *Worker) reportClientDrop(c *Client, m *message.Message, reason drop.Reason) {
+	w.ReportDrop(clientDrop(c, m, reason))
+}
 
-// dropNotePause is the least time between two lines of the log about the same reason, in
-// milliseconds. The metrics have the numbers.
-const dropNotePause = 10_000
+// clientDrop returns the event for a message that client c will not receive. It must be reported
+// while c.mu is held.
+func clientDrop(c *Client, m *message.Message, reason drop.Reason) drop.Event {
+	return drop.Event{Reason: reason, To: drop.Client(c.id()), Message: m, Source: drop.BrokerContext{Client: c}}
+}
 
-// dropped counts n messages that a client does not get, and has the log name it now and then. m is
-// the last of them, or the one that took their place; nil if it had waited, and is gone. The caller
-// holds c.mu.
-func (w *Worker) dropped(c *Client, m *message.Message, why session.DropReason, n int) {
-	counter := dropCounters[why]
-	if counter == 0 {
+// reportNotRetained reports that the message was delivered but did not fit in the retained store.
+// The broker's own topics are not reported, because they are republished periodically.
+func (p *Publication) reportNotRetained() {
+	if !message.Reserved(p.m.Topic) {
+		p.w.ReportDrop(drop.Event{Reason: drop.RetainedFull, To: drop.RetainedStore(), Message: p.m})
+	}
+}
+
+// ReportQueueFailure reports a drop if r is a failure to store a message in a queue and no
+// publisher will learn of it. That applies to QoS 0, to wills, and to admitted outbox messages.
+func (w *Worker) ReportQueueFailure(to AckTarget, r PublishResult, queue string) {
+	if !r.Unknown && !r.Answer.Code.IsError() || to.reportsFailure() {
 		return
 	}
-	w.Count(counter, n)
-	if why == session.Expired {
-		return // as its sender wished
+	e := drop.Event{Reason: drop.StorageError, To: drop.Queue(queue), Topic: queues.Prefix + queue, Detail: reasonOf(r.Answer)}
+	switch r.Answer {
+	case RefusedWith(partition.ErrFull).Answer:
+		e.Reason = drop.QueueOverflow
+	case RefusedWith(partition.ErrTooLarge).Answer:
+		e.Reason = drop.TooLarge
+	case session.PublishAck{}:
+		e.Reason, e.Detail = drop.NodeUnreachable, "the queue's leader did not confirm the message"
 	}
-	var topic []byte
-	if m != nil {
-		topic = m.Topic
+	w.ReportDrop(e)
+}
+
+// reportsFailure reports whether a failure reaches the publisher, as a rejection or as a closed
+// connection.
+func (t AckTarget) reportsFailure() bool {
+	if t.relay != nil {
+		return t.relay.s != nil && !t.admitted
 	}
-	w.lost(c, topic, why, n)
-	noted := &w.b.dropNotes[why]
-	if now, last := w.turn.Awake(), noted.Load(); now-last >= dropNotePause && noted.CompareAndSwap(last, now) {
-		w.b.o.Log.Warn("messages are dropped", "client", c.id(), "reason", why.String(), "topic", string(topic))
+	return t.ticket != 0
+}
+
+// reportDeniedWill reports a will message that was dropped because its client is no longer
+// authorized to publish it.
+func (b *Broker) reportDeniedWill(clientID string, topic []byte) {
+	b.drops.Report(drop.Event{Reason: drop.NotAuthorized, To: drop.Subscribers(), Topic: string(topic), Detail: "will message of " + clientID})
+}
+
+// reportBacklog reports the messages left in an ending session as dropped. The caller must hold
+// c.mu and must already have removed the messages that can be reassigned to other clients.
+func (w *Worker) reportBacklog(c *Client) {
+	if inflight, waiting := c.sess.Outgoing(); inflight+waiting == 0 {
+		return
 	}
+	all := c.sess.Snapshot()
+	for m, reason := range backlogOf(all) {
+		w.reportClientDrop(c, m, reason)
+	}
+}
+
+// reportStoredBacklog reports the messages of a stored session that ends instead of being restored.
+func (b *Broker) reportStoredBacklog(s *session.Snapshot) {
+	for m, reason := range backlogOf(s) {
+		b.drops.Report(drop.Event{Reason: reason, To: drop.Client(s.ClientID), Message: m})
+	}
+}
+
+// backlogOf yields the messages that are lost if the session s ends, each with its reason.
+func backlogOf(s *session.Snapshot) iter.Seq2[*message.Message, drop.Reason] {
+	return func(yield func(*message.Message, drop.Reason) bool) {
+		for _, o := range s.Inflight {
+			// A nil Message means that the client has already confirmed it with PUBREC.
+			if o.Message != nil && !yield(o.Message, drop.Unacknowledged) {
+				return
+			}
+		}
+		for _, o := range s.Waiting {
+			if !yield(o.Message, drop.SessionEnded) {
+				return
+			}
+		}
+	}
+}
+
+// SendLeased is like Send, for a message that stays in its queue until it is settled. If the
+// message is too large for the client, the queue dead-letters it, so it is traced but not reported
+// as dropped. The caller must hold the client's mutex.
+func (w *Worker) SendLeased(c *Client, m *message.Message, d *session.Delivery) {
+	if d.Reason != session.TooLarge {
+		w.Send(c, m, d)
+	} else if w.traced() {
+		w.traceMessage(c.activeConn, "dropped", c.id(), m, "the message is too large for the client and was returned to its queue")
+	}
+}
+
+// sessionDropObserver adapts the Broker to the session.DropObserver interface.
+type sessionDropObserver Broker
+
+// Dropped reports that a session discarded a message it had accepted. The caller must hold the
+// client's mutex.
+func (o *sessionDropObserver) Dropped(s *session.Session, m *message.Message, reason drop.Reason) {
+	o.drops.Report(clientDrop(clientOf(s), m, reason))
+}
+
+// clientOf returns the Client that contains s. This is valid because every session that uses the
+// broker's limits is a field of a Client. Pointer arithmetic is used because a back pointer would
+// push Client into the next allocation size class.
+func clientOf(s *session.Session) *Client {
+	return (*Client)(unsafe.Add(unsafe.Pointer(s), -int(unsafe.Offsetof(Client{}.sess))))
 }

@@ -8,49 +8,53 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// matchCache remembers the receivers of a publisher's topic where finding them is expensive,
-// because one client has very many filters that match or nearly match. So they cost a publish as
-// good as nothing. Nothing is spent on other topics, and none is kept that is seen only once.
+// matchCache caches match results by topic and publisher. It is used only when matching is
+// expensive, which happens when a client has very many filters that match or nearly match a topic.
+// Cheap topics are not cached, and neither are topics seen only once.
 type matchCache struct {
-	seed  maphash.Seed
-	until int64 // node time at which all is forgotten, so that clients who have left are not held
+	seed maphash.Seed
+	// until is the time on the node's clock at which the cache is discarded, so that it does not
+	// keep departed clients in memory.
+	until int64
 	slots [matchSlots]matchCacheEntry
 }
 
-// matchCacheEntry is what was found for one topic and publisher, whose own no-local subscriptions
-// do not take part.
+// matchCacheEntry is the match result for one topic and publisher. It is specific to the publisher
+// because the publisher's own No Local subscriptions are excluded.
 type matchCacheEntry struct {
-	hash    uint64 // of both; 0: free
+	hash    uint64 // hash of topic and sender; 0 if the slot is free
 	sender  uint64
-	topic   []byte // nil: the rest is not known yet
-	version uint64 // of the router before it was asked
+	topic   []byte // nil until the entry has been filled
+	version uint64 // router version read before matching
 	sets    []*topic.Set[subscription]
 	groups  []*topic.Group[subscription]
 }
 
 const (
-	matchSlots       = 256
-	matchMemoryMs    = 1000
-	worthRemembering = 24 // nodes of the router that a match has visited
-	// receivers from which on it is they that cost, and not finding them
-	mostRemembered = 64
+	matchSlots           = 256
+	matchCacheLifetimeMs = 1000
+	minCachedSteps       = 24 // router nodes that a match must visit to be worth caching
+	// maxCachedReceivers is the largest result that is cached. With more receivers, delivery costs
+	// more than matching.
+	maxCachedReceivers = 64
 )
 
-// slot is the place of what is known about the topic of the message.
-func (x *matchCache) slot(p *Publication) (r *matchCacheEntry, hash uint64) {
-	hash = max(maphash.Bytes(x.seed, p.m.Topic)^mix(p.m.Sender), 1)
-	return &x.slots[hash%matchSlots], hash
+// slot returns the cache slot and the hash for the publication's topic and sender.
+func (c *matchCache) slot(p *Publication) (r *matchCacheEntry, hash uint64) {
+	hash = max(maphash.Bytes(c.seed, p.m.Topic)^mix(p.m.Sender), 1)
+	return &c.slots[hash%matchSlots], hash
 }
 
-// recall gives the matches that are known, and tells whether there are any. Where the topic was
-// dear before, and nobody has subscribed since, those that are found now are to be remembered.
-func (p *Publication) recall() bool {
-	p.learns = nil
-	if p.w.turn.Now() >= p.memory.until {
-		p.memory = nil
+// loadCachedMatches fills the publication's matches from the cache and reports whether it
+// succeeded. On a miss, it may select a cache entry for cacheMatches to fill. It does so if the
+// topic was expensive to match before and its subscriptions have not changed since.
+func (p *Publication) loadCachedMatches() bool {
+	p.cacheFill = nil
+	if p.w.turn.Now() >= p.cache.until {
+		p.cache = nil
 		return false
 	}
-	r, hash := p.memory.slot(p)
+	r, hash := p.cache.slot(p)
 	if r.hash != hash {
 		return false
 	}
@@ -60,9 +64,9 @@ func (p *Publication) recall() bool {
 		r.topic, r.version = nil, version
 		return false
 	case r.topic == nil:
-		p.learns = r
+		p.cacheFill = r
 		return false
-	case r.sender != p.m.Sender || !bytes.Equal(r.topic, p.m.Topic): // the same hash
+	case r.sender != p.m.Sender || !bytes.Equal(r.topic, p.m.Topic): // hash collision
 		return false
 	}
 	p.matches.Reset()
@@ -71,25 +75,30 @@ func (p *Publication) recall() bool {
 	return true
 }
 
-// remember keeps matches that were dear to find, with the subscriptions of each client merged.
-func (p *Publication) remember() {
-	if p.memory == nil {
-		p.memory = &matchCache{seed: maphash.MakeSeed(), until: p.w.turn.Now() + matchMemoryMs}
+// cacheMatches is called after an expensive match. The first call for a topic only reserves a cache
+// entry. If loadCachedMatches selected an entry, cacheMatches stores the matches in it, with each
+// client's overlapping subscriptions merged.
+func (p *Publication) cacheMatches() {
+	if p.cache == nil {
+		p.cache = &matchCache{seed: maphash.MakeSeed(), until: p.w.turn.Now() + matchCacheLifetimeMs}
 	}
-	r := p.learns
+	r := p.cacheFill
 	if r == nil {
-		if r, hash := p.memory.slot(p); r.hash != hash {
+		if r, hash := p.cache.slot(p); r.hash != hash {
 			*r = matchCacheEntry{hash: hash}
 		}
 		return
 	}
-	g := p.gather()
-	if len(g.list) <= mostRemembered {
+	if slices.ContainsFunc(p.matches.Sets, func(s *topic.Set[subscription]) bool { return s.Len() > maxCachedReceivers }) {
+		return
+	}
+	g := p.mergeMatches()
+	if len(g.list) <= maxCachedReceivers {
 		var all []*subscription
 		g.each(func(s *subscription) bool { all = append(all, s); return true })
-		p.matches.Sets = append(p.matches.Sets[:0], topic.NewSet(all))
+		p.matches.Sets, p.premerged = append(p.matches.Sets[:0], topic.NewSet(all)), true
 		r.sender, r.topic = p.m.Sender, bytes.Clone(p.m.Topic)
 		r.sets, r.groups = slices.Clone(p.matches.Sets), slices.Clone(p.matches.Groups)
 	}
-	g.forget()
+	g.reset()
 }

@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// everyForm is the filters of six levels that agree with w/w/w/w/w/w, all but that one.
+// everyForm returns all six-level wildcard filters that match w/w/w/w/w/w.
 func everyForm() (filters []string) {
 	for plus := 1; plus < 1<<6; plus++ {
 		l := strings.Split("w/w/w/w/w/w", "/")
@@ -25,9 +25,9 @@ func everyForm() (filters []string) {
 	return filters
 }
 
-// Who is to have a message is looked up once where one client makes that dear, and whoever
-// subscribes, unsubscribes or asks for something else counts at once all the same.
-func TestDearMatchesAreRemembered(t *testing.T) {
+// Expensive matches are cached, but subscribing, unsubscribing and changing options still take
+// effect immediately.
+func TestExpensiveMatchesAreCached(t *testing.T) {
 	r := newRig(t, nil)
 	greedy, other := r.dial(t, mqtt.V5, "greedy", nil), r.dial(t, mqtt.V5, "other", nil)
 	for _, f := range everyForm() {
@@ -40,12 +40,12 @@ func TestDearMatchesAreRemembered(t *testing.T) {
 	}
 	r.poller.Turn(func(turn *netpoll.Turn) {
 		w, m := r.worker(turn), &message.Message{Topic: []byte("w/w/w/w/w/w")}
-		// look gives the receivers, and how many nodes of the router were visited to find them.
+		// look returns the receivers and the number of router nodes visited to find them.
 		look := func() (receivers string, steps int) {
 			p := w.Begin(m)
 			p.match()
 			steps = p.matches.Steps
-			g := p.gather()
+			g := p.mergeMatches()
 			var all []string
 			g.each(func(s *subscription) bool {
 				c := owner(s)
@@ -54,7 +54,7 @@ func TestDearMatchesAreRemembered(t *testing.T) {
 				all = append(all, fmt.Sprint(c.id(), s.QoS))
 				return true
 			})
-			g.forget()
+			g.reset()
 			slices.Sort(all)
 			return strings.Join(all, " "), steps + len(p.matches.Groups)
 		}
@@ -87,10 +87,11 @@ func TestDearMatchesAreRemembered(t *testing.T) {
 	})
 }
 
-// A client with different identifiers on filters that match gets a copy for each, up to some.
+// A client whose matching filters have different subscription identifiers gets one copy per filter,
+// up to a limit.
 func TestCopiesForIdentifiersAreBounded(t *testing.T) {
 	r := newRig(t, nil)
-	for _, n := range []int{mostCopies, mostCopies + 1} {
+	for _, n := range []int{maxOverlapCopies, maxOverlapCopies + 1} {
 		p := r.dial(t, mqtt.V5, fmt.Sprint("client", n), nil)
 		for i, f := range everyForm()[:n] {
 			s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte(f), QoS: byte(i % 2)}}}
@@ -99,7 +100,7 @@ func TestCopiesForIdentifiersAreBounded(t *testing.T) {
 			p.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
 		}
 		publisher := r.dial(t, mqtt.V5, "publisher", nil)
-		for range 5 { // the last ones by what is remembered
+		for range 5 { // the later publishes use the match cache
 			publisher.publish(mqtt.Publish{Topic: []byte("w/w/w/w/w/w"), QoS: 1, PacketID: 1})
 			copies, ids := 0, map[uint32]bool{}
 			for ; len(ids) < n; copies++ {
@@ -108,7 +109,7 @@ func TestCopiesForIdentifiersAreBounded(t *testing.T) {
 				}
 			}
 			p.quiet()
-			if want := map[bool]int{true: n, false: 1}[n <= mostCopies]; copies != want {
+			if want := map[bool]int{true: n, false: 1}[n <= maxOverlapCopies]; copies != want {
 				t.Errorf("%d copies for %d identifiers, want %d", copies, n, want)
 			}
 		}

@@ -4,13 +4,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// BenchmarkMatches finds who is to have a message, and merges the subscriptions of one client: with
-// one subscriber, and beside a client all of whose 64 filters match as well. Nothing is sent.
+// BenchmarkMatches measures matching and merging of subscriptions, both with a single subscriber
+// and with an additional client that has 64 matching filters. No messages are sent.
 func BenchmarkMatches(b *testing.B) {
 	const levels = 6
 	for _, c := range []struct{ name, topic string }{
@@ -39,7 +39,7 @@ func BenchmarkMatches(b *testing.B) {
 				for b.Loop() {
 					p := w.Begin(m)
 					p.match()
-					p.gather().forget()
+					p.mergeMatches().reset()
 				}
 			})
 		})

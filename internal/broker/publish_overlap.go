@@ -3,141 +3,163 @@ package broker
 import (
 	"iter"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// overlapMerger makes one delivery of several subscriptions of one client that match the same
-// message, at the highest quality of service ([MQTT-3.3.4-2] and, for 3.1.1, [MQTT-3.3.5-1]). Where
-// they have different subscription identifiers it is a copy for each subscription ([MQTT-3.3.4-5]):
-// clients look up the handler by the identifier, and some, Node-RED for one, find none when there
-// are several in a packet, and drop the message. Beyond mostCopies it is one with all identifiers
-// ([MQTT-3.3.4-4]): nobody makes a message of others weigh a hundred times as much.
+// overlapMerger merges a client's overlapping subscriptions into one delivery at their highest QoS
+// ([MQTT-3.3.4-2] and, for 3.1.1, [MQTT-3.3.5-1]).
+//
+// If the subscriptions have different subscription identifiers, the client gets one copy per
+// subscription instead ([MQTT-3.3.4-5]). Clients look up their handler by identifier, and some,
+// such as Node-RED, drop a message that carries several. With more than maxOverlapCopies
+// subscriptions, the client gets one copy with all identifiers ([MQTT-3.3.4-4]). This limits how
+// much a subscriber can amplify another client's message.
 type overlapMerger struct {
-	index map[*Client]int // where in list
+	index map[*Client]int // maps a client to its index in list
 	list  []matchedClient
-	all   []matchedSubscription // those of clients that have several
-	// sender is the publisher, whose no-local subscriptions do not take part.
+	all   []matchedSubscription // subscriptions of clients with more than one match
+	// sender is the publisher. Its own No Local subscriptions are skipped.
 	sender uint64
 
-	// The client of the subscriptions before, whose mutex is held, as their options may change, and
-	// its place in list, -1 for none. The filters of one client mostly follow each other.
+	// client is the owner of the subscription that was added last. The at field is its index in
+	// list, or -1. The client's mutex is held, because subscription options can change. A client's
+	// subscriptions are usually adjacent, so keeping the mutex avoids repeated locking.
 	client *Client
 	at     int
 }
 
-// matchedClient is a client with the subscriptions of it that match.
+// matchedClient holds the subscriptions of one client that match the message.
 type matchedClient struct {
-	one         *subscription // stands for all, if there is to be one copy
+	one         *subscription // merged subscription, used if the client gets a single copy
 	count       int
-	first, last int  // in overlapMerger.all, if count is more than one
-	several     bool // there are different identifiers
+	first, last int  // indexes into overlapMerger.all; valid if count > 1
+	several     bool // whether the subscriptions have different identifiers
 }
 
-// mostCopies is how many copies of a message a client gets that has several identifiers for it.
-const mostCopies = 8
+// maxOverlapCopies is the maximum number of copies of a message sent to a client whose matching
+// subscriptions have different identifiers.
+const maxOverlapCopies = 8
 
 // matchedSubscription is one of a client's subscriptions that match the message.
 type matchedSubscription struct {
 	*subscription
-	next int // in overlapMerger.all, 0 for none
+	next int // index of the client's next match in overlapMerger.all; 0 if last
 }
 
-func (g *overlapMerger) add(s *subscription) bool {
-	if c := owner(s); c != g.client {
-		g.turnTo(c)
+func (m *overlapMerger) add(s *subscription) bool {
+	if c := owner(s); c != m.client {
+		m.switchClient(c)
 	}
 	switch {
-	case s.NoLocal && g.client.sess.Sender() == g.sender:
+	case s.NoLocal && m.client.sess.Sender() == m.sender:
 		return true
-	case rewindOf(s) != nil: // it has messages of its own, at times of its own
-		g.list = append(g.list, matchedClient{one: s, count: 1})
+	// This replay delivers messages under a prefixed topic, so it cannot be merged with the
+	// client's other subscriptions.
+	case rewindOf(s) != nil && rewindOf(s).prefix != "":
+		m.list = append(m.list, matchedClient{one: s, count: 1})
 		return true
-	case g.at < 0:
-		g.at = len(g.list)
-		g.index[g.client] = g.at
-		g.list = append(g.list, matchedClient{one: s, count: 1})
+	case m.at < 0:
+		m.at = len(m.list)
+		m.index[m.client] = m.at
+		m.list = append(m.list, matchedClient{one: s, count: 1})
 		return true
 	}
-	o := &g.list[g.at]
+	o := &m.list[m.at]
 	if o.count++; o.count == 2 {
-		o.first, o.last = len(g.all), len(g.all)
-		g.all = append(g.all, matchedSubscription{subscription: o.one})
+		o.first, o.last = len(m.all), len(m.all)
+		m.all = append(m.all, matchedSubscription{subscription: o.one})
 	}
-	g.all[o.last].next = len(g.all)
-	o.last = len(g.all)
-	g.all = append(g.all, matchedSubscription{subscription: s})
+	m.all[o.last].next = len(m.all)
+	o.last = len(m.all)
+	m.all = append(m.all, matchedSubscription{subscription: s})
 	if o.several = o.several || s.ID != 0 && o.one.ID != 0 && s.ID != o.one.ID; !o.several {
-		o.one = combined(o.one, s)
+		o.one = mergeSubscriptions(o.one, s)
 	}
 	return true
 }
 
-// turnTo lets go of the client before, and takes the next one, nil for none.
-func (g *overlapMerger) turnTo(c *Client) {
-	if g.client != nil {
-		g.client.mu.Unlock()
+// switchClient unlocks the current client, then locks c and makes it current. c may be nil.
+func (m *overlapMerger) switchClient(c *Client) {
+	if m.client != nil {
+		m.client.mu.Unlock()
 	}
-	if g.client = c; c == nil {
+	if m.client = c; c == nil {
 		return
 	}
 	c.mu.Lock()
-	if i, again := g.index[c]; again {
-		g.at = i
+	if i, again := m.index[c]; again {
+		m.at = i
 	} else {
-		g.at = -1
+		m.at = -1
 	}
 }
 
-// forget is called when all have their copies.
-func (g *overlapMerger) forget() {
-	clear(g.index)
-	clear(g.list)
-	clear(g.all)
-	g.list, g.all = g.list[:0], g.all[:0]
+// reset clears the merger for reuse after all copies have been delivered.
+func (m *overlapMerger) reset() {
+	clear(m.index)
+	clear(m.list)
+	clear(m.all)
+	m.list, m.all = m.list[:0], m.all[:0]
 }
 
-// combined is a subscription that stands for both, which have one identifier at most; neither is
-// changed, as both belong to the router. Mostly the first one asks for all that the other does.
-func combined(a, b *subscription) *subscription {
-	if a.QoS >= b.QoS && a.ID >= b.ID && a.Reach <= b.Reach && !a.NoLocal && (a.RetainAsPublished || !b.RetainAsPublished) {
+// mergeSubscriptions returns a subscription that covers both a and b, which must not have different
+// identifiers. It does not modify its arguments, because they belong to the router. The result has
+// no history replay attached, which signals to deliverWithReplay that more than one subscription
+// matched.
+func mergeSubscriptions(a, b *subscription) *subscription {
+	if a.QoS >= b.QoS && a.ID >= b.ID && a.Reach <= b.Reach && !a.NoLocal && (a.RetainAsPublished || !b.RetainAsPublished) && rewindOf(a) == nil {
 		return a
 	}
 	c := &subscription{Filter: a.Filter, Owner: a.Owner, SubOptions: a.SubOptions}
-	widen(&c.SubOptions, &b.SubOptions)
+	c.More = nil
+	mergeOptions(&c.SubOptions, &b.SubOptions)
 	return c
 }
 
-// widen has options ask for all that others do, too.
-func widen(a, b *session.SubOptions) {
+// mergeOptions widens the options in a so that they also cover b.
+func mergeOptions(a, b *session.SubOptions) {
 	a.QoS, a.ID = max(a.QoS, b.QoS), max(a.ID, b.ID)
 	a.Reach = min(a.Reach, b.Reach)
-	a.NoLocal = false // a no-local subscription to an own message did not come here
+	a.NoLocal = false // subscriptions excluded by No Local were already skipped
 	a.RetainAsPublished = a.RetainAsPublished || b.RetainAsPublished
 }
 
-// gather finds the clients that are to have the message, each once.
-func (p *Publication) gather() *overlapMerger {
+// mergeMatches groups the matching subscriptions by client.
+func (p *Publication) mergeMatches() *overlapMerger {
 	g := &p.merged
 	g.sender = p.m.Sender
 	for _, set := range p.matches.Sets {
 		set.Each(p.merge)
 	}
-	g.turnTo(nil)
+	g.switchClient(nil)
 	return g
 }
 
-// each gives the subscriptions that stand for a copy each.
-func (g *overlapMerger) each(give func(*subscription) bool) (copies int) {
-	for i := range g.list {
-		switch o := &g.list[i]; {
+// mergeClient merges the matching subscriptions of one client, and calls give for each copy of a
+// message from sender. The caller must hold the client's mutex.
+func (m *overlapMerger) mergeClient(subs []*subscription, sender uint64, give func(*subscription) bool) {
+	m.client, m.at, m.sender = owner(subs[0]), -1, sender
+	for _, s := range subs {
+		m.add(s)
+	}
+	m.each(give)
+	m.client = nil
+	m.reset()
+}
+
+// each calls the callback with one subscription per copy to deliver, and returns the number of
+// copies.
+func (m *overlapMerger) each(give func(*subscription) bool) (copies int) {
+	for i := range m.list {
+		switch o := &m.list[i]; {
 		case !o.several:
 			give(o.one)
 			copies++
-		case o.count > mostCopies:
-			give(g.together(o))
+		case o.count > maxOverlapCopies:
+			give(m.mergeAll(o))
 			copies++
 		default:
-			for s := range g.of(o) {
+			for s := range m.subscriptionsOf(o) {
 				give(s)
 			}
 			copies += o.count
@@ -146,23 +168,26 @@ func (g *overlapMerger) each(give func(*subscription) bool) (copies int) {
 	return copies
 }
 
-// of gives the subscriptions of a client that has several.
-func (g *overlapMerger) of(o *matchedClient) iter.Seq[*subscription] {
+// subscriptionsOf iterates over the matching subscriptions of a client that has more than one.
+func (m *overlapMerger) subscriptionsOf(o *matchedClient) iter.Seq[*subscription] {
 	return func(yield func(*subscription) bool) {
-		for at := o.first; yield(g.all[at].subscription) && at != o.last; {
-			at = g.all[at].next
+		for at := o.first; yield(m.all[at].subscription) && at != o.last; {
+			at = m.all[at].next
 		}
 	}
 }
 
-// together is a subscription that stands for all of a client, with all their identifiers.
-func (g *overlapMerger) together(o *matchedClient) *subscription {
+// mergeAll returns one subscription that covers all of a client's matches and carries all their
+// identifiers.
+func (m *overlapMerger) mergeAll(o *matchedClient) *subscription {
 	c := owner(o.one)
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	if c != m.client {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+	}
 	one, more := &subscription{Filter: o.one.Filter, Owner: c, SubOptions: o.one.SubOptions}, new(session.RareSubOptions)
-	for s := range g.of(o) {
-		widen(&one.SubOptions, &s.SubOptions)
+	for s := range m.subscriptionsOf(o) {
+		mergeOptions(&one.SubOptions, &s.SubOptions)
 		if s.ID != 0 {
 			more.IDs = append(more.IDs, s.ID)
 		}
@@ -171,16 +196,10 @@ func (g *overlapMerger) together(o *matchedClient) *subscription {
 	return one
 }
 
-// routeMerged delivers the message to the subscribers of several filters, and gives the number of
-// copies.
+// routeMerged delivers a message that matches several filters and returns the number of copies.
 func (p *Publication) routeMerged() (n int) {
-	g := p.gather()
-	if p.spreads(len(g.list)) {
-		n = g.each(p.bucket)
-		p.spread()
-	} else {
-		n = g.each(p.deliver)
-	}
-	g.forget()
+	g := p.mergeMatches()
+	n = g.each(p.deliver)
+	g.reset()
 	return n
 }

@@ -5,27 +5,28 @@ import (
 	"hash/maphash"
 	"math/rand/v2"
 
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// ShareStrategy says which member of a shared group gets the next message.
+// ShareStrategy determines which member of a shared subscription group receives the next message.
 type ShareStrategy uint8
 
-// The strategies of shared subscriptions.
+// Load balancing strategies for shared subscriptions.
 const (
-	// LeastInflight gives to the member with the fewest messages not yet
-	// acknowledged or written; members that are equal take turns.
+	// LeastInflight picks the member with the fewest unacknowledged or unsent messages. Ties are
+	// broken round-robin.
 	LeastInflight ShareStrategy = iota
-	// RoundRobin gives to one after the other.
+	// RoundRobin picks the members in rotation.
 	RoundRobin
-	// Sticky stays with one member until that one goes or can take no more.
+	// Sticky picks the same member until it leaves or has no capacity.
 	Sticky
-	// HashClient gives all messages of one publisher to one member.
+	// HashClient sends all messages from one publisher to the same member.
 	HashClient
-	// HashTopic gives all messages of one topic to one member.
+	// HashTopic sends all messages on one topic to the same member.
 	HashTopic
-	// Random gives to any member.
+	// Random picks a member at random.
 	Random
 )
 
@@ -34,7 +35,7 @@ var strategies = map[string]ShareStrategy{
 	"hash_client": HashClient, "hash_topic": HashTopic, "random": Random,
 }
 
-// ParseStrategy reads the name of a strategy as the configuration has it.
+// ParseStrategy returns the strategy with the given configuration name, such as "round_robin".
 func ParseStrategy(name string) (ShareStrategy, error) {
 	s, ok := strategies[name]
 	if !ok {
@@ -43,24 +44,25 @@ func ParseStrategy(name string) (ShareStrategy, error) {
 	return s, nil
 }
 
-// SharedGroupKey names a group among those on a filter.
+// SharedGroupKey identifies a shared subscription group by its name and topic filter.
 type SharedGroupKey struct{ Group, Filter string }
 
-// KeyOf names a group of a router.
+// KeyOf returns the key of a router group.
 func KeyOf[S any](g *topic.Group[S]) SharedGroupKey { return SharedGroupKey{g.Name, g.Filter} }
 
-// sampled is how many members of a group are looked at for the one with the least to do: the best
-// of a few is nearly the best of all, and a group of thousands must not be walked for each message.
-const sampled = 8
+// memberSampleSize is the number of group members examined when looking for the least loaded one.
+// The best of a small sample is nearly optimal, and sampling avoids scanning thousands of members
+// for each message.
+const memberSampleSize = 8
 
-// pick chooses the member that gets the message; nil when the group is empty or holds
-// nobody but p.avoid, the member that just went. Members that are connected come first
-// ([MQTT-4.8.2-4] leaves the choice to the server).
+// pick chooses the member of a shared subscription group that receives the message, preferring
+// connected members ([MQTT-4.8.2-4] leaves the choice to the server). It returns nil if no member
+// is eligible, for example if the only member is the departed client in the avoid field.
 func (p *Publication) pick(g *SharedGroup) *subscription {
 	if p.w.b.o.SharedStrategy == Sticky {
 		return p.pickSticky(g)
 	}
-	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isOther} {
+	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isEligible} {
 		if s := p.pickFrom(g, accept); s != nil {
 			return s
 		}
@@ -83,24 +85,26 @@ func (p *Publication) pickFrom(g *SharedGroup, accept func(*subscription) bool) 
 	}
 }
 
-// acceptsOther tells whether a member may be given a message, connected or not. Where there are
-// other nodes one that stops gives none to those whose sessions end with it.
-func (p *Publication) acceptsOther(s *subscription) bool {
+// isEligibleMember reports whether a group member may receive the message, regardless of whether it
+// is connected. While a cluster node is shutting down, its non-durable sessions are not eligible,
+// because they end with the node.
+func (p *Publication) isEligibleMember(s *subscription) bool {
 	c := owner(s)
-	return c != p.avoid && p.w.b.serves(c) && (p.w.peers == nil || c.is(isDurable) || !p.w.b.closing.Load()) && p.mayGive(s)
+	return c != p.avoid && p.w.b.serves(c) && (p.w.peers == nil || c.hasFlag(isDurable) || !p.w.b.closing.Load()) && p.memberMayReceive(s)
 }
 
-func (p *Publication) acceptsOnline(s *subscription) bool {
-	return owner(s).is(online) && p.acceptsOther(s)
+func (p *Publication) isOnlineMember(s *subscription) bool {
+	return owner(s).hasFlag(online) && p.isEligibleMember(s)
 }
 
-// pickSticky stays with the member that had the message before, whoever joins or leaves, while it
-// can take more. When nobody can, it waits for that one.
+// pickSticky returns the member that received the previous message for as long as it has capacity,
+// even if other members join or leave. Otherwise it switches to a member that has capacity. If it
+// finds none, it prefers the previous member.
 func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 	last := g.Last.Load()
 	if last != nil {
-		member, free := p.standing(last)
-		if free && p.acceptsOnline(last) {
+		member, free := p.memberStatus(last)
+		if free && p.isOnlineMember(last) {
 			return last
 		}
 		if !member {
@@ -108,15 +112,15 @@ func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 		}
 	}
 	start := rand.Uint64()
-	for i := range min(sampled, uint64(g.Members.Len())) {
+	for i := range min(memberSampleSize, uint64(g.Members.Len())) {
 		if s := g.Members.Pick(start+i, p.isOnline); s == nil {
 			break
-		} else if _, free := p.standing(s); free {
+		} else if _, free := p.memberStatus(s); free {
 			g.Last.Store(s)
 			return s
 		}
 	}
-	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isOther} {
+	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isEligible} {
 		if last != nil && accept(last) {
 			return last
 		}
@@ -128,18 +132,19 @@ func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 	return nil
 }
 
-// standing tells whether s is still a member of its group, and whether a message to it would be
-// sent at once.
-func (p *Publication) standing(s *subscription) (member, free bool) {
+// memberStatus reports whether s is still a member of its group, and whether a message to it would
+// be sent immediately.
+func (p *Publication) memberStatus(s *subscription) (member, free bool) {
 	c := owner(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	from, shared := sharedSource(s)
 	member = shared && !from.left
-	return member, member && c.ready(p.w.b.limits.Load().MaxOutboundBuffer) && (s.QoS == 0 || c.sess.Room() > 0)
+	return member, member && c.ready(p.w.b.limits.Load().MaxOutboundBuffer) && (s.QoS == 0 || c.sess.FreeWindow() > 0)
 }
 
-// leastLoaded begins with another member each time, so that equals take turns.
+// leastLoaded returns the least loaded member of a sample. Each call starts at a different member,
+// so that ties are broken round-robin.
 func leastLoaded(g *SharedGroup, accept func(*subscription) bool) *subscription {
 	start := g.State.Add(1)
 	best := g.Members.Pick(start, accept)
@@ -147,7 +152,7 @@ func leastLoaded(g *SharedGroup, accept func(*subscription) bool) *subscription 
 		return nil
 	}
 	least := owner(best).load()
-	for i := uint64(1); i < min(sampled, uint64(g.Members.Len())) && least > 0; i++ {
+	for i := uint64(1); i < min(memberSampleSize, uint64(g.Members.Len())) && least > 0; i++ {
 		if s := g.Members.Pick(start+i, accept); s != nil && owner(s).load() < least {
 			best, least = s, owner(s).load()
 		}
@@ -155,16 +160,17 @@ func leastLoaded(g *SharedGroup, accept func(*subscription) bool) *subscription 
 	return best
 }
 
-// sharedSubscriptionSource is the source of messages of a shared subscription
-// (session.RareSubOptions.Source).
+// sharedSubscriptionSource identifies the group of a shared subscription. It is stored in
+// session.RareSubOptions.Source.
 type sharedSubscriptionSource struct {
 	group, filter, whole string
-	left                 bool // the subscription was taken back; guarded by client.mu
+	left                 bool // whether the subscription has been removed; guarded by Client.mu
 }
 
-// moveShared gives messages of shared subscriptions that a client leaves behind to other members
-// of their groups, and takes over their references. s waits until they are on disk.
-func (w *Worker) moveShared(from *Client, left []session.ReturnedMessage, s *pendingAck) {
+// reassignReturned reassigns the messages that a departing client returned. Shared subscription
+// messages go to other group members, and queue messages go back to their queues. It releases the
+// messages' references. If s is not nil, it tracks the resulting writes.
+func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, s *pendingAck) {
 	for _, t := range left {
 		switch source := t.Source.(type) {
 		case RequeueTarget:
@@ -172,8 +178,8 @@ func (w *Worker) moveShared(from *Client, left []session.ReturnedMessage, s *pen
 		case *sharedSubscriptionSource:
 			if t.Message != nil {
 				p := w.Begin(t.Message)
-				p.waits, p.pending, p.avoid, p.last = s != nil, s, from, true
-				p.move(source)
+				p.waits, p.pending, p.avoid, p.lastAttempt = s != nil, s, from, true
+				p.reassignToGroup(source)
 			}
 		}
 		if t.Message != nil {
@@ -182,28 +188,39 @@ func (w *Worker) moveShared(from *Client, left []session.ReturnedMessage, s *pen
 	}
 }
 
-// move gives the message to another member of the group that it was for.
-func (p *Publication) move(source *sharedSubscriptionSource) {
+// reassignToGroup passes a departed member's message to another member of its shared subscription
+// group. In a cluster, that may be a member on another node. If there is no other member, the
+// message returns to the departed member's session. It is dropped if that session has ended or
+// unsubscribed.
+func (p *Publication) reassignToGroup(source *sharedSubscriptionSource) {
+	defer p.end()
 	with := SharedGroupKey{source.group, source.filter}
-	if found := p.share(with); found == HasIt {
+	switch {
+	case p.deliverToGroup(with) == MemberFound:
 		p.w.Count(SharedMoved, 1)
-	} else if p.w.peers != nil {
+	case p.w.peers != nil:
 		p.w.peers.ForwardToMember(p, with)
+	default:
+		if p.avoid = nil; p.deliverToGroup(with) != MemberFound {
+			p.w.ReportDrop(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(source.group), Message: p.m})
+		}
 	}
-	p.end()
 }
 
-// SharedMemberLookup is whether a group has a member here for a message.
+// SharedMemberLookup is the result of delivering a message to a local member of a shared
+// subscription group.
 type SharedMemberLookup uint8
 
 const (
-	Nobody SharedMemberLookup = iota
-	Later                     // not now, but maybe in a moment: sessions are coming, or going
-	HasIt                     // it has the message
+	NoMember SharedMemberLookup = iota
+	// MemberPending means that no member is available now because sessions are moving between
+	// nodes. The caller should retry shortly.
+	MemberPending
+	MemberFound // a member received the message
 )
 
-// share gives the message to a member of a group here.
-func (p *Publication) share(with SharedGroupKey) SharedMemberLookup {
+// deliverToGroup delivers the message to a local member of the given shared subscription group.
+func (p *Publication) deliverToGroup(with SharedGroupKey) SharedMemberLookup {
 	p.match()
 	for _, g := range p.matches.Groups {
 		if KeyOf(g) != with {
@@ -211,16 +228,16 @@ func (p *Publication) share(with SharedGroupKey) SharedMemberLookup {
 		}
 		if s := p.pick(g); s != nil {
 			p.deliverToMember(s)
-			return HasIt
+			return MemberFound
 		}
 		if p.w.b.closing.Load() || g.Members.Pick(0, func(s *subscription) bool { return !p.w.b.serves(owner(s)) }) != nil {
-			return Later
+			return MemberPending
 		}
 	}
-	return Nobody
+	return NoMember
 }
 
-// mix spreads senders (the finalizer of splitmix64).
+// mix scrambles a sender ID into a well-distributed hash, using the splitmix64 finalizer.
 func mix(x uint64) uint64 {
 	x ^= x >> 30
 	x *= 0xbf58476d1ce4e5b9

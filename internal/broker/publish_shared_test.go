@@ -7,8 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// sharedRig has a group of three members on jobs/#, and gives how many of the messages to each
-// topic went to each member.
+// sharedRig publishes to a group of three members on jobs/#. It returns the number of messages per
+// member and the members that received each topic.
 func sharedRig(t *testing.T, strategy ShareStrategy, publish func(p *peer, n int)) (counts [3]int, byTopic map[string]map[int]bool) {
 	t.Helper()
 	r := newRig(t, func(o *Options) { o.SharedStrategy = strategy })
@@ -56,7 +56,7 @@ func job(p *peer, n int) {
 	p.write(m.Append(nil, p.v))
 }
 
-func TestSharedTakesTurns(t *testing.T) {
+func TestSharedRotatesAmongMembers(t *testing.T) {
 	for _, s := range []ShareStrategy{RoundRobin, LeastInflight} {
 		counts, _ := sharedRig(t, s, job)
 		for i, n := range counts {
@@ -76,9 +76,9 @@ func TestSharedStickyAndHashClientStayWithOneMember(t *testing.T) {
 	}
 }
 
-// Whoever joins or leaves, a sticky group stays with the member that it has, until that one is gone
-// or can take no more.
-func TestSharedStickyStaysWhenOthersComeAndGo(t *testing.T) {
+// A sticky group keeps its member when others join or leave, until that member leaves or has no
+// capacity.
+func TestSharedStickySurvivesMembershipChanges(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.SharedStrategy = Sticky })
 	const filter = "$share/workers/jobs"
 	join := func(id string) *peer {
@@ -90,7 +90,7 @@ func TestSharedStickyStaysWhenOthersComeAndGo(t *testing.T) {
 		return p
 	}
 	publisher := r.dial(t, mqtt.V5, "publisher", nil)
-	// receiver publishes, and gives who has one message more than before.
+	// receiver publishes a message and returns the client that received it.
 	receiver := func() (who string) {
 		before := map[string]int{}
 		r.clients.each(func(c *Client) { before[c.id()] = c.load() })
@@ -129,7 +129,7 @@ func TestSharedStickyStaysWhenOthersComeAndGo(t *testing.T) {
 	if a, b := receiver(), receiver(); a != "m0" || b != "m0" {
 		t.Fatalf("a member that may have two messages got them as %q and %q", a, b)
 	}
-	second := receiver() // its window is full
+	second := receiver() // the first member's window is now full
 	if second == "m0" {
 		t.Fatal("a member that can take no more got a message")
 	}
@@ -168,8 +168,9 @@ func TestSharedRandomReachesAll(t *testing.T) {
 	}
 }
 
-// The member that does not acknowledge has more in flight, and gets no more than the others leave.
-func TestSharedLeastInflightSparesTheSlow(t *testing.T) {
+// A member that does not acknowledge has more messages in flight, so the other members are
+// preferred.
+func TestSharedLeastInflightAvoidsSlowMember(t *testing.T) {
 	r := newRig(t, nil)
 	slow := r.dial(t, mqtt.V5, "slow", nil)
 	slow.subscribe("$share/g/jobs", 1)
@@ -182,18 +183,19 @@ func TestSharedLeastInflightSparesTheSlow(t *testing.T) {
 		if r.find("quick").load() > 0 {
 			quick.next()
 			got++
-			for r.find("quick").load() > 0 { // until the PUBACK is in
+			for r.find("quick").load() > 0 { // wait until the broker has handled the PUBACK
 				quick.quiet()
 			}
 		}
 	}
-	if got < 48 { // the slow one may get the first, and a tie before it is seen
+	if got < 48 { // the slow member may win the first message and one tie
 		t.Errorf("the quick member got %d of 50", got)
 	}
 }
 
-// What waits for a member that goes is given to another ([MQTT-4.8.2-6] leaves it to us).
-func TestSharedMovesWhatAGoneMemberHad(t *testing.T) {
+// Messages queued for a departing member are reassigned to another ([MQTT-4.8.2-6] leaves this to
+// the server).
+func TestSharedReassignsBacklogOfDepartedMember(t *testing.T) {
 	r := newRig(t, nil)
 	first := r.dial(t, mqtt.V5, "first", nil)
 	first.subscribe("$share/g/jobs", 1)

@@ -4,13 +4,12 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Messages that are dear to deliver, all of them in one read, do not keep the other clients of the
-// loop waiting until the last is done.
-func TestDearMessagesGiveWay(t *testing.T) {
+// Many expensive messages in one read do not starve the other clients of the event loop.
+func TestExpensivePublishesYieldToOtherClients(t *testing.T) {
 	const groups, messages = 10_000, 100
 	r := newRig(t, nil)
 	crowd := r.dial(t, mqtt.V5, "crowd", func(c *mqtt.Connect) {
@@ -29,7 +28,7 @@ func TestDearMessagesGiveWay(t *testing.T) {
 	watcher.subscribe("#", 0)
 
 	dear, modest := r.dial(t, mqtt.V5, "dear", nil), r.dial(t, mqtt.V5, "modest", nil)
-	for i := 0; r.find("modest").loop.Load() != r.find("dear").loop.Load(); i++ {
+	for i := 0; r.find("modest").loopIndex() != r.find("dear").loopIndex(); i++ {
 		if i == 1000 {
 			t.Fatal("every client comes to the other loop")
 		}
@@ -37,7 +36,7 @@ func TestDearMessagesGiveWay(t *testing.T) {
 		modest = r.dial(t, mqtt.V5, "modest", nil)
 	}
 	one := func(topic string) []byte { return (&mqtt.Publish{Topic: []byte(topic)}).Append(nil, mqtt.V5) }
-	// the loop finds both at once when this is over
+	// Write both clients' input while the event loop is blocked, so that it sees both at once.
 	r.onLoop("dear", func(*Connection, *netpoll.Turn) {
 		var burst []byte
 		for range messages {

@@ -3,121 +3,131 @@ package broker
 import (
 	"bytes"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Queues is the port to durable queues: what the broker asks of them for its clients (package
-// queueing). A node without any serves MQTT all the same. What of it is called under a client's
-// mutex must not call a partition.
+// Queues is the interface through which the broker uses durable queues. Package queueing implements
+// it. It is optional: a node without queues still serves MQTT. Methods that are called with a
+// client's mutex held must not call into a partition.
 type Queues interface {
-	// Has tells whether a topic filter is that of a queue or a stream.
+	// Has reports whether a topic filter refers to a queue or a stream.
 	Has(filter string) bool
-	// Worker gives what a worker does with queues.
+	// Worker returns the per-worker state that w uses to access queues.
 	Worker(w *Worker) WorkerQueues
-	// Restore makes a subscription to a queue one again when the node starts, also when the queue
-	// is gone. group is that of the consumer.
+	// Restore reattaches a stored queue subscription at startup, even if the queue no longer
+	// exists. group is the consumer group.
 	Restore(c *Client, s *session.Subscription, group string) bool
 }
 
-// WorkerQueues is what one worker does with queues. Only the worker calls it.
+// WorkerQueues performs queue operations for one worker. Only that worker may call its methods.
 type WorkerQueues interface {
-	// Publish takes a message to a queue that its topic names. wishes are the properties of its
-	// PUBLISH. The error refuses it; else to is told.
+	// Publish stores a message in the queue named by its topic. It is passed the properties of the
+	// PUBLISH packet. An error rejects the message. Otherwise the outcome is reported to the
+	// AckTarget later.
 	Publish(l *Connection, p *Publication, wishes *mqtt.Properties, to AckTarget) error
-	// Capture gives the message as the queues store it that capture its topic, nil when none do,
-	// until the next one comes. wishes are the properties in which its publisher says what they are
-	// to do with it, nil for none; the error is what is wrong with them.
+	// Capture prepares m for the queues that capture its topic, and returns nil if no queue does.
+	// The result is valid until the next call. The PUBLISH properties hold the publisher's queue
+	// options and may be nil. Capture returns an error if the options are invalid.
 	Capture(m *message.Message, wishes *mqtt.Properties) (QueueCapture, error)
-	// Relay stores a message of an outbox in the queues that it is for; false when there are none.
-	// A queue that has it by now knows it by from. m stays until to is told.
+	// Relay stores an outbox message in its destination queues, and returns false if it has none.
+	// Queues use the DedupOrigin to detect duplicates. m must remain valid until the outcome is
+	// reported to the AckTarget.
 	Relay(m *message.Message, from partition.DedupOrigin, to AckTarget) bool
-	// Throttle stops to read a publisher while too much is on its way into queues.
+	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(l *Connection)
-	// Subscribe answers a SUBSCRIBE when its filters at these places, which are those of queues,
-	// have been seen to. codes are the answers to the others.
+	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. The at
+	// argument lists the indexes of those filters, and codes holds the reason codes for the other
+	// filters.
 	Subscribe(l *Connection, packet *mqtt.Subscribe, at []int, codes []mqtt.ReasonCode)
-	// EndTurn hands over what was gathered since the last time.
+	// EndTurn submits the work buffered since the previous call.
 	EndTurn()
 }
 
-// QueueCapture is a message on its way into the queues that capture its topic.
+// QueueCapture is a message prepared for the queues that capture its topic.
 type QueueCapture interface {
-	// Queues is how many they are.
+	// Queues returns the number of capturing queues.
 	Queues() int
-	// Store stores it, and tells the publisher.
+	// Admit returns the reason why one of the queues cannot store the message now, or nil.
+	Admit() error
+	// Reserve counts the message against the queues' limits until release is called.
+	Reserve() (release func())
+	// Store stores the message in every queue and reports the results to the AckTarget.
 	Store(to AckTarget)
 }
 
-// QueueConsumers are the subscriptions of one client to queues.
+// QueueConsumers holds the queue subscriptions of one client.
 type QueueConsumers interface {
-	// Attach lets messages come to a session that goes on. The caller does not hold the client's
-	// mutex.
+	// Attach restarts delivery to a resumed session. The caller must not hold the client's mutex.
 	Attach(w *Worker)
-	// Room tells that the client may take more. The caller holds the client's mutex, as of the
-	// following.
-	Room(w *Worker)
-	// Detach tells why the client's connection ended.
+	// CapacityAvailable signals that the client may be able to accept more messages. The caller
+	// must hold the client's mutex.
+	CapacityAvailable(w *Worker)
+	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
-	// Leave takes the consumers out of their groups, for the time being or, if the session ends,
-	// for good: returned is what the session gives back, and so are they, to be carried out after
-	// the client's mutex.
+	// Leave removes the consumers from their consumer groups: permanently if ends is true,
+	// otherwise until the session resumes. It appends one entry per consumer to the given list of
+	// returned messages. The caller must hold the client's mutex, and process the result after
+	// releasing it.
 	Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage
 }
 
-// QueueLeaseSource is the source (session.RareSubOptions.Source) of messages that a queue has
-// leased to a client.
+// QueueLeaseSource is the queue consumer through which messages are leased to a client. It is
+// stored in session.RareSubOptions.Source.
 type QueueLeaseSource interface {
 	RequeueTarget
-	// Settling tells that the client has settled one; oldest: that it had begun with before the
-	// others. The caller holds the client's mutex.
+	// Settling is called when the client acknowledges a leased message. oldest reports whether it
+	// was the oldest message in flight. The caller must hold the client's mutex.
 	Settling(oldest bool, now int64)
-	// Settled tells what the client said of it. The caller does not hold the client's mutex.
+	// Settled passes the client's acknowledgement to the queue. The caller must not hold the
+	// client's mutex.
 	Settled(w *Worker, s session.SettledDelivery)
-	// Review looks whether the client may still consume. If not, the consumer leaves its queue, by
-	// what is to be returned after the client's mutex, which the caller holds; the subscription
-	// stays, and is served again when the right comes back.
+	// Review checks that the client is still authorized to consume. If it is not, Review returns
+	// entries that remove the consumer from its queue. The subscription remains, and delivery
+	// resumes if authorization is restored. The caller must hold the client's mutex, and pass the
+	// entries to Return after releasing it.
 	Review() []session.ReturnedMessage
-	// Unsubscribe takes the subscription back. What it gives is to be returned after the client's
-	// mutex, which the caller holds.
+	// Unsubscribe cancels the subscription. The caller must hold the client's mutex, and pass the
+	// result to Return after releasing it.
 	Unsubscribe() session.ReturnedMessage
 }
 
-// RequeueTarget is the source of what a session gives back that a queue has to know of. The caller
-// holds no client's mutex.
+// RequeueTarget receives the leased messages and consumers that a session returns to a queue.
+// Return must be called without any client's mutex held.
 type RequeueTarget interface {
 	Return(w *Worker, t *session.ReturnedMessage)
 }
 
-// UseQueues gives the broker its queues, before it has a client.
+// UseQueues connects the broker to its durable queues. It must be called before any client
+// connects.
 func (b *Broker) UseQueues(q Queues) { b.queues = q }
 
-// Identify says what the brokers of this cluster have in common, and no other: see
-// session.IdentityProperty. Before Start.
-func (b *Broker) Identify(id string) { b.identity = id }
+// SetIdentity sets the identifier that all brokers of this cluster share and that distinguishes it
+// from other clusters; see session.IdentityProperty. It must be called before Start.
+func (b *Broker) SetIdentity(id string) { b.identity = id }
 
 var queuePrefix = []byte(queues.Prefix)
 
-// ofQueue tells whether a topic names a queue, and what is published to it is for that queue alone.
-func (b *Broker) ofQueue(topic []byte) bool {
+// isQueueTopic reports whether a topic addresses a queue directly. Messages to such a topic go only
+// to that queue.
+func (b *Broker) isQueueTopic(topic []byte) bool {
 	return b.queues != nil && bytes.HasPrefix(topic, queuePrefix)
 }
 
-// The following is what Queues need of the broker beside what stands with a connection, a client or
-// a message.
+// The following methods are exported for the implementation of Queues.
 
-// Worker finds the worker of a turn.
+// Worker returns the worker for a turn.
 func (b *Broker) Worker(t *netpoll.Turn) *Worker { return b.worker(t) }
 
-// Loop gives one of the loops for a number, always the same.
+// Loop maps n to an event loop. The same n always yields the same loop.
 func (b *Broker) Loop(n int) *netpoll.Loop { return b.loops[n%len(b.loops)] }
 
-// Post sends mail to the loop that has, or had, a client's connection.
-func (b *Broker) Post(c *Client, m netpoll.Mail) { b.loops[c.loop.Load()].Post(m) }
+// Post posts a task to the event loop of the client's current or most recent connection.
+func (b *Broker) Post(c *Client, m netpoll.Task) { b.loops[c.loopIndex()].Post(m) }
 
-// EachClient visits every client that there is. Those that come or go meanwhile may be missed.
+// EachClient calls visit for every client. Clients added or removed concurrently may be skipped.
 func (b *Broker) EachClient(visit func(*Client)) { b.clients.each(visit) }

@@ -6,7 +6,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 

@@ -5,41 +5,38 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// replayStep is how many retained messages are looked at for a client before its loop turns to
-// others.
+// replayStep is the number of retained messages examined for one client before its event loop moves
+// on to other clients.
 const replayStep = 256
 
-// replayBacklog is the number of unwritten bytes from which a replay waits for the client
-// to read.
+// replayBacklog is the number of unwritten bytes above which sending retained messages pauses until
+// the client reads.
 const replayBacklog = 256 << 10
 
-// retainedReplay delivers the retained messages that match a client's new subscriptions. It belongs
-// to the session: a client that loses its connection gets the rest on the next one, and if the
-// session is durable all of them after a restart of the node. It goes on in steps, each on the loop
-// of the client's link, for as long as the client takes what it is sent: nothing is dropped however
-// large the store, and nobody else waits for it.
+// retainedReplay delivers the retained messages that match a client's new subscriptions. It is part
+// of the session: a client that reconnects receives the remainder, and a durable session starts
+// over after a node restart. Delivery runs in steps on the connection's event loop, at the client's
+// pace. No message is dropped however large the store is, and other clients are not blocked.
 //
-// Meanwhile the client is sent what is published. No older value of a topic may follow a newer one,
-// and none comes twice:
+// Live messages are delivered concurrently. Three rules ensure that an older value of a topic never
+// follows a newer one and that no value is sent twice:
+//   - Each message found is rechecked against the store under the client's mutex, just before the
+//     session receives it. A later replacement is therefore delivered later.
+//   - A live message enters the store before it is routed. While any message is between these two
+//     steps, the messages found are held. Unfinished broadcasts are delivered before them.
+//   - A topic that the client has received live is skipped (topicsSentDuringReplay).
 //
-//   - What a walk has found is compared with the store under the client's mutex, right before the
-//     session gets it. Whoever replaces it after that delivers the new one after that.
-//   - What is published is in the store before it is given to subscribers, directly or by mail
-//     (Broker.lanes). While any message is on that way, what was found waits until those have
-//     arrived that it may be, or that may be older.
-//   - What the client was given as it was published is not sent again (news).
-//
-// While the client has a link it belongs to the link's loop, else to whoever holds the client's
-// mutex.
+// While the client is connected, only its event loop may use the retainedReplay. Otherwise the
+// client's mutex guards it.
 type retainedReplay struct {
 	walks []*retainedWalk
-	// posted is set while mail to go on is under way.
+	// posted is set while a task to run the next step is pending.
 	posted bool
 }
 
@@ -48,39 +45,45 @@ type retainedWalk struct {
 	cursor *retained.Cursor
 	filter string
 	opts   session.SubOptions
-	number int                     // see topicsSentDuringReplay
-	found  []retained.WalkResult   // the cursor is past them, and they were not sent
-	after  []retainedReplayBarrier // what was on its way when they were found
-	over   bool                    // the cursor is at the end
+	number int // sequence number of the walk; see topicsSentDuringReplay
+	// found holds the messages that the cursor has returned but that are not sent yet.
+	found []retained.WalkResult
+	// Retained publishes that must finish before the messages in found are sent.
+	after []retainedReplayBarrier
+	over  bool // whether the cursor has reached the end
 }
 
-// topicsSentDuringReplay are the topics of which a client that is still owed retained messages has
-// been given one as it was published. They are guarded by its mutex.
+// topicsSentDuringReplay tracks the topics on which a client received a live retained message while
+// a retainedReplay was in progress. The client's mutex guards it.
 type topicsSentDuringReplay struct {
-	walks int            // how many have begun
-	of    map[uint64]int // by topic, hashed: how many had when the last came
+	walks   int            // number of replays started
+	byTopic map[uint64]int // by topic hash: the value of walks at the latest live message
 }
 
-// note notes a message that the client was given; nil is owed nothing.
-func (n *topicsSentDuringReplay) note(b *Broker, topic []byte) {
-	if n != nil {
-		n.of[maphash.Bytes(b.seed, topic)] = n.walks
+// add records that the client received a live retained message on topic. It does nothing on a nil
+// receiver.
+func (r *topicsSentDuringReplay) add(b *Broker, topic []byte) {
+	if r != nil {
+		r.byTopic[maphash.Bytes(b.seed, topic)] = r.walks
 	}
 }
 
-// has tells whether a message of a topic came after a walk had begun.
-func (n *topicsSentDuringReplay) has(b *Broker, topic []byte, walk int) bool {
-	return n != nil && len(n.of) > 0 && n.of[maphash.Bytes(b.seed, topic)] >= walk
+// sentSince reports whether the client received a live message on topic after the given walk
+// started.
+func (r *topicsSentDuringReplay) sentSince(b *Broker, topic []byte, walk int) bool {
+	return r != nil && len(r.byTopic) > 0 && r.byTopic[maphash.Bytes(b.seed, topic)] >= walk
 }
 
-// retainedReplayBarrier is a worker that had a message between the store and its subscribers.
+// retainedReplayBarrier identifies a publish in which a worker has stored a retained message but
+// not finished routing it.
 type retainedReplayBarrier struct {
 	w     *Worker
 	count uint64
 }
 
-// passing gives those that have one now.
-func (b *Broker) passing() (list []retainedReplayBarrier) {
+// retainedPublishesInProgress returns a barrier for each worker that is currently publishing a
+// retained message.
+func (b *Broker) retainedPublishesInProgress() (list []retainedReplayBarrier) {
 	b.workers.Lock()
 	defer b.workers.Unlock()
 	for _, w := range b.workers.all {
@@ -91,47 +94,50 @@ func (b *Broker) passing() (list []retainedReplayBarrier) {
 	return list
 }
 
-func (p retainedReplayBarrier) underway() bool { return p.w.retaining.Load() == p.count }
+func (b retainedReplayBarrier) underway() bool { return b.w.retaining.Load() == b.count }
 
-// owe notes that a subscription is to get the retained messages that match, in place of what it was
-// still owed. The caller holds c.mu.
-func (c *Client) owe(b *Broker, s *subscription) {
-	c.forgive(s.Filter)
-	x := c.gets()
+// scheduleRetained schedules delivery of the retained messages that match s, replacing any
+// unfinished delivery for the same filter. The caller must hold c.mu.
+func (c *Client) scheduleRetained(b *Broker, s *subscription) {
+	c.cancelRetained(s.Filter)
+	x := c.ensureRare()
 	if x.replay == nil {
 		x.replay = new(retainedReplay)
 	}
-	if x.news == nil {
-		x.news = &topicsSentDuringReplay{of: map[uint64]int{}}
+	if x.sentDuringReplay == nil {
+		x.sentDuringReplay = &topicsSentDuringReplay{byTopic: map[uint64]int{}}
 	}
-	x.news.walks++
-	wk := &retainedWalk{cursor: b.retained.Walk(s.Filter), filter: s.Filter, opts: s.SubOptions, number: x.news.walks}
+	x.sentDuringReplay.walks++
+	wk := &retainedWalk{cursor: b.retained.Walk(s.Filter), filter: s.Filter, opts: s.SubOptions, number: x.sentDuringReplay.walks}
 	wk.opts.Retained = true
 	x.replay.walks = append(x.replay.walks, wk)
 }
 
-// owes tells whether a subscription is still to get retained messages. The caller holds c.mu.
-func (c *Client) owes(filter string) bool {
-	r := c.has().replay
+// hasPendingRetained reports whether retained messages are still to be sent for a filter. The
+// caller must hold c.mu.
+func (c *Client) hasPendingRetained(filter string) bool {
+	r := c.readRare().replay
 	return r != nil && slices.ContainsFunc(r.walks, func(wk *retainedWalk) bool { return wk.filter == filter })
 }
 
-// forgive takes back what a subscription is still owed. The caller holds c.mu.
-func (c *Client) forgive(filter string) {
-	if r := c.has().replay; r != nil {
+// cancelRetained cancels the pending delivery of retained messages for a filter. The caller must
+// hold c.mu.
+func (c *Client) cancelRetained(filter string) {
+	if r := c.readRare().replay; r != nil {
 		r.walks = slices.DeleteFunc(r.walks, func(wk *retainedWalk) bool { return wk.filter == filter })
 	}
 }
 
-// forgiveAll takes back what the client is still owed. The caller holds c.mu.
-func (c *Client) forgiveAll() {
+// cancelAllRetained cancels all pending deliveries of retained messages to the client. The caller
+// must hold c.mu.
+func (c *Client) cancelAllRetained() {
 	if c.rare != nil {
-		c.rare.replay, c.rare.news = nil, nil
+		c.rare.replay, c.rare.sentDuringReplay = nil, nil
 	}
 }
 
-// reach has what is still owed to a subscription reach as far as that does now.
-func (r *retainedReplay) reach(s *subscription) {
+// updatePermission applies the current authorization of s to its pending retained messages.
+func (r *retainedReplay) updatePermission(s *subscription) {
 	for _, wk := range r.walks {
 		if wk.filter == s.Filter {
 			wk.opts.Reach = s.Reach
@@ -139,7 +145,8 @@ func (r *retainedReplay) reach(s *subscription) {
 	}
 }
 
-// mayBeRetained tells, without the cost of a walk, when nothing retained can match a filter.
+// mayBeRetained is a cheap check that returns false only if no retained message can match the
+// filter.
 func (b *Broker) mayBeRetained(filter string) bool {
 	if strings.ContainsAny(filter, "+#") {
 		return b.retained.Len() > 0
@@ -147,8 +154,8 @@ func (b *Broker) mayBeRetained(filter string) bool {
 	return b.retained.Has(filter)
 }
 
-// goOn sends the next step, and arranges the one after.
-func (r *retainedReplay) goOn(w *Worker, l *Connection) {
+// advance sends the next batch of retained messages and schedules the following step.
+func (r *retainedReplay) advance(w *Worker, l *Connection) {
 	if r.posted {
 		return
 	}
@@ -156,20 +163,20 @@ func (r *retainedReplay) goOn(w *Worker, l *Connection) {
 		wk := r.walks[0]
 		room := l.replayRoom(&wk.opts)
 		if room == 0 {
-			return // Drained or an acknowledgement goes on
+			return // resumed when the connection drains or an acknowledgement arrives
 		}
 		if !wk.step(w, l, room) {
 			return
 		}
 		if wk.over && len(wk.found) == 0 {
 			r.walks = r.walks[1:]
-			l.client.paid(wk.filter)
+			l.client.recordRetainedSent(wk.filter)
 			w.MarkDirty()
 		}
 	}
 	if len(r.walks) == 0 {
 		l.client.mu.Lock()
-		l.client.forgiveAll()
+		l.client.cancelAllRetained()
 		l.client.mu.Unlock()
 		return
 	}
@@ -177,74 +184,77 @@ func (r *retainedReplay) goOn(w *Worker, l *Connection) {
 	l.conn.Loop().Post((*resumeRetainedReplay)(l))
 }
 
-// step looks for so many messages and sends what it can. It gives false when the client takes no
-// more now.
-func (wk *retainedWalk) step(w *Worker, l *Connection, room int) bool {
-	if slices.ContainsFunc(wk.after, retainedReplayBarrier.underway) {
+// step fetches retained messages, up to the given number, and sends as many as possible. It returns
+// false if the client cannot accept more for now.
+func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
+	if slices.ContainsFunc(r.after, retainedReplayBarrier.underway) {
 		return true
 	}
-	found := append(w.found[:0], wk.found...)
-	if n := len(found); !wk.over && n < room {
+	found := append(w.found[:0], r.found...)
+	if n := len(found); !r.over && n < room {
 		found = slices.Grow(found, room-n)[:room]
-		more, over := wk.cursor.Find(replayStep, found[n:])
-		found, wk.over = found[:n+more], over
+		more, over := r.cursor.Find(replayStep, found[n:])
+		found, r.over = found[:n+more], over
 	}
 	ripe := found
-	if !w.b.calm(l) {
-		// these were there when the mail was posted that brought us here
-		ripe = found[:len(wk.found)]
+	if w.b.isPublishingRetained() {
+		// Only the messages found in an earlier step are safe to send: any delivery that they could
+		// overtake was routed before this step.
+		ripe = found[:len(r.found)]
 	}
-	wk.found = wk.found[:0]
+	r.found = r.found[:0]
 	sent := 0
 	for chunk := range slices.Chunk(ripe, replayChunk) {
-		n := wk.send(w, l, chunk)
+		n := r.send(w, l, chunk)
 		if sent += n; n < len(chunk) {
 			break
 		}
 	}
-	waits := len(wk.found) > 0 || len(ripe) < len(found)
-	wk.found = append(wk.found, found[sent:]...)
-	if wk.after = nil; len(wk.found) == 0 {
-		wk.found = nil
+	waits := len(r.found) > 0 || len(ripe) < len(found)
+	r.found = append(r.found, found[sent:]...)
+	if r.after = nil; len(r.found) == 0 {
+		r.found = nil
 	} else {
-		wk.after = w.b.passing()
+		r.after = w.b.retainedPublishesInProgress()
 	}
 	clear(found)
 	w.found = found[:0]
 	return waits || sent == len(ripe)
 }
 
-// replayChunk is how many messages are given to the session under one hold of its lock.
+// replayChunk is the number of messages passed to the session per acquisition of the client's
+// mutex.
 const replayChunk = 32
 
-// send gives messages to the session, with the retain flag set ([MQTT-3.3.1-8]), until the client
-// does not keep up: it has not read what was written, or enough of them wait in its session. It
-// tells how many it has dealt with. Those that must wait for mail go to wk.found.
-func (wk *retainedWalk) send(w *Worker, l *Connection, found []retained.WalkResult) int {
+// send passes messages to the session with the retain flag set ([MQTT-3.3.1-8]) and returns the
+// number processed. It stops early if the connection's outbound buffer or the session's queue is
+// too full. Messages that must wait for a live publish are appended to the walk's found list.
+func (r *retainedWalk) send(w *Worker, l *Connection, found []retained.WalkResult) int {
 	c, m, now := l.client, &w.stored, w.turn.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range found {
 		f := &found[i]
-		if f.Refresh() && !w.b.calm(l) {
-			wk.found = append(wk.found, *f)
+		if f.Refresh() && w.b.isPublishingRetained() {
+			r.found = append(r.found, *f)
 			continue
 		}
+		w.deliverBroadcasts(c)
 		if !f.Lend(now, m) {
 			continue
 		}
-		if c.has().news.has(w.b, m.Topic, wk.number) {
+		if c.readRare().sentDuringReplay.sentSince(w.b, m.Topic, r.number) {
 			m.Return()
 			continue
 		}
-		if wk.opts.Reach != session.ReachAll && !c.mayHave(wk.opts.Reach, m.Topic) || !w.b.stands(m) {
+		if r.opts.Reach != session.ReachAll && !c.mayReceive(r.opts.Reach, m.Topic) || !w.b.isStillAuthorized(m) {
 			m.Return()
 			continue
 		}
 		if l.conn.Backlog() > replayBacklog {
 			return i
 		}
-		d := c.sess.Deliver(now, m, &wk.opts, true)
+		d := c.sess.Deliver(now, m, &r.opts, true)
 		if d.Reason == session.NoRoom {
 			return i
 		}
@@ -260,21 +270,12 @@ func (wk *retainedWalk) send(w *Worker, l *Connection, found []retained.WalkResu
 	return len(found)
 }
 
-// calm tells whether no message is on its way by mail to the clients of a link's loop, or between
-// the store and its subscribers.
-func (b *Broker) calm(l *Connection) bool {
-	to := l.conn.Loop().Index()
-	for from := range b.lanes {
-		if b.lane(from, to).Load() > 0 {
-			return false
-		}
-	}
-	return len(b.passing()) == 0
-}
+// isPublishingRetained reports whether any retained message is stored but not routed yet.
+func (b *Broker) isPublishingRetained() bool { return len(b.retainedPublishesInProgress()) > 0 }
 
-// paid has the state know that a subscription has got its retained messages: all are in the
-// session, or were sent.
-func (c *Client) paid(filter string) {
+// recordRetainedSent records in the session store that all retained messages for a filter have been
+// sent or queued. It does nothing for a non-durable session.
+func (c *Client) recordRetainedSent(filter string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.durable
@@ -286,7 +287,7 @@ func (c *Client) paid(filter string) {
 	}
 }
 
-// replayRoom is how many retained messages to look for now.
+// replayRoom returns the number of retained messages to fetch in the next step.
 func (c *Connection) replayRoom(opts *session.SubOptions) int {
 	if opts.QoS == 0 {
 		return replayStep
@@ -294,19 +295,19 @@ func (c *Connection) replayRoom(opts *session.SubOptions) int {
 	client := c.client
 	client.mu.Lock()
 	defer client.mu.Unlock()
-	return min(client.sess.ReplayRoom(), replayStep)
+	return min(client.sess.RetainedCapacity(), replayStep)
 }
 
-// resumeRetainedReplay is mail that continues a retainedReplay in a later turn.
+// resumeRetainedReplay is a task that continues a retainedReplay in a later turn.
 type resumeRetainedReplay Connection
 
-func (m *resumeRetainedReplay) Mail(t *netpoll.Turn) {
-	l := (*Connection)(m)
-	if l.state != linkLive || l.client == nil {
+func (rrr *resumeRetainedReplay) RunTask(t *netpoll.Turn) {
+	l := (*Connection)(rrr)
+	if l.state != connLive || l.client == nil {
 		return
 	}
-	if r := l.client.has().replay; r != nil {
+	if r := l.client.readRare().replay; r != nil {
 		r.posted = false
-		r.goOn(l.b.worker(t), l)
+		r.advance(l.b.worker(t), l)
 	}
 }

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// retain stores so many messages below a topic.
+// retain stores the given number of retained messages under a topic prefix.
 func (r *rig) retain(tb testing.TB, topic string, many int) {
 	tb.Helper()
 	for i := range many {
@@ -23,8 +23,8 @@ func (r *rig) retain(tb testing.TB, topic string, many int) {
 	}
 }
 
-// staying is a client of a session that outlives its connection, with a window.
-func (r *rig) staying(tb testing.TB, id string, window uint16) *peer {
+// persistentClient connects a client with a persistent session and the given Receive Maximum.
+func (r *rig) persistentClient(tb testing.TB, id string, window uint16) *peer {
 	return r.dial(tb, mqtt.V5, id, func(c *mqtt.Connect) {
 		p := &c.Properties
 		c.CleanStart, p.SessionExpiry, p.ReceiveMaximum = false, 100, window
@@ -32,14 +32,14 @@ func (r *rig) staying(tb testing.TB, id string, window uint16) *peer {
 	})
 }
 
-// What a subscription is owed comes on the next connection if this one breaks.
-func TestRetainedMessagesAreOwedToTheSession(t *testing.T) {
+// If the connection breaks, the remaining retained messages are sent on the next connection.
+func TestRetainedDeliveryResumesAfterReconnect(t *testing.T) {
 	const many = 1000
 	r := newRig(t, nil)
 	r.retain(t, "t", many)
 	got := map[string]bool{}
 	for present := false; len(got) < many; present = true {
-		p := r.staying(t, "device", 10)
+		p := r.persistentClient(t, "device", 10)
 		if p.ack.SessionPresent != present {
 			t.Fatalf("session present: %v", !present)
 		}
@@ -57,12 +57,12 @@ func TestRetainedMessagesAreOwedToTheSession(t *testing.T) {
 	}
 }
 
-// Retained messages are sent beside others that the client has not acknowledged, and take turns
-// with those that wait.
-func TestRetainedMessagesTakeTurnsWithOthers(t *testing.T) {
+// Retained messages are sent while other messages are unacknowledged, and are interleaved with
+// queued messages.
+func TestRetainedMessagesInterleaveWithQueued(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.Session.MaxQueued = 20 })
 	r.retain(t, "config", 4)
-	p, pub := r.staying(t, "worker", 10), r.dial(t, mqtt.V5, "pub", nil)
+	p, pub := r.persistentClient(t, "worker", 10), r.dial(t, mqtt.V5, "pub", nil)
 	p.subscribe("jobs", 1)
 	job := mqtt.Publish{Topic: []byte("jobs"), QoS: 1, PacketID: 1}
 	var ids []uint16
@@ -80,7 +80,7 @@ func TestRetainedMessagesTakeTurnsWithOthers(t *testing.T) {
 	if got := take(); got != "config/0" {
 		t.Fatalf("got %s", got)
 	}
-	// Now the window is full, and more jobs come than may wait.
+	// The window is now full. Publish more jobs than the session can queue.
 	for range 30 {
 		pub.publish(job)
 	}
@@ -89,7 +89,7 @@ func TestRetainedMessagesTakeTurnsWithOthers(t *testing.T) {
 		pub.publish(job)
 	}
 	configs := 0
-	for range 24 { // 20 jobs wait, and 4 retained messages
+	for range 24 { // 20 queued jobs and 4 retained messages
 		p.write(mqtt.AppendAck(nil, p.v, mqtt.PUBACK, ids[0], mqtt.Success))
 		ids = ids[1:]
 		if take() != "jobs" {
@@ -101,22 +101,23 @@ func TestRetainedMessagesTakeTurnsWithOthers(t *testing.T) {
 	}
 }
 
-// turn is called by a loop.
+// turn adapts a function to a task that runs on an event loop.
 type turn func(t *netpoll.Turn)
 
-func (f turn) Mail(t *netpoll.Turn) { f(t) }
+func (tu turn) RunTask(t *netpoll.Turn) { tu(t) }
 
-// A message that is replaced after a walk has found it is not sent any more: the client may have
-// the new one already.
+// A retained message that is replaced after a walk has found it is not sent, because the client may
+// already have the new one.
 func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
-	for _, mailed := range []bool{false, true} { // is other mail for the client on its way
+	// Whether other deliveries to the client are pending.
+	for _, mailed := range []bool{false, true} {
 		r := newRig(t, nil)
 		r.retain(t, "t", 3)
 		p := r.dial(t, mqtt.V5, "sub", nil)
 		c := r.find("sub")
-		loop := r.loops[c.loop.Load()]
+		loop := r.loops[c.loopIndex()]
 		loop.Post(turn(func(turn *netpoll.Turn) {
-			w, l := r.worker(turn), c.link
+			w, l := r.worker(turn), c.activeConn
 			wk := &retainedWalk{cursor: r.retained.Walk("t/+"), opts: session.SubOptions{QoS: 1, Retained: true}}
 			wk.found = make([]retained.WalkResult, 4)
 			n, over := wk.cursor.Find(100, wk.found)
@@ -127,14 +128,14 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 				}
 			}
 			if mailed {
-				r.lane(1-loop.Index(), loop.Index()).Add(1)
+				w.retaining.Add(1)
 			}
 			again := wk.step(w, l, 100)
 			if left := len(wk.found); !again || mailed != (left > 0) {
 				t.Errorf("%d are left, again %v, with mail on its way: %v", left, again, mailed)
 			}
 			if mailed {
-				r.lane(1-loop.Index(), loop.Index()).Add(-1)
+				w.retaining.Add(1)
 				wk.step(w, l, 100)
 			}
 		}))
@@ -150,9 +151,9 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 	}
 }
 
-// [MQTT-3.8.3-3]: a retained message stays the client's own when it connects again, also to a new
-// session.
-func TestNoLocalKnowsTheClientAgain(t *testing.T) {
+// No Local ([MQTT-3.8.3-3]) still applies to a client's own retained message after the client
+// reconnects, even with a new session.
+func TestNoLocalAppliesAfterReconnect(t *testing.T) {
 	r := newRig(t, nil)
 	device := r.dial(t, mqtt.V5, "device", nil)
 	device.publish(mqtt.Publish{Topic: []byte("state"), Payload: []byte("mine"), QoS: 1, PacketID: 1, Retain: true})
@@ -169,13 +170,14 @@ func TestNoLocalKnowsTheClientAgain(t *testing.T) {
 	}
 }
 
-// Who subscribes while a message is between the store and its subscribers gets it once: as it is
-// published, or, if it had passed him by, as what is retained.
-func TestRetainedMessageOnItsWayComesOnce(t *testing.T) {
-	for _, inTime := range []bool{true, false} { // has the message still to find its subscribers
+// A client that subscribes while a retained message is stored but not fully routed receives it
+// exactly once, either live or from the retained store.
+func TestSubscribeDuringRetainedPublishDeliversOnce(t *testing.T) {
+	// Whether the publish has yet to look up its subscribers.
+	for _, inTime := range []bool{true, false} {
 		r := newRig(t, nil)
 		m := &message.Message{Topic: []byte("state"), Payload: []byte("1"), QoS: 1, Retain: true}
-		publisher := r.newWorker(outside)
+		publisher := r.newWorker(noLoop)
 		publisher.retaining.Add(1)
 		if err := r.retained.Set(m); err != nil {
 			t.Fatal(err)
@@ -194,13 +196,14 @@ func TestRetainedMessageOnItsWayComesOnce(t *testing.T) {
 	}
 }
 
-// Each subscriber to a state that changes all the time gets all values from one on, each once.
+// Each subscriber to a constantly changing retained topic receives every value after its first,
+// exactly once.
 func TestSubscribeWhileRetainedMessageChanges(t *testing.T) {
 	r := newRig(t, nil)
 	pub := r.dial(t, mqtt.V5, "pub", nil)
 	ended := make(chan struct{})
 	stop := make(chan struct{})
-	go func() { // ends with the test
+	go func() { // exits when the test ends
 		defer close(ended)
 		for i := 0; ; i++ {
 			select {
@@ -222,7 +225,7 @@ func TestSubscribeWhileRetainedMessageChanges(t *testing.T) {
 				t.Fatal(err)
 			}
 			if h.Type == mqtt.SUBACK {
-				continue // messages may come before it (3.8.4)
+				continue // messages may precede the SUBACK (MQTT 5.0, section 3.8.4)
 			}
 			var m mqtt.Publish
 			v := -1

@@ -2,277 +2,234 @@ package broker
 
 import (
 	"errors"
-	"io"
 	"log/slog"
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// Relays.
+// Session proxying.
 //
-// A client may connect to any node of a cluster. Where its session is owned by another one, the
-// node that it is connected to finds out who it is, and from then on carries its bytes there and
-// back, on a mux that all such clients of a loop share. The owner serves it like a client of its
-// own.
+// A client may connect to any node of a cluster. If another node owns its session, the receiving
+// node authenticates the client and then proxies its bytes to and from the owner. All proxied
+// clients of an event loop share one multiplexed connection (mux) per owner. The owner serves them
+// like local clients.
 
-// SessionOwners finds and reaches the node that serves a durable session. What it calls is called
-// by any goroutine, once at most, and must not block.
+// SessionOwners locates and connects to the node that serves a durable session. Callbacks are
+// invoked at most once, from any goroutine, and must not block.
 type SessionOwners interface {
-	// Owner calls then as soon as a shard has an owner, with the node; 0: it is this one, which
-	// serves it now.
+	// Owner passes the owning node to the callback as soon as the shard has an owner. Node 0 means
+	// that this node is serving the shard.
 	Owner(shard int, then func(node uint64))
-	// Serves calls then when this node serves a shard, or another one is to.
+	// Serves passes true to the callback once this node serves the shard, or false once the shard
+	// is assigned to another node.
 	Serves(shard int, then func(here bool))
-	// Connect makes a connection to the ServeMux of another node, and says which version of the
-	// protocol between nodes it speaks.
-	Connect(node uint64) (c net.Conn, version int, err error)
-	// Term gives the term in which this node leads a shard that it opens.
+	// Connect opens a connection to another node, which handles it with Broker.ServeMux.
+	Connect(node uint64) (net.Conn, error)
+	// Term returns the Raft term in which this node leads a shard that it is opening.
 	Term(shard int) uint64
 }
 
 // IdentityCodec is an Access that can pass an authenticated ClientIdentity on to another node.
 type IdentityCodec interface {
-	// Encode encodes a peer that was let in; plain: for a node that speaks version plainHellos of
-	// the protocol between nodes.
-	Encode(p *ClientIdentity, plain bool) ([]byte, error)
-	// Decode decodes it at another node, and gives what the client may do, as Connect does.
+	// Encode encodes the identity of an authenticated client.
+	Encode(p *ClientIdentity) ([]byte, error)
+	// Decode decodes an identity on the receiving node and returns the client's Rights, as
+	// Access.Connect does.
 	Decode(peer []byte) (*ClientIdentity, Rights, error)
 }
 
 const (
-	// forwardTime is how long a CONNECT waits for the owner of its session. After that it is closed
-	// without an answer, as many clients never come back after a refusal.
-	forwardTime = 5 * time.Second
-	// askTime is how long one that begins anew waits to hear whether there is a session to end.
-	askTime = time.Second
-	// forwardPause is the time between two attempts to reach an owner that did not take a client.
+	// forwardTimeout is how long a CONNECT waits for the owner of its session. After that the
+	// connection is closed without a CONNACK, because many clients never reconnect after a refusal.
+	forwardTimeout = 5 * time.Second
+	// probeTimeout is how long a Clean Start CONNECT with no session expiry waits to learn whether
+	// the shard owner has a stored session to discard.
+	probeTimeout = time.Second
+	// forwardPause is the delay before retrying after an owner did not accept a client.
 	forwardPause = 50 * time.Millisecond
 )
 
-// errPeerCodec: whoever decides about clients at this node cannot tell others of them.
-var errPeerCodec = errors.New("access cannot be told to other nodes")
+// errPeerCodec indicates that the configured Access does not implement IdentityCodec, so clients
+// cannot be proxied.
+var errPeerCodec = errors.New("the authentication provider cannot pass client identities between nodes")
 
-// errLongConnect takes a limits.max_connect_size far above the default.
-var errLongConnect = errors.New("a CONNECT of 16 MiB or more cannot be passed on: shorten its will")
+// errLongConnect can occur only if limits.max_connect_size is set far above its default.
+var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to another node; use a smaller will message")
 
-// forwardedConnect is a CONNECT on its way to the owner of its session.
+// forwardedConnect is a CONNECT that is being forwarded to the owner of its session.
 type forwardedConnect struct {
 	l       *Connection
 	connect *pendingConnect
 	shard   int
-	// the client begins anew, and leaves nothing: it goes there if there is a session to end
+	// probe is set for a CONNECT with no session expiry. Such a client is forwarded only if the
+	// owner has a session to resume or discard.
 	probe   bool
-	timeout *time.Timer   // ends the forwarded CONNECT
-	node    uint64        // where it goes next
-	owner   *netpoll.Conn // to there, as long as it has not said whether it takes the client
+	stored  bool               // a probe has found a stored session
+	timeout *time.Timer        // calls giveUp
+	node    uint64             // the owner to try next; 0 for this node
+	owner   *netpoll.Conn      // stream to the owner; non-nil until the owner accepts the client
+	tracker *connectionTracker // nil if the connection cannot be reattached
 }
 
-// forwardToOwner tells whether a CONNECT is for another node, and sees to it that it gets there.
+// forwardToOwner reports whether the session for a CONNECT must be handled by another node. If so,
+// it starts forwarding the CONNECT, or closes the connection if it has already been forwarded once.
 func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	b, p := c.b, pending.packet
 	if b.owners == nil || pending.local {
 		return false
 	}
-	anew := p.CleanStart && b.limits.Load().Session.ExpiryOf(p) == 0
+	probe := pending.reattach == nil && b.limits.Load().Session.ExpiryOf(p) == 0
 	shard := sessionstore.ShardOf(pending.id())
 	switch {
-	case b.sessions.Shard(shard) != nil, anew && pending.assigned != "":
+	case b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
 		return false
 	case pending.forwarded:
-		c.turnAway(w)
+		c.closeForRetry(w)
 		return true
 	}
 	own := c.suspend(pending)
-	c.conn.SetAlarm(forwardTime + answerPatience)
-	j := &forwardedConnect{l: c, connect: own, shard: shard, probe: anew}
-	patience := forwardTime
-	if anew {
-		patience = askTime
+	c.conn.SetAlarm(forwardTimeout + connectGracePeriod)
+	j := &forwardedConnect{l: c, connect: own, shard: shard, probe: probe, tracker: c.rare.tracker}
+	if j.tracker == nil && b.canTrack(own) {
+		j.tracker = c.newTracker(own, c.rare.peer)
+	}
+	patience := forwardTimeout
+	if probe && p.CleanStart {
+		patience = probeTimeout
 	}
 	j.timeout = time.AfterFunc(patience, func() { c.do(j.giveUp) })
-	j.find()
+	j.findOwner()
 	return true
 }
 
-// waits tells whether the client is still there, and waits for this.
-func (j *forwardedConnect) waits() bool { return j.l.awaits(j.connect) && !j.connect.local }
+// isPending reports whether the client is still connected and waiting for this CONNECT to be
+// forwarded.
+func (f *forwardedConnect) isPending() bool { return f.l.isWaitingFor(f.connect) && !f.connect.local }
 
-// find has the forwarded CONNECT go on when its shard has an owner.
-func (j *forwardedConnect) find() {
-	j.l.b.owners.Owner(j.shard, func(node uint64) {
-		j.node = node
-		j.l.Post(j)
+// findOwner looks up the shard's owner and resumes forwarding on the client's event loop once it is
+// known.
+func (f *forwardedConnect) findOwner() {
+	f.l.b.owners.Owner(f.shard, func(node uint64) {
+		f.node = node
+		f.l.Post(f)
 	})
 }
 
-// retry has it go on later, as the owner did not take the client.
-func (j *forwardedConnect) retry() { time.AfterFunc(forwardPause, j.find) }
+// retry schedules another attempt after the owner did not accept the client.
+func (f *forwardedConnect) retry() { time.AfterFunc(forwardPause, f.findOwner) }
 
-// Mail goes on to the owner.
-func (j *forwardedConnect) Mail(t *netpoll.Turn) {
-	switch w := j.l.b.worker(t); {
-	case !j.waits():
-		j.timeout.Stop()
-	case j.node == 0:
-		j.serveHere(w)
+// RunTask forwards the CONNECT to the owner that was found, or serves it locally if this node is
+// the owner.
+func (f *forwardedConnect) RunTask(t *netpoll.Turn) {
+	switch w := f.l.b.worker(t); {
+	case !f.isPending():
+		f.timeout.Stop()
+	case f.node == 0:
+		f.serveHere(w)
 	default:
-		w.muxTo(j.node).forward(w, j)
+		w.muxTo(f.node).forward(w, f)
 	}
 }
 
-// serveHere serves the client here.
-func (j *forwardedConnect) serveHere(w *Worker) {
-	j.timeout.Stop()
-	j.l.resumeWith(w, j.connect)
+// serveHere stops forwarding and resumes the CONNECT on this node.
+func (f *forwardedConnect) serveHere(w *Worker) {
+	f.timeout.Stop()
+	f.l.resumeWith(w, f.connect)
 }
 
-// giveUp ends a forwarded CONNECT that has taken too long.
-func (j *forwardedConnect) giveUp(t *netpoll.Turn) {
-	if j.owner != nil {
-		j.owner.Abort() // it may never say
+// giveUp handles the timeout of a forwarded CONNECT. If it was only a probe for a Clean Start, the
+// client is served locally. Otherwise its connection is closed.
+func (f *forwardedConnect) giveUp(t *netpoll.Turn) {
+	if f.owner != nil {
+		f.owner.Abort() // the owner may never respond
 	}
-	if !j.waits() {
+	if !f.isPending() {
 		return
 	}
-	w := j.l.b.worker(t)
-	if j.probe {
-		j.connect.local = true
-		j.serveHere(w)
+	w := f.l.b.worker(t)
+	if f.probe && !f.stored && f.connect.packet.CleanStart {
+		f.connect.local = true
+		f.serveHere(w)
 		return
 	}
-	j.l.Log(slog.LevelInfo, "no node serves the client's session at the moment", "client", j.connect.id())
+	f.l.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
 	w.Count(ConnectsRefused, 1)
-	j.l.turnAway(w)
+	f.l.closeForRetry(w)
 }
 
-// turnAway ends a connection whose session is not owned here, without a word, so that the client
-// comes again.
-func (c *Connection) turnAway(w *Worker) {
+// closeForRetry closes a connection whose session this node does not own. It sends no CONNACK, so
+// that the client reconnects.
+func (c *Connection) closeForRetry(w *Worker) {
 	c.Log(slog.LevelDebug, "the client's session has moved to another node")
-	c.state = linkEnding
+	c.state = connClosing
 	c.conn.Close(w.turn)
 }
 
-// tell encodes the client for its owner, which speaks a version of the protocol.
-func (j *forwardedConnect) tell(version int) (hello []byte, err error) {
-	c := j.connect
-	v := forwardedConnectHeader{Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Confirms: true, Connect: c.body}
-	who, ok := j.l.b.o.Access.(IdentityCodec)
-	if !ok && j.l.b.o.Access != nil {
-		return nil, errPeerCodec
+// discardSession ends the session of a client that the proxying node will serve itself, and closes
+// the stream. The stored session must already be deleted. It releases the client's mutex.
+func (c *Connection) discardSession(w *Worker, client *Client) {
+	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)
+	left := w.endSession(client)
+	if client.mu.Unlock(); returned {
+		left.will = nil
 	}
-	if ok {
-		if v.Peer, err = who.Encode(j.l.rare.peer, version >= plainHellos); err != nil {
-			return nil, err
-		}
-	}
-	if hello, err = v.encode(version); len(hello) > netpoll.MaxMuxFrame {
-		return nil, errLongConnect
-	}
-	return hello, err
+	c.closeForRetry(w)
+	w.processLeftovers(client, left)
+	w.expire(client, w.turn.Awake())
 }
 
-// send sends the client to its owner by a mux.
-func (j *forwardedConnect) send(w *Worker, mux *netpoll.Mux, version int) {
-	hello, err := j.tell(version)
+// encodeIdentity encodes a client's identity for another node. It returns nil if the broker has no
+// Access.
+func (b *Broker) encodeIdentity(p *ClientIdentity) ([]byte, error) {
+	switch codec := b.o.Access.(type) {
+	case nil:
+		return nil, nil
+	case IdentityCodec:
+		return codec.Encode(p)
+	}
+	return nil, errPeerCodec
+}
+
+// decodeIdentity decodes the result of encodeIdentity and determines the client's rights.
+func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, Rights, error) {
+	switch codec := b.o.Access.(type) {
+	case nil:
+		return nil, nil, nil
+	case IdentityCodec:
+		return codec.Decode(data)
+	}
+	return nil, nil, errPeerCodec
+}
+
+// encodeHeader encodes the client's identity and CONNECT for the node that owns its session.
+func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
+	c := f.connect
+	v := forwardedConnectHeader{
+		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Confirms: true, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
+		Discards: f.probe,
+	}
+	if v.Peer, err = f.l.b.encodeIdentity(f.l.ensureRare().peer); err != nil {
+		return nil, err
+	}
+	if hello = v.encode(); len(hello) > netpoll.MaxMuxFrame {
+		return nil, errLongConnect
+	}
+	return hello, nil
+}
+
+// send opens a stream to the owner on mux and sends the CONNECT over it.
+func (f *forwardedConnect) send(w *Worker, mux *netpoll.Mux) {
+	hello, err := f.encodeHeader()
 	if err != nil {
-		j.l.Log(slog.LevelError, "the client's session is at another node, which cannot be told of it", "client", j.connect.id(), "error", err)
-		j.l.turnAway(w)
+		f.l.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
+		f.l.closeForRetry(w)
 		return
 	}
 	mux.Open(w.turn, hello, func(owner *netpoll.Conn) netpoll.Handler {
-		j.owner = owner
-		return &proxyUpstream{proxiedConnection: &proxiedConnection{j.l.b, j.l.conn, owner}, forwarded: j, shard: j.shard}
+		f.owner = owner
+		return &proxyUpstream{ListenerInfo: f.l.ListenerInfo, client: f.l.conn, upstream: owner, clientID: f.connect.id(), shard: f.shard, forwarded: f, tracker: f.tracker}
 	})
-}
-
-// proxiedConnection joins a client's connection to a stream to the node that owns its session. Both
-// are of one loop.
-type proxiedConnection struct {
-	b                *Broker
-	client, upstream *netpoll.Conn
-}
-
-// proxyBacklog is how many bytes may wait for one end before the other is not read.
-const proxyBacklog = 64 << 10
-
-func pass(t *netpoll.Turn, from, to *netpoll.Conn, b []byte) (int, error) {
-	if to.Backlog() >= proxyBacklog {
-		from.Pause() // until Drained
-		return 0, nil
-	}
-	to.Send(t, t.End(append(t.Begin(len(b)), b...)))
-	return len(b), nil
-}
-
-// proxyDownstream is the handler of the client's side.
-type proxyDownstream proxiedConnection
-
-func (e *proxyDownstream) Data(t *netpoll.Turn, b []byte) (int, error) {
-	return pass(t, e.client, e.upstream, b)
-}
-func (e *proxyDownstream) Drained(*netpoll.Turn) { e.upstream.Resume() }
-func (e *proxyDownstream) Alarm(*netpoll.Turn)   {}
-func (e *proxyDownstream) Closed(t *netpoll.Turn, _ error) {
-	e.b.links.Add(-1)
-	e.b.proxied.Add(-1)
-	e.upstream.Close(t)
-}
-
-// proxyUpstream is the handler of the connection to the owner. When that ends, so does the
-// client's: it comes again, and finds the next owner.
-type proxyUpstream struct {
-	*proxiedConnection
-	forwarded *forwardedConnect // nil: the owner has taken the client
-	shard     int               // of its session
-}
-
-// The first byte of an owner, before what it says to the client.
-const (
-	ownerTakes = 1 // it has taken the client: so it is between nodes of which one is older
-	// ownerAsks: it takes the client when the byte comes back. A CONNECT that was held up by a cut
-	// link, and has been sent again since, must not count as a second one: that would end the
-	// client's connection, and publish a will of who lives.
-	ownerAsks = 2
-)
-
-// Data implements netpoll.Handler. After the owner's first byte the CONNECT is never sent again.
-func (e *proxyUpstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
-	if j := e.forwarded; j != nil {
-		e.forwarded, j.owner = nil, nil
-		j.timeout.Stop()
-		if !j.waits() || e.b.closing.Load() {
-			return len(b), io.EOF
-		}
-		if b[0] == ownerAsks {
-			e.upstream.Send(t, t.End(append(t.Begin(1), ownerAsks)))
-		}
-		j.l.rare.connect = nil // if it is overdue just now, nobody waits for it any more
-		e.client.Hand((*proxyDownstream)(e.proxiedConnection))
-		e.client.SetAlarm(0)
-		e.client.Resume()
-		e.b.proxied.Add(1)
-		used = 1
-	}
-	n, err := pass(t, e.upstream, e.client, b[used:])
-	return used + n, err
-}
-func (e *proxyUpstream) Drained(*netpoll.Turn) {
-	if e.forwarded == nil {
-		e.client.Resume()
-	}
-}
-
-// Alarm ends a client that reads nothing, and that its owner has ended.
-func (e *proxyUpstream) Alarm(*netpoll.Turn) { e.upstream.Abort() }
-
-func (e *proxyUpstream) Closed(t *netpoll.Turn, _ error) {
-	if j := e.forwarded; j != nil {
-		j.retry()
-		return
-	}
-	e.client.Close(t)
 }

@@ -1,70 +1,116 @@
 package broker
 
 import (
-	"encoding/json"
+	"encoding/binary"
 	"errors"
+	"math"
 
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// forwardedConnectHeader is a CONNECT that another node has admitted.
+// forwardedConnectHeader is the first message on a proxy stream. It carries a CONNECT that the
+// proxying node has authenticated.
 type forwardedConnectHeader struct {
-	Peer     json.RawMessage  // see IdentityCodec: as JSON within JSON, in either form else
-	Assigned string           // see pendingConnect
-	Step     session.AuthStep // likewise
-	HasWill  bool             // it may have been left out
-	Confirms bool             // the other node knows ownerAsks
-	Connect  []byte           // the packet without its fixed header
+	Peer     []byte           // client identity, encoded by IdentityCodec
+	Assigned string           // client identifier assigned by the proxying node, if any
+	Step     session.AuthStep // last step of enhanced authentication, if any
+	HasWill  bool             // false if there is no will or the proxying node discarded it
+	Confirms bool             // whether the proxying node supports ownerRequestsConfirm
+	Tracks   bool             // whether the proxying node expects proxy frames
+	Discards bool             // whether the owner should only discard the stored session
+	Reattach *reattachRequest // nil for a new connection
+	Connect  []byte           // the CONNECT packet without its fixed header
 }
 
-// plainHellos is the first version of the protocol between nodes in which hellos are no JSON. They
-// are then: flags u8 | peer, assigned identifier, method and data of the step, the length of each
-// before it as a uvarint | CONNECT.
-const plainHellos = 5
-
+// Flags of an encoded forwardedConnectHeader.
 const (
 	helloHasWill = 1 << iota
 	helloStepDone
 	helloConfirms
+	helloTracks
+	helloReattach
+	helloDiscards
 )
 
-var errHello = errors.New("it cannot be read")
+var errHello = errors.New("malformed forwarded CONNECT header")
 
-// encode gives the client in the words of a version.
-func (v *forwardedConnectHeader) encode(version int) ([]byte, error) {
-	if version < plainHellos {
-		return json.Marshal(v)
-	}
-	b := make([]byte, 1, 16+len(v.Peer)+len(v.Assigned)+len(v.Step.Method)+len(v.Step.Data)+len(v.Connect))
-	if v.HasWill {
+// encode returns the header in the following format. The strings have a uvarint length prefix.
+//
+//	flags u8 | Peer | Assigned | Step.Method | Step.Data | optional Reattach | Connect
+func (h *forwardedConnectHeader) encode() []byte {
+	b := make([]byte, 1, 16+len(h.Peer)+len(h.Assigned)+len(h.Step.Method)+len(h.Step.Data)+len(h.Connect))
+	if h.HasWill {
 		b[0] |= helloHasWill
 	}
-	if v.Step.Done {
+	if h.Step.Done {
 		b[0] |= helloStepDone
 	}
-	if v.Confirms {
+	if h.Confirms {
 		b[0] |= helloConfirms
 	}
-	b = wire.AppendBytes(wire.AppendBytes(b, v.Peer), v.Assigned)
-	b = wire.AppendBytes(wire.AppendBytes(b, v.Step.Method), v.Step.Data)
-	return append(b, v.Connect...), nil
+	b = wire.AppendBytes(wire.AppendBytes(b, h.Peer), h.Assigned)
+	b = wire.AppendBytes(wire.AppendBytes(b, h.Step.Method), h.Step.Data)
+	if h.Tracks {
+		b[0] |= helloTracks
+	}
+	if h.Discards {
+		b[0] |= helloDiscards
+	}
+	if h.Reattach != nil {
+		b[0] |= helloReattach
+		b = appendReattachRequest(b, h.Reattach)
+	}
+	return append(b, h.Connect...)
 }
 
-// decode takes one of any version. Its peer lies in b.
-func (v *forwardedConnectHeader) decode(b []byte) error {
-	switch {
-	case len(b) == 0:
+// decode parses the result of encode. The Peer field aliases b.
+func (h *forwardedConnectHeader) decode(b []byte) error {
+	if len(b) == 0 {
 		return errHello
-	case b[0] == '{':
-		return json.Unmarshal(b, v)
 	}
-	v.HasWill, v.Step.Done = b[0]&helloHasWill != 0, b[0]&helloStepDone != 0
-	v.Confirms = b[0]&helloConfirms != 0
+	h.HasWill, h.Step.Done = b[0]&helloHasWill != 0, b[0]&helloStepDone != 0
+	h.Confirms, h.Tracks, h.Discards = b[0]&helloConfirms != 0, b[0]&helloTracks != 0, b[0]&helloDiscards != 0
 	r := wire.Decoder{Rest: b[1:]}
-	v.Peer, v.Assigned, v.Step.Method, v.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
-	if v.Connect = append([]byte(nil), r.Rest...); r.Bad {
+	h.Peer, h.Assigned, h.Step.Method, h.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
+	if b[0]&helloReattach != 0 {
+		h.Reattach = decodeReattachRequest(&r)
+	}
+	if h.Connect = append([]byte(nil), r.Rest...); r.Bad {
 		return errHello
 	}
 	return nil
+}
+
+// appendReattachRequest appends a request in the following format. The numbers are uvarints.
+//
+//	attachment | count | (stage | message number | checksum)... | count | alias topic...
+func appendReattachRequest(b []byte, r *reattachRequest) []byte {
+	b = binary.AppendUvarint(appendAttachment(b, r.attachment), uint64(len(r.state.Deliveries)))
+	for _, d := range r.state.Deliveries {
+		b = binary.AppendUvarint(binary.AppendUvarint(append(b, byte(d.Stage)), d.Number), uint64(d.Checksum))
+	}
+	b = binary.AppendUvarint(b, uint64(len(r.state.Aliases)))
+	for _, topic := range r.state.Aliases {
+		b = wire.AppendBytes(b, topic)
+	}
+	return b
+}
+
+// decodeReattachRequest reads the result of appendReattachRequest. It sets r.Bad on an error.
+func decodeReattachRequest(r *wire.Decoder) *reattachRequest {
+	head, state := r.Take(attachmentSize), new(session.ConnectionState)
+	for n := r.Limited(math.MaxUint16); n > 0 && !r.Bad; n-- {
+		stage := session.DeliveryStage(r.Limited(uint64(session.Completed)))
+		state.Deliveries = append(state.Deliveries, session.ObservedDelivery{Stage: stage, Number: r.Uvarint(), Checksum: uint32(r.Limited(math.MaxUint32))})
+	}
+	for n := r.Limited(math.MaxUint16); n > 0 && !r.Bad; n-- {
+		state.Aliases = append(state.Aliases, append([]byte(nil), r.Bytes()...))
+	}
+	if r.Bad {
+		return nil
+	}
+	a := decodeAttachment(head)
+	r.Check(a.token != 0)
+	return &reattachRequest{a, state}
 }

@@ -2,116 +2,129 @@ package broker
 
 import (
 	"encoding/binary"
-	"errors"
 	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// muxClient goes from one loop to another node, and carries its clients whose sessions are owned
-// there. It is made when the first one comes, and belongs to the loop.
+// muxClient is the proxying end of a multiplexed connection from one event loop to another node. It
+// carries the loop's clients whose sessions that node owns. It is created on first use, and only
+// its event loop may use it.
 type muxClient struct {
-	b       *Broker
-	loop    *netpoll.Loop
-	node    uint64
-	version int                 // of the protocol between nodes
-	mux     *netpoll.Mux        // nil: it is being made
-	waits   []*forwardedConnect // for that
-	asked   map[uint32]*forwardedConnect
-	last    uint32 // question
-	old     bool   // it is of a time before the nodes lost each other, and takes no more clients
+	b         *Broker
+	loop      *netpoll.Loop
+	node      uint64
+	mux       *netpoll.Mux        // nil while dialing
+	waiting   []*forwardedConnect // CONNECTs waiting for the dial to finish
+	probes    map[uint32]*forwardedConnect
+	lastProbe uint32 // request number of the most recent probe
+	retired   bool   // the link to the node was lost, so this mux accepts no new clients
 }
 
-// What the ends of a mux tell each other: questions, and answers to them.
+// Control messages on a mux. Each begins with a type byte. Replies contain the number (uint32) of
+// the request.
 const (
-	// number uint32 | client identifier: does the node keep a session of that client?
-	askDurable = 1
-	saidNo     = 2 // number uint32
-	saidYes    = 3 // number uint32
-	saidAway   = 4 // number uint32: another node would know
-	saidHead   = 5 // bytes before the identifier
-	leaves     = 5 // server reference: the node whose clients these are stops
+	// muxProbeSession queries whether the node has a durable session for a client. Body: request
+	// number (uint32) | client identifier.
+	muxProbeSession = 1
+	muxNoSession    = 2 // reply: there is no such session
+	muxHasSession   = 3 // reply: the session exists
+	muxNotOwner     = 4 // reply: another node owns the shard
+	muxHeaderSize   = 5 // not a message type: size of the type byte plus the request number
+	muxNodeStopping = 5 // the proxying node is shutting down; body: server reference
+	// muxDrainClient is like muxNodeStopping for one client. Body: client identifier, with a
+	// uvarint length prefix | server reference. Earlier versions ignore it.
+	muxDrainClient = 6
 )
 
-// muxTo gives the mux to a node.
+// muxTo returns the worker's mux to a node, and starts dialing if there is none.
 func (w *Worker) muxTo(node uint64) *muxClient {
-	if i := slices.IndexFunc(w.muxes, func(k *muxClient) bool { return k.node == node && !k.old }); i >= 0 {
+	if i := slices.IndexFunc(w.muxes, func(k *muxClient) bool { return k.node == node && !k.retired }); i >= 0 {
 		return w.muxes[i]
 	}
-	k := &muxClient{b: w.b, loop: w.turn.Loop(), node: node, asked: map[uint32]*forwardedConnect{}}
+	k := &muxClient{b: w.b, loop: w.turn.Loop(), node: node, probes: map[uint32]*forwardedConnect{}}
 	w.muxes = append(w.muxes, k)
-	go k.dial() // ends when the node has answered, or does not
+	go k.dial() // exits when the dial succeeds or fails
 	return k
 }
 
-func (k *muxClient) dial() {
-	conn, version, err := k.b.owners.Connect(k.node)
+func (c *muxClient) dial() {
+	conn, err := c.b.owners.Connect(c.node)
 	if err == nil {
-		err = k.loop.Multiplex(conn, func(way *netpoll.Mux) netpoll.MuxHandler {
-			k.mux, k.version = way, version
-			k.loop.Post(k)
-			return k
+		err = c.loop.Multiplex(conn, func(way *netpoll.Mux) netpoll.MuxHandler {
+			c.mux = way
+			c.loop.Post(c)
+			return c
 		})
 	}
 	if err != nil {
-		k.loop.Do(k.Closed)
+		c.loop.Do(c.Closed)
 	}
 }
 
-// Mail goes on with those who have waited for the mux.
-func (k *muxClient) Mail(t *netpoll.Turn) {
-	w, waits := k.b.worker(t), k.waits
-	k.waits = nil
+// RunTask forwards the CONNECTs that were waiting for the dial to finish.
+func (c *muxClient) RunTask(t *netpoll.Turn) {
+	w, waits := c.b.worker(t), c.waiting
+	c.waiting = nil
 	for _, j := range waits {
-		k.forward(w, j)
+		c.forward(w, j)
 	}
-	if k.old {
-		k.closeWhenIdle(t)
+	if c.retired {
+		c.closeWhenIdle(t)
 	}
 }
 
-// forward has a client go to the node, or asks there about it.
-func (k *muxClient) forward(w *Worker, j *forwardedConnect) {
+// forward sends a CONNECT or a session probe to the node. If the mux is still dialing, the CONNECT
+// is queued.
+func (c *muxClient) forward(w *Worker, j *forwardedConnect) {
 	switch {
-	case !j.waits():
+	case !j.isPending():
 		j.timeout.Stop()
-	case k.mux == nil:
-		k.waits = append(k.waits, j)
+	case c.mux == nil:
+		c.waiting = append(c.waiting, j)
 	case j.probe:
-		k.last++
-		k.asked[k.last] = j
-		k.mux.Tell(w.turn, append(binary.LittleEndian.AppendUint32([]byte{askDurable}, k.last), j.connect.id()...))
+		c.lastProbe++
+		c.probes[c.lastProbe] = j
+		c.mux.SendControl(w.turn, append(binary.LittleEndian.AppendUint32([]byte{muxProbeSession}, c.lastProbe), j.connect.id()...))
 	default:
-		j.send(w, k.mux, k.version)
+		j.send(w, c.mux)
 	}
 }
 
-// Opened implements netpoll.MuxHandler. Only who has made a mux opens connections on it.
-func (k *muxClient) Opened(*netpoll.Conn, []byte) netpoll.Handler { return nil }
+// Opened implements netpoll.MuxHandler. It refuses the stream, because only the dialing side may
+// open streams.
+func (c *muxClient) Opened(*netpoll.Conn, []byte) netpoll.Handler { return nil }
 
-// Told implements netpoll.MuxHandler.
-func (k *muxClient) Told(t *netpoll.Turn, what []byte) {
-	if len(what) < saidHead {
+// HandleControl implements netpoll.MuxHandler.
+func (c *muxClient) HandleControl(t *netpoll.Turn, what []byte) {
+	if len(what) < muxHeaderSize {
 		return
 	}
 	number := binary.LittleEndian.Uint32(what[1:])
-	j := k.asked[number]
-	delete(k.asked, number)
-	if j == nil || !j.waits() {
+	j := c.probes[number]
+	delete(c.probes, number)
+	if j == nil || !j.isPending() {
 		return
 	}
-	w := k.b.worker(t)
+	w := c.b.worker(t)
 	switch what[0] {
-	case saidYes:
-		j.probe = false
-		k.forward(w, j)
-	case saidNo:
+	case muxHasSession:
+		// After the owner has discarded the session, the next probe lets the client stay here.
+		j.probe = j.connect.packet.CleanStart && c.b.allows(feature.Reattach)
+		if !j.stored && j.probe {
+			j.timeout.Reset(forwardTimeout - probeTimeout)
+		}
+		j.stored = true
+		j.send(w, c.mux)
+	case muxNoSession:
 		j.connect.local = true
 		j.serveHere(w)
 	default:
@@ -119,15 +132,15 @@ func (k *muxClient) Told(t *netpoll.Turn, what []byte) {
 	}
 }
 
-// Closed implements netpoll.MuxHandler. It is also called when the mux could not be made.
-func (k *muxClient) Closed(t *netpoll.Turn) {
-	w := k.b.worker(t)
-	w.muxes = slices.DeleteFunc(w.muxes, func(other *muxClient) bool { return other == k })
-	k.sendOn(func(int) bool { return true })
+// Closed implements netpoll.MuxHandler. It is also called if dialing fails.
+func (c *muxClient) Closed(t *netpoll.Turn) {
+	w := c.b.worker(t)
+	w.muxes = slices.DeleteFunc(w.muxes, func(other *muxClient) bool { return other == c })
+	c.retryPending(func(int) bool { return true })
 }
 
-// sendOn has forwarded CONNECTs to some shards begin anew that have not come to their owner.
-func (k *muxClient) sendOn(shard func(int) bool) {
+// retryPending restarts the queued CONNECTs and unanswered probes whose shard the callback selects.
+func (c *muxClient) retryPending(shard func(int) bool) {
 	anew := func(j *forwardedConnect) bool {
 		if shard(j.shard) {
 			j.retry()
@@ -135,31 +148,32 @@ func (k *muxClient) sendOn(shard func(int) bool) {
 		}
 		return false
 	}
-	k.waits = slices.DeleteFunc(k.waits, anew)
-	maps.DeleteFunc(k.asked, func(_ uint32, j *forwardedConnect) bool { return anew(j) })
+	c.waiting = slices.DeleteFunc(c.waiting, anew)
+	maps.DeleteFunc(c.probes, func(_ uint32, j *forwardedConnect) bool { return anew(j) })
 }
 
-// Unlinked says that there is no link to a node any more. When there is one again, the connection
-// of a mux that was made before may take minutes to notice.
+// Unlinked notifies the broker that the link to a node is down. It retires the muxes to that node,
+// because their TCP connections could take minutes to recover after the link returns.
 func (b *Broker) Unlinked(node uint64) {
 	for _, l := range b.loops {
 		l.Do(func(t *netpoll.Turn) { b.worker(t).retireMuxes(t, node) })
 	}
 }
 
-// retireMuxes has a loop use its muxes to a node no more.
+// retireMuxes stops using the worker's muxes to a node for new clients and retries their pending
+// CONNECTs. Each mux is closed once it is idle.
 func (w *Worker) retireMuxes(t *netpoll.Turn, node uint64) {
 	for _, k := range w.muxes {
-		if k.node != node || k.old {
+		if k.node != node || k.retired {
 			continue
 		}
-		k.old = true
-		k.sendOn(func(int) bool { return true })
+		k.retired = true
+		k.retryPending(func(int) bool { return true })
 		if k.mux == nil {
 			continue
 		}
 		k.mux.Each(func(h netpoll.Handler) {
-			if e := h.(*proxyUpstream); e.forwarded != nil {
+			if e := h.(*proxyUpstream); !e.confirmed {
 				e.upstream.Abort()
 			}
 		})
@@ -167,47 +181,50 @@ func (w *Worker) retireMuxes(t *netpoll.Turn, node uint64) {
 	}
 }
 
-// retiredPause is the time between two looks whether an old mux still carries anybody.
+// retiredPause is the interval between checks whether a retired mux still has streams.
 const retiredPause = 10 * time.Second
 
-// closeWhenIdle ends an old mux as soon as it carries nobody any more.
-func (k *muxClient) closeWhenIdle(*netpoll.Turn) {
+// closeWhenIdle closes a retired mux as soon as it has no streams.
+func (c *muxClient) closeWhenIdle(*netpoll.Turn) {
 	carries := false
-	if k.mux.Each(func(netpoll.Handler) { carries = true }); !carries {
-		k.mux.Close()
+	if c.mux.Each(func(netpoll.Handler) { carries = true }); !carries {
+		c.mux.Close()
 		return
 	}
-	time.AfterFunc(retiredPause, func() { k.loop.Do(k.closeWhenIdle) }) // ends with the mux
+	// Polling stops when the mux has no streams.
+	time.AfterFunc(retiredPause, func() { c.loop.Do(c.closeWhenIdle) })
 }
 
-// movedPause is how long an earlier owner has to end its clients itself, after the last that it has
-// to say to them.
+// movedPause is how long a shard's previous owner has to flush its output and release its
+// proxied clients before the proxy aborts their streams.
 const movedPause = 250 * time.Millisecond
 
-// Moved says that a shard has another owner: this node or another one, by its number. The one
-// before may stand still or be cut off, and tell nobody.
+// Moved notifies the broker that a shard is now owned by the given node, which may be this one.
+// Clients proxied to the previous owner are redirected, because that node may be hung or
+// partitioned and unable to disconnect them.
 func (b *Broker) Moved(shard int, node uint64) {
-	b.moved[shard].Store(node)
+	b.shardOwners[shard].Store(node)
 	for _, l := range b.loops {
 		l.Do(func(t *netpoll.Turn) { b.worker(t).ownerMoved(shard, false) })
-		time.AfterFunc(movedPause, func() { // ends by itself
+		time.AfterFunc(movedPause, func() { // runs once and returns
 			l.Do(func(t *netpoll.Turn) { b.worker(t).ownerMoved(shard, true) })
 		})
 	}
 }
 
-// ownerMoved sends those to a shard's owner who are on their way to an earlier one. With all it
-// ends what others of the loop's clients still have there.
+// ownerMoved redirects the CONNECTs that are being forwarded to a previous owner of the shard. If
+// all is true, it also aborts this loop's established streams to previous owners.
 func (w *Worker) ownerMoved(moved int, all bool) {
-	node := w.b.moved[moved].Load()
+	node := w.b.shardOwners[moved].Load()
 	for _, k := range w.muxes {
 		if k.node == node {
 			continue
 		}
-		k.sendOn(func(shard int) bool { return shard == moved })
+		k.retryPending(func(shard int) bool { return shard == moved })
 		if k.mux != nil {
 			k.mux.Each(func(h netpoll.Handler) {
 				if e := h.(*proxyUpstream); e.shard == moved && (all || e.forwarded != nil) {
+					e.moved = true
 					e.upstream.Abort()
 				}
 			})
@@ -215,102 +232,141 @@ func (w *Worker) ownerMoved(moved int, all bool) {
 	}
 }
 
-// announceStop tells the owners of clients that are connected here that this node stops. They tell
-// the clients, as they know where a packet ends.
+// announceStop notifies the owners of proxied sessions that this node is shutting down. The owners
+// send the DISCONNECT packets, after any pending output.
 func (b *Broker) announceStop(t *netpoll.Turn) {
 	for _, k := range b.worker(t).muxes {
 		if k.mux != nil {
-			k.mux.Tell(t, append([]byte{leaves}, b.o.ServerReference...))
+			k.mux.SendControl(t, append([]byte{muxNodeStopping}, b.o.ServerReference...))
 		}
 	}
 }
 
-// ServeMux serves the clients that another node brings on a connection for a mux, see
-// SessionOwners.Connect.
+// requestDisconnect is like announceStop for one client.
+func (d *proxyDownstream) requestDisconnect(t *netpoll.Turn) {
+	d.draining = true
+	d.upstream.Mux().SendControl(t, append(wire.AppendBytes([]byte{muxDrainClient}, d.clientID), d.b.o.ServerReference...))
+}
+
+// eachForwardedSocket calls visit with the socket and the listener of each established connection
+// of this event loop that is proxied or is being reattached.
+func (w *Worker) eachForwardedSocket(visit func(socket *netpoll.Conn, listener string)) {
+	for c := range w.reattaching {
+		visit(c.conn, c.listener)
+	}
+	for _, k := range w.muxes {
+		if k.mux == nil {
+			continue
+		}
+		k.mux.Each(func(h netpoll.Handler) {
+			if u := h.(*proxyUpstream); u.forwarded == nil && u.client != nil {
+				visit(u.client, u.listener)
+			}
+		})
+	}
+}
+
+// ServeMux serves the clients that another node proxies over conn. See SessionOwners.Connect.
 func (b *Broker) ServeMux(conn net.Conn) error {
 	return b.loops[rand.N(len(b.loops))].Multiplex(conn, func(way *netpoll.Mux) netpoll.MuxHandler { return &muxServer{b, way} })
 }
 
-// muxServer is the end of a mux at the owner of sessions.
+// muxServer is the session owner's end of a mux.
 type muxServer struct {
 	b   *Broker
 	mux *netpoll.Mux
 }
 
-// forwardedClient is the handler of a client of another node, confirmed or not.
+// forwardedClient is implemented by the handlers of proxied clients, both before and after
+// confirmation.
 type forwardedClient interface {
 	leaveWithNode(w *Worker, server string)
 }
 
-// leaveWithNode ends a connection because the node that it comes through stops.
+// leaveWithNode disconnects a client because the node with its socket is stopping or drained.
 func (c *Connection) leaveWithNode(w *Worker, server string) {
-	if c.state == linkWaiting {
-		c.turnAway(w)
+	if c.state == connWaiting {
+		c.closeForRetry(w)
 	}
-	c.dismiss(w, server)
+	c.disconnectForShutdown(w, server)
 }
 
-// Told implements netpoll.MuxHandler.
-func (k *muxServer) Told(t *netpoll.Turn, what []byte) {
-	if len(what) > 0 && what[0] == leaves {
-		w, server := k.b.worker(t), string(what[1:])
-		k.mux.Each(func(h netpoll.Handler) {
+// HandleControl implements netpoll.MuxHandler.
+func (s *muxServer) HandleControl(t *netpoll.Turn, what []byte) {
+	if len(what) > 0 && what[0] == muxNodeStopping {
+		w, server := s.b.worker(t), string(what[1:])
+		s.mux.Each(func(h netpoll.Handler) {
 			h.(forwardedClient).leaveWithNode(w, server)
 		})
 		return
 	}
-	if len(what) < saidHead || what[0] != askDurable {
+	if len(what) > 0 && what[0] == muxDrainClient {
+		s.drainClient(s.b.worker(t), wire.Decoder{Rest: what[1:]})
 		return
 	}
-	loop, number, id := t.Loop(), binary.LittleEndian.Uint32(what[1:]), string(what[saidHead:])
-	k.b.owners.Serves(sessionstore.ShardOf(id), func(here bool) {
-		loop.Do(func(t *netpoll.Turn) { k.answer(t, number, id, here) })
+	if len(what) < muxHeaderSize || what[0] != muxProbeSession {
+		return
+	}
+	loop, number, id := t.Loop(), binary.LittleEndian.Uint32(what[1:]), string(what[muxHeaderSize:])
+	s.b.owners.Serves(sessionstore.ShardOf(id), func(here bool) {
+		loop.Do(func(t *netpoll.Turn) { s.replyToProbe(t, number, id, here) })
 	})
 }
 
-// answer says whether a client has a durable session here.
-func (k *muxServer) answer(t *netpoll.Turn, number uint32, id string, here bool) {
-	said := byte(saidAway)
-	if here {
-		said = saidNo
-		if c := k.b.clients.find(id); c != nil && c.is(isDurable) {
-			said = saidYes
+// drainClient handles the body of muxDrainClient.
+func (s *muxServer) drainClient(w *Worker, body wire.Decoder) {
+	if c := s.b.clients.find(body.Text()); c != nil {
+		if l := c.connection(); l != nil && l.conn.Mux() == s.mux {
+			l.leaveWithNode(w, string(body.Rest))
 		}
 	}
-	k.mux.Tell(t, binary.LittleEndian.AppendUint32([]byte{said}, number))
+}
+
+// replyToProbe sends the reply to muxProbeSession for the client with the given identifier.
+func (s *muxServer) replyToProbe(t *netpoll.Turn, number uint32, id string, here bool) {
+	said := byte(muxNotOwner)
+	if here {
+		said = muxNoSession
+		if c := s.b.clients.find(id); c != nil && c.hasFlag(isDurable) {
+			said = muxHasSession
+		}
+	}
+	s.mux.SendControl(t, binary.LittleEndian.AppendUint32([]byte{said}, number))
 }
 
 // Closed implements netpoll.MuxHandler.
-func (k *muxServer) Closed(*netpoll.Turn) {}
+func (s *muxServer) Closed(*netpoll.Turn) {}
 
-// Opened implements netpoll.MuxHandler: a client comes that the other node has let in.
-func (k *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
-	b := k.b
+// Opened implements netpoll.MuxHandler. It sets up a Connection for a client that the proxying node
+// has authenticated.
+func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
+	b := s.b
 	var v forwardedConnectHeader
 	err := v.decode(hello)
 	packet := new(mqtt.Connect)
 	if err == nil {
 		err = packet.Decode(v.Connect)
 	}
-	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, asked: b.reviews.Load(), paused: true, owned: true, forwarded: true}
-	packet.HasWill = v.HasWill
+	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, reviewCount: b.recheckCount.Load(), paused: true, owned: true, forwarded: true}
+	packet.HasWill, pending.proxyTracks, pending.reattach, pending.discards = v.HasWill, v.Tracks, v.Reattach, v.Discards
 	var peer *ClientIdentity
-	if who, ok := b.o.Access.(IdentityCodec); ok && err == nil {
-		peer, pending.rights, err = who.Decode(v.Peer)
-	} else if b.o.Access != nil {
-		err = errors.Join(err, errPeerCodec)
+	if err == nil {
+		peer, pending.rights, err = b.decodeIdentity(v.Peer)
 	}
 	if err != nil {
-		b.o.Log.Warn("a client that another node has let in is not served", "error", err)
+		b.o.Log.Warn("failed to accept a client forwarded by another node", "error", err)
 		return nil
 	}
-	l := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: linkWaiting}
+	l := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: connWaiting}
 	l.rare = &rareConnectionFields{connect: pending}
+	if v.Reattach != nil {
+		l.tracking = reattaching
+	}
 	if peer != nil {
 		l.listener, l.rare.peer, l.rare.user = peer.Listener, peer, peer.User
 		c.SetRemote(peer.Remote)
 	}
-	b.links.Add(1)
+	b.connections.Add(1)
 	c.Pause()
 	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
 		l.do(func(t *netpoll.Turn) { l.resumeForwarded(t, pending, here, v.Confirms) })
@@ -318,32 +374,33 @@ func (k *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	return l
 }
 
-// resumeForwarded goes on with a client of another node when it is clear whether its session is
-// served here. confirms: that node knows ownerAsks.
+// resumeForwarded continues a proxied CONNECT once it is known whether this node serves the
+// session. confirms reports whether the proxying node supports ownerRequestsConfirm.
 func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here, confirms bool) {
-	if !c.awaits(pending) {
-		return // the client has gone
+	if !c.isWaitingFor(pending) {
+		return // the client has disconnected
 	}
 	switch w := c.b.worker(t); {
-	case !here || c.b.closing.Load(): // the other node tries again, until there is a next owner
-		c.turnAway(w)
+	case !here || c.b.closing.Load(): // the proxying node retries until it finds the next owner
+		c.closeForRetry(w)
 	case confirms:
-		c.conn.Send(t, t.End(append(t.Begin(1), ownerAsks)))
-		c.conn.Hand(unconfirmedConnection{c})
+		sendBytes(t, c.conn, []byte{ownerRequestsConfirm})
+		c.conn.SetHandler(unconfirmedConnection{c})
 		c.conn.Resume()
 	default:
-		c.conn.Send(t, t.End(append(t.Begin(1), ownerTakes)))
+		sendBytes(t, c.conn, []byte{ownerAccepted})
 		c.resumeWith(w, pending)
 	}
 }
 
-// unconfirmedConnection is the handler of a forwarded client until the answer to ownerAsks comes.
+// unconfirmedConnection is the handler of a proxied client until the proxy sends
+// ownerRequestsConfirm back.
 type unconfirmedConnection struct{ *Connection }
 
 // Data implements netpoll.Handler.
 func (c unconfirmedConnection) Data(t *netpoll.Turn, _ []byte) (int, error) {
-	c.conn.Pause() // until the client is accepted
-	c.conn.Hand(c.Connection)
+	c.conn.Pause() // resumed when the CONNECT is accepted
+	c.conn.SetHandler(c.Connection)
 	c.resumeWith(c.b.worker(t), c.rare.connect)
 	return 1, nil
 }

@@ -10,56 +10,56 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// undecided lead to an owner that never says whether it takes a client, which is this node itself,
-// until they are told another one.
-type undecided struct {
-	nowhere
+// unresponsiveOwners is a SessionOwners that points to an owner that never accepts or refuses a
+// client, until the test sets a new owner. The unresponsive owner is this node itself.
+type unresponsiveOwners struct {
+	noRemoteOwners
 	b    *Broker
-	next atomic.Bool // the shard is served here
+	next atomic.Bool // if set, this node serves the shard
 }
 
-func (h *undecided) Owner(_ int, then func(uint64)) {
-	if h.next.Load() {
+func (o *unresponsiveOwners) Owner(_ int, then func(uint64)) {
+	if o.next.Load() {
 		then(0)
 	} else {
 		then(1)
 	}
 }
 
-func (h *undecided) Connect(uint64) (net.Conn, int, error) {
+func (o *unresponsiveOwners) Connect(uint64) (net.Conn, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	defer ln.Close()
 	near, err := net.Dial("tcp", ln.Addr().String())
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	far, err := ln.Accept()
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
-	return near, plainHellos, h.b.ServeMux(far)
+	return near, o.b.ServeMux(far)
 }
 
-// A client on its way to an owner that stands still goes to the next one as soon as there is one,
-// or begins anew when the nodes have lost each other.
+// A CONNECT forwarded to a hung owner goes to the next owner as soon as there is one, or is retried
+// when the link between the nodes is lost.
 func TestForwardedConnectGoesToNextOwner(t *testing.T) {
 	for name, change := range map[string]func(h *sessionOwner, shard int){
 		"moved":    func(h *sessionOwner, shard int) { h.Moved(shard, 2) },
 		"unlinked": func(h *sessionOwner, _ int) { h.Unlinked(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newOwnerWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
+			h := newOwnerWith(t, func(b *Broker) SessionOwners { return &unresponsiveOwners{b: b} })
 			h.dial(t, mqtt.V5, "camera", keep)
 			shard := h.shut("camera")
 			go func() {
-				for h.links.Load() < 2 { // until the client has come there
+				for h.connections.Load() < 2 { // wait until the client has connected
 					time.Sleep(time.Millisecond)
 				}
 				h.open(shard)
-				h.owners.(*undecided).next.Store(true)
+				h.owners.(*unresponsiveOwners).next.Store(true)
 				change(h, shard)
 			}()
 			h.resume("camera")
@@ -67,25 +67,26 @@ func TestForwardedConnectGoesToNextOwner(t *testing.T) {
 	}
 }
 
-// serving is an owner that says that it serves every shard, also while its node stops.
-type serving struct {
-	nowhere
+// alwaysServingOwners is a SessionOwners that reports every shard as served, even while the node is
+// stopping.
+type alwaysServingOwners struct {
+	noRemoteOwners
 	asked func()
 }
 
-func (s serving) Serves(_ int, then func(bool)) {
+func (s alwaysServingOwners) Serves(_ int, then func(bool)) {
 	s.asked()
 	then(true)
 }
 
-// A node that stops takes no client of another node: its logs go to others, and would not get the
-// client's will. The client waits for the next owner.
-func TestStoppingNodeTakesNoClient(t *testing.T) {
+// A stopping node accepts no proxied clients, because its shards are moving to other nodes and
+// would not store the client's will. The client waits for the next owner.
+func TestStoppingNodeAcceptsNoProxiedClient(t *testing.T) {
 	var asked atomic.Int32
-	way := new(undecided)
+	way := new(unresponsiveOwners)
 	h := newOwnerWith(t, func(*Broker) SessionOwners { return way })
 	old := newOwnerWith(t, func(*Broker) SessionOwners {
-		return serving{asked: func() { way.next.Store(asked.Add(1) > 1) }}
+		return alwaysServingOwners{asked: func() { way.next.Store(asked.Add(1) > 1) }}
 	})
 	way.b = old.Broker
 	old.closing.Store(true)
@@ -106,33 +107,33 @@ func TestStoppingNodeTakesNoClient(t *testing.T) {
 	}
 }
 
-// delayed is a way to an owner that loses what the owner says first, and the way with it.
+// delayed simulates a path to an owner that loses the owner's first response and then breaks.
 type delayed struct {
-	undecided
+	unresponsiveOwners
 	cut atomic.Bool
 }
 
-func (d *delayed) Connect(node uint64) (net.Conn, int, error) {
-	c, version, err := d.undecided.Connect(node)
+func (d *delayed) Connect(node uint64) (net.Conn, error) {
+	c, err := d.unresponsiveOwners.Connect(node)
 	if err != nil || d.cut.Swap(true) {
-		return c, version, err
+		return c, err
 	}
 	near, far := net.Pipe()
-	go io.Copy(c, far) // ends with far
-	go func() {        // ends when the owner says something
+	go io.Copy(c, far) // exits when far is closed
+	go func() {        // exits when the owner sends its first byte
 		defer far.Close()
 		defer c.Close()
 		c.Read(make([]byte, 1))
 	}()
-	return near, version, nil
+	return near, nil
 }
 
-// A CONNECT that comes to the owner twice, as a link was cut, is one connection: a second one would
-// have the will of the first published.
+// A CONNECT that reaches the owner twice because of a broken link counts as one connection. A
+// second connection would trigger the will of the first.
 func TestForwardedConnectCountsOnce(t *testing.T) {
 	way := new(delayed)
 	edge := newOwnerWith(t, func(*Broker) SessionOwners { return way })
-	owner := newOwnerWith(t, func(*Broker) SessionOwners { return serving{asked: func() {}} })
+	owner := newOwnerWith(t, func(*Broker) SessionOwners { return alwaysServingOwners{asked: func() {}} })
 	way.b = owner.Broker
 	edge.dial(t, mqtt.V5, "camera", keep)
 	edge.shut("camera")
@@ -148,17 +149,17 @@ func TestForwardedConnectCountsOnce(t *testing.T) {
 	}
 }
 
-// A node that stops does not wait for a client of its own whose CONNECT waits at the owner.
+// Shutdown does not wait for a local client whose CONNECT is pending at the owner.
 func TestStopEndsForwardedConnect(t *testing.T) {
-	way := new(undecided)
+	way := new(unresponsiveOwners)
 	edge := newOwnerWith(t, func(*Broker) SessionOwners { return way })
-	owner := newOwnerWith(t, func(*Broker) SessionOwners { return serving{asked: func() {}} })
+	owner := newOwnerWith(t, func(*Broker) SessionOwners { return alwaysServingOwners{asked: func() {}} })
 	way.b = owner.Broker
 	edge.dial(t, mqtt.V5, "camera", keep)
 	log := &owner.logs[edge.shut("camera")]
 	owner.dial(t, mqtt.V5, "camera", keep)
 	log.mu.Lock()
-	log.held = make(chan struct{}) // the end of that session, which the next CONNECT waits for
+	log.held = make(chan struct{}) // delay the session's deletion, which the next CONNECT waits for
 	log.mu.Unlock()
 	defer close(log.held)
 	camera := edge.knock("camera", false)
@@ -169,20 +170,21 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 	camera.closed()
 }
 
-// A CONNECT that no frame of a mux holds would garble the mux for all its clients.
+// A CONNECT larger than a mux frame is not forwarded, because it would corrupt the mux for all its
+// clients.
 func TestLongConnectIsNotForwarded(t *testing.T) {
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
 		j := forwardedConnect{l: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
-		if _, err := j.tell(plainHellos); err != want {
+		if _, err := j.encodeHeader(); err != want {
 			t.Errorf("%d bytes: %v, want %v", size, err, want)
 		}
 	}
 }
 
-// Nothing is left of a client whose owner never says whether it takes it, at either node.
-func TestNothingIsLeftOfForwardedConnects(t *testing.T) {
+// If the owner never responds to a forwarded CONNECT, neither node leaks state.
+func TestUnansweredForwardedConnectsDoNotLeak(t *testing.T) {
 	t.Parallel()
-	h := newOwnerWith(t, func(b *Broker) SessionOwners { return &undecided{b: b} })
+	h := newOwnerWith(t, func(b *Broker) SessionOwners { return &unresponsiveOwners{b: b} })
 	h.dial(t, mqtt.V5, "camera", keep)
 	h.shut("camera")
 	c, err := net.Dial("tcp", h.addr)
@@ -191,14 +193,15 @@ func TestNothingIsLeftOfForwardedConnects(t *testing.T) {
 	}
 	defer c.Close()
 	hello := mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera"), KeepAlive: 60}
+	keep(&hello)
 	if _, err := c.Write(hello.Append(nil, mqtt.V5)); err != nil {
 		t.Fatal(err)
 	}
 	busy := false
-	for began := time.Now(); !busy || h.links.Load() > 0; time.Sleep(time.Millisecond) {
-		busy = busy || h.links.Load() == 2
+	for began := time.Now(); !busy || h.connections.Load() > 0; time.Sleep(time.Millisecond) {
+		busy = busy || h.connections.Load() == 2
 		if time.Since(began) > patience {
-			t.Fatalf("%d connections are left", h.links.Load())
+			t.Fatalf("%d connections are left", h.connections.Load())
 		}
 	}
 }

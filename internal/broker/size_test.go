@@ -5,7 +5,7 @@ import (
 	"unsafe"
 )
 
-// Half a million idle clients are half a million of these.
+// The struct sizes matter because a node can have half a million idle clients.
 func TestClientIsSmall(t *testing.T) {
 	if n := unsafe.Sizeof(Client{}); n > 128 {
 		t.Errorf("a client with its session takes %d bytes, more than 128", n)

@@ -4,13 +4,14 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A subscriber that does not read costs the buffer that it may have and nobody else anything:
-// messages at QoS 0 beyond it are dropped and counted.
-func TestSlowReaderLosesQoS0AndNobodyElseDoes(t *testing.T) {
+// A subscriber that does not read uses only its own outbound buffer and does not affect other
+// clients. QoS 0 messages beyond the buffer are dropped and counted.
+func TestOnlySlowReaderLosesQoS0(t *testing.T) {
 	const limit = 256 << 10
 	r := newRig(t, func(o *Options) { o.MaxOutboundBuffer = limit })
 	slow := r.dial(t, mqtt.V311, "slow", nil)
@@ -19,7 +20,7 @@ func TestSlowReaderLosesQoS0AndNobodyElseDoes(t *testing.T) {
 	other.subscribe("flood", 0)
 	payload := make([]byte, 32<<10)
 	sent := 0
-	for r.Count(DroppedSlow) == 0 {
+	for r.drops.Count(drop.SlowConsumer) == 0 {
 		if sent++; sent > 4096 {
 			t.Fatal("128 MiB were taken for a client that does not read")
 		}
@@ -35,7 +36,8 @@ func TestSlowReaderLosesQoS0AndNobodyElseDoes(t *testing.T) {
 		t.Errorf("%d bytes wait for the slow client, want about %d", backlog, limit)
 	}
 	got := 0
-	for got < sent-int(r.Count(DroppedSlow)) { // what was not dropped is still delivered
+	// Every message that was not dropped is delivered.
+	for got < sent-int(r.drops.Count(drop.SlowConsumer)) {
 		slow.next()
 		got++
 	}
@@ -48,7 +50,8 @@ func TestSlowReaderLosesQoS0AndNobodyElseDoes(t *testing.T) {
 	}
 }
 
-// At QoS 1 nothing is lost: what the connection does not take waits in the session.
+// At QoS 1 no message is lost: messages that do not fit in the outbound buffer are queued in the
+// session.
 func TestSlowReaderKeepsQoS1(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.MaxOutboundBuffer = 64 << 10 })
 	slow := r.dial(t, mqtt.V5, "slow", nil)
@@ -67,8 +70,8 @@ func TestSlowReaderKeepsQoS1(t *testing.T) {
 	}
 }
 
-// A big store is replayed whole, at the client's pace, to both qualities of service.
-func TestRetainedReplayIsWhole(t *testing.T) {
+// A large retained store is delivered completely, at the client's pace, at both QoS levels tested.
+func TestRetainedReplayIsComplete(t *testing.T) {
 	const stored = 5000
 	r := newRig(t, nil)
 	for n := range stored {
@@ -95,7 +98,7 @@ func TestRetainedReplayIsWhole(t *testing.T) {
 	}
 }
 
-// Who unsubscribes in the middle of a replay gets no more of it.
+// Unsubscribing stops the delivery of retained messages that is in progress.
 func TestUnsubscribeEndsReplay(t *testing.T) {
 	r := newRig(t, nil)
 	for n := range 5000 {
@@ -127,7 +130,7 @@ func TestUnsubscribeEndsReplay(t *testing.T) {
 		p.write(mqtt.AppendAck(nil, p.v, mqtt.PUBACK, m.PacketID, mqtt.Success))
 		got++
 	}
-	for range 20 { // what was in flight or waited may still come
+	for range 20 { // messages that were in flight or queued may still arrive
 		p.quietOr(func(m *mqtt.Publish) { got++ })
 	}
 	if got > 50 {
@@ -135,7 +138,7 @@ func TestUnsubscribeEndsReplay(t *testing.T) {
 	}
 }
 
-// untilPong sends a ping, and gives visit the packets before its answer.
+// untilPong sends a PINGREQ and calls visit for each packet that arrives before the PINGRESP.
 func (p *peer) untilPong(visit func(h mqtt.Header, body []byte)) {
 	p.tb.Helper()
 	p.write((*mqtt.Pingreq)(nil).Append(nil, p.v))
@@ -151,7 +154,8 @@ func (p *peer) untilPong(visit func(h mqtt.Header, body []byte)) {
 	}
 }
 
-// quietOr waits for the answer to a ping; messages before it go to visit and are acknowledged.
+// quietOr sends a PINGREQ and waits for the PINGRESP. Messages that arrive first are passed to
+// visit and acknowledged.
 func (p *peer) quietOr(visit func(*mqtt.Publish)) {
 	p.tb.Helper()
 	p.untilPong(func(h mqtt.Header, body []byte) {
@@ -164,11 +168,11 @@ func (p *peer) quietOr(visit func(*mqtt.Publish)) {
 	})
 }
 
-// A message that waited, and is too long for the client as it has come back, is lost to it and to
-// nobody else.
-func TestTooLongWhenItIsBack(t *testing.T) {
+// A queued message that exceeds the client's Maximum Packet Size after a reconnect is dropped for
+// that client only.
+func TestQueuedMessageTooLargeAfterReconnectIsDropped(t *testing.T) {
 	r := newRig(t, nil)
-	back := r.staying(t, "back", 10)
+	back := r.persistentClient(t, "back", 10)
 	back.subscribe("picture", 1)
 	_ = back.c.Close()
 	for r.link("back") != nil {
@@ -181,7 +185,7 @@ func TestTooLongWhenItIsBack(t *testing.T) {
 		c.Properties.SessionExpiry, c.Properties.MaximumPacketSize = 100, 500
 		c.Properties.Has = c.Properties.Has.With(mqtt.PropSessionExpiry).With(mqtt.PropMaximumPacketSize)
 	}).quiet()
-	if n := r.Count(DroppedTooLarge); n != 1 {
+	if n := r.drops.Count(drop.TooLarge); n != 1 {
 		t.Errorf("%d messages were too large, want 1", n)
 	}
 }

@@ -6,14 +6,14 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// onSubscribe answers each filter of a SUBSCRIBE on its own, in order ([MQTT-3.8.4-6],
-// [MQTT-3.9.3-1]), and then begins to send the retained messages that match.
+// onSubscribe handles a SUBSCRIBE packet. It returns one reason code per filter, in order
+// ([MQTT-3.8.4-6], [MQTT-3.9.3-1]), and then starts sending the matching retained messages.
 func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	p := &w.subscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
@@ -26,7 +26,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	ack := &w.suback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
-	var ofQueues []int // places of filters of queues
+	var ofQueues []int // indexes of the filters that refer to queues
 	beyond := 0
 	for i := range p.Subscriptions {
 		if f := p.Subscriptions[i].Filter; w.queues != nil && len(f) > 0 && f[0] == '$' && w.b.queues.Has(string(f)) {
@@ -42,30 +42,33 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			beyond++
 		}
 		if code.IsError() && c.version != mqtt.V5 {
-			code = mqtt.UnspecifiedError // the only failure that 3.1.1 knows ([MQTT-3.9.3-2])
+			code = mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
 		}
 		ack.Codes = append(ack.Codes, code)
 	}
 	if beyond > 0 {
-		c.Log(slog.LevelInfo, "subscriptions refused: limits.max_subscriptions, max_subscription_bytes, max_groups_per_filter or max_filter_forms, or memory or the disk is short", "filters", beyond)
+		c.Log(slog.LevelInfo, "subscriptions refused: a subscription limit was reached, or memory or disk space is low; "+
+			"see limits.max_subscriptions, max_subscription_bytes, max_groups_per_filter, max_filter_forms and quotas.*.client.max_subscriptions", "filters", beyond)
 	}
 	if ofQueues != nil {
 		w.queues.Subscribe(c, p, ofQueues, slices.Clone(ack.Codes))
 		return nil
 	}
-	c.answerKnown(w, ack, (*Connection).pump)
+	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, (*Connection).pump)
 	return nil
 }
 
-// Suback answers a SUBSCRIBE when its subscriptions are on disk, and calls then.
+// Suback sends ack once the subscriptions are on disk and their replays from history, if any, are
+// ready to start. It then runs the callback.
 func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, then func()) {
-	c.answerSaved(w, ack, func(c *Connection, w *Worker) {
+	c.answerAfterBoundaries(w, ack, (*Connection).replyAfterCommit, func(c *Connection, w *Worker) {
 		then()
 		c.pump(w)
 	})
 }
 
-// NewSubscription makes what a filter of a SUBSCRIBE asks for.
+// NewSubscription returns a subscription for filter f of SUBSCRIBE packet p. It does not add it to
+// the session.
 func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *session.Subscription {
 	s := &subscription{Filter: string(f.Filter), Owner: c}
 	s.QoS, s.NoLocal, s.RetainAsPublished, s.RetainHandling = f.QoS, f.NoLocal, f.RetainAsPublished, f.RetainHandling
@@ -75,12 +78,12 @@ func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *sessi
 	return s
 }
 
-// subscribe makes one subscription, or changes it where the client has it already. An error
-// ends the connection.
+// subscribe adds a subscription, or updates its options if the client already has the filter. If it
+// returns an error, the connection must be closed.
 func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserProperties) (mqtt.ReasonCode, error) {
-	group, rest, err := c.checkFilter(routed(s.Filter))
+	group, rest, err := c.checkFilter(routingFilter(s.Filter))
 	if err == nil {
-		err = w.askedSince(s, wishes)
+		err = w.parseReplayRequest(s, wishes)
 	}
 	if err != nil {
 		return c.RefuseFilter(w, s, err), nil
@@ -90,26 +93,27 @@ func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserPrope
 	}
 	client := c.client
 	client.mu.Lock()
-	if client.is(dead) { // its session has another owner, and the connection is about to end
+	if client.hasFlag(dead) { // the session has a new owner and this connection is about to close
 		client.mu.Unlock()
 		return mqtt.UnspecifiedError, nil
 	}
-	if s.Reach, err = w.reach(client, rest, s.QoS); err == nil && rewindOf(s) != nil {
-		err = client.mayRewind(rest)
+	if s.Reach, err = w.authorizeSubscription(client, s, rest); err == nil && rewindOf(s) != nil {
+		err = client.authorizeReplay(rest)
 	}
 	if err != nil {
 		client.mu.Unlock()
 		return c.RefuseFilter(w, s, err), nil
 	}
-	if w.b.short.Load() && client.sess.FilterBytes() > greedyFrom {
+	if w.b.memoryPressure.Load() && client.sess.FilterBytes() > minReclaimBytes {
 		client.mu.Unlock()
 		w.Count(ReclaimedFilters, 1)
 		return mqtt.QuotaExceeded, nil
 	}
-	if w.scarce(client, s.Filter) {
+	if w.lacksSpaceForFilter(client, s.Filter) {
 		client.mu.Unlock()
-		return errScarce.Code, nil
+		return errLowDisk.Code, nil
 	}
+	w.deliverBroadcasts(client)
 	code, old, err := client.sess.Subscribe(s)
 	if err == nil && !code.IsError() {
 		client.beginSubscription(w, s, old)
@@ -122,37 +126,41 @@ func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserPrope
 	return code, nil
 }
 
-// beginSubscription has messages come to a subscription that the session has taken, or whose
-// options an old one has now. The caller holds c.mu.
+// beginSubscription starts delivery for a subscription that the session has accepted. old is the
+// existing subscription with the same filter, already updated with the options of s, or nil. The
+// caller must hold c.mu.
 func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	if old == nil {
 		w.b.addRoute(s)
 		w.recordSubscription(history.Subscribed, s)
-	} else { // it keeps its place in the router, with new options
-		w.b.router.Touch(routed(old.Filter))
-		c.endRewind(old)
+	} else { // the existing subscription stays in the router; only its options changed
+		w.b.router.Touch(routingFilter(old.Filter))
 	}
 	r := rewindOf(s)
+	if r == nil && old != nil {
+		c.finishReplay(w, old)
+	}
 	switch {
 	case r != nil:
-		c.forgive(s.Filter)
-		r.begin(cmp.Or(old, s))
+		c.cancelRetained(s.Filter)
+		r = c.beginReplay(w, r, cmp.Or(old, s), old != nil)
 	case s.WantsRetained(old != nil) && w.b.mayBeRetained(s.Filter):
-		c.owe(w.b, s)
+		c.scheduleRetained(w.b, s)
 	}
-	c.Subscribed(w, s, r.bookmark())
+	c.RecordSubscribe(w, s, r.bookmark())
 }
 
-// RefuseFilter gives the code for a filter that is refused, and says so in the log.
+// RefuseFilter logs and records a rejected filter, and returns its SUBACK reason code.
 func (c *Connection) RefuseFilter(w *Worker, s *subscription, err error) mqtt.ReasonCode {
-	code, _ := consequence(err)
-	c.refused(w, "subscribe refused", c.clientID(), code, false, "filter", s.Filter, "detail", detail(err))
+	code, _ := codeAndReason(err)
+	c.recordRefusal(w, "subscribe refused", c.clientID(), code, false, "filter", s.Filter, "detail", denialDetail(err))
 	return code
 }
 
-// checkSyntax ends the connection of a client that sends what is no filter ([MQTT-4.13.1-1] with
-// [MQTT-4.7.1-1], [MQTT-4.7.1-2], [MQTT-4.8.2-1] and [MQTT-4.8.2-2]): acknowledgements refuse
-// filters that are correctly formed (3.9.3). 3.1.1 knows no shared ones.
+// checkSyntax returns an error that closes the connection if filter is malformed ([MQTT-4.13.1-1]
+// with [MQTT-4.7.1-1], [MQTT-4.7.1-2], [MQTT-4.8.2-1] and [MQTT-4.8.2-2]). Reason codes in
+// acknowledgements are only for well-formed filters (section 3.9.3). MQTT 3.1.1 does not define
+// shared subscriptions, so a malformed $share filter is checked there as an ordinary filter.
 func (c *Connection) checkSyntax(filter string) error {
 	_, rest, _, err := topic.ParseShared(filter)
 	switch {
@@ -167,7 +175,8 @@ func (c *Connection) checkSyntax(filter string) error {
 	return nil
 }
 
-// checkFilter refuses what may not be subscribed to, and takes a shared filter apart.
+// checkFilter validates a filter against the configured limits and splits a shared subscription
+// filter into its group name and topic filter.
 func (c *Connection) checkFilter(filter string) (group, rest string, err error) {
 	group, rest, _, err = topic.ParseShared(filter)
 	if err == nil {
@@ -179,19 +188,24 @@ func (c *Connection) checkFilter(filter string) (group, rest string, err error) 
 	return group, rest, nil
 }
 
-// addRoute makes the router know a subscription, and other nodes. The caller holds the client's
-// mutex, so that router and session say the same.
+// addRoute adds a subscription to the router and announces it to the peers. The caller must hold
+// the client's mutex, which keeps the router and the session consistent.
 func (b *Broker) addRoute(s *subscription) {
 	if from, ok := sharedSource(s); ok {
 		b.router.SubscribeShared(from.group, from.filter, s)
 	} else {
-		b.router.Subscribe(routed(s.Filter), s)
+		filter := routingFilter(s.Filter)
+		if filter != s.Filter {
+			owner(s).setFlag(hasPrefixedFilter, true)
+		}
+		b.router.Subscribe(filter, s)
 	}
-	b.tellPeers(s)
+	b.announceSubscription(s)
 }
 
-// tellPeers tells other nodes of a subscription, as one of a shard if the session is durable.
-func (b *Broker) tellPeers(s *subscription) {
+// announceSubscription announces a new subscription to the peers. It is attributed to the session's
+// shard if the session is durable, and to this node otherwise.
+func (b *Broker) announceSubscription(s *subscription) {
 	if b.peers == nil {
 		return
 	}
@@ -199,39 +213,43 @@ func (b *Broker) tellPeers(s *subscription) {
 	if d := owner(s).durable; d != nil {
 		s.Shard = uint8(d.shard.Index())
 	}
-	b.tellOf(s, s.Shard, 1)
+	b.updatePeerInterest(s, s.Shard, 1)
 }
 
-// tellOf tells that a subscription has come (by 1) or gone (-1) of a shard, or of this node.
-// Members of groups are always the node's, as it chooses among them; if their sessions are kept
-// they are the shard's too, which has them when nobody serves it.
-func (b *Broker) tellOf(s *subscription, shard uint8, by int) {
+// updatePeerInterest announces that a subscription of a shard, or of this node, was added (by is 1)
+// or removed (by is -1).
+//
+// A shared subscription is always attributed to this node, which picks among its members. If the
+// session is durable, the subscription is also attributed to the shard, so that peers still know it
+// while the shard has no owner.
+func (b *Broker) updatePeerInterest(s *subscription, shard uint8, by int) {
 	if s.Shared() && shard != sessionstore.Shards {
 		b.peers.Subscribed(sessionstore.Shards, s.Filter, by)
 	}
-	b.peers.Subscribed(int(shard), routed(s.Filter), by)
+	b.peers.Subscribed(int(shard), routingFilter(s.Filter), by)
 }
 
-// removeRoute makes the router forget it. The caller holds the client's mutex.
+// removeRoute removes a subscription from the router and announces the removal to the peers. The
+// caller must hold the client's mutex.
 func (b *Broker) removeRoute(s *subscription) {
-	if lessorOf(s) != nil {
-		return // the router does not know it
+	if leaseSourceOf(s) != nil {
+		return // queue subscriptions are not in the router
 	}
 	found := false
 	if from, ok := sharedSource(s); ok {
 		from.left = true
 		found = b.router.UnsubscribeShared(from.group, from.filter, s)
 	} else {
-		found = b.router.Unsubscribe(routed(s.Filter), s)
-		owner(s).endRewind(s)
+		found = b.router.Unsubscribe(routingFilter(s.Filter), s)
+		owner(s).abortReplay(s)
 	}
 	if found && b.peers != nil {
-		b.tellOf(s, s.Shard, -1)
+		b.updatePeerInterest(s, s.Shard, -1)
 	}
 }
 
-// lessorOf gives the consumer of a subscription to a queue, nil when it is an ordinary one.
-func lessorOf(s *subscription) QueueLeaseSource {
+// leaseSourceOf returns the consumer of a queue subscription, or nil for an ordinary subscription.
+func leaseSourceOf(s *subscription) QueueLeaseSource {
 	if s.More == nil {
 		return nil
 	}
@@ -247,7 +265,8 @@ func sharedSource(s *subscription) (*sharedSubscriptionSource, bool) {
 	return from, ok
 }
 
-// onUnsubscribe takes subscriptions back. What was sent or waits because of them goes on (3.10.4).
+// onUnsubscribe handles an UNSUBSCRIBE packet. Messages already queued or in flight for the removed
+// subscriptions are still delivered (section 3.10.4).
 func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	p := &w.unsubscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
@@ -263,23 +282,25 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	for _, f := range p.Filters {
 		ack.Codes = append(ack.Codes, c.unsubscribe(w, string(f)))
 	}
-	c.answerSaved(w, ack, nil)
+	c.replyAfterCommit(w, ack, nil)
 	return nil
 }
 
 func (c *Connection) unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
 	client := c.client
 	client.mu.Lock()
+	w.deliverBroadcasts(client)
 	s := client.sess.Unsubscribe(filter)
-	client.forgive(filter)
+	client.cancelRetained(filter)
 	if s == nil {
 		client.mu.Unlock()
 		return mqtt.NoSubscriptionExisted
 	}
-	client.unsubscribed(w, filter)
+	client.finishReplay(w, s)
+	client.recordUnsubscribe(w, filter)
 	w.recordSubscription(history.Unsubscribed, s)
 	var left session.ReturnedMessage
-	lessor := lessorOf(s)
+	lessor := leaseSourceOf(s)
 	if lessor != nil {
 		left = lessor.Unsubscribe()
 	} else {

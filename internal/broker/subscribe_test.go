@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// One client asks for 100,000 wildcard filters, so that as many as possible match one topic. What a
-// publish has to look at stays bounded there, and elsewhere is what it was.
+// One client subscribes to 100,000 wildcard filters, chosen so that as many as possible match one
+// topic. The matching cost stays bounded for that topic and is unchanged for other topics.
 func TestWildcardsOfOneClientCostOthersLittle(t *testing.T) {
 	const forms, levels = 256, 17
 	r := newRig(t, func(o *Options) { o.Limits.Session.MaxFilterForms = forms })

@@ -1,43 +1,50 @@
 package broker
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// publishWill publishes the will of a client whose connection or session has ended. That of a
-// durable session that goes on, d, goes by the outbox, which it enters as it leaves the session:
-// else whoever serves the session next could publish it again. The client waits for that when it
-// comes back: what it publishes then is newer. Without d, s waits until the will is on disk.
+// publishWill publishes the will message of a client whose connection or session has ended.
+//
+// If the session is durable and continues, the will is moved atomically from the session to its
+// outbox, so that the session's next owner cannot publish it again. A reconnecting client waits for
+// this, so its new messages follow the will. Otherwise the will is published directly, and s tracks
+// the resulting writes.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
-	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.kept()
-	if left.guarded != 0 && w.b.peers.WillInherited(m) { // a node that stops holds no wills
+	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.continuingSession()
+	// Skip a will that a peer has already published. This can happen on a stopping node, which does
+	// not defer wills with holdWill.
+	if left.guarded != 0 && w.b.peers.WillPublishedByPeer(m) {
 		return
 	}
 	w.countWill(c.id(), m)
 	if d == nil {
-		w.publishLast(c.id(), m, s)
+		w.publishWillNow(c.id(), m, s)
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t := d.newEntry(m, int(c.loop.Load()))
+	t := d.newEntry(m, c.loopIndex())
 	t.id = sessionstore.WillID
+	d.unroutedWills.Add(1)
 	head := d.head()
 	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.CommitWaiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m)
 	m.Return()
 	w.MarkDirty()
 }
 
-// willOf gives a will as a message. guarded is the number of the connection if other nodes have the
-// will too, and may take the client for lost; else 0.
+// willOf converts a will to a message. If peers also have the will and could publish it on node
+// failure, guarded is the connection number. Otherwise it is 0.
 func willOf(will *session.Will, now int64, c *Client, guarded uint64) *message.Message {
 	m := will.Message(now, c.sess.Sender())
 	if guarded != 0 {
@@ -46,20 +53,21 @@ func willOf(will *session.Will, now int64, c *Client, guarded uint64) *message.M
 	return m
 }
 
-// countWill counts and remembers a will that is about to be published.
+// countWill counts a will message that is about to be published, timestamps it and records it in
+// the history.
 func (w *Worker) countWill(client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
-	w.stamp(m)
-	w.remember(client, m, -1)
-	w.b.anonymize(m)
+	w.setTimestamp(m)
+	w.recordMessage(client, m, -1)
 }
 
-// publishLast publishes a will at once. s waits until it is on disk; nil: nobody does.
-func (w *Worker) publishLast(clientID string, m *message.Message, s *pendingAck) {
+// publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it
+// tracks the resulting writes.
+func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck) {
 	p := w.Begin(m)
-	p.waits, p.pending, p.last = s != nil, s, true
+	p.waits, p.pending, p.lastAttempt = s != nil, s, true
 	if _, err := p.publish(); err != nil {
-		w.b.o.Log.Warn("will not retained", "client", clientID, "error", err)
+		w.b.o.Log.Warn("failed to retain will message", "client", clientID, "error", err)
 	}
 	if w.queues == nil {
 		return
@@ -69,80 +77,164 @@ func (w *Worker) publishLast(clientID string, m *message.Message, s *pendingAck)
 	}
 }
 
-// waiterIn gives who waits until the message is in a shard.
-func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter {
-	if !p.last || !s.Shared() {
-		return p.waiter()
-	}
-	i := slices.IndexFunc(p.retries, func(r *willShardDelivery) bool { return r.shard == s })
-	if i < 0 {
-		i, p.retries = len(p.retries), append(p.retries, &willShardDelivery{b: p.w.b, shard: s, from: p.m, to: p.waiter()})
-	}
-	return p.retries[i]
+// needsWillOrigin reports whether the message is a QoS 2 will that bypasses the outbox in a
+// cluster. Without a position, a shard's next owner could not tell whether the shard has it.
+func (p *Publication) needsWillOrigin() bool {
+	b := p.w.b
+	return p.lastAttempt && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
 }
 
-// willShardDelivery is a will on its way into a shard that other nodes may lead. It is a
-// sessionstore.CommitWaiter. When the shard is lost the will goes to its next owner, who may have
-// it already: nobody else would send it again.
+// routeWillOnce is like route, but gives the deliveries to durable sessions a position, which each
+// shard replicates along with the will. Other receivers get no position, because they rely on the
+// order of an outbox lane.
+func (p *Publication) routeWillOnce() int {
+	p.shards = 0
+	n := p.route()
+	origin := p.w.b.peers.NewWillOrigin()
+	p.origin, p.maybeDuplicate = &origin, true
+	n = max(n, p.routeToShards(allShards))
+	origin.Arrive(p.waiterIn)
+	p.w.MarkDirty()
+	return n
+}
+
+// absentWaiter is a no-op sessionstore.CommitWaiter for a message that no publisher waits for or
+// resends. When disk space is low, a shard stores only messages that have a waiter, so such a
+// message needs this one.
+type absentWaiter struct{}
+
+// Expect implements sessionstore.CommitWaiter.
+func (absentWaiter) Expect() {}
+
+// Done implements sessionstore.CommitWaiter.
+func (absentWaiter) Done(uint64, error) (again bool) { return false }
+
+// waiterIn returns the waiter for the message's commit in shard s, or nil.
+func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter {
+	if p.lastAttempt && !s.Shared() && !p.waits {
+		return absentWaiter{}
+	}
+	if !p.lastAttempt || !s.Shared() {
+		return p.waiter()
+	}
+	if p.retries == nil {
+		p.retries = new(willShardDeliveries)
+	}
+	r := p.retries
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	i := slices.IndexFunc(r.list, func(d *willShardDelivery) bool { return d.shard == s })
+	if i < 0 {
+		i, r.list = len(r.list), append(r.list, &willShardDelivery{b: p.w.b, shard: s, from: p.m, origin: p.origin.Copy(), to: p.waiter()})
+	}
+	return r.list[i]
+}
+
+// willShardDeliveries holds one willShardDelivery for each shard that a will is written to. For a
+// broadcast, all event loops share it.
+type willShardDeliveries struct {
+	mu   sync.Mutex
+	list []*willShardDelivery
+}
+
+// willShardDelivery is the sessionstore.CommitWaiter for a will message that is written to a
+// replicated shard. If this node loses the shard, the will is requeued for the next owner, because
+// there is no publisher to resend it. That may duplicate a will that has no origin.
 type willShardDelivery struct {
 	b     *Broker
 	shard *sessionstore.Shard
-	from  *message.Message          // may be borrowed, and is there whenever Expect is called
-	m     *message.Message          // the same, kept once for each Expect
-	to    sessionstore.CommitWaiter // nil: nobody
-	sent  atomic.Bool               // to the next owner, who gives it to all sessions of the shard
+	// The original message, possibly borrowed; valid whenever Expect is called.
+	from   *message.Message
+	origin sessionstore.OutboxOrigin // zero unless set by routeWillOnce
+	// Owned copy of the original, with one reference per call to Expect.
+	m  *message.Message
+	to sessionstore.CommitWaiter // notified of the outcome; may be nil
+	// sent is set once the will has been requeued. Once is enough, because the next owner delivers
+	// it to all sessions of the shard.
+	sent atomic.Bool
 }
 
 // Expect implements sessionstore.CommitWaiter.
-func (r *willShardDelivery) Expect() {
-	if m := r.from.Keep(); r.m == nil {
-		r.m = m
+func (d *willShardDelivery) Expect() {
+	if m := d.from.Keep(); d.m == nil {
+		d.m = m
 	}
-	if r.to != nil {
-		r.to.Expect()
+	if d.to != nil {
+		d.to.Expect()
 	}
 }
 
 // Done implements sessionstore.CommitWaiter.
-func (r *willShardDelivery) Done(generation uint64, err error) (again bool) {
-	defer r.m.Release()
-	if errors.Is(err, sessionstore.ErrLost) && !r.sent.Swap(true) {
-		r.b.peers.Requeue(r.shard.Index(), r.m, sessionstore.OutboxOrigin{}, r.to)
-	} else if r.to != nil {
-		r.to.Done(generation, err)
+func (d *willShardDelivery) Done(generation uint64, err error) (again bool) {
+	defer d.m.Release()
+	if errors.Is(err, sessionstore.ErrLost) && !d.sent.Swap(true) {
+		d.b.peers.Requeue(d.shard.Index(), d.m, d.origin, d.to)
+	} else if d.to != nil {
+		d.to.Done(generation, err)
 	}
 	return false
 }
 
-// heldWills are those of clients that were lost here while this node was not sure whether the
-// others take it for dead, and publish them.
+// heldWills holds the will messages of clients that disconnected while this node was unsure whether
+// its peers consider it dead. If the peers have declared it dead, they publish these wills
+// themselves. It also holds the wills of sessions that are not durable during their grace period.
 type heldWills struct {
-	mu   sync.Mutex
-	list []heldWill // guarded by mu
+	// publishing keeps Stop from interrupting PublishHeldWills. It is acquired before other locks.
+	publishing sync.Mutex
+	mu         sync.Mutex
+	byClient   map[string][]heldWill // guarded by mu
+	// deadline, if not 0, is the awake time at which all grace periods end.
+	deadline atomic.Int64
 }
 
 type heldWill struct {
 	clientID, user string
-	number         uint64 // of the connection
+	number         uint64 // connection number
+	due            int64  // end of the grace period, in awake time
 	m              *message.Message
 }
 
-// holdWill keeps a will that others may be publishing. The caller holds c.mu.
-func (b *Broker) holdWill(c *Client, will *session.Will) {
-	m := willOf(will, b.clock.Now(), c, c.since)
+// holdWill defers a will message until due, and until it is certain that no peer publishes it. The
+// caller must hold c.mu.
+func (b *Broker) holdWill(c *Client, will *session.Will, due int64) {
+	m := willOf(will, b.clock.Now()+max(0, due-b.awake()), c, c.connNumber)
 	defer m.Return()
 	h := &b.wills
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.list = append(h.list, heldWill{c.id(), c.user(), c.since, m.Keep()})
+	if h.byClient == nil {
+		h.byClient = map[string][]heldWill{}
+	}
+	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, due, m.Keep()})
 }
 
-// PublishHeldWills publishes what holdWill has kept: nobody else does.
-func (b *Broker) PublishHeldWills() {
+// HasHeldWills reports whether any will message waits for PublishHeldWills.
+func (b *Broker) HasHeldWills() bool {
 	b.wills.mu.Lock()
-	all := b.wills.list
-	b.wills.list = nil
-	b.wills.mu.Unlock()
+	defer b.wills.mu.Unlock()
+	return len(b.wills.byClient) > 0
+}
+
+// PublishHeldWills publishes the will messages deferred by holdWill whose grace period has ended.
+// Call it periodically while it is certain that no peer will publish them. It does nothing once
+// Stop has been called.
+func (b *Broker) PublishHeldWills() {
+	b.wills.publishing.Lock()
+	defer b.wills.publishing.Unlock()
+	if b.closing.Load() {
+		return
+	}
+	var all []heldWill
+	now, deadline := b.awake(), b.wills.deadline.Load()
+	b.dropHeldWills(func(h *heldWill) bool {
+		due := now >= h.due || deadline != 0 && now >= deadline
+		if due {
+			h.m.Keep()
+			all = append(all, *h)
+		}
+		return due
+	})
+	slices.SortFunc(all, func(x, y heldWill) int { return cmp.Compare(x.number, y.number) })
 	for _, h := range all {
 		b.peers.Disconnected(h.clientID, h.number)
 		b.PublishWill(h.clientID, h.m)
@@ -150,34 +242,45 @@ func (b *Broker) PublishHeldWills() {
 	}
 }
 
-// dropHeldWills forgets some that nobody is to hear of any more.
+// dropHeldWills discards the held will messages for which the callback returns true.
 func (b *Broker) dropHeldWills(which func(h *heldWill) bool) {
 	b.wills.mu.Lock()
 	defer b.wills.mu.Unlock()
-	b.wills.list = slices.DeleteFunc(b.wills.list, func(h heldWill) bool {
-		drop := which(&h)
+	for id := range b.wills.byClient {
+		b.wills.dropOfClient(id, which)
+	}
+}
+
+// dropOfClient is like Broker.dropHeldWills for one client. The caller must hold mu.
+func (h *heldWills) dropOfClient(id string, which func(h *heldWill) bool) {
+	list := slices.DeleteFunc(h.byClient[id], func(w heldWill) bool {
+		drop := which(&w)
 		if drop {
-			h.m.Release()
+			w.m.Release()
 		}
 		return drop
 	})
+	if len(list) == 0 {
+		delete(h.byClient, id)
+	} else {
+		h.byClient[id] = list
+	}
 }
 
-// forgetHeldWill is for a client that is connected again, here or at another node: its will would
-// come behind what it has said since.
+// forgetHeldWill discards the held will of a client that has reconnected to any node. Publishing it
+// now would place it after the client's newer messages.
 func (b *Broker) forgetHeldWill(clientID, user string, number uint64) {
-	b.dropHeldWills(func(h *heldWill) bool {
-		return h.clientID == clientID && h.number < number && !keepsOut(h.user, user)
-	})
+	b.wills.mu.Lock()
+	defer b.wills.mu.Unlock()
+	b.wills.dropOfClient(clientID, func(h *heldWill) bool { return h.number < number && !blocksTakeover(h.user, user) })
 }
 
-// scheduleExpiry arranges that what is due for a client without a connection is done: to publish
-// its delayed will, to end its session. One entry of the timer serves a client however often it
-// comes and goes.
+// scheduleExpiry sets a timer for an offline client's next deadline: publishing its delayed will
+// message or expiring its session. A client uses one timer entry however often it reconnects.
 func (b *Broker) scheduleExpiry(c *Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.is(dead) || c.link != nil {
+	if c.hasFlag(dead) || c.activeConn != nil {
 		return
 	}
 	if due, ok := c.sess.Schedule(); ok {
@@ -185,17 +288,21 @@ func (b *Broker) scheduleExpiry(c *Client) {
 	}
 }
 
-// onExpiry does what is due for a client, unless it has connected again.
+// onExpiry publishes a client's delayed will message or expires its session, whichever is due. It
+// does nothing if the client has reconnected.
 func (b *Broker) onExpiry(due int64, c *Client) {
 	now := b.awake()
 	c.mu.Lock()
-	c.sess.Fired(due)
-	if c.is(dead) || c.link != nil {
+	c.sess.TimerFired(due)
+	if c.hasFlag(dead) || c.activeConn != nil {
 		c.mu.Unlock()
 		return
 	}
 	will, ends := c.sess.Expire(now)
-	will = b.lastWish(c, will)
+	if will != nil && c.durable != nil {
+		c.durable.token = 0 // the client must reconnect in order to announce itself again
+	}
+	will = b.filterDueWill(c, will)
 	c.mu.Unlock()
 	if will != nil || ends {
 		b.poller.Turn(func(t *netpoll.Turn) {
@@ -204,7 +311,7 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 				c.mu.Lock()
 				left := disconnectLeftovers{will: will, departure: c.beginCleanup(false)}
 				c.mu.Unlock()
-				w.giveAwayLeftovers(c, left)
+				w.processLeftovers(c, left)
 			}
 			if ends && w.expire(c, now) {
 				w.Count(SessionsExpired, 1)
@@ -214,35 +321,38 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 	b.scheduleExpiry(c)
 }
 
-// expire forgets a client whose session has ended, unless it has connected again.
+// expire removes a client whose session has expired and reports whether it did. It does nothing if
+// the client has reconnected.
 func (w *Worker) expire(c *Client, now int64) bool {
-	gone := func(c *Client) bool { return c.link == nil && c.sess.Ended(now) }
+	gone := func(c *Client) bool { return c.activeConn == nil && c.sess.Ended(now) }
 	if !w.b.clients.remove(c, gone) {
 		return false
 	}
 	c.mu.Lock()
 	left := w.endSession(c)
 	c.mu.Unlock()
-	w.giveAwayLeftovers(c, left)
+	w.processLeftovers(c, left)
 	return true
 }
 
-// disconnectLeftovers are what a client leaves to others when its connection or its session ends.
+// disconnectLeftovers holds the work that remains when a connection or session ends and that must
+// be done after the client's mutex is released.
 type disconnectLeftovers struct {
 	will    *session.Will
-	guarded uint64 // see willOf
-	// messages of shared subscriptions, and what it had of queues
+	guarded uint64 // connection number if peers also have the will; see willOf
+	// moved holds the shared subscription and queue messages to reassign.
 	moved     []session.ReturnedMessage
-	departure *deferredSessionCleanup // what the state is told then; nil for nothing
+	departure *deferredSessionCleanup // session store update to make afterward; may be nil
 }
 
-// giveAwayLeftovers publishes and gives away what a client has left.
-func (w *Worker) giveAwayLeftovers(c *Client, left disconnectLeftovers) {
+// processLeftovers publishes a departed client's will message and reassigns its shared subscription
+// and queue messages.
+func (w *Worker) processLeftovers(c *Client, left disconnectLeftovers) {
 	s := left.departure.begin()
 	if left.will != nil {
 		w.publishWill(c, &left, s)
 	}
-	w.moveShared(c, left.moved, s)
+	w.reassignReturned(c, left.moved, s)
 	if s != nil {
 		s.Done(0, nil)
 		w.MarkDirty()

@@ -3,27 +3,26 @@ package broker
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Worker is the broker's scratch state for a turn: decoded packets, matches and lists that are used
-// again and again, so that the hot path makes no garbage. It belongs to a loop (or is borrowed from
-// a pool for a turn outside the loops), and nobody else touches it but to read stats.
+// Worker holds the broker's scratch state for a turn. Its decoded packets, match results and
+// buffers are reused so that the hot path does not allocate. Each event loop owns one Worker; turns
+// outside the loops borrow one from a pool. Other goroutines may read only its atomic counters.
 type Worker struct {
-	b      *Broker
-	turn   *netpoll.Turn
-	index  int // of the loop; outside when the turn belongs to none
-	stats  workerStats
-	losses droppedMessageStats
-	// retaining is odd while a message is on its way from the store of retained ones to its
-	// subscribers.
+	b     *Broker
+	turn  *netpoll.Turn
+	index int // index of the event loop, or noLoop
+	stats workerStats
+	// retaining is odd while the worker is storing and routing a retained message. It is
+	// incremented before and after.
 	retaining atomic.Uint64
 
-	// packets as decoded, one of each kind
+	// Reusable packets, one of each type.
 	connect     mqtt.Connect
 	pending     pendingConnect
 	connack     mqtt.Connack
@@ -36,44 +35,56 @@ type Worker struct {
 	suback      mqtt.Suback
 	unsuback    mqtt.Unsuback
 
-	found  []retained.WalkResult // of a step of a replay
-	stored message.Message       // the retained message that it sends
+	found  []retained.WalkResult // scratch buffer for retainedWalk.step
+	stored message.Message       // the retained message being sent
 
-	reading *Connection // whose packets are taken
-	acks    []byte      // acknowledgements to it that are held, see sendAck
-	settled bool        // it has acknowledged something since it was pumped
+	reading *Connection // connection whose packets are being processed
+	closing *Connection // connection whose last packets are being read; see readLastPackets
+	acks    []byte      // acknowledgements buffered for that connection; see sendAck
+	settled bool        // that connection has completed a delivery since pump last ran for it
 	work    connectionWorkMeter
-	leases  []session.SettledDelivery // that it has settled, until afterAcks
+	// leases holds the queue deliveries that the current connection has acknowledged, until
+	// afterAcks settles them.
+	leases []session.SettledDelivery
 
 	current *Publication
-	inbound message.Message // one just received
+	inbound message.Message // the message most recently received from a client
 	props   []byte
+	visible []byte // scratch buffer for selectProps
 
 	emit    session.SendAckFunc
-	emitTo  *Connection // whom emit sends to
-	emitFor *Client     // whose link that is
+	emitTo  *Connection // connection that emit writes to
+	emitFor *Client     // client that owns emitTo
 
-	queues WorkerQueues // nil: there are none
-	peers  WorkerPeers  // nil: the node is alone
+	broadcast broadcastScratch
+	// peerResumed, if not nil, is closed when the PeerReceiver that owns the worker may continue.
+	peerResumed chan struct{}
+
+	queues WorkerQueues // nil if the node has no queues
+	peers  WorkerPeers  // nil on a standalone node
 	muxes  []*muxClient
-	dirty  bool   // something is to be handed over when the turn ends
+	dirty  bool   // whether EndTurn has buffered work to submit
 	user   []byte // encoded user properties of an acknowledgement
 
-	// of durable sessions; see durable.go
-	slow []*Connection // not read until less is on its way to the disk
+	// Back pressure from the session store.
+	slow []*Connection // connections paused until fewer writes are pending
 
-	unsampled int    // messages without a context until one has a span
-	rooted    []byte // its user properties, with the context
+	unsampled    int    // number of messages without a trace context to skip before one is sampled
+	sampledProps []byte // user properties of the sampled message, with the trace context added
 
-	noted  mqtt.Ack
-	events eventSubscriberScratch
-	spare  *rareConnectionFields // for the next CONNECT, with its peer; nil: there is none
-	// spareAddress is for the address of that peer; nil: there is none.
-	spareAddress *netpoll.AddrRoom
+	reattaching    map[*Connection]struct{} // connections that wait for their session's next owner
+	trackedPublish mqtt.Publish             // scratch space for connectionTracker
+
+	detailedAck mqtt.Ack
+	events      eventSubscriberScratch
+	// spare holds connection fields and an identity to reuse for the next CONNECT. It may be nil.
+	spare *rareConnectionFields
+	// spareAddress is reusable storage for the next client's address. It may be nil.
+	spareAddress *netpoll.AddrBuffer
 }
 
-// outside is the index of a worker whose turn belongs to no loop.
-const outside = -1
+// noLoop is the index of a worker that runs outside the event loops.
+const noLoop = -1
 
 func (b *Broker) newWorker(index int) *Worker {
 	w := &Worker{b: b, index: index}
@@ -84,20 +95,20 @@ func (b *Broker) newWorker(index int) *Worker {
 		w.peers = b.peers.Worker(w)
 	}
 	if b.o.Tracer != nil {
-		w.unsampled = b.o.Tracer.Pause()
+		w.unsampled = b.o.Tracer.NextSampleGap()
 	}
-	w.current = newPublication(w)
+	w.current, w.broadcast.p = newPublication(w), newPublication(w)
 	w.emit = func(kind mqtt.Type, id uint16, v session.PublishAck) { w.emitTo.answerPublish(w, kind, id, v) }
-	b.keepWorker(w)
+	b.registerWorker(w)
 	return w
 }
 
-// worker finds the worker of a turn.
+// worker returns the worker for a turn, creating it on first use.
 func (b *Broker) worker(t *netpoll.Turn) *Worker {
 	if w, ok := t.State.(*Worker); ok {
 		return w
 	}
-	index := outside
+	index := noLoop
 	if l := t.Loop(); l != nil {
 		index = l.Index()
 	}
@@ -106,11 +117,12 @@ func (b *Broker) worker(t *netpoll.Turn) *Worker {
 	return w
 }
 
-// MarkDirty notes that there is something for the disk, for queues or for other nodes, to be handed
-// over when the turn ends.
+// MarkDirty records that there is buffered work for the session store, queues or peers, which
+// EndTurn must submit.
 func (w *Worker) MarkDirty() { w.dirty = true }
 
-// EndTurn implements netpoll.EndOfTurnHook. What is handed over may lead to more.
+// EndTurn implements netpoll.EndOfTurnHook. It submits the buffered work. Submitting can buffer
+// more work, so it repeats until none is left.
 func (w *Worker) EndTurn() {
 	for w.dirty {
 		w.dirty = false
@@ -124,8 +136,8 @@ func (w *Worker) EndTurn() {
 	}
 }
 
-// flushState proposes what was appended to the shards of sessions and retained messages, unless it
-// rests.
+// flushState proposes the commands buffered in the session and retained message shards. A shard
+// whose commands can all be delayed is skipped.
 func (b *Broker) flushState() {
 	if b.sessions == nil {
 		return
@@ -136,17 +148,17 @@ func (b *Broker) flushState() {
 	}
 }
 
-// Turn is the turn of the loop, or outside of them, that the worker is in.
+// Turn returns the worker's current turn.
 func (w *Worker) Turn() *netpoll.Turn { return w.turn }
 
-// Outside tells whether that is outside the loops.
-func (w *Worker) Outside() bool { return w.index == outside }
+// Outside reports whether the worker runs outside the event loops.
+func (w *Worker) Outside() bool { return w.index == noLoop }
 
-// Queues is what the worker does with queues.
+// Queues returns the worker's interface to durable queues, or nil if the node has none.
 func (w *Worker) Queues() WorkerQueues { return w.queues }
 
-// Limits are those of now.
+// Limits returns the broker's current limits.
 func (w *Worker) Limits() *Limits { return w.b.limits.Load() }
 
-// Count adds to one of the counts that the broker keeps of its work.
+// Count adds n to counter c.
 func (w *Worker) Count(c Counter, n int) { w.stats.add(c, uint64(n)) }

@@ -12,26 +12,29 @@ import (
 	"strings"
 )
 
-// Validate checks settings that a program made or changed by itself, as Load does. The error joins
-// all that is wrong, each an *Error.
+// Validate applies the checks of Load to a configuration that a program built or modified. It does
+// not modify c. The error joins one *Error for each problem.
 func (c *Config) Validate() error {
-	ps := &errorCollector{places: map[string]settingOrigin{}}
+	ps := &errorCollector{origins: map[string]settingOrigin{}}
 	c.Completed().check(ps)
 	return ps.err()
 }
 
-// check finds values out of bounds, and settings that contradict each other.
+// check reports out-of-range values and settings that contradict each other.
 func (c *Config) check(ps *errorCollector) {
 	checkBounds(ps, "", reflect.ValueOf(c).Elem())
 	names := c.ListenerNames()
 	for _, name := range names {
 		l := c.Listeners[name]
 		key := "listeners." + name
-		if reason := badName("a listener", name); reason != "" {
-			ps.with(key, reason)
+		if reason := nameProblem("a listener", name); reason != "" {
+			ps.add(key, reason)
 		}
 		checkBounds(ps, key, reflect.ValueOf(l))
 		l.check(ps, key)
+		if l.Login == "certificate" && (l.TLS.ClientAuth == ClientAuthNone || c.Access.CertificateUser == "none") {
+			ps.add(key+".login", "certificate authentication is not fully configured; set both access.certificate_user and this listener's tls.client_auth")
+		}
 	}
 	c.checkAddresses(ps, names)
 	c.checkQuotas(ps)
@@ -40,20 +43,20 @@ func (c *Config) check(ps *errorCollector) {
 	c.History.check(ps)
 	c.Cluster.check(ps)
 	if len(names) == 0 {
-		ps.with("listeners", "there is none: clients could not connect")
+		ps.add("listeners", "no listener is configured; add at least one so that clients can connect")
 	}
 	if c.Node.Name == "" {
-		ps.with("node.name", "no value, and the host has no name either")
+		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}
 	if s := &c.Storage; s.ResumeFree > 0 && s.ResumeFree < s.MinFree {
-		ps.with("storage.resume_free", fmt.Sprintf("%s is less than min_free, %s", s.ResumeFree, s.MinFree))
+		ps.add("storage.resume_free", fmt.Sprintf("%s must not be less than min_free (%s)", s.ResumeFree, s.MinFree))
 	}
 	if c.Node.DataDir == "" {
-		ps.with("node.data_dir", "no value: a folder is wanted")
+		ps.add("node.data_dir", "missing value; set the path of the data directory")
 	}
 	c.Admin.check(ps)
 	if e := c.Telemetry.Endpoint; e != "" && !isURL(e) {
-		ps.with("telemetry.endpoint", fmt.Sprintf("%q is no address such as http://collector:4318", e))
+		ps.add("telemetry.endpoint", fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as http://collector:4318", e))
 	}
 }
 
@@ -62,52 +65,55 @@ func isURL(text string) bool {
 	return err == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http")
 }
 
-// check finds entries of topics that would bound nothing.
+// check validates the entries of history.topics. Each needs a filter and a limit that has an
+// effect.
 func (h *PublishHistory) check(ps *errorCollector) {
 	for _, name := range entryNames(reflect.ValueOf(h.Topics)) {
 		t, key := h.Topics[name], "history.topics."+name
 		checkBounds(ps, key, reflect.ValueOf(t))
 		if len(t.Filters) == 0 {
-			ps.with(key+".filters", "no value: filters of topics are wanted, such as [cameras/#]")
+			ps.add(key+".filters", "missing value; list one or more topic filters, such as [cameras/#]")
 		}
 		if t.MaxAge == 0 && t.MaxBytes == 0 {
-			ps.with(key, "it bounds nothing: give it max_age or max_bytes")
+			ps.add(key, "the entry sets no limit; set max_age or max_bytes")
 		}
 		if t.MaxAge > h.MaxAge {
-			ps.with(key+".max_age", "it is more than history.max_age: raise that, and give the other topics less")
+			ps.add(key+".max_age", "must not exceed history.max_age; lower this value or raise history.max_age")
 		}
 	}
 }
 
-// checkQuotas finds values out of bounds, and quotas that nobody would have.
+// checkQuotas reports invalid names, out-of-range values and quotas that could never apply to a
+// client.
 func (c *Config) checkQuotas(ps *errorCollector) {
 	general := ""
 	for _, name := range entryNames(reflect.ValueOf(c.Quotas)) {
 		q, key := c.Quotas[name], "quotas."+name
-		if reason := badName("a quota", name); reason != "" {
-			ps.with(key, reason)
+		if reason := nameProblem("a quota", name); reason != "" {
+			ps.add(key, reason)
 		}
 		checkBounds(ps, key, reflect.ValueOf(q))
 		for _, l := range q.Listeners {
 			if _, ok := c.Listeners[l]; !ok && !strings.Contains(l, "*") {
-				ps.with(key+".listeners", fmt.Sprintf("there is no listener %s", l))
+				ps.add(key+".listeners", fmt.Sprintf("listener %s is not configured", l))
 			}
 		}
-		if q.General() {
+		if q.IsDefault() {
 			if general != "" {
-				ps.with(key, fmt.Sprintf("it names nobody, as quotas.%s does: one alone can be for whom no other is", general))
+				ps.add(key, fmt.Sprintf("only one quota can be the default, and quotas.%s is already the default; restrict one of the two with users, groups, clients, listeners or anonymous", general))
 			}
 			general = name
 		}
 	}
 }
 
-// General tells whether a quota names nobody, so that it is for whom no other is.
-func (q *Quota) General() bool {
+// IsDefault reports whether the quota has no selectors. The default quota applies to clients that
+// match no other quota.
+func (q *Quota) IsDefault() bool {
 	return len(q.Users)+len(q.Groups)+len(q.Clients)+len(q.Listeners) == 0 && !q.Anonymous
 }
 
-// ListenerNames returns the names of the listeners in a stable order.
+// ListenerNames returns the names of the listeners, sorted.
 func (c *Config) ListenerNames() []string {
 	names := make([]string, 0, len(c.Listeners))
 	for name := range c.Listeners {
@@ -121,60 +127,61 @@ func checkBounds(ps *errorCollector, path string, section reflect.Value) {
 	for _, f := range fields(section) {
 		switch f.value.Kind() {
 		case reflect.Struct:
-			checkBounds(ps, join(path, f.key), f.value)
+			checkBounds(ps, joinKey(path, f.key), f.value)
 		case reflect.Map:
 		default:
-			if reason := f.outOfBounds(); reason != "" {
-				ps.with(join(path, f.key), reason)
+			if reason := f.rangeProblem(); reason != "" {
+				ps.add(joinKey(path, f.key), reason)
 			}
 		}
 	}
 }
 
-// check finds settings that do not fit the listener's type.
+// check reports settings that are invalid for the listener's type.
 func (l *Listener) check(ps *errorCollector, key string) {
 	switch l.Type {
 	case TypeMQTT, TypeMQTTS, TypeWS, TypeWSS:
-		if reason := badAddress(l.Address); reason != "" {
-			ps.with(key+".address", reason)
+		if reason := addressProblem(l.Address); reason != "" {
+			ps.add(key+".address", reason)
 		}
 	case TypeUnix:
 		if l.Address == "" {
-			ps.with(key+".address", "no value: the path of the socket is wanted")
+			ps.add(key+".address", "missing value; set the path of the Unix socket")
 		}
 		if l.ProxyProtocol {
-			ps.with(key+".proxy_protocol", "not for a unix socket")
+			ps.add(key+".proxy_protocol", "not supported on a Unix socket")
 		}
 	default:
-		return // the type itself was reported
+		return // checkBounds has already reported the invalid type
 	}
 	if !l.Type.WebSocket() && l.Path != "" {
-		ps.with(key+".path", fmt.Sprintf("only for ws and wss, not for %s", l.Type))
+		ps.add(key+".path", fmt.Sprintf("applies only to ws and wss listeners, not to %s", l.Type))
 	}
 	if l.Type.WebSocket() && (l.Path == "" || l.Path[0] != '/') {
-		ps.with(key+".path", fmt.Sprintf("%q does not begin with /", l.Path))
+		ps.add(key+".path", fmt.Sprintf("%q must begin with /", l.Path))
 	}
 	if !l.Type.WebSocket() && len(l.AllowedOrigins) > 0 {
-		ps.with(key+".allowed_origins", fmt.Sprintf("only for ws and wss, not for %s", l.Type))
+		ps.add(key+".allowed_origins", fmt.Sprintf("applies only to ws and wss listeners, not to %s", l.Type))
 	}
 	if !l.Type.WebSocket() && len(l.ForwardedBy) > 0 {
-		ps.with(key+".forwarded_by", fmt.Sprintf("only for ws and wss, not for %s", l.Type))
+		ps.add(key+".forwarded_by", fmt.Sprintf("applies only to ws and wss listeners, not to %s", l.Type))
 	}
-	if _, err := Networks(l.ForwardedBy); err != nil {
-		ps.with(key+".forwarded_by", err.Error())
+	if _, err := ParseNetworks(l.ForwardedBy); err != nil {
+		ps.add(key+".forwarded_by", err.Error())
 	}
 	l.checkTLS(ps, key+".tls")
 }
 
-// Networks reads addresses, and those of networks.
-func Networks(list []string) (all []netip.Prefix, err error) {
+// ParseNetworks parses a list of IP addresses and CIDR networks. A single address becomes a prefix
+// of full length.
+func ParseNetworks(list []string) (all []netip.Prefix, err error) {
 	for _, text := range list {
 		p, err := netip.ParsePrefix(text)
 		if a, failed := netip.ParseAddr(text); failed == nil {
 			p, err = a.Prefix(a.BitLen())
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%q is no address like 10.0.0.7 and no network like 10.0.0.0/8", text)
+			return nil, fmt.Errorf("%q is not an IP address (such as 10.0.0.7) or a CIDR network (such as 10.0.0.0/8)", text)
 		}
 		all = append(all, p.Masked())
 	}
@@ -184,76 +191,80 @@ func Networks(list []string) (all []netip.Prefix, err error) {
 func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	t := l.TLS
 	if !l.Type.Secure() {
-		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize {
-			ps.with(key, fmt.Sprintf("only for mqtts and wss, not for %s", l.Type))
+		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize || t.TicketKeys == "memory" {
+			ps.add(key, fmt.Sprintf("applies only to mqtts and wss listeners, not to %s", l.Type))
 		}
 		return
 	}
 	if t.Cert == "" {
-		ps.with(key+".cert", "no value: a listener over TLS needs a certificate")
+		ps.add(key+".cert", "missing value; a TLS listener needs a certificate file")
 	}
 	if t.Key == "" {
-		ps.with(key+".key", "no value: a listener over TLS needs a private key")
+		ps.add(key+".key", "missing value; a TLS listener needs a private key file")
 	}
 	if t.ClientAuth != ClientAuthNone && t.ClientCA == "" {
-		ps.with(key+".client_ca", fmt.Sprintf("no value: client_auth %s needs authorities to check against", t.ClientAuth))
+		ps.add(key+".client_ca", fmt.Sprintf("missing value; client_auth: %s needs a CA file to verify client certificates", t.ClientAuth))
 	}
 	if t.ClientAuth == ClientAuthNone && t.ClientCA != "" {
-		ps.with(key+".client_auth", "none, so client_ca would not be used: accepted with it is optional or require")
+		ps.add(key+".client_auth", "client_ca has no effect while client_auth is none; set client_auth to optional or require")
 	}
 }
 
-// check finds what is wrong with where the node is looked after.
+// check validates the admin listener's address, TLS and OIDC settings.
 func (a *Admin) check(ps *errorCollector) {
 	if a.Address != "" {
-		if reason := badAddress(a.Address); reason != "" {
-			ps.with("admin.address", reason)
+		if reason := addressProblem(a.Address); reason != "" {
+			ps.add("admin.address", reason)
 		}
 	}
 	if (a.TLS.Cert == "") != (a.TLS.Key == "") {
-		ps.with("admin.tls", "cert and key are wanted, both or none")
+		ps.add("admin.tls", "cert and key must be set together")
 	}
 	o := &a.OIDC
 	if o.Issuer == "" {
 		return
 	}
 	if o.ClientID == "" {
-		ps.with("admin.oidc.client_id", "no value: the provider has to know who asks")
+		ps.add("admin.oidc.client_id", "missing value; set the client ID that is registered with the OIDC provider")
 	}
 	for key, text := range map[string]string{"issuer": o.Issuer, "url": o.URL} {
 		if !isURL(text) {
-			ps.with("admin.oidc."+key, fmt.Sprintf("%q is no address such as https://mqtt.example.com:18083", text))
+			ps.add("admin.oidc."+key, fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as https://mqtt.example.com:18083", text))
 		}
 	}
 }
 
-// check finds what is missing for a node that talks to others.
+// check validates the cluster addresses, and requires TLS unless the node listens on loopback.
 func (c *Cluster) check(ps *errorCollector) {
 	t := &c.TLS
 	if c.Address == "" {
-		if len(c.Join) > 0 || c.Advertise != "" || *t != (ClusterTLS{}) || c.Token != "" {
-			ps.with("cluster.address", "no value: other nodes could not connect")
+		if len(c.Join) > 0 || c.Advertise != "" || *t != (ClusterTLS{}) || c.Token != "" || c.ReplicationFactor != 0 {
+			ps.add("cluster.address", "missing value; clustering requires an address that other nodes can connect to")
 		}
 		return
 	}
+	if n := c.ReplicationFactor; n == 1 || n > 0 && n%2 == 0 {
+		ps.add("cluster.replication_factor", fmt.Sprintf("%d is not supported; use 3, 5 or 7, which tolerate one, two or three node failures", n))
+	}
 	for _, a := range append([]string{c.Address}, c.Join...) {
-		if reason := badAddress(a); reason != "" {
-			ps.with("cluster", reason)
+		if reason := addressProblem(a); reason != "" {
+			ps.add("cluster", reason)
 		}
 	}
-	if reason := badAddress(c.Advertise); c.Advertise != "" && reason != "" {
-		ps.with("cluster.advertise", reason)
+	if reason := addressProblem(c.Advertise); c.Advertise != "" && reason != "" {
+		ps.add("cluster.advertise", reason)
 	}
 	switch host, _, _ := net.SplitHostPort(c.Address); {
 	case t.Cert != "" && t.Key != "" && t.CA != "":
 	case *t != (ClusterTLS{}):
-		ps.with("cluster.tls", "cert, key and ca are wanted, all three")
+		ps.add("cluster.tls", "cert, key and ca must be set together")
 	case host != "localhost" && !net.ParseIP(host).IsLoopback():
-		ps.with("cluster.tls", fmt.Sprintf("no certificates, which %s needs: millrace cluster init makes them", c.Address))
+		ps.add("cluster.tls", fmt.Sprintf("TLS certificates are required because %s is not a loopback address; create them with `millrace cluster init`", c.Address))
 	}
 }
 
-// checkAddresses finds two uses of one address.
+// checkAddresses reports each listener whose address conflicts with that of another listener, the
+// admin listener or the cluster listener.
 func (c *Config) checkAddresses(ps *errorCollector, names []string) {
 	type use struct{ by, address string }
 	var taken []use
@@ -265,28 +276,28 @@ func (c *Config) checkAddresses(ps *errorCollector, names []string) {
 	}
 	for _, name := range names {
 		l := c.Listeners[name]
-		at := slices.IndexFunc(taken, func(u use) bool { return overlap(u.address, l.Address) })
+		at := slices.IndexFunc(taken, func(u use) bool { return addressesOverlap(u.address, l.Address) })
 		if at < 0 {
 			taken = append(taken, use{"listeners." + name, l.Address})
 			continue
 		}
-		text := fmt.Sprintf("%s is the address of %s too", l.Address, taken[at].by)
+		text := fmt.Sprintf("%s is already used by %s", l.Address, taken[at].by)
 		if other := taken[at].address; other != l.Address {
-			text = fmt.Sprintf("%s is taken by %s, which has %s", l.Address, taken[at].by, other)
+			text = fmt.Sprintf("%s conflicts with %s, which listens on %s", l.Address, taken[at].by, other)
 		}
-		ps.with("listeners."+name+".address", text)
+		ps.add("listeners."+name+".address", text)
 	}
 }
 
-// overlap tells whether two listeners cannot have these addresses at the same time. Without a host,
-// or with ::, one has every address of the machine, with 0.0.0.0 those of IPv4.
-func overlap(a, b string) bool {
+// addressesOverlap reports whether two listeners cannot bind a and b at the same time. An empty
+// host or :: covers every local address, and 0.0.0.0 covers every local IPv4 address.
+func addressesOverlap(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)
-	if errA != nil || errB != nil { // paths of unix sockets
+	if errA != nil || errB != nil { // Unix socket paths
 		return errA != nil && errB != nil && a != "" && filepath.Clean(a) == filepath.Clean(b)
 	}
-	if portA != portB || portA == "0" { // 0: any free port
+	if portA != portB || portA == "0" { // port 0 selects any free port
 		return false
 	}
 	covers := func(a, b string) bool {
@@ -295,8 +306,9 @@ func overlap(a, b string) bool {
 	return strings.EqualFold(hostA, hostB) || covers(hostA, hostB) || covers(hostB, hostA)
 }
 
-// badAddress says why s is not HOST:PORT, or nothing. Names are not looked up here.
-func badAddress(s string) string {
+// addressProblem returns the reason why s is not a valid HOST:PORT, or "" if it is valid. It does
+// not resolve host names.
+func addressProblem(s string) string {
 	_, port, err := net.SplitHostPort(s)
 	if err == nil {
 		var n uint64
@@ -304,5 +316,5 @@ func badAddress(s string) string {
 			return ""
 		}
 	}
-	return fmt.Sprintf("%q is no address: write HOST:PORT, like 127.0.0.1:1883, [::1]:1883 or :1883 for every address", s)
+	return fmt.Sprintf("%q is not a valid address; use HOST:PORT, such as 127.0.0.1:1883, [::1]:1883, or :1883 for all interfaces", s)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 //go:generate go test -run ^TestReferenceIsCurrent$ -update
-var update = flag.Bool("update", false, "write the generated pages again")
+var update = flag.Bool("update", false, "regenerate docs/configuration.md")
 
 // file writes text to a file called millrace.yaml and returns its path.
 func file(t *testing.T, text string) string {
@@ -38,7 +38,7 @@ func TestDefaultsAreValid(t *testing.T) {
 	}
 }
 
-func TestLayers(t *testing.T) {
+func TestFlagsOverrideEnvironmentAndFile(t *testing.T) {
 	c, err := Load(Source{
 		File: file(t, "limits:\n  max_inflight: 10\n  receive_maximum: 20\n  max_queued_bytes: 2GiB\n  connect_timeout: 3s\n"),
 		Env:  []string{"MILLRACE_LIMITS__RECEIVE_MAXIMUM=30", "MILLRACE_LIMITS__MAX_SESSION_EXPIRY=1d12h", "MILLRACE_PORT=tcp://x"},
@@ -70,7 +70,7 @@ func TestLayers(t *testing.T) {
 	}
 }
 
-func TestListenersOfTheFileReplaceTheDefault(t *testing.T) {
+func TestFileListenersReplaceDefault(t *testing.T) {
 	path := file(t, "listeners:\n  here: {type: unix, address: /run/m.sock}\n  there: off\n")
 	c, err := Load(Source{File: path, Env: []string{"MILLRACE_LISTENERS__WEB__TYPE=ws"}})
 	if err != nil {
@@ -114,85 +114,87 @@ func TestSecretFromFile(t *testing.T) {
 	}
 }
 
-// Each wrong input, and how its error must read.
-func TestRefusals(t *testing.T) {
+// Each invalid input produces exactly one error, with the expected location and text.
+func TestLoadRejectsInvalidSettings(t *testing.T) {
 	for _, c := range []struct{ name, yaml, env, flag, want string }{
 		{"unknown key", "limits:\n  max_packt_size: 1MiB\n", "", "",
-			"millrace.yaml:2: limits.max_packt_size: no such setting; nearest: max_packet_size"},
+			"millrace.yaml:2: limits.max_packt_size: unknown setting; closest match: max_packet_size"},
 		{"history beyond its age", "history:\n  topics:\n    a:\n      filters: [a]\n      max_age: 2d\n", "", "",
-			"millrace.yaml:5: history.topics.a.max_age: it is more than history.max_age: raise that, and give the other topics less"},
-		{"unknown section", "limitz: {}\n", "", "", "millrace.yaml:1: limitz: no such setting; nearest: limits"},
+			"millrace.yaml:5: history.topics.a.max_age: must not exceed history.max_age; lower this value or raise history.max_age"},
+		{"unknown section", "limitz: {}\n", "", "", "millrace.yaml:1: limitz: unknown setting; closest match: limits"},
 		{"key of another section", "max_packet_size: 1MiB\n", "", "",
-			"millrace.yaml:1: max_packet_size: no such setting; nearest: limits.max_packet_size"},
-		{"nothing near", "log:\n  zzzzzzzzzz: 1\n", "", "", "millrace.yaml:2: log.zzzzzzzzzz: no such setting; known here: level, format"},
+			"millrace.yaml:1: max_packet_size: unknown setting; closest match: limits.max_packet_size"},
+		{"key of another quota scope", "quotas: {a: {client: {max_connections: 1}}}\n", "", "",
+			"quotas.a.client.max_connections: unknown setting in this scope; move it to quotas.a.user or quotas.a.together"},
+		{"nothing near", "log:\n  zzzzzzzzzz: 1\n", "", "", "millrace.yaml:2: log.zzzzzzzzzz: unknown setting; valid keys in this section: level, format"},
 		{"listener key", "listeners:\n  a:\n    type: mqtt\n    adress: :1\n", "", "",
-			"millrace.yaml:4: listeners.a.adress: no such setting; nearest: address"},
+			"millrace.yaml:4: listeners.a.adress: unknown setting; closest match: address"},
 		{"wrong type", "limits:\n  receive_maximum: many\n", "", "",
-			`millrace.yaml:2: limits.receive_maximum: "many" is no whole number (accepted is 1 to 65535)`},
+			`millrace.yaml:2: limits.receive_maximum: "many" is not an integer (accepted: 1 to 65535)`},
 		{"quoted number", "limits:\n  receive_maximum: \"5\"\n", "", "",
-			`millrace.yaml:2: limits.receive_maximum: wrong type, "5" is text: accepted is 1 to 65535`},
+			`millrace.yaml:2: limits.receive_maximum: wrong type: "5" is a quoted string; remove the quotes (accepted: 1 to 65535)`},
 		{"list for a number", "limits:\n  receive_maximum: [1]\n", "", "",
-			"millrace.yaml:2: limits.receive_maximum: wrong type: accepted is 1 to 65535"},
+			"millrace.yaml:2: limits.receive_maximum: wrong type; accepted: 1 to 65535"},
 		{"text for a list", "listeners:\n  w: {type: ws, allowed_origins: x}\n", "", "",
-			"millrace.yaml:2: listeners.w.allowed_origins: wrong type: accepted is list of text"},
+			"millrace.yaml:2: listeners.w.allowed_origins: wrong type; accepted: list of strings"},
 		{"section for a list item", "listeners:\n  w: {type: ws, allowed_origins: [{a: b}]}\n", "", "",
-			"millrace.yaml:2: listeners.w.allowed_origins: wrong type: a list of text is wanted"},
-		{"scalar for a section", "limits: 5\n", "", "", "millrace.yaml:1: limits: this is a section: write its settings below it"},
-		{"no value", "limits:\n  max_inflight:\n", "", "", "millrace.yaml:2: limits.max_inflight: no value: accepted is 1 to 65535"},
-		{"yes is no bool", "sys:\n  enabled: yes\n", "", "", `millrace.yaml:2: sys.enabled: "yes" is neither true nor false`},
+			"millrace.yaml:2: listeners.w.allowed_origins: wrong type; every list item must be a string"},
+		{"scalar for a section", "limits: 5\n", "", "", "millrace.yaml:1: limits: expected a section of key: value settings"},
+		{"no value", "limits:\n  max_inflight:\n", "", "", "millrace.yaml:2: limits.max_inflight: missing value; accepted: 1 to 65535"},
+		{"yes is no bool", "sys:\n  enabled: yes\n", "", "", `millrace.yaml:2: sys.enabled: "yes" is not true or false`},
 		{"out of range", "log: {level: info}\nlimits:\n  receive_maximum: 70000\n", "", "",
-			"millrace.yaml:3: limits.receive_maximum: 70000 is out of range: accepted is 1 to 65535"},
+			"millrace.yaml:3: limits.receive_maximum: 70000 is out of range (accepted: 1 to 65535)"},
 		{"size out of range", "limits:\n  max_packet_size: 1GiB\n", "", "",
-			"millrace.yaml:2: limits.max_packet_size: 1GiB is out of range: accepted is 128 to 256MiB"},
-		{"size overflow", "limits:\n  max_packet_size: 9999999999TiB\n", "", "", `"9999999999TiB" is no size`},
-		{"duration without unit", "limits:\n  connect_timeout: 10\n", "", "", `"10" is no duration: write a number and a unit`},
-		{"negative duration", "limits:\n  connect_timeout: -1s\n", "", "", `"-1s" is no duration`},
-		{"duration out of range", "limits:\n  connect_timeout: 1h\n", "", "", "1h is out of range: accepted is 100ms to 10m"},
-		{"unknown word", "log:\n  format: jsn\n", "", "", `millrace.yaml:2: log.format: "jsn" is not accepted, only text, json; nearest: json`},
-		{"twice", "log:\n  level: info\n  level: warn\n", "", "", "millrace.yaml:3: log.level: set before, in line 2"},
-		{"no YAML", "log:\n  - [\n", "", "", "millrace.yaml:2: not YAML: "},
-		{"two documents", "log: {}\n---\nlog: {}\n", "", "", "a second document: one file holds one"},
+			"millrace.yaml:2: limits.max_packet_size: 1GiB is out of range (accepted: 128 to 256MiB)"},
+		{"size overflow", "limits:\n  max_packet_size: 9999999999TiB\n", "", "", `"9999999999TiB" is not a valid size`},
+		{"duration without unit", "limits:\n  connect_timeout: 10\n", "", "", `"10" is not a valid duration; use a number with a unit`},
+		{"negative duration", "limits:\n  connect_timeout: -1s\n", "", "", `"-1s" is not a valid duration`},
+		{"duration out of range", "limits:\n  connect_timeout: 1h\n", "", "", "1h is out of range (accepted: 100ms to 10m)"},
+		{"unknown word", "log:\n  format: jsn\n", "", "", `millrace.yaml:2: log.format: "jsn" is not valid (accepted: text, json); closest match: json`},
+		{"twice", "log:\n  level: info\n  level: warn\n", "", "", "millrace.yaml:3: log.level: duplicate key; first set on line 2"},
+		{"no YAML", "log:\n  - [\n", "", "", "millrace.yaml:2: invalid YAML: "},
+		{"two documents", "log: {}\n---\nlog: {}\n", "", "", "found a second YAML document; the file must contain only one"},
 		{"listener without type", "listeners:\n  a: {address: ':1'}\n", "", "",
-			`millrace.yaml:2: listeners.a.type: "" is not accepted, only mqtt, mqtts, ws, wss, unix`},
+			`millrace.yaml:2: listeners.a.type: "" is not valid (accepted: mqtt, mqtts, ws, wss, unix)`},
 		{"TLS without certificate", "listeners:\n  a: {type: mqtts, tls: {key: k}}\n", "", "",
-			"millrace.yaml:2: listeners.a.tls.cert: no value: a listener over TLS needs a certificate"},
+			"millrace.yaml:2: listeners.a.tls.cert: missing value; a TLS listener needs a certificate"},
 		{"certificate without TLS", "listeners:\n  a:\n    type: mqtt\n    tls: {cert: c}\n", "", "",
-			"millrace.yaml:4: listeners.a.tls: only for mqtts and wss, not for mqtt"},
+			"millrace.yaml:4: listeners.a.tls: applies only to mqtts and wss listeners, not to mqtt"},
 		{"client_auth without authorities", "listeners:\n  a:\n    type: wss\n    tls: {cert: c, key: k, client_auth: require}\n", "", "",
-			"millrace.yaml:4: listeners.a.tls.client_ca: no value"},
+			"millrace.yaml:4: listeners.a.tls.client_ca: missing value"},
 		{"authorities that nobody uses", "listeners:\n  a:\n    type: wss\n    tls: {cert: c, key: k, client_ca: x}\n", "", "",
-			"listeners.a.tls.client_auth: none, so client_ca would not be used"},
-		{"path without WebSocket", "listeners:\n  a: {type: mqtt, path: /x}\n", "", "", "listeners.a.path: only for ws and wss"},
-		{"relative path", "listeners:\n  a: {type: ws, path: x}\n", "", "", `listeners.a.path: "x" does not begin with /`},
-		{"origins without WebSocket", "listeners:\n  a: {type: mqtt, allowed_origins: [x]}\n", "", "", "listeners.a.allowed_origins: only for"},
-		{"unix without a path", "listeners:\n  a: {type: unix}\n", "", "", "listeners.a.address: no value: the path of the socket"},
-		{"bad address", "listeners:\n  a: {type: mqtt, address: '1883'}\n", "", "", `listeners.a.address: "1883" is no address`},
-		{"bad port", "listeners:\n  a: {type: mqtt, address: ':70000'}\n", "", "", `listeners.a.address: ":70000" is no address`},
+			"listeners.a.tls.client_auth: client_ca has no effect while client_auth is none"},
+		{"path without WebSocket", "listeners:\n  a: {type: mqtt, path: /x}\n", "", "", "listeners.a.path: applies only to ws and wss"},
+		{"relative path", "listeners:\n  a: {type: ws, path: x}\n", "", "", `listeners.a.path: "x" must begin with /`},
+		{"origins without WebSocket", "listeners:\n  a: {type: mqtt, allowed_origins: [x]}\n", "", "", "listeners.a.allowed_origins: applies only to"},
+		{"unix without a path", "listeners:\n  a: {type: unix}\n", "", "", "listeners.a.address: missing value; set the path of the Unix socket"},
+		{"bad address", "listeners:\n  a: {type: mqtt, address: '1883'}\n", "", "", `listeners.a.address: "1883" is not a valid address`},
+		{"bad port", "listeners:\n  a: {type: mqtt, address: ':70000'}\n", "", "", `listeners.a.address: ":70000" is not a valid address`},
 		{"one address twice", "listeners:\n  a: {type: mqtt}\n  b: {type: ws, address: ':1883'}\n", "", "",
-			"millrace.yaml:3: listeners.b.address: :1883 is the address of listeners.a too"},
-		{"address of admin", "listeners:\n  a: {type: mqtt, address: '127.0.0.1:18083'}\n", "", "", "is the address of admin too"},
+			"millrace.yaml:3: listeners.b.address: :1883 is already used by listeners.a"},
+		{"address of admin", "listeners:\n  a: {type: mqtt, address: '127.0.0.1:18083'}\n", "", "", "is already used by admin"},
 		{"every address and one", "listeners:\n  a: {type: mqtt}\n  b: {type: ws, address: '127.0.0.1:1883'}\n", "", "",
-			"millrace.yaml:3: listeners.b.address: 127.0.0.1:1883 is taken by listeners.a, which has :1883"},
+			"millrace.yaml:3: listeners.b.address: 127.0.0.1:1883 conflicts with listeners.a, which listens on :1883"},
 		{"one and every IPv4 address", "listeners:\n  a: {type: mqtt, address: 'localhost:1'}\n  b: {type: ws, address: '0.0.0.0:1'}\n", "", "",
-			"listeners.b.address: 0.0.0.0:1 is taken by listeners.a, which has localhost:1"},
+			"listeners.b.address: 0.0.0.0:1 conflicts with listeners.a, which listens on localhost:1"},
 		{"one socket twice", "listeners:\n  a: {type: unix, address: /run/s}\n  b: {type: unix, address: /run//s}\n", "", "",
-			"listeners.b.address: /run//s is taken by listeners.a"},
-		{"bad listener name", "listeners:\n  b: {type: mqtt}\n  'A b': {type: mqtt}\n", "", "", "a listener's name is 1 to 64 of a-z 0-9 _ -"},
-		{"no listener", "listeners: {}\n", "", "", "listeners: there is none"},
+			"listeners.b.address: /run//s conflicts with listeners.a"},
+		{"bad listener name", "listeners:\n  b: {type: mqtt}\n  'A b': {type: mqtt}\n", "", "", "a listener name must be 1 to 64 characters from a-z 0-9 _ -"},
+		{"no listener", "listeners: {}\n", "", "", "listeners: no listener is configured"},
 		{"unknown variable", "", "MILLRACE_LIMITS__MAX_INFLIGH=1", "",
-			"MILLRACE_LIMITS__MAX_INFLIGH: limits.max_infligh: no such setting; nearest: max_inflight"},
+			"MILLRACE_LIMITS__MAX_INFLIGH: limits.max_infligh: unknown setting; closest match: max_inflight"},
 		{"variable out of range", "", "MILLRACE_LIMITS__MAX_INFLIGHT=0", "",
 			"MILLRACE_LIMITS__MAX_INFLIGHT: limits.max_inflight: 0 is out of range"},
 		{"variable of a section", "", "MILLRACE_LISTENERS__MQTT=x", "", "MILLRACE_LISTENERS__MQTT: listeners.mqtt: this is a section"},
 		{"one underscore", "", "MILLRACE_LIMITS_MAX_PACKET_SIZE=1MiB", "",
-			"MILLRACE_LIMITS_MAX_PACKET_SIZE: no such setting; nearest: MILLRACE_LIMITS__MAX_PACKET_SIZE, with two underscores for each dot of limits.max_packet_size"},
-		{"one underscore and misspelt", "", "MILLRACE_LIMIT_MAX_PACKETSIZE=1MiB", "", "nearest: MILLRACE_LIMITS__MAX_PACKET_SIZE,"},
-		{"no section", "", "MILLRACE_DATA_DIR=x", "", "MILLRACE_DATA_DIR: no such setting; nearest: MILLRACE_NODE__DATA_DIR,"},
-		{"one underscore, listener", "", "MILLRACE_LISTENERS_TLS_ADDRESS=:1", "", "nearest: MILLRACE_LISTENERS__TLS__ADDRESS,"},
-		{"one underscore, certificate", "", "MILLRACE_LISTENERS_MY_WSS_TLS_CERT=x", "", "nearest: MILLRACE_LISTENERS__MY_WSS__TLS__CERT,"},
-		{"unknown flag key", "", "", "limits.max_inflihgt=1", "--set: limits.max_inflihgt: no such setting; nearest: max_inflight"},
-		{"flag of a listener", "", "", "listeners.mqtt.adress=:1", "--set: listeners.mqtt.adress: no such setting; nearest: address"},
-		{"flag too deep", "", "", "limits.max_inflight.x=1", "no such setting"},
+			"MILLRACE_LIMITS_MAX_PACKET_SIZE: unknown setting; closest match: MILLRACE_LIMITS__MAX_PACKET_SIZE, with two underscores for each dot in limits.max_packet_size"},
+		{"one underscore and misspelt", "", "MILLRACE_LIMIT_MAX_PACKETSIZE=1MiB", "", "closest match: MILLRACE_LIMITS__MAX_PACKET_SIZE,"},
+		{"no section", "", "MILLRACE_DATA_DIR=x", "", "MILLRACE_DATA_DIR: unknown setting; closest match: MILLRACE_NODE__DATA_DIR,"},
+		{"one underscore, listener", "", "MILLRACE_LISTENERS_TLS_ADDRESS=:1", "", "closest match: MILLRACE_LISTENERS__TLS__ADDRESS,"},
+		{"one underscore, certificate", "", "MILLRACE_LISTENERS_MY_WSS_TLS_CERT=x", "", "closest match: MILLRACE_LISTENERS__MY_WSS__TLS__CERT,"},
+		{"unknown flag key", "", "", "limits.max_inflihgt=1", "--set: limits.max_inflihgt: unknown setting; closest match: max_inflight"},
+		{"flag of a listener", "", "", "listeners.mqtt.adress=:1", "--set: listeners.mqtt.adress: unknown setting; closest match: address"},
+		{"flag too deep", "", "", "limits.max_inflight.x=1", "unknown setting"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			src := Source{File: file(t, c.yaml)}
@@ -216,13 +218,13 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// Variables of others that begin with MILLRACE_ keep no node from starting.
-func TestForeignVariables(t *testing.T) {
+// MILLRACE_ variables that are not settings do not prevent a node from starting.
+func TestUnrelatedVariablesAreIgnored(t *testing.T) {
 	_, err := Load(Source{Env: []string{
-		// of the commands
+		// read by the CLI commands
 		"MILLRACE_CONFIG=x", "MILLRACE_BROKER=x", "MILLRACE_PASSWORD=x", "MILLRACE_ADMIN_URL=x", "MILLRACE_ADMIN_TOKEN=x",
 		"MILLRACE_SERVICE_HOST=10.0.0.1", "MILLRACE_SERVICE_PORT=1883", "MILLRACE_SERVICE_PORT_MQTT=1883", "MILLRACE_PORT=tcp://10.0.0.1:1883",
-		// of Kubernetes
+		// injected by Kubernetes
 		"MILLRACE_PORT_1883_TCP=tcp://10.0.0.1:1883", "MILLRACE_PORT_1883_TCP_PROTO=tcp", "MILLRACE_ADMIN_PORT_18083_TCP_ADDR=10.0.0.1",
 		"MILLRACE_VERSION=1", "MILLRACE_HOME=/opt", "MILLRACE_IMAGE_TAG=x", "MILLRACE=1", "MILLRACE_=1",
 	}})
@@ -231,8 +233,8 @@ func TestForeignVariables(t *testing.T) {
 	}
 }
 
-// A running node takes what the tag says, and names the rest, again and again until it is started
-// anew.
+// A reload applies the settings that have the reload tag. Every reload reports the remaining
+// changes as requiring a restart.
 func TestReloaded(t *testing.T) {
 	load := func(text string) *Config {
 		c, err := Load(Source{File: file(t, text)})
@@ -273,8 +275,8 @@ func TestAllErrorsAtOnceInOrder(t *testing.T) {
 	}
 }
 
-// A program may leave out what follows from the rest.
-func TestValidateCompletes(t *testing.T) {
+// Validate accepts a configuration whose derived settings are empty, and does not modify it.
+func TestValidateAcceptsEmptyDerivedSettings(t *testing.T) {
 	c := Default()
 	c.Listeners = map[string]Listener{"w": {Type: TypeWS}}
 	if err := c.Validate(); err != nil {
@@ -292,8 +294,8 @@ func TestValidateCompletes(t *testing.T) {
 	}
 }
 
-// What is printed reads back as the same settings, with and without comments.
-func TestPrintIsRead(t *testing.T) {
+// The output of WriteYAML loads as the same settings, with and without comments.
+func TestWriteYAMLRoundTrips(t *testing.T) {
 	c, err := Load(Source{
 		Env: []string{"MILLRACE_NODE__NAME=a: 'b' #c"},
 		Flags: []Flag{
@@ -314,7 +316,7 @@ func TestPrintIsRead(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%v in\n%s", err, out.String())
 		}
-		for name, l := range again.Listeners { // no list and an empty list are the same
+		for name, l := range again.Listeners { // nil and empty lists are equivalent
 			for _, list := range []*[]string{&l.AllowedOrigins, &l.ForwardedBy} {
 				if len(*list) == 0 {
 					*list = nil
@@ -328,12 +330,12 @@ func TestPrintIsRead(t *testing.T) {
 	}
 }
 
-// Every setting has documentation, and bounds that its own default keeps.
+// Every setting has a comment that ends with a period, and every numeric setting has a range.
 func TestEverySettingIsDocumented(t *testing.T) {
 	var walk func(path string, v reflect.Value)
 	walk = func(path string, v reflect.Value) {
 		for _, f := range fields(v) {
-			key := join(path, f.key)
+			key := joinKey(path, f.key)
 			if f.key == "" || !strings.HasSuffix(f.doc, ".") {
 				t.Errorf("%s: documentation %q", key, f.doc)
 			}
@@ -397,14 +399,14 @@ func TestSizesAndDurations(t *testing.T) {
 	}
 }
 
-// No text of a file, however odd, panics or passes with values out of bounds.
+// No file content causes a panic, or is accepted with an out-of-range value.
 func FuzzFile(f *testing.F) {
 	f.Add("limits:\n  max_inflight: 5\nlisteners:\n  a: {type: mqtt}\n")
 	f.Add("a: &a [*a]\nlimits: *a\n")
 	f.Add("listeners: {x: off, y: [1]}\n? [a]\n: b\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		c := Default()
-		ps := &errorCollector{places: map[string]settingOrigin{}}
+		ps := &errorCollector{origins: map[string]settingOrigin{}}
 		decode(c, "f", []byte(text), ps)
 		c.complete()
 		c.check(ps)

@@ -10,17 +10,19 @@ import (
 	"strings"
 )
 
-// A ConnectorRoute is an item of Connector.Out or In: what fits the filter is published at the
-// other side as the topic says.
+// A ConnectorRoute is a parsed item of Connector.Out or Connector.In. Source messages that match
+// Filter are published to Topic at the destination.
 type ConnectorRoute struct {
 	Filter string
-	Topic  string // with the same wildcards in the same order, or one of Kafka's
+	// Destination topic, with the wildcards of Filter in the same order, or a Kafka topic.
+	Topic string
 }
 
-// queuePrefix is what the address of a queue begins with.
+// queuePrefix is the topic prefix of durable queues.
 const queuePrefix = "$queue/"
 
-// Queue is the name of the durable queue whose messages the route is for; "": for ordinary topics.
+// Queue returns the name of the durable queue that the route reads from, or "" if it reads ordinary
+// topics.
 func (r *ConnectorRoute) Queue() string {
 	rest, named := strings.CutPrefix(r.Filter, queuePrefix)
 	if !named {
@@ -30,8 +32,9 @@ func (r *ConnectorRoute) Queue() string {
 	return name
 }
 
-// whole has a route for $queue/NAME be for all that the queue has, whatever stands behind its name.
-func (r *ConnectorRoute) whole() {
+// expandQueueFilter rewrites the filter $queue/NAME to $queue/NAME/#, so that the route matches
+// every message in the queue, whatever topic levels follow the name.
+func (r *ConnectorRoute) expandQueueFilter() {
 	if strings.HasPrefix(r.Filter, queuePrefix) && !strings.Contains(r.Filter[len(queuePrefix):], "/") {
 		if r.Topic == r.Filter {
 			r.Topic += "/#"
@@ -40,23 +43,25 @@ func (r *ConnectorRoute) whole() {
 	}
 }
 
-// Routes reads a Connector.Out.
-func Routes(out []string, kafka bool) ([]ConnectorRoute, error) {
+// ParseOutRoutes parses and validates the items of Connector.Out. kafka specifies whether the
+// destination is Kafka.
+func ParseOutRoutes(out []string, kafka bool) ([]ConnectorRoute, error) {
 	if kafka {
-		return routes(out, (*ConnectorRoute).intoKafka)
+		return parseRoutes(out, (*ConnectorRoute).checkKafkaOut)
 	}
-	return routes(out, (*ConnectorRoute).out)
+	return parseRoutes(out, (*ConnectorRoute).checkOut)
 }
 
-// Sources reads a Connector.In.
-func Sources(in []string, kafka bool) ([]ConnectorRoute, error) {
+// ParseInRoutes parses and validates the items of Connector.In. kafka specifies whether the source
+// is Kafka.
+func ParseInRoutes(in []string, kafka bool) ([]ConnectorRoute, error) {
 	if kafka {
-		return routes(in, (*ConnectorRoute).fromKafka)
+		return parseRoutes(in, (*ConnectorRoute).checkKafkaIn)
 	}
-	return routes(in, (*ConnectorRoute).in)
+	return parseRoutes(in, (*ConnectorRoute).checkIn)
 }
 
-func routes(list []string, check func(*ConnectorRoute) error) (all []ConnectorRoute, err error) {
+func parseRoutes(list []string, check func(*ConnectorRoute) error) (all []ConnectorRoute, err error) {
 	for _, text := range list {
 		filter, name, mapped := strings.Cut(text, "->")
 		r := ConnectorRoute{strings.TrimSpace(filter), strings.TrimSpace(name)}
@@ -71,74 +76,77 @@ func routes(list []string, check func(*ConnectorRoute) error) (all []ConnectorRo
 	return all, nil
 }
 
-func (r *ConnectorRoute) intoKafka() error {
-	r.whole()
+func (r *ConnectorRoute) checkKafkaOut() error {
+	r.expandQueueFilter()
 	if _, err := wildcards(r.Filter); err != nil {
 		return err
 	}
-	if badQueueName(r.Topic) != "" {
-		return errors.New("a topic of Kafka is missing: write FILTER -> TOPIC, of A-Z a-z 0-9 . _ -")
+	if queueNameProblem(r.Topic) != "" {
+		return errors.New("missing or invalid Kafka topic; use FILTER -> KAFKA-TOPIC, with a topic name made of A-Z a-z 0-9 . _ -")
 	}
 	return nil
 }
 
-// fromKafka checks TOPIC -> TOPIC, of which the second one may have %{key} in it.
-func (r *ConnectorRoute) fromKafka() error {
+// checkKafkaIn validates a route of the form KAFKA-TOPIC -> MQTT-TOPIC. The MQTT topic may contain
+// %{key}.
+func (r *ConnectorRoute) checkKafkaIn() error {
 	switch {
-	case badQueueName(r.Filter) != "":
-		return errors.New("a topic of Kafka is missing: write KAFKAS-TOPIC -> TOPIC")
+	case queueNameProblem(r.Filter) != "":
+		return errors.New("missing or invalid Kafka topic; use KAFKA-TOPIC -> MQTT-TOPIC")
 	case strings.ContainsAny(r.Topic, "+#") || r.Topic == "" || r.Topic[0] == '$':
-		return errors.New("write the topic that records are published to; %{key} in it is the key of the record")
+		return errors.New("the destination must be an MQTT topic that has no wildcards and does not begin with $; use %{key} to insert the record key")
 	}
 	return nil
 }
 
-func (r *ConnectorRoute) out() error {
-	r.whole()
-	err := r.between()
+func (r *ConnectorRoute) checkOut() error {
+	r.expandQueueFilter()
+	err := r.checkWildcards()
 	switch {
 	case err != nil && r.Queue() != "" && !strings.ContainsAny(r.Topic, "+#"):
-		err = fmt.Errorf("messages of a queue have levels behind its name: write %s -> %s/#", r.Filter, r.Topic)
+		err = fmt.Errorf("the destination needs a wildcard when the source is a queue; use %s -> %s/#", r.Filter, r.Topic)
 	case err != nil:
 	case strings.HasPrefix(r.Filter, queuePrefix):
-		if reason := badQueueName(r.Queue()); reason != "" {
+		if reason := queueNameProblem(r.Queue()); reason != "" {
 			err = errors.New(reason)
 		}
 	case r.Filter[0] == '$':
-		err = errors.New("what begins with $ is this broker's own, and stays here, but for queues: $queue/NAME")
+		err = errors.New("topics that begin with $ are reserved and cannot be forwarded, except for durable queues ($queue/NAME)")
 	}
 	return err
 }
 
-func (r *ConnectorRoute) in() error {
-	err := r.between()
+func (r *ConnectorRoute) checkIn() error {
+	err := r.checkWildcards()
 	switch {
 	case err != nil:
 	case strings.HasPrefix(r.Filter, "$share/"):
-		err = errors.New("a connector receives alone: leave out $share and the group")
+		err = errors.New("connectors do not support shared subscriptions; remove $share/GROUP/ from the filter")
 	case r.Topic[0] == '$':
-		err = errors.New("what begins with $ is the broker's own: write FILTER -> TOPIC with another topic")
+		err = errors.New("local topics that begin with $ are reserved; use FILTER -> TOPIC to map the messages to another topic")
 	}
 	return err
 }
 
-// between checks the two sides against each other.
-func (r *ConnectorRoute) between() error {
+// checkWildcards verifies that the filter and the topic are valid and have the same wildcards in
+// the same order.
+func (r *ConnectorRoute) checkWildcards() error {
 	from, err := wildcards(r.Filter)
 	if err != nil {
 		return err
 	}
 	to, err := wildcards(r.Topic)
 	if err == nil && !slices.Equal(from, to) {
-		err = errors.New("the same wildcards must stand on both sides")
+		err = errors.New("the filter and the topic must have the same wildcards in the same order")
 	}
 	return err
 }
 
-// wildcards gives those of a filter, in order.
+// wildcards returns the wildcards of a topic filter, in order, or an error if the filter is
+// invalid.
 func wildcards(filter string) (list []string, err error) {
 	if filter == "" {
-		return nil, errors.New("a filter is missing")
+		return nil, errors.New("the topic filter is empty")
 	}
 	levels := strings.Split(filter, "/")
 	for i, l := range levels {
@@ -146,24 +154,24 @@ func wildcards(filter string) (list []string, err error) {
 		case l == "+" || l == "#" && i == len(levels)-1:
 			list = append(list, l)
 		case l == "#":
-			return nil, fmt.Errorf("in %s # is not the last level", filter)
+			return nil, fmt.Errorf("invalid filter %s: # must be the last level", filter)
 		case strings.ContainsAny(l, "+#"):
-			return nil, fmt.Errorf("in %s a wildcard is not alone in its level", filter)
+			return nil, fmt.Errorf("invalid filter %s: a wildcard must occupy an entire level", filter)
 		}
 	}
 	return list, nil
 }
 
-// GoesRound gives an item of Out whose messages would come in again by In, and then go out once
-// more; "" if there is none. MQTT 5.0 carries where a message has been, which ends that; 3.1.1 has
-// no place for it.
-func (c *Connector) GoesRound() string {
-	out, _ := Routes(c.Out, c.Kafka()) // others find what is wrong with them
-	in, _ := Sources(c.In, c.Kafka())
+// LoopingRoute returns an item of Out whose messages would come back through In and be forwarded
+// again, or "" if there is none. With MQTT 5.0, a message carries the brokers that it has passed
+// through, which breaks the loop. MQTT 3.1.1 cannot carry that list.
+func (c *Connector) LoopingRoute() string {
+	out, _ := ParseOutRoutes(c.Out, c.Kafka()) // Connector.check reports invalid routes
+	in, _ := ParseInRoutes(c.In, c.Kafka())
 	for _, i := range in {
 		for at, o := range out {
-			again := func(next ConnectorRoute) bool { return meet(i.Topic, next.Filter) }
-			if meet(o.Topic, i.Filter) && slices.ContainsFunc(out, again) {
+			again := func(next ConnectorRoute) bool { return filtersOverlap(i.Topic, next.Filter) }
+			if filtersOverlap(o.Topic, i.Filter) && slices.ContainsFunc(out, again) {
 				return c.Out[at]
 			}
 		}
@@ -171,10 +179,11 @@ func (c *Connector) GoesRound() string {
 	return ""
 }
 
-// returns gives an item of In that reads the topic of Kafka which Out writes; "" if there is none.
-func (c *Connector) returns() string {
-	out, _ := Routes(c.Out, true)
-	in, _ := Sources(c.In, true)
+// kafkaLoopingRoute returns an item of In that reads a Kafka topic that Out writes to, or "" if
+// there is none.
+func (c *Connector) kafkaLoopingRoute() string {
+	out, _ := ParseOutRoutes(c.Out, true)
+	in, _ := ParseInRoutes(c.In, true)
 	for at, i := range in {
 		if c.Kafka() && slices.ContainsFunc(out, func(o ConnectorRoute) bool { return o.Topic == i.Filter }) {
 			return c.In[at]
@@ -183,8 +192,8 @@ func (c *Connector) returns() string {
 	return ""
 }
 
-// meet tells whether a topic may fit both filters.
-func meet(a, b string) bool {
+// filtersOverlap reports whether some topic matches both filters.
+func filtersOverlap(a, b string) bool {
 	x, y := strings.Split(a, "/"), strings.Split(b, "/")
 	for i := 0; ; i++ {
 		switch {
@@ -198,15 +207,16 @@ func meet(a, b string) bool {
 	}
 }
 
-// Webhook tells whether messages go by HTTP.
+// Webhook reports whether the connector sends messages over HTTP or HTTPS.
 func (c *Connector) Webhook() bool {
 	return strings.HasPrefix(c.URL, "http://") || strings.HasPrefix(c.URL, "https://")
 }
 
-// broker tells whether the other side is a broker of MQTT.
-func (c *Connector) broker() bool { return !c.Webhook() && !c.Kafka() && c.Program() == "" }
+// isBridge reports whether the connector's remote endpoint is an MQTT broker.
+func (c *Connector) isBridge() bool { return !c.Webhook() && !c.Kafka() && c.Program() == "" }
 
-// Program is the path of the program that gets the messages; "": none does.
+// Program returns the path of the program that receives the messages of an exec:// connector, or ""
+// for other connector types.
 func (c *Connector) Program() string {
 	path, ok := strings.CutPrefix(c.URL, "exec://")
 	if !ok {
@@ -215,12 +225,12 @@ func (c *Connector) Program() string {
 	return path
 }
 
-// Kafka tells whether messages go to Kafka.
+// Kafka reports whether the connector's remote endpoint is Kafka.
 func (c *Connector) Kafka() bool {
 	return strings.HasPrefix(c.URL, "kafka://") || strings.HasPrefix(c.URL, "kafkas://")
 }
 
-// Seeds are the brokers that the URL of a Kafka names.
+// Seeds returns the Kafka bootstrap brokers in the URL, as HOST:PORT. The default port is 9092.
 func (c *Connector) Seeds() (list []string) {
 	_, hosts, _ := strings.Cut(c.URL, "://")
 	for host := range strings.SplitSeq(hosts, ",") {
@@ -232,15 +242,15 @@ func (c *Connector) Seeds() (list []string) {
 	return list
 }
 
-// schemes are those of a connector's URL, each with that over TLS.
+// schemes lists the URL schemes that connectors support.
 var schemes = []string{"mqtt", "mqtts", "ws", "wss", "http", "https", "kafka", "kafkas", "exec"}
 
-// checkConnectors finds settings that do not fit the kind of a connector.
+// checkConnectors validates the name and settings of each connector.
 func (c *Config) checkConnectors(ps *errorCollector) {
 	for _, name := range entryNames(reflect.ValueOf(c.Connectors)) {
 		k, key := c.Connectors[name], "connectors."+name
-		if reason := badName("a connector", name); reason != "" {
-			ps.with(key, reason)
+		if reason := nameProblem("a connector", name); reason != "" {
+			ps.add(key, reason)
 		}
 		checkBounds(ps, key, reflect.ValueOf(k))
 		k.check(ps, key)
@@ -248,77 +258,77 @@ func (c *Config) checkConnectors(ps *errorCollector) {
 }
 
 func (c *Connector) check(ps *errorCollector, key string) {
-	if _, err := Routes(c.Out, c.Kafka()); err != nil {
-		ps.with(key+".out", err.Error())
+	if _, err := ParseOutRoutes(c.Out, c.Kafka()); err != nil {
+		ps.add(key+".out", err.Error())
 	} else if len(c.Out)+len(c.In) == 0 {
-		ps.with(key+".out", "no value, nor has in one: nothing would be sent; # stands for everything")
+		ps.add(key+".out", "the connector has no routes; set out or in, for example out: ['#'] to forward all topics")
 	}
-	if _, err := Sources(c.In, c.Kafka()); err != nil {
-		ps.with(key+".in", err.Error())
-	} else if len(c.In) > 0 && !c.broker() && !c.Kafka() {
-		ps.with(key+".in", "only for other brokers and Kafka: nothing comes in from elsewhere")
-	} else if item := c.returns(); item != "" {
-		ps.with(key+".in", fmt.Sprintf("%q has what this connector sends there, and would come in and go out for ever: take another topic of Kafka", item))
-	} else if item := c.GoesRound(); item != "" && c.Version == "3.1.1" {
-		ps.with(key+".in", fmt.Sprintf("what %q sends would come in and go out again for ever, as 3.1.1 does not carry where it has been: "+
-			"leave out version, or give one direction a prefix of its own", item))
+	if _, err := ParseInRoutes(c.In, c.Kafka()); err != nil {
+		ps.add(key+".in", err.Error())
+	} else if len(c.In) > 0 && !c.isBridge() && !c.Kafka() {
+		ps.add(key+".in", "applies only to MQTT bridges and Kafka connectors")
+	} else if item := c.kafkaLoopingRoute(); item != "" {
+		ps.add(key+".in", fmt.Sprintf("%q reads a Kafka topic that this connector also writes to, so messages would loop forever; use a different Kafka topic", item))
+	} else if item := c.LoopingRoute(); item != "" && c.Version == "3.1.1" {
+		ps.add(key+".in", fmt.Sprintf("messages sent by %q would come back and loop forever, because loop detection requires MQTT 5.0; "+
+			"remove the version setting, or use a separate topic prefix for one direction", item))
 	}
-	first, _, _ := strings.Cut(c.URL, ",") // of Kafka's brokers
+	first, _, _ := strings.Cut(c.URL, ",") // a Kafka URL can list several brokers
 	u, err := url.Parse(first)
 	switch {
 	case c.URL == "":
-		ps.with(key+".url", "no value: write where messages go, like mqtts://broker.example.com")
+		ps.add(key+".url", "missing value; set the remote URL, such as mqtts://broker.example.com")
 		return
 	case c.Program() != "":
 		if !filepath.IsAbs(c.Program()) {
-			ps.with(key+".url", "write the whole path of the program: exec:///usr/local/bin/store")
+			ps.add(key+".url", "the program path must be absolute, such as exec:///usr/local/bin/store")
 		}
 	case err != nil || u.Host == "":
-		ps.with(key+".url", fmt.Sprintf("%q is no URL with a host, like mqtts://broker.example.com", c.URL))
+		ps.add(key+".url", fmt.Sprintf("%q is not a valid URL with a host, such as mqtts://broker.example.com", c.URL))
 		return
 	case u.User != nil:
-		ps.with(key+".url", "it has a user or a password: those belong into username and password_file")
+		ps.add(key+".url", "the URL must not contain credentials; use username and password_file")
 	case !slices.Contains(schemes, u.Scheme):
-		text := u.Scheme + " is no kind of connector"
-		if near := nearestOf(u.Scheme, schemes); near != "" {
-			text += "; nearest: " + near
+		text := u.Scheme + " is not a supported URL scheme"
+		if near := closestMatch(u.Scheme, schemes); near != "" {
+			text += "; closest match: " + near
 		}
-		ps.with(key+".url", text)
+		ps.add(key+".url", text)
 		return
 	}
 	if secure := slices.Contains([]string{"mqtts", "wss", "https", "kafkas"}, u.Scheme); !secure && c.TLS != (ConnectorTLS{}) {
-		ps.with(key+".tls", fmt.Sprintf("only for mqtts, wss, https and kafkas, not for %s", u.Scheme))
+		ps.add(key+".tls", fmt.Sprintf("applies only to mqtts, wss, https and kafkas URLs, not to %s", u.Scheme))
 	}
 	if (c.TLS.Cert == "") != (c.TLS.Key == "") {
-		ps.with(key+".tls", "cert and key are wanted, both or none")
+		ps.add(key+".tls", "cert and key must be set together")
 	}
 	for setting, given := range map[string]bool{
 		"username": c.Username != "", "password_file": c.PasswordFile != "", "client_id": c.ClientID != "", "version": c.Version != "5",
 	} {
 		if given && (c.Webhook() || c.Program() != "") {
-			ps.with(key+"."+setting, "only for other brokers")
+			ps.add(key+"."+setting, "does not apply to webhook and exec connectors")
 		}
 	}
 	if c.Kafka() && (c.ClientID != "" || c.Version != "5") {
-		ps.with(key, "client_id and version are only for other brokers of MQTT")
+		ps.add(key, "client_id and version apply only to MQTT bridges")
 	}
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
-		ps.with(key+".partition_key", err.Error())
+		ps.add(key+".partition_key", err.Error())
 	}
 	if strings.Contains(c.URL, ",") && !c.Kafka() {
-		ps.with(key+".url", "only Kafka has several addresses")
+		ps.add(key+".url", "only a Kafka URL can list several addresses")
 	}
 	if c.ExactlyOnce && c.Webhook() {
-		ps.with(key+".exactly_once", "a webhook cannot: its receiver tells repeats by the header webhook-id")
+		ps.add(key+".exactly_once", "not supported for webhooks; the receiver can detect duplicates by the webhook-id header")
 	} else if c.ExactlyOnce && c.Program() != "" {
-		ps.with(key+".exactly_once", "a program cannot: it tells repeats by the identifier that a message has")
+		ps.add(key+".exactly_once", "not supported for exec connectors; the program can detect duplicates by the message ID")
 	} else if c.ExactlyOnce && c.Kafka() && len(c.In) > 0 {
-		ps.with(key+".exactly_once", "what comes in from Kafka may come twice: give in a connector of its own, without exactly_once")
+		ps.add(key+".exactly_once", "not supported for messages read from Kafka; move the `in` routes to a separate connector without exactly_once")
 	}
 	if c.SecretFile != "" && !c.Webhook() {
-		ps.with(key+".secret_file", "only for webhooks: a broker has password_file")
+		ps.add(key+".secret_file", "applies only to webhooks; use password_file to authenticate to a broker")
 	}
 	if c.PasswordFile != "" && c.Username == "" {
-		ps.with(key+".username", "no value, and there is a password_file")
+		ps.add(key+".username", "missing value; password_file requires a username")
 	}
 }

@@ -6,46 +6,47 @@ import (
 	"fmt"
 	"io"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
 
-// A decoder lays one YAML document over a Config.
+// A decoder applies the settings of one YAML document to a Config.
 type decoder struct {
 	root   *Config
 	source string
 	*errorCollector
 }
 
-// decode lays the text of a file over c.
+// decode applies the YAML in text to c and adds any errors to ps. source names the text in errors.
 func decode(c *Config, source string, text []byte, ps *errorCollector) {
 	d := &decoder{c, source, ps}
 	reader := yaml.NewDecoder(bytes.NewReader(text))
 	var document yaml.Node
 	switch err := reader.Decode(&document); {
 	case errors.Is(err, io.EOF):
-		return // empty: nothing is set
+		return // an empty file sets nothing
 	case err != nil:
-		d.syntax(err)
+		d.addSyntaxError(err)
 		return
 	}
 	var second yaml.Node
 	if err := reader.Decode(&second); err == nil {
-		d.at(d.place(&second), "", "a second document: one file holds one")
+		d.addAt(d.originOf(&second), "", "found a second YAML document; the file must contain only one")
 	} else if !errors.Is(err, io.EOF) {
-		d.syntax(err)
+		d.addSyntaxError(err)
 	}
-	if n := target(document.Content[0]); n.Kind != yaml.MappingNode && !isNull(n) {
-		d.at(d.place(n), "", "no sections like \"limits:\" with settings below them: is it another program's file? `millrace config print --defaults` shows one")
+	if n := resolveAlias(document.Content[0]); n.Kind != yaml.MappingNode && !isNull(n) {
+		d.addAt(d.originOf(n), "", "not a Millrace configuration: expected YAML sections such as \"limits:\"; run `millrace config print --defaults` for an example")
 		return
 	}
-	d.section(document.Content[0], reflect.ValueOf(c).Elem(), "")
+	d.decodeSection(document.Content[0], reflect.ValueOf(c).Elem(), "")
 }
 
-// syntax notes what the YAML parser says, which names a line in its text.
-func (d *decoder) syntax(err error) {
+// addSyntaxError records an error of the YAML parser, extracting the line number from its message.
+func (d *decoder) addSyntaxError(err error) {
 	reason := strings.TrimPrefix(err.Error(), "yaml: ")
 	line := 0
 	if rest, ok := strings.CutPrefix(reason, "line "); ok {
@@ -55,38 +56,38 @@ func (d *decoder) syntax(err error) {
 			}
 		}
 	}
-	d.at(settingOrigin{d.source, line}, "", "not YAML: "+reason)
+	d.addAt(settingOrigin{d.source, line}, "", "invalid YAML: "+reason)
 }
 
-func (d *decoder) place(n *yaml.Node) settingOrigin { return settingOrigin{d.source, n.Line} }
+func (d *decoder) originOf(n *yaml.Node) settingOrigin { return settingOrigin{d.source, n.Line} }
 
-func join(above, key string) string {
+func joinKey(above, key string) string {
 	if above == "" {
 		return key
 	}
 	return above + "." + key
 }
 
-// pairs calls visit with each key and value of a mapping, and refuses what is none, and keys that
-// come twice.
-func (d *decoder) pairs(n *yaml.Node, path string, visit func(key string, at, value *yaml.Node)) {
-	n = target(n)
+// forEachPair calls visit with each key and value of a YAML mapping. It records an error if n is
+// not a mapping, and for each duplicate or non-scalar key.
+func (d *decoder) forEachPair(n *yaml.Node, path string, visit func(key string, at, value *yaml.Node)) {
+	n = resolveAlias(n)
 	if isNull(n) {
-		return // "limits:" with nothing below
+		return // an empty section, such as "limits:"
 	}
 	if n.Kind != yaml.MappingNode {
-		d.at(d.place(n), path, "this is a section: write its settings below it, as key: value")
+		d.addAt(d.originOf(n), path, "expected a section of key: value settings")
 		return
 	}
 	seen := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		at, key := n.Content[i], n.Content[i].Value
 		if at.Kind != yaml.ScalarNode {
-			d.at(d.place(at), path, "a key must be a word")
+			d.addAt(d.originOf(at), path, "a key must be a string, not a list or mapping")
 			continue
 		}
 		if line, twice := seen[key]; twice {
-			d.at(d.place(at), join(path, key), fmt.Sprintf("set before, in line %d", line))
+			d.addAt(d.originOf(at), joinKey(path, key), fmt.Sprintf("duplicate key; first set on line %d", line))
 			continue
 		}
 		seen[key] = at.Line
@@ -94,92 +95,96 @@ func (d *decoder) pairs(n *yaml.Node, path string, visit func(key string, at, va
 	}
 }
 
-// section decodes a mapping into a struct.
-func (d *decoder) section(n *yaml.Node, v reflect.Value, path string) {
-	d.came(path, d.place(n))
+// decodeSection decodes a YAML mapping into the struct v.
+func (d *decoder) decodeSection(n *yaml.Node, v reflect.Value, path string) {
+	d.setOrigin(path, d.originOf(n))
 	known := fields(v)
-	var entries []func() // last, as they begin with settings of the section
-	d.pairs(n, path, func(key string, at, value *yaml.Node) {
+	// Named entries are decoded last, because declared queues inherit from queues.defaults in the
+	// same section.
+	var entries []func()
+	d.forEachPair(n, path, func(key string, at, value *yaml.Node) {
 		for _, f := range known {
 			if f.key == key {
-				d.came(join(path, key), d.place(at))
+				d.setOrigin(joinKey(path, key), d.originOf(at))
 				if f.value.Kind() == reflect.Map {
-					entries = append(entries, func() { d.entries(value, f.value, join(path, key)) })
+					entries = append(entries, func() { d.decodeEntries(value, f.value, joinKey(path, key)) })
 					return
 				}
-				d.field(value, f, join(path, key))
+				d.decodeField(value, f, joinKey(path, key))
 				return
 			}
 		}
-		d.at(d.place(at), join(path, key), unknown(key, path, v))
+		d.addAt(d.originOf(at), joinKey(path, key), unknownKeyReason(key, path, v))
 	})
 	for _, decode := range entries {
 		decode()
 	}
 }
 
-func (d *decoder) field(n *yaml.Node, f schemaField, path string) {
+func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 	switch {
 	case f.value.Kind() == reflect.Struct:
-		d.section(n, f.value, path)
-	case f.value.Kind() == reflect.Slice && target(n).Kind == yaml.SequenceNode:
+		d.decodeSection(n, f.value, path)
+	case f.value.Kind() == reflect.Slice && resolveAlias(n).Kind == yaml.SequenceNode:
 		list := []string{}
-		for _, item := range target(n).Content {
-			item = target(item)
+		for _, item := range resolveAlias(n).Content {
+			item = resolveAlias(item)
 			if item.Kind != yaml.ScalarNode || isNull(item) {
-				d.at(d.place(item), path, "wrong type: a list of text is wanted")
+				d.addAt(d.originOf(item), path, "wrong type; every list item must be a string")
 				return
 			}
 			list = append(list, item.Value)
 		}
 		f.value.Set(reflect.ValueOf(list))
 	default:
-		d.scalar(n, f, path)
+		d.decodeScalar(n, f, path)
 	}
 }
 
-func (d *decoder) scalar(n *yaml.Node, f schemaField, path string) {
-	n = target(n)
+func (d *decoder) decodeScalar(n *yaml.Node, f schemaField, path string) {
+	n = resolveAlias(n)
 	quoted := n.Style&(yaml.DoubleQuotedStyle|yaml.SingleQuotedStyle) != 0
 	wantsPlain := f.value.Kind() == reflect.Bool || f.value.Kind() == reflect.Int
 	switch {
 	case n.Kind != yaml.ScalarNode || f.value.Kind() == reflect.Slice:
-		d.at(d.place(n), path, "wrong type: accepted is "+f.accepted())
+		d.addAt(d.originOf(n), path, "wrong type; accepted: "+f.accepted())
 	case isNull(n):
-		d.at(d.place(n), path, "no value: accepted is "+f.accepted())
+		d.addAt(d.originOf(n), path, "missing value; accepted: "+f.accepted())
 	case quoted && wantsPlain:
-		d.at(d.place(n), path, fmt.Sprintf("wrong type, %q is text: accepted is %s", n.Value, f.accepted()))
+		d.addAt(d.originOf(n), path, fmt.Sprintf("wrong type: %q is a quoted string; remove the quotes (accepted: %s)", n.Value, f.accepted()))
 	default:
 		if err := assign(f.value, n.Value); err != nil {
-			d.at(d.place(n), path, err.Error()+" (accepted is "+f.accepted()+")")
+			d.addAt(d.originOf(n), path, err.Error()+" (accepted: "+f.accepted()+")")
 		}
 	}
 }
 
-// entries decodes a section whose keys are names. It replaces what was there.
-func (d *decoder) entries(n *yaml.Node, into reflect.Value, path string) {
+// decodeEntries decodes a section whose keys are user-chosen names, such as listeners. It replaces
+// all existing entries.
+func (d *decoder) decodeEntries(n *yaml.Node, into reflect.Value, path string) {
 	into.Set(reflect.MakeMap(into.Type()))
 	t := into.Type().Elem()
-	d.pairs(n, path, func(name string, at, value *yaml.Node) {
-		if v := target(value); v.Kind == yaml.ScalarNode && v.Value == off {
+	d.forEachPair(n, path, func(name string, at, value *yaml.Node) {
+		if v := resolveAlias(value); v.Kind == yaml.ScalarNode && v.Value == off {
 			return
 		}
-		if reason := badEntry(t, name); reason != "" {
-			d.at(d.place(at), join(path, name), reason)
+		if reason := entryNameProblem(t, name); reason != "" {
+			d.addAt(d.originOf(at), joinKey(path, name), reason)
 			return
 		}
 		entry := d.root.newEntry(t)
-		d.section(value, entry, join(path, name))
-		d.came(join(path, name), d.place(at))
+		d.decodeSection(value, entry, joinKey(path, name))
+		d.setOrigin(joinKey(path, name), d.originOf(at))
 		into.SetMapIndex(reflect.ValueOf(name), entry)
 	})
 }
 
-// off in place of a listener removes it.
+// off is the value that removes a listener when it is used in place of the listener's settings.
 const off = "off"
 
-// badName says why a listener or a quota may not be called so, or nothing.
-func badName(what, name string) string {
+// nameProblem returns the reason why name is not valid for a listener, quota, connector or history
+// entry, or "" if it is valid. The first argument names the kind of entry for the message.
+func nameProblem(what, name string) string {
 	for _, r := range name {
 		if !(r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '_' || r == '-') {
 			name = ""
@@ -187,15 +192,27 @@ func badName(what, name string) string {
 		}
 	}
 	if name == "" || len(name) > 64 {
-		return what + "'s name is 1 to 64 of a-z 0-9 _ -"
+		return what + " name must be 1 to 64 characters from a-z 0-9 _ -"
 	}
 	return ""
 }
 
-// unknown words the error for a key that a section does not have.
-func unknown(key, path string, section reflect.Value) string {
-	if near := nearestOf(key, keys(section)); near != "" {
-		return "no such setting; nearest: " + near
+// unknownKeyReason returns the error text for a key that the section does not have. It suggests a
+// similar key, or the same key in another section, or else lists the valid keys.
+func unknownKeyReason(key, path string, section reflect.Value) string {
+	if near := closestMatch(key, keys(section)); near != "" {
+		return "unknown setting; closest match: " + near
+	}
+	if parts := strings.Split(path, "."); len(parts) == 3 && parts[0] == "quotas" {
+		var scopes []string
+		for _, s := range fields(reflect.ValueOf(&Quota{}).Elem()) {
+			if s.value.Kind() == reflect.Struct && slices.Contains(keys(s.value), key) {
+				scopes = append(scopes, "quotas."+parts[1]+"."+s.key)
+			}
+		}
+		if len(scopes) > 0 {
+			return "unknown setting in this scope; move it to " + strings.Join(scopes, " or ")
+		}
 	}
 	for _, s := range fields(reflect.ValueOf(Default()).Elem()) {
 		if s.value.Kind() != reflect.Struct {
@@ -203,15 +220,15 @@ func unknown(key, path string, section reflect.Value) string {
 		}
 		for _, k := range keys(s.value) {
 			if k == key && s.key != path {
-				return "no such setting; nearest: " + s.key + "." + k
+				return "unknown setting; closest match: " + s.key + "." + k
 			}
 		}
 	}
-	return "no such setting; known here: " + strings.Join(keys(section), ", ")
+	return "unknown setting; valid keys in this section: " + strings.Join(keys(section), ", ")
 }
 
-// target follows aliases.
-func target(n *yaml.Node) *yaml.Node {
+// resolveAlias follows YAML aliases and returns the node that they refer to.
+func resolveAlias(n *yaml.Node) *yaml.Node {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}

@@ -2,8 +2,8 @@ package config
 
 import "time"
 
-// Default returns the settings of a node that nobody configured: one listener on port 1883,
-// everything that the protocol has offered, and bounds that a client meets only by mistake.
+// Default returns the default configuration: one listener on port 1883, all optional MQTT features
+// enabled, and limits that a well-behaved client does not reach.
 func Default() *Config {
 	return &Config{
 		Node: Node{
@@ -24,6 +24,7 @@ func Default() *Config {
 			ReceiveMaximum:       1024,
 			MaxInflight:          256,
 			MaxQueuedMessages:    1000,
+			MaxBurstMessages:     100_000,
 			MaxQueuedBytes:       16 * MiB,
 			QueueOverflow:        DropOldest,
 			MaxOutboundBuffer:    4 * MiB,
@@ -35,10 +36,11 @@ func Default() *Config {
 			MaxGroupsPerFilter:   16,
 			MaxFilterForms:       256,
 			MaxSessionExpiry:     7 * 24 * time.Hour,
-			MaxRetainedMessages:  1_000_000,
-			MaxRetainedBytes:     1 * GiB,
+			MaxRetainedMessages:  10_000_000,
+			MaxRetainedBytes:     4 * GiB,
 		},
 		MQTT: MQTT{
+			WillGracePeriod:         5 * time.Second,
 			MaxQoS:                  2,
 			RetainAvailable:         true,
 			WildcardSubscriptions:   true,
@@ -50,7 +52,7 @@ func Default() *Config {
 		Connectors: map[string]Connector{},
 		Cluster:    Cluster{Join: []string{}},
 		Sessions:   Sessions{Durable: true},
-		Storage:    Storage{MinFree: 256 * MiB},
+		Storage:    Storage{MinFree: 256 * MiB, ScrubInterval: 24 * time.Hour, ScrubRate: 8 * MiB},
 		Queues: Queues{
 			AutoCreate: "auto", MaxQueues: 10_000, MaxPartitions: 100_000, MaxUnsynced: 16 * MiB, ReadCache: 64 * MiB,
 			Defaults: Queue{
@@ -66,33 +68,36 @@ func Default() *Config {
 		Admin: Admin{Address: "127.0.0.1:18083", OIDC: OIDC{
 			GroupsClaim: "groups", Admins: []string{"millrace-admin"}, Operators: []string{"millrace-operator"}, Viewers: []string{"millrace-viewer"},
 		}},
-		Network: Network{Backend: BackendAuto, PingInterval: 30 * time.Second},
+		Network: Network{Backend: BackendAuto, CoalesceInterval: time.Millisecond, PingInterval: 30 * time.Second},
 	}
 }
 
-// maxRecordSize is what the TLS buffers of small devices hold. A record costs less than a
-// microsecond, so nobody gains by larger ones.
+// maxRecordSize is the default TLS record size. It fits the TLS buffers of small devices. Each
+// record costs less than a microsecond of CPU time, so larger records would gain little.
 const maxRecordSize = 4 * KiB
 
-// defaultConnector is what an entry of the section connectors starts from.
-func defaultConnector() Connector {
+// DefaultConnector returns the default settings of an entry in the connectors section.
+func DefaultConnector() Connector {
 	return Connector{Out: []string{}, In: []string{}, Version: "5", Partitions: 1, MaxBytes: 10 * GiB, Overflow: "drop_oldest", Retained: true, Timeout: 10 * time.Second}
 }
 
-// defaultListener is what an entry of the section listeners starts from.
+// defaultListener returns the default settings of a listener of type t.
 func defaultListener(t ListenerType) Listener {
 	l := Listener{Type: t}
 	l.complete()
 	return l
 }
 
-// complete fills in what was left empty.
+// complete sets the listener's empty settings to their defaults, some of which depend on its type.
 func (l *Listener) complete() {
 	if l.TLS.ClientAuth == "" {
 		l.TLS.ClientAuth = ClientAuthNone
 	}
 	if l.TLS.MinVersion == "" {
 		l.TLS.MinVersion = "1.2"
+	}
+	if l.TLS.TicketKeys == "" {
+		l.TLS.TicketKeys = "shared"
 	}
 	if l.TLS.MaxRecordSize == 0 {
 		l.TLS.MaxRecordSize = maxRecordSize
@@ -101,7 +106,7 @@ func (l *Listener) complete() {
 		l.Login = "auto"
 	}
 	if l.Address == "" {
-		l.Address = l.Type.address()
+		l.Address = l.Type.defaultAddress()
 	}
 	if l.Path == "" && l.Type.WebSocket() {
 		l.Path = "/mqtt"

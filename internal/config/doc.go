@@ -1,11 +1,11 @@
-// Package config holds every setting of a node in one struct, Config, whose field comments are the
-// documentation: the reference page and the commented print-out are generated from them
-// (referencedoc.go, print.go), and a test fails when they are not current.
+// Package config defines every setting of a node in one struct, Config. Its field comments are the
+// user documentation: the configuration reference (referencedoc.go) and the commented YAML output
+// (print.go) are generated from them, and a test fails if the reference is out of date.
 //
-// Settings come, each above the one before, from the defaults, a YAML file, the environment
-// (MILLRACE_SECTION__KEY, or MILLRACE_SECTION__KEY_FILE for a secret), and flags. Everything is
-// strict: an unknown key, a value of another type or out of range is an error that names where it
-// stands and what would be accepted. All errors are reported at once.
+// Settings are read from these sources, each overriding the previous ones: the defaults, a YAML
+// file, the environment (MILLRACE_SECTION__KEY, or MILLRACE_SECTION__KEY_FILE for a secret), and
+// flags. Validation is strict. An unknown key, a wrong type or an out-of-range value is an error
+// that names its location and the accepted values. All errors are reported at once.
 //
-// Durations are written 10s, 5m, 12h or 7d; sizes 512, 64KiB or 1MiB.
+// Durations are written as 10s, 5m, 12h or 7d, and sizes as 512, 64KiB or 1MiB.
 package config

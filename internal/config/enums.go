@@ -1,9 +1,9 @@
 package config
 
-// ListenerType is what a listener speaks.
+// ListenerType is the transport protocol of a listener.
 type ListenerType string
 
-// The types of listeners.
+// The listener types.
 const (
 	TypeMQTT  ListenerType = "mqtt"
 	TypeMQTTS ListenerType = "mqtts"
@@ -12,14 +12,14 @@ const (
 	TypeUnix  ListenerType = "unix"
 )
 
-// Secure tells whether the type is over TLS.
+// Secure reports whether the listener type uses TLS.
 func (t ListenerType) Secure() bool { return t == TypeMQTTS || t == TypeWSS }
 
-// WebSocket tells whether the type is over WebSocket.
+// WebSocket reports whether the listener type uses WebSocket.
 func (t ListenerType) WebSocket() bool { return t == TypeWS || t == TypeWSS }
 
-// address is the usual address of a listener of the type.
-func (t ListenerType) address() string {
+// defaultAddress returns the default listen address for the type, or "" if it has none.
+func (t ListenerType) defaultAddress() string {
 	switch t {
 	case TypeMQTT:
 		return ":1883"
@@ -33,7 +33,7 @@ func (t ListenerType) address() string {
 	return ""
 }
 
-// ClientAuth says whether clients show certificates.
+// ClientAuth specifies whether a TLS listener requests or requires client certificates.
 type ClientAuth string
 
 // The values of client_auth.
@@ -43,7 +43,7 @@ const (
 	ClientAuthRequire  ClientAuth = "require"
 )
 
-// SessionOverflow says which message is dropped when a session's queue is full.
+// SessionOverflow selects the message to drop when a session's queue is full.
 type SessionOverflow string
 
 // The values of queue_overflow.
@@ -52,7 +52,7 @@ const (
 	DropNewest SessionOverflow = "drop_newest"
 )
 
-// SharedStrategy says which member of a shared subscription gets a message.
+// SharedStrategy selects the member of a shared subscription group that receives a message.
 type SharedStrategy string
 
 // The values of shared_strategy.
@@ -65,7 +65,7 @@ const (
 	Random        SharedStrategy = "random"
 )
 
-// NetworkBackend selects how sockets are served.
+// NetworkBackend selects the network I/O implementation.
 type NetworkBackend string
 
 // The values of backend.

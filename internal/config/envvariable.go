@@ -6,31 +6,33 @@ import (
 	"strings"
 )
 
-// Variables that begin as ours do and are no settings: those that the commands read themselves, and
-// those that Kubernetes makes for a service whose name begins with millrace.
+// These MILLRACE_ variables are not settings and must not be reported as misspelled ones. Some are
+// read directly by the CLI commands. Kubernetes injects the rest for a Service whose name begins
+// with millrace.
 var (
-	commandVariables  = []string{"CONFIG", "BROKER", "PASSWORD", "ADMIN_URL", "ADMIN_TOKEN"}
-	serviceOfACluster = regexp.MustCompile(`(^|_)(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_[A-Z]+(_(PROTO|PORT|ADDR))?)?)$`)
+	commandVariables          = []string{"CONFIG", "BROKER", "PASSWORD", "ADMIN_URL", "ADMIN_TOKEN"}
+	kubernetesServiceVariable = regexp.MustCompile(`(^|_)(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_[A-Z]+(_(PROTO|PORT|ADDR))?)?)$`)
 )
 
-// variable is the name of the environment variable of a setting.
-func variable(key string) string {
+// envVariable returns the name of the environment variable for the setting with the given key.
+func envVariable(key string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "__"))
 }
 
-// meant gives the key of the setting that whoever wrote MILLRACE_ and name without two underscores
-// most likely meant; nothing when it looks like none.
-func meant(name string) string {
-	if slices.Contains(commandVariables, name) || serviceOfACluster.MatchString(name) {
+// suggestSetting returns the key of the setting that the variable MILLRACE_<name> was probably
+// meant to set, or "" if it resembles no setting. name contains no double underscore.
+func suggestSetting(name string) string {
+	if slices.Contains(commandVariables, name) || kubernetesServiceVariable.MatchString(name) {
 		return ""
 	}
 	word := strings.ToLower(name)
-	// keys, by how they look with single underscores, with their section or without
+	// Index the keys by their spelling with single underscores, both with and without the section.
 	byName := map[string]string{}
 	var names []string
-	everySetting(func(key string, f schemaField) {
+	forEachSetting(func(key string, f schemaField) {
 		flat := strings.ReplaceAll(key, ".", "_")
-		if before, after, ok := strings.Cut(flat, "*"); ok { // the user's own name is between them
+		// The * stands for a user-chosen entry name.
+		if before, after, ok := strings.Cut(flat, "*"); ok {
 			if middle, ok := strings.CutPrefix(word, before); ok && strings.HasSuffix(middle, after) && len(middle) > len(after) {
 				flat, key = word, strings.Replace(key, "*", strings.TrimSuffix(middle, after), 1)
 			}
@@ -45,5 +47,5 @@ func meant(name string) string {
 	if key, ok := byName[word]; ok {
 		return key
 	}
-	return byName[nearestOf(word, names)]
+	return byName[closestMatch(word, names)]
 }

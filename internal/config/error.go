@@ -8,12 +8,13 @@ import (
 	"strings"
 )
 
-// Error is one thing that is wrong with the settings.
+// Error describes one problem in the configuration.
 type Error struct {
-	Source string // the file, the variable or the flag that it comes from; empty: the program
-	Line   int    // in the file; 0: not in a file
-	Key    string // section.key; empty: the file as a whole
-	Reason string // what is wrong, and what would be accepted
+	// File, environment variable or flag that set the value; empty if a program set it.
+	Source string
+	Line   int    // line in the file; 0 if the source is not a file
+	Key    string // section.key; empty if the error concerns the whole file
+	Reason string // description of the problem, with the accepted values or the fix
 }
 
 func (e *Error) Error() string {
@@ -32,33 +33,33 @@ func (e *Error) Error() string {
 	return b.String()
 }
 
-// A settingOrigin is where a setting got its value.
+// A settingOrigin is the file and line, environment variable or flag that set a value.
 type settingOrigin struct {
 	source string
 	line   int
 }
 
-// errorCollector collects errors, and remembers where each setting came from so that an error can
-// say so.
+// errorCollector collects configuration errors. It records the origin of each setting so that
+// errors can include it.
 type errorCollector struct {
-	all    []*Error
-	places map[string]settingOrigin
+	all     []*Error
+	origins map[string]settingOrigin
 }
 
-// came notes that the value of key, or of what is below it, stands at p.
-func (ps *errorCollector) came(key string, p settingOrigin) { ps.places[key] = p }
+// setOrigin records that key, or the section that key names, was set at p.
+func (c *errorCollector) setOrigin(key string, p settingOrigin) { c.origins[key] = p }
 
-// at notes an error at a known place.
-func (ps *errorCollector) at(p settingOrigin, key, reason string) {
-	ps.all = append(ps.all, &Error{p.source, p.line, key, reason})
+// addAt records an error for key at the origin p.
+func (c *errorCollector) addAt(p settingOrigin, key, reason string) {
+	c.all = append(c.all, &Error{p.source, p.line, key, reason})
 }
 
-// with notes an error in the value of key, whose place is that of the nearest key above that has
-// one.
-func (ps *errorCollector) with(key, reason string) {
+// add records an error for key. The error gets the origin of key or, if key has none, of the
+// closest enclosing section that has one.
+func (c *errorCollector) add(key, reason string) {
 	for above := key; ; {
-		if p, ok := ps.places[above]; ok {
-			ps.at(p, key, reason)
+		if p, ok := c.origins[above]; ok {
+			c.addAt(p, key, reason)
 			return
 		}
 		i := strings.LastIndexByte(above, '.')
@@ -67,35 +68,35 @@ func (ps *errorCollector) with(key, reason string) {
 		}
 		above = above[:i]
 	}
-	ps.at(settingOrigin{}, key, reason)
+	c.addAt(settingOrigin{}, key, reason)
 }
 
-// err joins what was found, in the order of source and line.
-func (ps *errorCollector) err() error {
-	slices.SortStableFunc(ps.all, func(a, b *Error) int {
+// err joins the recorded errors, sorted by source and line. It returns nil if there are none.
+func (c *errorCollector) err() error {
+	slices.SortStableFunc(c.all, func(a, b *Error) int {
 		return cmp.Or(cmp.Compare(a.Source, b.Source), cmp.Compare(a.Line, b.Line))
 	})
-	errs := make([]error, len(ps.all))
-	for i, e := range ps.all {
+	errs := make([]error, len(c.all))
+	for i, e := range c.all {
 		errs[i] = e
 	}
 	return errors.Join(errs...)
 }
 
-// nearestOf returns the candidate that a misspelt word most likely meant, or nothing when none is
-// near.
-func nearestOf(word string, candidates []string) string {
+// closestMatch returns the candidate with the smallest edit distance to a misspelled word, or "" if
+// none is close enough.
+func closestMatch(word string, candidates []string) string {
 	best, least := "", max(2, len(word)/3)+1
 	for _, c := range candidates {
-		if d := distance(word, c); d < least {
+		if d := editDistance(word, c); d < least {
 			best, least = c, d
 		}
 	}
 	return best
 }
 
-// distance counts the insertions, deletions and replacements of bytes between two words.
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance between a and b, in bytes.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

@@ -16,23 +16,23 @@ import (
 //go:embed schema*.go
 var schemaFiles embed.FS
 
-// schemaDocs reads the field comments of the schema, by type and field name. They are one line
-// each, wrapping removed.
+// schemaDocs returns the field comments of the embedded schema files, keyed by "Type.Field". Each
+// comment is unwrapped to a single line.
 var schemaDocs = sync.OnceValue(func() map[string]string {
 	docs := map[string]string{}
-	files, _ := schemaFiles.ReadDir(".") // they are in the binary
+	files, _ := schemaFiles.ReadDir(".") // reading embedded files cannot fail
 	for _, f := range files {
 		source, _ := schemaFiles.ReadFile(f.Name())
 		file, err := parser.ParseFile(token.NewFileSet(), f.Name(), source, parser.ParseComments)
 		if err != nil {
-			panic(err) // it was compiled from this very text
+			panic(err) // unreachable: the same source was compiled into this binary
 		}
 		readDocs(file, docs)
 	}
 	return docs
 })
 
-// readDocs adds the comments of a file of the schema.
+// readDocs adds the struct field comments in a schema file to docs.
 func readDocs(file *ast.File, docs map[string]string) {
 	ast.Inspect(file, func(n ast.Node) bool {
 		spec, ok := n.(*ast.TypeSpec)
@@ -48,7 +48,7 @@ func readDocs(file *ast.File, docs map[string]string) {
 	})
 }
 
-// A schemaField is one setting, or one section, of a struct of the schema.
+// A schemaField is a field of a schema struct: either a setting or a nested section.
 type schemaField struct {
 	key   string
 	value reflect.Value
@@ -56,7 +56,7 @@ type schemaField struct {
 	doc   string
 }
 
-// fields lists what a struct of the schema has, in the order of the source.
+// fields returns the fields of the schema struct v, in source order.
 func fields(v reflect.Value) []schemaField {
 	t := v.Type()
 	all := make([]schemaField, t.NumField())
@@ -67,14 +67,14 @@ func fields(v reflect.Value) []schemaField {
 	return all
 }
 
-// everySetting calls f with each setting of a node that was told nothing. Where the user chooses
-// the name of a section, the key has a *.
-func everySetting(f func(key string, s schemaField)) {
+// forEachSetting calls f with each setting of the default configuration. In the key, a * stands for
+// a user-chosen entry name, as in listeners.*.type.
+func forEachSetting(f func(key string, s schemaField)) {
 	c := Default()
 	var walk func(path string, v reflect.Value)
 	walk = func(path string, v reflect.Value) {
 		for _, s := range fields(v) {
-			switch key := join(path, s.key); s.value.Kind() {
+			switch key := joinKey(path, s.key); s.value.Kind() {
 			case reflect.Struct:
 				walk(key, s.value)
 			case reflect.Map:
@@ -100,7 +100,7 @@ var (
 	typeSize     = reflect.TypeFor[Size]()
 )
 
-// kind is what a setting takes, in a word.
+// kind returns the name of the setting's value type, as used in QueueSetting.Kind.
 func (f schemaField) kind() string {
 	switch {
 	case f.value.Type() == typeDuration:
@@ -117,7 +117,7 @@ func (f schemaField) kind() string {
 	return "text"
 }
 
-// accepted says in words what a setting takes.
+// accepted describes the setting's valid values, for errors and documentation.
 func (f schemaField) accepted() string {
 	if one := f.tag.Get("one"); one != "" {
 		return strings.Join(strings.Split(one, "|"), ", ")
@@ -135,12 +135,12 @@ func (f schemaField) accepted() string {
 	case reflect.Int:
 		return least + " to " + most
 	case reflect.Slice:
-		return "list of text"
+		return "list of strings"
 	}
-	return "text"
+	return "string"
 }
 
-// assign sets a setting from its text.
+// assign parses text and stores the result in the setting v. It does not check the range.
 func assign(v reflect.Value, text string) error {
 	switch v.Type() {
 	case typeDuration:
@@ -159,16 +159,16 @@ func assign(v reflect.Value, text string) error {
 	switch v.Kind() {
 	case reflect.Bool:
 		if text != "true" && text != "false" {
-			return fmt.Errorf("%q is neither true nor false", text)
+			return fmt.Errorf("%q is not true or false", text)
 		}
 		v.SetBool(text == "true")
 	case reflect.Int:
 		n, err := parseInt(text)
 		if err != nil {
-			return fmt.Errorf("%q is no whole number", text)
+			return fmt.Errorf("%q is not an integer", text)
 		}
 		if v.OverflowInt(n) {
-			return fmt.Errorf("%s is more than this machine counts to, %d", text, math.MaxInt)
+			return fmt.Errorf("%s exceeds the largest integer on this platform (%d)", text, math.MaxInt)
 		}
 		v.SetInt(n)
 	case reflect.String:
@@ -182,12 +182,12 @@ func assign(v reflect.Value, text string) error {
 		}
 		v.Set(reflect.ValueOf(list))
 	default:
-		return fmt.Errorf("this is a section, not a setting")
+		return fmt.Errorf("this is a section, not a setting; specify one of its keys")
 	}
 	return nil
 }
 
-// format writes a setting as assign reads it.
+// format returns the value of a setting in the form that assign parses.
 func format(v reflect.Value) string {
 	switch x := v.Interface().(type) {
 	case time.Duration:
@@ -200,7 +200,8 @@ func format(v reflect.Value) string {
 	return fmt.Sprint(v.Interface())
 }
 
-// bound reads a limit, which may be more than a setting can hold on a machine of 32 bits.
+// bound parses the field's min or max tag. It returns an int64 because a bound may exceed the range
+// of int on 32-bit platforms.
 func (f schemaField) bound(tag string) int64 {
 	text := f.tag.Get(tag)
 	if f.value.Kind() == reflect.Int {
@@ -217,8 +218,9 @@ func (f schemaField) bound(tag string) int64 {
 	return v.Int()
 }
 
-// outOfBounds says what is wrong with a setting's value, or nothing.
-func (f schemaField) outOfBounds() string {
+// rangeProblem returns the reason why the setting's value violates its one, min or max tag, or ""
+// if the value is valid.
+func (f schemaField) rangeProblem() string {
 	if one := f.tag.Get("one"); one != "" {
 		for word := range strings.SplitSeq(one, "|") {
 			if word == f.value.String() {
@@ -226,14 +228,14 @@ func (f schemaField) outOfBounds() string {
 			}
 		}
 		nearest := ""
-		if near := nearestOf(f.value.String(), strings.Split(one, "|")); near != "" {
-			nearest = "; nearest: " + near
+		if near := closestMatch(f.value.String(), strings.Split(one, "|")); near != "" {
+			nearest = "; closest match: " + near
 		}
-		return fmt.Sprintf("%q is not accepted, only %s%s", f.value.String(), f.accepted(), nearest)
+		return fmt.Sprintf("%q is not valid (accepted: %s)%s", f.value.String(), f.accepted(), nearest)
 	}
 	if f.value.CanInt() && f.tag.Get("max") != "" {
 		if n := f.value.Int(); n < f.bound("min") || n > f.bound("max") {
-			return fmt.Sprintf("%s is out of range: accepted is %s to %s", format(f.value), f.tag.Get("min"), f.tag.Get("max"))
+			return fmt.Sprintf("%s is out of range (accepted: %s to %s)", format(f.value), f.tag.Get("min"), f.tag.Get("max"))
 		}
 	}
 	return ""

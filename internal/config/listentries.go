@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// An entry is what a section holds whose keys are names that the user chose: a listener, a quota, a
-// queue. These functions know what differs between them.
+// An entry is an element of a section whose keys are user-chosen names, such as a listener, a quota
+// or a declared queue. The functions in this file handle the differences between entry types.
 
-// newEntry gives the entry that settings are laid over, of the type of a section's entries.
+// newEntry returns a settable entry of type t that holds the defaults for that type.
 func (c *Config) newEntry(t reflect.Type) reflect.Value {
 	v := reflect.New(t).Elem()
 	switch t {
@@ -18,28 +18,29 @@ func (c *Config) newEntry(t reflect.Type) reflect.Value {
 	case reflect.TypeFor[Listener]():
 		v.Set(reflect.ValueOf(defaultListener("")))
 	case reflect.TypeFor[Connector]():
-		v.Set(reflect.ValueOf(defaultConnector()))
+		v.Set(reflect.ValueOf(DefaultConnector()))
 	}
 	return v
 }
 
-// badEntry says why an entry may not be called so, or nothing.
-func badEntry(t reflect.Type, name string) string {
+// entryNameProblem returns the reason why name is not valid for an entry of type t, or "" if it is
+// valid.
+func entryNameProblem(t reflect.Type, name string) string {
 	switch t {
 	case reflect.TypeFor[Queue]():
-		return badQueueName(name)
+		return queueNameProblem(name)
 	case reflect.TypeFor[Quota]():
-		return badName("a quota", name)
+		return nameProblem("a quota", name)
 	case reflect.TypeFor[HistoryTopics]():
-		return badName("an entry", name)
+		return nameProblem("an entry", name)
 	case reflect.TypeFor[Connector]():
-		return badName("a connector", name)
+		return nameProblem("a connector", name)
 	}
-	return badName("a listener", name)
+	return nameProblem("a listener", name)
 }
 
-// badQueueName says why a queue may not be called so, or nothing.
-func badQueueName(name string) string {
+// queueNameProblem returns the reason why name is not a valid queue name, or "" if it is valid.
+func queueNameProblem(name string) string {
 	for _, r := range name {
 		if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-') {
 			name = ""
@@ -47,12 +48,12 @@ func badQueueName(name string) string {
 		}
 	}
 	if name == "" || name == "." || name == ".." || len(name) > 128 {
-		return "a queue's name is 1 to 128 of A-Z a-z 0-9 . _ -"
+		return "a queue name must be 1 to 128 characters from A-Z a-z 0-9 . _ -"
 	}
 	return ""
 }
 
-// entryNames gives the keys of a section of entries in a stable order.
+// entryNames returns the keys of the map v, sorted.
 func entryNames(v reflect.Value) []string {
 	var names []string
 	for _, k := range v.MapKeys() {
@@ -62,8 +63,8 @@ func entryNames(v reflect.Value) []string {
 	return names
 }
 
-// check finds settings of queues that contradict each other, or that a node without a cluster
-// cannot keep.
+// check validates the queue defaults and the declared queues. If the node is standalone, it also
+// rejects settings that require more than one replica.
 func (q *Queues) check(ps *errorCollector, alone bool) {
 	q.Defaults.check(ps, "queues.defaults")
 	if alone {
@@ -72,8 +73,8 @@ func (q *Queues) check(ps *errorCollector, alone bool) {
 	all := reflect.ValueOf(q.Declared)
 	for _, name := range entryNames(all) {
 		key := "queues.declared." + name
-		if reason := badQueueName(name); reason != "" {
-			ps.with(key, reason)
+		if reason := queueNameProblem(name); reason != "" {
+			ps.add(key, reason)
 		}
 		d := q.Declared[name]
 		checkBounds(ps, key, reflect.ValueOf(d))
@@ -87,19 +88,19 @@ func (q *Queues) check(ps *errorCollector, alone bool) {
 func (q *Queue) checkReplicas(ps *errorCollector, key string) {
 	for setting, n := range map[string]int{"replication_factor": q.ReplicationFactor, "min_isr": q.MinISR} {
 		if n > 1 {
-			ps.with(join(key, setting), fmt.Sprintf("%d: a node without cluster.address is alone, and keeps one replica: leave this out, or see docs/clustering.md", n))
+			ps.add(joinKey(key, setting), fmt.Sprintf("%d replicas require a cluster, but cluster.address is not set; remove this setting, or see docs/clustering.md", n))
 		}
 	}
 }
 
 func (q *Queue) check(ps *errorCollector, key string) {
 	if q.Retention == "log" && q.Overflow == "drop_oldest" {
-		ps.with(join(key, "overflow"), "has no meaning with retention log, which always drops the oldest")
+		ps.add(joinKey(key, "overflow"), "does not apply with retention: log, which always drops the oldest messages; remove this setting")
 	}
 	if q.MaxBackoff > 0 && q.MaxBackoff < q.Backoff {
-		ps.with(join(key, "max_backoff"), "shorter than backoff")
+		ps.add(joinKey(key, "max_backoff"), "must not be shorter than backoff")
 	}
 	if q.ReplicationFactor > 0 && q.MinISR > q.ReplicationFactor {
-		ps.with(join(key, "min_isr"), fmt.Sprintf("%d is more than there are replicas, %d", q.MinISR, q.ReplicationFactor))
+		ps.add(joinKey(key, "min_isr"), fmt.Sprintf("%d must not exceed replication_factor (%d)", q.MinISR, q.ReplicationFactor))
 	}
 }

@@ -10,34 +10,35 @@ import (
 	"strings"
 )
 
-// Source says where Load reads from. Each part is laid over the ones above it.
+// Source lists the inputs of Load. Env overrides File, and Flags override both.
 type Source struct {
-	File  string   // YAML; empty: none
-	Env   []string // as os.Environ returns them; only MILLRACE_SECTION__KEY is looked at
-	Flags []Flag   // in the order of the command line
+	File  string   // path of a YAML file; empty for none
+	Env   []string // in the format of os.Environ; only MILLRACE_ variables are read
+	Flags []Flag   // in command-line order
 }
 
 // Flag is one setting from the command line.
 type Flag struct {
-	Name string // as the user wrote it, for errors: --mqtt
-	// section.key, or listeners.name.key; listeners.name with the value off removes the listener
+	Name string // flag name for error messages, such as --mqtt
+	// Key is section.key or listeners.NAME.key. The key listeners.NAME with the value "off" removes
+	// that listener.
 	Key   string
 	Value string
 }
 
-// Load returns the settings from the defaults and src. The error joins all that is wrong, each an
-// *Error.
+// Load applies src to the defaults, validates the result and returns it. The error joins one *Error
+// for each problem, unless the file cannot be read.
 func Load(src Source) (*Config, error) {
 	c := Default()
-	ps := &errorCollector{places: map[string]settingOrigin{}}
+	ps := &errorCollector{origins: map[string]settingOrigin{}}
 	if src.File != "" {
 		text, err := os.ReadFile(src.File)
 		if err != nil {
-			return nil, err // names the file
+			return nil, err // the error includes the file name
 		}
 		decode(c, src.File, text, ps)
 	}
-	c.environment(src.Env, ps)
+	c.applyEnvironment(src.Env, ps)
 	for _, f := range src.Flags {
 		c.set(f.Key, f.Value, settingOrigin{source: f.Name}, ps)
 	}
@@ -49,8 +50,22 @@ func Load(src Source) (*Config, error) {
 	return c, nil
 }
 
-// Completed returns a copy with what follows from other settings, or from the machine, filled in.
-// What Load returns is complete already.
+// Parse returns the settings from the defaults and the YAML in text. name identifies the text in
+// errors. The error joins one *Error for each problem.
+func Parse(name string, text []byte) (*Config, error) {
+	c := Default()
+	ps := &errorCollector{origins: map[string]settingOrigin{}}
+	decode(c, name, text, ps)
+	c.complete()
+	c.check(ps)
+	if err := ps.err(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// Completed returns a copy of c with derived defaults filled in, such as listener addresses and the
+// node name. A Config returned by Load is already complete.
 func (c *Config) Completed() *Config {
 	whole := *c
 	whole.Listeners = maps.Clone(c.Listeners)
@@ -59,22 +74,23 @@ func (c *Config) Completed() *Config {
 	return &whole
 }
 
-// complete fills in what follows from other settings.
+// complete fills in the defaults that depend on other settings or on the host.
 func (c *Config) complete() {
 	for name, l := range c.Listeners {
 		l.complete()
 		c.Listeners[name] = l
 	}
 	if c.Node.Name == "" {
-		c.Node.Name, _ = os.Hostname() // empty again where there is none, which check reports
+		c.Node.Name, _ = os.Hostname() // on failure the name stays empty, and check reports it
 	}
 	c.Limits.MaxConnectSize = min(c.Limits.MaxConnectSize, c.Limits.MaxPacketSize)
 }
 
 const envPrefix = "MILLRACE_"
 
-// environment lays MILLRACE_SECTION__KEY variables over c, in the order of their names.
-func (c *Config) environment(env []string, ps *errorCollector) {
+// applyEnvironment applies the MILLRACE_SECTION__KEY variables to c, sorted by name. It reports a
+// variable that resembles a setting but has no double underscore.
+func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 	env = slices.Clone(env)
 	slices.Sort(env)
 	for _, assignment := range env {
@@ -84,8 +100,8 @@ func (c *Config) environment(env []string, ps *errorCollector) {
 			continue
 		}
 		if !strings.Contains(rest, "__") {
-			if key := meant(rest); key != "" {
-				ps.at(settingOrigin{source: name}, "", "no such setting; nearest: "+variable(key)+", with two underscores for each dot of "+key)
+			if key := suggestSetting(rest); key != "" {
+				ps.addAt(settingOrigin{source: name}, "", "unknown setting; closest match: "+envVariable(key)+", with two underscores for each dot in "+key)
 			}
 			continue
 		}
@@ -95,7 +111,7 @@ func (c *Config) environment(env []string, ps *errorCollector) {
 			if f, _, found := c.find(secret); found && f.tag.Get("secret") != "" {
 				text, err := os.ReadFile(filepath.Clean(value))
 				if err != nil {
-					ps.at(at, secret, err.Error())
+					ps.addAt(at, secret, err.Error())
 					continue
 				}
 				key, value = secret, strings.TrimRight(string(text), "\r\n")
@@ -105,7 +121,7 @@ func (c *Config) environment(env []string, ps *errorCollector) {
 	}
 }
 
-// set gives one setting, named by its path, a value.
+// set parses value and assigns it to the setting with the dotted key. It adds any error to ps.
 func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 	if name, ok := strings.CutPrefix(key, "listeners."); ok && !strings.Contains(name, ".") && value == off {
 		delete(c.Listeners, name)
@@ -113,27 +129,27 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 	}
 	f, store, found := c.find(key)
 	if !found {
-		section, last, v := c.deepest(key)
-		ps.at(at, key, unknown(last, section, v))
+		section, last, v := c.deepestSection(key)
+		ps.addAt(at, key, unknownKeyReason(last, section, v))
 		return
 	}
 	if err := assign(f.value, value); err != nil {
-		ps.at(at, key, fmt.Sprintf("%v (accepted is %s)", err, f.accepted()))
+		ps.addAt(at, key, fmt.Sprintf("%v (accepted: %s)", err, f.accepted()))
 		return
 	}
-	ps.came(key, at)
+	ps.setOrigin(key, at)
 	store()
 }
 
-// find returns the setting that a path names, and a function that puts it back where that is
-// needed: entries of a map are changed in a copy.
+// find returns the setting with the dotted key. The caller must call store after modifying it,
+// because a setting inside a map entry is modified in a copy of the entry.
 func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 	parts := strings.Split(key, ".")
 	v, store := reflect.ValueOf(c).Elem(), func() {}
 	for i, part := range parts {
 		if v.Kind() == reflect.Map {
 			t := v.Type().Elem()
-			if badEntry(t, part) != "" {
+			if entryNameProblem(t, part) != "" {
 				return schemaField{}, nil, false
 			}
 			entry := c.newEntry(t)
@@ -167,18 +183,18 @@ func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 	return f, store, true
 }
 
-// deepest returns how far a path that names nothing can be followed: the section, the word that
-// failed, and the section's value.
-func (c *Config) deepest(key string) (section, word string, v reflect.Value) {
+// deepestSection resolves as much as possible of a key that find rejected. It returns the path of
+// the last valid section, the key component that failed, and the section's value.
+func (c *Config) deepestSection(key string) (section, word string, v reflect.Value) {
 	v = reflect.ValueOf(c).Elem()
 	rest := key
 	for {
 		word, after, more := strings.Cut(rest, ".")
-		f, _, ok := c.find(join(section, word))
+		f, _, ok := c.find(joinKey(section, word))
 		if !ok || !more || f.value.Kind() != reflect.Struct && f.value.Kind() != reflect.Map {
 			return section, word, v
 		}
-		section, rest = join(section, word), after
+		section, rest = joinKey(section, word), after
 		v = f.value
 		if v.Kind() == reflect.Map {
 			v = c.newEntry(v.Type().Elem())

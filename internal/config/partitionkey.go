@@ -6,14 +6,15 @@ import (
 	"strings"
 )
 
-// A PartitionKey says what of a message decides about its partition. The zero value is the whole
-// topic, which stands in for a level or a property that a message does not have, too.
+// A PartitionKey specifies the part of a message that selects its partition. The zero value selects
+// the whole topic, which is also the fallback for a message that lacks the level or property.
 type PartitionKey struct {
-	Level    int    // of the topic, from 1
-	Property string // a user property
+	Level    int    // topic level, counted from 1; 0 if unused
+	Property string // name of a user property; empty if unused
 }
 
-// ParsePartitionKey reads the setting partition_key.
+// ParsePartitionKey parses a partition_key value: "topic", "level:N" or "property:NAME". An empty
+// string means "topic".
 func ParsePartitionKey(text string) (k PartitionKey, err error) {
 	kind, value, _ := strings.Cut(text, ":")
 	switch n, _ := strconv.Atoi(value); {
@@ -23,7 +24,7 @@ func ParsePartitionKey(text string) (k PartitionKey, err error) {
 	case kind == "property" && value != "":
 		k.Property = value
 	default:
-		err = errors.New("wanted is topic, level:N for the Nth level of the topic, or property:NAME for a user property")
+		err = errors.New("invalid partition key; use topic, level:N for the Nth topic level, or property:NAME for a user property")
 	}
 	return k, err
 }

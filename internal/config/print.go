@@ -10,11 +10,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// hidden stands where a secret is set.
+// hidden is printed in place of a secret's value.
 const hidden = "<hidden>"
 
-// WriteYAML writes every setting as a file that Load reads, each with its documentation where
-// comments is set. Secrets are not shown.
+// WriteYAML writes all settings in the format that Load reads. If comments is true, each setting is
+// preceded by its documentation. Secrets are redacted.
 func (c *Config) WriteYAML(w io.Writer, comments bool) error {
 	p := &yamlPrinter{bufio.NewWriter(w), comments}
 	p.section(reflect.ValueOf(c).Elem(), 0)
@@ -22,7 +22,7 @@ func (c *Config) WriteYAML(w io.Writer, comments bool) error {
 }
 
 type yamlPrinter struct {
-	w        *bufio.Writer // keeps the first error for Flush
+	w        *bufio.Writer // write errors are sticky and returned by Flush
 	comments bool
 }
 
@@ -64,7 +64,7 @@ func (p *yamlPrinter) comment(f schemaField, indent string) {
 	}
 }
 
-// scalar writes a value so that YAML reads the same one back.
+// scalar formats the value of a setting as YAML, quoting it where necessary. Secrets are redacted.
 func scalar(f schemaField) string {
 	var value any = format(f.value)
 	switch {
@@ -73,7 +73,7 @@ func scalar(f schemaField) string {
 	case f.value.Kind() == reflect.Slice:
 		text, err := yaml.Marshal(&yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle, Content: items(f.value)})
 		if err != nil {
-			panic(err) // a list of scalars has a form in YAML
+			panic(err) // unreachable: a list of scalars always marshals
 		}
 		return strings.TrimSpace(string(text))
 	case f.value.Kind() == reflect.String:
@@ -82,7 +82,7 @@ func scalar(f schemaField) string {
 	}
 	text, err := yaml.Marshal(value)
 	if err != nil {
-		panic(err) // text has a form in YAML
+		panic(err) // unreachable: a string always marshals
 	}
 	return strings.TrimSpace(string(text))
 }

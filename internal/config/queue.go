@@ -9,19 +9,19 @@ import (
 	"strings"
 )
 
-// The settings of a queue are described once, by the struct Queue: configuration files, the admin
-// API, what a node stores of its queues and the flags of millrace queue all go by its fields, their
-// comments and their tags.
+// The Queue struct is the only definition of the queue settings. Configuration files, the admin
+// API, stored queue settings and the flags of `millrace queue` are all derived from its fields,
+// comments and tags.
 
 // QueueSetting describes one setting of a queue, for help texts and flags.
 type QueueSetting struct {
-	Key  string // as in a file and in JSON
-	Flag string // of millrace queue; empty: it has a command of its own
+	Key  string // key in YAML and JSON
+	Flag string // flag of `millrace queue`; empty if the setting has its own subcommand
 	Kind string // number, size, duration, text, list or true|false
-	Help string // a line
+	Help string // one-line description
 }
 
-// QueueSettings lists them in the order of the reference page.
+// QueueSettings returns all queue settings in the order of the configuration reference.
 func QueueSettings() []QueueSetting {
 	var all []QueueSetting
 	for _, f := range fields(reflect.ValueOf(Queue{})) {
@@ -34,7 +34,9 @@ func QueueSettings() []QueueSetting {
 	return all
 }
 
-// help is the first sentence of the comment, with the accepted words or what 0 means.
+// help returns a one-line description of the setting. It consists of the first sentence of the
+// field comment, followed by the accepted values or by the meaning of 0 (the sentence that begins
+// with "0: ").
 func (f schemaField) help() string {
 	sentences := strings.Split(strings.TrimSuffix(f.doc, "."), ". ")
 	help := strings.ToLower(sentences[0][:1]) + sentences[0][1:]
@@ -50,7 +52,8 @@ func (f schemaField) help() string {
 	return help
 }
 
-// Get gives a setting as a file would have it, a list with spaces between its items.
+// Get returns the value of a setting in configuration file syntax, or "" for an unknown key. List
+// items are separated by spaces.
 func (q *Queue) Get(key string) string {
 	for _, f := range fields(reflect.ValueOf(*q)) {
 		if f.key == key {
@@ -63,8 +66,8 @@ func (q *Queue) Get(key string) string {
 	return ""
 }
 
-// Set sets a setting from the text that a file would have. A list gets one more item, and none from
-// an empty text.
+// Set parses text in configuration file syntax, assigns it to a setting and checks its range. For a
+// list, Set appends text as one item, or clears the list if text is empty.
 func (q *Queue) Set(key, text string) error {
 	for _, f := range fields(reflect.ValueOf(q).Elem()) {
 		if f.key != key {
@@ -82,42 +85,56 @@ func (q *Queue) Set(key, text string) error {
 		if err := assign(f.value, text); err != nil {
 			return err
 		}
-		if reason := f.outOfBounds(); reason != "" {
+		if reason := f.rangeProblem(); reason != "" {
 			return errors.New(reason)
 		}
 		return nil
 	}
-	return fmt.Errorf("no such setting%s", nearestKey(key))
+	return fmt.Errorf("unknown setting%s", queueKeySuggestion(key))
 }
 
-func nearestKey(key string) string {
-	if near := nearestOf(key, keys(reflect.ValueOf(Queue{}))); near != "" {
-		return "; nearest: " + near
+func queueKeySuggestion(key string) string {
+	if near := closestMatch(key, keys(reflect.ValueOf(Queue{}))); near != "" {
+		return "; closest match: " + near
 	}
 	return ""
 }
 
-// Clone gives the same settings, to be changed.
+// Clone returns a deep copy of the settings.
 func (q *Queue) Clone() Queue {
 	c := *q
 	c.Capture, c.GroupPrefetch = slices.Clone(q.Capture), slices.Clone(q.GroupPrefetch)
 	return c
 }
 
-// Check tells what is out of bounds and what contradicts itself, each with the name of the setting.
+// Check reports out-of-range values and contradictory settings. The error joins one *Error for each
+// problem.
 func (q *Queue) Check() error {
-	ps := &errorCollector{places: map[string]settingOrigin{}}
+	ps := &errorCollector{origins: map[string]settingOrigin{}}
 	checkBounds(ps, "", reflect.ValueOf(*q))
 	q.check(ps, "")
 	return ps.err()
 }
 
-// MarshalJSON writes an object with all settings: durations as text, sizes as numbers of bytes. One
-// that earlier builds do not know is left out while it says nothing, as they refuse it.
+// MarshalJSON encodes the settings as an object, with durations as strings and sizes in bytes. A
+// setting that was added after feature level 0 is omitted if its value is zero, because earlier
+// versions reject unknown keys.
 func (q Queue) MarshalJSON() ([]byte, error) {
+	return q.marshalFields(func(f schemaField) bool {
+		level, ok := QueueSettingLevel(f.key)
+		return ok && level == 0 || !f.isEmpty()
+	})
+}
+
+// MarshalKeys is like MarshalJSON, but encodes exactly the settings with the given keys.
+func (q *Queue) MarshalKeys(keys []string) ([]byte, error) {
+	return q.marshalFields(func(f schemaField) bool { return slices.Contains(keys, f.key) })
+}
+
+func (q *Queue) marshalFields(include func(schemaField) bool) ([]byte, error) {
 	b := []byte{'{'}
-	for _, f := range fields(reflect.ValueOf(q)) {
-		if f.tag.Get("omit") == "empty" && f.value.IsZero() {
+	for _, f := range fields(reflect.ValueOf(*q)) {
+		if !include(f) {
 			continue
 		}
 		if len(b) > 1 {
@@ -139,8 +156,9 @@ func (q Queue) MarshalJSON() ([]byte, error) {
 	return append(b, '}'), nil
 }
 
-// UnmarshalJSON sets what an object names and leaves the rest as it is. Durations and sizes may be
-// texts like 10m and 1GiB.
+// UnmarshalJSON sets the settings that are present in the JSON object and leaves the rest
+// unchanged. Durations are strings such as "10m". Sizes are byte counts or strings such as "1GiB".
+// An unknown key is an error.
 func (q *Queue) UnmarshalJSON(b []byte) error {
 	var given map[string]json.RawMessage
 	if err := json.Unmarshal(b, &given); err != nil {
@@ -158,7 +176,7 @@ func (q *Queue) UnmarshalJSON(b []byte) error {
 		}
 	}
 	for key := range given {
-		return fmt.Errorf("%s: no such setting%s", key, nearestKey(key))
+		return fmt.Errorf("%s: unknown setting%s", key, queueKeySuggestion(key))
 	}
 	return nil
 }
@@ -169,7 +187,7 @@ func (f schemaField) fromJSON(raw json.RawMessage) error {
 		return assign(f.value, text)
 	}
 	if f.value.Type() == typeDuration || json.Unmarshal(raw, f.value.Addr().Interface()) != nil {
-		return fmt.Errorf("%s does not fit: wanted is %s", raw, f.accepted())
+		return fmt.Errorf("invalid value %s (accepted: %s)", raw, f.accepted())
 	}
 	return nil
 }

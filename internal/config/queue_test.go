@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Every setting of a queue travels as JSON, with what a file would have for a duration, and what an
-// object does not name stays.
+// Queue settings round-trip through JSON, with durations as strings. Unmarshaling leaves absent
+// settings unchanged.
 func TestQueueJSON(t *testing.T) {
 	q := Default().Queues.Defaults
 	q.MaxAge, q.MaxBytes, q.Capture = 36*time.Hour, 10*GiB, []string{"a/#"}
@@ -17,13 +17,10 @@ func TestQueueJSON(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{`"max_age":"36h"`, `"max_bytes":10737418240`, `"capture":["a/#"]`, `"group_prefetch":[]`, `"paused":false`} {
+	for _, want := range []string{`"max_age":"36h"`, `"max_bytes":10737418240`, `"capture":["a/#"]`, `"group_prefetch":[]`, `"paused":false`, `"partition_key":""`} {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("%s lacks %s", b, want)
 		}
-	}
-	if strings.Contains(string(b), "partition_key") {
-		t.Errorf("%s has a setting that earlier builds refuse, and says nothing by it", b)
 	}
 	var back Queue
 	if err := json.Unmarshal(b, &back); err != nil || !reflect.DeepEqual(back, q) {
@@ -38,13 +35,13 @@ func TestQueueJSON(t *testing.T) {
 	}
 }
 
-// The flags of millrace queue take a setting at a time: a list grows by each, and an empty text
-// empties it.
+// Set assigns one setting at a time, as the flags of `millrace queue` do. It appends to a list, and
+// an empty string clears the list.
 func TestQueueSet(t *testing.T) {
 	var q Queue
 	for _, x := range [][3]string{
 		{"capture", "a/#", ""}, {"capture", "b", ""}, {"max_age", "30d", ""}, {"max_bytes", "10GiB", ""},
-		{"max_age", "5x", `"5x" is no duration`}, {"overflow", "burst", "only reject, drop_oldest"}, {"partitions", "0", "out of range"}, {"leese", "1s", "nearest: lease"},
+		{"max_age", "5x", `"5x" is not a valid duration`}, {"overflow", "burst", "(accepted: reject, drop_oldest)"}, {"partitions", "0", "out of range"}, {"leese", "1s", "closest match: lease"},
 	} {
 		if err := q.Set(x[0], x[1]); (err == nil) != (x[2] == "") || err != nil && !strings.Contains(err.Error(), x[2]) {
 			t.Errorf("%s %s: %v, want %q", x[0], x[1], err, x[2])

@@ -8,92 +8,108 @@ import (
 	"strings"
 )
 
+// referenceHead is the introduction of the configuration reference. WriteReference replaces
+// RELOADED with the list of reloadable settings.
 const referenceHead = `# Configuration
 
 <!-- Generated from internal/config by "make docs". Change the comments there. -->
 
-Every setting of a node, with its default. ` + "`millrace config print --defaults`" + ` writes the same as a commented file to start
-from, ` + "`millrace config check -c FILE`" + ` checks one, ` + "`millrace config print -c FILE`" + ` shows what would count.
+This page lists every setting of a node, with its default and accepted values.
 
-## Where settings come from
+- ` + "`millrace config print --defaults`" + ` prints the defaults as a commented YAML file that you can edit.
+- ` + "`millrace config check -c FILE`" + ` validates a configuration file.
+- ` + "`millrace config print -c FILE`" + ` prints the effective configuration.
 
-Each of these counts above the ones before it:
+## Configuration sources
 
-1. the defaults below;
-2. one YAML file: ` + "`millrace serve -c FILE`" + `, or the variable ` + "`MILLRACE_CONFIG`" + `;
-3. the environment: ` + "`MILLRACE_SECTION__KEY`" + `, two underscores for each dot: ` + "`MILLRACE_LIMITS__MAX_PACKET_SIZE=4MiB`" + `,
-   ` + "`MILLRACE_LISTENERS__TLS__ADDRESS=:8883`" + `. A secret may stay in a file of its own: ` + "`MILLRACE_ADMIN__TOKEN_FILE=/run/secrets/token`" + `;
-4. flags: ` + "`--set section.key=value`" + `, and the short forms ` + "`--mqtt ADDR`, `--ws ADDR`, `--admin ADDR`, `--data DIR`" + `.
+Each source overrides the previous ones:
 
-A file that has the section ` + "`listeners`" + ` replaces the default listener; the environment and flags add to what is there. A listener is
-removed with ` + "`off`" + ` in place of its settings: ` + "`--set listeners.mqtt=off`" + `.
+1. The defaults listed on this page.
+2. One YAML file, passed with ` + "`millrace serve -c FILE`" + ` or in the variable ` + "`MILLRACE_CONFIG`" + `.
+3. Environment variables named ` + "`MILLRACE_SECTION__KEY`" + `, with two underscores for each dot:
+   ` + "`MILLRACE_LIMITS__MAX_PACKET_SIZE=4MiB`" + `, ` + "`MILLRACE_LISTENERS__TLS__ADDRESS=:8883`" + `.
+   To read a secret from a file, append ` + "`_FILE`" + `: ` + "`MILLRACE_ADMIN__TOKEN_FILE=/run/secrets/token`" + `.
+4. Flags: ` + "`--set section.key=value`" + `, and the shortcuts ` + "`--mqtt ADDR`" + `, ` + "`--ws ADDR`" + `, ` + "`--admin ADDR`" + ` and ` + "`--data DIR`" + `.
 
-Nothing is guessed. An unknown setting, a value of another type or out of range is an error, all of them are reported at once, each
-with its place, and the node does not start:
+If the file has a ` + "`listeners`" + ` section, it replaces the default listener. Environment variables and flags add to the existing listeners.
+To remove a listener, set it to ` + "`off`" + `: ` + "`--set listeners.mqtt=off`" + `.
 
-    millrace.yaml:12: limits.max_packt_size: no such setting; nearest: max_packet_size
+Write durations as ` + "`500ms`" + `, ` + "`10s`" + `, ` + "`5m`" + `, ` + "`12h`" + ` or ` + "`7d`" + `. Write sizes as ` + "`512`" + `, ` + "`64KiB`" + ` or ` + "`1MiB`" + `; the units ` + "`kB`" + `, ` + "`MB`" + ` and ` + "`GB`" + ` are powers of 1000.
 
-A variable that looks like a setting and is none, for instance with one underscore in place of two, is an error too.
+## Validation
 
-## While a node runs
+An unknown setting, a wrong type or an out-of-range value prevents the node from starting. All errors are reported at once, each
+with its location:
 
-` + "`kill -HUP`" + ` has a node read its certificates, its file and the environment again. These settings hold from then on: ` + "RELOADED" + `.
-What a client was told when it connected holds for it until it connects again. Of every other setting that has changed the log says that it needs a restart. When something is
-wrong with the file, the log says what and in which line, and all settings stay as they were.
+` + "```text" + `
+millrace.yaml:12: limits.max_packt_size: unknown setting; closest match: max_packet_size
+` + "```" + `
 
-Durations are written ` + "`500ms`, `10s`, `5m`, `12h` or `7d`, sizes `512`, `64KiB` or `1MiB` (`kB`, `MB` and `GB`" + ` are powers of 1000).
+An environment variable that looks like a misspelled setting, for example with one underscore instead of two, is also an error.
+
+## Reloading the configuration
+
+On SIGHUP (` + "`kill -HUP`" + `), a node reloads its certificates, its configuration file and the environment. These settings take effect
+without a restart: RELOADED.
+
+Values that a client received in its CONNACK stay in effect until it reconnects. If any other setting has changed, the node logs that it
+requires a restart. If the file is invalid, the node logs the error with its line number and keeps all current settings.
 
 ## Examples
 
-TLS beside plain TCP, and WebSocket for browsers:
+Plain TCP, TLS, and WebSocket for browsers:
 
-    listeners:
-      mqtt:
-        type: mqtt
-      tls:
-        type: mqtts
-        tls:
-          cert: /etc/millrace/cert.pem
-          key: /etc/millrace/key.pem
-      web:
-        type: ws
-        allowed_origins: ["https://app.example.com"]
+` + "```yaml" + `
+listeners:
+  mqtt:
+    type: mqtt
+  tls:
+    type: mqtts
+    tls:
+      cert: /etc/millrace/cert.pem
+      key: /etc/millrace/key.pem
+  web:
+    type: ws
+    allowed_origins: ["https://app.example.com"]
+` + "```" + `
 
-Devices with certificates of their own:
+Mutual TLS (mTLS), where every device must present a client certificate:
 
-    listeners:
-      devices:
-        type: mqtts
-        tls:
-          cert: /etc/millrace/cert.pem
-          key: /etc/millrace/key.pem
-          client_ca: /etc/millrace/devices-ca.pem
-          client_auth: require
-          min_version: "1.3"
+` + "```yaml" + `
+listeners:
+  devices:
+    type: mqtts
+    tls:
+      cert: /etc/millrace/cert.pem
+      key: /etc/millrace/key.pem
+      client_ca: /etc/millrace/devices-ca.pem
+      client_auth: require
+      min_version: "1.3"
+` + "```" + `
 `
 
-// WriteReference writes the reference page, Markdown.
+// WriteReference writes the configuration reference, docs/configuration.md, as Markdown.
 func WriteReference(w io.Writer) error {
-	out := bufio.NewWriter(w) // keeps the first error for Flush
-	out.WriteString(strings.Replace(referenceHead, "RELOADED", reloadedSettings(), 1))
+	out := bufio.NewWriter(w) // write errors are sticky and returned by Flush
+	out.WriteString(strings.Replace(referenceHead, "RELOADED", reloadableSettings(), 1))
 	for _, f := range fields(reflect.ValueOf(Default()).Elem()) {
-		fmt.Fprintf(out, "\n## %s\n\n%s\n", f.key, inMarkdown.Replace(f.doc))
+		fmt.Fprintf(out, "\n## %s\n\n%s\n", f.key, markdownEscaper.Replace(f.doc))
 		v := f.value
 		if v.Kind() == reflect.Map {
 			v = Default().newEntry(v.Type().Elem())
-			fmt.Fprintf(out, "\n%s Each has:\n", map[string]string{"listeners": "The default is one listener, `mqtt`, of type mqtt.", "quotas": "There is none by default."}[f.key])
+			fmt.Fprintf(out, "\n%s Each entry has these settings:\n", map[string]string{"listeners": "The default is one listener, `mqtt`, of type mqtt.", "quotas": "No quota is configured by default.", "connectors": "No connector is configured by default."}[f.key])
 		}
-		out.WriteString("\n| setting | default | accepted | |\n| --- | --- | --- | --- |\n")
+		out.WriteString("\n| Setting | Default | Accepted values | Description |\n| --- | --- | --- | --- |\n")
 		referenceRows(out, v, "")
 	}
 	return out.Flush()
 }
 
-// reloadedSettings names the settings that a running node takes over: those of limits by their
-// exceptions.
-func reloadedSettings() string {
+// reloadableSettings returns a Markdown list of the settings that a reload applies. The limits
+// section is abbreviated to limits.* and its exceptions.
+func reloadableSettings() string {
 	words, except := []string{"`limits.*`"}, []string(nil)
-	everySetting(func(key string, f schemaField) {
+	forEachSetting(func(key string, f schemaField) {
 		reloaded, limit := f.tag.Get("reload") != "", strings.HasPrefix(key, "limits.")
 		if limit && !reloaded {
 			except = append(except, "`"+key+"`")
@@ -102,27 +118,35 @@ func reloadedSettings() string {
 		}
 	})
 	if len(except) > 0 {
-		words[0] += " (but " + strings.Join(except, ", ") + ")"
+		words[0] += " (except " + strings.Join(except, ", ") + ")"
 	}
-	return strings.Join(words, ", ") + " and `connectors`"
+	// forEachSetting skips the tags of maps, which are reloaded as a whole.
+	for _, f := range fields(reflect.ValueOf(Default()).Elem()) {
+		if f.value.Kind() == reflect.Map && f.tag.Get("reload") != "" {
+			words = append(words, "`"+f.key+"`")
+		}
+	}
+	last := len(words) - 1
+	return strings.Join(words[:last], ", ") + " and " + words[last]
 }
 
-// inMarkdown has a text say what it says in Go: <name> would be taken for HTML, and not be shown.
-var inMarkdown = strings.NewReplacer("|", `\|`, "<", `\<`)
+// markdownEscaper escapes a field comment for a Markdown table, where | would end the cell and
+// <name> would be hidden as an HTML tag.
+var markdownEscaper = strings.NewReplacer("|", `\|`, "<", `\<`)
 
 func referenceRows(out *bufio.Writer, v reflect.Value, above string) {
 	for _, f := range fields(v) {
 		if f.value.Kind() == reflect.Struct {
-			referenceRows(out, f.value, join(above, f.key))
+			referenceRows(out, f.value, joinKey(above, f.key))
 			continue
 		}
 		if f.value.Type() == reflect.TypeFor[map[string]HistoryTopics]() {
-			fmt.Fprintf(out, "| `%s.NAME` | | the settings below | %s |\n", join(above, f.key), inMarkdown.Replace(f.doc))
-			referenceRows(out, Default().newEntry(f.value.Type().Elem()), join(above, f.key)+".NAME")
+			fmt.Fprintf(out, "| `%s.NAME` | | the settings below | %s |\n", joinKey(above, f.key), markdownEscaper.Replace(f.doc))
+			referenceRows(out, Default().newEntry(f.value.Type().Elem()), joinKey(above, f.key)+".NAME")
 			continue
 		}
 		if f.value.Kind() == reflect.Map {
-			fmt.Fprintf(out, "| `%s.NAME` | | the settings of `defaults` | %s |\n", join(above, f.key), inMarkdown.Replace(f.doc))
+			fmt.Fprintf(out, "| `%s.NAME` | | the settings of `defaults` | %s |\n", joinKey(above, f.key), markdownEscaper.Replace(f.doc))
 			continue
 		}
 		value := format(f.value)
@@ -131,6 +155,6 @@ func referenceRows(out *bufio.Writer, v reflect.Value, above string) {
 		} else {
 			value = ""
 		}
-		fmt.Fprintf(out, "| `%s` | %s | %s | %s |\n", join(above, f.key), value, f.accepted(), inMarkdown.Replace(f.doc))
+		fmt.Fprintf(out, "| `%s` | %s | %s | %s |\n", joinKey(above, f.key), value, f.accepted(), markdownEscaper.Replace(f.doc))
 	}
 }

@@ -2,90 +2,100 @@ package config
 
 import "time"
 
-// Connector is one entry of the section connectors.
+// Connector is an entry of the connectors section.
 type Connector struct {
-	// Where the messages go: mqtt://HOST:PORT, mqtts, ws or wss for another broker, https://... or
-	// http://... for a webhook, which gets a POST for each message, kafka://HOST:PORT,HOST:PORT or
-	// kafkas for Kafka, exec:///PATH for a program that gets a line for each.
+	// Remote endpoint. The scheme selects the connector type. MQTT bridge: mqtt://HOST:PORT, or the
+	// scheme mqtts, ws or wss. Webhook, which receives one POST per message: an https:// or http://
+	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. Local program, which receives one
+	// line per message: exec:///PATH.
 	URL string `yaml:"url"`
 
-	// What is sent: topic filters, each alone, or as FILTER -> TOPIC with the same wildcards in the
-	// same order ("sensors/# -> site7/sensors/#"). Kafka needs one of its topics there ("# ->
-	// telemetry"). $queue/NAME is a durable queue. Of several that fit a topic the first counts.
+	// Outbound routes. Each is a topic filter, or FILTER -> TOPIC to remap topics, with the same
+	// wildcards in the same order on both sides ("sensors/# -> site7/sensors/#"). For Kafka, TOPIC
+	// is required and names a Kafka topic ("# -> telemetry"). The filter $queue/NAME forwards a
+	// durable queue. If several routes match a topic, the first one applies.
 	Out []string `yaml:"out"`
 
-	// What is fetched from another broker and published here, written like out: filters there, and
-	// what their topics are called here ("site7/cmd/# -> cmd/#"). Of Kafka: its topic, and the one
-	// that records are published to, with %{key} for the key ("device-commands -> cmd/%{key}").
+	// Inbound routes, whose messages are published on this broker. For an MQTT bridge, the syntax
+	// is that of out, with the remote filter first and the local topic second ("site7/cmd/# ->
+	// cmd/#"). For Kafka, use KAFKA-TOPIC -> MQTT-TOPIC, where %{key} inserts the record key
+	// ("device-commands -> cmd/%{key}").
 	In []string `yaml:"in"`
 
-	// User name at the other side. Empty: none.
+	// User name for the remote broker. Empty: none.
 	Username string `yaml:"username"`
 
-	// File whose first line is the password there. Read at each connect.
+	// File whose first line is the password for the remote broker. It is read on each connection
+	// attempt.
 	PasswordFile string `yaml:"password_file"`
 
-	// File whose first line is the secret that a webhook's requests are signed with, as Standard
-	// Webhooks say: whsec_ and base64. Read at each connect. Empty: they are not signed.
+	// File whose first line is the secret that signs webhook requests, in the Standard Webhooks
+	// format: whsec_ followed by Base64. It is read on each connection attempt. Empty: requests are
+	// not signed.
 	SecretFile string `yaml:"secret_file"`
 
-	// Client identifier at the other broker; with several partitions -0, -1 and so on stand behind
-	// it, and -in for the connection that messages come in by. Empty: one that is made of the
-	// cluster's identity and the connector's name.
+	// Client ID on the remote MQTT broker. With several partitions, the suffixes -0, -1 and so on
+	// are appended. The inbound connection has the suffix -in. Empty: an ID derived from the
+	// cluster ID and the connector name.
 	ClientID string `yaml:"client_id"`
 
-	// Protocol at the other broker: 5.0, or 3.1.1 where that is not spoken (5), or 3.1.1 alone.
+	// MQTT version for the remote broker. 5: use MQTT 5.0, and fall back to 3.1.1 if the broker
+	// does not support it. 3.1.1: use only MQTT 3.1.1.
 	Version string `yaml:"version" one:"5|3.1.1"`
 
-	// Whether another broker gets and gives each message once, by QoS 2, while it keeps the
-	// session. Otherwise messages may come twice after a lost connection. Where that broker knows
-	// QoS 1 alone the log says so. Kafka gets each message once by transactions, for those who read
-	// committed records.
+	// Whether to use exactly-once delivery. An MQTT bridge uses QoS 2 in both directions, and the
+	// guarantee holds as long as the remote broker keeps the session; the node logs it if that
+	// broker supports only QoS 1. A Kafka connector writes in transactions, so consumers that read
+	// only committed records see each message once. If false, messages can be duplicated after a
+	// lost connection.
 	ExactlyOnce bool `yaml:"exactly_once"`
 
-	// Certificates, for mqtts, wss, https and kafkas. The other side's is always checked.
+	// TLS settings for mqtts, wss, https and kafkas URLs. The remote certificate is always
+	// verified.
 	TLS ConnectorTLS `yaml:"tls"`
 
-	// Connections side by side, for good. Messages of one partition_key keep their order.
+	// Number of parallel connections. Cannot be changed after the connector is created. Messages
+	// with the same partition key stay in order.
 	Partitions int `yaml:"partitions" min:"1" max:"1000"`
 
-	// What messages keep their order by, and the key of their records in Kafka: topic, level:N for
-	// the Nth level of the topic, or property:NAME for a user property. Empty: topic.
+	// Source of the partition key, which determines message ordering and is the Kafka record key:
+	// topic, level:N for the Nth topic level, or property:NAME for a user property. Empty: topic.
 	PartitionKey string `yaml:"partition_key"`
 
-	// Bytes that wait for the other side at most. See overflow.
+	// Maximum size of the outbound backlog. See overflow.
 	MaxBytes Size `yaml:"max_bytes" min:"1MiB" max:"1024TiB"`
 
-	// Age at which messages that wait are dropped. 0: none.
+	// Maximum age of a message in the backlog before it is dropped. 0: no limit.
 	MaxAge time.Duration `yaml:"max_age" min:"0" max:"876000h"`
 
-	// What happens at max_bytes: the oldest make room (drop_oldest), or publishers here are refused
-	// with 0x97 (reject).
+	// Action when the backlog reaches max_bytes: drop the oldest messages (drop_oldest), or reject
+	// local publishes with Quota exceeded (0x97) (reject).
 	Overflow string `yaml:"overflow" one:"drop_oldest|reject"`
 
-	// Whether what is retained here is sent when the connector is new. Later that needs millrace
-	// connector sync.
+	// Whether existing retained messages are forwarded when the connector is created. To forward
+	// them later, run `millrace connector sync`.
 	Retained bool `yaml:"retained"`
 
-	// Messages per second that each connection sends at most. 0: no limit.
+	// Rate limit for outbound messages per second, per connection. 0: no limit.
 	Rate int `yaml:"rate" min:"0" max:"1000000"`
 
-	// Longest time that connecting and the answer to a message may take.
+	// Timeout for connecting to the remote endpoint, and for its response to a message.
 	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"10m"`
 
-	// Whether nothing is sent for now. Messages wait.
+	// Whether sending is paused. Messages accumulate in the backlog.
 	Paused bool `yaml:"paused"`
 }
 
-// ConnectorTLS is the section tls of a connector.
+// ConnectorTLS holds the settings of a connector's tls section.
 type ConnectorTLS struct {
-	// File with the authorities that the other side's certificate is checked against, PEM. Empty:
-	// those of the system.
+	// CA certificates that verify the remote certificate: a PEM file, or a directory prepared with
+	// `openssl rehash`, such as /etc/ssl/certs. Empty: the system's CA certificates.
 	CA string `yaml:"ca"`
 
-	// File with the client's certificate and its chain, PEM. Empty: none is shown.
+	// PEM file with the client certificate and its chain, for mutual TLS (mTLS). Empty: no client
+	// certificate.
 	Cert string `yaml:"cert"`
 
-	// File with the certificate's private key, PEM.
+	// PEM file with the private key of the client certificate.
 	Key string `yaml:"key"`
 }

@@ -1,83 +1,86 @@
 package config
 
-// Admin is the section admin.
+// Admin holds the settings of the admin section.
 type Admin struct {
-	// HOST:PORT of /livez, /readyz, /metrics and the API of queues. Empty: there is none.
+	// HOST:PORT of the admin listener, which serves the dashboard, the admin API, /livez, /readyz
+	// and /metrics. Empty: the admin listener is disabled.
 	Address string `yaml:"address"`
 
-	// Whether profiles are served below /debug/pprof/, mutex and block profiles included. Costs a
-	// little even while nobody asks for one.
+	// Whether Go profiles, including mutex and block profiles, are served under /debug/pprof/. This
+	// adds a small overhead even when no profile is being requested.
 	Pprof bool `yaml:"pprof"`
 
-	// Bearer token that every request but /livez and /readyz must carry; it has the role admin.
-	// Empty: none is asked for, and what is below /api/ answers the node's own user, and root, on
-	// the same machine, as admin.
+	// Bearer token with the admin role. If it is set, every request except /livez and /readyz must
+	// be authenticated. Empty: no token is required, and /api/ grants the admin role to local
+	// requests from root and from the operating system user that runs the node.
 	Token string `yaml:"token" secret:"true"`
 
-	// Bearer token with the role operator: it may look, disconnect, pause, purge and send back, but
-	// make and delete nothing. Empty: none.
+	// Bearer token with the operator role, which can view, disconnect, pause, purge and redrive,
+	// but cannot create or delete resources. Empty: no operator token.
 	OperatorToken string `yaml:"operator_token" secret:"true"`
 
-	// Bearer token with the role viewer, which may only look. Empty: none.
+	// Bearer token with the read-only viewer role. Empty: no viewer token.
 	ViewerToken string `yaml:"viewer_token" secret:"true"`
 
-	// Whether /metrics answers also without a token, as some who collect metrics have none. Names
-	// of listeners, queues and connectors are in them.
+	// Whether /metrics is served without authentication, for Prometheus scrapers that have no
+	// token. The metrics reveal the names of listeners, queues and connectors.
 	PublicMetrics bool `yaml:"public_metrics"`
 
-	// The listener speaks HTTPS where it has a certificate, and only that.
+	// HTTPS for the admin listener. With a certificate, the listener no longer accepts plain HTTP.
 	TLS AdminTLS `yaml:"tls"`
 
-	// Single sign-on for the page.
+	// Single sign-on (SSO) for the dashboard with OpenID Connect (OIDC).
 	OIDC OIDC `yaml:"oidc"`
 }
 
-// AdminTLS is the section admin.tls.
+// AdminTLS holds the settings of the admin.tls section.
 type AdminTLS struct {
-	// File with the certificate and its chain, PEM. Read again on SIGHUP. Empty: no TLS.
+	// PEM file with the HTTPS certificate and its chain. If it is set, the admin listener accepts
+	// only HTTPS. Reloaded on SIGHUP. Empty: plain HTTP.
 	Cert string `yaml:"cert"`
 
-	// File with the certificate's private key, PEM. Read again on SIGHUP.
+	// PEM file with the private key of the HTTPS certificate. Reloaded on SIGHUP.
 	Key string `yaml:"key"`
 }
 
-// OIDC is the section admin.oidc.
+// OIDC holds the settings of the admin.oidc section.
 type OIDC struct {
-	// Address of an OpenID Connect provider (Keycloak, Entra ID, Okta, ...), without
-	// /.well-known/openid-configuration. Whoever logs in there may use the page as the groups say
-	// that he has. Empty: there is no single sign-on.
+	// Issuer URL of the OpenID Connect (OIDC) provider for dashboard single sign-on (SSO), such as
+	// Keycloak, Entra ID or Okta. Omit the suffix /.well-known/openid-configuration. A user's
+	// groups at the provider determine their role. Empty: SSO is disabled.
 	Issuer string `yaml:"issuer"`
 
-	// What the provider knows this broker by.
+	// OAuth client ID under which Millrace is registered with the provider.
 	ClientID string `yaml:"client_id"`
 
-	// Its secret. Empty: the provider wants none.
+	// OAuth client secret. Leave it empty if the provider does not require one.
 	ClientSecret string `yaml:"client_secret" secret:"true"`
 
-	// Address of the page in browsers, https://mqtt.example.com:18083 for instance. The provider is
-	// told to allow redirects to this address followed by /api/v1/sign-on/done.
+	// External URL of the dashboard, such as https://mqtt.example.com:18083. At the provider,
+	// register this URL followed by /api/v1/sign-on/done as the redirect URI.
 	URL string `yaml:"url"`
 
-	// Claim with the groups of who logs in, as a list.
+	// Token claim that contains the list of the user's groups.
 	GroupsClaim string `yaml:"groups_claim"`
 
-	// Groups at the provider whose members have the role admin.
+	// Provider groups whose members get the admin role.
 	Admins []string `yaml:"admins"`
 
-	// Groups at the provider whose members have the role operator.
+	// Provider groups whose members get the operator role.
 	Operators []string `yaml:"operators"`
 
-	// Groups at the provider whose members have the role viewer.
+	// Provider groups whose members get the viewer role.
 	Viewers []string `yaml:"viewers"`
 }
 
-// Telemetry is the section telemetry.
+// Telemetry holds the settings of the telemetry section.
 type Telemetry struct {
-	// URL of an OpenTelemetry collector that takes OTLP by HTTP, http://collector:4318 for
-	// instance. It gets spans of single messages: of those whose publisher asks for it by the user
-	// property traceparent, and of some others. Empty: there are none.
+	// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://collector:4318.
+	// The node exports spans for messages whose publisher requests tracing with the traceparent
+	// user property, and for a sample of other messages (see one_in). Empty: tracing is disabled.
 	Endpoint string `yaml:"endpoint"`
 
-	// Of how many other messages one has spans. 0: none of them.
+	// Sampling rate for messages without a traceparent property: on average, one in this many is
+	// traced. 0: none of them are traced.
 	OneIn int `yaml:"one_in" min:"0" max:"1000000000"`
 }

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Size is a number of bytes, written 512, 64KiB or 1MiB.
+// Size is a number of bytes, written as 512, 64KiB or 1MiB.
 type Size int64
 
-// Units of sizes.
+// Binary size units.
 const (
 	KiB Size = 1 << 10
 	MiB Size = 1 << 20
@@ -28,8 +28,8 @@ var sizeUnits = []struct {
 	{"B", 1},
 }
 
-// ParseSize reads a whole number of bytes with an optional unit: B, KiB, MiB, GiB, TiB, or kB, MB,
-// GB, TB for powers of 1000.
+// ParseSize parses a non-negative integer with an optional unit: B, the binary units KiB, MiB, GiB
+// and TiB, or the decimal units kB, MB, GB and TB.
 func ParseSize(s string) (Size, error) {
 	number, unit := s, Size(1)
 	for _, u := range sizeUnits {
@@ -40,12 +40,12 @@ func ParseSize(s string) (Size, error) {
 	}
 	n, err := parseInt(number)
 	if err != nil || n < 0 || n > math.MaxInt64/int64(unit) {
-		return 0, fmt.Errorf("%q is no size: write a whole number of bytes, or one with a unit, like 64KiB or 1MiB", s)
+		return 0, fmt.Errorf("%q is not a valid size; use an integer with an optional unit, such as 512, 64KiB or 1MiB", s)
 	}
 	return Size(n) * unit, nil
 }
 
-// String writes the size with the largest binary unit that divides it.
+// String formats the size with the largest binary unit that divides it evenly.
 func (s Size) String() string {
 	for _, u := range sizeUnits[:4] {
 		if s != 0 && s%u.unit == 0 {
@@ -57,10 +57,10 @@ func (s Size) String() string {
 
 const day = 24 * time.Hour
 
-// ParseDuration is time.ParseDuration with d for a day of 24 hours, and without fractions of a
-// nanosecond or signs.
+// ParseDuration is like time.ParseDuration, but also accepts the unit d (24 hours) and rejects
+// negative durations and a leading +.
 func ParseDuration(s string) (time.Duration, error) {
-	wrong := fmt.Errorf("%q is no duration: write a number and a unit, like 500ms, 10s, 5m, 12h or 7d", s)
+	wrong := fmt.Errorf("%q is not a valid duration; use a number with a unit, such as 500ms, 10s, 5m, 12h or 7d", s)
 	var days time.Duration
 	rest := s
 	if before, after, ok := strings.Cut(s, "d"); ok {
@@ -80,8 +80,8 @@ func ParseDuration(s string) (time.Duration, error) {
 	return days + d, nil
 }
 
-// FormatDuration writes d as it is written in a file, without the zero parts that
-// time.Duration.String has.
+// FormatDuration formats d for a configuration file. Unlike time.Duration.String, it omits trailing
+// zero units ("1h", not "1h0m0s") and writes whole days as "7d".
 func FormatDuration(d time.Duration) string {
 	if d == 0 {
 		return "0"
@@ -99,7 +99,7 @@ func FormatDuration(d time.Duration) string {
 	return s
 }
 
-// parseInt reads a whole decimal number; _ may group its digits.
+// parseInt parses a decimal integer. Underscores may separate digits.
 func parseInt(s string) (int64, error) {
 	return strconv.ParseInt(strings.ReplaceAll(s, "_", ""), 10, 64)
 }

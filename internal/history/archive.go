@@ -10,107 +10,122 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// BlockLog is where blocks are, in the order in which they were stored.
+// BlockLog provides read access to blocks in the order in which they were stored.
 type BlockLog interface {
-	// From gives the offset of the first block that was stored at a time or later, or that of the
-	// next one to come.
+	// From returns the offset of the first block stored at or after time. If all blocks are older,
+	// it returns the offset that the next block will get.
 	From(time int64) uint64
-	// Read gives the blocks of these offsets, those before to. What is gone is left out.
+	// Read returns the blocks at offsets [from, to). Blocks that no longer exist are omitted.
 	Read(from, to uint64) ([]StoredBlock, error)
 }
 
-// StoredBlock is a block in its log.
+// StoredBlock is an encoded block together with its position in the log.
 type StoredBlock struct {
 	Offset uint64
-	Time   int64 // when it was stored; none of its messages is newer
+	Time   int64 // time at which it was stored; no message in it is newer
 	Data   []byte
 }
 
-// Query says which messages are wanted.
+// Query selects messages from the history.
 type Query struct {
 	Filter       string
-	Since, Until int64           // in node time, the second one not included
-	Retained     bool            // only those that were to be retained
-	Fleeting     bool            // look only where some have cleared what was retained, or expire
-	Names        []string        // only these topics, unless there is none
-	Contains     []byte          // only those whose payload has it
-	Newest       bool            // these first
-	Limit        int             // messages at most; 0: none, but the gaps
-	After        MessagePosition // the last one of the page before; zero: this is the first page
-	Forgotten    []DeletionMark
-	Exclude      []string          // as Options have it
-	Events       *ClientEventQuery // in place of messages; Filter is EventTopic then
-	// Cut asks for the gaps too, and that the log has all that the nodes had then.
+	Since, Until int64 // time range in milliseconds on the nodes' clocks; Until is exclusive
+	Retained     bool  // match only messages published with the retain flag
+	// Fleeting restricts the search to blocks in which a retained message is cleared or has an
+	// expiry time.
+	Fleeting  bool
+	Names     []string        // if not empty, match only these topics
+	Contains  []byte          // match only payloads that contain these bytes
+	Newest    bool            // return the newest messages first
+	Limit     int             // maximum number of messages; 0 returns only gaps
+	After     MessagePosition // last position of the previous page; zero for the first page
+	Forgotten []DeletionMark
+	Exclude   []string // same as Options.Exclude; used to report gaps
+	// If set, return client events instead of messages; Filter must be EventTopic.
+	Events *ClientEventQuery
+	// Cut is the point at which the reader switches to live messages, or nil. If it is set, the
+	// query also reports gaps, and fails unless the log contains all blocks stored before that
+	// point.
 	Cut *LiveCutover
 }
 
-// Page is the answer to a Query.
+// Page is one page of results for a Query.
 type Page struct {
 	List []PastMessage
-	More bool // there may be more
+	More bool // more results may follow
 	Gaps []Gap
 }
 
-// DeletionMark hides messages from all readers: those of topics that match, from before a time.
-// They leave the disk with their blocks.
+// DeletionMark hides from all readers the messages that match Filter and were published before
+// Until. The messages stay on disk until their blocks are deleted.
 type DeletionMark struct {
 	Filter string `json:"filter"`
 	Until  int64  `json:"until"`
-	Aged   bool   `json:"-"` // nobody has asked for that: they are too old, which readers are told
+	// FromAgeLimit is true if the mark enforces a topic's maximum age, and false if a user
+	// requested the deletion. Messages hidden by an age limit are reported to readers as a gap.
+	FromAgeLimit bool `json:"-"`
 }
 
-// forgets tells whether a message is one of them.
-func (q *Query) forgets(time int64, name []byte) bool {
+// isDeleted reports whether one of the query's deletion marks hides a message with the given time
+// and topic.
+func (q *Query) isDeleted(time int64, name []byte) bool {
 	return slices.ContainsFunc(q.Forgotten, func(f DeletionMark) bool { return time < f.Until && topic.Match([]byte(f.Filter), name) })
 }
 
-// maxPage is the size of messages, in bytes, beyond which a page is full.
+// maxPage is the maximum total size of the messages in a page, in bytes. A single larger message is
+// still returned.
 const maxPage = 1 << 20
 
-// late bounds, in milliseconds, how long after its first message a block is in the log.
-const late = 60_000
+// maxStoreDelay is the maximum time, in milliseconds, from a block's first message until the block
+// is stored in the log.
+const maxStoreDelay = 60_000
 
-// stride is how many blocks are looked at together.
+// stride is the number of blocks that a scan reads at a time. An aligned range of that many blocks
+// is also called a stride.
 const stride = 32
 
-// Archive finds messages in a log. It remembers the heads of the blocks that it has read. Its
-// methods may be called by any goroutine.
+// Archive searches a BlockLog for messages. It caches the headers of the blocks that it has read.
+// Its methods are safe for concurrent use.
 type Archive struct {
 	log BlockLog
 	mu  struct {
 		sync.Mutex
-		heads map[uint64]*indexedBlock // by offset; nil: there is none
+		// Cached headers by offset; nil if there is no block at that offset.
+		heads map[uint64]*indexedBlock
 		bytes int
-		// strides, by their first offset, in which no block is headFleeting
-		lasting map[uint64]bool
+		// removalFree has one entry per stride (an aligned range of blocks), keyed by its first
+		// offset. The value is true if no block in the stride has the headRetainedRemoval flag.
+		removalFree map[uint64]bool
 	}
 }
 
-// maxIndex bounds the heads in memory, in bytes. Beyond, they are read again.
-const maxIndex = 32 << 20
+// maxHeaderCache is the size limit of the header cache, in bytes. The cache is cleared when it
+// exceeds the limit.
+const maxHeaderCache = 32 << 20
 
-// indexedBlock is a block that is known.
+// indexedBlock is a cached block header with the block's offset and storage time.
 type indexedBlock struct {
 	blockHeader
 	offset uint64
 	stored int64
 }
 
-// NewArchive reads from a log.
+// NewArchive returns an Archive that reads from log.
 func NewArchive(log BlockLog) *Archive {
 	a := &Archive{log: log}
-	a.mu.heads, a.mu.lasting = map[uint64]*indexedBlock{}, map[uint64]bool{}
+	a.mu.heads, a.mu.removalFree = map[uint64]*indexedBlock{}, map[uint64]bool{}
 	return a
 }
 
-// errBehind: the replica that was asked does not lead any more, or not yet.
-var errBehind = errors.New("history: the log here lacks what was stored last")
+// errBehind means that the queried replica lacks the newest blocks, because it is no longer the
+// leader or not yet the leader.
+var errBehind = errors.New("history: this replica does not have the latest messages yet")
 
-// Find gives a page of messages.
+// Find returns one page of the messages that match q.
 func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 	if q.Cut != nil && a.log.From(math.MaxInt64) < q.Cut.End {
 		return nil, errBehind
@@ -128,25 +143,27 @@ func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 		p.since = max(p.since, q.After.Time)
 	}
 	visit := func(b *block) (bool, error) {
-		if q.Limit == 0 || p.ends(b.indexedBlock) {
+		if q.Limit == 0 || p.canStopAt(b.indexedBlock) {
 			return false, nil
 		}
 		return true, a.search(&p, b)
 	}
 	var err error
-	if lo, hi := a.log.From(p.since), a.log.From(p.until+late); q.Fleeting && !q.Newest {
-		err = a.scanFleeting(ctx, lo, hi, visit)
+	if lo, hi := a.log.From(p.since), a.log.From(p.until+maxStoreDelay); q.Fleeting && !q.Newest {
+		err = a.scanRetainedRemovals(ctx, lo, hi, visit)
 	} else {
 		err = a.scan(ctx, lo, hi, q.Newest, visit)
 	}
 	found := &Page{List: p.list, More: p.full}
 	if err == nil && q.Cut != nil {
-		found.Gaps, err = a.gaps(ctx, q, p.since) // afterwards: blocks may have gone meanwhile
+		// Look for gaps only after the search, so that blocks deleted during the search are
+		// reported as a gap.
+		found.Gaps, err = a.gaps(ctx, q, p.since)
 	}
 	return found, err
 }
 
-// scan visits the blocks of the offsets from lo to before hi, for as long as visit wants more.
+// scan calls visit for each block at offsets [lo, hi), until visit returns false or an error.
 func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit func(*block) (more bool, err error)) error {
 	for lo < hi {
 		if err := context.Cause(ctx); err != nil {
@@ -178,39 +195,40 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 	return nil
 }
 
-// scanFleeting is scan without the strides that are known to have no block with headFleeting. That
-// is remembered apart: it is asked of the whole log, whose heads may be more than are kept.
-func (a *Archive) scanFleeting(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
+// scanRetainedRemovals is like scan, but skips block ranges in which no block has the
+// headRetainedRemoval flag. That information has its own cache because these queries cover the
+// whole log, whose headers may not fit in the header cache.
+func (a *Archive) scanRetainedRemovals(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
 	for at, more := lo-lo%stride, true; at < hi && more && err == nil; at += stride {
 		if at%runLength == 0 || at <= lo {
-			if err := a.learnLasting(at); err != nil {
+			if err := a.loadStrideFlags(at); err != nil {
 				return err
 			}
 		}
 		a.mu.Lock()
-		known := a.mu.lasting[at]
+		known := a.mu.removalFree[at]
 		a.mu.Unlock()
 		if known {
 			continue
 		}
 		lasting := true
 		err = a.scan(ctx, at, min(at+stride, hi), false, func(b *block) (_ bool, err error) {
-			lasting = lasting && b.flags&headFleeting == 0
+			lasting = lasting && b.flags&headRetainedRemoval == 0
 			more, err = visit(b)
 			return more, err
 		})
 		a.mu.Lock()
-		a.setLasting(at, lasting && more && err == nil && at+stride <= hi)
+		a.setRemovalFree(at, lasting && more && err == nil && at+stride <= hi)
 		a.mu.Unlock()
 	}
 	return err
 }
 
-// learnLasting takes from the summary of a run which of its strides have no block with
-// headFleeting, unless the stride at an offset was looked at before.
-func (a *Archive) learnLasting(at uint64) error {
+// loadStrideFlags fills the removalFree cache from the stored summary that covers the given block
+// offset; see summaryTopic. It does nothing if the cache already has an entry for that offset.
+func (a *Archive) loadStrideFlags(at uint64) error {
 	a.mu.Lock()
-	_, seen := a.mu.lasting[at]
+	_, seen := a.mu.removalFree[at]
 	a.mu.Unlock()
 	if seen {
 		return nil
@@ -220,29 +238,31 @@ func (a *Archive) learnLasting(at uint64) error {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		for i := range uint64(runLength / stride) {
-			a.setLasting(s.run*runLength+i*stride, s.fleeting>>i&1 == 0)
+			a.setRemovalFree(s.run*runLength+i*stride, s.removalStrides>>i&1 == 0)
 		}
 	}
 	return err
 }
 
-// setLasting is for who holds mu.
-func (a *Archive) setLasting(at uint64, lasting bool) {
-	if len(a.mu.lasting) > maxIndex>>9 {
-		clear(a.mu.lasting)
+// setRemovalFree caches whether the stride at the given offset is free of headRetainedRemoval
+// blocks. It must be called with mu held.
+func (a *Archive) setRemovalFree(at uint64, lasting bool) {
+	if len(a.mu.removalFree) > maxHeaderCache>>9 {
+		clear(a.mu.removalFree)
 	}
-	a.mu.lasting[at] = lasting
+	a.mu.removalFree[at] = lasting
 }
 
-// block is one with its bytes, if they were read just now.
+// block is a block being scanned. data is nil if only the cached header is available.
 type block struct {
 	*indexedBlock
 	data []byte
-	next *block // in the stride that it is visited with
+	next *block // next block in scan order; nil for the last block of a batch
 }
 
-// known gives those of a range of offsets, if all of them are known.
-func (a *Archive) known(from, to uint64) (list []block, ok bool) {
+// cachedBlocks returns the cached headers for offsets [from, to). ok is false if any offset is not
+// cached.
+func (a *Archive) cachedBlocks(from, to uint64) (list []block, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for at := from; at < to; at++ {
@@ -257,9 +277,10 @@ func (a *Archive) known(from, to uint64) (list []block, ok bool) {
 	return list, true
 }
 
-// blocks gives those of a range of offsets, read if one of them is not known.
+// blocks returns the blocks at offsets [from, to). It reads them from the log unless all their
+// headers are cached.
 func (a *Archive) blocks(from, to uint64) ([]block, error) {
-	list, ok := a.known(from, to)
+	list, ok := a.cachedBlocks(from, to)
 	if ok {
 		return list, nil
 	}
@@ -269,7 +290,7 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.mu.bytes > maxIndex {
+	if a.mu.bytes > maxHeaderCache {
 		clear(a.mu.heads)
 		a.mu.bytes = 0
 	}
@@ -290,14 +311,15 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 	return list, nil
 }
 
-// load reads a block, with those right behind it that are wanted too: they may have been stored
-// together, and then each of them costs as much as all.
+// load reads the data of b and of the directly following blocks that may also match the query.
+// Adjacent blocks may have been stored in one batch, and then reading one costs as much as reading
+// all of them.
 func (a *Archive) load(p *pageBuilder, b *block) error {
 	if b.data != nil {
 		return nil
 	}
 	last := b
-	for last.next != nil && p.wants(last.next.indexedBlock) {
+	for last.next != nil && p.mayMatchBlock(last.next.indexedBlock) {
 		last = last.next
 	}
 	read, err := a.log.Read(min(b.offset, last.offset), max(b.offset, last.offset)+1)
@@ -309,12 +331,13 @@ func (a *Archive) load(p *pageBuilder, b *block) error {
 	return err
 }
 
-// search adds what a page wants of a block.
+// search adds the matching messages in b to the page.
 func (a *Archive) search(p *pageBuilder, b *block) error {
-	if !p.wants(b.indexedBlock) {
+	if !p.mayMatchBlock(b.indexedBlock) {
 		return nil
 	}
-	if err := a.load(p, b); err != nil || b.data == nil { // it is gone
+	// If the block has no data after loading, it has been deleted from the log.
+	if err := a.load(p, b); err != nil || b.data == nil {
 		return err
 	}
 	_, messages, err := decodeHead(b.data)
@@ -324,7 +347,7 @@ func (a *Archive) search(p *pageBuilder, b *block) error {
 	filter, had := []byte(p.q.Filter), len(p.list)
 	err = b.each(messages, func(i int, time int64, e *blockEntry) {
 		at := MessagePosition{time, b.offset, i}
-		if p.takes(at) && p.fits(filter, e) && !p.q.forgets(time, e.topic) {
+		if p.inRange(at) && p.matches(filter, e) && !p.q.isDeleted(time, e.topic) {
 			p.list = append(p.list, PastMessage{
 				MessagePosition: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
 				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Node: b.node, Receivers: e.receivers(),
@@ -332,52 +355,59 @@ func (a *Archive) search(p *pageBuilder, b *block) error {
 		}
 	})
 	if len(p.list) > had {
-		p.cut()
+		p.sortAndTrim()
 	}
 	return err
 }
 
-// pageBuilder holds what a search has found so far: the first messages in the order that is asked
-// for.
+// pageBuilder accumulates the results of a search. It keeps the first page of messages in the
+// requested order.
 type pageBuilder struct {
 	q            *Query
-	since, until int64           // what is left of its times behind the pages before
-	names        map[string]bool // of the query; nil: all
+	since, until int64           // the query's time range, minus the part covered by earlier pages
+	names        map[string]bool // Query.Names as a set; nil matches all topics
 	list         []PastMessage
-	full         bool            // there are more than fit
-	edge         MessagePosition // of the last one then
+	full         bool            // more messages matched than fit in the page
+	edge         MessagePosition // position of the last message in the page, if full is set
 }
 
-// order compares places as the page has them.
+// compare orders two positions chronologically.
+func (p MessagePosition) compare(q MessagePosition) int {
+	return cmp.Or(cmp.Compare(p.Time, q.Time), cmp.Compare(p.Block, q.Block), cmp.Compare(p.Index, q.Index))
+}
+
+// order compares two positions in the query's sort order.
 func (p *pageBuilder) order(x, y MessagePosition) int {
-	c := cmp.Or(cmp.Compare(x.Time, y.Time), cmp.Compare(x.Block, y.Block), cmp.Compare(x.Index, y.Index))
+	c := x.compare(y)
 	if p.q.Newest {
 		return -c
 	}
 	return c
 }
 
-// takes tells whether a message of a place belongs on the page, as far as is known.
-func (p *pageBuilder) takes(at MessagePosition) bool {
+// inRange reports whether a position is within the query's time range, after the previous page, and
+// before the current end of a full page.
+func (p *pageBuilder) inRange(at MessagePosition) bool {
 	return at.Time >= p.q.Since && at.Time < p.q.Until && (p.q.After == MessagePosition{} || p.order(at, p.q.After) > 0) &&
 		(!p.full || p.order(at, p.edge) < 0)
 }
 
-// fits tells whether a message is one of those that are asked for, its time apart.
-func (p *pageBuilder) fits(filter []byte, e *blockEntry) bool {
+// matches reports whether a message meets all criteria of the query other than its time range.
+func (p *pageBuilder) matches(filter []byte, e *blockEntry) bool {
 	if p.q.Events != nil {
-		return p.q.wantsEvent(e)
+		return p.q.matchesEvent(e)
 	}
 	return !message.Reserved(e.topic) && (!p.q.Retained || e.flags&flagRetain != 0) && (p.names == nil || p.names[string(e.topic)]) &&
 		topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains)
 }
 
-// wants tells whether a block may have such a message.
-func (p *pageBuilder) wants(b *indexedBlock) bool {
+// mayMatchBlock reports, based on the header alone, whether a block may contain a message for the
+// page.
+func (p *pageBuilder) mayMatchBlock(b *indexedBlock) bool {
 	if b.first >= p.until || b.last < p.since || p.q.Retained && b.flags&headRetained == 0 || !b.keys.mayMatch(p.q.Filter) {
 		return false
 	}
-	if p.q.Fleeting && b.flags&headFleeting == 0 || p.names != nil && !slices.ContainsFunc(p.q.Names, b.keys.mayMatch) {
+	if p.q.Fleeting && b.flags&headRetainedRemoval == 0 || p.names != nil && !slices.ContainsFunc(p.q.Names, b.keys.mayMatch) {
 		return false
 	}
 	if p.q.Newest {
@@ -386,16 +416,17 @@ func (p *pageBuilder) wants(b *indexedBlock) bool {
 	return !p.full || b.first <= p.edge.Time
 }
 
-// ends tells whether neither a block nor those behind it have anything for the page.
-func (p *pageBuilder) ends(b *indexedBlock) bool {
+// canStopAt reports whether the scan can stop because neither b nor any block after it in scan
+// order can contribute to the page.
+func (p *pageBuilder) canStopAt(b *indexedBlock) bool {
 	if p.q.Newest {
 		return p.full && b.stored < p.edge.Time
 	}
-	return p.full && b.stored > p.edge.Time+late
+	return p.full && b.stored > p.edge.Time+maxStoreDelay
 }
 
-// cut puts the list in order, and leaves out what goes beyond the page.
-func (p *pageBuilder) cut() {
+// sortAndTrim sorts the results and drops the messages that exceed the page's count or size limit.
+func (p *pageBuilder) sortAndTrim() {
 	slices.SortFunc(p.list, func(x, y PastMessage) int { return p.order(x.MessagePosition, y.MessagePosition) })
 	for i, size := 0, 0; i < len(p.list); i++ {
 		m := &p.list[i]

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// memoryLog is a log in memory, which counts what is read.
+// memoryLog is an in-memory BlockLog that counts its reads.
 type memoryLog struct {
 	blocks []StoredBlock
 	read   int
@@ -28,7 +28,7 @@ func (l *memoryLog) From(time int64) uint64 {
 
 func (l *memoryLog) Read(from, to uint64) (list []StoredBlock, err error) {
 	for _, b := range l.blocks[from:to] {
-		if b.Data != nil { // else it is gone
+		if b.Data != nil { // nil data marks a deleted block
 			l.read++
 			list = append(list, b)
 		}
@@ -36,14 +36,14 @@ func (l *memoryLog) Read(from, to uint64) (list []StoredBlock, err error) {
 	return list, nil
 }
 
-// store makes a block of messages that were published at times, one each.
+// store encodes a draft and appends it to the log at the time now.
 func (l *memoryLog) store(now int64, d *blockDraft) {
 	l.blocks = append(l.blocks, StoredBlock{Offset: uint64(len(l.blocks)), Time: now, Data: d.encode(0)})
 }
 
-// Whatever is asked, page by page, is what a look at each message gives, in order, although the
-// blocks of several loops overlap, come late, and are missing in part.
-func TestFindAgreesWithLookingAtAll(t *testing.T) {
+// Paged queries return the same ordered results as a brute-force scan, even if blocks from several
+// event loops overlap, are stored late or are partly missing.
+func TestFindMatchesBruteForceScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	names := []string{"a", "a/b", "a/b/c", "a/c", "/x", "b//c", "b/1/temp", "b/2/temp"}
 	filters := []string{"#", "a", "a/#", "a/b/#", "a/+", "+/b", "b/+/temp", "/x", "/#", "b//c", "none/#", "a/b/c"}
@@ -102,9 +102,9 @@ func (l *memoryLog) stored() int64 {
 	return l.blocks[len(l.blocks)-1].Time
 }
 
-// One topic among a thousand is found without reading what does not have it, and the last message
-// without reading what is before it.
-func TestFindReadsLittle(t *testing.T) {
+// Finding one topic among a thousand skips blocks that lack it, and finding the last message skips
+// earlier blocks.
+func TestFindSkipsIrrelevantBlocks(t *testing.T) {
 	var log memoryLog
 	for i := range 1000 {
 		var d blockDraft
@@ -129,7 +129,7 @@ func TestFindReadsLittle(t *testing.T) {
 	}
 }
 
-// Bytes that are none of a block are an error, and nothing worse.
+// Decoding an invalid block returns an error and never panics.
 func FuzzBlock(f *testing.F) {
 	var d blockDraft
 	d.add(5, "c", &message.Message{Topic: []byte("a/b"), Payload: []byte(strings.Repeat("x", 100)), Retain: true}, -1)

@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// What a message costs its publisher's loop, and which part of that is the making of blocks.
+// BenchmarkAdd measures the cost of recording a message on the publisher's event loop, and the
+// share of it spent encoding blocks.
 func BenchmarkAdd(b *testing.B) {
 	r := NewRecorder(Options{Loops: 1, Now: now, Store: func(context.Context, uint64, [][]byte) (uint64, error) { return 0, nil }})
 	defer r.Stop()

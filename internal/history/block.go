@@ -1,22 +1,24 @@
-// Package history remembers what was published: Recorder gathers it into blocks for the log of an
-// internal queue, and Archive finds it there again. It keeps no store of its own.
+// Package history records published messages and searches them. Recorder batches messages into
+// blocks for the log of an internal queue, and Archive searches that log. The package has no
+// storage of its own.
 //
-//	loop --copy--> lane --64 KiB, or a second--> block --> log --> Archive.Find --> Cursor
+//	event loop --copy--> buffer --64 KiB or 1 s--> block --> log --> Archive.Find --> Cursor
 //
-// A publisher waits for nothing of this. What is left out, or what the log does not take in time,
-// is counted, and noted in a block for whoever reads: see Gap.
+// Recording never blocks a publisher. Messages that are omitted, or that the log does not accept in
+// time, are counted and listed in a block header so that readers can report them; see Gap.
 //
-// A block is
+// A block has this format:
 //
 //	version (2)
-//	head, behind its length: first time, time to the last, flags, node, losses, topicBloomFilter
-//	  losses, behind their number, each: time, how long, flags, what the topics begin with
-//	messages, compressed by S2, each
-//	  flags (two bits of QoS, retain, new, four bits of receivers), time since the one before
-//	  client and topic, if they are new, else as in the message before; properties, payload
+//	header, length-prefixed: first time, duration, flags, node, losses, topicBloomFilter
+//	  losses, count-prefixed, each: time, duration, flags, topic prefix
+//	messages, compressed with S2, each:
+//	  flags (QoS: 2 bits, retain, new, receivers: 4 bits), time since previous message
+//	  client and topic (only if the new flag is set), properties, payload
 //
-// with numbers as uvarints, times in milliseconds, and bytes behind their length. Version 1 has
-// neither node nor losses. Messages below $history/ are the package's own: see ClientEvent and
+// Numbers are uvarints, times are in milliseconds, and byte strings are length-prefixed. A message
+// without the new flag has the client and topic of the previous message. Version 1 has no node or
+// losses fields. Topics under $history/ are internal to this package; see ClientEvent and
 // summaryTopic.
 package history
 
@@ -30,74 +32,79 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 const (
 	blockVersion = 2
-	flagRetain   = 1 << 2 // of a message
-	flagNew      = 1 << 3 // it has another client or topic than the one before
-	// The bits from here on are one more than the number of receivers; 0: that is not known.
+	flagRetain   = 1 << 2 // the message has the retain flag
+	flagNew      = 1 << 3 // the client or topic differs from the previous message
+	// The flag bits from receiversShift up hold the number of receivers plus one, or 0 if it is
+	// unknown.
 	receiversShift = 4
-	// ManyReceivers stands for so many or more.
+	// ManyReceivers is the highest receiver count that can be stored. It means this many or more.
 	ManyReceivers = 14
 )
 
-// Flags of a head.
+// Block header flags.
 const (
-	headRetained = 1 << iota // a message of it was to be retained
-	headOpens                // it is the first of a run of its node
-	headCloses               // it is the last: the node has stopped, and nothing is missing
-	// a message of it has cleared what was retained, or was retained for some time only
-	headFleeting
+	headRetained = 1 << iota // the block contains a message with the retain flag
+	headOpens                // first block since its node started
+	headCloses               // last block before a clean shutdown of its node
+	// headRetainedRemoval marks a block that clears a retained message or contains a retained
+	// message that expires.
+	headRetainedRemoval
 )
 
-// PastMessage is a message as it was published.
+// PastMessage is a published message read from the history.
 type PastMessage struct {
 	MessagePosition
-	Client  string // who published it; "" for the broker itself
+	Client  string // client ID of the publisher; empty if the broker published it
 	Topic   string
-	Props   []byte // as message.Message has them
+	Props   []byte // encoded as in message.Message
 	Payload []byte
 	QoS     uint8
 	Retain  bool
-	Node    uint16 // where it was published, as message.NodeTimestamp has it
-	// Receivers counts the subscriptions and groups on that node that it matched, and the other
-	// nodes that it went to, up to ManyReceivers; -1: that is not known.
+	Node    uint16 // node on which it was published, numbered as in message.NodeTimestamp
+	// Receivers is the number of subscriptions and shared subscription groups that the message
+	// matched on its node, plus the number of nodes that it was forwarded to. It is capped at
+	// ManyReceivers, and is -1 if unknown.
 	Receivers int
 }
 
-// MessagePosition is where a message stands: by time, and among those of one moment by the block
-// and the place within.
+// MessagePosition identifies a message in the history. Positions are ordered by time, then by block
+// offset, then by index within the block.
 type MessagePosition struct {
-	Time  int64 // in node time
+	Time  int64 // publish time in milliseconds, on the clock of the publisher's node
 	Block uint64
 	Index int
 }
 
 // blockDraft is a block that is still being filled.
 type blockDraft struct {
-	first, last int64
-	count, left int // messages that it has, and that were left out
-	own         int // of those that it has, events and summaries
-	flags       byte
-	losses      []lossRecord
-	data        []byte
-	topic       []byte          // of the last message, in data
-	keys        map[uint32]bool // of the topics, and of what they begin with
-	head, block []byte          // memory for encode
-	authors     []blockAuthor   // in the order of their messages
+	first, last    int64
+	count, omitted int // numbers of messages recorded and omitted
+	internal       int // number of recorded messages that are client events or topic summaries
+	flags          byte
+	losses         []lossRecord
+	data           []byte
+	topic          []byte          // topic of the last message; aliases data
+	keys           map[uint32]bool // Bloom filter keys of the topics and their prefixes
+	head, block    []byte          // reusable buffers for encode
+	authors        []blockAuthor   // publishers in message order
 }
 
-// blockAuthor is a client that has one or more messages in a row, with the time of the last.
+// blockAuthor is the publisher of one or more consecutive messages in a draft, with the time of the
+// last of them.
 type blockAuthor struct {
 	client string
 	last   int64
 }
 
-// hasSince tells whether it has something of a client from a time on.
-func (d *blockDraft) hasSince(client string, since int64) bool {
+// hasMessageSince reports whether the draft contains a message from client at or after the time
+// since.
+func (d *blockDraft) hasMessageSince(client string, since int64) bool {
 	for _, a := range slices.Backward(d.authors) {
 		if a.last < since || a.client == client {
 			return a.last >= since
@@ -106,7 +113,7 @@ func (d *blockDraft) hasSince(client string, since int64) bool {
 	return false
 }
 
-// reset makes it empty, and keeps its memory unless a long message has made that large.
+// reset empties the draft. It keeps the buffers for reuse unless a large message has inflated them.
 func (d *blockDraft) reset() {
 	if cap(d.data) > 2*blockSize {
 		d.data, d.block = nil, nil
@@ -116,7 +123,7 @@ func (d *blockDraft) reset() {
 	*d = blockDraft{data: d.data[:0], keys: d.keys, head: d.head, block: d.block, authors: d.authors[:0]}
 }
 
-// add appends a message, which is not older than the one before.
+// add appends a message. now must not be earlier than the time of the previous message.
 func (d *blockDraft) add(now int64, client string, m *message.Message, receivers int) {
 	if d.count == 0 {
 		d.first, d.last = now, now
@@ -125,12 +132,12 @@ func (d *blockDraft) add(now int64, client string, m *message.Message, receivers
 	if m.Retain {
 		flags |= flagRetain
 		if d.flags |= headRetained; len(m.Payload) == 0 || m.Expires != 0 {
-			d.flags |= headFleeting
+			d.flags |= headRetainedRemoval
 		}
 	}
 	sameTopic := d.count > 0 && bytes.Equal(m.Topic, d.topic)
 	if !sameTopic {
-		d.note(m.Topic)
+		d.addTopicKeys(m.Topic)
 	}
 	sameClient := d.count > 0 && client == d.authors[len(d.authors)-1].client
 	if !sameClient {
@@ -151,16 +158,17 @@ func (d *blockDraft) add(now int64, client string, m *message.Message, receivers
 	d.count++
 }
 
-// blockEntry is a message of a block, whose bytes lie there.
+// blockEntry is a decoded message. Its slices alias the decompressed block.
 type blockEntry struct {
 	flags                         byte
-	time                          uint64 // since the one before
+	time                          uint64 // milliseconds since the previous message
 	client, topic, props, payload []byte
 }
 
 func (e *blockEntry) receivers() int { return int(e.flags>>receiversShift) - 1 }
 
-// decode reads the message behind the one that e is.
+// decode reads the next message into e. It keeps the previous client and topic unless flagNew is
+// set.
 func (e *blockEntry) decode(d *wire.Decoder) {
 	e.flags, e.time = d.Byte(), d.Uvarint()
 	if e.flags&flagNew != 0 {
@@ -169,7 +177,7 @@ func (e *blockEntry) decode(d *wire.Decoder) {
 	e.props, e.payload = d.Bytes(), d.Bytes()
 }
 
-// blockHeader is what is known of a block without reading its messages.
+// blockHeader is the metadata of a block, which can be read without decompressing the messages.
 type blockHeader struct {
 	first, last int64
 	flags       byte
@@ -178,20 +186,20 @@ type blockHeader struct {
 	keys        topicBloomFilter
 }
 
-// encode gives the block of a node's draft.
+// encode returns the draft as a newly allocated block, marked with the given node.
 func (d *blockDraft) encode(node uint16) []byte {
 	h := binary.AppendUvarint(d.head[:0], uint64(d.first))
 	h = append(binary.AppendUvarint(h, uint64(d.last-d.first)), d.flags)
 	h = appendLosses(binary.AppendUvarint(h, uint64(node)), d.losses)
-	d.head = append(h, makeKeys(d.keys)...)
+	d.head = append(h, buildBloomFilter(d.keys)...)
 	b := wire.AppendBytes(append(d.block[:0], blockVersion), d.head)
 	d.block = slices.Grow(b, s2.MaxEncodedLen(len(d.data)))
 	return bytes.Clone(d.block[:len(b)+len(s2.Encode(d.block[len(b):], d.data))])
 }
 
-// note adds the keys of a topic: of itself, and of the levels that it begins with.
-func (d *blockDraft) note(topic []byte) {
-	key := keyOf(topic)
+// addTopicKeys adds the Bloom filter keys for a topic and for each of its level prefixes.
+func (d *blockDraft) addTopicKeys(topic []byte) {
+	key := bloomKey(topic)
 	if d.keys[key] {
 		return
 	}
@@ -201,15 +209,16 @@ func (d *blockDraft) note(topic []byte) {
 	d.keys[key] = true
 	for i, c := range topic {
 		if c == '/' {
-			d.keys[keyOf(topic[:i])] = true
+			d.keys[bloomKey(topic[:i])] = true
 		}
 	}
 }
 
-// errBlock: a block is damaged, or of a later build.
-var errBlock = errors.New("history: a block cannot be read")
+// errBlock means that a block is corrupt or was written by a newer version.
+var errBlock = errors.New("history: block is corrupt or was written by a newer version")
 
-// decodeHead reads the head, whose keys are its own, and gives the messages as they are stored.
+// decodeHead decodes a block's header and returns it with the still compressed messages. The header
+// does not alias block.
 func decodeHead(block []byte) (h blockHeader, messages []byte, err error) {
 	d := wire.Decoder{Rest: block}
 	version := d.Byte()
@@ -220,7 +229,7 @@ func decodeHead(block []byte) (h blockHeader, messages []byte, err error) {
 	if h.flags = r.Byte(); version > 1 {
 		h.node, h.losses = uint16(r.Uvarint()), decodeLosses(&r)
 	} else if h.flags&headRetained != 0 {
-		h.flags |= headFleeting // it does not say
+		h.flags |= headRetainedRemoval // version 1 lacks this flag, so assume that it is set
 	}
 	h.keys = topicBloomFilter(strings.Clone(string(r.Rest)))
 	if d.Bad || r.Bad {
@@ -229,7 +238,7 @@ func decodeHead(block []byte) (h blockHeader, messages []byte, err error) {
 	return h, d.Rest, nil
 }
 
-// each calls visit with every message of a block, as decodeHead gives them.
+// each decompresses the messages returned by decodeHead and calls visit for each one.
 func (h *blockHeader) each(messages []byte, visit func(index int, time int64, e *blockEntry)) error {
 	b, err := s2.Decode(nil, messages)
 	if err != nil {
@@ -248,17 +257,17 @@ func (h *blockHeader) each(messages []byte, visit func(index int, time int64, e 
 	return nil
 }
 
-// topicBloomFilter is a Bloom filter of the topics of a block and of the levels that they begin
-// with, a byte for each: three of a hundred blocks are read in vain.
+// topicBloomFilter is a Bloom filter of a block's topics and their level prefixes. It uses one byte
+// per key, which gives a false positive rate of about 3%.
 type topicBloomFilter string
 
 const probes = 4
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func keyOf(levels []byte) uint32 { return crc32.Update(0, castagnoli, levels) }
+func bloomKey(levels []byte) uint32 { return crc32.Update(0, castagnoli, levels) }
 
-func makeKeys(keys map[uint32]bool) []byte {
+func buildBloomFilter(keys map[uint32]bool) []byte {
 	bits := make([]byte, len(keys))
 	for key := range keys {
 		eachProbe(key, len(bits), func(at int, bit byte) bool { bits[at] |= bit; return true })
@@ -266,7 +275,8 @@ func makeKeys(keys map[uint32]bool) []byte {
 	return bits
 }
 
-// eachProbe gives the bits of a key until visit says false, and whether it never did.
+// eachProbe calls visit for each of a key's bits in a filter of size bytes. It stops and returns
+// false as soon as visit returns false.
 func eachProbe(key uint32, size int, visit func(at int, bit byte) bool) bool {
 	x := uint64(key) * 0x9E3779B97F4A7C15
 	step := x>>32 | 1
@@ -280,12 +290,12 @@ func eachProbe(key uint32, size int, visit func(at int, bit byte) bool) bool {
 	return true
 }
 
-// mayMatch tells whether a topic of the block may match a filter.
-func (k topicBloomFilter) mayMatch(filter string) bool {
+// mayMatch reports whether the block may contain a topic that matches filter.
+func (f topicBloomFilter) mayMatch(filter string) bool {
 	if i := strings.IndexAny(filter, "+#"); i == 0 {
 		return true
 	} else if i > 0 {
 		filter = filter[:i-1]
 	}
-	return len(k) > 0 && eachProbe(keyOf([]byte(filter)), len(k), func(at int, bit byte) bool { return k[at]&bit != 0 })
+	return len(f) > 0 && eachProbe(bloomKey([]byte(filter)), len(f), func(at int, bit byte) bool { return f[at]&bit != 0 })
 }

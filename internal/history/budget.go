@@ -8,14 +8,15 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// tokenBucket bounds bytes by time.
+// tokenBucket is a byte rate limiter.
 type tokenBucket struct {
-	spent int64 // in thousandths of bytes: what was taken, less the rate each second
-	at    int64 // when that was so
+	spent int64 // tokens in use, in thousandths of a byte; decreases at the refill rate
+	at    int64 // time at which spent was last updated, in milliseconds
 }
 
-// affords takes so many bytes, unless more than burst are spent. rate is in bytes a second.
-func (b *tokenBucket) affords(now int64, size, rate int, burst int64) bool {
+// allow charges size bytes and returns true, unless more than burst bytes are already in use. rate
+// is the refill rate in bytes per second.
+func (b *tokenBucket) allow(now int64, size, rate int, burst int64) bool {
 	if now > b.at {
 		b.spent, b.at = max(0, b.spent-min(now-b.at, 1<<30)*int64(rate)), now
 	}
@@ -26,9 +27,9 @@ func (b *tokenBucket) affords(now int64, size, rate int, burst int64) bool {
 	return true
 }
 
-// TopicByteBudget bounds what the messages of some topics take of the log. That forgets from its
-// beginning only, so they are admitted at the rate at which they leave it. Its methods may be
-// called by any goroutine.
+// TopicByteBudget limits the log space used by messages on a set of topics. The log can delete only
+// its oldest blocks, so the budget is enforced as a rate limit: new messages are recorded no faster
+// than old ones expire. Its methods are safe for concurrent use.
 type TopicByteBudget struct {
 	filters [][]byte
 	rate    int
@@ -38,10 +39,12 @@ type TopicByteBudget struct {
 	bucket tokenBucket // guarded by mu
 }
 
-// NewTopicByteBudget lets topics that match have so many bytes together, before compression, within
-// any span of a time of a second or more. An eighth of them may come at once.
+// NewTopicByteBudget returns a budget for all topics that match filters. In any period of the given
+// duration, it admits at most the given number of bytes, measured before compression. The duration
+// must be at least one second. One eighth of the budget is available as a burst.
 func NewTopicByteBudget(filters []string, bytes int64, within time.Duration) *TopicByteBudget {
-	// another eighth is for the message that passes the burst
+	// The rate covers 3/4 of the budget and the burst 1/8. The last 1/8 is for the message that
+	// overshoots the burst.
 	b := &TopicByteBudget{rate: int(min(bytes/4*3/int64(within/time.Second), 1<<30)), burst: bytes / 8}
 	for _, f := range filters {
 		b.filters = append(b.filters, []byte(f))
@@ -49,12 +52,13 @@ func NewTopicByteBudget(filters []string, bytes int64, within time.Duration) *To
 	return b
 }
 
-// affords tells whether a message may be remembered, and counts it then.
-func (b *TopicByteBudget) affords(now int64, name []byte, size int) bool {
+// allow reports whether a message may be recorded. If so, and its topic matches, the message is
+// charged to the budget.
+func (b *TopicByteBudget) allow(now int64, name []byte, size int) bool {
 	if !slices.ContainsFunc(b.filters, func(f []byte) bool { return topic.Match(f, name) }) {
 		return true
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return int64(size) <= b.burst && b.bucket.affords(now, size, b.rate, b.burst)
+	return int64(size) <= b.burst && b.bucket.allow(now, size, b.rate, b.burst)
 }

@@ -5,109 +5,123 @@ import (
 	"hash/crc32"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// EventTopic has events as its messages, so that they are stored, replicated and forgotten as those
-// are. Nobody can publish there, and only a Query with Events finds them.
+// EventTopic is the internal topic under which client events are recorded, so that they are stored,
+// replicated and deleted like messages. Clients cannot publish to it, and only a Query with Events
+// set returns its messages.
 const EventTopic = "$history/events"
 
-// ClientEvent is an exception to the rule that who subscribes gets a message and acknowledges it.
-// To record each delivery would cost each of them; with these the rest follows.
+// ClientEvent records a subscription change, a connection change or a dropped message. Recording
+// every delivery would be too expensive. Instead, a subscriber is assumed to have received and
+// acknowledged each matching message unless an event shows otherwise.
 type ClientEvent struct {
 	Kind   ClientEventKind
-	Filter string // of a subscription, as its client sent it
-	QoS    uint8  // of that subscription
-	// NoLocal: that subscription is not for the client's own messages.
+	Filter string // subscription filter as sent by the client
+	QoS    uint8  // QoS of the subscription
+	// NoLocal is the subscription's No Local option, which excludes the client's own messages.
 	NoLocal bool
 
-	// Of a message that was dropped: its topic, its time (0: that is not known), the Checksum of
-	// its payload, and why in a few words.
+	// These fields describe a dropped message: its topic, its publish time (0 if unknown), the
+	// Checksum of its payload, and a short reason.
 	Topic     string
 	Published int64
 	Checksum  uint32
 	Why       string
+	// NotClient is set if the destination of the dropped message is not a client, but for example a
+	// shared subscription or a node.
+	NotClient bool
 }
 
-// ClientEventKind says what has happened to a client. Its numbers are stored.
+// ClientEventKind is the type of a ClientEvent. Its numeric values are stored on disk and must not
+// change.
 type ClientEventKind uint8
 
-// The kinds.
+// Client event kinds.
 const (
 	Subscribed   ClientEventKind = iota
-	Unsubscribed                 // or its session has ended
-	Disconnected                 // while it had subscriptions
-	Resumed                      // it has connected to a session that has some
-	Dropped                      // it does not get a message, or will never acknowledge it
-	// Unrecorded: for UnrecordedTime events of the client are left out, as there are too many. One
-	// without a client is of anybody.
+	Unsubscribed                 // the client unsubscribed or its session ended
+	Disconnected                 // the client disconnected while it had subscriptions
+	Resumed                      // the client resumed a session that has subscriptions
+	Dropped                      // a message was not delivered, or will never be acknowledged
+	// Unrecorded means that the client exceeded the event rate limit, so its events may be missing
+	// for UnrecordedTime. If the client ID is empty, this applies to all clients.
 	Unrecorded
 )
 
-// UnrecordedTime is in milliseconds.
+// UnrecordedTime is the period that an Unrecorded event covers, in milliseconds.
 const UnrecordedTime = 10_000
 
-// String gives a word that programs may rely on.
+// String returns the kind's stable, machine-readable name.
 func (k ClientEventKind) String() string {
 	return [...]string{"subscribed", "unsubscribed", "disconnected", "resumed", "dropped", "unrecorded"}[k]
 }
 
-// Checksum tells apart the payloads of messages that have the same topic and time.
+// Checksum returns the CRC-32C of a payload. It distinguishes messages that have the same topic and
+// time.
 func Checksum(payload []byte) uint32 { return crc32.Checksum(payload, castagnoli) }
 
-// What a lane records of events, in bytes a second and at once: of sessions, where many may come
-// together, and of drops, where one client that does not read may cause any number.
+// Rate limits for recording client events, per event loop, in bytes per second, with their burst
+// sizes in bytes. Session events get a large burst because many clients may connect at once. Drop
+// events have a separate limit because one slow subscriber can cause any number of them.
 const (
 	sessionRate, sessionBurst = 64 << 10, 4 << 20
 	dropRate, dropBurst       = 16 << 10, 256 << 10
-	eventSize                 = 24   // beside client and filter or topic
-	mostUnrecorded            = 1000 // clients that a lane names in UnrecordedTime
+	// eventSize is the number of bytes charged against the rate limit per event, in addition to the
+	// client ID and the filter or topic.
+	eventSize = 24
+	// maxUnrecorded is the number of clients per event loop and UnrecordedTime that get their own
+	// Unrecorded event. Beyond that, a single event covers all clients.
+	maxUnrecorded = 1000
 )
 
-// eventLane is the part of a lane that is for events.
+// eventLane holds the rate limits and buffer with which one event loop records client events.
 type eventLane struct {
 	sessions, drops tokenBucket
-	unrecorded      map[string]bool // clients of which that was said
-	until           int64           // when it is said again
+	unrecorded      map[string]bool // clients that already have an Unrecorded event in this period
+	until           int64           // end of the current UnrecordedTime period
 	payload         []byte
 }
 
-// Note records an event of a client other than a drop. loop is as for Add.
-func (r *Recorder) Note(loop int, now int64, client string, e *ClientEvent) {
+// RecordEvent records a client event other than a drop. See Add for the meaning of loop.
+func (r *Recorder) RecordEvent(loop int, now int64, client string, e *ClientEvent) {
 	l := r.lane(loop)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if size := eventSize + len(client) + len(e.Filter); l.events.sessions.affords(now, size, sessionRate, sessionBurst) {
+	if size := eventSize + len(client) + len(e.Filter); l.events.sessions.allow(now, size, sessionRate, sessionBurst) {
 		r.addEvent(l, now, client, e, nil)
 	} else {
 		r.skipEvent(l, now, client)
 	}
 }
 
-// NoteDrop records that a client does not get a message that was published to a topic.
-func (r *Recorder) NoteDrop(loop int, now int64, client string, name []byte, m *message.Message, why string) {
+// RecordDrop records that the message m was dropped instead of being delivered to a destination.
+// name is the topic to which m was published.
+func (r *Recorder) RecordDrop(loop int, now int64, to drop.Destination, name []byte, m *message.Message, why string) {
 	if message.Reserved(name) || r.excludes(name) {
 		return
 	}
-	l := r.lane(loop)
+	client, l := to.String(), r.lane(loop)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if size := eventSize + len(client) + len(name); l.events.drops.affords(now, size, dropRate, dropBurst) {
-		r.addEvent(l, now, client, &ClientEvent{Kind: Dropped, Published: m.Stamp.Time(), Checksum: Checksum(m.Payload), Why: why}, name)
+	if size := eventSize + len(client) + len(name); l.events.drops.allow(now, size, dropRate, dropBurst) {
+		r.addEvent(l, now, client, &ClientEvent{Kind: Dropped, Published: m.Stamp.Time(), Checksum: Checksum(m.Payload), Why: why, NotClient: !to.IsClient()}, name)
 	} else {
 		r.skipEvent(l, now, client)
 	}
 }
 
-// skipEvent says that events of a client are left out, unless that was said. The caller holds the
-// lane's mutex, as of the following.
+// skipEvent is called for an event that exceeds the rate limit. It records an Unrecorded event for
+// client instead, at most once per UnrecordedTime period. The caller must hold l.mu.
 func (r *Recorder) skipEvent(l *recorderLane, now int64, client string) {
 	x := &l.events
 	if now >= x.until {
 		x.unrecorded, x.until = map[string]bool{}, now+UnrecordedTime
 	}
-	if len(x.unrecorded) >= mostUnrecorded {
+	if len(x.unrecorded) >= maxUnrecorded {
 		client = ""
 	}
 	if !x.unrecorded[client] {
@@ -116,57 +130,62 @@ func (r *Recorder) skipEvent(l *recorderLane, now int64, client string) {
 	}
 }
 
-// addEvent stores one with name as its topic: kind, options, filter, topic, published, checksum and
-// why.
+// addEvent encodes e and adds it to the buffer l, using name in place of e.Topic. The encoded
+// fields are kind, options, filter, topic, publish time, checksum and reason. The caller must hold
+// l.mu.
 func (r *Recorder) addEvent(l *recorderLane, now int64, client string, e *ClientEvent, name []byte) {
 	options := e.QoS
 	if e.NoLocal {
 		options |= 4
 	}
+	if e.NotClient {
+		options |= 8
+	}
 	b := wire.AppendBytes(wire.AppendBytes(append(l.events.payload[:0], byte(e.Kind), options), e.Filter), name)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(e.Published)), uint64(e.Checksum))
 	l.events.payload = wire.AppendBytes(b, e.Why)
-	r.addOwn(l, now, client, eventTopic, l.events.payload)
+	r.addInternal(l, now, client, eventTopic, l.events.payload)
 }
 
 var eventTopic = []byte(EventTopic)
 
-// DecodeEvent reads the payload of a message that was found on EventTopic. ok is false for one of a
-// later build.
+// DecodeEvent decodes the payload of a message on EventTopic. ok is false if the event is malformed
+// or has a kind added by a newer version.
 func DecodeEvent(payload []byte) (e ClientEvent, ok bool) {
 	d := wire.Decoder{Rest: payload}
 	kind, options := ClientEventKind(d.Byte()), d.Byte()
 	e = ClientEvent{
-		Kind: kind, QoS: options & 3, NoLocal: options&4 != 0, Filter: d.Text(),
+		Kind: kind, QoS: options & 3, NoLocal: options&4 != 0, NotClient: options&8 != 0, Filter: d.Text(),
 		Topic: d.Text(), Published: d.Number(), Checksum: uint32(d.Uvarint()), Why: d.Text(),
 	}
 	return e, !d.Bad && kind <= Unrecorded
 }
 
-// ClientEventQuery asks for the events that say what has become of a message.
+// ClientEventQuery selects the events needed to trace the delivery of one message.
 type ClientEventQuery struct {
 	Topic     string
-	Published int64 // its time, give or take a millisecond
-	// Clients are those whose events are wanted. Without any, subscriptions of all are.
+	Published int64 // publish time of the message, matched to within 1 ms
+	// Clients lists the clients whose events are returned. If it is empty, the query returns the
+	// subscription events of all clients, and the drops whose destination is not a client.
 	Clients []string
 }
 
-// wantsEvent tells whether an entry is one of the events that a query asks for.
-func (q *Query) wantsEvent(x *blockEntry) bool {
+// matchesEvent reports whether x is a client event that matches q.Events.
+func (q *Query) matchesEvent(x *blockEntry) bool {
 	w, client := q.Events, string(x.client)
-	if string(x.topic) != EventTopic || len(w.Clients) > 0 && client != "" && !slices.Contains(w.Clients, client) {
+	if string(x.topic) != EventTopic {
 		return false
 	}
 	switch e, ok := DecodeEvent(x.payload); {
-	case !ok:
+	case !ok, len(w.Clients) > 0 && (e.NotClient || client != "" && !slices.Contains(w.Clients, client)):
 		return false
 	case e.Kind == Subscribed || e.Kind == Unsubscribed:
-		return Reaches(e.Filter, w.Topic)
-	case len(w.Clients) == 0:
+		return SubscriptionMatches(e.Filter, w.Topic)
+	case len(w.Clients) == 0 && !e.NotClient:
 		return false
 	case e.Kind == Dropped:
 		return e.Topic == w.Topic && (e.Published == 0 || max(e.Published-w.Published, w.Published-e.Published) <= 1) &&
-			!q.forgets(w.Published, []byte(w.Topic))
+			!q.isDeleted(w.Published, []byte(w.Topic))
 	}
 	return true
 }

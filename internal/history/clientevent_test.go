@@ -6,16 +6,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// events gives those that a query finds, in words.
-func (g *rig) events(q ClientEventQuery, forgotten ...DeletionMark) string {
-	g.t.Helper()
-	time.Sleep(2 * flushPause)
-	page, err := g.Find(g.t.Context(), &Query{Filter: EventTopic, Until: now(), Limit: 100_000, Events: &q, Forgotten: forgotten})
+// events returns the events that match a query, formatted as text.
+func (r *rig) events(q ClientEventQuery, forgotten ...DeletionMark) string {
+	r.t.Helper()
+	time.Sleep(2 * flushInterval)
+	page, err := r.Find(r.t.Context(), &Query{Filter: EventTopic, Until: now(), Limit: 100_000, Events: &q, Forgotten: forgotten})
 	if err != nil {
-		g.t.Fatal(err)
+		r.t.Fatal(err)
 	}
 	var words []string
 	for _, m := range page.List {
@@ -25,19 +26,20 @@ func (g *rig) events(q ClientEventQuery, forgotten ...DeletionMark) string {
 	return strings.Join(words, " ")
 }
 
-// Events are found by the message that they bear on, and are no messages for anybody.
-func TestEvents(t *testing.T) {
+// Events are found by querying for the message that they concern, and never appear as ordinary
+// messages.
+func TestEventsAreFoundByMessage(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r, at := g.start(1, Options{Exclude: []string{"secret"}}), now()
 		m := &message.Message{Stamp: message.StampOf(1, at)}
-		r.Note(0, at, "a", &ClientEvent{Kind: Subscribed, Filter: "t/#"})
-		r.Note(0, at, "a", &ClientEvent{Kind: Subscribed, Filter: "other"})
-		r.Note(0, at, "b", &ClientEvent{Kind: Unsubscribed, Filter: "$share/g/t/+"})
-		r.Note(0, at, "a", &ClientEvent{Kind: Disconnected})
-		r.NoteDrop(0, at, "a", []byte("t/1"), m, "-this")
-		r.NoteDrop(0, at, "a", []byte("t/2"), m, "-elsewhere")
-		r.NoteDrop(0, at, "a", []byte("secret"), m, "-secret")
-		r.NoteDrop(0, at, "a", []byte("t/1"), &message.Message{Stamp: message.StampOf(1, at-5)}, "-earlier")
+		r.RecordEvent(0, at, "a", &ClientEvent{Kind: Subscribed, Filter: "t/#"})
+		r.RecordEvent(0, at, "a", &ClientEvent{Kind: Subscribed, Filter: "other"})
+		r.RecordEvent(0, at, "b", &ClientEvent{Kind: Unsubscribed, Filter: "$share/g/t/+"})
+		r.RecordEvent(0, at, "a", &ClientEvent{Kind: Disconnected})
+		r.RecordDrop(0, at, drop.Client("a"), []byte("t/1"), m, "-this")
+		r.RecordDrop(0, at, drop.Client("a"), []byte("t/2"), m, "-elsewhere")
+		r.RecordDrop(0, at, drop.Client("a"), []byte("secret"), m, "-secret")
+		r.RecordDrop(0, at, drop.Client("a"), []byte("t/1"), &message.Message{Stamp: message.StampOf(1, at-5)}, "-earlier")
 		for got, want := range map[string]string{
 			g.events(ClientEventQuery{Topic: "t/1", Published: at}):                                                                   "a:subscribed b:unsubscribed",
 			g.events(ClientEventQuery{Topic: "t/1", Published: at, Clients: []string{"a"}}):                                           "a:subscribed a:disconnected a:dropped-this",
@@ -49,18 +51,18 @@ func TestEvents(t *testing.T) {
 			}
 		}
 		g.want("$history/#", 0, "")
-		if got := drawn(g.t, NewTopicIndex(&g.log), TopicTreeQuery{Until: now(), Limit: 9}); got != "" || r.Counts() != [2]uint64{} {
+		if got := formatTree(g.t, NewTopicIndex(&g.log), TopicTreeQuery{Until: now(), Limit: 9}); got != "" || r.Counts() != [2]uint64{} {
 			t.Errorf("the tree has %q, and %d are counted", got, r.Counts())
 		}
 	})
 }
 
-// Of too many drops some are recorded, and that the others are not.
+// Drops beyond the rate limit are replaced by an Unrecorded event.
 func TestDropsAreBounded(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{})
 		for range 100_000 {
-			r.NoteDrop(0, now(), "slow", []byte("t"), &message.Message{}, "")
+			r.RecordDrop(0, now(), drop.Client("slow"), []byte("t"), &message.Message{}, "")
 		}
 		got := g.events(ClientEventQuery{Topic: "t", Clients: []string{"slow"}})
 		if n := strings.Count(got, "dropped"); n == 0 || n > dropBurst/eventSize || strings.Count(got, "slow:unrecorded") != 1 {
@@ -69,8 +71,8 @@ func TestDropsAreBounded(t *testing.T) {
 	})
 }
 
-// Topics with a budget get no more than that in its time, and most of it; others get all.
-func TestBudget(t *testing.T) {
+// Topics with a budget can use most of it but never exceed it. Other topics are not limited.
+func TestTopicBudgetLimitsRecordedBytes(t *testing.T) {
 	inRig(t, func(g *rig) {
 		const bytes, size = 100_000, 100
 		r := g.start(1, Options{Budgets: []*TopicByteBudget{NewTopicByteBudget([]string{"cam/#"}, bytes, time.Minute)}})
@@ -89,13 +91,14 @@ func TestBudget(t *testing.T) {
 	})
 }
 
-// What is too old for its topic is not found, and readers of that topic are told.
-func TestAgeByFilter(t *testing.T) {
+// Messages older than their topic's age limit are not returned, and readers of that topic get a
+// gap.
+func TestTopicAgeLimitHidesOldMessages(t *testing.T) {
 	inRig(t, func(g *rig) {
 		g.start(1, Options{})
 		g.add(1, "cam", "old")
 		g.add(1, "lamp", "old")
-		aged := []DeletionMark{{Filter: "cam", Until: now(), Aged: true}}
+		aged := []DeletionMark{{Filter: "cam", Until: now(), FromAgeLimit: true}}
 		g.add(1, "cam", "new")
 		for filter, want := range map[string]string{"cam": "1 [too_old]", "lamp": "1 []"} {
 			page, _ := g.Find(g.t.Context(), &Query{Filter: filter, Until: now(), Limit: 9, Forgotten: aged, Cut: g.Cut(g.t.Context())})

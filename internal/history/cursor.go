@@ -8,55 +8,106 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// LiveCutover separates the history from live messages. Each node names a time of its own clock,
-// after it has learned of all subscriptions of the node that asks: the log has what it took before,
-// and what it takes from then on goes to these subscriptions. So clocks need not agree, and nobody
-// stands still.
+// LiveCutover is the point at which a subscriber switches from history to live messages. Each node
+// reports a time on its own clock, after it has received all subscriptions of the subscriber's
+// node. Messages that the node accepted before that time are in the log, and later messages are
+// delivered live. So clocks need not be synchronized, and publishing never pauses.
 type LiveCutover struct {
 	Times  NodeTimes
-	Silent []uint16 // nodes that have named none
-	Asked  int64    // when, by the clock of the node that asks
-	End    uint64   // the log has all of it before this offset
+	Silent []uint16 // nodes that did not report a time
+	Asked  int64    // time of the request, on the requesting node's clock
+	End    uint64   // all messages before the cutover are stored below this log offset
 }
 
-// NodeTimes has a time for each of some nodes, by its own clock.
+// NodeTimes maps node numbers to times, each on that node's own clock.
 type NodeTimes map[uint16]int64
 
-// Covers tells whether a message is from before the time of its node.
+// Covers reports whether the timestamp s is earlier than the time listed for its node.
 func (t NodeTimes) Covers(s message.NodeTimestamp) bool { return s != 0 && s.Time() < t[s.Node()] }
 
-// Source is the history of all nodes. Its methods block, and may be called by any goroutine.
+// Boundary divides the messages of one subscription by their publish times. Earlier messages are
+// read from the history, and all others are delivered live. It is stored with persistent sessions,
+// as JSON.
+type Boundary struct {
+	// Times has, for each node that answered, a time from which that node routes every matching
+	// message to the subscription.
+	Times NodeTimes `json:"times"`
+	// Default is the boundary time for all nodes that are not in Times. It was read from the clock
+	// of the subscriber's node.
+	Default int64 `json:"default"`
+}
+
+// At returns the boundary's time for the messages of a node.
+func (b *Boundary) At(node uint16) int64 {
+	if t, ok := b.Times[node]; ok {
+		return t
+	}
+	return b.Default
+}
+
+// Clone returns a deep copy of b whose Times is not nil.
+func (b *Boundary) Clone() *Boundary {
+	c := &Boundary{Times: NodeTimes{}, Default: b.Default}
+	maps.Copy(c.Times, b.Times)
+	return c
+}
+
+// span returns the earliest and the latest time of the boundary.
+func (b *Boundary) span() (first, last int64) {
+	first, last = b.Default, b.Default
+	for _, t := range b.Times {
+		first, last = min(first, t), max(last, t)
+	}
+	return first, last
+}
+
+// Source provides access to the history of the whole cluster. Its methods block and are safe for
+// concurrent use.
 type Source interface {
-	// Cut has the nodes make one.
+	// Cut requests a cutover time from every node and returns the result.
 	Cut(ctx context.Context) *LiveCutover
-	// Find asks the archive of the node that leads the log.
+	// Find runs a query on the Archive of the node that leads the history log.
 	Find(ctx context.Context, q *Query) (*Page, error)
 }
 
-// Cursor reads what matches a filter in rounds, each up to a new cut: each message once, by time.
-// It is for one goroutine at a time.
+// Cursor reads the messages that match a filter in time order, each exactly once. It reads in
+// rounds, and each round ends at a new LiveCutover. It is not safe for concurrent use.
 type Cursor struct {
-	q     Query     // of the round; without a LiveCutover between two
-	had   NodeTimes // all before was given in earlier rounds
-	given NodeTimes // behind the last message of each node that was given
+	q        Query     // query of the current round; q.Cut is nil between rounds
+	covered  NodeTimes // per node, the time before which earlier rounds returned all messages
+	returned NodeTimes // per node, the time just after the last message returned
+
+	boundary *Boundary       // if not nil, the current round ends here instead of at q.Cut
+	resume   MessagePosition // messages up to this position are skipped
 }
 
 const (
 	// pageSize is the number of messages that are read at a time.
 	pageSize = 1000
-	// patience is how long a cursor waits for a log that cannot be read.
-	patience = 30 * time.Second
+	// findTimeout is how long a cursor retries a failing query before it reports a gap.
+	findTimeout = 30 * time.Second
 )
 
-// NewCursor begins at a node time.
+// NewCursor returns a cursor over the messages that match filter and were published at or after
+// since, in milliseconds.
 func NewCursor(filter string, since int64) *Cursor {
-	return &Cursor{q: Query{Filter: filter, Since: since, Limit: pageSize}, had: NodeTimes{}, given: NodeTimes{}}
+	return &Cursor{q: Query{Filter: filter, Since: since, Limit: pageSize}, covered: NodeTimes{}, returned: NodeTimes{}}
 }
 
-// Next gives the next page; one without More ends the round. What cannot be read is a gap.
+// EndAt makes the cursor's first round of reading end at b, which must not lie in the future. Call
+// it before Next.
+func (c *Cursor) EndAt(b *Boundary) { c.boundary = b.Clone() }
+
+// ResumeAfter skips the messages up to and including the one at p. Gaps from the time of p on are
+// still reported. Call it before Next.
+func (c *Cursor) ResumeAfter(p MessagePosition) { c.q.Since, c.resume = max(c.q.Since, p.Time), p }
+
+// Next returns the next page of messages. If Page.More is false, the cursor has reached the current
+// LiveCutover, and the next call requests a new one. A time range that cannot be read is reported
+// as a gap.
 func (c *Cursor) Next(ctx context.Context, from Source) *Page {
 	var gaps []Gap
 	if c.q.Cut == nil {
@@ -64,35 +115,40 @@ func (c *Cursor) Next(ctx context.Context, from Source) *Page {
 	}
 	page, err := c.find(ctx, from)
 	if err != nil {
-		page = &Page{Gaps: c.q.widen(nil, Gap{c.Position(), c.q.Until, Unreadable})}
+		page = &Page{Gaps: c.q.mergeGap(nil, Gap{c.Position(), c.q.Until, Unreadable})}
 	}
 	page.Gaps = append(page.Gaps, gaps...)
 	if n := len(page.List); n > 0 {
 		c.q.After = page.List[n-1].MessagePosition
 	}
-	page.List = slices.DeleteFunc(page.List, func(m PastMessage) bool { return !c.takes(&m) })
+	page.List = slices.DeleteFunc(page.List, func(m PastMessage) bool { return !c.acceptMessage(&m) })
 	if !page.More {
 		c.endRound()
 	}
 	return page
 }
 
-// Position is the time from which on something is still to be given.
+// Position returns the time from which messages remain to be read.
 func (c *Cursor) Position() int64 { return max(c.q.Since, c.q.After.Time) }
 
-// Had says, between two rounds, what was given or is missing for good. It does not change.
-func (c *Cursor) Had() NodeTimes { return c.had }
+// Covered returns, for each node, the time before which every message was either returned or is
+// permanently missing. Call it between rounds. The cursor never modifies the returned map.
+func (c *Cursor) Covered() NodeTimes { return c.covered }
 
 func (c *Cursor) beginRound(cut *LiveCutover) (gaps []Gap) {
 	first, last := cut.span()
 	c.q.Cut, c.q.Until = cut, last
-	if last-first > late/2 {
-		gaps = c.q.widen(nil, Gap{c.q.Since, last, Skewed})
+	if c.boundary != nil {
+		_, c.q.Until = c.boundary.span()
+	}
+	if last-first > maxStoreDelay/2 {
+		gaps = c.q.mergeGap(nil, Gap{c.q.Since, last, Skewed})
 	}
 	return gaps
 }
 
-// span gives the earliest and the latest of its times.
+// span returns the earliest and the latest of the nodes' cutover times, or Asked if no node
+// reported one.
 func (c *LiveCutover) span() (first, last int64) {
 	if len(c.Times) == 0 {
 		return c.Asked, c.Asked
@@ -104,26 +160,40 @@ func (c *LiveCutover) span() (first, last int64) {
 	return first, last
 }
 
-// takes tells whether a message belongs to the round. Of a node that was silent all does that the
-// log has: what comes of it live counts from behind that.
-func (c *Cursor) takes(m *PastMessage) bool {
-	if cut, named := c.q.Cut.Times[m.Node]; m.Time < c.had[m.Node] || named && m.Time >= cut {
+// acceptMessage reports whether the current round of reading should return m, and if so records it
+// as returned. It rejects messages that were already returned or that are past the end of the
+// round. If the round has no Boundary and m's node reported no cutover time, m is never past the
+// end.
+func (c *Cursor) acceptMessage(m *PastMessage) bool {
+	end, bounded := c.q.Cut.Times[m.Node]
+	if c.boundary != nil {
+		end, bounded = c.boundary.At(m.Node), true
+	}
+	if m.Time < c.covered[m.Node] || bounded && m.Time >= end || m.MessagePosition.compare(c.resume) <= 0 {
 		return false
 	}
-	c.given[m.Node] = m.Time + 1
+	c.returned[m.Node] = m.Time + 1
 	return true
 }
 
 func (c *Cursor) endRound() {
-	maps.Copy(c.given, c.q.Cut.Times)
-	c.had = maps.Clone(c.given)
+	maps.Copy(c.returned, c.q.Cut.Times)
 	first, _ := c.q.Cut.span()
+	if b := c.boundary; b != nil {
+		for node := range c.returned {
+			c.returned[node] = b.Default
+		}
+		maps.Copy(c.returned, b.Times)
+		first, _ = b.span()
+	}
+	c.covered, c.boundary, c.resume = maps.Clone(c.returned), nil, MessagePosition{}
 	c.q.Since, c.q.Cut, c.q.After = max(c.q.Since, first), nil, MessagePosition{}
 }
 
-// find asks until there is an answer: the log may be between two leaders.
+// find runs the current query. It retries for up to findTimeout, because the log may be electing a
+// new leader.
 func (c *Cursor) find(ctx context.Context, from Source) (*Page, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
 	for {
 		q := c.q

@@ -7,28 +7,31 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// What clients say and see of the past; docs/history.md tells how.
+// Names that MQTT clients use to replay messages from history. See docs/history.md.
 const (
-	// FilterPrefix begins the filter $history/<since>/<filter>.
+	// FilterPrefix is the prefix of a replay filter, $history/<since>/<filter>.
 	FilterPrefix = "$history/"
-	// SinceProperty is the user property of a SUBSCRIBE whose subscriptions begin in the past.
+	// SinceProperty is the SUBSCRIBE user property that requests a replay from a given time.
 	SinceProperty = "history-since"
-	// TimeProperty is that of a message of the past: when it was published, in Unix milliseconds.
+	// TimeProperty is the user property of a replayed message that holds its publish time, in Unix
+	// milliseconds.
 	TimeProperty = "history-time"
-	// GapTopic is where a subscriber is told that something may be missing: see GapNotice.
+	// GapTopic is the topic on which a subscriber receives a GapNotice when a replay may be missing
+	// messages.
 	GapTopic = "$history/gap"
 )
 
-// GapNotice is the payload of a message on GapTopic, as JSON.
+// GapNotice is the JSON payload of a message on GapTopic.
 type GapNotice struct {
-	Filter string    `json:"filter"` // of the subscription
+	Filter string    `json:"filter"` // filter of the affected subscription
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until"`
 	Cause  GapCause  `json:"cause"`
 	Detail string    `json:"detail"`
 }
 
-// CutSince takes $history/<since>/<filter> apart. Any other filter is the rest as a whole.
+// CutSince splits a filter of the form $history/<since>/<filter>. For any other filter it returns
+// "", filter, false.
 func CutSince(filter string) (since, rest string, ok bool) {
 	if after, ok := strings.CutPrefix(filter, FilterPrefix); ok {
 		if since, rest, _ = strings.Cut(after, "/"); rest != "" {
@@ -38,9 +41,9 @@ func CutSince(filter string) (since, rest string, ok bool) {
 	return "", filter, false
 }
 
-// Reaches tells whether a subscription is for messages of a topic. Its filter is as the client has
-// sent it: it may be shared, or begin in the past.
-func Reaches(filter, name string) bool {
+// SubscriptionMatches reports whether a subscription matches the topic name. filter is in the form
+// sent by the client, and may have a shared subscription prefix or a $history prefix.
+func SubscriptionMatches(filter, name string) bool {
 	_, filter, _ = CutSince(filter)
 	_, filter, _, err := topic.ParseShared(filter)
 	return err == nil && topic.Match([]byte(filter), []byte(name))

@@ -11,149 +11,163 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
 const (
 	blockSize = 64 << 10
-	// flushPause is how long a message waits for others before it is stored.
-	flushPause = time.Second
-	// MaxMessage bounds what is remembered of topic, properties and payload together, in bytes.
+	// flushInterval is the maximum time that a message is buffered before it is written to the log.
+	flushInterval = time.Second
+	// MaxMessage is the maximum size in bytes of a recorded message, counting its topic, properties
+	// and payload.
 	MaxMessage = 1 << 20
-	// maxWaiting is the number of bytes of blocks that may wait for the log. They wait for the next
-	// flush, or until there is a batch: each time that the disk is asked costs as much as a
-	// thousand messages do.
+	// maxWaiting limits the total size in bytes of the blocks queued for the log. Blocks stay
+	// queued until the next flush or until they fill a batch, because one disk write costs as much
+	// as recording a thousand messages.
 	maxWaiting = 16 << 20
-	// maxBatch is the number of bytes that go to the log at a time: it keeps buffers for so many.
+	// maxBatch is the maximum number of bytes written to the log at a time. The log keeps buffers
+	// of this size.
 	maxBatch = 512 << 10
-	// storeFrom of them are a batch: another block may not fit.
-	storeFrom = maxBatch - 2*blockSize
-	// besideBlock is more than the log adds to a block, or to a batch, in bytes.
-	besideBlock = 64
-	// retryPause is the time until blocks are offered again that the log did not take, and
-	// retryTime that after which they are given up: nobody would look for them so far behind.
+	// batchThreshold is the number of queued bytes that triggers a write, because another block
+	// might not fit in the batch.
+	batchThreshold = maxBatch - 2*blockSize
+	// logOverhead is an upper bound on the bytes that the log adds to each block and to each batch.
+	logOverhead = 64
+	// retryPause is the delay before a failed write is retried. After retryTime the blocks are
+	// dropped, because readers search only up to maxStoreDelay past a message's time.
 	retryPause = 100 * time.Millisecond
-	retryTime  = late * time.Millisecond / 3
+	retryTime  = maxStoreDelay * time.Millisecond / 3
 	// stopTime is how long Stop waits for the log.
 	stopTime = time.Second
 )
 
-// Options are what a Recorder is told once.
+// Options configures a Recorder.
 type Options struct {
-	Node    uint16       // as message.NodeTimestamp has it
-	Now     func() int64 // node time
-	Loops   int          // event loops that publish
-	Exclude []string     // filters of topics that are left out
-	// MaxRate is the number of bytes per second that are remembered of one client; 0: all. Some
-	// more may come at once.
+	Node    uint16       // this node's number, as in message.NodeTimestamp
+	Now     func() int64 // returns the current node time in milliseconds
+	Loops   int          // number of event loops that publish
+	Exclude []string     // topic filters whose messages are not recorded
+	// MaxRate limits the bytes per second recorded for each client; 0 means no limit. Short bursts
+	// may exceed it.
 	MaxRate int
-	Budgets []*TopicByteBudget // a message has to fit all
-	// MaxBatch bounds the blocks of one call of Store with what the log adds to them, in bytes, and
-	// half of it a message; 0: no more than anyway. It is twice blockSize at least.
+	Budgets []*TopicByteBudget // a message is recorded only if every budget allows it
+	// MaxBatch limits the bytes in one call to Store, including the log's overhead. Messages larger
+	// than half of it are not recorded. It must be at least twice blockSize. The default and
+	// maximum is twice MaxMessage.
 	MaxBatch int
-	// Store appends blocks to the log, and gives the offset behind the last. They are numbered from
-	// seq on: after an error they come again with the same numbers, and none may be stored twice.
-	// There is one call at a time.
+	// Store appends blocks to the log and returns the offset after the last one. The blocks are
+	// numbered consecutively from seq. After an error they are retried with the same numbers, and
+	// Store must not store any of them twice. It is never called concurrently.
 	Store func(ctx context.Context, seq uint64, blocks [][]byte) (end uint64, err error)
 }
 
-// Recorder remembers what is published. Its methods may be called by any goroutine.
+// Recorder batches published messages into blocks and stores them in the history log. Its methods
+// are safe for concurrent use.
 type Recorder struct {
 	o      Options
-	lanes  []recorderLane // of the loops, and the last of whoever publishes outside of them
-	spare  sync.Pool      // of *blockDraft, with their memory
+	lanes  []recorderLane // one buffer per event loop, plus a last one for all other goroutines
+	spare  sync.Pool      // pool of *blockDraft, to reuse their buffers
 	counts [2]atomic.Uint64
 
-	mu struct { // taken after that of a lane
+	mu struct { // lock order: recorderLane.mu before this mutex
 		sync.Mutex
-		waiting []sealedBlock // each lane's in their order
+		waiting []sealedBlock // blocks queued for the log, in order for each event loop
 		bytes   int
-		lost    lossRecord // blocks that were dropped, of which none tells yet
+		lost    lossRecord // time range of dropped blocks not yet reported in a block header
 	}
 
-	begun, many chan struct{}           // a lane has something; a batch waits
-	flushes     chan chan<- flushResult // who waits until all is stored
-	stop        chan struct{}
-	abort       context.CancelFunc
-	running     sync.WaitGroup
+	// These channels wake the run goroutine: draftStarted when a new block is started, and
+	// batchReady when enough blocks are queued to fill a batch.
+	draftStarted, batchReady chan struct{}
+	// Flush requests, each with a channel for its result.
+	flushes chan chan<- flushResult
+	stop    chan struct{}
+	abort   context.CancelFunc
+	running sync.WaitGroup
 
-	// These belong to run.
-	seq uint64 // of the next block
-	end uint64 // offset behind the last one
+	// These fields are owned by the run goroutine.
+	seq uint64 // sequence number of the next block
+	end uint64 // log offset after the last stored block
 }
 
-// sealedBlock is a block that waits for the log.
+// sealedBlock is an encoded block that is queued for the log.
 type sealedBlock struct {
 	data         []byte
-	messages     int   // that somebody has published
-	since, until int64 // the time that it tells of
-	opens        bool  // it has headOpens
+	messages     int   // number of published messages, excluding client events and topic summaries
+	since, until int64 // time range covered by its messages and loss records
+	opens        bool  // the block has the headOpens flag
 }
 
-// size is what it counts for, in bytes.
-func (b *sealedBlock) size() int { return len(b.data) + besideBlock }
+// size returns the block's size in bytes, including the log's overhead.
+func (b *sealedBlock) size() int { return len(b.data) + logOverhead }
 
-// flushResult is what came of a flush.
+// flushResult is the result of a Flush call.
 type flushResult struct {
 	end uint64
 	err error
 }
 
-// recorderLane holds what a loop has published since its last block. Nobody else wants its mutex
-// but once a second, and for a moment when a client connects.
+// recorderLane buffers the messages published on one event loop since its last block. Its mutex is
+// rarely contended: other goroutines lock it only for a flush, normally once a second, and briefly
+// when a client connects.
 type recorderLane struct {
 	mu      sync.Mutex
-	draft   *blockDraft // guarded by mu, as is the rest; nil: nothing
-	senders [senders]publisherBudget
+	draft   *blockDraft // the block being filled, or nil; mu guards this and the following fields
+	senders [rateLimitersPerLoop]publisherBudget
 	events  eventLane
 
-	muted atomic.Uint64 // messages that were left out without the mutex
+	muted atomic.Uint64 // number of rate-limited messages that were dropped without locking mu
 }
 
-// publisherBudget bounds what is recorded of the clients whose identifiers have one hash.
+// publisherBudget is the rate limiter of a publisher. Publishers are assigned to rate limiters by a
+// hash, so several may use the same one.
 type publisherBudget struct {
-	tokenBucket     // without it a client that floods would push out the past of all others
-	loss        int // where the draft tells what is left out of theirs, if it does
+	tokenBucket     // keeps a flooding client from evicting the history of other clients
+	loss        int // index of this publisher's lossRecord in the current block, if it has one
 
-	// In the millisecond before mutedUntil their bucket was empty, and a draft tells that messages
-	// to mutedTopic were left out. These belong to the lane's loop, which reads them without the
-	// mutex: most messages of a flood take no more than that.
+	// mutedUntil and mutedTopic let Add drop the messages of a flood without locking. They are set
+	// when a message exceeds the rate limit. For the rest of that millisecond, further messages to
+	// mutedTopic are already covered by a lossRecord and are only counted as dropped. Only the
+	// owning event loop accesses these fields.
 	mutedUntil int64
 	mutedTopic []byte
 }
 
-// senders is the number of clients that are told apart, burst what one may publish at once, in
-// bytes, if it says little otherwise.
+// Each event loop has a fixed table of rateLimitersPerLoop rate limiters, to which publishers are
+// assigned by a hash. burst is the number of bytes that each rate limiter admits at once, beyond
+// Options.MaxRate.
 const (
-	senders = 1024
-	burst   = 256 << 10
+	rateLimitersPerLoop = 1024
+	burst               = 256 << 10
 )
 
-// What became of messages, see Counts.
+// Indexes into the result of Counts.
 const (
 	stored = iota
 	dropped
 )
 
-// NewRecorder begins to remember, until Stop.
+// NewRecorder returns a Recorder and starts its background goroutine, which runs until Stop.
 func NewRecorder(o Options) *Recorder {
 	o.MaxBatch = min(cmp.Or(o.MaxBatch, 2*MaxMessage), 2*MaxMessage)
 	r := &Recorder{
-		o: o, lanes: make([]recorderLane, o.Loops+1), begun: make(chan struct{}, 1), many: make(chan struct{}, 1),
+		o: o, lanes: make([]recorderLane, o.Loops+1), draftStarted: make(chan struct{}, 1), batchReady: make(chan struct{}, 1),
 		flushes: make(chan chan<- flushResult), stop: make(chan struct{}),
-		// no earlier run has had these numbers, whatever has happened to the clock
+		// Start at a random sequence number, so that numbers from before a restart are not reused
+		// even if the clock has changed.
 		seq: 1 + rand.Uint64N(1<<48),
 	}
 	ctx, abort := context.WithCancel(context.Background())
 	r.abort = abort
-	r.mark(headOpens)
-	signal(r.many)
+	r.queueMarker(headOpens)
+	signal(r.batchReady)
 	r.running.Go(func() { r.run(ctx) })
 	return r
 }
 
-// Stop stores what there is, if the log takes it within a second, and ends.
+// Stop flushes the buffered messages and stops the recorder. It waits at most one second for the
+// log.
 func (r *Recorder) Stop() {
 	close(r.stop)
 	limit := time.AfterFunc(stopTime, r.abort)
@@ -162,8 +176,8 @@ func (r *Recorder) Stop() {
 	r.abort()
 }
 
-// Counts gives how many messages were stored, and how many were dropped: the log did not keep up,
-// their client published too much, or they were too large.
+// Counts returns the numbers of stored and dropped messages, in that order. A message is dropped if
+// the log cannot keep up, a rate limit is exceeded, or the message is too large.
 func (r *Recorder) Counts() [2]uint64 {
 	counts := [2]uint64{r.counts[stored].Load(), r.counts[dropped].Load()}
 	for i := range r.lanes {
@@ -172,36 +186,37 @@ func (r *Recorder) Counts() [2]uint64 {
 	return counts
 }
 
-// Add copies a message that a client published, on a loop by its index, which is for that loop
-// alone; any other index is for those outside of the loops. receivers is how many it was for, less
-// than 0 if that is not known.
+// Add records a copy of a message published by client. A caller on an event loop passes its own
+// loop index as loop. Any other caller must pass an index outside the range of Options.Loops, such
+// as -1. receivers is the number of receivers, or negative if unknown.
 func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, receivers int) {
 	if message.Reserved(m.Topic) || r.excludes(m.Topic) {
 		return
 	}
 	l := r.lane(loop)
-	slot, size := senderSlot(m), m.Size()
+	slot, size := rateLimiterIndex(m), m.Size()
 	s := &l.senders[slot]
-	if client != "" && s.mutes(now, m.Topic) {
+	if client != "" && s.isMuted(now, m.Topic) {
 		l.muted.Add(1)
 		return
 	}
 	l.mu.Lock()
 	keep := 2*size <= r.o.MaxBatch
-	floods := keep && r.o.MaxRate != 0 && client != "" && !s.affords(now, size, r.o.MaxRate, burst)
+	floods := keep && r.o.MaxRate != 0 && client != "" && !s.allow(now, size, r.o.MaxRate, burst)
 	keep = keep && !floods
 	for _, b := range r.o.Budgets {
-		keep = keep && b.affords(now, m.Topic, size)
+		keep = keep && b.allow(now, m.Topic, size)
 	}
 	d := l.draft
-	// turns outside of the loops overlap, and the times of a block do not go back
+	// Times within a block must not decrease, but callers outside the event loops can arrive out of
+	// order.
 	if d == nil || now < d.last || keep && d.count > 0 && len(d.data)+size+len(client) > blockSize {
 		d = r.nextDraft(l, now)
 	}
 	if keep {
 		d.add(now, client, m, receivers)
 	} else {
-		s.loss = d.leaveOut(now, m.Topic, slot, s.loss)
+		s.loss = d.recordOmitted(now, m.Topic, slot, s.loss)
 	}
 	if floods && loop >= 0 && loop < r.o.Loops && len(m.Topic) <= maxPrefix {
 		s.mutedUntil, s.mutedTopic = now+1, append(s.mutedTopic[:0], m.Topic...)
@@ -209,11 +224,22 @@ func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, r
 	l.mu.Unlock()
 }
 
-// AddAll is Add of a borrowed message with each of the payloads, which it puts into m in turn.
+// AddGap records that a message published to the topic name at the time now may be missing. Readers
+// see a gap with the cause NotStored.
+func (r *Recorder) AddGap(now int64, name []byte) {
+	if message.Reserved(name) || r.excludes(name) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.drop(sealedBlock{since: now, until: now + 1})
+}
+
+// AddAll calls Add once for each payload. It overwrites m.Payload, so m must not be shared.
 func (r *Recorder) AddAll(loop int, now int64, client string, m *message.Message, payloads [][]byte, receivers int) {
 	l := r.lane(loop)
 	for i, payload := range payloads {
-		if l.senders[senderSlot(m)].mutes(now, m.Topic) {
+		if l.senders[rateLimiterIndex(m)].isMuted(now, m.Topic) {
 			l.muted.Add(uint64(len(payloads) - i))
 			return
 		}
@@ -222,14 +248,15 @@ func (r *Recorder) AddAll(loop int, now int64, client string, m *message.Message
 	}
 }
 
-// Connected keeps the order of a client that is on this loop from now on. Messages of one
-// millisecond stand as their blocks do: so what it has left in another lane within this one, its
-// will for example, goes to the log first.
+// Connected preserves the order of a client's messages when the client connects on the given event
+// loop. Messages with the same millisecond timestamp are ordered by block. Another event loop may
+// still buffer a message from this client in the current millisecond, such as its will message.
+// Connected queues that block at once, so that it is stored first.
 func (r *Recorder) Connected(loop int, now int64, client string) {
 	for i := range r.lanes {
 		if l := &r.lanes[i]; l != r.lane(loop) {
 			l.mu.Lock()
-			if l.draft != nil && l.draft.hasSince(client, now) {
+			if l.draft != nil && l.draft.hasMessageSince(client, now) {
 				r.endDraft(l)
 			}
 			l.mu.Unlock()
@@ -237,25 +264,26 @@ func (r *Recorder) Connected(loop int, now int64, client string) {
 	}
 }
 
-// senderSlot is the place of a message's publisher in recorderLane.senders.
-func senderSlot(m *message.Message) int { return int(m.Sender * 0x9E3779B97F4A7C15 >> 54) }
+// rateLimiterIndex returns the index in recorderLane.senders of the rate limiter for m's publisher.
+func rateLimiterIndex(m *message.Message) int { return int(m.Sender * 0x9E3779B97F4A7C15 >> 54) }
 
-// mutes tells whether a draft says already that messages to a topic are left out now.
-func (s *publisherBudget) mutes(now int64, name []byte) bool {
-	return now+1 == s.mutedUntil && bytes.Equal(name, s.mutedTopic)
+// isMuted reports whether this publisher already exceeded its rate limit on the topic name in the
+// current millisecond. If so, a lossRecord already covers the message.
+func (b *publisherBudget) isMuted(now int64, name []byte) bool {
+	return now+1 == b.mutedUntil && bytes.Equal(name, b.mutedTopic)
 }
 
 func (r *Recorder) lane(loop int) *recorderLane { return &r.lanes[min(uint(loop), uint(r.o.Loops))] }
 
-// addOwn adds a message that nobody has published, and that is not counted. The caller holds the
-// lane's mutex.
-func (r *Recorder) addOwn(l *recorderLane, now int64, client string, name, payload []byte) {
+// addInternal adds a client event or a topic summary to the block that l is filling. These messages
+// are not included in Counts. The caller must hold l.mu.
+func (r *Recorder) addInternal(l *recorderLane, now int64, client string, name, payload []byte) {
 	d := l.draft
 	if d == nil || now < d.last || d.count > 0 && len(d.data)+len(payload)+len(client) > blockSize {
 		d = r.nextDraft(l, now)
 	}
 	d.add(now, client, &message.Message{Topic: name, Payload: payload}, -1)
-	d.own++
+	d.internal++
 }
 
 func (r *Recorder) excludes(name []byte) bool {
@@ -267,13 +295,14 @@ func (r *Recorder) excludes(name []byte) bool {
 	return false
 }
 
-// nextDraft has that of a lane wait, and begins another. The caller holds the lane's mutex.
+// nextDraft queues the block that l is filling, if any, and starts and returns an empty one. The
+// caller must hold l.mu.
 func (r *Recorder) nextDraft(l *recorderLane, now int64) *blockDraft {
 	d := l.draft
 	if d != nil {
 		r.queue(d)
 	} else {
-		signal(r.begun)
+		signal(r.draftStarted)
 		if d, _ = r.spare.Get().(*blockDraft); d == nil {
 			d = new(blockDraft)
 		}
@@ -282,7 +311,8 @@ func (r *Recorder) nextDraft(l *recorderLane, now int64) *blockDraft {
 	return d
 }
 
-// endDraft has that of a lane wait, if there is one. The caller holds the lane's mutex.
+// endDraft queues the block that l is filling, if any, without starting a new one. The caller must
+// hold l.mu.
 func (r *Recorder) endDraft(l *recorderLane) {
 	if l.draft != nil {
 		r.queue(l.draft)
@@ -298,19 +328,21 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// seal makes the block of a draft. Whoever has filled the draft does it, in some 50 microseconds:
-// its bytes are still in the cache then, and far fewer of them wait.
+// seal encodes and compresses a draft, which takes about 50 microseconds. It runs on the goroutine
+// that filled the draft, because the data is still in the CPU cache and compressed blocks need far
+// less memory while queued.
 func (r *Recorder) seal(d *blockDraft) sealedBlock {
-	b := sealedBlock{d.encode(r.o.Node), d.count - d.own, d.first, d.last + 1, d.flags&headOpens != 0}
+	b := sealedBlock{d.encode(r.o.Node), d.count - d.internal, d.first, d.last + 1, d.flags&headOpens != 0}
 	for _, l := range d.losses {
 		b.since, b.until = min(b.since, l.since), max(b.until, l.until)
 	}
 	return b
 }
 
-// queue has what is in a draft wait to be stored, and leaves it empty.
+// queue seals d, queues the block for the log and resets d. If the queue is full, the block is
+// dropped.
 func (r *Recorder) queue(d *blockDraft) {
-	r.counts[dropped].Add(uint64(d.left))
+	r.counts[dropped].Add(uint64(d.omitted))
 	b := r.seal(d)
 	d.reset()
 	r.mu.Lock()
@@ -320,12 +352,13 @@ func (r *Recorder) queue(d *blockDraft) {
 		return
 	}
 	r.mu.waiting = append(r.mu.waiting, b)
-	if r.mu.bytes += b.size(); r.mu.bytes >= storeFrom {
-		signal(r.many)
+	if r.mu.bytes += b.size(); r.mu.bytes >= batchThreshold {
+		signal(r.batchReady)
 	}
 }
 
-// drop gives a block up. The next flush says so. The caller holds mu.
+// drop counts the messages of a block as dropped. It adds the block's time range to the lossRecord
+// that the next flush stores, so that readers see a gap. The caller must hold mu.
 func (r *Recorder) drop(b sealedBlock) {
 	r.counts[dropped].Add(uint64(b.messages))
 	l := &r.mu.lost
@@ -335,8 +368,9 @@ func (r *Recorder) drop(b sealedBlock) {
 	l.since, l.until = min(l.since, b.since), max(l.until, b.until)
 }
 
-// mark has a block without messages wait, which says something of the run, or what was dropped.
-func (r *Recorder) mark(flags byte) {
+// queueMarker queues a block that has a header but no messages. The header carries the given flags
+// and the time range of any dropped blocks. It does nothing if flags is 0 and no block was dropped.
+func (r *Recorder) queueMarker(flags byte) {
 	now := r.o.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -357,30 +391,30 @@ func (r *Recorder) run(ctx context.Context) {
 	for {
 		var err error
 		select {
-		case <-r.begun:
+		case <-r.draftStarted:
 			if due == nil {
-				due = time.After(flushPause)
+				due = time.After(flushInterval)
 			}
-		case <-r.many:
+		case <-r.batchReady:
 			err = r.storeWaiting(ctx)
 		case <-due:
 			due, err = nil, r.flush(ctx, 0)
 		case first := <-r.flushes:
 			err = r.flushFor(ctx, first)
 		case <-r.stop:
-			_ = r.flush(ctx, headCloses) // else readers know of a gap
+			_ = r.flush(ctx, headCloses) // if this fails, readers report a gap
 			return
 		}
 		if err != nil {
-			signal(r.begun)
+			signal(r.draftStarted)
 		}
 	}
 }
 
-var errStopped = errors.New("history: the node stops")
+var errStopped = errors.New("history: the node is shutting down")
 
-// Flush returns when the log has all that was published until now, or knows what is missing of it,
-// and gives the offset behind that.
+// Flush blocks until every message recorded so far is either stored in the log or covered by a
+// stored loss record. It returns the log offset after the last stored block.
 func (r *Recorder) Flush(ctx context.Context) (end uint64, err error) {
 	done := make(chan flushResult, 1)
 	select {
@@ -398,7 +432,7 @@ func (r *Recorder) Flush(ctx context.Context) (end uint64, err error) {
 	}
 }
 
-// flushFor flushes once for all who wait.
+// flushFor runs one flush for all pending Flush calls and sends the result to each.
 func (r *Recorder) flushFor(ctx context.Context, waiting ...chan<- flushResult) error {
 	for more := true; more; {
 		select {
@@ -415,7 +449,8 @@ func (r *Recorder) flushFor(ctx context.Context, waiting ...chan<- flushResult) 
 	return err
 }
 
-// flush stores the blocks that wait and the drafts of all lanes, and behind them a mark.
+// flush stores all queued and partly filled blocks. It then stores a header-only block if flags is
+// not 0 or blocks were dropped; see queueMarker.
 func (r *Recorder) flush(ctx context.Context, flags byte) error {
 	for i := range r.lanes {
 		l := &r.lanes[i]
@@ -423,11 +458,11 @@ func (r *Recorder) flush(ctx context.Context, flags byte) error {
 		r.endDraft(l)
 		l.mu.Unlock()
 	}
-	r.mark(flags)
+	r.queueMarker(flags)
 	return r.storeWaiting(ctx)
 }
 
-// storeWaiting stores the blocks that wait now, batch by batch.
+// storeWaiting writes the currently queued blocks to the log in batches.
 func (r *Recorder) storeWaiting(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, retryTime)
 	defer cancel()
@@ -436,22 +471,23 @@ func (r *Recorder) storeWaiting(ctx context.Context) (err error) {
 	r.mu.waiting = nil
 	r.mu.Unlock()
 	for len(blocks) > 0 {
-		n, room := 1, min(r.o.MaxBatch, maxBatch)-besideBlock-blocks[0].size()
+		n, room := 1, min(r.o.MaxBatch, maxBatch)-logOverhead-blocks[0].size()
 		for ; n < len(blocks) && blocks[n].size() <= room; n++ {
 			room -= blocks[n].size()
 		}
 		if err == nil {
 			err = r.store(ctx, blocks[:n])
 		}
-		r.settle(blocks[:n], err)
+		r.finishBatch(blocks[:n], err)
 		clear(blocks[:n])
 		blocks = blocks[n:]
 	}
 	return err
 }
 
-// store offers a batch to the log until it has it. Nothing overtakes it meanwhile, so that what a
-// client has published keeps its order when the leader changes.
+// store writes a batch to the log, and retries until it succeeds, ctx is done or the recorder
+// stops. No later batch is written in the meantime, so each client's messages stay in order across
+// a leader change.
 func (r *Recorder) store(ctx context.Context, batch []sealedBlock) error {
 	blocks, seq := make([][]byte, len(batch)), r.seq
 	for i := range batch {
@@ -474,15 +510,17 @@ func (r *Recorder) store(ctx context.Context, batch []sealedBlock) error {
 	}
 }
 
-// settle counts blocks that were stored, or that an error has kept from it.
-func (r *Recorder) settle(blocks []sealedBlock, err error) {
+// finishBatch counts the messages in blocks as stored if err is nil, and as dropped otherwise.
+func (r *Recorder) finishBatch(blocks []sealedBlock, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, b := range blocks {
 		switch {
 		case err == nil:
 			r.counts[stored].Add(uint64(b.messages))
-		case b.opens: // it tells of the run before, and stays
+		// Requeue the first block since this node started, because readers need it to detect an
+		// earlier crash.
+		case b.opens:
 			r.mu.waiting = slices.Insert(r.mu.waiting, 0, b)
 			continue
 		default:

@@ -13,21 +13,21 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 func now() int64 { return time.Now().UnixMilli() }
 
-// rig is recorders of nodes with one log, in a bubble. It is the Source of their history.
+// rig runs the recorders of several nodes on one log, in a synctest bubble. It implements Source.
 type rig struct {
 	t     *testing.T
 	nodes map[uint16]*Recorder
 
 	mu      sync.Mutex
 	log     memoryLog
-	has     map[[2]uint64]bool // node and number of each block
+	has     map[[2]uint64]bool // stored blocks, keyed by node and sequence number
 	refusal error
-	unsure  bool // blocks are stored all the same
+	unsure  bool // if true, blocks are stored even though Store returns an error
 	stores  int
 	exclude []string
 }
@@ -42,65 +42,65 @@ func inRig(t *testing.T, test func(g *rig)) {
 	})
 }
 
-func (g *rig) start(node uint16, o Options) *Recorder {
-	o.Node, o.Now, o.Loops, g.exclude = node, now, 2, o.Exclude
+func (r *rig) start(node uint16, o Options) *Recorder {
+	o.Node, o.Now, o.Loops, r.exclude = node, now, 2, o.Exclude
 	o.Store = func(_ context.Context, seq uint64, blocks [][]byte) (uint64, error) {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.stores++
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.stores++
 		for i, b := range blocks {
-			if key := [2]uint64{uint64(node), seq + uint64(i)}; (g.refusal == nil || g.unsure) && !g.has[key] {
-				g.has[key] = true
-				g.log.blocks = append(g.log.blocks, StoredBlock{Offset: uint64(len(g.log.blocks)), Time: now(), Data: slices.Clone(b)})
+			if key := [2]uint64{uint64(node), seq + uint64(i)}; (r.refusal == nil || r.unsure) && !r.has[key] {
+				r.has[key] = true
+				r.log.blocks = append(r.log.blocks, StoredBlock{Offset: uint64(len(r.log.blocks)), Time: now(), Data: slices.Clone(b)})
 			}
 		}
-		return uint64(len(g.log.blocks)), g.refusal
+		return uint64(len(r.log.blocks)), r.refusal
 	}
-	g.nodes[node] = NewRecorder(o)
+	r.nodes[node] = NewRecorder(o)
 	synctest.Wait()
-	return g.nodes[node]
+	return r.nodes[node]
 }
 
-func (g *rig) refuse(err error, unsure bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.refusal, g.unsure = err, unsure
+func (r *rig) refuse(err error, unsure bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.refusal, r.unsure = err, unsure
 }
 
-// kill ends a node, of which nothing more is stored.
-func (g *rig) kill(node uint16) {
-	g.refuse(errors.New("dead"), false)
-	g.nodes[node].Stop()
-	delete(g.nodes, node)
-	g.refuse(nil, false)
+// kill simulates a node crash, after which none of its blocks are stored.
+func (r *rig) kill(node uint16) {
+	r.refuse(errors.New("dead"), false)
+	r.nodes[node].Stop()
+	delete(r.nodes, node)
+	r.refuse(nil, false)
 }
 
-// add publishes, and lets a moment pass.
-func (g *rig) add(node uint16, name, payload string) {
-	g.nodes[node].Add(0, now(), "c", &message.Message{Topic: []byte(name), Payload: []byte(payload)}, 0)
+// add publishes a message and advances the clock slightly.
+func (r *rig) add(node uint16, name, payload string) {
+	r.nodes[node].Add(0, now(), "c", &message.Message{Topic: []byte(name), Payload: []byte(payload)}, 0)
 	time.Sleep(time.Millisecond)
 }
 
-func (g *rig) Cut(ctx context.Context) *LiveCutover {
+func (r *rig) Cut(ctx context.Context) *LiveCutover {
 	cut := &LiveCutover{Times: NodeTimes{}, Asked: now()}
-	for _, node := range slices.Sorted(maps.Keys(g.nodes)) {
+	for _, node := range slices.Sorted(maps.Keys(r.nodes)) {
 		cut.Times[node] = now()
-		cut.End, _ = g.nodes[node].Flush(ctx)
+		cut.End, _ = r.nodes[node].Flush(ctx)
 	}
 	return cut
 }
 
-func (g *rig) Find(ctx context.Context, q *Query) (*Page, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	q.Exclude = g.exclude
-	return NewArchive(&g.log).Find(ctx, q)
+func (r *rig) Find(ctx context.Context, q *Query) (*Page, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	q.Exclude = r.exclude
+	return NewArchive(&r.log).Find(ctx, q)
 }
 
-// round gives the payloads of one, behind the causes of its gaps.
-func (g *rig) round(c *Cursor) (words []string) {
+// round reads one round and returns its gap causes followed by its payloads.
+func (r *rig) round(c *Cursor) (words []string) {
 	for more := true; more; {
-		page := c.Next(g.t.Context(), g)
+		page := c.Next(r.t.Context(), r)
 		for _, gap := range page.Gaps {
 			words = append(words, string(gap.Why))
 		}
@@ -112,23 +112,24 @@ func (g *rig) round(c *Cursor) (words []string) {
 	return words
 }
 
-func (g *rig) want(filter string, since int64, want string) {
-	g.t.Helper()
-	if got := strings.Join(g.round(NewCursor(filter, since)), " "); got != want {
-		g.t.Errorf("%s: %.200q, want %q", filter, got, want)
+func (r *rig) want(filter string, since int64, want string) {
+	r.t.Helper()
+	if got := strings.Join(r.round(NewCursor(filter, since)), " "); got != want {
+		r.t.Errorf("%s: %.200q, want %q", filter, got, want)
 	}
 }
 
-// What is published is in the log after a second without anybody's doing, and what is left out is
-// not. While nothing is published the log is left alone.
-func TestRecorder(t *testing.T) {
+// Published messages reach the log automatically within a second, and excluded topics do not. An
+// idle recorder writes nothing.
+func TestRecorderFlushesEverySecond(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{Exclude: []string{"secret/#"}})
 		g.add(1, "a", "1")
 		r.Add(-1, now(), "c", &message.Message{Topic: []byte("a"), Payload: []byte("2")}, 3)
 		g.add(1, "secret/a", "x")
 		g.add(1, "$SYS/a", "x")
-		g.add(1, "large", strings.Repeat("x", MaxMessage)) // with its topic it is too large
+		// Payload and topic together exceed MaxMessage.
+		g.add(1, "large", strings.Repeat("x", MaxMessage))
 		time.Sleep(time.Hour)
 		if got, want := r.Counts(), [2]uint64{2, 1}; got != want || g.stores != 2 {
 			t.Errorf("stored and dropped: %d, want %d, in %d steps", got, want, g.stores)
@@ -142,9 +143,9 @@ func TestRecorder(t *testing.T) {
 	})
 }
 
-// A client that is on another loop within the same millisecond keeps its order. One that comes
-// later, or for the first time, ends no block.
-func TestOrderOverConnections(t *testing.T) {
+// A client that reconnects on another event loop within the same millisecond keeps its message
+// order. A later or first connection does not end a block.
+func TestOrderSurvivesReconnect(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{})
 		publish := func(loop int, client, payload string) {
@@ -172,8 +173,8 @@ func TestOrderOverConnections(t *testing.T) {
 	})
 }
 
-// A client that floods loses some of its past, which its readers are told, and others nothing.
-func TestFloodIsLeftOut(t *testing.T) {
+// A flooding client loses part of its history, and readers get a gap. Other clients lose nothing.
+func TestFloodingClientIsRateLimited(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{MaxRate: 1000})
 		send := func(sender uint64, n int) (stored uint64) {
@@ -181,7 +182,7 @@ func TestFloodIsLeftOut(t *testing.T) {
 			for i := range n {
 				r.Add(0, now(), "c", &message.Message{Sender: sender, Topic: fmt.Appendf(nil, "of/%d/%d", sender, i%10), Payload: make([]byte, 994)}, 0)
 			}
-			time.Sleep(flushPause + time.Millisecond)
+			time.Sleep(flushInterval + time.Millisecond)
 			now := r.Counts()
 			if now[0]-before[0]+now[1]-before[1] != uint64(n) {
 				t.Errorf("%d messages, counted %d and %d", n, before, now)
@@ -206,8 +207,8 @@ func TestFloodIsLeftOut(t *testing.T) {
 	})
 }
 
-// Each message of a flood is counted, and told of with its topic and its time, also those that come
-// in the same millisecond as one that was left out.
+// Every omitted message of a flood is counted and covered by a gap with its topic and time,
+// including messages in the same millisecond as an earlier omitted one.
 func TestFloodWithinAMillisecond(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{MaxRate: 1})
@@ -228,35 +229,35 @@ func TestFloodWithinAMillisecond(t *testing.T) {
 	})
 }
 
-// blockOfNoise is a payload that takes a block of its own, and cannot be compressed.
+// blockOfNoise returns an incompressible payload that fills a whole block.
 func blockOfNoise() []byte {
 	b := make([]byte, blockSize-50)
 	rand.Read(b)
 	return b
 }
 
-// What counts is what the disk gets: messages that are alike, as those of devices are, wait for
-// their second however many they are, and take little memory meanwhile.
-func TestBlocksWaitCompressed(t *testing.T) {
+// Batches are measured after compression. Highly compressible messages, such as telemetry, stay
+// queued until the next flush and use little memory.
+func TestQueuedBlocksAreCompressed(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r, m := g.start(1, Options{}), &message.Message{Topic: []byte("a"), Payload: make([]byte, 1000)}
 		const n = 2 * maxWaiting / 1000
 		for range n {
 			r.Add(0, now(), "c", m, 0)
 		}
-		time.Sleep(2 * flushPause)
+		time.Sleep(2 * flushInterval)
 		if got := r.Counts(); got != [2]uint64{n, 0} || g.stores != 2 {
 			t.Errorf("stored and dropped: %d, in %d steps", got, g.stores)
 		}
 	})
 }
 
-// The disk is asked once for many blocks, not for each, unless there are too many to wait.
-func TestBlocksWaitForEachOther(t *testing.T) {
+// Blocks are written in batches, and before the next flush only if a batch is full.
+func TestBlocksAreWrittenInBatches(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{})
 		m := &message.Message{Topic: []byte("a"), Payload: blockOfNoise()}
-		for _, want := range []struct{ added, stores int }{{storeFrom / blockSize, 1}, {1, 2}, {1, 2}} {
+		for _, want := range []struct{ added, stores int }{{batchThreshold / blockSize, 1}, {1, 2}, {1, 2}} {
 			for range want.added {
 				r.Add(0, now(), "c", m, 0)
 			}
@@ -267,20 +268,20 @@ func TestBlocksWaitForEachOther(t *testing.T) {
 			}
 			g.mu.Unlock()
 		}
-		if time.Sleep(2 * flushPause); r.Counts()[0] != storeFrom/blockSize+2 {
+		if time.Sleep(2 * flushInterval); r.Counts()[0] != batchThreshold/blockSize+2 {
 			t.Errorf("%d are stored after their time", r.Counts())
 		}
 	})
 }
 
-// A log that is between two leaders costs nothing, and doubles nothing. One that takes nothing for
-// long leaves a gap, and no more than maxWaiting in memory.
-func TestLogThatFails(t *testing.T) {
+// A leader change neither loses nor duplicates messages. A long outage of the log leaves a gap and
+// keeps at most maxWaiting bytes in memory.
+func TestRecorderSurvivesLogOutage(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{})
 		g.refuse(errors.New("nobody knows"), true)
 		g.add(1, "a", "1")
-		time.Sleep(3 * flushPause)
+		time.Sleep(3 * flushInterval)
 		g.add(1, "a", "2")
 		g.refuse(nil, false)
 		g.want("a", 0, "1 2")
@@ -298,8 +299,8 @@ func TestLogThatFails(t *testing.T) {
 	})
 }
 
-// Whoever reads over the death of a node is told so; a node that was stopped leaves no gap.
-func TestGapOfADeadNode(t *testing.T) {
+// A query that spans a node crash reports a gap. A clean shutdown leaves none.
+func TestNodeCrashLeavesGap(t *testing.T) {
 	inRig(t, func(g *rig) {
 		g.start(1, Options{})
 		g.start(2, Options{})
@@ -322,8 +323,9 @@ func TestGapOfADeadNode(t *testing.T) {
 	})
 }
 
-// Round after round gives each message once, over the ends of pages and within one millisecond.
-func TestRounds(t *testing.T) {
+// Successive rounds return each message once, including at page boundaries and within one
+// millisecond.
+func TestCursorReturnsEachMessageOnce(t *testing.T) {
 	inRig(t, func(g *rig) {
 		r := g.start(1, Options{})
 		c, n := NewCursor("a", 0), 0
@@ -337,9 +339,9 @@ func TestRounds(t *testing.T) {
 		for range 3 {
 			add(2500)
 			time.Sleep(time.Millisecond)
-			add(7) // in the log, but behind the cut
+			add(7) // these are stored, but are newer than the cutover
 			got = append(got, g.round(c)...)
-			if had := c.Had(); len(got) != n-7 || !had.Covers(message.StampOf(1, now()-1)) || had.Covers(message.StampOf(1, now())) || had.Covers(message.StampOf(2, 1)) {
+			if had := c.Covered(); len(got) != n-7 || !had.Covers(message.StampOf(1, now()-1)) || had.Covers(message.StampOf(1, now())) || had.Covers(message.StampOf(2, 1)) {
 				t.Fatalf("%d of %d messages, up to %v", len(got), n, had)
 			}
 		}
@@ -351,7 +353,7 @@ func TestRounds(t *testing.T) {
 	})
 }
 
-// Blocks that earlier builds wrote are read.
+// Blocks written in format version 1 can still be read.
 func TestBlockOfVersion1(t *testing.T) {
 	block := []byte{1, 4, 5, 0, 0, 0xff, 9, 8 << 2, flagNew | 1, 0, 1, 'c', 1, 'a', 0, 1, 'x'}
 	page, err := NewArchive(&memoryLog{blocks: []StoredBlock{{Time: 5, Data: block}}}).Find(t.Context(), &Query{Filter: "a", Until: 9, Limit: 9})
@@ -360,7 +362,7 @@ func TestBlockOfVersion1(t *testing.T) {
 	}
 }
 
-// The log is given no more at a time than it can take, and no message that is larger.
+// No batch and no message exceeds the size that the log accepts.
 func TestBatchesAreBounded(t *testing.T) {
 	const most = 2 * blockSize
 	r := NewRecorder(Options{Now: now, MaxBatch: most, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {

@@ -11,107 +11,115 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// TopicTreeQuery asks what topics had said last at a moment.
+// TopicTreeQuery requests the last message of each topic as of a point in time.
 type TopicTreeQuery struct {
-	Under    string   // what their names begin with: nothing, or levels with a slash behind them
-	Contains string   // what they have behind that, in whichever case
-	Names    []string // these topics alone, unless there is none
-	// Depth is the number of levels behind Under that are told apart; 0: all.
+	Under    string   // topic prefix; either empty or whole levels ending in a slash
+	Contains string   // case-insensitive substring that must appear after the prefix
+	Names    []string // if not empty, match only these topics
+	// Depth is the number of levels below Under to expand; 0 means all levels.
 	Depth     int
-	Until     int64   // in node time, not included
-	After     *string // the last branch of the page before
-	Limit     int     // branches at most, 1 or more
+	Until     int64   // exclusive time limit, in milliseconds on the nodes' clocks
+	After     *string // last branch of the previous page; nil for the first page
+	Limit     int     // maximum number of branches; must be at least 1
 	Forgotten []DeletionMark
 }
 
-// TopicTreePage is a page of the topics that the history knows, level by level in the order of
-// their names. It has the same branches whatever moment is asked for.
+// TopicTreePage is a page of the topics in the history, sorted level by level. The set of branches
+// does not depend on TopicTreeQuery.Until.
 type TopicTreePage struct {
 	Branches []TopicTreeNode
 	More     bool
-	Since    int64 // node time of the oldest that is known; 0: nothing is
-	// Unread is the share of the log, 0 to 1, that is not in the index yet. Unless it is 0 there is
-	// nothing else, and to ask again goes on from there.
+	Since    int64 // time of the oldest indexed message, in milliseconds; 0 if the index is empty
+	// Unread is the fraction of the log, from 0 to 1, that is not yet indexed. If it is not 0, the
+	// other fields are empty, and repeating the query continues the indexing.
 	Unread float64
 }
 
-// TopicTreeNode is a topic, or the levels that topics begin with, or both.
+// TopicTreeNode is a branch of the topic tree: a topic, a prefix of other topics, or both.
 type TopicTreeNode struct {
 	Topic string
-	Known bool         // it is a topic that has messages, at any time
-	Below int          // topics that have more levels than are told apart
-	Last  *PastMessage // nil: it had said nothing yet
-	// Omitted is the size of a payload that is left out with its properties, as the page is full.
+	Known bool // the history has a message on exactly this topic, at any time
+	Below int  // number of topics under this branch that are deeper than the query's Depth
+	// Last message before the query's Until; nil if the topic had no message by then.
+	Last *PastMessage
+	// Omitted is the payload size in bytes if the payload and properties of Last were omitted
+	// because the page is full.
 	Omitted int
 }
 
-// TopicIndex knows which topics a log has, and where each has its last message in every run of
-// blocks. So what all of them said at a moment is found by reading one run or two, and a block for
-// each topic that was silent there. It is brought up to date by whoever asks, from the summaries
-// of runs where there are some. Its methods may be called by any goroutine; one is answered at a
-// time.
+// TopicIndex indexes the topics in a log. The log is divided into runs of runLength blocks, and the
+// index records each topic's last message in every run. To find the last message of all topics at a
+// given time, a query reads one or two runs. It also reads one block for each topic that has no
+// message in those runs.
+//
+// Each query first brings the index up to date, using the stored summaries of runs where they
+// exist. The methods are safe for concurrent use, and queries execute one at a time.
 type TopicIndex struct {
-	log      BlockLog
-	maxBytes int
-	patience time.Duration // with bringing it up to date, for one query
+	log           BlockLog
+	maxBytes      int
+	updateTimeout time.Duration // maximum time that one query spends updating the index
 
-	turn        chan struct{} // has a token while somebody owns what follows
+	lock        chan struct{} // cancelable mutex that guards the following fields
 	topics      map[string]*topicOccurrences
 	bytes       int
-	first, next uint64 // the offsets of the blocks that it knows
-	since       int64  // when the first of them begins; 0: that is still to be read
+	first, next uint64 // range of indexed block offsets; next is exclusive
+	since       int64  // time of the oldest indexed message; 0 if not yet read
 }
 
-// topicOccurrence is a message of a topic: when, and in which block.
+// topicOccurrence is the time and block offset of a message on a topic.
 type topicOccurrence struct {
 	time  int64
 	block uint64
 }
 
-func (s topicOccurrence) before(other topicOccurrence) bool {
-	return s.time < other.time || s.time == other.time && s.block < other.block
+func (o topicOccurrence) before(other topicOccurrence) bool {
+	return o.time < other.time || o.time == other.time && o.block < other.block
 }
 
-// topicOccurrences are the last one of each run that has a topic, in the order of the runs.
+// topicOccurrences lists a topic's last message in each run of runLength blocks, oldest first. Runs
+// without a message on the topic have no element.
 type topicOccurrences []topicOccurrence
 
 const (
-	runLength = 1024 // blocks
-	// What a topic and a sighting take of memory, with the room that maps and slices keep free.
-	topicBytes, sightingBytes = 96, 24
+	runLength = 1024 // number of consecutive blocks in a run, the unit of indexing
+	// Estimated memory in bytes per topic and per occurrence, including the spare capacity of maps
+	// and slices.
+	topicBytes, occurrenceBytes = 96, 24
 )
 
-// NewTopicIndex reads from a log. It takes 32 MiB at most, which a day of 10,000 topics fits into;
-// beyond that it forgets the oldest, which TopicTreePage.Since tells.
+// NewTopicIndex returns an index of log. It uses at most 32 MiB, which is enough for one day of
+// 10,000 topics. Beyond that it evicts the oldest blocks, and TopicTreePage.Since shows where the
+// index starts.
 func NewTopicIndex(log BlockLog) *TopicIndex {
-	return &TopicIndex{log: log, maxBytes: 32 << 20, patience: 3 * time.Second, turn: make(chan struct{}, 1), topics: map[string]*topicOccurrences{}}
+	return &TopicIndex{log: log, maxBytes: 32 << 20, updateTimeout: 3 * time.Second, lock: make(chan struct{}, 1), topics: map[string]*topicOccurrences{}}
 }
 
-// Tree gives a page of topics with what each had said last.
-func (x *TopicIndex) Tree(ctx context.Context, q *TopicTreeQuery) (*TopicTreePage, error) {
+// Tree returns a page of topics, each with its last message before q.Until.
+func (ti *TopicIndex) Tree(ctx context.Context, q *TopicTreeQuery) (*TopicTreePage, error) {
 	select {
-	case x.turn <- struct{}{}:
-		defer func() { <-x.turn }()
+	case ti.lock <- struct{}{}:
+		defer func() { <-ti.lock }()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	unread, err := x.update(ctx)
+	unread, err := ti.update(ctx)
 	if unread > 0 || err != nil {
 		return &TopicTreePage{Unread: unread}, err
 	}
-	t := x.branches(q)
-	last, err := x.locate(ctx, t, q.Until)
+	t := ti.branches(q)
+	last, err := ti.locate(ctx, t, q.Until)
 	if err != nil {
 		return nil, err
 	}
-	return t, x.load(ctx, t, last, &Query{Forgotten: q.Forgotten})
+	return t, ti.load(ctx, t, last, &Query{Forgotten: q.Forgotten})
 }
 
-// visit calls f with every message of some blocks that somebody has published.
-func visit(blocks []StoredBlock, f func(at MessagePosition, e *blockEntry)) error {
+// forEachMessage calls f for every published message in blocks. It skips internal messages, such as
+// events and summaries.
+func forEachMessage(blocks []StoredBlock, f func(at MessagePosition, e *blockEntry)) error {
 	for _, b := range blocks {
 		h, messages, err := decodeHead(b.Data)
 		if err == nil {
@@ -128,51 +136,54 @@ func visit(blocks []StoredBlock, f func(at MessagePosition, e *blockEntry)) erro
 	return nil
 }
 
-// update follows the log at both ends, and gives the share of it that there was no time for.
-func (x *TopicIndex) update(ctx context.Context) (unread float64, err error) {
-	x.trim(x.log.From(0))
-	begin, end, deadline := x.first, x.log.From(math.MaxInt64), time.Now().Add(x.patience)
-	for x.next < end {
-		to, err := x.readOn(end)
+// update removes deleted blocks from the index and adds new ones. If it runs out of time, it
+// returns the fraction of the log that is still not indexed.
+func (ti *TopicIndex) update(ctx context.Context) (unread float64, err error) {
+	ti.trim(ti.log.From(0))
+	begin, end, deadline := ti.first, ti.log.From(math.MaxInt64), time.Now().Add(ti.updateTimeout)
+	for ti.next < end {
+		to, err := ti.indexNext(end)
 		if err != nil {
 			return 0, err
 		}
-		for x.next = to; x.bytes > x.maxBytes; {
-			x.trim(x.first + (x.next-x.first)/4 + 1)
+		for ti.next = to; ti.bytes > ti.maxBytes; {
+			ti.trim(ti.first + (ti.next-ti.first)/4 + 1)
 		}
 		if to < end && (ctx.Err() != nil || !time.Now().Before(deadline)) {
 			return float64(end-to) / float64(end-begin), context.Cause(ctx)
 		}
 	}
-	return 0, x.findBeginning()
+	return 0, ti.findBeginning()
 }
 
-// readOn adds the next blocks, up to end at most, and gives the offset behind them: a run by its
-// summary, or else a stride.
-func (x *TopicIndex) readOn(end uint64) (to uint64, err error) {
-	if run := x.next / runLength; (x.next%runLength == 0 || x.next == x.first) && (run+1)*runLength < end {
-		s, err := findSummary(x.log, run)
+// indexNext indexes the next blocks before end and returns the offset after them. If the next
+// runLength blocks have a stored summary, it indexes them all from that summary. Otherwise it reads
+// up to stride blocks.
+func (ti *TopicIndex) indexNext(end uint64) (to uint64, err error) {
+	if run := ti.next / runLength; (ti.next%runLength == 0 || ti.next == ti.first) && (run+1)*runLength < end {
+		s, err := findSummary(ti.log, run)
 		if err != nil {
 			return 0, err
 		}
 		if s != nil {
-			return (run + 1) * runLength, s.each(x.sight)
+			return (run + 1) * runLength, s.each(ti.addOccurrence)
 		}
 	}
-	to = min(x.next-x.next%stride+stride, end)
-	blocks, err := x.log.Read(x.next, to)
+	to = min(ti.next-ti.next%stride+stride, end)
+	blocks, err := ti.log.Read(ti.next, to)
 	if err != nil {
 		return 0, err
 	}
-	return to, visit(blocks, x.note)
+	return to, forEachMessage(blocks, ti.addMessage)
 }
 
-// findBeginning reads how old the oldest is that it knows. Some blocks have no messages.
-func (x *TopicIndex) findBeginning() error {
-	for from := x.first; x.since == 0 && len(x.topics) > 0 && from < x.next; from += stride {
-		blocks, err := x.log.Read(from, min(from+stride, x.next))
+// findBeginning sets since to the time of the oldest indexed message. It may need several reads,
+// because some blocks contain no messages.
+func (ti *TopicIndex) findBeginning() error {
+	for from := ti.first; ti.since == 0 && len(ti.topics) > 0 && from < ti.next; from += stride {
+		blocks, err := ti.log.Read(from, min(from+stride, ti.next))
 		if err == nil {
-			err = visit(blocks, func(at MessagePosition, _ *blockEntry) { x.since = min(cmp.Or(x.since, at.Time), at.Time) })
+			err = forEachMessage(blocks, func(at MessagePosition, _ *blockEntry) { ti.since = min(cmp.Or(ti.since, at.Time), at.Time) })
 		}
 		if err != nil {
 			return err
@@ -181,59 +192,59 @@ func (x *TopicIndex) findBeginning() error {
 	return nil
 }
 
-// note adds a message.
-func (x *TopicIndex) note(at MessagePosition, e *blockEntry) {
-	x.sight(e.topic, topicOccurrence{at.Time, at.Block})
+// addMessage adds a message to the index.
+func (ti *TopicIndex) addMessage(at MessagePosition, e *blockEntry) {
+	ti.addOccurrence(e.topic, topicOccurrence{at.Time, at.Block})
 }
 
-func (x *TopicIndex) sight(name []byte, seen topicOccurrence) {
-	if seen.block < x.first {
-		return // of a summary, whose run is partly gone
+func (ti *TopicIndex) addOccurrence(name []byte, seen topicOccurrence) {
+	if seen.block < ti.first {
+		return // a stored summary can refer to blocks that have since been deleted
 	}
-	list := x.topics[string(name)]
+	list := ti.topics[string(name)]
 	if list == nil {
 		list = new(topicOccurrences)
-		x.topics[string(name)] = list
-		x.bytes += topicBytes + len(name)
+		ti.topics[string(name)] = list
+		ti.bytes += topicBytes + len(name)
 	}
 	if n := len(*list); n == 0 || (*list)[n-1].block/runLength != seen.block/runLength {
 		*list = append(*list, seen)
-		x.bytes += sightingBytes
+		ti.bytes += occurrenceBytes
 	} else if (*list)[n-1].before(seen) {
 		(*list)[n-1] = seen
 	}
 }
 
-// trim forgets the blocks before an offset.
-func (x *TopicIndex) trim(first uint64) {
-	if first <= x.first {
+// trim removes the blocks before the offset first from the index.
+func (ti *TopicIndex) trim(first uint64) {
+	if first <= ti.first {
 		return
 	}
-	x.first, x.next, x.since, x.bytes = first, max(first, x.next), 0, 0
-	for name, list := range x.topics {
+	ti.first, ti.next, ti.since, ti.bytes = first, max(first, ti.next), 0, 0
+	for name, list := range ti.topics {
 		if *list = slices.DeleteFunc(*list, func(s topicOccurrence) bool { return s.block < first }); len(*list) == 0 {
-			delete(x.topics, name)
+			delete(ti.topics, name)
 			continue
 		}
-		x.bytes += topicBytes + len(name) + sightingBytes*len(*list)
+		ti.bytes += topicBytes + len(name) + occurrenceBytes*len(*list)
 	}
 }
 
-// branches gives the page, without messages.
-func (x *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
-	names := maps.Keys(x.topics)
+// branches returns the page of branches that match q, without their messages.
+func (ti *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
+	names := maps.Keys(ti.topics)
 	if len(q.Names) > 0 {
 		names = slices.Values(q.Names)
 	}
 	all, part, hidden := map[string]TopicTreeNode{}, strings.ToLower(q.Contains), Query{Forgotten: q.Forgotten}
 	for name := range names {
 		rest, under := strings.CutPrefix(name, q.Under)
-		list := x.topics[name]
+		list := ti.topics[name]
 		if !under || list == nil || part != "" && !strings.Contains(strings.ToLower(rest), part) {
 			continue
 		}
 		path := name[:len(q.Under)+len(firstLevels(rest, q.Depth))]
-		if q.After != nil && compareTopics(path, *q.After) <= 0 || hidden.forgets(list.last(math.MaxInt64).time, []byte(name)) {
+		if q.After != nil && compareTopics(path, *q.After) <= 0 || hidden.isDeleted(list.last(math.MaxInt64).time, []byte(name)) {
 			continue
 		}
 		b := all[path]
@@ -249,13 +260,13 @@ func (x *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
 	for size := 0; n < min(len(list), q.Limit) && size < maxNames; n++ {
 		size += len(list[n].Topic)
 	}
-	return &TopicTreePage{Branches: list[:n], More: len(list) > n, Since: x.since}
+	return &TopicTreePage{Branches: list[:n], More: len(list) > n, Since: ti.since}
 }
 
-// maxNames is the size of topics, in bytes, beyond which a page ends early.
+// maxNames is the total size of topic names, in bytes, at which a page ends early.
 const maxNames = 128 << 10
 
-// firstLevels gives so many levels of a name; 0: all.
+// firstLevels returns the first depth levels of a topic name, or the whole name if depth is 0.
 func firstLevels(name string, depth int) string {
 	for i := range len(name) {
 		if name[i] != '/' {
@@ -268,7 +279,7 @@ func firstLevels(name string, depth int) string {
 	return name
 }
 
-// compareTopics orders names level by level, so that a/b stands between a and a-b.
+// compareTopics orders topic names level by level, so that a/b sorts between a and a-b.
 func compareTopics(a, b string) int {
 	for i := range min(len(a), len(b)) {
 		switch {
@@ -284,9 +295,9 @@ func compareTopics(a, b string) int {
 	return len(a) - len(b)
 }
 
-// last gives the last of them before a time, or zero.
-func (list topicOccurrences) last(until int64) (last topicOccurrence) {
-	for _, s := range list {
+// last returns the latest occurrence before until, or the zero value if no occurrence is that old.
+func (o topicOccurrences) last(until int64) (last topicOccurrence) {
+	for _, s := range o {
 		if s.time < until && last.before(s) {
 			last = s
 		}
@@ -294,16 +305,17 @@ func (list topicOccurrences) last(until int64) (last topicOccurrence) {
 	return last
 }
 
-// locate finds the last message before a time of each topic of a page. The index has it, unless
-// the topic has a later one in the same run: for those the blocks are read, the newest first.
-func (x *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64) (map[string]topicOccurrence, error) {
-	lo, hi := max(x.first, x.log.From(until)/runLength*runLength), min(x.next, x.log.From(until+late))
+// locate finds the last message before until for each topic in the page. The index records only a
+// topic's last message per runLength blocks. If that message is not before until, locate scans the
+// blocks from newest to oldest to find an earlier one.
+func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64) (map[string]topicOccurrence, error) {
+	lo, hi := max(ti.first, ti.log.From(until)/runLength*runLength), min(ti.next, ti.log.From(until+maxStoreDelay))
 	last, open := map[string]topicOccurrence{}, map[string]bool{}
 	for _, b := range t.Branches {
 		if !b.Known {
 			continue
 		}
-		list := *x.topics[b.Topic]
+		list := *ti.topics[b.Topic]
 		last[b.Topic] = list.last(until)
 		if slices.ContainsFunc(list, func(s topicOccurrence) bool { return s.time >= until && s.block/runLength <= hi/runLength }) {
 			open[b.Topic] = true
@@ -311,9 +323,9 @@ func (x *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64) 
 	}
 	for lo < hi && len(open) > 0 && ctx.Err() == nil {
 		from := hi - min(stride, hi-lo)
-		blocks, err := x.log.Read(from, hi)
+		blocks, err := ti.log.Read(from, hi)
 		if err == nil {
-			err = visit(blocks, func(at MessagePosition, e *blockEntry) {
+			err = forEachMessage(blocks, func(at MessagePosition, e *blockEntry) {
 				if seen := (topicOccurrence{at.Time, at.Block}); at.Time < until && open[string(e.topic)] && last[string(e.topic)].before(seen) {
 					last[string(e.topic)] = seen
 				}
@@ -322,22 +334,23 @@ func (x *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64) 
 		if err != nil {
 			return nil, err
 		}
-		if hi = from; len(blocks) > 0 { // those before it have nothing newer than it is
+		if hi = from; len(blocks) > 0 { // earlier blocks have no message newer than blocks[0].Time
 			maps.DeleteFunc(open, func(name string, _ bool) bool { return last[name].time > blocks[0].Time })
 		}
 	}
 	return last, context.Cause(ctx)
 }
 
-// smallMessage is the size of properties and payload, in bytes, that a full page has room for.
+// smallMessage is the size in bytes of properties and payload up to which a message is included
+// even in a full page.
 const smallMessage = 256
 
-// load reads the messages that were located, each block once.
-func (x *TopicIndex) load(ctx context.Context, t *TopicTreePage, last map[string]topicOccurrence, hidden *Query) error {
+// load reads the messages found by locate into the page. It reads each block once.
+func (ti *TopicIndex) load(ctx context.Context, t *TopicTreePage, last map[string]topicOccurrence, hidden *Query) error {
 	wanted := map[uint64]map[string]*TopicTreeNode{}
 	for i := range t.Branches {
 		b := &t.Branches[i]
-		if s := last[b.Topic]; s != (topicOccurrence{}) && !hidden.forgets(s.time, []byte(b.Topic)) {
+		if s := last[b.Topic]; s != (topicOccurrence{}) && !hidden.isDeleted(s.time, []byte(b.Topic)) {
 			if wanted[s.block] == nil {
 				wanted[s.block] = map[string]*TopicTreeNode{}
 			}
@@ -346,11 +359,11 @@ func (x *TopicIndex) load(ctx context.Context, t *TopicTreePage, last map[string
 	}
 	room := maxPage
 	for _, offset := range slices.Sorted(maps.Keys(wanted)) {
-		blocks, err := x.log.Read(offset, offset+1)
+		blocks, err := ti.log.Read(offset, offset+1)
 		if err == nil {
-			err = visit(blocks, func(at MessagePosition, e *blockEntry) {
+			err = forEachMessage(blocks, func(at MessagePosition, e *blockEntry) {
 				if b := wanted[offset][string(e.topic)]; b != nil && at.Time == last[b.Topic].time {
-					room = b.take(at, e, room)
+					room = b.setLast(at, e, room)
 				}
 			})
 		}
@@ -361,17 +374,18 @@ func (x *TopicIndex) load(ctx context.Context, t *TopicTreePage, last map[string
 	return nil
 }
 
-// take makes a message the last one of a branch, and gives how many bytes the page has left.
-func (b *TopicTreeNode) take(at MessagePosition, e *blockEntry, room int) int {
-	if b.Last != nil { // one of the same millisecond
-		room += len(b.Last.Props) + len(b.Last.Payload)
+// setLast sets the branch's last message. room is the number of bytes left in the page, and setLast
+// returns the new remainder.
+func (n *TopicTreeNode) setLast(at MessagePosition, e *blockEntry, room int) int {
+	if n.Last != nil { // replace an earlier message from the same millisecond
+		room += len(n.Last.Props) + len(n.Last.Payload)
 	}
-	b.Last = &PastMessage{MessagePosition: at, Client: string(e.client), Topic: b.Topic, QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Receivers: e.receivers()}
+	n.Last = &PastMessage{MessagePosition: at, Client: string(e.client), Topic: n.Topic, QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Receivers: e.receivers()}
 	size := len(e.props) + len(e.payload)
-	if b.Omitted = 0; size > max(room, smallMessage) {
-		b.Omitted = len(e.payload)
+	if n.Omitted = 0; size > max(room, smallMessage) {
+		n.Omitted = len(e.payload)
 		return room
 	}
-	b.Last.Props, b.Last.Payload = bytes.Clone(e.props), bytes.Clone(e.payload)
+	n.Last.Props, n.Last.Payload = bytes.Clone(e.props), bytes.Clone(e.payload)
 	return room - size
 }

@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// says stores a block with a message for each pair of topic and payload.
-func (l *memoryLog) says(now int64, pairs ...string) {
+// storeMessages stores a block with one message for each pair of topic and payload.
+func (l *memoryLog) storeMessages(now int64, pairs ...string) {
 	var d blockDraft
 	for i := 0; i < len(pairs); i += 2 {
 		d.add(now, "c", &message.Message{Topic: []byte(pairs[i]), Payload: []byte(pairs[i+1])}, -1)
@@ -21,8 +21,9 @@ func (l *memoryLog) says(now int64, pairs ...string) {
 	l.store(now, &d)
 }
 
-// drawn gives a page in a line: topic=payload, and +n for those below.
-func drawn(t *testing.T, x *TopicIndex, q TopicTreeQuery) string {
+// formatTree returns a page as one line, with topic=payload for each branch and +n for the number
+// of topics below it.
+func formatTree(t *testing.T, x *TopicIndex, q TopicTreeQuery) string {
 	t.Helper()
 	tree, err := x.Tree(t.Context(), &q)
 	for ; err == nil && tree.Unread > 0; tree, err = x.Tree(t.Context(), &q) {
@@ -47,8 +48,9 @@ func drawn(t *testing.T, x *TopicIndex, q TopicTreeQuery) string {
 	return strings.Join(words, " ")
 }
 
-// At whatever moment, each topic has the message that Find gives as the newest before it, although
-// blocks overlap and come late, some topics are silent for runs, and the log grows meanwhile.
+// At any point in time, Tree returns the same last message for each topic as Find. This holds even
+// if blocks overlap or are stored late, topics have no messages for several runs, and the log keeps
+// growing.
 func TestTreeAgreesWithFind(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	var log memoryLog
@@ -85,8 +87,8 @@ func TestTreeAgreesWithFind(t *testing.T) {
 
 func TestTreeLevels(t *testing.T) {
 	var log memoryLog
-	log.says(10, "a", "1", "a/b", "2", "a-b", "3", "a/b/Cd", "4", "/x", "5", "$aws/y", "6")
-	log.says(20, "a/b", "7", "a/e/f", "8")
+	log.storeMessages(10, "a", "1", "a/b", "2", "a-b", "3", "a/b/Cd", "4", "/x", "5", "$aws/y", "6")
+	log.storeMessages(20, "a/b", "7", "a/e/f", "8")
 	x := NewTopicIndex(&log)
 	for want, q := range map[string]TopicTreeQuery{
 		"/x=5 $aws/y=6 a=1 a/b=7 a/b/Cd=4 a/e/f=8 a-b=3": {},
@@ -100,45 +102,45 @@ func TestTreeLevels(t *testing.T) {
 		"a/b a/e/f":                                      {Under: "a/", Until: 20, Forgotten: []DeletionMark{{Filter: "a/#", Until: 15}}},
 	} {
 		q.Until, q.Limit = cmp.Or(q.Until, 100), cmp.Or(q.Limit, 100)
-		if got := drawn(t, x, q); got != want {
+		if got := formatTree(t, x, q); got != want {
 			t.Errorf("%+v: %s, want %s", q, got, want)
 		}
 	}
 }
 
-// Once the log is known, a moment takes a run at most, however long ago a topic has spoken; and
-// what there was no time for is not read twice.
-func TestTreeReadsLittle(t *testing.T) {
+// Once the log is indexed, a query reads at most one run, regardless of the age of a topic's last
+// message. Indexing that timed out resumes without rereading blocks.
+func TestTreeReadsAtMostOneRun(t *testing.T) {
 	var log memoryLog
-	log.says(1, "rare", "once")
+	log.storeMessages(1, "rare", "once")
 	for i := range 4 * runLength {
-		log.says(int64(1000*(i+1)), "often", fmt.Sprint(i+1))
+		log.storeMessages(int64(1000*(i+1)), "often", fmt.Sprint(i+1))
 	}
 	x := NewTopicIndex(&log)
-	x.patience = 0
+	x.updateTimeout = 0
 	if tree, err := x.Tree(t.Context(), &TopicTreeQuery{Until: 1, Limit: 1}); err != nil || tree.Unread < 0.9 {
 		t.Errorf("without patience: %+v, %v", tree, err)
 	}
-	if got := drawn(t, x, TopicTreeQuery{Until: 1 << 40, Limit: 9}); got != "often=4096 rare=once" || log.read > len(log.blocks)+2*stride+3*summaryReach {
+	if got := formatTree(t, x, TopicTreeQuery{Until: 1 << 40, Limit: 9}); got != "often=4096 rare=once" || log.read > len(log.blocks)+2*stride+3*summaryReach {
 		t.Errorf("at first: %s, by %d blocks", got, log.read)
 	}
 	log.read = 0
-	if got := drawn(t, x, TopicTreeQuery{Until: 3000_500, Limit: 9}); got != "often=3000 rare=once" || log.read > 4*stride {
+	if got := formatTree(t, x, TopicTreeQuery{Until: 3000_500, Limit: 9}); got != "often=3000 rare=once" || log.read > 4*stride {
 		t.Errorf("then: %s, by %d blocks", got, log.read)
 	}
 }
 
-// Topics without end cost the oldest their place, which the tree says; large payloads are left out
-// of a page that is full.
+// An unbounded number of topics evicts the oldest from the index, and the page reports this. Large
+// payloads are omitted from a full page.
 func TestTreeIsBounded(t *testing.T) {
 	var log memoryLog
 	for i := range 1000 {
-		log.says(int64(i+1), fmt.Sprintf("reply/%03d", i), "x")
+		log.storeMessages(int64(i+1), fmt.Sprintf("reply/%03d", i), "x")
 	}
 	large := strings.Repeat("x", maxPage*2/3)
-	log.says(1001, "z/1", large, "z/2", large, "z/3", "small")
+	log.storeMessages(1001, "z/1", large, "z/2", large, "z/3", "small")
 	x := NewTopicIndex(&log)
-	x.maxBytes = 200 * (topicBytes + sightingBytes)
+	x.maxBytes = 200 * (topicBytes + occurrenceBytes)
 	tree, err := x.Tree(t.Context(), &TopicTreeQuery{Until: 2000, Limit: 1000})
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +156,7 @@ func TestTreeIsBounded(t *testing.T) {
 		t.Errorf("given and omitted: %v, want %v", sizes, want)
 	}
 	long := strings.Repeat("x", maxNames/2)
-	log.says(1002, "y/1"+long, "", "y/2"+long, "", "y/3"+long, "")
+	log.storeMessages(1002, "y/1"+long, "", "y/2"+long, "", "y/3"+long, "")
 	if tree, err = NewTopicIndex(&log).Tree(t.Context(), &TopicTreeQuery{Under: "y/", Until: 2000, Limit: 1000}); err != nil || len(tree.Branches) != 2 || !tree.More {
 		t.Errorf("%d of three long names: %v", len(tree.Branches), err)
 	}

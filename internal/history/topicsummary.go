@@ -6,84 +6,94 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// A run of blocks is followed by its summary, a message on summaryTopic, so that an index of a day
-// is made by reading some hundred blocks and not all. Whoever finds none reads the run. It is
+// summaryTopic is the internal topic for run summaries. A summary is stored after each run of
+// runLength blocks, so that indexing one day reads a few hundred blocks instead of all of them. A
+// run without a summary is read in full. The payload is:
 //
-//	number of the run; a bit for each stride that has a block with headFleeting; time of the first
-//	for each topic: its name, and of its last message the time from that on, and the block
+//	run number; one bit per stride that has a headRetainedRemoval block; base time
+//	for each topic: name, and its last message's time and block as relative offsets
 const summaryTopic = "$history/summary"
 
-// quickRun is the time in milliseconds that a run must have taken to get a summary: to read a flood
-// again would cost more than the history may.
-const quickRun = 30_000
+// minSummaryRunTime is the minimum time, in milliseconds, that runLength consecutive blocks must
+// span to get a summary. A summary requires rereading every block, which would be too expensive
+// during a flood.
+const minSummaryRunTime = 30_000
 
-// Completes tells whether the last so many blocks before an offset complete a run, and which.
-func Completes(end uint64, blocks int) (run uint64, ok bool) {
+// CompletedRun reports whether a write to the log completed a run, which is an aligned range of
+// runLength blocks. If so, it returns the run's number. The write consisted of the given number of
+// blocks and ended at offset end.
+func CompletedRun(end uint64, blocks int) (run uint64, ok bool) {
 	return end/runLength - 1, end >= runLength && end%runLength < uint64(blocks)
 }
 
-// Summarize reads a run that was completed just now, and stores its summary. It does nothing for
-// one that was quick, is partly gone, or has too many topics. It blocks.
+// Summarize reads a run of runLength blocks that has just been completed, and stores its summary.
+// It skips a run that filled too quickly, is partly deleted or has too many topics. It blocks until
+// the summary is stored.
 func (r *Recorder) Summarize(ctx context.Context, log BlockLog, run uint64) error {
 	now, from := r.o.Now(), run*runLength
 	first, err := log.Read(from, from+1)
-	if err != nil || len(first) == 0 || now-first[0].Time < quickRun {
+	if err != nil || len(first) == 0 || now-first[0].Time < minSummaryRunTime {
 		return err
 	}
 	x, fleeting := NewTopicIndex(log), uint64(0)
 	for i := range uint64(runLength / stride) {
 		blocks, err := log.Read(from+i*stride, from+(i+1)*stride)
 		if err == nil {
-			err = visit(blocks, x.note)
+			err = forEachMessage(blocks, x.addMessage)
 		}
 		if err != nil || ctx.Err() != nil || x.bytes > 4*r.o.MaxBatch {
 			return err
 		}
 		for _, b := range blocks {
-			if h, _, _ := decodeHead(b.Data); h.flags&headFleeting != 0 { // it was read just now
+			// Cannot fail: the block was decoded above.
+			if h, _, _ := decodeHead(b.Data); h.flags&headRetainedRemoval != 0 {
 				fleeting |= 1 << i
 			}
 		}
 	}
 	b := binary.AppendUvarint(binary.AppendUvarint(nil, run), fleeting)
-	if b = x.appendSightings(b, from); 2*len(b) > r.o.MaxBatch {
+	if b = x.appendOccurrences(b, from); 2*len(b) > r.o.MaxBatch {
 		return nil
 	}
 	l := r.lane(-1)
 	l.mu.Lock()
-	r.addOwn(l, r.o.Now(), "", []byte(summaryTopic), b)
+	r.addInternal(l, r.o.Now(), "", []byte(summaryTopic), b)
 	l.mu.Unlock()
-	_, err = r.Flush(ctx) // it is looked for right behind its run
+	// Flush now, because readers look for a summary only in the next summaryReach blocks.
+	_, err = r.Flush(ctx)
 	return err
 }
 
-// appendSightings appends those of an index of one run, which begins at an offset.
-func (x *TopicIndex) appendSightings(b []byte, from uint64) []byte {
+// appendOccurrences appends each topic's last occurrence to b, in the summary format. The index
+// must cover exactly one run, which starts at offset from.
+func (ti *TopicIndex) appendOccurrences(b []byte, from uint64) []byte {
 	first := int64(math.MaxInt64)
-	for _, list := range x.topics {
+	for _, list := range ti.topics {
 		first = min(first, (*list)[0].time)
 	}
 	b = binary.AppendUvarint(b, uint64(first))
-	for name, list := range x.topics {
+	for name, list := range ti.topics {
 		s := (*list)[0]
 		b = binary.AppendUvarint(binary.AppendUvarint(wire.AppendBytes(b, name), uint64(s.time-first)), s.block-from)
 	}
 	return b
 }
 
-// topicSummary is a summary of the topics of some blocks, as it was found in the log.
+// topicSummary is the summary of runLength blocks, as read from the log; see summaryTopic.
 type topicSummary struct {
-	run, fleeting uint64
-	sightings     wire.Decoder
+	run, removalStrides uint64
+	occurrences         wire.Decoder
 }
 
-// summaryReach is how many blocks behind its run a summary is looked for. Most are among the first.
+// summaryReach is the number of blocks that are searched for a summary, starting after the blocks
+// that it describes. The summary is usually in one of the first few.
 const summaryReach = 120
 
-// findSummary gives that of a run, nil if there is none.
+// findSummary returns the summary of the given run of runLength blocks, or nil if no summary was
+// stored for it.
 func findSummary(log BlockLog, run uint64) (found *topicSummary, err error) {
 	from := (run + 1) * runLength
 	end := min(from+summaryReach, log.From(math.MaxInt64))
@@ -97,8 +107,8 @@ func findSummary(log BlockLog, run uint64) (found *topicSummary, err error) {
 			if err == nil && h.keys.mayMatch(summaryTopic) {
 				err = h.each(messages, func(_ int, _ int64, e *blockEntry) {
 					if d := (wire.Decoder{Rest: e.payload}); string(e.topic) == summaryTopic && d.Uvarint() == run {
-						found = &topicSummary{run: run, fleeting: d.Uvarint()}
-						found.sightings = d
+						found = &topicSummary{run: run, removalStrides: d.Uvarint()}
+						found.occurrences = d
 					}
 				})
 			}
@@ -112,7 +122,7 @@ func findSummary(log BlockLog, run uint64) (found *topicSummary, err error) {
 
 // each calls visit with the last message of each topic.
 func (s *topicSummary) each(visit func(name []byte, last topicOccurrence)) error {
-	d := s.sightings
+	d := s.occurrences
 	for first := d.Number(); len(d.Rest) > 0; {
 		name, time, block := d.Bytes(), d.Number(), d.Limited(runLength-1)
 		if !d.Bad {
@@ -120,7 +130,7 @@ func (s *topicSummary) each(visit func(name []byte, last topicOccurrence)) error
 		}
 	}
 	if d.Bad {
-		return fmt.Errorf("%w: the summary of run %d", errBlock, s.run)
+		return fmt.Errorf("%w: summary of run %d", errBlock, s.run)
 	}
 	return nil
 }

@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// With summaries a fraction of the log is read, and the answers are those without.
-func TestSummaries(t *testing.T) {
+// With summaries, only a fraction of the log is read and the results are the same.
+func TestSummariesReduceReads(t *testing.T) {
 	const runs = 3
 	answers := func(summarize bool) (text string, read int) {
 		inRig(t, func(g *rig) {
@@ -23,7 +23,7 @@ func TestSummaries(t *testing.T) {
 				}
 				r.Add(0, now(), "c", &m, 0)
 				end, _ := r.Flush(g.t.Context())
-				if run, ok := Completes(end, 1); ok && summarize {
+				if run, ok := CompletedRun(end, 1); ok && summarize {
 					if err := r.Summarize(g.t.Context(), &g.log, run); err != nil {
 						t.Fatal(err)
 					}
@@ -32,12 +32,12 @@ func TestSummaries(t *testing.T) {
 			}
 			g.log.read = 0
 			x := NewTopicIndex(&g.log)
-			text = drawn(g.t, x, TopicTreeQuery{Until: now(), Limit: 99})
+			text = formatTree(g.t, x, TopicTreeQuery{Until: now(), Limit: 99})
 			page, err := g.Find(g.t.Context(), &Query{Filter: "t/1", Until: now(), Retained: true, Fleeting: true, Limit: 99})
 			if read = g.log.read; err != nil || len(page.List) != 1 {
 				t.Fatal(page, err)
 			}
-			text += drawn(g.t, x, TopicTreeQuery{Until: began + 1_400_500, Limit: 99}) + fmt.Sprint(page.List[0].Time-began)
+			text += formatTree(g.t, x, TopicTreeQuery{Until: began + 1_400_500, Limit: 99}) + fmt.Sprint(page.List[0].Time-began)
 		})
 		return text, read
 	}

@@ -11,17 +11,17 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/storage"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// loginOptions says in the words of access what the configuration says. A node that keeps nothing
-// has no folder to look for users in.
+// loginOptions converts the access settings to access.LoginOptions. The bool argument specifies
+// whether the node has a data directory; without one, there is no default password file.
 func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 	a, t, c := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP
 	o := access.LoginOptions{
@@ -29,6 +29,7 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 		Token: access.JWTOptions{
 			Secret: t.Secret, Keys: t.Keys, Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
+			MatchUser: t.MatchUser,
 		},
 		Callout: access.HTTPAuthOptions{URL: c.URL, Method: c.Method, Fields: c.Fields, Authorization: c.Authorization, Timeout: c.Timeout, CA: c.CA},
 	}
@@ -41,27 +42,24 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 	return o
 }
 
-// accessFiles are the paths of the files that say who may connect and do what, for who wants to
-// change them.
+// accessFiles returns the absolute paths of the password file and the ACL file, so that the admin
+// API and the CLI can edit them.
 func (n *Node) accessFiles() (files admin.AccessInfo) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	if n.access.Authenticator == nil {
-		return files
+	files.Users = absPath(accessfiles.Users(n.config, n.hasDataDir))
+	files.Rules = absPath(accessfiles.Rules(n.config, n.hasDataDir))
+	if text, path := n.accessSync.Text(datadir.Users); text != nil {
+		files.Users = absPath(path)
 	}
-	files.Users = absolute(accessfiles.Users(n.config, n.keeps))
-	files.Rules = absolute(accessfiles.Rules(n.config, n.keeps))
-	if text, path := n.shared.Text(datadir.Users); text != nil {
-		files.Users = absolute(path)
-	}
-	if text, path := n.shared.Text(datadir.Rules); text != nil {
-		files.Rules = absolute(path)
+	if text, path := n.accessSync.Text(datadir.Rules); text != nil {
+		files.Rules = absPath(path)
 	}
 	return files
 }
 
-// absolute gives a path that is good wherever one stands; "" for none.
-func absolute(path string) string {
+// absPath returns path as an absolute path. It returns "" if path is empty or cannot be resolved.
+func absPath(path string) string {
 	if path == "" {
 		return ""
 	}
@@ -71,62 +69,68 @@ func absolute(path string) string {
 	return ""
 }
 
-// usersElsewhere is a file of users without any: it keeps everybody out whom no other setting lets
-// in.
-const usersElsewhere = "# The node that this was saved of had no users of its own, and did not let in who is nobody.\n"
+// emptyUsersFile is the content of a password file with no users. Its presence makes a node refuse
+// every client that no other authentication method accepts.
+const emptyUsersFile = "# The backed-up node had no users of its own and refused anonymous clients.\n"
 
-// savedAccess gives the users and the rules for a backup, wherever they are. What let nobody in
-// without a name does not when it is restored.
-func (n *Node) savedAccess() ([]storage.BackupTextFile, error) {
+// accessFilesForBackup returns the password file and the ACL file for a backup, regardless of where
+// they are stored. If the node refuses anonymous clients but has no password file, the backup gets
+// an empty one, so that the restored node refuses them too.
+func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	if n.access.Authenticator == nil {
-		return nil, nil
-	}
 	var users, rules storage.BackupTextFile
 	var err, wrong error
-	users.Name, users.Text, err = n.shared.Saved(datadir.Users, accessfiles.Users(n.config, n.keeps))
+	users.Name, users.Text, err = n.accessSync.ForBackup(datadir.Users, accessfiles.Users(n.config, n.hasDataDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
-	if users.Name == "" && (n.access.Knows() || n.config.Access.Anonymous == "false") {
-		users = storage.BackupTextFile{Name: datadir.Users, Text: usersElsewhere}
+	if users.Name == "" && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {
+		users = storage.BackupTextFile{Name: datadir.Users, Text: emptyUsersFile}
 	}
-	rules.Name, rules.Text, wrong = n.shared.Saved(datadir.Rules, accessfiles.Rules(n.config, n.keeps))
+	rules.Name, rules.Text, wrong = n.accessSync.ForBackup(datadir.Rules, accessfiles.Rules(n.config, n.hasDataDir))
 	all := slices.DeleteFunc([]storage.BackupTextFile{users, rules}, func(f storage.BackupTextFile) bool { return f.Name == "" })
 	return all, errors.Join(err, wrong)
 }
 
-// Admits says in a few words who may connect; "" if WithAccess decides.
+// Admits returns a short description of the clients that may connect.
 func (n *Node) Admits() string {
-	if n.access.Authenticator == nil {
-		return ""
+	switch {
+	case !n.access.hasExternal:
+		return n.access.AccessSummary()
+	case n.access.HasLoginMethods():
+		return n.access.AccessSummary() + ", if the embedding program accepts them"
 	}
-	return n.access.Admits()
+	return "clients that the embedding program accepts"
 }
 
-// openAccess makes the Access of a node that was given no other.
+// openAccess creates the built-in authentication and ACL and stores it in o, combined with the
+// Access from WithAccess if there is one.
 func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess, error) {
-	if o.access != nil {
-		return defaultAccess{}, nil
+	if o.access != nil && o.forwarded == nil && cfg.Cluster.Address != "" {
+		return defaultAccess{}, errNoForwardedRights
 	}
-	l, err := access.OpenLogins(loginOptions(cfg, o.disk.Lasting()), log)
+	l, err := access.OpenLogins(loginOptions(cfg, o.disk.IsOnOS()), log)
 	if err != nil {
 		return defaultAccess{}, fmt.Errorf("access: %w", err)
 	}
-	set, err := readRules(cfg, o.disk.Lasting(), nil)
+	set, err := readRules(cfg, o.disk.IsOnOS(), nil)
 	if err != nil {
 		return defaultAccess{}, err
 	}
-	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: loginsOf(cfg)}
+	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: newListenerLogins(cfg), hasExternal: o.access != nil}
 	c.authors = access.NewRetainedAuthorChecker(l, c.rules)
 	c.rules.Set(set)
-	o.access = c
+	if c.hasExternal {
+		o.access = &externalAccess{builtin: c, program: o.access, forwarded: o.forwarded}
+	} else {
+		o.access = c
+	}
 	return c, nil
 }
 
-// readRules reads the rules of the cluster or, without one, those of the node; nil if there are
-// none.
+// readRules returns the cluster's ACL rules if there are any, and otherwise reads the node's own
+// ACL file. It returns nil if no rules are configured.
 func readRules(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) (*rules.Set, error) {
 	if text, path := shared.Text(datadir.Rules); text != nil {
 		return access.ParseRules([]byte(*text), path)
@@ -142,58 +146,70 @@ func readRules(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) 
 	return s, nil
 }
 
-// defaultAccess is the broker.Access of a node unless the program that embeds it gives another.
+// defaultAccess is the built-in broker.Access. An embedding program can extend it with WithAccess.
 type defaultAccess struct {
 	*access.Authenticator
 	rules     *access.Rules
 	authors   *access.RetainedAuthorChecker
 	listeners listenerLogins
+	// hasExternal reports whether an embedding program also authenticates clients.
+	hasExternal bool
 }
 
-func (c defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, password []byte) (broker.Rights, error) {
-	if c.listeners.unasked(p) {
-		return c.rights(p), nil
+// skipLogin reports whether the client's listener skips authentication, and if so returns the
+// client's rights. It still returns an error for a revoked certificate.
+func (a defaultAccess) skipLogin(p *broker.ClientIdentity) (rights broker.Rights, skipped bool, err error) {
+	if !a.listeners.acceptWithoutLogin(p) {
+		return nil, false, nil
 	}
-	if err := c.Login(ctx, p, password); err != nil {
+	return a.rights(p), true, a.CheckStillValid(p)
+}
+
+func (a defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, password []byte) (broker.Rights, error) {
+	if rights, skipped, err := a.skipLogin(p); skipped {
+		return rights, err
+	}
+	if err := a.Login(ctx, p, password); err != nil {
 		return nil, err
 	}
-	return c.rights(p), c.listeners.check(p)
+	return a.rights(p), a.listeners.check(p)
 }
 
-func (c defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights broker.Rights, known bool, err error) {
-	if c.listeners.unasked(p) {
-		return c.rights(p), true, nil
+func (a defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights broker.Rights, known bool, err error) {
+	if rights, known, err = a.skipLogin(p); known {
+		return rights, true, err
 	}
-	if known, err = c.Authenticator.Recall(p, password); !known || err != nil {
+	if known, err = a.Authenticator.LoginCached(p, password); !known || err != nil {
 		return nil, known, err
 	}
-	return c.rights(p), true, c.listeners.check(p)
+	return a.rights(p), true, a.listeners.check(p)
 }
 
 // Encode implements broker.IdentityCodec.
-func (c defaultAccess) Encode(p *broker.ClientIdentity, plain bool) ([]byte, error) {
-	return p.Encode(plain)
+func (a defaultAccess) Encode(p *broker.ClientIdentity) ([]byte, error) {
+	return p.Encode()
 }
 
 // Decode implements broker.IdentityCodec.
-func (c defaultAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rights, error) {
-	p, err := c.Authenticator.DecodePeer(peer)
+func (a defaultAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rights, error) {
+	p, err := a.Authenticator.DecodeIdentity(peer)
 	if err != nil {
 		return nil, nil, err
 	}
-	return p, c.rights(p), nil
+	return p, a.rights(p), nil
 }
 
 // Author implements broker.RetainedAuthorCheck.
-func (c defaultAccess) Author(p *broker.ClientIdentity) string { return p.Author() }
+func (a defaultAccess) Author(p *broker.ClientIdentity) string { return p.Author() }
 
 // StillMay implements broker.RetainedAuthorCheck.
-func (c defaultAccess) StillMay(author string, topic []byte, qos byte, retain bool) bool {
-	return c.authors.StillMay(author, topic, qos, retain)
+func (a defaultAccess) StillMay(author string, topic []byte, qos byte, retain bool) bool {
+	return a.authors.CanPublish(author, topic, qos, retain)
 }
 
-// reload takes over other settings, and reads the files again. After an error all is as it was.
-func (c defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) error {
+// reload applies new access settings and rereads the password and ACL files. On error, the previous
+// configuration stays in effect.
+func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) error {
 	set, err := readRules(cfg, keeps, shared)
 	if err != nil {
 		return err
@@ -202,37 +218,43 @@ func (c defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 	if text, path := shared.Text(datadir.Users); text != nil {
 		o.Users, o.UsersText = path, text
 	}
-	if err = c.Reload(o); err != nil {
+	if err = a.Reload(o); err != nil {
 		return err
 	}
-	c.rules.Set(set)
+	a.rules.Set(set)
 	return nil
 }
 
-// warn says if there are rules for users, and none can be had.
-func (c defaultAccess) warn(log *slog.Logger) {
-	if place := c.rules.Named(); place != "" && !c.Knows() {
-		log.Warn(fmt.Sprintf(vainRule, place))
+// warnIfNoUsers logs a warning if an ACL rule names users or groups but no authentication method is
+// configured.
+func (a defaultAccess) warnIfNoUsers(log *slog.Logger) {
+	if place := a.rules.FirstUserRule(); place != "" && !a.HasLoginMethods() && !a.hasExternal {
+		log.Warn(fmt.Sprintf(noUsersWarning, place))
 	}
 }
 
 // Review implements broker.RightsRechecker.
-func (c defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
-	if err := c.Stands(p); err != nil {
+func (a defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
+	if err := a.CheckStillValid(p); err != nil {
 		return nil, err
 	}
-	return c.rights(c.Today(p)), nil
+	return a.rights(a.WithCurrentGroups(p)), nil
 }
 
-func (c defaultAccess) rights(p *broker.ClientIdentity) broker.Rights {
-	if r := c.rules.For(p); r != nil {
+func (a defaultAccess) rights(p *broker.ClientIdentity) broker.Rights {
+	if r := a.rules.For(p); r != nil {
 		return r
 	}
 	return nil
 }
 
-func (c defaultAccess) Prove(p *broker.ClientIdentity, method string) (session.Mechanism, error) {
-	return c.Begin(p, method)
+// Prove starts MQTT 5 enhanced authentication. Enhanced authentication verifies a password, so
+// Prove fails on a listener that accepts only client certificates.
+func (a defaultAccess) Prove(p *broker.ClientIdentity, method string) (session.Mechanism, error) {
+	if a.listeners[p.Listener] == "certificate" {
+		return nil, errCertificateRequired
+	}
+	return a.BeginEnhancedAuth(p, method)
 }
 
-func (c defaultAccess) Proven(p *broker.ClientIdentity) broker.Rights { return c.rights(p) }
+func (a defaultAccess) Proven(p *broker.ClientIdentity) broker.Rights { return a.rights(p) }

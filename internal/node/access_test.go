@@ -2,127 +2,81 @@ package node_test
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
-	"math/big"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/xdg-go/scram"
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// authority makes certificates, and calls them back.
+// authority is a test certificate authority that issues and revokes certificates.
 type authority struct {
 	t    *testing.T
 	dir  string
-	key  *ecdsa.PrivateKey
-	cert *x509.Certificate
-	last int64
+	cert tls.Certificate
 }
 
 func newAuthority(t *testing.T) *authority {
-	a := &authority{t: t, dir: t.TempDir()}
-	a.cert = &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "authority"}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, NotAfter: time.Now().Add(time.Hour), SubjectKeyId: []byte{1},
-	}
-	a.last = 1
-	a.key, a.cert = a.make(a.cert)
-	a.file("ca.pem", "CERTIFICATE", a.cert.Raw)
+	a := &authority{t: t, dir: t.TempDir(), cert: testcert.NewCA("authority")}
+	a.writeFile("ca.pem", testcert.PEM(a.cert))
 	return a
 }
 
-func (a *authority) make(c *x509.Certificate) (*ecdsa.PrivateKey, *x509.Certificate) {
-	a.t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	signer := a.key
-	if signer == nil {
-		signer = key
-	}
-	der, err := x509.CreateCertificate(rand.Reader, c, a.cert, key.Public(), signer)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	made, err := x509.ParseCertificate(der)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	return key, made
-}
-
-func (a *authority) file(name, kind string, der []byte) string {
+func (a *authority) writeFile(name string, data []byte) string {
 	a.t.Helper()
 	path := filepath.Join(a.dir, name)
-	if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
+	if err := os.WriteFile(path, data, 0o600); err != nil {
 		a.t.Fatal(err)
 	}
 	return path
 }
 
-// issue makes a certificate for a name.
+// issue returns a certificate for the given name.
 func (a *authority) issue(name string) tls.Certificate {
-	a.last++
-	key, cert := a.make(&x509.Certificate{
-		SerialNumber: big.NewInt(a.last), Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, NotAfter: time.Now().Add(time.Hour),
-	})
-	return tls.Certificate{Certificate: [][]byte{cert.Raw}, PrivateKey: key, Leaf: cert}
+	return testcert.Issue(a.cert, pkix.Name{CommonName: name}, name)
 }
 
-// revoke writes the list of certificates that were called back.
+// revoke writes a certificate revocation list and returns its path.
 func (a *authority) revoke(all ...tls.Certificate) string {
 	a.t.Helper()
-	list := &x509.RevocationList{Number: big.NewInt(1), NextUpdate: time.Now().Add(time.Hour)}
-	for _, c := range all {
-		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: c.Leaf.SerialNumber, RevocationTime: time.Now()})
-	}
-	der, err := x509.CreateRevocationList(rand.Reader, list, a.cert, a.key)
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	return a.file("crl.pem", "X509 CRL", der)
+	return a.writeFile("crl.pem", testcert.RevocationList(a.cert, all...))
 }
 
-// A certificate stands for its user, without a password, until it is called back: then nobody gets
-// in with it, and who is there has to go.
-func TestCertificatesAndTheirEnd(t *testing.T) {
+// A client certificate authenticates its user without a password. Once it is revoked, new
+// connections are refused and existing ones are closed.
+func TestClientCertificateLoginAndRevocation(t *testing.T) {
 	a := newAuthority(t)
-	server := a.issue("localhost")
-	key, err := x509.MarshalPKCS8PrivateKey(server.PrivateKey)
-	if err != nil {
+	cert, key := filepath.Join(a.dir, "cert.pem"), filepath.Join(a.dir, "key.pem")
+	if err := testcert.WriteFiles(a.issue("localhost"), cert, key); err != nil {
 		t.Fatal(err)
 	}
 	cfg := config(t)
 	cfg.Access.CertificateUser, cfg.Access.CRL = "common_name", a.revoke()
 	cfg.Listeners = map[string]millrace.Listener{"tls": {Type: millrace.MQTTS, Address: "127.0.0.1:0", TLS: millrace.TLS{
-		Cert: a.file("cert.pem", "CERTIFICATE", server.Certificate[0]), Key: a.file("key.pem", "PRIVATE KEY", key),
+		Cert: cert, Key: key,
 		ClientCA: filepath.Join(a.dir, "ca.pem"), ClientAuth: "optional",
 	}}}
+	open := cfg.Listeners["tls"]
+	open.Login, open.TLS.ClientAuth = "off", "require"
+	cfg.Listeners["open"] = open
 	n, err := millrace.Start(t.Context(), cfg, discard())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer n.Stop(context.Background())
-	roots := x509.NewCertPool()
-	roots.AddCert(a.cert)
+	roots := testcert.Pool(a.cert)
 	connect := func(certs ...tls.Certificate) (*client.Client, error) {
 		return client.Dial(t.Context(), client.Options{
 			URL: "mqtts://" + n.Addr("tls").String(), TLS: &tls.Config{RootCAs: roots, ServerName: "localhost", Certificates: certs}, Username: "somebody",
@@ -155,9 +109,35 @@ func TestCertificatesAndTheirEnd(t *testing.T) {
 	if err := his.Publish(t.Context(), &mqtt.Publish{QoS: 1, Topic: []byte("x")}); err != nil {
 		t.Errorf("ben: %v", err)
 	}
+
+	// A listener with login: off also checks the CRL, with and without a custom Access.
+	custom, err := millrace.Start(t.Context(), cfg, discard(), millrace.InMemory(), millrace.WithAccess(acceptAllAccess{}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer custom.Stop(context.Background())
+	for i, server := range []*millrace.Node{n, custom} {
+		for name, cert := range map[string]tls.Certificate{"anna": anna, "ben": ben} {
+			c, err := client.Dial(t.Context(), client.Options{
+				URL: "mqtts://" + server.Addr("open").String(), TLS: &tls.Config{RootCAs: roots, ServerName: "localhost", Certificates: []tls.Certificate{cert}},
+			})
+			if err == nil {
+				c.Close()
+			}
+			if (err != nil) != (name == "anna") {
+				t.Errorf("node %d, login: off, %s: %v", i, name, err)
+			}
+		}
+	}
 }
 
-// dialFrom connects as a load balancer does for a client with an address.
+type acceptAllAccess struct{}
+
+func (acceptAllAccess) Connect(context.Context, *millrace.Peer, []byte) (millrace.Rights, error) {
+	return nil, nil
+}
+
+// dialFrom connects like a load balancer that forwards a client from the address from.
 func dialFrom(t *testing.T, to, from string, version byte) *wire.Conn {
 	t.Helper()
 	s, err := net.Dial("tcp", to)
@@ -171,9 +151,9 @@ func dialFrom(t *testing.T, to, from string, version byte) *wire.Conn {
 	return wire.New(t, s, version, "client from "+from)
 }
 
-// A new node serves its own machine and nobody else, who is told why. Here a load balancer says
-// where clients are.
-func TestNewNodeServesItsMachine(t *testing.T) {
+// A node with default settings accepts only local clients, and gives remote clients the reason for
+// the refusal. The test sets client addresses with the PROXY protocol.
+func TestNewNodeAcceptsOnlyLocalClients(t *testing.T) {
 	cfg := config(t)
 	cfg.Listeners = map[string]millrace.Listener{"tcp": {Type: millrace.MQTT, Address: "127.0.0.1:0", ProxyProtocol: true}}
 	n, err := millrace.Start(t.Context(), cfg, discard())
@@ -207,8 +187,8 @@ func TestNewNodeServesItsMachine(t *testing.T) {
 	}
 }
 
-// A proxy that is named in the settings says by a header where its clients are.
-func TestClientsOfAProxy(t *testing.T) {
+// A proxy that is trusted in the settings passes the client's address in a header.
+func TestTrustedProxyForwardsClientAddress(t *testing.T) {
 	for proxies, want := range map[string]byte{"127.0.0.0/8": byte(mqtt.NotAuthorized), "10.0.0.1": 0} {
 		cfg := config(t)
 		cfg.Listeners = map[string]millrace.Listener{"ws": {Type: millrace.WS, Address: "127.0.0.1:0", ForwardedBy: []string{proxies}}}
@@ -228,15 +208,15 @@ func TestClientsOfAProxy(t *testing.T) {
 		}
 		w := wire.New(t, ws, wire.V5, "client")
 		w.Write(wire.Connect{Version: wire.V5, ClientID: "c", Clean: true}.Bytes())
-		// without users a node serves its own machine
+		// A node without users accepts only local clients.
 		if code := w.Expect(wire.CONNACK).Code; code != want {
 			t.Errorf("the header of %s counts: %#x, want %#x", proxies, code, want)
 		}
 	}
 }
 
-// A client proves that it has its password without showing it, and again while it is connected; by
-// then it must be the same user.
+// A client authenticates with SCRAM without sending its password. It can reauthenticate while
+// connected, but only as the same user.
 func TestSCRAM(t *testing.T) {
 	cfg := config(t)
 	if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), func(f *access.UserFile) (err error) {
@@ -312,9 +292,9 @@ func TestSCRAM(t *testing.T) {
 	c.Disconnect(nil)
 }
 
-// A session is its user's: another one who comes with the same client identifier neither ends the
-// connection nor gets what waits, also when the node was stopped meanwhile.
-func TestSessionsAreTheirUsers(t *testing.T) {
+// A session belongs to its user. Another user with the same client ID can neither take over the
+// connection nor receive its queued messages, even after a restart.
+func TestSessionBelongsToItsUser(t *testing.T) {
 	cfg := config(t)
 	if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), func(f *access.UserFile) error {
 		return errors.Join(f.Set(&access.User{Name: "anna", Hash: access.HashSecret([]byte("a"))}), f.Set(&access.User{Name: "ben", Hash: access.HashSecret([]byte("b"))}))
@@ -345,7 +325,7 @@ func TestSessionsAreTheirUsers(t *testing.T) {
 	if p := join("ben", "b").Expect(wire.CONNACK); p.Code != byte(mqtt.ClientIdentifierNotValid) {
 		t.Errorf("ben while anna is connected: %#x", p.Code)
 	}
-	hers.Publish(wire.Publish{Topic: "y", QoS: 1, ID: 2}) // she is still there
+	hers.Publish(wire.Publish{Topic: "y", QoS: 1, ID: 2}) // anna is still connected
 	for _, stopped := range []bool{false, true} {
 		hers.Leave()
 		if stopped {
@@ -374,10 +354,10 @@ func TestSessionsAreTheirUsers(t *testing.T) {
 	}
 }
 
-// What a user left while nobody was limited, also by a will that was published after a restart, or
-// for a session whose client is away, is given to nobody once there is a rule by which he may not
-// publish it. What is retained comes back with the right.
-func TestWhatIsLeftHasItsAuthor(t *testing.T) {
+// Stored messages are withheld once an ACL rule forbids their publisher to publish them. This
+// covers retained messages, wills published after a restart, and messages queued for offline
+// clients. Retained messages reappear when the permission is restored.
+func TestStoredMessagesAreRecheckedAgainstPublisherRights(t *testing.T) {
 	cfg := config(t)
 	if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), func(f *access.UserFile) error {
 		return errors.Join(f.Set(&access.User{Name: "anna", Hash: access.HashSecret([]byte("a"))}), f.Set(&access.User{Name: "ben", Hash: access.HashSecret([]byte("b"))}),
@@ -433,7 +413,7 @@ func TestWhatIsLeftHasItsAuthor(t *testing.T) {
 	join("anna", "a", wire.Connect{Clean: true}).Publish(wire.Publish{Topic: "sent/late", Payload: "x", QoS: 1})
 	join("ben", "b", wire.Connect{Clean: true}).Publish(wire.Publish{Topic: "sent/ben", Payload: "x", QoS: 1})
 	ben := join("ben", "b", wire.Connect{Clean: true})
-	for _, topic := range []string{"left/plain", "left/will"} { // which come in any order
+	for _, topic := range []string{"left/plain", "left/will"} { // these can arrive in any order
 		ben.Subscribe(topic, 1)
 		ben.Deliver(topic, "x")
 	}

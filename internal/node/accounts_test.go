@@ -10,11 +10,11 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
-// Each endpoint answers each role as its description says, and strangers not at all.
-func TestRolesOfTheAdminAPI(t *testing.T) {
+// Each endpoint requires the role in its OpenAPI description, and rejects unauthenticated callers.
+func TestAdminAPIEnforcesRoles(t *testing.T) {
 	r := adminNode(t, func(c *millrace.Config) {
 		c.Admin.Token, c.Admin.OperatorToken, c.Admin.ViewerToken = "a", "o", "v"
 	})
@@ -70,8 +70,8 @@ func TestRolesOfTheAdminAPI(t *testing.T) {
 	}
 }
 
-// Users and rules are changed over the API, in the files that the node goes by, and count at once:
-// for clients, and for who logs in here.
+// Changes to users and ACL rules through the API are written to the node's files. They take effect
+// immediately, for MQTT clients and for admin logins.
 func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 	dir := t.TempDir()
 	file, users := filepath.Join(dir, "rules.yaml"), filepath.Join(dir, "users")
@@ -96,7 +96,7 @@ func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.want(204, "DELETE", u+"/ben", nil)
-	<-c.Done() // its user is gone
+	<-c.Done() // the client is disconnected because its user was deleted
 	r.want(404, "DELETE", u+"/ben", nil)
 
 	r.want(200, "GET", "/api/v1/access/test?user=anna&subscribe=a/b", nil, "allowed=true")
@@ -117,7 +117,7 @@ func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 	r.want(200, "GET", "/api/v1/me", nil, "name=anna", "role=operator", "by=login")
 	r.want(403, "DELETE", u+"/anna", nil, "code=role")
 	local.want(204, "PUT", u+"/anna", `{"groups":["millrace-viewer"]}`)
-	r.want(200, "GET", "/api/v1/me", nil, "role=viewer") // from one request to the next
+	r.want(200, "GET", "/api/v1/me", nil, "role=viewer") // the new role applies to the next request
 	r.want(204, "DELETE", "/api/v1/login", nil)
 	r.want(401, "GET", "/api/v1/me", nil)
 	deeds := local.items("/api/v1/audit?limit=3")
@@ -126,9 +126,9 @@ func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 	}
 }
 
-// A login ends with the password that it was made with, and is not handed on to another user of the
+// A login becomes invalid when its password changes, and does not carry over to a new user with the
 // same name.
-func TestALoginEndsWithItsPassword(t *testing.T) {
+func TestPasswordChangeInvalidatesLogin(t *testing.T) {
 	users := filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(users, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -147,7 +147,7 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 	set("first")
 	first := logIn("first")
 	r.want(204, "PUT", u, `{"groups":["millrace-admin","more"]}`)
-	first.want(200, "GET", "/api/v1/me", nil, "role=admin") // the password stays
+	first.want(200, "GET", "/api/v1/me", nil, "role=admin") // the password is unchanged
 	set("second")
 	first.want(401, "GET", "/api/v1/me", nil)
 	second := logIn("second")
@@ -157,9 +157,9 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 	second.want(401, "GET", "/api/v1/me", nil)
 }
 
-// Where the rules are a file of Mosquitto's dynamic security, nobody is shown what its passwords
-// are checked by, and who changes the file changes the rest.
-func TestShownRulesHaveNoHashes(t *testing.T) {
+// For a Mosquitto dynamic security file, the API hides the password hashes, and an update changes
+// everything except them.
+func TestRulesEndpointHidesPasswordHashes(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "dynamic-security.json")
 	const sum, salt = "pRkEzjzvQi+SgSF9b9H3/Y3xGoFyuRZBjv+rnVEsDclWkqAz7qZltJcza1Tp6/YHsBQl7AjqW0S1sq1So4PTEQ==", "MTIzNDU2Nzg5MDEy"
 	const boss = `{"username": "boss", "password": "` + sum + `", "salt":"` + salt + `", "iterations": 101, "roles": []}`
@@ -177,7 +177,7 @@ func TestShownRulesHaveNoHashes(t *testing.T) {
 	if strings.Contains(text, sum[:20]) || strings.Contains(text, salt) || !strings.Contains(text, "boss") || !strings.Contains(text, "101") {
 		t.Errorf("shown: %s", text)
 	}
-	as := func(user string) string { // it was shown
+	as := func(user string) string { // returns the user's entry as the API displayed it
 		for _, c := range strings.SplitAfter(text, `"roles": []}`) {
 			if strings.Contains(c, user) {
 				return c[strings.Index(c, `{"username"`):]
@@ -200,8 +200,8 @@ func TestShownRulesHaveNoHashes(t *testing.T) {
 	}
 }
 
-// Those of one role who send large bodies slowly leave room for those of another.
-func TestSlowUploadsKeepNobodyOut(t *testing.T) {
+// Slow uploads of large bodies by one role do not block uploads by another role.
+func TestSlowUploadsDoNotBlockOtherRoles(t *testing.T) {
 	r := adminNode(t, func(c *millrace.Config) { c.Admin.Token, c.Admin.OperatorToken = "a", "o" })
 	r.token = "a"
 	const path = "/api/v1/queues/jobs/messages"
@@ -217,7 +217,7 @@ func TestSlowUploadsKeepNobodyOut(t *testing.T) {
 		}
 	}
 	large := `{"payload":"` + strings.Repeat("x", 100_000) + `"}`
-	for range 50 { // until the others have begun
+	for range 50 { // repeat, so that the stalled requests have time to start
 		r.want(201, "POST", path, large)
 	}
 }

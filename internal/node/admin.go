@@ -6,26 +6,26 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/listener"
-	"github.com/millrace-mq/millrace/internal/metrics"
-	"github.com/millrace-mq/millrace/internal/monitor"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/metrics"
+	"github.com/millrace-mq/millrace/internal/node/monitor"
+	"github.com/millrace-mq/millrace/internal/transport/listener"
 )
 
-// openAdmin starts the admin listener, unless there is to be none. Until serveAdmin it tells how
-// far the start is.
+// openAdmin starts the admin listener if admin.address is set. Until serveAdmin is called, the
+// listener reports startup progress and does not serve the API.
 func (n *Node) openAdmin(cfg *config.Config) (err error) {
 	if cfg.Admin.Address != "" {
 		n.admin, err = admin.Start(n.adminOptions(cfg))
 	}
-	n.answers = admin.NewPeerRPCHandlers(n.admin)
+	n.peerRPC = admin.NewPeerRPCHandlers(n.admin)
 	return err
 }
 
 func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	a := &cfg.Admin
-	o := admin.Options{Address: a.Address, Token: a.Token, OperatorToken: a.OperatorToken, ViewerToken: a.ViewerToken, Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, Ready: n.ready, Log: n.log}
+	o := admin.Options{Address: a.Address, Token: a.Token, OperatorToken: a.OperatorToken, ViewerToken: a.ViewerToken, Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, Ready: n.CheckReady, Log: n.log}
 	if a.TLS.Cert != "" {
 		o.TLS = &listener.TLS{CertFile: a.TLS.Cert, KeyFile: a.TLS.Key}
 	}
@@ -38,17 +38,17 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	return o
 }
 
-// serveAdmin has the admin API serve the node, which is whole now: at its own listener, if it has
-// one, and at those of other nodes.
+// serveAdmin connects the fully started node to the admin API. The node then handles admin RPCs
+// from peers, and requests on its own admin listener if it has one.
 func (n *Node) serveAdmin(cfg *config.Config) {
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
-		Replicas: n.store.Replicas, Connectors: n.connectors, Past: n.past.Load(), Users: n.access.Authenticator, Routing: n.routing,
+		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Routing: n.routing,
 	}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
 	}
-	n.answers.Serve(&parts)
+	n.peerRPC.Serve(&parts)
 	if n.admin == nil {
 		return
 	}
@@ -57,26 +57,30 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	o.Monitor = n.startMonitor()
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
 	o.Backup, o.Reload, o.Access = n.Backup, n.ReloadFiles, n.accessFiles
-	o.Enter = func() (net.Conn, error) { return n.enter(adminDoor) }
+	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)
 }
 
-// startMonitor has the node followed, until it stops.
+// startMonitor starts the monitor, which runs until the node stops.
 func (n *Node) startMonitor() *monitor.Monitor {
+	m := n.newMonitor()
+	n.watchers.Go(func() { m.Run(n.watchCtx.Done()) })
+	return m
+}
+
+func (n *Node) newMonitor() *monitor.Monitor {
 	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
 		Routing: n.routing, MemoryLimit: n.memory,
 	}
-	if past := n.past.Load(); past != nil {
+	if past := n.history.Load(); past != nil {
 		parts.Recorder = past.Recorder
 	}
-	m := monitor.New(parts)
-	n.watchers.Go(func() { m.Run(n.watching.Done()) })
-	return m
+	return monitor.New(parts)
 }
 
-// stopAdmin ends the admin listener last, so that it can tell that the node is leaving. Requests
-// that take long, like profiles, are cut off.
+// stopAdmin stops the admin listener. It runs last during shutdown so that /readyz can report that
+// the node is stopping. Long requests, such as profiles, are aborted after one second.
 func (n *Node) stopAdmin() error {
 	if n.admin == nil {
 		return nil
@@ -89,10 +93,18 @@ func (n *Node) stopAdmin() error {
 	return nil
 }
 
-// AdminAddr is where the admin listener is; nil when there is none.
+// AdminAddr returns the address of the admin listener, or nil if it is disabled.
 func (n *Node) AdminAddr() net.Addr {
 	if n.admin == nil {
 		return nil
 	}
 	return n.admin.Addr()
+}
+
+// ReadMetrics returns the current metrics of a started node, except those that need a running
+// monitor. It works without an admin listener and is safe for concurrent use.
+func (n *Node) ReadMetrics() *metrics.Sample {
+	s := new(metrics.Sample)
+	n.newMonitor().Sample(s)
+	return s
 }

@@ -9,14 +9,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// The benchmarks below are of a whole node over real sockets of loopback, driven by the engine of
-// millrace bench within the same process. ns/op is wall time per connection or delivery, and
-// bounded by what two busy threads share; B/op and allocs/op are of node and engine together (the
-// engine's share per message is zero). For the cost of the broker alone, in a process of its own,
-// use tools/ratio.
+// These benchmarks run a whole node over loopback sockets, driven by the engine of millrace bench
+// in the same process. ns/op is the wall time per connection or delivery, and is limited by the CPU
+// that node and engine share. B/op and allocs/op include the engine, which does not allocate per
+// message. To measure the broker alone in its own process, use tools/ratio.
 
 // benchNode starts a node and returns its address.
 func benchNode(b *testing.B) string {
@@ -42,7 +41,7 @@ func benchNode(b *testing.B) string {
 	return node.Addr("mqtt").String()
 }
 
-// drive runs a scenario and reports what one of its stages did.
+// drive runs a scenario and reports the results of one of its stages.
 func drive(b *testing.B, addr, stage string, s bench.Scenario) {
 	b.Helper()
 	target, err := bench.ParseTarget(addr)
@@ -52,7 +51,7 @@ func drive(b *testing.B, addr, stage string, s bench.Scenario) {
 	s.Name = "benchmark"
 	r, err := bench.Run(b.Context(), bench.Options{Scenario: s, Target: target, Workers: 1})
 	if err != nil {
-		b.Skip(err) // too few descriptors
+		b.Skip(err) // not enough file descriptors
 	}
 	if len(r.Problems) > 0 {
 		b.Fatalf("%q", r.Problems)
@@ -71,15 +70,16 @@ func drive(b *testing.B, addr, stage string, s bench.Scenario) {
 	}
 }
 
-// BenchmarkConnect is one connection: TCP, CONNECT, SUBSCRIBE, DISCONNECT, 64 at a time.
+// BenchmarkConnect measures one connection (TCP handshake, CONNECT, SUBSCRIBE, DISCONNECT), with 64
+// running concurrently.
 func BenchmarkConnect(b *testing.B) {
 	addr := benchNode(b)
 	b.ReportAllocs()
 	drive(b, addr, "connect", bench.Scenario{Kind: bench.KindConnect, Clients: 64, Messages: max(64, b.N)})
 }
 
-// BenchmarkPublish is one message of ten publishers, each with one subscriber and 16 messages in
-// flight.
+// BenchmarkPublish measures one message, with ten publishers that each have one subscriber and 16
+// messages in flight.
 func BenchmarkPublish(b *testing.B) {
 	for _, size := range []int{1 << 10, 10 << 10, 100 << 10} {
 		for qos := range byte(3) {
@@ -94,8 +94,8 @@ func BenchmarkPublish(b *testing.B) {
 	}
 }
 
-// BenchmarkFanout is one delivery of 64 bytes to one of many subscribers of a topic, 16 messages in
-// flight.
+// BenchmarkFanout measures one 64-byte delivery to one of many subscribers of a topic, with 16
+// messages in flight.
 func BenchmarkFanout(b *testing.B) {
 	for _, n := range []int{1, 10, 100, 500, 1000} {
 		b.Run(fmt.Sprintf("subscribers=%d", n), func(b *testing.B) {
@@ -106,9 +106,9 @@ func BenchmarkFanout(b *testing.B) {
 	}
 }
 
-// BenchmarkClients is one of many clients that connect, subscribe and stay. Both ends of every
-// connection are in this process, so that the larger numbers need twice as many descriptors;
-// without them they are skipped.
+// BenchmarkClients measures one of many clients that connect, subscribe and stay connected. Both
+// ends of each connection are in this process, so it needs two file descriptors per client. Sizes
+// that exceed the descriptor limit are skipped.
 func BenchmarkClients(b *testing.B) {
 	for _, n := range []int{1_000, 10_000, 100_000, 500_000} {
 		b.Run(fmt.Sprintf("clients=%d", n), func(b *testing.B) {

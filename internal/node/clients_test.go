@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// items gives the items of all pages of a list.
+// items returns the items from all pages of a list.
 func (r *adminRig) items(path string) (all []map[string]any) {
 	r.t.Helper()
 	sep := "?"
@@ -31,7 +31,7 @@ func (r *adminRig) items(path string) (all []map[string]any) {
 	}
 }
 
-// dial connects a client whose session stays for a minute.
+// dial connects a client with a session expiry interval of one minute.
 func (r *adminRig) dial(id string) *client.Client {
 	r.t.Helper()
 	o := client.Options{URL: "mqtt://" + r.mqtt, ClientID: id, KeepAlive: time.Minute}
@@ -44,8 +44,8 @@ func (r *adminRig) dial(id string) *client.Client {
 	return c
 }
 
-// An operator finds clients, sees what they have and what they were refused, and ends connections
-// and sessions.
+// An operator can search for clients, inspect their state and refusals, disconnect them and delete
+// their sessions.
 func TestClientsOverTheAdminAPI(t *testing.T) {
 	r := adminNode(t, nil)
 	const odd = "a/b?#ü"

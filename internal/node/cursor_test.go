@@ -8,25 +8,25 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // idle is a queues.PumpScheduler without consumers.
 type idle struct{}
 
-func (idle) Wake(*queues.Partition) {}
-func (idle) Lost(*queues.Consumer)  {}
-func (idle) Opened(*queues.Queue)   {}
+func (idle) Wake(*queues.Partition)        {}
+func (idle) ConsumerLost(*queues.Consumer) {}
+func (idle) QueueOpened(*queues.Queue)     {}
 
-// A cursor of a stream goes with its session, also when the session ended with the process, or
-// while the node was down.
-func TestCursorsGoWithTheirSessions(t *testing.T) {
+// A stream cursor is deleted with its session, even if the session ended with the process or
+// expired while the node was down.
+func TestStreamCursorsAreDeletedWithTheirSessions(t *testing.T) {
 	for _, durable := range []bool{true, false} {
 		t.Run(fmt.Sprint("durable=", durable), func(t *testing.T) {
 			cfg := testConfig(t.TempDir())
@@ -64,8 +64,8 @@ func TestCursorsGoWithTheirSessions(t *testing.T) {
 	}
 }
 
-// leaveCursors makes two queues with cursors of three clients and a group each, and sessions of two
-// of them, of which one expires before the next start.
+// leaveCursors creates two queues, each with a consumer group and cursors for three clients. It
+// stores sessions for two of the clients; one expires before the next start.
 func leaveCursors(t *testing.T, cfg *config.Config) {
 	t.Helper()
 	s, err := openStore(t.Context(), cfg, idle{})
@@ -83,7 +83,7 @@ func leaveCursors(t *testing.T, cfg *config.Config) {
 			{Name: "group"}, {Name: "$stream/5/clean/", Stream: true}, {Name: "$stream/5/alive/", Stream: true}, {Name: "$stream/5/ended/", Stream: true},
 		} {
 			answers := make(chan error, 1)
-			q.Group(&g, func(err error) { answers <- err })
+			q.EnsureGroup(&g, func(err error) { answers <- err })
 			if err := <-answers; err != nil {
 				t.Fatal(err)
 			}

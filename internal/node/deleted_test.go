@@ -8,13 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// start runs a node on a free port, with a folder of its own unless dir says which.
+// start starts a node on a free port. If dir is empty, it uses a temporary data directory.
 func start(t *testing.T, dir string, change func(*config.Config), opts ...Option) *Node {
 	t.Helper()
 	cfg := testConfig(dir)
@@ -33,7 +33,7 @@ func start(t *testing.T, dir string, change func(*config.Config), opts ...Option
 	return n
 }
 
-// join connects a client whose session is durable, or is not.
+// join connects a client, with a durable session if kept is true.
 func join(t *testing.T, n *Node, id string, kept bool) *wire.Conn {
 	t.Helper()
 	c := wire.Dial(t, wire.TCP, n.Addr("mqtt").String(), wire.V5, id)
@@ -45,26 +45,25 @@ func join(t *testing.T, n *Node, id string, kept bool) *wire.Conn {
 	return c
 }
 
-// drop deletes a queue and waits until the node has none of the name.
-func (n *Node) drop(t *testing.T, name string) {
+// deleteQueue deletes a queue and waits until the node has removed it.
+func (n *Node) deleteQueue(t *testing.T, name string) {
 	t.Helper()
 	if err := n.store.Queues.Delete(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
-	n.without(t, name)
+	n.waitQueueDeleted(t, name)
 }
 
-// A consumer subscribes to a queue's name: when the queue is deleted and made again, it goes on
-// with the new one by itself, whether it was there, came back meanwhile, or came back after a
-// restart.
-func TestConsumersFollowTheQueueOfTheirName(t *testing.T) {
+// When a queue is deleted and recreated, its consumers attach to the new queue automatically. This
+// holds whether they stayed connected, reconnected in between, or reconnected after a restart.
+func TestConsumersAttachToRecreatedQueue(t *testing.T) {
 	dir := t.TempDir()
 	n := start(t, dir, nil)
 	filters := map[string]string{
 		"default": "$queue/q/#", "group": "$share/g/$queue/q/eu/+", "stream": "$stream/q/#", "other": "$queue/other",
 	}
 	readers := map[string]*wire.Conn{}
-	// the first one makes the queue, which a stream needs
+	// The first subscription creates the queue, which must exist for the stream subscription.
 	for _, id := range []string{"default", "group", "stream", "other"} {
 		readers[id] = join(t, n, id, true)
 		readers[id].Subscribe(filters[id], 1)
@@ -79,16 +78,17 @@ func TestConsumersFollowTheQueueOfTheirName(t *testing.T) {
 		readers["stream"].Deliver("$stream/q/eu/1", round)
 	}
 	told("first")
-	n.drop(t, "q")
+	n.deleteQueue(t, "q")
 	told("made again by a publish")
 	p.Publish(wire.Publish{Topic: "$queue/q/eu/1", Payload: "out", QoS: 1})
 	if got := readers["group"].Expect(wire.PUBLISH); string(got.Payload) != "out" {
 		t.Fatalf("got %v", got)
-	} // and does not acknowledge it
+	} // the message stays unacknowledged
 	readers["default"].Deliver("$queue/q/eu/1", "out")
 	readers["stream"].Deliver("$stream/q/eu/1", "out")
-	n.drop(t, "q")
-	for _, id := range []string{"default", "stream", "group"} { // come back while there is no queue
+	n.deleteQueue(t, "q")
+	// Reconnect while the queue does not exist.
+	for _, id := range []string{"default", "stream", "group"} {
 		readers[id].Close()
 		readers[id] = join(t, n, id, true)
 	}
@@ -96,7 +96,7 @@ func TestConsumersFollowTheQueueOfTheirName(t *testing.T) {
 		t.Fatal(err)
 	}
 	told("made again by hand")
-	n.drop(t, "q")
+	n.deleteQueue(t, "q")
 	if err := n.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -114,8 +114,8 @@ func TestConsumersFollowTheQueueOfTheirName(t *testing.T) {
 	}
 }
 
-// Deleting is not undone by who consumes, and who publishes is told, or has a new queue made if
-// that is how the node is set.
+// Consumers do not recreate a deleted queue. A publish to it is rejected, or creates a new queue if
+// auto-creation is enabled.
 func TestPublishingToADeletedQueue(t *testing.T) {
 	for _, auto := range []bool{false, true} {
 		n := start(t, t.TempDir(), func(c *config.Config) { c.Queues.AutoCreate = strconv.FormatBool(auto) })
@@ -124,7 +124,7 @@ func TestPublishingToADeletedQueue(t *testing.T) {
 		}
 		c := join(t, n, "reader", false)
 		c.Subscribe("$queue/q", 1)
-		n.drop(t, "q")
+		n.deleteQueue(t, "q")
 		time.Sleep(20 * time.Millisecond)
 		if n.store.Queues.Find([]byte("q")) != nil {
 			t.Error("a consumer brought the queue back")
@@ -151,8 +151,8 @@ func TestPublishingToADeletedQueue(t *testing.T) {
 	}
 }
 
-// Publishes that are on their way while the queue is deleted are stored or refused with 0x90: none
-// is left without an answer.
+// Publishes that are in flight while the queue is deleted are either stored or rejected with Topic
+// Name invalid (0x90). Every publish gets a response.
 func TestDeletingUnderLoad(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) { c.Queues.AutoCreate = "false" })
 	p := join(t, n, "publisher", false)
@@ -174,12 +174,12 @@ func TestDeletingUnderLoad(t *testing.T) {
 		if err := <-ended; err != nil {
 			t.Fatal(err)
 		}
-		n.without(t, "q")
+		n.waitQueueDeleted(t, "q")
 	}
 }
 
-// without waits until the node has no queue of a name.
-func (n *Node) without(t *testing.T, name string) {
+// waitQueueDeleted waits until the node no longer has the named queue.
+func (n *Node) waitQueueDeleted(t *testing.T, name string) {
 	t.Helper()
 	for began := time.Now(); n.store.Queues.Find([]byte(name)) != nil; time.Sleep(time.Millisecond) {
 		if time.Since(began) > 20*time.Second {
@@ -188,8 +188,8 @@ func (n *Node) without(t *testing.T, name string) {
 	}
 }
 
-// A group with members cannot be deleted. One that is deleted while its members are away is made
-// again when they come.
+// A consumer group with members cannot be deleted. A group that is deleted while its members are
+// offline is recreated when they reconnect.
 func TestDeletedGroup(t *testing.T) {
 	n := start(t, t.TempDir(), nil)
 	c := join(t, n, "reader", true)

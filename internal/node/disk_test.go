@@ -13,18 +13,18 @@ import (
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/storage"
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// startOn starts a node on a disk of the test.
+// startOn starts a node on a simulated disk.
 func startOn(t *testing.T, d storage.Disk) (*tight, error) {
 	t.Helper()
 	cfg := testConfig("/data")
@@ -35,15 +35,15 @@ func startOn(t *testing.T, d storage.Disk) (*tight, error) {
 	return n, err
 }
 
-// stop ends the node, whose disk may be dead.
-func (n *tight) stop() {
+// stop stops the node, whose disk may have failed.
+func (t *tight) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = n.node.Stop(ctx)
+	_ = t.node.Stop(ctx)
 }
 
-// A sync that fails is the end of the node: what waited for it is not acknowledged, and what was
-// acknowledged is there afterwards.
+// A failed sync stops the node. Messages that were waiting for the sync are not acknowledged, and
+// acknowledged messages survive.
 func TestFailedSyncStopsTheNode(t *testing.T) {
 	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
 	n, err := startOn(t, storage.Disk{Log: log, State: state})
@@ -71,7 +71,8 @@ func TestFailedSyncStopsTheNode(t *testing.T) {
 	n.receive(s, 1)
 }
 
-// On a full disk messages are refused, consumers go on, and it mends itself when there is room.
+// On a full disk, publishes are rejected and consumers keep working. The node recovers by itself
+// when space becomes available.
 func TestFullDisk(t *testing.T) {
 	log := memdisk.NewFaulty(1)
 	n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem(), Segment: 512 << 10})
@@ -81,7 +82,7 @@ func TestFullDisk(t *testing.T) {
 	defer n.stop()
 	c := n.connect("p", mqtt.V5, true)
 	n.must(n.publish(c, "$queue/q", 1, false))
-	log.SetCapacity(1) // somebody else took all the room: no file can grow
+	log.SetCapacity(1) // simulate another process filling the disk: no file can grow
 	stored := 1
 	var failed *client.PublishError
 	for body := bytes.Repeat([]byte("x"), 32<<10); ; stored++ {
@@ -97,13 +98,13 @@ func TestFullDisk(t *testing.T) {
 	n.must(s.SubscribeTo(t.Context(), 1, "$queue/q"))
 	n.receive(s, stored)
 	log.SetCapacity(1 << 40)
-	n.until("a message is stored again", func() bool { return n.publish(c, "$queue/q", 1, false) == nil })
+	n.waitUntil("a message is stored again", func() bool { return n.publish(c, "$queue/q", 1, false) == nil })
 	n.receive(s, 1)
 }
 
-// A bit that flipped in what is not the end of the log keeps the node from starting: the error
-// names the file and the place.
-func TestFlippedBitIsNamed(t *testing.T) {
+// A flipped bit before the tail of the log prevents the node from starting. The error names the
+// file and the offset.
+func TestLogCorruptionErrorNamesFileAndOffset(t *testing.T) {
 	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
 	n, err := startOn(t, storage.Disk{Log: log, State: state})
 	if err != nil {
@@ -139,9 +140,10 @@ func TestFlippedBitIsNamed(t *testing.T) {
 	t.Fatalf("no segment among %q", names)
 }
 
-// On a disk that has no room left for anything, what makes room goes on: consumers come, retained
-// messages are cleared, queues are deleted, the node starts. Subscriptions cannot take the rest.
-func TestWhatMakesRoomHasRoom(t *testing.T) {
+// On a completely full disk, operations that free space still work: consumers connect, retained
+// messages are cleared, queues are deleted, and the node starts. Subscriptions cannot use up the
+// reserve.
+func TestFullDiskAllowsOperationsThatFreeSpace(t *testing.T) {
 	log, state := memdisk.NewFaulty(1), pebblefs.NewMem()
 	d := storage.Disk{Log: log, State: state, Segment: 512 << 10}
 	n, err := startOn(t, d)
@@ -156,7 +158,7 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 	n.must(n.publish(c, "$queue/other", 1, false))
 	var failed *client.PublishError
 	for i, body := 0, bytes.Repeat([]byte("x"), 32<<10); ; i++ {
-		if i == 60 { // segments have grown
+		if i == 60 { // the segments have grown by now
 			log.SetCapacity(1)
 		}
 		err := c.Publish(t.Context(), &mqtt.Publish{Topic: []byte("$queue/fill"), Payload: body, QoS: 1})
@@ -167,7 +169,7 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 			t.Fatalf("message %d on a full disk: %v", i, err)
 		}
 	}
-	n.until("the log has no segment to go on in", n.node.store.WAL.Scarce)
+	n.waitUntil("the log has no segment to go on in", n.node.store.WAL.SpaceCritical)
 	glutton := n.connect("glutton", mqtt.V5, true)
 	for i := 0; ; i++ {
 		err := glutton.SubscribeTo(t.Context(), 1, fmt.Sprint(i, "/", strings.Repeat("g", 4000)))
@@ -194,15 +196,15 @@ func TestWhatMakesRoomHasRoom(t *testing.T) {
 	}
 	before := used()
 	n.must(n.node.store.Queues.Delete(t.Context(), "fill"))
-	n.until("the log gives room back", func() bool { return used() < before })
+	n.waitUntil("the log gives room back", func() bool { return used() < before })
 	log.SetCapacity(1 << 40)
 	c = n.connect("p", mqtt.V5, true)
-	n.until("a message is stored again", func() bool { return n.publish(c, "$queue/other", 1, false) == nil })
+	n.waitUntil("a message is stored again", func() bool { return n.publish(c, "$queue/other", 1, false) == nil })
 	n.stop()
 }
 
-// Who publishes a lot in the moment in which the disk is full keeps nobody waiting: what cannot be
-// stored is refused, and others make room.
+// A burst of publishes just as the disk fills up does not block other clients. Messages that cannot
+// be stored are rejected, and other clients can still free space.
 func TestBurstOntoAFullDisk(t *testing.T) {
 	log := memdisk.NewFaulty(1)
 	n, err := startOn(t, storage.Disk{Log: log, State: pebblefs.NewMem(), Segment: 4 << 20})
@@ -230,19 +232,19 @@ func TestBurstOntoAFullDisk(t *testing.T) {
 	if refused == 0 {
 		t.Error("all was stored on a full disk")
 	}
-	n.node.drop(t, "other")
+	n.node.deleteQueue(t, "other")
 	n.stop()
 }
 
-// The longest packet that clients may send by default can be stored, with what goes with it.
-func TestLogTakesTheLongestPacket(t *testing.T) {
+// The log can store a packet of the default maximum size together with its metadata.
+func TestLogStoresLargestPacket(t *testing.T) {
 	l, err := wal.Open(wal.Options{FS: memdisk.New(), Dir: "wal"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
 	var s sessionstore.ShardSet
-	if s.LimitProposals(l.MaxEntry()); !s.Takes(int(config.Default().Limits.MaxPacketSize)) {
+	if s.LimitProposals(l.MaxEntry()); !s.Fits(int(config.Default().Limits.MaxPacketSize)) {
 		t.Errorf("the log takes %d bytes at once", l.MaxEntry())
 	}
 }

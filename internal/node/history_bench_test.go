@@ -13,22 +13,22 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/history/replicated"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/storage"
+	"github.com/millrace-mq/millrace/internal/node/historyservice"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// storedBlocks is told when blocks are in the log.
+// storedBlocks receives the result of each write of blocks to the log.
 type storedBlocks chan error
 
 func (s storedBlocks) Proposed(o replog.Outcome) { s <- o.Err }
 
-// fillDay gives a store the history of a day, in the blocks that a node with two loops would have
-// made of it: 1,000 topics, 100 retained messages a second.
+// fillDay stores one day of history in the blocks that a node with two event loops would produce:
+// 1,000 topics and 100 retained messages per second.
 func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 	var now atomic.Int64
 	now.Store(from.UnixMilli())
@@ -41,18 +41,19 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 			}
 		}
 	}
-	var end uint64   // of the log
-	var due []uint64 // runs that are to be summarized; Flush orders the access
+	var end uint64   // end offset of the log
+	var due []uint64 // runs to summarize; access is synchronized by Flush
 	r := history.NewRecorder(history.Options{Loops: 2, Now: now.Load, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
 		var batch partition.Batch
 		p.Begin(&batch, nil, now.Load())
 		for _, block := range blocks {
-			_, _ = batch.Add(&partition.Message{Payload: block}) // there is no largest
+			// Cannot fail: there is no size limit.
+			_, _ = batch.Add(&partition.Message{Payload: block})
 		}
 		await(500)
 		underWay++
 		end += uint64(len(blocks))
-		if run, ok := history.Completes(end, len(blocks)); ok {
+		if run, ok := history.CompletedRun(end, len(blocks)); ok {
 			defer await(0)
 			due = append(due, run)
 		}
@@ -62,9 +63,9 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 		id := fmt.Sprint("sensor-", i%1000)
 		m := message.Message{Topic: []byte("plant/" + id + "/temperature"), Payload: fmt.Appendf(nil, `{"value":%.2f,"unit":"C"}`, 15+10*rand.Float64()), Retain: true}
 		if r.Add(i%2, now.Add(10), id, &m, 0); i%100 == 99 {
-			_, _ = r.Flush(b.Context()) // await tells
+			_, _ = r.Flush(b.Context()) // await reports any failure
 			for ; len(due) > 0; due = due[1:] {
-				if err := r.Summarize(b.Context(), replicated.Blocks(p), due[0]); err != nil {
+				if err := r.Summarize(b.Context(), historyservice.Blocks(p), due[0]); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -74,7 +75,8 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 	await(0)
 }
 
-// What it takes to ask a node that has a day: the first time after its start, and again.
+// BenchmarkDayOfHistory measures queries on one day of history, both the first query after startup
+// and repeated ones.
 func BenchmarkDayOfHistory(b *testing.B) {
 	cfg, from, ctx := testConfig(b.TempDir()), time.Now().Add(-24*time.Hour), b.Context()
 	cfg.Admin.Address = "127.0.0.1:0"
@@ -85,7 +87,7 @@ func BenchmarkDayOfHistory(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer func() { _ = n.Stop(context.Background()) }()
-	for i := range 1000 { // what is retained now
+	for i := range 1000 { // the current retained messages
 		m := message.Message{Topic: fmt.Append(nil, "plant/sensor-", i, "/temperature"), Payload: []byte("20"), Retain: true}
 		if err := n.broker.RetainedStore().Set(&m); err != nil {
 			b.Fatal(err)
@@ -113,7 +115,7 @@ func BenchmarkDayOfHistory(b *testing.B) {
 	}
 }
 
-// countItems asks for a page, again while its index is made.
+// countItems fetches a page and returns its length, retrying while the index is being built.
 func countItems(b *testing.B, url string) int {
 	for {
 		answer, err := http.Get(url)

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// past gives the payloads that the history has, in its order.
+// past queries the history and returns the payloads in order, along with the whole response.
 func (r *adminRig) past(query url.Values) (payloads string, answer map[string]any) {
 	r.t.Helper()
 	status, answer := r.do(http.MethodGet, "/api/v1/history/messages?"+query.Encode(), nil)
@@ -27,8 +27,9 @@ func (r *adminRig) past(query url.Values) (payloads string, answer map[string]an
 	return strings.Join(list, " "), answer
 }
 
-// What was published to ordinary topics is there a moment later, by topic, time and page, with who
-// said it; and the queue behind it is nobody's to see or use.
+// Messages published to ordinary topics appear in the history shortly afterwards, with their
+// publisher, and can be queried by topic, time and page. The internal history queue is hidden and
+// cannot be used.
 func TestHistory(t *testing.T) {
 	r := adminNode(t, func(c *millrace.Config) {
 		c.History.Enabled, c.History.Exclude = true, []string{"secret/#"}
@@ -107,8 +108,8 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// The retained tree is what it was at a time: with the value of then, without what came since, with
-// what was cleared since, and with what is older than the history.
+// A query for retained messages at a past time returns the values of that time. It excludes topics
+// published later, and includes topics cleared later and messages older than the history.
 func TestRetainedAt(t *testing.T) {
 	r := adminNode(t, func(c *millrace.Config) { c.History.Enabled, c.History.Exclude = true, []string{"old"} })
 	c, err := client.Dial(t.Context(), client.Options{URL: r.mqtt, CleanStart: true})

@@ -8,14 +8,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 )
 
-// What a client leaves behind as it connects lies in memory until the heap has doubled, and so
-// counts as if the client kept it. The broker's own part is counted by TestConnectLeavesLittle.
+// Garbage allocated during a connect stays in memory until the heap has doubled, so it adds to the
+// memory used per client. TestConnectProducesLittleGarbage covers the broker's share.
 func TestLoginLeavesNoGarbage(t *testing.T) {
 	n, err := Start(t.Context(), testConfig(t.TempDir()), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := n.Stop(t.Context()); err != nil { // what it does meanwhile would be counted
+	if err := n.Stop(t.Context()); err != nil { // a running node would distort the measurement
 		t.Fatal(err)
 	}
 	peer := &broker.ClientIdentity{Listener: "mqtt", ClientID: "c", Remote: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}

@@ -21,9 +21,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// guarded is a node with users u0 to u9, whose passwords are hashed by hash, and carl, whose
-// password costs as much as people's do. Without hash it has no users.
-func guarded(b *testing.B, hash func([]byte) access.PasswordHash) string {
+// nodeWithUsers starts a node with users u0 to u9, whose passwords are hashed by hash, and the user
+// carl, whose hash has the production cost. If hash is nil, the node has no users.
+func nodeWithUsers(b *testing.B, hash func([]byte) access.PasswordHash) string {
 	b.Helper()
 	if hash == nil {
 		return guardedBy(b, nil)
@@ -40,7 +40,7 @@ func guardedBy(b *testing.B, users func(f *access.UserFile) error) string {
 	b.Helper()
 	cfg := millrace.Defaults()
 	cfg.Node.DataDir, cfg.Admin.Address = b.TempDir(), ""
-	cfg.Limits.RefusalDelay = 0 // so that a flood is one
+	cfg.Limits.RefusalDelay = 0 // do not throttle the flood of logins
 	cfg.Listeners = map[string]millrace.Listener{"tcp": {Type: millrace.MQTT, Address: "127.0.0.1:0"}}
 	if users != nil {
 		if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), users); err != nil {
@@ -55,13 +55,13 @@ func guardedBy(b *testing.B, users func(f *access.UserFile) error) string {
 	return n.Addr("tcp").String()
 }
 
-// knock connects, and gives the code of the CONNACK.
-func knock(address string, i int, user, password string) (net.Conn, byte, error) {
-	return knockFrom(1, address, i, user, password)
+// tryConnect connects and returns the CONNACK reason code.
+func tryConnect(address string, i int, user, password string) (net.Conn, byte, error) {
+	return tryConnectFrom(1, address, i, user, password)
 }
 
-// knockFrom does it from the loopback address with a number.
-func knockFrom(from byte, address string, i int, user, password string) (net.Conn, byte, error) {
+// tryConnectFrom is like tryConnect, but connects from the loopback address numbered from.
+func tryConnectFrom(from byte, address string, i int, user, password string) (net.Conn, byte, error) {
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, from)}}
 	c, err := d.Dial("tcp", address)
 	if err != nil {
@@ -75,17 +75,17 @@ func knockFrom(from byte, address string, i int, user, password string) (net.Con
 	return c, ack[3], err
 }
 
-// BenchmarkLogin is a client that connects and goes, 50 at a time. Node and clients share the
-// process.
+// BenchmarkLogin measures one client connecting and disconnecting, with 50 running concurrently.
+// The node and the clients share the process.
 func BenchmarkLogin(b *testing.B) {
 	for _, c := range []struct {
 		name string
 		hash func([]byte) access.PasswordHash
 	}{{"nobody", nil}, {"drawn password", access.HashSecret}, {"known Argon2id", access.HashPassword}} {
 		b.Run(c.name, func(b *testing.B) {
-			address := guarded(b, c.hash)
-			for i := range 10 { // from now on they are known
-				conn, _, err := knock(address, i, fmt.Sprint("u", i), "sesame")
+			address := nodeWithUsers(b, c.hash)
+			for i := range 10 { // log in once so that the credentials are cached
+				conn, _, err := tryConnect(address, i, fmt.Sprint("u", i), "sesame")
 				if err != nil {
 					b.Fatal(err)
 				}
@@ -97,7 +97,7 @@ func BenchmarkLogin(b *testing.B) {
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
 					i := int(next.Add(1))
-					conn, code, err := knock(address, i, fmt.Sprint("u", i%10), "sesame")
+					conn, code, err := tryConnect(address, i, fmt.Sprint("u", i%10), "sesame")
 					if err != nil || code != 0 {
 						b.Error(code, err)
 						return
@@ -109,24 +109,24 @@ func BenchmarkLogin(b *testing.B) {
 	}
 }
 
-// BenchmarkBesideAFlood is how long a client that is there waits for the answer to a ping while
-// others guess passwords as fast as they can.
+// BenchmarkBesideAFlood measures the ping latency of a connected client while other clients guess
+// passwords as fast as they can.
 func BenchmarkBesideAFlood(b *testing.B) {
 	for _, c := range []struct{ guessers, addresses int }{{0, 1}, {200, 1}, {200, 200}} {
 		b.Run(fmt.Sprintf("%d guess from %d addresses", c.guessers, c.addresses), func(b *testing.B) {
-			address := guarded(b, access.HashSecret)
-			conn, code, err := knock(address, 0, "u0", "sesame")
+			address := nodeWithUsers(b, access.HashSecret)
+			conn, code, err := tryConnect(address, 0, "u0", "sesame")
 			if err != nil || code != 0 {
 				b.Fatal(code, err)
 			}
 			defer conn.Close()
 			var guesses atomic.Int64
-			defer guessing(address, c.guessers, c.addresses, &guesses)()
+			defer startPasswordGuessers(address, c.guessers, c.addresses, &guesses)()
 			time.Sleep(2 * time.Second)
 			began, start := guesses.Load(), time.Now()
 			var waits []time.Duration
 			for b.Loop() {
-				waits = append(waits, pings(b, conn, time.After(time.Second))...)
+				waits = append(waits, measurePings(b, conn, time.After(time.Second))...)
 			}
 			b.ReportMetric(float64(guesses.Load()-began)/time.Since(start).Seconds(), "guesses/s")
 			report(b, "", waits)
@@ -134,12 +134,13 @@ func BenchmarkBesideAFlood(b *testing.B) {
 	}
 }
 
-// BenchmarkStorm is 9,000 clients that lose their connections and come back at once, each with a
-// password of its own that costs work to check, beside one that stays and pings. Node and clients
-// share the process.
+// BenchmarkStorm measures 9,000 clients reconnecting at once, each with its own password that is
+// expensive to verify, while one connected client sends pings. The node and the clients share the
+// process.
 func BenchmarkStorm(b *testing.B) {
-	const clients, dialers = 9_000, 64 // two descriptors each, of 20,000
-	// Cheap to make; to the node it is as dear as any.
+	const clients, dialers = 9_000, 64 // two file descriptors per client; the limit is 20,000
+	// cheap returns a hash that is fast to generate but costs the node as much to verify as a real
+	// one.
 	cheap := func(password []byte) access.PasswordHash {
 		sum, err := pbkdf2.Key(sha512.New, string(password), []byte("salt of a storm"), 1, sha512.Size)
 		if err != nil {
@@ -161,7 +162,7 @@ func BenchmarkStorm(b *testing.B) {
 				for d := range dialers {
 					wg.Go(func() {
 						for i := d; i < clients; i += dialers {
-							c, code, err := knockFrom(byte(2+i%200), address, i, fmt.Sprint("u", i), fmt.Sprint("p", i))
+							c, code, err := tryConnectFrom(byte(2+i%200), address, i, fmt.Sprint("u", i), fmt.Sprint("p", i))
 							if err != nil || code != 0 {
 								b.Error(code, err)
 								return
@@ -173,15 +174,15 @@ func BenchmarkStorm(b *testing.B) {
 				wg.Wait()
 			}
 			all()
-			stays, _, err := knock(address, clients, "u0", "p0")
+			stays, _, err := tryConnect(address, clients, "u0", "p0")
 			if err != nil {
 				b.Fatal(err)
 			}
 			defer stays.Close()
 			if flood {
-				defer guessing(address, 200, 200, new(atomic.Int64))()
+				defer startPasswordGuessers(address, 200, 200, new(atomic.Int64))()
 			}
-			before := pings(b, stays, time.After(2*time.Second))
+			before := measurePings(b, stays, time.After(2*time.Second))
 			b.ResetTimer()
 			var during []time.Duration
 			for b.Loop() {
@@ -189,8 +190,8 @@ func BenchmarkStorm(b *testing.B) {
 					c.Close()
 				}
 				back := make(chan time.Time)
-				go func() { all(); close(back) }() // ends when all are back
-				during = append(during, pings(b, stays, back)...)
+				go func() { all(); close(back) }() // exits when all clients have reconnected
+				during = append(during, measurePings(b, stays, back)...)
 			}
 			for _, c := range conns {
 				c.Close()
@@ -201,8 +202,8 @@ func BenchmarkStorm(b *testing.B) {
 	}
 }
 
-// pings measures how long answers to pings take, until done.
-func pings(b *testing.B, c net.Conn, done <-chan time.Time) (waits []time.Duration) {
+// measurePings records ping round-trip times until done fires.
+func measurePings(b *testing.B, c net.Conn, done <-chan time.Time) (waits []time.Duration) {
 	for {
 		select {
 		case <-done:
@@ -227,9 +228,9 @@ func report(b *testing.B, when string, waits []time.Duration) {
 	b.ReportMetric(float64(waits[len(waits)*99/100].Microseconds()), "µs-p99-"+when)
 }
 
-// guessing has so many clients guess a password, 1,000 times a second for 200 of them, until stop
-// is called.
-func guessing(address string, guessers, addresses int, guesses *atomic.Int64) (stop func()) {
+// startPasswordGuessers starts clients that guess passwords until stop is called. 200 guessers make
+// 1,000 attempts per second.
+func startPasswordGuessers(address string, guessers, addresses int, guesses *atomic.Int64) (stop func()) {
 	done := make(chan struct{})
 	var all sync.WaitGroup
 	for g := range guessers {
@@ -240,7 +241,7 @@ func guessing(address string, guessers, addresses int, guesses *atomic.Int64) (s
 					return
 				case <-time.After(200 * time.Millisecond):
 				}
-				if c, _, _ := knockFrom(byte(2+g%addresses), address, 100_000+g, "carl", fmt.Sprint(g, i)); c != nil {
+				if c, _, _ := tryConnectFrom(byte(2+g%addresses), address, 100_000+g, "carl", fmt.Sprint(g, i)); c != nil {
 					guesses.Add(1)
 					c.Close()
 				}

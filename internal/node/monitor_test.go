@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// alarms gives what the node warns of, as code:subject.
+// alarms returns the node's active alarms as code:subject.
 func (r *adminRig) alarms() (all []string) {
 	r.t.Helper()
 	for _, a := range r.want(200, "GET", "/api/v1/overview", nil)["alarms"].([]any) {
@@ -19,7 +19,7 @@ func (r *adminRig) alarms() (all []string) {
 	return all
 }
 
-// The overview says what the node does and what is wrong with it.
+// The overview reports the node's activity and alarms.
 func TestOverviewOverTheAdminAPI(t *testing.T) {
 	r := adminNode(t, nil)
 	r.want(201, "POST", "/api/v1/queues", `{"name":"orders","settings":{"max_depth":10,"partitions":1}}`)
@@ -38,12 +38,12 @@ func TestOverviewOverTheAdminAPI(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for range 6 { // each ends the one before
+	for range 6 { // each connection takes over the previous one
 		r.dial("twin")
 	}
 	want := "queue_full:orders contested_client:twin no_members:orders"
 	got := ""
-	// a look is good for a while
+	// Poll, because the monitor caches its result for a while.
 	for end := time.Now().Add(20 * time.Second); got != want && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		got = strings.Join(r.alarms(), " ")
 	}

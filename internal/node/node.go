@@ -1,5 +1,5 @@
-// Package node is the one place that constructs, starts and stops the parts of the broker. Package
-// millrace is its public face.
+// Package node constructs, starts, reloads and stops the components of the broker. Package millrace
+// exposes it as the public API.
 package node
 
 import (
@@ -13,75 +13,112 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/admin"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/queueing"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
-	"github.com/millrace-mq/millrace/internal/clock"
-	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/connect"
-	"github.com/millrace-mq/millrace/internal/history/replicated"
-	"github.com/millrace-mq/millrace/internal/listener"
-	"github.com/millrace-mq/millrace/internal/logging"
-	"github.com/millrace-mq/millrace/internal/membership"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/storage"
-	"github.com/millrace-mq/millrace/internal/telemetry"
-	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/historyservice"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/node/tickets"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/internal/platform/telemetry"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/listener"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// Version is the version of this program, set when it is built.
+// Version is the version of this binary. It is set at build time.
 var Version = "dev"
 
-// Option changes what Start makes, beyond what a configuration can say.
+// Option customizes a node in ways that the configuration cannot express. Pass options to Start.
 type Option func(*options)
 
 type options struct {
+	smallTurns bool // see WithSmallTurns
+
 	access     broker.Access
+	forwarded  func(*broker.ClientIdentity) (broker.Rights, error)
+	onEvent    func(broker.ConnectionEvent)
 	mechanisms session.MechanismOpener
 	source     func() (*config.Config, error)
 	disk       *storage.Disk
 	time       clock.TimeSource
-	network    cluster.Network // nil: that of the system
+	network    mesh.Network // nil means the operating system's network
+
+	mustRebuild bool // see storage.Options.MustRebuild
 }
 
-// WithAccess has a decide about every CONNECT, and what it gives about every PUBLISH and SUBSCRIBE.
+// WithAccess adds an embedding program's authentication and authorization to the configured ones.
+// See externalAccess for how they combine.
 func WithAccess(a broker.Access) Option { return func(o *options) { o.access = a } }
 
-// WithMechanisms offers enhanced authentication (MQTT 5.0, 4.12): open begins a run of the
-// method with a name, and gives an error where there is no such method.
+// WithForwardedRights sets the function that returns the embedding program's rights for a client
+// that another node has authenticated. It runs on an event loop. A cluster node that uses
+// WithAccess requires it.
+func WithForwardedRights(f func(*broker.ClientIdentity) (broker.Rights, error)) Option {
+	return func(o *options) { o.forwarded = f }
+}
+
+// WithConnectionEvents sets broker.Options.OnConnectionEvent. The node's own in-process connections
+// are not reported.
+func WithConnectionEvents(report func(broker.ConnectionEvent)) Option {
+	return func(o *options) {
+		o.onEvent = func(e broker.ConnectionEvent) {
+			if !isOwnListener(e.Listener) {
+				report(e)
+			}
+		}
+	}
+}
+
+// WithMechanisms enables enhanced authentication (MQTT 5.0, section 4.12). open starts an exchange
+// for the named authentication method, or returns an error if the method is not supported.
 func WithMechanisms(open func(method string) (session.Mechanism, error)) Option {
 	return func(o *options) { o.mechanisms = open }
 }
 
-// WithSettings says where the settings come from, for when they are to be read again.
+// WithSettings sets the function that ReloadFiles calls to load the configuration again.
 func WithSettings(load func() (*config.Config, error)) Option {
 	return func(o *options) { o.source = load }
 }
 
-// In has the node live in another world than that of the system: on another network, for clients
-// and other nodes, and by other clocks. For simulations; clients are driven by goroutines then
-// (network.backend: portable).
-func In(n cluster.Network, c clock.TimeSource) Option {
+// WithNetworkAndClock replaces the operating system's network and clock, for simulations. The node
+// uses n for both client and peer connections. Client connections then need the goroutine-based
+// back end (network.backend: portable).
+func WithNetworkAndClock(n mesh.Network, c clock.TimeSource) Option {
 	return func(o *options) { o.network, o.time = n, c }
 }
 
-// InMemory has the node use memory in place of node.data_dir: nothing is kept when it stops. For
-// tests, and for nodes without a disk.
+// WithSmallTurns makes the node treat every message with several subscribers as a broadcast, and
+// run long jobs one client at a time with pauses in between. It lets a simulation with few clients
+// interleave these jobs with other events.
+func WithSmallTurns() Option {
+	return func(o *options) { o.smallTurns = true }
+}
+
+// InMemory makes the node store its data in memory instead of node.data_dir, so all data is lost
+// when it stops. It is meant for tests and for nodes without a disk.
 func InMemory() Option {
 	return func(o *options) { o.disk = storage.MemoryDisk() }
 }
 
-// OnDisk has the node use d in place of the operating system's files, under the names that
-// node.data_dir gives. For tests of this module with disks that lose power, fail and fill up: the
-// types in it are internal.
+// OnDisk makes the node store node.data_dir on d instead of the operating system's file system.
+// Tests use it to simulate power loss, I/O errors and full disks. It takes internal types, so only
+// this module can call it.
 func OnDisk(d storage.Disk) Option { return func(o *options) { o.disk = &d } }
 
-// listen opens addresses for clients; nil: the system does.
+// listen returns the function that opens client listeners, or nil to use the operating system's
+// network.
 func (o *options) listen() func(network, address string) (net.Listener, error) {
 	if o.network == nil {
 		return nil
@@ -89,54 +126,72 @@ func (o *options) listen() func(network, address string) (net.Listener, error) {
 	return o.network.Listen
 }
 
-// Node is a running broker. Its methods may be called by any goroutine.
+// Node is a running broker. Its methods are safe for concurrent use.
 type Node struct {
+	drainRate int // node.drain_rate
+
 	log        *slog.Logger
-	logs       *logging.Log // behind log
+	logs       *logging.Log // the asynchronous sink that log writes to
 	poller     *netpoll.Poller
 	broker     *broker.Broker
 	queueing   *queueing.Queues
-	routing    *routing.PeerNodes // nil: the node is alone
+	routing    *routing.PeerNodes // nil on a standalone node
 	listeners  *listener.Set
 	starting   *startProgress
 	store      *storage.Storage
-	connectors *connect.Connectors // nil until there are listeners
-	answers    *admin.PeerRPCHandlers
-	admin      *admin.Server // nil: none
+	connectors *connector.Connectors // nil until the listeners are open
+	peerRPC    *admin.PeerRPCHandlers
+	admin      *admin.Server // nil if the admin listener is disabled
 	name       string
-	access     defaultAccess                  // without Logins: WithAccess took its place
-	memory     int64                          // limit of the process, in bytes
-	keeps      bool                           // there is a folder node.data_dir
-	source     func() (*config.Config, error) // of settings that are read again; nil: none
-	reload     sync.Mutex                     // guards config and shared
-	config     *config.Config                 // what counts now
-	shared     *accessfiles.ClusterSync       // nil: the node is alone, or WithAccess decides
-	leaving    atomic.Bool
-	unsettled  atomic.Pointer[string] // what it waits for since its start; nil or "": nothing
+	access     defaultAccess                  // the configured authentication and ACL
+	memory     int64                          // memory limit of the process, in bytes
+	hasDataDir bool                           // whether node.data_dir is on a persistent disk
+	source     func() (*config.Config, error) // loads the settings for a reload; may be nil
+	reload     sync.Mutex                     // guards config and accessSync
+	config     *config.Config                 // the settings currently in effect
+	accessSync *accessfiles.ClusterSync       // nil on a standalone node
+	stopping   atomic.Bool
+	// The reason why the node is not ready although it has started. It is nil or "" once the node
+	// is ready.
+	notReadyReason atomic.Pointer[string]
 
-	watchers sync.WaitGroup
-	watching context.Context // ends by unwatch, when nobody is to follow the node any more
-	unwatch  context.CancelFunc
-	past     atomic.Pointer[replicated.History] // nil: nothing is remembered
-	tracer   *telemetry.Tracer                  // nil: no message has spans
-	stop     sync.Once
-	stopped  error
+	watchers     sync.WaitGroup
+	watchCtx     context.Context // canceled by stopWatchers to stop background goroutines
+	stopWatchers context.CancelFunc
+	history      atomic.Pointer[historyservice.History] // nil if message history is disabled
+	tickets      atomic.Pointer[tickets.Ring]           // nil without shared ticket keys
+	tracer       *telemetry.Tracer                      // nil if OpenTelemetry tracing is disabled
+	stop         sync.Once
+	stopErr      error
 }
 
-// Start runs a node with the settings of cfg, which it does not change, and returns when every
-// listener accepts connections. After an error nothing is left running. ctx bounds the start alone.
-// The node never waits for log: a goroutine gives it the records, and what comes too fast is
-// counted and left out.
+// Start starts a node and returns once every listener accepts connections. It does not modify cfg.
+// On error, nothing is left running. ctx limits only the startup, not the lifetime of the node.
+//
+// A cluster member with damaged data waits until it can be rebuilt from its peers.
+//
+// The node never blocks on log: a goroutine writes the records, and records that arrive too fast
+// are counted and dropped.
 func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Option) (*Node, error) {
 	o := options{disk: storage.SystemDisk(), time: clock.System()}
 	for _, set := range opts {
 		set(&o)
 	}
+	n, err := startNode(ctx, cfg, log, o)
+	if errors.Is(err, storage.ErrRebuildRequested) && ctx.Err() == nil {
+		o.mustRebuild = true
+		return startNode(ctx, cfg, log, o)
+	}
+	return n, err
+}
+
+// startNode makes one attempt to start a node.
+func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o options) (*Node, error) {
 	if err := checkSettings(cfg); err != nil {
 		return nil, err
 	}
 	cfg = cfg.Completed()
-	logs := logging.Of(log)
+	logs := logging.FromLogger(log)
 	log = logs.Logger()
 	access, err := openAccess(cfg, log, &o)
 	if err != nil {
@@ -147,36 +202,44 @@ func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Op
 		return nil, err
 	}
 	now := clock.New(o.time)
-	poller, err := netpoll.New(netpoll.Options{
+	po := netpoll.Options{
 		Listen: o.listen(), Loops: cfg.Node.Loops, Backend: backend(cfg), Clock: now, MaxDescriptor: vfs.ConnectionDescriptors(), Logger: log,
-	})
+		CoalesceInterval: cfg.Network.CoalesceInterval,
+	}
+	if o.smallTurns {
+		po.TurnBudget, po.JobPause, bo.BroadcastFrom = 1, 2*time.Millisecond, 2
+	}
+	poller, err := netpoll.New(po)
 	if err != nil {
 		return nil, err
 	}
+	access.UseCPUSlots(poller.CPUSlots())
 	n := &Node{
-		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, keeps: o.disk.Lasting(),
-		poller: poller, broker: broker.New(bo, poller), starting: begin(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
+		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
+		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
+		drainRate: cfg.Node.DrainRate,
 	}
-	n.watching, n.unwatch = context.WithCancel(context.Background())
+	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
 	if cfg.Cluster.Address != "" {
 		n.routing = routing.New(n.broker, log)
 	}
-	go n.starting.say() // ends with start
+	go n.starting.logProgress() // exits when start returns
 	if err := n.start(ctx, cfg, &o); err != nil {
-		return nil, allTaken(cfg, err)
+		return nil, collectInUseErrors(cfg, err)
 	}
 	return n, nil
 }
 
-// start makes the node one that serves, or ends all that it began.
+// start opens storage and starts the remaining components. On error, it stops everything that it
+// has started.
 func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err error) {
 	defer n.starting.end()
 	if err = n.openAdmin(cfg); err == nil {
 		n.store, err = storage.Open(ctx, n.storageOptions(cfg, o))
 	}
 	if err == nil {
-		err = n.joinAccess(ctx, cfg)
+		err = n.startAccessSync(ctx, cfg)
 	}
 	if err == nil {
 		err = n.restore(ctx)
@@ -184,8 +247,8 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if err != nil {
 		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 	}
-	n.broker.Identify(n.store.Member.ID().Cluster)
-	n.past.Store(replicated.Open(replicated.Options{
+	n.broker.SetIdentity(n.store.Member.ID().Cluster)
+	n.history.Store(historyservice.Open(historyservice.Options{
 		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,
 		Log: n.store.WAL, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
 	}))
@@ -196,20 +259,22 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if owners := n.store.Owners(); owners != nil {
 		owners.Begin(n.broker)
 	}
-	if n.listeners, err = n.listen(cfg); err != nil {
+	if n.listeners, err = n.listen(ctx, cfg); err != nil {
 		return errors.Join(err, n.Stop(ctx))
 	}
-	n.connectors = connect.Start(connect.Options{
-		Log: n.log, Queues: n.store.Queues, Retained: n.broker.RetainedStore(), Enter: n.enterAsConnector, Identity: n.store.Member.ID().Cluster,
+	n.connectors = connector.Start(connector.Options{
+		Log: n.log, Queues: n.store.Queues, Retained: n.broker.RetainedStore(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
+		Dir: n.store.Dir, Drops: n.broker.Drops(),
 	}, cfg.Connectors)
 	if n.store.Member.Mesh() != nil {
-		n.settle()
+		n.awaitClusterReadiness()
+		if n.drainRate > 0 {
+			n.watchers.Go(n.watchDrainedState)
+		}
 	}
-	if n.access.Authenticator != nil {
-		n.access.warn(n.log)
-	}
-	if n.shared != nil {
-		n.watchers.Go(n.followAccess)
+	n.access.warnIfNoUsers(n.log)
+	if n.accessSync != nil {
+		n.watchers.Go(n.watchAccessChanges)
 	}
 	n.serveAdmin(cfg)
 	return nil
@@ -218,24 +283,26 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	return &storage.Options{
 		Options: membership.Options{
-			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.step, Halt: n.starting.halt,
-			Answers: slices.Concat(n.answers.Methods(), replicated.Answers(&n.past)),
+			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt,
+			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
 		},
-		Disk: o.disk, Runner: n.queueing, Routing: n.routing, Reading: n.starting.progress,
+		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,
 	}
 }
 
-// startRouting waits for the other nodes of a cluster, unless the disk fails meanwhile: they may
-// need this node to agree that one of them is dead.
+// startRouting starts routing between nodes and waits for the subscriptions of the other nodes. It
+// gives up if the local disk fails. The wait might otherwise never end, because the peers may need
+// this node's vote to declare an unresponsive node dead.
 func (n *Node) startRouting(ctx context.Context) error {
 	if n.routing == nil {
 		return nil
 	}
-	n.routing.UseFolder(n.store.Dir)
-	n.starting.step("waiting to hear from each node that lives what its clients subscribe to")
+	n.routing.UseDataDir(n.store.Dir)
+	n.routing.WatchDisk(n.store.WAL.Full)
+	n.starting.setStep("waiting for subscriptions from all live nodes")
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go func() { // ends with startRouting
+	go func() { // exits when startRouting returns
 		select {
 		case <-n.Failed():
 			cancel(n.Err())
@@ -245,13 +312,15 @@ func (n *Node) startRouting(ctx context.Context) error {
 	return n.routing.Start(ctx)
 }
 
-// restore gives the broker what the disk has.
+// restore loads the stored sessions into the broker, and deletes stream cursors whose sessions no
+// longer exist.
 func (n *Node) restore(ctx context.Context) error {
-	n.starting.step("restoring sessions")
+	n.starting.setStep("restoring sessions")
 	n.queueing.Use(n.store.Queues)
 	switch k := n.store.Sessions; {
 	case k == nil:
 	case k.Owners != nil:
+		n.broker.UseFeatureLevel(n.store.Replicas.Allows)
 		if err := n.broker.UseShards(ctx, k.Set, k.Local, k.Owners); err != nil {
 			return err
 		}
@@ -260,24 +329,28 @@ func (n *Node) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	// sessions that are not here have cursors too
-	if n.store.Queues.Shared() || n.store.Owners() != nil {
+	// In a cluster, stream cursors may belong to sessions on other nodes, so keep them.
+	if n.store.Queues.IsClustered() || n.store.Owners() != nil {
 		return nil
 	}
 	if err := n.queueing.ForgetCursors(ctx); err != nil {
-		return fmt.Errorf("cursors of streams: %w", err)
+		return fmt.Errorf("failed to delete unused stream cursors: %w", err)
 	}
 	return nil
 }
 
-// listen opens the addresses that clients connect to.
-func (n *Node) listen(cfg *config.Config) (*listener.Set, error) {
+// listen opens the client listeners.
+func (n *Node) listen(ctx context.Context, cfg *config.Config) (*listener.Set, error) {
 	names := cfg.ListenerNames()
 	all := make([]listener.Options, 0, len(names))
 	doors := make(map[string]*broker.ListenerInfo, len(names))
 	for _, name := range names {
 		l := cfg.Listeners[name]
-		all = append(all, listenerOptions(name, &l, &cfg.Network))
+		o := listenerOptions(name, &l, &cfg.Network)
+		if o.TLS != nil && l.TLS.TicketKeys == "shared" {
+			o.TLS.TicketSecrets, o.TLS.TicketScope = n.openTicketRing(ctx).Secrets, name
+		}
+		all = append(all, o)
 		doors[name] = n.broker.Listener(name)
 	}
 	return listener.Open(n.poller, all, listenerLimits(cfg), func(c *netpoll.Conn, l *listener.Listener) netpoll.Handler {
@@ -285,14 +358,32 @@ func (n *Node) listen(cfg *config.Config) (*listener.Set, error) {
 	}, n.log)
 }
 
-// Failed is closed when the disk failed: nothing that is published to queues is acknowledged from
-// then on, and the node should be stopped. Err says why.
+// openTicketRing returns the secrets for TLS session tickets. The first call loads them, fetches
+// those of the peers and starts their rotation.
+func (n *Node) openTicketRing(ctx context.Context) *tickets.Ring {
+	if ring := n.tickets.Load(); ring != nil {
+		return ring
+	}
+	c, peers := n.poller.Clock(), n.store.Member.Mesh()
+	ring := tickets.Open(n.store.Dir, func() time.Time { return c.Date(c.Now()) }, n.log)
+	n.tickets.Store(ring)
+	ring.Refresh(ctx, peers)
+	n.watchers.Go(func() { ring.Run(n.watchCtx, peers) })
+	return ring
+}
+
+// Failed returns a channel that is closed when the disk has failed, or when the cluster has
+// committed data that this version cannot apply. The caller should stop the node. Err returns the
+// reason.
 func (n *Node) Failed() <-chan struct{} { return n.store.Failed() }
 
-// Err is nil, or why the node cannot go on.
+// Err returns the fatal error that prevents the node from continuing, or nil.
 func (n *Node) Err() error { return n.store.Err() }
 
-// Addr is where a listener accepts connections; nil when there is none of that name.
+// ReportDamage describes the damage that the node has found in its data.
+func (n *Node) ReportDamage() storage.DamageReport { return n.store.ReportDamage() }
+
+// Addr returns the address of the named listener, or nil if there is no such listener.
 func (n *Node) Addr(name string) net.Addr {
 	for _, l := range n.listeners.Listeners() {
 		if l.Name() == name {
@@ -302,52 +393,70 @@ func (n *Node) Addr(name string) net.Addr {
 	return nil
 }
 
-// Backup writes a backup of everything that the node keeps, as Restore reads it: what a power cut
-// at one moment, after the call and before the first byte, would leave. Clients are served
-// meanwhile, and nothing that they do waits for w. Until it ends, room of the log of that moment,
-// and of tables that are replaced, is not given back. It ends early when ctx does, or when w fails.
-// Of a node in a cluster it has what was acknowledged by any. Unless it keeps a copy of everything
-// there is an error or, with partial, a backup that can be restored together with those of other
-// nodes. Error: ErrBackupRuns.
+// Backup writes a backup of all the node's data to w, in the format that Restore reads. The backup
+// is crash-consistent: it holds what a power loss would have left at one instant between the call
+// and the first byte written.
+//
+// Clients are served during the backup and never block on w. Disk space of the log segments and
+// tables in the backup is not reclaimed until Backup returns. It returns early if ctx is done or w
+// fails.
+//
+// In a cluster, the backup includes messages acknowledged by any node. If this node lacks a replica
+// of some data, Backup fails unless partial is true; a partial backup must be restored together
+// with backups of other nodes. Backup returns ErrBackupRuns if another backup is in progress.
 func (n *Node) Backup(ctx context.Context, w io.Writer, partial bool) error {
-	return n.store.Backup(ctx, w, storage.BackupOptions{Node: n.name, Version: Version, Partial: partial, Access: n.savedAccess})
+	return n.store.Backup(ctx, w, storage.BackupOptions{Node: n.name, Version: Version, Partial: partial, Access: n.accessFilesForBackup})
 }
 
-// Stop ends the node: no connection is accepted any more, clients are told and get what is on its
-// way to them until ctx is done, then everything is closed. Calling it again waits for the same
-// end.
+// Stop shuts the node down. It stops accepting connections, notifies clients, delivers their
+// pending messages until ctx is done, and then closes everything. Later calls wait for the same
+// shutdown and return the same error.
 func (n *Node) Stop(ctx context.Context) error {
 	n.stop.Do(func() {
-		n.leaving.Store(true)
+		n.stopping.Store(true)
 		if n.listeners != nil {
 			n.listeners.Close()
 		}
+		n.drainForStop(ctx)
 		n.connectors.Stop()
-		n.unwatch()
+		n.stopWatchers()
 		n.watchers.Wait()
 		n.store.Owners().Stop()
 		err := n.broker.Stop(ctx)
-		n.past.Load().Stop()
-		n.store.Replicas.Leave()
+		n.history.Load().Stop()
+		n.store.Replicas.PrepareShutdown()
 		if n.routing != nil {
 			n.routing.Stop()
 		}
-		n.stopped = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
+		n.stopErr = errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 		n.access.Close()
 		n.tracer.Stop()
 		n.logs.Flush(logging.FlushTime)
 	})
-	return n.stopped
+	return n.stopErr
 }
 
-// enterAsConnector gives a connector a connection to this node, by which it publishes what it
-// brings.
-func (n *Node) enterAsConnector(name string) (net.Conn, error) {
-	return n.enter(connectorDoor(name))
+// connectAsConnector opens an in-process connection through which the named connector publishes
+// inbound messages.
+func (n *Node) connectAsConnector(name string) (net.Conn, error) {
+	return n.connectInProcess(connectorListenerName(name))
 }
 
-// enter gives a connection to this node that seems to come by a listener of that name.
-func (n *Node) enter(listener string) (net.Conn, error) {
+// Replicas returns the controller of the node's replicated logs, which runs the cluster commands.
+func (n *Node) Replicas() *replicas.Controller { return n.store.Replicas }
+
+// InProcessConn opens an in-process connection that is authenticated like a local client.
+func (n *Node) InProcessConn() (net.Conn, error) { return n.connectInProcess(InProcessListener) }
+
+// TrustedConn opens an in-process connection that skips authentication and authorization.
+func (n *Node) TrustedConn() (net.Conn, error) { return n.connectInProcess(trustedListenerName) }
+
+// MaxTopicLevels returns the current value of limits.max_topic_levels.
+func (n *Node) MaxTopicLevels() int { return n.broker.MaxTopicLevels() }
+
+// connectInProcess opens an in-process connection to the broker, which treats it as accepted by the
+// named listener.
+func (n *Node) connectInProcess(listener string) (net.Conn, error) {
 	door := n.broker.Listener(listener)
 	loops := n.poller.Loops()
 	return loops[rand.IntN(len(loops))].Connect(&net.UnixAddr{Name: listener, Net: "unix"}, func(c *netpoll.Conn) netpoll.Handler {
@@ -355,6 +464,6 @@ func (n *Node) enter(listener string) (net.Conn, error) {
 	})
 }
 
-// connectorDoor is the name of the listener that a connector seems to come by. None has a dot in
-// its name.
-func connectorDoor(name string) string { return "connectors." + name }
+// connectorListenerName returns the name of the pseudo-listener for a connector's in-process
+// connections. It cannot collide with a configured listener, because those names contain no dot.
+func connectorListenerName(name string) string { return "connectors." + name }

@@ -16,7 +16,7 @@ import (
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// config is that of a node on free ports, with a folder of its own.
+// config returns a configuration with free ports and a temporary data directory.
 func config(t *testing.T) *millrace.Config {
 	t.Helper()
 	cfg := millrace.Defaults()
@@ -26,8 +26,8 @@ func config(t *testing.T) *millrace.Config {
 	return cfg
 }
 
-// A start that fails at any of its steps says why and leaves nothing behind: neither goroutines nor
-// addresses, and the folder can be used by the next one.
+// A start that fails at any step returns the reason and leaks no goroutines or addresses. The next
+// node can use the data directory.
 func TestFailedStartLeavesNothing(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -76,7 +76,7 @@ func listeners(kind millrace.ListenerType, address string) map[string]millrace.L
 	return map[string]millrace.Listener{"tcp": {Type: kind, Address: address}}
 }
 
-// Stop may be called again, and by several at once; Start and Stop do not change the settings.
+// Stop may be called repeatedly and concurrently. Start and Stop do not modify the settings.
 func TestStopTwice(t *testing.T) {
 	cfg := config(t)
 	node, err := millrace.Start(t.Context(), cfg, discard())
@@ -118,9 +118,9 @@ func TestLoadConfigAndCheck(t *testing.T) {
 	}
 }
 
-// What a backup left behind that was cut off goes at the next start, whether sessions are durable
-// or not.
-func TestCheckpointGoesAtTheStart(t *testing.T) {
+// The checkpoint of an interrupted backup is removed at the next start, whether or not sessions are
+// durable.
+func TestStartRemovesLeftoverBackupCheckpoint(t *testing.T) {
 	for _, durable := range []bool{true, false} {
 		cfg := config(t)
 		cfg.Sessions.Durable = durable

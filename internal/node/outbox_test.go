@@ -6,32 +6,32 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// What a crash leaves in an outbox is stored in its queues when the node starts, once: whether the
-// queue had it or not, whatever its window for repeats is. A message that is refused then leaves
-// its packet identifier free.
+// Messages left in an outbox by a crash are stored in their queues exactly once at startup, whether
+// or not a queue already had them, and regardless of its deduplication window. A message that is
+// rejected then frees its packet identifier.
 func TestOutboxIntoQueuesOnce(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Queues.Defaults.DedupWindow = 0
 	cfg.Queues.Defaults.Partitions = 4
 	cfg = cfg.Completed()
 	leaveOutbox(t, cfg)
-	for range 2 { // nothing is left for the second start
+	for range 2 { // the second start must find the outbox empty
 		n, err := Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for name, want := range map[string]uint64{"direct": 3, "captures": 2, "full": 1} {
+		for name, want := range map[string]uint64{"direct": 3, "captures": 2, "full": 1, "exceeded": 2} {
 			got := uint64(0)
 			for _, p := range n.store.Queues.Find([]byte(name)).Status() {
 				got += p.End
@@ -57,8 +57,8 @@ func TestOutboxIntoQueuesOnce(t *testing.T) {
 	}
 }
 
-// leaveOutbox makes three queues, and an outbox of a session whose messages are in the queues in
-// part.
+// leaveOutbox creates four queues and a session outbox whose messages are only partly stored in
+// them.
 func leaveOutbox(t *testing.T, cfg *config.Config) {
 	t.Helper()
 	s, err := openStore(t.Context(), cfg, idle{})
@@ -66,11 +66,13 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 		t.Fatal(err)
 	}
 	made := map[string]*queues.Queue{}
-	for _, name := range []string{"direct", "captures", "full"} {
+	for _, name := range []string{"direct", "captures", "full", "exceeded"} {
 		settings := catalog.QueueSettings{Queue: cfg.Queues.Defaults.Clone()}
 		switch name {
 		case "captures":
 			settings.Capture = []string{"c/#"}
+		case "exceeded":
+			settings.Partitions, settings.MaxDepth, settings.Capture = 1, 1, []string{"e/#"}
 		case "full":
 			settings.Partitions, settings.MaxDepth = 1, 1
 		}
@@ -104,6 +106,8 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 	post(4, "c/y")
 	store("full", &partition.Message{Payload: []byte("x")})
 	post(5, "$queue/full")
+	store("exceeded", &partition.Message{Payload: []byte("x")})
+	post(7, "e/x") // subscribers may have received it, so the full queue must accept it
 	if posted, other := shard.Floor(1), shard.Floor(2); posted != 1 || other != 1 {
 		t.Errorf("floors %d and %d, want 1 of both", posted, other)
 	}

@@ -8,71 +8,74 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/storage"
-	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// Check says for what a node would refuse to start with cfg: all of it at once, without changing
-// anything. A node that runs with the same addresses and the same folder is no reason. The error is
-// nil, or joins what is wrong.
+// Check reports the problems that would prevent a node from starting with cfg, joined into one
+// error, or nil if there are none. It changes nothing. Addresses and a data directory that are in
+// use do not count as problems, so Check can run next to a live node.
 func Check(cfg *config.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return err
 	}
 	errs := []error{checkSettings(cfg)}
-	for _, err := range tryPlaces(cfg.Completed()) {
-		if !taken(err) {
+	for _, err := range probeResources(cfg.Completed()) {
+		if !isInUse(err) {
 			errs = append(errs, err)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// Warnings says what a node would accept in cfg, although it can hardly be meant.
+// Warnings describes the settings in cfg that are valid but probably unintended.
 func Warnings(cfg *config.Config) (all []string) {
 	cfg = cfg.Completed()
 	a := &cfg.Access
 	_, err := os.Stat(accessfiles.Users(cfg, true))
-	// whose users may be elsewhere
+	// A cluster node may get its users from other nodes.
 	knows := err == nil || a.JWT.Secret+a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
-	if set, err := readRules(cfg, true, nil); err == nil && set != nil && !knows && set.Named() != "" {
-		all = append(all, fmt.Sprintf(vainRule, set.Named()))
+	if set, err := readRules(cfg, true, nil); err == nil && set != nil && !knows && set.FirstUserRule() != "" {
+		all = append(all, fmt.Sprintf(noUsersWarning, set.FirstUserRule()))
 	}
 	return all
 }
 
-// vainRule is what to say about a rule for users where there are none.
-const vainRule = "access.rules: %s is for users or groups, and no client can be one: there are no users (`millrace user add NAME`, or access.users), and none of access.jwt, access.http and access.certificate_user is set"
+// noUsersWarning is the format of the warning for an ACL rule that names users or groups when no
+// authentication method is configured.
+const noUsersWarning = "access.rules: the rule at %s applies to users or groups, but no authentication method is configured; add a user (`millrace user add NAME`, or access.users), or set access.jwt, access.http or access.certificate_user"
 
-// taken tells whether an error is that another process has an address or the folder.
-func taken(err error) bool {
+// isInUse reports whether err means that another process holds an address or the data directory.
+func isInUse(err error) bool {
 	return errors.Is(err, syscall.EADDRINUSE) || errors.Is(err, vfs.ErrLocked)
 }
 
-// allTaken is the error of a start, and if it is that another process has something, all that
-// others have: whoever changes one setting after the other starts in vain each time.
-func allTaken(cfg *config.Config, err error) error {
-	if !taken(err) {
+// collectInUseErrors expands a startup error. If err means that an address or the data directory is
+// in use, it returns errors for all resources that are in use, so that the operator can fix them in
+// one attempt. Otherwise it returns err.
+func collectInUseErrors(cfg *config.Config, err error) error {
+	if !isInUse(err) {
 		return err
 	}
 	var all []error
-	for _, err := range tryPlaces(cfg) {
-		if taken(err) {
+	for _, err := range probeResources(cfg) {
+		if isInUse(err) {
 			all = append(all, err)
 		}
 	}
-	if len(all) == 0 { // given up meanwhile
+	if len(all) == 0 { // the other process has released them
 		return err
 	}
 	return errors.Join(all...)
 }
 
-// tryPlaces looks whether a node could have its addresses and its folder, for a moment.
-func tryPlaces(cfg *config.Config) (errs []error) {
+// probeResources briefly opens each configured address and the data directory, and returns an error
+// for each one that is unavailable.
+func probeResources(cfg *config.Config) (errs []error) {
 	try := func(key string, err error) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
@@ -80,17 +83,17 @@ func tryPlaces(cfg *config.Config) (errs []error) {
 	}
 	for _, name := range cfg.ListenerNames() {
 		l := cfg.Listeners[name]
-		try("listeners."+name+".address", tryAddress(l.Type, l.Address))
+		try("listeners."+name+".address", probeAddress(l.Type, l.Address))
 	}
 	if cfg.Admin.Address != "" {
-		try("admin.address", tryAddress(config.TypeMQTT, cfg.Admin.Address))
+		try("admin.address", probeAddress(config.TypeMQTT, cfg.Admin.Address))
 	}
-	try("node.data_dir", storage.Explained(tryFolder(cfg.Node.DataDir)))
+	try("node.data_dir", storage.WithRecoveryHint(probeDataDir(cfg.Node.DataDir)))
 	return errs
 }
 
-// checkSettings is what Start asks before it opens anything: whether the settings fit together, and
-// the files that they name can be used.
+// checkSettings verifies that the settings are consistent and that the files they name are usable.
+// Start calls it before opening anything.
 func checkSettings(cfg *config.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -125,13 +128,14 @@ func checkSettings(cfg *config.Config) error {
 	return errors.Join(errs...)
 }
 
-// tryAddress listens for a moment. Of a unix socket it looks at the folder.
-func tryAddress(kind config.ListenerType, address string) error {
+// probeAddress checks that a TCP address is available by listening on it briefly. For a Unix
+// socket, it checks that the path is unused or a socket, and that its directory is writable.
+func probeAddress(kind config.ListenerType, address string) error {
 	if kind == config.TypeUnix {
 		if info, err := os.Lstat(address); err == nil && info.Mode()&os.ModeSocket == 0 {
-			return fmt.Errorf("%s exists and is no socket", address)
+			return fmt.Errorf("%s already exists and is not a Unix socket", address)
 		}
-		return writable(filepath.Dir(address))
+		return checkWritable(filepath.Dir(address))
 	}
 	l, err := net.Listen("tcp", address)
 	if err != nil {
@@ -140,27 +144,27 @@ func tryAddress(kind config.ListenerType, address string) error {
 	return l.Close()
 }
 
-// tryFolder tells whether a node could go on with the data in dir, or make the folder.
-func tryFolder(dir string) error {
+// probeDataDir returns an error unless dir is a usable data directory or can be created.
+func probeDataDir(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, datadir.FormatFile)); err == nil {
-		d, _, err := datadir.Look(vfs.OS{}, dir)
+		d, _, err := datadir.OpenReadOnly(vfs.OS{}, dir)
 		if err != nil {
 			return err
 		}
-		return errors.Join(writable(dir), d.Close())
+		return errors.Join(checkWritable(dir), d.Close())
 	}
-	for { // the nearest folder that there is
+	for { // find the nearest existing ancestor
 		_, err := os.Stat(dir)
 		if up := filepath.Dir(dir); errors.Is(err, os.ErrNotExist) && up != dir {
 			dir = up
 			continue
 		}
-		return writable(dir)
+		return checkWritable(dir)
 	}
 }
 
-// writable tells whether a file can be made in dir.
-func writable(dir string) error {
+// checkWritable returns an error if a file cannot be created in dir.
+func checkWritable(dir string) error {
 	f, err := os.CreateTemp(dir, ".millrace-check-")
 	if err != nil {
 		return err

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// gate keeps everybody but the client "owner" out of what names something secret, as a rule with
-// wildcards has to: a filter that could match a secret topic is refused as well.
+// gate denies every client except "owner" access to secret topics. Like a wildcard ACL rule, it
+// also denies any filter that could match a secret topic.
 type gate struct{ clientID string }
 
 func (gate) Connect(_ context.Context, p *broker.ClientIdentity, _ []byte) (broker.Rights, error) {
@@ -36,8 +36,8 @@ func (g gate) check(filter string) error {
 	return nil
 }
 
-// Access is asked about every way to a queue, and what it refuses leads to nothing: no message is
-// stored, none is delivered, no queue and no group is made.
+// Every path to a queue is authorized. A denied request has no effect: no message is stored or
+// delivered, and no queue or group is created.
 func TestAccessToQueues(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) {
 		open := c.Queues.Defaults
@@ -65,7 +65,7 @@ func TestAccessToQueues(t *testing.T) {
 			t.Errorf("queue %s was made", q.Name)
 		}
 	}
-	// Whoever may read the queue reads what it captured, whatever its topic.
+	// A client that may read the queue can read all captured messages, regardless of their topics.
 	reader := join(t, n, "reader", false)
 	reader.Subscribe("$queue/captures/#", 1)
 	reader.Deliver("$queue/captures/plans/secret", "m")
@@ -79,13 +79,13 @@ func subscriptionsPastADeny(t *testing.T, n *Node, version byte) {
 		want = 0x80
 	}
 	filters := []string{
-		"$queue/secret", "$queue/secret/#", "$queue/secret/a", // a queue
-		"$share/g/$queue/secret", "$share/g/$queue/secret/a", // past the deny by a group
-		"$stream/secret", "$stream/secret/#", // past it by a replay
-		// part of a queue
+		"$queue/secret", "$queue/secret/#", "$queue/secret/a", // the queue itself
+		"$share/g/$queue/secret", "$share/g/$queue/secret/a", // bypass through a group
+		"$stream/secret", "$stream/secret/#", // bypass through a replay
+		// a denied topic within an allowed queue
 		"$queue/open/secret", "$share/g/$queue/open/secret", "$stream/open/secret",
-		"$queue/secret.dlq", "$queue/secretly", // what has a like name
-		"#", "+/secret", "$share/g/#", // a wildcard that overlaps
+		"$queue/secret.dlq", "$queue/secretly", // queues with similar names
+		"#", "+/secret", "$share/g/#", // overlapping wildcards
 	}
 	for _, filter := range filters {
 		id := c.ID()
@@ -95,7 +95,8 @@ func subscriptionsPastADeny(t *testing.T, n *Node, version byte) {
 		}
 	}
 	if version == wire.V5 {
-		// a group by name, and one that is the node's own
+		// Name the group explicitly: first an ordinary group, then one that is internal to the
+		// node.
 		for _, filter := range []string{"$queue/secret", "$queue/open"} {
 			group := map[string]string{"$queue/secret": "g", "$queue/open": "$stream/5/owner/"}[filter]
 			want := map[string]byte{"$queue/secret": 0x87, "$queue/open": 0x83}[filter]
@@ -127,7 +128,7 @@ func publishesPastADeny(t *testing.T, n *Node, version byte) {
 				if a := c.Expect(kind); a.Code != 0x87 {
 					t.Errorf("%s at QoS %d: %#02x, want 0x87", topic, qos, a.Code)
 				}
-			default: // 3.1.1 cannot say no: acknowledged, and dropped
+			default: // MQTT 3.1.1 has no negative ack: the message is acknowledged and dropped
 				c.Expect(kind)
 			}
 			c.Close()

@@ -11,16 +11,16 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// adminRig is a node whose queues are operated over HTTP.
+// adminRig is a test node that is operated through the admin API.
 type adminRig struct {
 	t     *testing.T
 	base  string
 	token string
-	mqtt  string // address of its listener
+	mqtt  string // address of the node's MQTT listener
 }
 
 func adminNode(t *testing.T, change func(*millrace.Config)) *adminRig {
@@ -42,7 +42,8 @@ func adminNode(t *testing.T, change func(*millrace.Config)) *adminRig {
 	return &adminRig{t, "http://" + node.AdminAddr().String(), cfg.Admin.Token, node.Addr("tcp").String()}
 }
 
-// do gives the status and the answer of a request. A body that is no string is sent as JSON.
+// do sends a request and returns the status and the decoded response. A body that is not a string
+// is encoded as JSON.
 func (r *adminRig) do(method, path string, body any, change ...func(*http.Request)) (int, map[string]any) {
 	r.t.Helper()
 	var in []byte
@@ -84,8 +85,8 @@ func (r *adminRig) do(method, path string, body any, change ...func(*http.Reques
 	return a.StatusCode, out
 }
 
-// want does a request and checks its status. want is "key=value" pairs of the answer, as fmt prints
-// the values.
+// want sends a request and checks its status. Each element of want is a "key=value" pair that the
+// response must contain, with the value formatted by fmt.
 func (r *adminRig) want(status int, method, path string, body any, want ...string) map[string]any {
 	r.t.Helper()
 	got, out := r.do(method, path, body)
@@ -107,7 +108,7 @@ func TestQueuesOverTheAdminAPI(t *testing.T) {
 	r.want(200, "GET", q, nil, "items=[]")
 	r.want(201, "POST", q, `{"name":"orders","settings":{"partitions":3,"max_depth":9,"lease":"45s","capture":["a/#"]}}`, "name=orders", "partitions=3")
 	r.want(409, "POST", q, `{"name":"orders"}`, "code=exists")
-	// What a request does not name keeps its value.
+	// Settings that the request omits keep their values.
 	out := r.want(200, "PATCH", q+"/orders", `{"max_deliveries":7}`)
 	s := out["settings"].(map[string]any)
 	if s["max_deliveries"] != 7.0 || s["lease"] != "45s" || s["max_depth"] != 9.0 || fmt.Sprint(s["capture"]) != "[a/#]" {
@@ -136,8 +137,8 @@ func TestQueuesOverTheAdminAPI(t *testing.T) {
 	r.want(404, "DELETE", q+"/orders", nil, "code=not_found")
 }
 
-// Lists come in pages that hold together, whatever their size.
-func TestPagesOfTheAdminAPI(t *testing.T) {
+// The pages of a list have no gaps or duplicates, for any page size.
+func TestAdminAPIPagination(t *testing.T) {
 	r := adminNode(t, nil)
 	const q = "/api/v1/queues"
 	for i := range 5 {
@@ -189,9 +190,8 @@ func TestPagesOfTheAdminAPI(t *testing.T) {
 	}
 }
 
-// What is malformed, out of bounds or in the wrong place is refused with the reason, and changes
-// nothing.
-func TestRefusalsOfTheAdminAPI(t *testing.T) {
+// Malformed, out-of-range and misdirected requests are rejected with a reason and change nothing.
+func TestAdminAPIRejectsInvalidRequests(t *testing.T) {
 	r := adminNode(t, nil)
 	const q = "/api/v1/queues"
 	r.want(201, "POST", q, `{"name":"orders","settings":{"max_message_size":1000,"max_depth":2}}`)
@@ -202,10 +202,10 @@ func TestRefusalsOfTheAdminAPI(t *testing.T) {
 		text               string
 	}{
 		{"POST", q, `{"name":"a","setings":{}}`, 400, `unknown field "setings"`},
-		{"POST", q, `{"name":"a","settings":{"partition":1}}`, 400, "partition: no such setting; nearest: partitions"},
-		{"POST", q, `{"name":"a","settings":{"partitions":"1"}}`, 400, "partitions: \"1\" does not fit"},
-		{"POST", q, `{"name":"a","settings":{"partitions":99999999999999999999}}`, 400, "partitions: 99999999999999999999 does not fit"},
-		{"POST", q, `{"name":"a","settings":{"partitions":10001}}`, 400, "partitions: 10001 is out of range: accepted is 1 to 10000"},
+		{"POST", q, `{"name":"a","settings":{"partition":1}}`, 400, "partition: unknown setting; closest match: partitions"},
+		{"POST", q, `{"name":"a","settings":{"partitions":"1"}}`, 400, "partitions: invalid value \"1\""},
+		{"POST", q, `{"name":"a","settings":{"partitions":99999999999999999999}}`, 400, "partitions: invalid value 99999999999999999999"},
+		{"POST", q, `{"name":"a","settings":{"partitions":10001}}`, 400, "partitions: 10001 is out of range (accepted: 1 to 10000)"},
 		{"POST", q, `{"name":"a","settings":{"lease":"soon"}}`, 400, "duration"},
 		{"POST", q, `{"name":"a","settings":{"lease":"-1s"}}`, 400, "lease"},
 		{"POST", q, `{"name":"a","settings":{"max_bytes":-1}}`, 400, "max_bytes"},
@@ -227,7 +227,7 @@ func TestRefusalsOfTheAdminAPI(t *testing.T) {
 		{"GET", q + "/orders/partitions?after=18446744073709551615", ``, 400, "after"},
 		{"GET", q + "/orders/messages?offset=9223372036854775808", ``, 400, "offset"},
 		{"GET", q + "/orders/messages?partition=1", ``, 400, "partition"},
-		{"POST", q + "/orders/messages", `{"payload":"x","payload_base64":"eA=="}`, 400, "one of them"},
+		{"POST", q + "/orders/messages", `{"payload":"x","payload_base64":"eA=="}`, 400, "only one of payload and payload_base64"},
 		{"POST", q + "/orders/messages", `{"payload":"` + long + `"}`, 413, "max_message_size"},
 		{"POST", q + "/orders/messages", `{"levels":"a/#"}`, 400, "levels"},
 		{"POST", q + "/orders/messages", `{"delay":"x"}`, 400, "delay"},
@@ -258,8 +258,9 @@ func TestRefusalsOfTheAdminAPI(t *testing.T) {
 	r.want(409, "POST", q+"/orders/messages", `{}`, "code=full")
 }
 
-// Replicas that nobody would keep are refused, whoever asks for them.
-func TestTooFewReplicasOverTheAdminAPI(t *testing.T) {
+// A replication factor above the number of nodes is rejected, both by the API and in the
+// configuration.
+func TestAdminAPIRejectsMoreReplicasThanNodes(t *testing.T) {
 	r := adminNode(t, nil)
 	r.want(400, "POST", "/api/v1/queues", `{"name":"orders","settings":{"replication_factor":3}}`, "code=invalid")
 	r.want(400, "POST", "/api/v1/queues", `{"name":"orders","settings":{"min_isr":2}}`, "code=invalid")
@@ -273,7 +274,7 @@ func TestTooFewReplicasOverTheAdminAPI(t *testing.T) {
 	}
 }
 
-// A large message goes in and comes out, in base64.
+// A large message can be published and read back in base64.
 func TestLargeMessagesOverTheAdminAPI(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long under the race detector")
@@ -290,9 +291,9 @@ func TestLargeMessagesOverTheAdminAPI(t *testing.T) {
 	r.want(413, "POST", q+"/big/messages", map[string]any{"payload_base64": bytes.Repeat([]byte{0xff}, 17<<20)}, "code=too_large")
 }
 
-// Nothing of the API is there for strangers: without the token; and without one to give, from a
-// page in a browser, or by a name that was pointed at this address.
-func TestStrangersToTheAdminAPI(t *testing.T) {
+// The API rejects requests without the token. If no token is configured, it rejects cross-origin
+// browser requests and foreign host names (DNS rebinding).
+func TestAdminAPIRejectsUnauthenticatedRequests(t *testing.T) {
 	r := adminNode(t, func(c *millrace.Config) { c.Admin.Token = "t0ken" })
 	r.want(200, "GET", "/api/v1/queues", nil)
 	r.token = "t0ke"
@@ -316,7 +317,7 @@ func TestStrangersToTheAdminAPI(t *testing.T) {
 	open.want(201, "POST", "/api/v1/queues", `{"name":"a"}`)
 }
 
-// Groups are made, moved and forgotten; dead letters go back.
+// Consumer groups can be created, moved and deleted, and dead letters can be redriven.
 func TestGroupsAndRedriveOverTheAdminAPI(t *testing.T) {
 	cfg := config(t)
 	node, err := millrace.Start(t.Context(), cfg, discard(), millrace.InMemory())
@@ -371,7 +372,7 @@ func TestGroupsAndRedriveOverTheAdminAPI(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// A log can be read again.
+	// A queue with log retention can be replayed.
 	r.want(201, "POST", q, `{"name":"audit","settings":{"retention":"log"}}`)
 	r.want(201, "POST", q+"/audit/messages", `{"payload":"first"}`)
 	r.want(201, "POST", q+"/audit/messages", `{"payload":"second"}`)
@@ -404,7 +405,7 @@ func TestGroupsAndRedriveOverTheAdminAPI(t *testing.T) {
 	r.want(404, "DELETE", q+"/audit/groups/g", nil, "code=not_found")
 }
 
-// consumer subscribes as a client that acknowledges what it is told to.
+// consumer connects and subscribes a client that acknowledges messages manually.
 func consumer(t *testing.T, addr, filter string) *client.Client {
 	t.Helper()
 	c, err := client.Dial(t.Context(), client.Options{URL: "mqtt://" + addr, Version: mqtt.V5, CleanStart: true, ManualAck: true, Session: client.NewSession()})
@@ -419,7 +420,7 @@ func consumer(t *testing.T, addr, filter string) *client.Client {
 	return c
 }
 
-// Each queue and each group has metrics of its own.
+// Each queue and each consumer group has its own metrics.
 func TestMetricsOfQueues(t *testing.T) {
 	r := adminNode(t, nil)
 	const q = "/api/v1/queues"

@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// quotaRig is a node whose clients have users, all with the same password, and come from addresses
-// of their choice.
+// quotaRig is a test node whose users all have the same password, and whose clients can choose
+// their source address.
 type quotaRig struct {
 	t    *testing.T
 	cfg  *millrace.Config
@@ -44,7 +44,7 @@ func quotaNode(t *testing.T, quotas map[string]millrace.Quota) *quotaRig {
 	return r
 }
 
-// connect sends the CONNECT of a user, "" for none.
+// connect sends a CONNECT for the given user, or an anonymous one if user is empty.
 func (r *quotaRig) connect(user, id string) *wire.Conn {
 	r.t.Helper()
 	c := dialFrom(r.t, r.node.Addr("tcp").String(), "192.0.2.1", wire.V5)
@@ -65,15 +65,15 @@ func (r *quotaRig) join(user, id string) *wire.Conn {
 	return c
 }
 
-// subscribed gives the answer to a subscription.
+// subscribed subscribes to filter and returns the SUBACK reason code.
 func subscribed(c *wire.Conn, filter string) byte {
 	c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: filter, Options: 1}}))
 	return c.Expect(wire.SUBACK).Codes[0]
 }
 
-// A user has so many connections. Others have theirs, a client that takes its own over needs no
-// second one, and one that ends makes room.
-func TestConnectionsOfAUser(t *testing.T) {
+// A quota limits the connections of each user separately. A session takeover does not count as a
+// second connection, and a disconnect frees a slot.
+func TestQuotaLimitsConnectionsPerUser(t *testing.T) {
 	r := quotaNode(t, map[string]millrace.Quota{"all": {User: millrace.UserQuota{MaxConnections: 2}}, "bert": {Users: []string{"bert"}}})
 	one := r.join("anna", "one")
 	r.join("anna", "two")
@@ -92,18 +92,19 @@ func TestConnectionsOfAUser(t *testing.T) {
 	if err := r.node.Reload(r.cfg); err != nil {
 		t.Fatal(err)
 	}
-	r.join("anna", "four") // those that were there count
+	r.join("anna", "four") // existing connections count toward the quota
 	r.connect("anna", "five").Rejected(byte(mqtt.QuotaExceeded))
 }
 
-// Who publishes too fast is read more slowly, and loses nothing. Others are served meanwhile.
+// A client that publishes too fast is throttled without losing messages. Other clients are not
+// affected.
 func TestPublishersAreSlowedDown(t *testing.T) {
 	const rate, messages = 500, 900
 	r := quotaNode(t, map[string]millrace.Quota{"fast": {Clients: []string{"fast*"}, User: millrace.UserQuota{MessageRate: rate}}})
 	reader := r.join("bert", "reader")
 	reader.Subscribe("t", 0)
 	begun := time.Now()
-	for i := range 2 { // of one user, so they share
+	for i := range 2 { // both clients share the rate limit of their user
 		c := r.join("anna", fmt.Sprint("fast-", i))
 		c.Write([]byte(strings.Repeat(string(wire.Publish{Topic: "t"}.Bytes(wire.V5)), messages/2)))
 		defer c.Ping()
@@ -111,15 +112,15 @@ func TestPublishersAreSlowedDown(t *testing.T) {
 	for range messages {
 		reader.Expect(wire.PUBLISH)
 	}
-	// loops know the time to milliseconds
+	// Allow some slack, because the clock of an event loop has millisecond resolution.
 	if least := time.Second*(messages-rate)/rate - 10*time.Millisecond; time.Since(begun) < least {
 		t.Errorf("%d messages in %v, where %d may come at once and as many each second", messages, time.Since(begun), rate)
 	}
 }
 
-// Connects wait for their turn. Where that is far away the client is to come again, and is told
-// nothing that would keep it from that.
-func TestConnectsWaitForTheirTurn(t *testing.T) {
+// Connects above the rate limit are delayed. If the delay would be long, the client is refused in a
+// way that lets it retry.
+func TestConnectRateLimitDelaysConnects(t *testing.T) {
 	r := quotaNode(t, map[string]millrace.Quota{"all": {Together: millrace.SharedQuota{ConnectRate: 2}}})
 	begun := time.Now()
 	var waiting []*wire.Conn
@@ -137,7 +138,7 @@ func TestConnectsWaitForTheirTurn(t *testing.T) {
 	}
 }
 
-// The limits of a session are those of its quota, also when it is away.
+// A session has the limits of its quota, even while its client is offline.
 func TestSessionsHaveTheLimitsOfTheirQuota(t *testing.T) {
 	r := quotaNode(t, map[string]millrace.Quota{"small": {Users: []string{"anna"}, Client: millrace.ClientQuota{MaxSubscriptions: 1}}})
 	anna, bert := r.join("anna", "a"), r.join("bert", "b")
@@ -151,9 +152,9 @@ func TestSessionsHaveTheLimitsOfTheirQuota(t *testing.T) {
 	}
 }
 
-// Using a queue makes it: for users, as many as their quota has, and for nobody else from another
-// machine.
-func TestWhoMakesQueues(t *testing.T) {
+// Using a queue creates it automatically, up to the user's quota. Anonymous remote clients cannot
+// create queues.
+func TestQueueAutoCreationRespectsQuota(t *testing.T) {
 	r := quotaNode(t, map[string]millrace.Quota{"all": {User: millrace.UserQuota{MaxQueues: 2, MaxQueueBytes: 1 << 20}}})
 	publish := func(c *wire.Conn, queue string) byte {
 		c.Write(wire.Publish{Topic: "$queue/" + queue, QoS: 1, ID: c.ID()}.Bytes(wire.V5))

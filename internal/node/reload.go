@@ -8,20 +8,21 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/accessfiles"
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/connect"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/membership"
 )
 
-// ReloadFiles reads again what the node reads from files: certificates, users, and the settings if
-// WithSettings says where they come from. What is wrong with the one does not keep the others from
-// being used; the error joins all that is, and the log has it too. No connection is touched but
-// those of users that are gone.
+// ReloadFiles reloads certificates, users and ACL rules, and also the settings if WithSettings was
+// used. Certificates and settings are reloaded independently, so a failure in one does not block
+// the other. All errors are logged and returned joined. Existing connections stay open, except
+// those of removed users.
 func (n *Node) ReloadFiles() error {
 	names, err := n.ReloadCertificates()
-	for _, err := range each(err) {
-		n.log.Error("certificate not reloaded, the old one stays", "error", err)
+	for _, err := range splitErrors(err) {
+		n.log.Error("failed to reload certificate, keeping the previous one", "error", err)
 	}
 	if len(names) > 0 {
 		n.log.Info("certificates reloaded", "listeners", names)
@@ -36,14 +37,14 @@ func (n *Node) ReloadFiles() error {
 	if wrong == nil {
 		wrong = n.Reload(next)
 	}
-	for _, err := range each(wrong) {
-		n.log.Error("settings not reloaded, the old ones stay", "error", err)
+	for _, err := range splitErrors(wrong) {
+		n.log.Error("failed to reload settings, keeping the previous ones", "error", err)
 	}
 	return errors.Join(err, wrong)
 }
 
-// each takes joined errors apart, for a record of each.
-func each(err error) []error {
+// splitErrors splits a joined error into its parts, so that each can be logged separately.
+func splitErrors(err error) []error {
 	if all, ok := err.(interface{ Unwrap() []error }); ok {
 		return all.Unwrap()
 	}
@@ -53,12 +54,14 @@ func each(err error) []error {
 	return nil
 }
 
-// Reload has the node take over what it can of cfg, which it does not change: access, the limits,
-// connectors and the log level. They hold from now on; what a client was told when it connected
-// holds for it until it connects again. What else has changed needs a restart, and is named in the
-// log. The files of section access are read again even if nothing has changed. An error says what
-// is wrong with cfg or these files, of which nothing is taken then; or that the queue of a
-// connector could not be made or changed, and all connectors stay as they were.
+// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors, the
+// replication factor and the log level. It does not modify cfg. Limits that a client received when
+// it connected apply until it reconnects. Other changed settings require a restart and are logged.
+// The files named in the access section are reread even if no setting has changed.
+//
+// If cfg or one of those files is invalid, Reload returns an error and applies nothing. If a
+// connector's queue cannot be created or updated, it returns an error and leaves all connectors
+// unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -66,7 +69,7 @@ func (n *Node) Reload(cfg *config.Config) error {
 	n.reload.Lock()
 	defer n.reload.Unlock()
 	now, taken, restart := n.config.Reloaded(cfg.Completed())
-	untold, err := n.readAccess(now)
+	untold, err := n.reloadAccess(now)
 	if err != nil {
 		return err
 	}
@@ -77,6 +80,9 @@ func (n *Node) Reload(cfg *config.Config) error {
 		}
 	}
 	n.config = now
+	if slices.Contains(taken, "cluster.replication_factor") {
+		n.store.Replicas.Configure(membership.PlacementSettings(now))
+	}
 	if slices.Contains(taken, "log.level") {
 		if err := n.logs.SetLevel(now.Log.Level); err != nil {
 			return err
@@ -86,71 +92,70 @@ func (n *Node) Reload(cfg *config.Config) error {
 		limits := brokerLimits(now)
 		n.broker.SetLimits(&limits)
 		n.listeners.SetLimits(listenerLimits(now))
-		if slices.Contains(taken, "quotas") && n.shared == nil {
+		if slices.Contains(taken, "quotas") && n.accessSync == nil {
 			n.broker.SetQuotas(quotas(now))
 		}
 		n.log.Info("settings reloaded", "changed", taken)
 	}
 	for _, key := range restart {
-		n.log.Warn("a setting has changed, which needs a restart", "setting", key)
+		n.log.Warn("changed setting requires a restart", "setting", key)
 	}
 	if len(taken)+len(restart) == 0 {
-		n.log.Info("no setting has changed")
+		n.log.Info("no settings changed")
 	}
 	return untold
 }
 
-// declareTime is how long a reload waits for the queues of connectors.
-const declareTime = 20 * time.Second
+// declareTimeout is how long a reload waits for connector queues to be created or updated.
+const declareTimeout = 20 * time.Second
 
-// setConnectors has the connectors of cfg run. The caller holds n.reload.
+// setConnectors declares the queues of new and changed connectors, and then runs the connectors of
+// cfg. The caller must hold n.reload.
 func (n *Node) setConnectors(cfg *config.Config) error {
-	ctx, cancel := context.WithTimeout(context.Background(), declareTime)
+	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
 	defer cancel()
 	for name, k := range cfg.Connectors {
 		if reflect.DeepEqual(k, n.config.Connectors[name]) {
-			continue // it may have been paused since
+			continue // unchanged; declaring its queue again would resume the queue if it is paused
 		}
-		s := catalog.QueueSettings{Queue: connect.Queue(&k, cfg.Queues.Defaults)}
-		if err := n.store.Queues.Declare(ctx, connect.QueueOf(name), s); err != nil {
-			return fmt.Errorf("connectors.%s: queue %s: %w", name, connect.QueueOf(name), err)
+		s := catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
+		if err := n.store.Queues.Declare(ctx, connector.QueueOf(name), s); err != nil {
+			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}
 	}
 	for name := range n.config.Connectors {
 		if _, stays := cfg.Connectors[name]; !stays {
-			n.log.Warn("a connector is gone, and its queue goes on taking messages: delete it unless the connector comes back", "queue", connect.QueueOf(name))
+			n.log.Warn("connector removed, but its queue still collects messages; delete the queue unless you plan to restore the connector", "queue", connector.QueueOf(name))
 		}
 	}
 	n.connectors.Set(cfg.Connectors)
 	return nil
 }
 
-// readAccess reads users and rules again, tells the other nodes of a cluster what has changed in
-// them, and has everybody feel it. After an error all is as it was; untold says what does not count
-// because the others do not know it. The caller holds n.reload.
-func (n *Node) readAccess(cfg *config.Config) (untold, err error) {
-	if n.access.Authenticator == nil {
-		return nil, nil
-	}
-	if n.shared != nil {
-		if err = n.shared.Check(cfg); err != nil {
+// reloadAccess rereads the users and ACL rules, replicates local changes to the cluster, and
+// rechecks the rights of existing clients. The first result describes changes that did not take
+// effect because they could not be replicated. If err is not nil, the whole previous configuration
+// stays in effect. The caller must hold n.reload.
+func (n *Node) reloadAccess(cfg *config.Config) (untold, err error) {
+	if n.accessSync != nil {
+		if err = n.accessSync.Check(cfg); err != nil {
 			return nil, err
 		}
-		untold = n.shared.Agree(context.Background(), cfg, true)
-		n.shareQuotas()
+		untold = n.accessSync.PushChanges(context.Background(), cfg, true)
+		n.applyClusterQuotas()
 	}
-	if err = n.access.reload(cfg, n.keeps, n.shared); err != nil {
+	if err = n.access.reload(cfg, n.hasDataDir, n.accessSync); err != nil {
 		return nil, err
 	}
-	n.broker.Review()
-	n.log.Info("users and rules read again", "clients", n.Admits())
-	n.access.warn(n.log)
+	n.broker.RecheckRights()
+	n.log.Info("users and ACL rules reloaded", "clients", n.Admits())
+	n.access.warnIfNoUsers(n.log)
 	return untold, nil
 }
 
-// ReloadCertificates reads certificates and keys again, and gives the names of the listeners that
-// use them from now on. Those that cannot be used stay as they were, and the error says which;
-// connections that exist keep theirs.
+// ReloadCertificates reloads TLS certificates and keys, and returns the names of the listeners that
+// were updated. A listener whose new certificate is unusable keeps the previous one and is named in
+// the error. Existing connections are not affected.
 func (n *Node) ReloadCertificates() (listeners []string, err error) {
 	listeners, err = n.listeners.Reload()
 	if n.admin != nil {
@@ -162,9 +167,10 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 	return listeners, err
 }
 
-// joinAccess has a node of a cluster that starts go by what the others have.
-func (n *Node) joinAccess(ctx context.Context, cfg *config.Config) (err error) {
-	if n.store.Member.Mesh() == nil || n.access.Authenticator == nil || !n.keeps {
+// startAccessSync synchronizes the users, ACL rules and quotas of a starting node with the cluster.
+// It does nothing on a standalone node or without a data directory.
+func (n *Node) startAccessSync(ctx context.Context, cfg *config.Config) (err error) {
+	if n.store.Member.Mesh() == nil || !n.hasDataDir {
 		return nil
 	}
 	c, err := accessfiles.Open(n.store.Replicas, n.store.Dir, cfg.Node.DataDir, n.log)
@@ -176,45 +182,47 @@ func (n *Node) joinAccess(ctx context.Context, cfg *config.Config) (err error) {
 	if err = c.Check(cfg); err != nil {
 		return err
 	}
-	for _, err := range each(c.Agree(ctx, cfg, false)) {
-		n.log.Warn("users, rules and quotas are not all as this node has them", "detail", err)
+	for _, err := range splitErrors(c.PushChanges(ctx, cfg, false)) {
+		n.log.Warn("local users, ACL rules or quotas differ from those of the cluster", "detail", err)
 	}
-	n.shared = c
-	n.shareQuotas()
-	return n.access.reload(cfg, n.keeps, c)
+	n.accessSync = c
+	n.applyClusterQuotas()
+	return n.access.reload(cfg, n.hasDataDir, c)
 }
 
-// shareQuotas has the quotas of the cluster count if they have changed. The caller holds n.reload.
-func (n *Node) shareQuotas() {
-	if cfg := n.shared.NewQuotas(n.config); cfg != nil {
+// applyClusterQuotas applies the cluster's quotas if they have changed. The caller must hold
+// n.reload.
+func (n *Node) applyClusterQuotas() {
+	if cfg := n.accessSync.NewQuotas(n.config); cfg != nil {
 		n.broker.SetQuotas(quotas(cfg))
 	}
 }
 
-// followAccess has the node go by what others change, until it stops.
-func (n *Node) followAccess() {
+// watchAccessChanges applies changes that other nodes make to users, ACL rules and quotas. It
+// returns when the node stops.
+func (n *Node) watchAccessChanges() {
 	for {
 		select {
-		case <-n.watching.Done():
+		case <-n.watchCtx.Done():
 			return
 		case <-n.store.Replicas.DocumentsChanged():
-			n.followDocuments()
+			n.applyAccessChanges()
 		}
 	}
 }
 
-func (n *Node) followDocuments() {
+func (n *Node) applyAccessChanges() {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	c := n.shared
-	if !c.Hear() {
+	c := n.accessSync
+	if !c.PullChanges() {
 		return
 	}
-	err := errors.Join(c.Show(n.config), n.access.reload(n.config, n.keeps, c))
+	err := errors.Join(c.UpdateFiles(n.config), n.access.reload(n.config, n.hasDataDir, c))
 	if err != nil {
-		n.log.Error("what another node has changed about users and rules does not count here", "error", err)
+		n.log.Error("failed to apply users and ACL rules changed on another node", "error", err)
 	}
-	n.broker.Review()
-	n.shareQuotas()
-	n.log.Info("another node has changed users, rules or quotas", "clients", n.Admits())
+	n.broker.RecheckRights()
+	n.applyClusterQuotas()
+	n.log.Info("users, ACL rules or quotas changed on another node", "clients", n.Admits())
 }

@@ -13,14 +13,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// otherwise gives a setting another value that is accepted.
-func otherwise(v reflect.Value, tag reflect.StructTag) {
+// changeSetting sets a setting to a different valid value.
+func changeSetting(v reflect.Value, tag reflect.StructTag) {
 	switch x := v.Interface().(type) {
 	case bool:
 		v.SetBool(!x)
@@ -43,8 +43,7 @@ func otherwise(v reflect.Value, tag reflect.StructTag) {
 	}
 }
 
-// The tag reload of a setting says what is so: the node is told these settings again, and no
-// others.
+// Exactly the settings with the reload tag are applied to a running node.
 func TestReloadedSettingsReachTheNode(t *testing.T) {
 	old := config.Default().Completed()
 	seen := 0
@@ -52,7 +51,7 @@ func TestReloadedSettingsReachTheNode(t *testing.T) {
 		fields := reflect.TypeOf(*old).Field(fieldIndex(section)).Type
 		for i := range fields.NumField() {
 			next := config.Default().Completed()
-			otherwise(reflect.ValueOf(next).Elem().FieldByName(section).Field(i), fields.Field(i).Tag)
+			changeSetting(reflect.ValueOf(next).Elem().FieldByName(section).Field(i), fields.Field(i).Tag)
 			now, taken, restart := old.Reloaded(next)
 			told := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level
 			could := !reflect.DeepEqual(brokerLimits(old), brokerLimits(next)) || listenerLimits(old) != listenerLimits(next)
@@ -72,7 +71,7 @@ func fieldIndex(section string) int {
 	return f.Index[0]
 }
 
-// Limits change for whoever connects from then on. Who is connected keeps what it was told.
+// Reloaded limits apply to new connections. Connected clients keep the limits that they received.
 func TestReload(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	var log bytes.Buffer
@@ -122,7 +121,8 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// Connectors come and change with a reload, and lose nothing by it. What cannot be done is said.
+// A reload adds and changes connectors without losing messages, and reports changes that it cannot
+// apply.
 func TestConnectorsAreReloaded(t *testing.T) {
 	calls := make(chan string, 100)
 	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -11,13 +11,13 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// on runs a node on its folder, and has do ask it.
-func on(t *testing.T, cfg *millrace.Config, do func(r *adminRig, n *millrace.Node)) {
+// withRunningNode starts a node on the data directory of cfg and calls do while it runs.
+func withRunningNode(t *testing.T, cfg *millrace.Config, do func(r *adminRig, n *millrace.Node)) {
 	t.Helper()
 	n, err := millrace.Start(t.Context(), cfg, discard())
 	if err != nil {
@@ -30,8 +30,9 @@ func on(t *testing.T, cfg *millrace.Config, do func(r *adminRig, n *millrace.Nod
 	}
 }
 
-// enters says how a client fares that logs in and publishes to b, where rules allow a alone.
-func enters(r *adminRig, user, password string) string {
+// loginOutcome describes the result of logging in and publishing to topic b, when the ACL rules
+// allow only topic a.
+func loginOutcome(r *adminRig, user, password string) string {
 	r.t.Helper()
 	o := client.Options{URL: "mqtt://" + r.mqtt, Username: user}
 	if password != "" {
@@ -48,9 +49,9 @@ func enters(r *adminRig, user, password string) string {
 	return "may all"
 }
 
-// Whoever was refused by a node is refused by the one that is restored from its backup, with no
-// settings but the defaults: whatever the node's own said, and whatever was changed while it ran.
-func TestRestoredNodeRefusesTheSame(t *testing.T) {
+// A node restored from a backup with default settings refuses the same clients as the original,
+// regardless of the original's settings and of changes made while it ran.
+func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 	write := func(name, text string) string {
 		path := filepath.Join(t.TempDir(), name)
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -60,8 +61,9 @@ func TestRestoredNodeRefusesTheSame(t *testing.T) {
 	}
 	anna := "anna:" + string(access.HashSecret([]byte("sesame"))) + "\n"
 	for name, c := range map[string]struct {
-		set             func(*millrace.Config)
-		nobody, by, ben string // how clients without a name fare, anna, and ben, whom the API adds
+		set func(*millrace.Config)
+		// Expected results for an anonymous client, for anna, and for ben (added through the API).
+		nobody, by, ben string
 	}{
 		"users of the folder": {func(c *millrace.Config) {
 			if err := os.WriteFile(filepath.Join(c.Node.DataDir, "users"), []byte(anna), 0o600); err != nil {
@@ -83,7 +85,7 @@ func TestRestoredNodeRefusesTheSame(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cfg, saved := config(t), bytes.Buffer{}
 			c.set(cfg)
-			on(t, cfg, func(r *adminRig, n *millrace.Node) {
+			withRunningNode(t, cfg, func(r *adminRig, n *millrace.Node) {
 				if c.ben != "" {
 					r.want(204, "PUT", "/api/v1/users/ben", `{"password":"b"}`)
 				}
@@ -95,9 +97,9 @@ func TestRestoredNodeRefusesTheSame(t *testing.T) {
 			if _, err := millrace.Restore(&saved, restored.Node.DataDir, nil); err != nil {
 				t.Fatal(err)
 			}
-			on(t, restored, func(r *adminRig, _ *millrace.Node) {
+			withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
 				for _, who := range [][3]string{{"", "", c.nobody}, {"anna", "wrong", c.nobody}, {"anna", "sesame", c.by}, {"ben", "b", c.ben}} {
-					if got := enters(r, who[0], who[1]); got != who[2] && who[2] != "" {
+					if got := loginOutcome(r, who[0], who[1]); got != who[2] && who[2] != "" {
 						t.Errorf("%q with %q: %s, want %s", who[0], who[1], got, who[2])
 					}
 				}
@@ -106,7 +108,8 @@ func TestRestoredNodeRefusesTheSame(t *testing.T) {
 	}
 }
 
-// A backup of a program that did not save users lets nobody in until there are some.
+// After restoring a backup from a version that did not save users, the node refuses all clients
+// until users are added.
 func TestRestoreOfABackupWithoutUsers(t *testing.T) {
 	old, err := os.Open("testdata/9910736.backup")
 	if err != nil {
@@ -118,20 +121,20 @@ func TestRestoreOfABackupWithoutUsers(t *testing.T) {
 	if err != nil || info.Access {
 		t.Fatal(info, err)
 	}
-	on(t, cfg, func(r *adminRig, _ *millrace.Node) {
-		if got := enters(r, "", ""); got != "refused" {
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		if got := loginOutcome(r, "", ""); got != "refused" {
 			t.Errorf("a stranger: %s", got)
 		}
 		r.want(204, "PUT", "/api/v1/users/ben", `{"password":"b"}`)
-		if got := enters(r, "ben", "b"); got != "may all" {
+		if got := loginOutcome(r, "ben", "b"); got != "may all" {
 			t.Errorf("a user that was added: %s", got)
 		}
 	})
 }
 
-// What a node keeps is in the table of docs/operating.md, and what that says is saved is in a
-// backup.
-func TestContentsOfTheFolder(t *testing.T) {
+// Every entry of the data directory is listed in the table in docs/operating.md, and the entries
+// marked as saved are in a backup.
+func TestDataDirContentsAreDocumented(t *testing.T) {
 	cfg, saved, found := config(t), bytes.Buffer{}, map[string]bool{}
 	cfg.Cluster.Address = "127.0.0.1:0"
 	look := func(dir string, see func(name string)) {
@@ -154,7 +157,7 @@ func TestContentsOfTheFolder(t *testing.T) {
 	}
 	write("users", "")
 	write("rules", "topic #\n")
-	on(t, cfg, func(_ *adminRig, n *millrace.Node) {
+	withRunningNode(t, cfg, func(_ *adminRig, n *millrace.Node) {
 		if err := n.Backup(t.Context(), &saved, false); err != nil {
 			t.Fatal(err)
 		}

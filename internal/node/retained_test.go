@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// The tree of retained messages is opened level by level; messages are looked at and cleared by
-// filter.
+// The tree of retained messages can be browsed level by level, and messages can be listed and
+// cleared by filter.
 func TestRetainedOverTheAdminAPI(t *testing.T) {
 	r := adminNode(t, nil)
 	c := r.dial("c")

@@ -14,8 +14,8 @@ import (
 
 func remembering(c *config.Config) { c.History.Enabled, c.History.MaxRate = true, 0 }
 
-// rewinding connects a client that takes one message at a time.
-func rewinding(t *testing.T, n *Node, id string, kept bool) *wire.Conn {
+// connectWithWindowOfOne connects a client that accepts one unacknowledged message at a time.
+func connectWithWindowOfOne(t *testing.T, n *Node, id string, kept bool) *wire.Conn {
 	t.Helper()
 	c := wire.Dial(t, wire.TCP, n.Addr("mqtt").String(), wire.V5, id)
 	connect := wire.Connect{ClientID: id, Clean: !kept, Props: []wire.Prop{wire.Num(wire.ReceiveMaximum, 1)}}
@@ -26,8 +26,9 @@ func rewinding(t *testing.T, n *Node, id string, kept bool) *wire.Conn {
 	return c
 }
 
-// What was comes first, marked as old and with its time, under topics that the filter matches.
-func TestSubscribeFromThePast(t *testing.T) {
+// Replayed messages arrive first, marked as replayed and with their timestamp, on topics that match
+// the filter.
+func TestSubscribeReplaysHistory(t *testing.T) {
 	n := start(t, t.TempDir(), remembering)
 	sensor, before := join(t, n, "sensor", false), time.Now().Add(-time.Minute)
 	sensor.Publish(wire.Publish{Topic: "a/1", Payload: "kept", QoS: 1, Retain: true})
@@ -58,7 +59,7 @@ func TestSubscribeFromThePast(t *testing.T) {
 		}
 	}
 	c := subscribers["$history/1h/"]
-	c.Subscribe("a/4", 0) // the same message comes for each, under its topic
+	c.Subscribe("a/4", 0) // each subscription receives the message under its own topic
 	sensor.Publish(wire.Publish{Topic: "a/4", Payload: "four", QoS: 1})
 	if x, y := c.Message().Topic, c.Message().Topic; max(x, y) != "a/4" || min(x, y) != "$history/1h/a/4" {
 		t.Errorf("%s and %s", x, y)
@@ -82,34 +83,35 @@ func subackOf(c *wire.Conn, filter string) byte {
 	return c.Expect(wire.SUBACK).Codes[0]
 }
 
-// A subscriber that does not take what was while more comes than is held for it has all of it from
-// the log, and nothing twice.
-func TestSlowSubscriberStaysInThePast(t *testing.T) {
+// If more live QoS 0 messages arrive during a replay than can be held, the subscriber receives them
+// from the history, each once.
+func TestSlowSubscriberCatchesUpFromHistory(t *testing.T) {
 	n := start(t, t.TempDir(), remembering)
-	sensor, c := join(t, n, "sensor", false), rewinding(t, n, "slow", false)
+	sensor, c := join(t, n, "sensor", false), connectWithWindowOfOne(t, n, "slow", false)
 	payload := func(i int) string { return fmt.Sprint(i, strings.Repeat(" ", 60_000)) }
-	publish := func(from, to int) {
+	publish := func(from, to int, qos byte) {
 		for i := from; i < to; i++ {
-			sensor.Publish(wire.Publish{Topic: "a", Payload: payload(i), QoS: 1})
+			sensor.Publish(wire.Publish{Topic: "a", Payload: payload(i), QoS: qos})
 		}
+		sensor.Ping()
 	}
-	publish(0, 200) // more than its session takes
+	publish(0, 200, 1) // more than the session can queue
 	c.Subscribe("a", 1, wire.User(history.SinceProperty, "1h"))
 	first := c.Expect(wire.PUBLISH)
-	publish(200, 300)
+	publish(200, 300, 0)
 	c.Acknowledge(first)
 	for i := 1; i < 300; i++ {
 		if p := c.Deliver("a", payload(i)); !p.Retain() {
 			t.Fatalf("message %d was held", i)
 		}
 	}
-	publish(300, 301)
+	publish(300, 301, 1)
 	c.Deliver("a", payload(300))
 	c.Quiet()
 }
 
-// What is left out of the past is said, to those whom it concerns.
-func TestSubscriberIsToldOfGaps(t *testing.T) {
+// Subscribers receive a notice for each gap in the history that affects them.
+func TestSubscriberReceivesGapNotices(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) { c.History.Enabled, c.History.MaxRate = true, 1 })
 	flood := join(t, n, "flood", false)
 	join(t, n, "sensor", false).Publish(wire.Publish{Topic: "calm", Payload: "1", QoS: 1})
@@ -125,11 +127,11 @@ func TestSubscriberIsToldOfGaps(t *testing.T) {
 	}
 }
 
-// A durable session whose node is restarted on the way misses nothing, and keeps its topics.
-func TestRewindOutlivesItsNode(t *testing.T) {
+// A durable session misses no messages and keeps its topics if the node restarts during a replay.
+func TestReplaySurvivesRestart(t *testing.T) {
 	dir := t.TempDir()
 	n := start(t, dir, remembering)
-	sensor, c := join(t, n, "sensor", false), rewinding(t, n, "late", true)
+	sensor, c := join(t, n, "sensor", false), connectWithWindowOfOne(t, n, "late", true)
 	for i := range 20 {
 		sensor.Publish(wire.Publish{Topic: "a", Payload: fmt.Sprint(i), QoS: 1})
 	}
@@ -142,7 +144,7 @@ func TestRewindOutlivesItsNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		n = start(t, dir, remembering)
-		sensor, c = join(t, n, "sensor", false), rewinding(t, n, "late", true)
+		sensor, c = join(t, n, "sensor", false), connectWithWindowOfOne(t, n, "late", true)
 	}
 	takeUntil := func(last string) (seen map[string]bool) {
 		for seen = map[string]bool{}; !seen[last]; {
@@ -167,8 +169,8 @@ func TestRewindOutlivesItsNode(t *testing.T) {
 	}
 }
 
-// The past takes a rule of its own, and the right to what is live.
-func TestRightsToThePast(t *testing.T) {
+// A replay requires the history permission in addition to the permission to receive live messages.
+func TestReplayRequiresHistoryPermission(t *testing.T) {
 	n := ruled(t, `rules:
   - {clients: [owner], allow: all}
   - {deny: subscribe, topics: ["secret"]}
@@ -191,7 +193,7 @@ func TestRightsToThePast(t *testing.T) {
 		owner.Publish(wire.Publish{Topic: name, Payload: "new", QoS: 1})
 	}
 	reader.Deliver("$history/1h/private", "new")
-	n.rule(t, "rules:\n  - {allow: all}\n")
+	n.setRules(t, "rules:\n  - {allow: all}\n")
 	if code := subackOf(owner, "$history/1h/open"); code != 0x87 {
 		t.Errorf("who may do all is answered with %#02x", code)
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// BenchmarkPublishWithRules is the processor time of one message of 100 bytes at QoS 0, a thousand
-// at a time, without a file of rules and with 1, 10 and 1,000 rules that are about the client, of
-// which the last one allows it. to is the number of subscribers, each of which may have but a part
-// of what its filter matches.
+// BenchmarkPublishWithRules measures the CPU time of one 100-byte QoS 0 message, sent in batches of
+// 1,000. It runs without an ACL file, and with 1, 10 and 1,000 rules that apply to the client, of
+// which the last allows the publish. The parameter "to" is the number of subscribers, each allowed
+// to receive only part of what its filter matches.
 func BenchmarkPublishWithRules(b *testing.B) {
 	for _, to := range []int{0, 1, 10} {
 		for _, rules := range []int{0, 1, 10, 1000} {

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// rulebook is a node with a file of rules that changes.
+// rulebook is a test node whose ACL file can be replaced.
 type rulebook struct {
 	*Node
 	file string
@@ -37,25 +37,25 @@ func ruled(t *testing.T, rules string, change func(*config.Config)) *rulebook {
 	return b
 }
 
-func (b *rulebook) write(t *testing.T, rules string) {
+func (r *rulebook) write(t *testing.T, rules string) {
 	t.Helper()
-	if err := os.WriteFile(b.file, []byte(rules), 0o600); err != nil {
+	if err := os.WriteFile(r.file, []byte(rules), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// rule has the node go by other rules.
-func (b *rulebook) rule(t *testing.T, rules string) {
+// setRules replaces the ACL rules and reloads the node.
+func (r *rulebook) setRules(t *testing.T, rules string) {
 	t.Helper()
-	b.write(t, rules)
-	if err := b.ReloadFiles(); err != nil {
+	r.write(t, rules)
+	if err := r.ReloadFiles(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// A client that may not have all that its filter matches is given the rest: of what is published,
-// retained, and shared by a group.
-func TestOnlyWhatOneMayRead(t *testing.T) {
+// A client that may receive only part of what its filter matches gets that part, for live, retained
+// and shared subscription messages.
+func TestSubscriberReceivesOnlyAuthorizedTopics(t *testing.T) {
 	n := ruled(t, wideRules, nil)
 	owner := join(t, n.Node, "owner", false)
 	for _, topic := range []string{"secret/plan", "open/plan"} {
@@ -66,7 +66,7 @@ func TestOnlyWhatOneMayRead(t *testing.T) {
 		t.Fatalf("# is answered with %#02x", code)
 	}
 	reader.Deliver("open/plan", "kept")
-	reader.Subscribe("+/+", 0) // and by several subscriptions
+	reader.Subscribe("+/+", 0) // the same holds with several subscriptions
 	reader.Deliver("open/plan", "kept")
 	owner.Publish(wire.Publish{Topic: "secret/x", Payload: "1", QoS: 1})
 	owner.Publish(wire.Publish{Topic: "open/x", Payload: "2", QoS: 1})
@@ -84,9 +84,9 @@ func TestOnlyWhatOneMayRead(t *testing.T) {
 	member, boss := join(t, n.Node, "reader-2", false), owner
 	member.Subscribe("$share/g/#", 1)
 	boss.Subscribe("$share/g/#", 1)
-	writer := join(t, n.Node, "owner", false) // the same rights, which ends boss
+	writer := join(t, n.Node, "owner", false) // same client ID and rights; takes over boss
 	writer.Subscribe("$share/g/#", 1)
-	for range 4 { // the member that may have it gets each
+	for range 4 { // every message goes to the authorized member
 		writer.Write(wire.Publish{Topic: "secret/y", Payload: "s", QoS: 0}.Bytes(wire.V5))
 		writer.Deliver("secret/y", "s")
 	}
@@ -98,7 +98,8 @@ func mayPublish(c *wire.Conn, topic string) bool {
 	return c.Expect(wire.PUBACK).Code != 0x87
 }
 
-// What a reload takes away ends at once, also for who is connected, and comes back with the next.
+// A permission removed by a reload is revoked immediately, even for connected clients, and a later
+// reload restores it.
 func TestRevokedRights(t *testing.T) {
 	n := ruled(t, wideRules, nil)
 	owner := join(t, n.Node, "owner", false)
@@ -122,9 +123,9 @@ func TestRevokedRights(t *testing.T) {
 	say("news/a", "while away")
 	reader.Deliver("news/a", "while away")
 
-	n.rule(t, "rules:\n  - {clients: [owner], allow: all}\n")
-	settled(t, reader)
-	settled(t, worker)
+	n.setRules(t, "rules:\n  - {clients: [owner], allow: all}\n")
+	waitForRightsReview(t, reader)
+	waitForRightsReview(t, worker)
 	say("news/a", "2")
 	say("$queue/jobs", "second")
 	reader.Quiet()
@@ -133,28 +134,28 @@ func TestRevokedRights(t *testing.T) {
 	time.Sleep(20 * time.Millisecond)
 	away.Quiet()
 
-	n.rule(t, wideRules)
-	settled(t, reader)
-	settled(t, away)
+	n.setRules(t, wideRules)
+	waitForRightsReview(t, reader)
+	waitForRightsReview(t, away)
 	say("news/a", "3")
 	reader.Deliver("news/a", "3")
 	away.Deliver("news/a", "3")
 	worker.Deliver("$queue/jobs", "second")
 }
 
-// settled waits until a review has reached the loop of a client: it was posted before the answer to
-// this ping.
-func settled(t *testing.T, c *wire.Conn) {
+// waitForRightsReview waits until a rights review has run on the client's event loop. It sends a
+// ping, which the loop handles after the review that was already posted.
+func waitForRightsReview(t *testing.T, c *wire.Conn) {
 	t.Helper()
 	c.Ping()
 }
 
-// A file that cannot be read, or that has a mistake, changes nothing; the error says what is wrong.
-func TestBrokenRulesKeepTheOld(t *testing.T) {
+// An unreadable or invalid ACL file changes nothing, and the error describes the problem.
+func TestInvalidRulesKeepPreviousRules(t *testing.T) {
 	n := ruled(t, wideRules, nil)
 	reader := join(t, n.Node, "reader", false)
 	n.write(t, "rules:\n  - {allow: all}\n  - {alow: all}\n")
-	if err := n.ReloadFiles(); err == nil || !strings.Contains(err.Error(), `rules.yaml:3: "alow" is not known here`) {
+	if err := n.ReloadFiles(); err == nil || !strings.Contains(err.Error(), `rules.yaml:3: unknown key "alow"`) {
 		t.Errorf("a mistake: %v", err)
 	}
 	os.Remove(n.file)
@@ -164,14 +165,14 @@ func TestBrokenRulesKeepTheOld(t *testing.T) {
 	if mayPublish(reader, "a") {
 		t.Error("a file that nobody can read allows something")
 	}
-	n.rule(t, "rules: [{allow: all}]")
+	n.setRules(t, "rules: [{allow: all}]")
 	if !mayPublish(reader, "a") {
 		t.Error("a reader may still not publish")
 	}
 }
 
-// Rules for users where nobody can be one are hardly meant.
-func TestRulesForNobodyAreNamed(t *testing.T) {
+// ACL rules that name users cause a warning if no authentication method is configured.
+func TestWarnsAboutUserRulesWithoutUsers(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Access.Rules = filepath.Join(t.TempDir(), "rules.yaml")
 	for _, c := range []struct {
@@ -196,8 +197,8 @@ func TestRulesForNobodyAreNamed(t *testing.T) {
 	}
 }
 
-// A will is published by the rights of the client when it is due.
-func TestWillWithoutARight(t *testing.T) {
+// A will message is checked against the client's permissions at the time it is published.
+func TestWillIsAuthorizedWhenPublished(t *testing.T) {
 	n := ruled(t, "rules: [{allow: all}]", nil)
 	watcher := join(t, n.Node, "watcher", false)
 	watcher.Subscribe("#", 0)
@@ -209,7 +210,7 @@ func TestWillWithoutARight(t *testing.T) {
 	dying().Close()
 	watcher.Deliver("last", "words")
 	c := dying()
-	n.rule(t, "rules: [{allow: subscribe}]")
+	n.setRules(t, "rules: [{allow: subscribe}]")
 	c.Close()
 	time.Sleep(50 * time.Millisecond)
 	watcher.Quiet()

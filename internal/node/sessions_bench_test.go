@@ -11,26 +11,26 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/storage"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// The benchmarks of this file include everything below the broker that a durable message passes:
-// the shards, their replicated logs, the shared log with its fsync on the disk of the temporary
-// folder, and the tables. One operation is one message or session. Beside the time, which depends
-// on the disk, they give the processor time of all threads (cpu-ns/op).
+// These benchmarks cover everything below the broker that a durable message passes through: the
+// session shards, their replicated logs, the WAL with its fsync in the temporary directory, and the
+// tables. One operation is one message or session. Wall time depends on the disk, so they also
+// report the CPU time of all threads (cpu-ns/op).
 
-// benchTurn is how many commands are appended between two flushes, as in a turn of a busy loop;
-// benchFlight how many wait at most.
+// benchTurn is the number of commands appended between flushes, as in one turn of a busy event
+// loop. benchFlight is the maximum number of uncommitted commands.
 const (
 	benchTurn   = 64
 	benchFlight = 1024
 )
 
-// flight is a sessionstore.CommitWaiter that lets a bounded number wait.
+// flight is a sessionstore.CommitWaiter that limits the number of uncommitted commands.
 type flight struct {
 	b    *testing.B
 	room chan struct{}
@@ -42,7 +42,7 @@ func newFlight(b *testing.B) *flight { return &flight{b: b, room: make(chan stru
 // Expect implements sessionstore.CommitWaiter.
 func (f *flight) Expect() {}
 
-// single is one who waits.
+// single waits for the commit of one command.
 type single struct{ *flight }
 
 // Done implements sessionstore.CommitWaiter.
@@ -55,7 +55,8 @@ func (s *single) Done(_ uint64, err error) bool {
 	return false
 }
 
-// next waits for room, and gives a waiter. flush has what was appended proposed.
+// next blocks until another command may be appended, and returns a waiter for it. It flushes the
+// shards regularly so that appended commands are proposed.
 func (f *flight) next(n int, set *sessionstore.ShardSet) *single {
 	if n%benchTurn == 0 {
 		set.FlushDirty()
@@ -82,7 +83,7 @@ func benchStore(b *testing.B, dir string) *storage.Storage {
 	return s
 }
 
-// cpu is the processor time that the process has used, in nanoseconds.
+// cpu returns the CPU time that the process has used, in nanoseconds.
 func cpu(b *testing.B) int64 {
 	var u unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
@@ -91,7 +92,7 @@ func cpu(b *testing.B) int64 {
 	return u.Utime.Nano() + u.Stime.Nano()
 }
 
-// measured runs f as the measured part, the writing of tables included.
+// measured runs f under the benchmark timer, including the time to write the tables.
 func measured(b *testing.B, s *storage.Storage, f func(fl *flight)) {
 	b.Helper()
 	fl := newFlight(b)
@@ -114,7 +115,7 @@ func measured(b *testing.B, s *storage.Storage, f func(fl *flight)) {
 func BenchmarkKeptRetained(b *testing.B) {
 	for _, c := range []struct {
 		name   string
-		topics int // 0: each message has one of its own
+		topics int // 0 means a new topic for each message
 	}{{"new", 0}, {"again", 10_000}} {
 		b.Run(c.name, func(b *testing.B) {
 			s := benchStore(b, b.TempDir())
@@ -137,7 +138,8 @@ func BenchmarkKeptRetained(b *testing.B) {
 	}
 }
 
-// Messages of QoS 1 for sessions that are away: stored, and stored and taken again.
+// BenchmarkKeptOffline measures storing QoS 1 messages for offline sessions, with and without
+// removing them again.
 func BenchmarkKeptOffline(b *testing.B) {
 	const sessions = 100
 	for _, drained := range []bool{false, true} {
@@ -174,8 +176,8 @@ func BenchmarkKeptOffline(b *testing.B) {
 	}
 }
 
-// The time that a node needs for sessions with a subscription each when it starts, up to its
-// readiness. One operation is a session.
+// BenchmarkRestoreSessions measures the startup time until readiness, per stored session with one
+// subscription.
 func BenchmarkRestoreSessions(b *testing.B) {
 	cfg := testConfig(b.TempDir())
 	cfg = cfg.Completed()

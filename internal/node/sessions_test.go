@@ -9,17 +9,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/storage"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// lines collects a log.
+// lines collects log output.
 type lines struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -31,8 +31,8 @@ func (l *lines) Write(b []byte) (int, error) {
 	return l.text.Write(b)
 }
 
-// A node that starts finds every session and subscription again, and says so.
-func TestManySessionsComeBack(t *testing.T) {
+// A starting node restores every session and subscription, and logs the result.
+func TestManySessionsAreRestored(t *testing.T) {
 	many := 100_000
 	if testing.Short() {
 		many = 5_000
@@ -62,7 +62,7 @@ func TestManySessionsComeBack(t *testing.T) {
 	}
 }
 
-// fill writes sessions with a subscription each.
+// fill stores the given number of sessions, each with one subscription.
 func fill(t testing.TB, cfg *config.Config, many int) {
 	t.Helper()
 	withStore(t, cfg, func(s *storage.Storage) {
@@ -80,7 +80,7 @@ func fill(t testing.TB, cfg *config.Config, many int) {
 	})
 }
 
-// A node in memory serves as any other and leaves nothing.
+// An in-memory node serves clients normally and writes no files.
 func TestInMemory(t *testing.T) {
 	cfg := testConfig(t.TempDir() + "/never")
 	n, err := Start(t.Context(), cfg, slog.New(slog.DiscardHandler), InMemory())
@@ -92,9 +92,9 @@ func TestInMemory(t *testing.T) {
 	}
 }
 
-// An entry that this version cannot read keeps the node from starting, and says where it is.
-func TestUnknownEntryRefusesTheStart(t *testing.T) {
-	// the catalog of queues, a shard of sessions
+// A log entry that this version cannot read prevents startup, and the error gives its location.
+func TestUnknownLogEntryFailsStartup(t *testing.T) {
+	// Test the Raft groups of the queue catalog and of a session shard.
 	for _, group := range []uint64{0, catalog.FirstShard + 3} {
 		cfg := testConfig(t.TempDir())
 		cfg = cfg.Completed()
@@ -115,8 +115,8 @@ func TestUnknownEntryRefusesTheStart(t *testing.T) {
 	}
 }
 
-// Retained messages that an earlier version has left in other shards move to those of their topics,
-// where a newer one wins.
+// Retained messages that an earlier version stored in the wrong shard move to the shard of their
+// topic. If both shards have one, the newer message wins.
 func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Sys.Enabled = false
@@ -171,7 +171,7 @@ func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 	})
 }
 
-// visitor looks at retained messages alone.
+// visitor is a callback that receives only the retained messages of a store.
 type visitor func(m *message.Message)
 
 func (v visitor) Session(uint64, *session.Snapshot) error     { return nil }
@@ -180,8 +180,8 @@ func (v visitor) Posted(_ sessionstore.OutboxOrigin, _ uint64, _ uint16, m *mess
 	m.Release()
 }
 
-// withStore opens what a node keeps, without the node, and has everything on disk when it closes
-// it.
+// withStore opens a node's storage without starting the node, calls f, and closes the storage with
+// all data on disk.
 func withStore(t testing.TB, cfg *config.Config, f func(s *storage.Storage)) {
 	t.Helper()
 	s, err := openStore(t.Context(), cfg, idle{})

@@ -9,15 +9,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/listener"
-	"github.com/millrace-mq/millrace/internal/memory"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/retained"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/telemetry"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
+	"github.com/millrace-mq/millrace/internal/platform/telemetry"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/listener"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// brokerOptions says in the broker's words what the configuration says.
+// brokerOptions converts the configuration to broker.Options, and starts the tracer if one is
+// configured.
 func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Options, error) {
 	strategy, err := broker.ParseStrategy(string(cfg.MQTT.SharedStrategy))
 	if err != nil {
@@ -26,18 +27,20 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 	b := broker.Options{
 		Limits: brokerLimits(cfg),
 		Log:    log, Version: Version, Node: cfg.Node.Name,
-		SharedStrategy:  strategy,
-		MemoryLimit:     memory.Limit(int64(cfg.Node.MemoryLimit)),
-		MemoryInUse:     memory.InUse,
-		ResponseInfo:    cfg.MQTT.ResponseInformation,
-		ServerReference: cfg.MQTT.ServerReference,
-		RefusalDelay:    cfg.Limits.RefusalDelay,
-		Access:          o.access,
-		Mechanisms:      o.mechanisms,
-		Quotas:          access.NewQuotas(quotas(cfg)),
+		SharedStrategy:    strategy,
+		MemoryLimit:       memory.Limit(int64(cfg.Node.MemoryLimit)),
+		MemoryInUse:       memory.InUse,
+		ResponseInfo:      cfg.MQTT.ResponseInformation,
+		ServerReference:   cfg.MQTT.ServerReference,
+		RefusalDelay:      cfg.Limits.RefusalDelay,
+		Access:            o.access,
+		Mechanisms:        o.mechanisms,
+		OnConnectionEvent: o.onEvent, IsReservedClientID: isReservedClientID,
+		Quotas: access.NewQuotas(quotas(cfg)),
 	}
 	if o.network != nil {
-		// the collector is no part of another world, and tells only what lives in its own
+		// Disable the memory limit in simulations: the garbage collector reports the heap of the
+		// whole process, not of one simulated node.
 		b.MemoryLimit = 0
 	}
 	if cfg.Sys.Enabled {
@@ -49,8 +52,8 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 	return b, err
 }
 
-// brokerLimits is what the broker can be told again while it runs. In config/schema.go these
-// settings have the tag reload.
+// brokerLimits returns the broker limits that can change at run time. These settings have the
+// reload tag in config/schema*.go.
 func brokerLimits(cfg *config.Config) broker.Limits {
 	l := &cfg.Limits
 	return broker.Limits{
@@ -61,16 +64,17 @@ func brokerLimits(cfg *config.Config) broker.Limits {
 		MaxTopicLevels:    l.MaxTopicLevels,
 		MaxOutboundBuffer: int(l.MaxOutboundBuffer),
 		AckTimeout:        l.AckTimeout,
+		WillGrace:         cfg.MQTT.WillGracePeriod,
 	}
 }
 
-// listenerLimits is what the listeners can be told again, likewise.
+// listenerLimits returns the listener limits that can change at run time.
 func listenerLimits(cfg *config.Config) listener.Limits {
 	l := &cfg.Limits
 	return listener.Limits{MaxConnections: l.MaxConnections, AcceptRate: float64(l.AcceptRate), ConnectTimeout: l.ConnectTimeout}
 }
 
-// quotas says in the words of access what the section quotas says.
+// quotas converts the quotas section of the configuration to access.Quota values.
 func quotas(cfg *config.Config) []*access.Quota {
 	all := make([]*access.Quota, 0, len(cfg.Quotas))
 	for name, q := range cfg.Quotas {
@@ -80,9 +84,9 @@ func quotas(cfg *config.Config) []*access.Quota {
 				MaxSubscriptions: q.Client.MaxSubscriptions, MaxInflight: q.Client.MaxInflight,
 				MaxQueued: q.Client.MaxQueuedMessages, MaxQueuedBytes: int(q.Client.MaxQueuedBytes),
 			},
-			Client:    bounds(0, q.Client.ConnectRate, q.Client.MessageRate, q.Client.ByteRate),
-			User:      bounds(q.User.MaxConnections, q.User.ConnectRate, q.User.MessageRate, q.User.ByteRate),
-			Together:  bounds(q.Together.MaxConnections, q.Together.ConnectRate, q.Together.MessageRate, q.Together.ByteRate),
+			Client:    quotaLimits(0, q.Client.ConnectRate, q.Client.MessageRate, q.Client.ByteRate),
+			User:      quotaLimits(q.User.MaxConnections, q.User.ConnectRate, q.User.MessageRate, q.User.ByteRate),
+			Together:  quotaLimits(q.Together.MaxConnections, q.Together.ConnectRate, q.Together.MessageRate, q.Together.ByteRate),
 			MaxQueues: q.User.MaxQueues, MaxQueueBytes: int64(q.User.MaxQueueBytes),
 		}
 		if q.Anonymous {
@@ -93,7 +97,7 @@ func quotas(cfg *config.Config) []*access.Quota {
 	return all
 }
 
-func bounds(connections, connects, messages int, bytes config.Size) access.QuotaLimits {
+func quotaLimits(connections, connects, messages int, bytes config.Size) access.QuotaLimits {
 	return access.QuotaLimits{Connections: connections, Rates: [3]int64{access.Connects: int64(connects), access.Messages: int64(messages), access.Bytes: int64(bytes)}}
 }
 
@@ -104,7 +108,7 @@ func sessionLimits(cfg *config.Config) session.Limits {
 		TopicAliasMaximum: uint16(l.TopicAliasMaximum), TopicAliasMaximumOut: uint16(l.TopicAliasMaximum),
 		MaximumQoS: byte(m.MaxQoS), RetainAvailable: m.RetainAvailable, WildcardAvailable: m.WildcardSubscriptions,
 		SubscriptionIDAvailable: m.SubscriptionIdentifiers, SharedAvailable: m.SharedSubscriptions,
-		MaxInflight: uint16(l.MaxInflight), MaxQueued: l.MaxQueuedMessages, MaxQueuedBytes: int(l.MaxQueuedBytes),
+		MaxInflight: uint16(l.MaxInflight), MaxQueued: l.MaxQueuedMessages, MaxBurst: l.MaxBurstMessages, MaxQueuedBytes: int(l.MaxQueuedBytes),
 		MaxSessionExpiry: session.Never, KeepAliveMax: uint16(l.MaxKeepAlive / time.Second),
 		KeepAliveServer: uint16(l.ServerKeepAlive / time.Second), MaxSubscriptions: l.MaxSubscriptions,
 		MaxSubscriptionBytes: int(l.MaxSubscriptionBytes), MaxGroups: l.MaxGroupsPerFilter, MaxFilterForms: l.MaxFilterForms,
@@ -133,7 +137,7 @@ func listenerOptions(name string, l *config.Listener, n *config.Network) listene
 		Name: name, Type: listener.Type(l.Type), Address: l.Address, Path: l.Path, Origins: l.AllowedOrigins,
 		ProxyProtocol: l.ProxyProtocol, MaxConnections: l.MaxConnections, PingInterval: n.PingInterval,
 	}
-	o.Proxies, _ = config.Networks(l.ForwardedBy) // they were checked
+	o.Proxies, _ = config.ParseNetworks(l.ForwardedBy) // already validated
 	if !l.Type.Secure() {
 		return o
 	}

@@ -4,15 +4,15 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/millrace-mq/millrace/internal/clock"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/membership"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/storage"
 )
 
-// testConfig is that of a node of a test: the defaults, with data in dir, a free port of loopback
-// and no admin listener.
+// testConfig returns the default configuration with data in dir, a free loopback port and no admin
+// listener.
 func testConfig(dir string) *config.Config {
 	cfg := config.Default()
 	cfg.Node.DataDir, cfg.Admin.Address = dir, ""
@@ -22,7 +22,7 @@ func testConfig(dir string) *config.Config {
 	return cfg
 }
 
-// openStore opens what a node keeps, without the node.
+// openStore opens a node's storage without starting the node.
 func openStore(ctx context.Context, cfg *config.Config, runner queues.PumpScheduler) (*storage.Storage, error) {
 	return storage.Open(ctx, &storage.Options{
 		Options: membership.Options{Config: cfg, Log: slog.New(slog.DiscardHandler), Clock: clock.New(clock.System()), Step: func(string) {}},

@@ -9,18 +9,18 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// What is changed by hand on one node while another one changes the same is not lost: users go
-// together, and rules are for people to bring together.
+// Concurrent manual edits on two nodes are not lost. Users are merged automatically; conflicting
+// ACL rules are left for the operator to merge.
 func TestFilesChangedOnTwoNodes(t *testing.T) {
 	n := ruled(t, "rules: [{allow: all}]", func(c *config.Config) { c.Cluster.Address = "127.0.0.1:0" })
 	elsewhere := func(name string, change func(string) string) {
 		t.Helper()
-		_, err := n.store.Replicas.Rewrite(t.Context(), name, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
+		_, err := n.store.Replicas.UpdateDocument(t.Context(), name, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 			now.Text = change(now.Text)
 			return now, nil
 		})
@@ -34,7 +34,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	}
 	add := func(name string) {
 		t.Helper()
-		old, _ := os.ReadFile(users) // there may be none
+		old, _ := os.ReadFile(users) // the file may not exist yet
 		if err := os.WriteFile(users, []byte(string(old)+line(name)), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -67,13 +67,15 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 			t.Errorf("%s: %s, %v", file, text, err)
 		}
 	}
-	n.rule(t, "rules: [{allow: all}]") // whoever has seen the other's may change them
+	// Allowed now that this node has the other node's version.
+	n.setRules(t, "rules: [{allow: all}]")
 	if text := n.store.Replicas.Document(datadir.Rules).Text; !strings.Contains(text, "all") {
 		t.Errorf("the cluster has %s", text)
 	}
 
-	// A file of another form than the one that is named here stands in the data folder.
-	_, err = n.store.Replicas.Rewrite(t.Context(), datadir.Rules, func(catalog.ConfigDocument) (catalog.ConfigDocument, error) {
+	// If the cluster's rules have a different format than the configured file, the node stores them
+	// in the data directory.
+	_, err = n.store.Replicas.UpdateDocument(t.Context(), datadir.Rules, func(catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 		return catalog.ConfigDocument{Text: "topic read x\n"}, nil
 	})
 	if err != nil {
@@ -83,7 +85,7 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	asked := access.PermissionQuery{Client: rules.Client{Address: netip.MustParseAddr("127.0.0.1")}, Publish: "x"}
-	verdict, err := asked.Ask(n.accessFiles().Rules)
+	verdict, err := asked.Evaluate(n.accessFiles().Rules)
 	if file := n.accessFiles().Rules; err != nil || verdict.Allowed || file != filepath.Join(n.config.Node.DataDir, "rules") {
 		t.Errorf("%s: %+v, %v", file, verdict, err)
 	}

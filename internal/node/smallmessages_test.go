@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// More small messages than a batch may hold come with one read, and all of them are stored.
+// All messages are stored even if one read contains more small messages than fit in a batch.
 func TestManySmallMessagesAtOnce(t *testing.T) {
 	n, err := Start(t.Context(), testConfig(t.TempDir()), slog.New(slog.DiscardHandler), InMemory())
 	if err != nil {

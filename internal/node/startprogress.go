@@ -9,56 +9,58 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
-// startProgress tracks the start of a node. It is logged every sayEvery, shown by /readyz, and ends
-// the start when its context ends.
+// startProgress tracks the startup of a node. Progress is logged every progressLogInterval and
+// reported by /readyz. Canceling ctx aborts the startup.
 type startProgress struct {
 	ctx context.Context
 	log *slog.Logger
 	mu  struct {
 		sync.Mutex
-		step        string // "" once the node serves
-		done, total int64  // bytes of the log
-		halted      string // see halt
+		step        string // current step; "" once startup has finished
+		done, total int64  // bytes of the write-ahead log read so far, and in total
+		halted      string // the reason passed to halt
 	}
-	began time.Time
-	over  chan struct{} // closed by end
+	began    time.Time
+	finished chan struct{} // closed by end
 }
 
-// sayEvery is the time between two lines about a start.
-const sayEvery = 2 * time.Second
+// progressLogInterval is the time between two startup progress log lines.
+const progressLogInterval = 2 * time.Second
 
-func begin(ctx context.Context, log *slog.Logger) *startProgress {
-	s := &startProgress{ctx: ctx, log: log, began: time.Now(), over: make(chan struct{})}
-	s.step("opening the data folder") // from the first moment on that somebody may ask
+func newStartProgress(ctx context.Context, log *slog.Logger) *startProgress {
+	s := &startProgress{ctx: ctx, log: log, began: time.Now(), finished: make(chan struct{})}
+	// Set a step at once, because /readyz treats an empty step as a finished startup.
+	s.setStep("opening the data directory")
 	return s
 }
 
-// step says what the node is at now.
-func (s *startProgress) step(what string) {
+// setStep records the current startup step and resets its progress.
+func (s *startProgress) setStep(what string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.step, s.mu.done, s.mu.total = what, 0, 0
 }
 
-// halt says why the node will not get ready, or is not any more, unless somebody does something.
-// The log has it once.
+// halt records why the node cannot be ready until an operator intervenes, and logs the reason once.
 func (s *startProgress) halt(why string) {
 	s.mu.Lock()
 	s.mu.halted = why
 	s.mu.Unlock()
-	s.log.Error("the node is not ready, and waits", "reason", why)
+	s.log.Error("node is not ready and needs operator action", "reason", why)
 }
 
-// halted gives that, "" if there is nothing.
-func (s *startProgress) halted() string {
+// haltReason returns the reason passed to halt, or "" if halt was not called.
+func (s *startProgress) haltReason() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mu.halted
 }
 
-// progress is the wal.Options.Progress of a step.
+// progress records the progress of the current step. It is used as wal.Options.Progress, and
+// returns an error once the startup is canceled.
 func (s *startProgress) progress(done, total int64) error {
 	s.mu.Lock()
 	s.mu.done, s.mu.total = done, total
@@ -66,7 +68,7 @@ func (s *startProgress) progress(done, total int64) error {
 	return context.Cause(s.ctx)
 }
 
-// String says what the node is at, "" once it serves.
+// String describes the current step and its progress. It returns "" once startup has finished.
 func (s *startProgress) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,16 +78,16 @@ func (s *startProgress) String() string {
 	return fmt.Sprintf("%s: %d %% of %s", s.mu.step, 100*s.mu.done/s.mu.total, config.Size(s.mu.total>>20<<20))
 }
 
-// say tells the log, until end.
-func (s *startProgress) say() {
-	tick := time.NewTicker(sayEvery)
+// logProgress logs the startup progress periodically. It returns when end is called.
+func (s *startProgress) logProgress() {
+	tick := time.NewTicker(progressLogInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-s.over:
+		case <-s.finished:
 			return
 		case <-tick.C:
-			if s.halted() != "" {
+			if s.haltReason() != "" {
 				continue
 			}
 			s.log.Info("starting", "at", s.String(), "took", time.Since(s.began).Round(time.Millisecond).String())
@@ -93,37 +95,45 @@ func (s *startProgress) say() {
 	}
 }
 
-// end says that the node serves, or will not.
+// end marks the startup as finished, whether it succeeded or failed.
 func (s *startProgress) end() {
-	s.step("")
-	close(s.over)
+	s.setStep("")
+	close(s.finished)
 }
 
-// ready says why clients should go elsewhere.
-func (n *Node) ready() error {
-	if n.leaving.Load() {
+// CheckReady returns nil if the node is ready for clients, and otherwise the reason that /readyz
+// reports.
+func (n *Node) CheckReady() error {
+	if n.stopping.Load() {
 		return errors.New("the node is stopping")
 	}
-	if why := n.starting.halted(); why != "" {
+	if why := n.starting.haltReason(); why != "" {
 		return errors.New(why)
 	}
 	if at := n.starting.String(); at != "" {
 		return errors.New("the node is starting: " + at)
 	}
-	if why := n.unsettled.Load(); why != nil && *why != "" {
-		return errors.New("the node serves, and is not ready yet: " + *why)
+	if why := n.notReadyReason.Load(); why != nil && *why != "" {
+		return errors.New("the node is running but not ready yet: " + *why)
+	}
+	if errors.Is(n.Err(), feature.ErrUnsupported) {
+		return errors.New("this version is too old for the cluster")
 	}
 	if n.Err() != nil {
-		return errors.New("the disk failed") // what and where is for the log alone
+		return errors.New("the disk failed") // details appear only in the log
 	}
-	if n.store.Trouble() != nil {
-		return errors.New("the state of sessions cannot be written; it is tried again")
+	if n.store.Degraded() != nil {
+		return errors.New("failed to write session state to disk; retrying")
 	}
-	return nil
+	if n.shedsClients() {
+		return errors.New("the node is drained; run millrace cluster undrain to return it to service")
+	}
+	return n.store.Member.CheckLag()
 }
 
-// settle has a node of a cluster get ready once the others can rely on it.
-func (n *Node) settle() {
-	n.unsettled.Store(new("it has just started"))
-	n.watchers.Go(func() { n.store.Member.Settle(n.watching, func(why string) { n.unsettled.Store(&why) }) })
+// awaitClusterReadiness marks a cluster node as not ready, and starts a goroutine that marks it
+// ready once its peers can rely on it. The goroutine exits then, or when the node stops.
+func (n *Node) awaitClusterReadiness() {
+	n.notReadyReason.Store(new("it has just started"))
+	n.watchers.Go(func() { n.store.Member.AwaitReady(n.watchCtx, func(why string) { n.notReadyReason.Store(&why) }) })
 }

@@ -12,12 +12,12 @@ import (
 
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/millrace-mq/millrace/internal/storage"
-	"github.com/millrace-mq/millrace/internal/vfs"
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 )
 
-// slowFS stops at the first piece of the log that is read, until it may go on.
+// slowFS blocks the first read of the log until the test releases it.
 type slowFS struct {
 	vfs.FS
 	reading, goOn chan struct{}
@@ -44,8 +44,8 @@ func (f slowFile) ReadAt(b []byte, off int64) (int, error) {
 	return f.File.ReadAt(b, off)
 }
 
-// A start that takes long says how far it is, answers nothing else, and ends when it is told to.
-func TestStartSaysHowFarItIsAndEnds(t *testing.T) {
+// A slow start reports its progress, serves no API requests, and stops when it is canceled.
+func TestSlowStartReportsProgressAndCanBeCanceled(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -92,10 +92,10 @@ func TestStartSaysHowFarItIsAndEnds(t *testing.T) {
 	}
 }
 
-// Who asks before there is anything is told that the node is starting.
-func TestNotReadyFromTheFirstMomentOn(t *testing.T) {
-	n := &Node{starting: begin(t.Context(), slog.New(slog.DiscardHandler))}
-	if err := n.ready(); err == nil || !strings.Contains(err.Error(), "starting") {
+// A readiness check before the first startup step reports that the node is starting.
+func TestNotReadyBeforeFirstStartupStep(t *testing.T) {
+	n := &Node{starting: newStartProgress(t.Context(), slog.New(slog.DiscardHandler))}
+	if err := n.CheckReady(); err == nil || !strings.Contains(err.Error(), "starting") {
 		t.Errorf("ready: %v", err)
 	}
 }

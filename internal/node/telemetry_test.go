@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// A message that carries a trace context has a span here, as part of that trace, and one for each
-// client that gets it. Who gets it sees the context of the first; it goes through queues as well.
+// A message with a trace context gets one span in that trace, plus one per receiving client.
+// Receivers see the context of the first span. The context is also propagated through queues.
 func TestSpansOfAMessage(t *testing.T) {
 	type span struct{ trace, parent, id, name, client string }
 	spans := make(chan span, 100)
@@ -81,7 +81,7 @@ func TestSpansOfAMessage(t *testing.T) {
 	}
 }
 
-// A collector that never answers holds nobody up, neither publishers nor the end of the node.
+// An unresponsive collector blocks neither publishers nor shutdown.
 func TestSilentCollector(t *testing.T) {
 	asked, over := make(chan struct{}, 100), make(chan struct{})
 	s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
@@ -93,7 +93,7 @@ func TestSilentCollector(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint, c.Telemetry.OneIn = s.URL, 1 })
 	c := join(t, n, "c", false)
 	c.Subscribe("a", 0)
-	for i := range 5000 { // more than wait
+	for i := range 5000 { // more than the export queue holds
 		c.Publish(wire.Publish{Topic: "a", QoS: 1})
 		c.Expect(wire.PUBLISH)
 		if i == 2000 {

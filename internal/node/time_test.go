@@ -7,14 +7,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// board is a machine that has no battery for its date.
+// board simulates a machine without a battery-backed clock.
 type board struct {
 	t     *testing.T
-	ahead atomic.Int64 // of its date, a time.Duration
+	ahead atomic.Int64 // how far the wall clock is ahead, as a time.Duration
 	boot  string
 }
 
@@ -28,11 +28,11 @@ func (b *board) run(dir string) *Node {
 	})
 }
 
-// set changes the date, and waits until a node has noticed.
+// set shifts the wall clock and waits until the node has detected the change.
 func (b *board) set(n *Node, by time.Duration) {
 	b.t.Helper()
 	b.ahead.Add(int64(by))
-	for end := time.Now().Add(wire.Patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(wire.Timeout); ; time.Sleep(10 * time.Millisecond) {
 		c := n.poller.Clock()
 		if off := c.Date(c.Now()).Sub(b.date()); off.Abs() < time.Hour {
 			return
@@ -43,10 +43,9 @@ func (b *board) set(n *Node, by time.Duration) {
 	}
 }
 
-// A board gets its date from the network when its node has long begun to serve, and somebody sets
-// it back. Sessions, messages and leases go on as if nothing had happened, also in the next run,
-// and delays end.
-func TestDateSet(t *testing.T) {
+// The wall clock is set from the network long after the node has started, and is later set back.
+// Sessions, messages and leases are unaffected, also after a restart, and delays still end.
+func TestWallClockJumpsDoNotAffectTimers(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	for _, boot := range []string{"the same boot", "another boot"} {
 		t.Run(boot, func(t *testing.T) {
@@ -66,7 +65,7 @@ func TestDateSet(t *testing.T) {
 			job := worker.Expect(wire.PUBLISH)
 
 			b.set(n, 6*year)
-			worker.Quiet() // the lease goes on
+			worker.Quiet() // the lease has not expired
 			worker.Acknowledge(job)
 			worker.Subscribe("$queue/later", 1)
 			b.near(worker.Deliver("$queue/later", "early"))
@@ -95,7 +94,7 @@ func TestDateSet(t *testing.T) {
 	}
 }
 
-// near fails the test unless a message says that it was stored about now, by the date of the board.
+// near fails the test unless the message's stored timestamp is close to the board's current time.
 func (b *board) near(p wire.Packet) {
 	b.t.Helper()
 	for _, u := range p.Props {

@@ -8,14 +8,14 @@ import (
 	"sort"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Append stores payloads as messages, and gives the offset behind the last. They have
-// the places in a lane from first on: those that the partition has by now are not stored again. It
-// blocks; after an error nobody knows whether they are stored.
+// Append stores payloads as messages and returns the offset after the last one. The messages get
+// consecutive deduplication sequence numbers, starting at first; duplicates are not stored again.
+// Append blocks until the result is known. After an error, the messages may or may not be stored.
 func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, payloads [][]byte) (end uint64, err error) {
 	size := 0
 	for _, payload := range payloads {
@@ -23,7 +23,7 @@ func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, pay
 	}
 	var b partition.Batch
 	buf := appendBuffers.Get().(*[]byte)
-	defer appendBuffers.Put(buf) // the log has made its copy
+	defer appendBuffers.Put(buf) // safe to reuse: the log copies the command
 	*buf = slices.Grow((*buf)[:0], size)
 	p.Begin(&b, *buf, p.set.clock.Now())
 	for i, payload := range payloads {
@@ -54,8 +54,8 @@ func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, pay
 
 var appendBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// DropBefore drops the messages that stand before an index of the log, as this node has them, and
-// returns when that is committed. It goes on when the disk is full.
+// DropBefore drops the messages that are stored in log entries before index, according to the local
+// replica. It returns when the drop is committed, and works even if the disk is full.
 func (p *Partition) DropBefore(ctx context.Context, index uint64) error {
 	p.mu.Lock()
 	start, end := p.mu.machine.Offsets()
@@ -74,10 +74,10 @@ func (p *Partition) DropBefore(ctx context.Context, index uint64) error {
 	return ended.Wait(ctx)
 }
 
-var errFull = errors.New("queue: it is full")
+var errFull = errors.New("queue: partition is full")
 
-// Store stores one message and tells done, at once or later, on any goroutine. The message must not
-// change meanwhile.
+// Store stores one message and calls done with the result, immediately or later on any goroutine.
+// The caller must not modify m until then.
 func (p *Partition) Store(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
 	var b partition.Batch
 	p.Begin(&b, nil, now)

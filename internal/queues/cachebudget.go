@@ -5,31 +5,31 @@ import (
 	"sync/atomic"
 )
 
-// cacheBudget bounds what all partitions of a node together hold of their logs for consumers. Each
-// partition that has consumers may hold its share of the budget: half of it of what was stored
-// last, half of what was read. What was stored last is never kept beyond the budget. A piece that
-// was read is, since nothing could be delivered else; but the reader first has all others go back
-// to their shares. So there is no more than
+// cacheBudget limits the log data that all partitions of a node cache for consumers. Each partition
+// that has consumers gets an equal share of the budget: half for its tail cache and half for its
+// read cache. The tail cache never exceeds the budget. A chunk read from disk may exceed it,
+// because delivery would otherwise stall, but the reader first trims the caches of all partitions.
+// Memory use is therefore at most
 //
-//	budget + one piece for each reader
+//	budget + one chunk for each reader
 //
-// where a piece is 256 KiB at most, or one entry of the log if that is longer.
+// where a chunk is at most 256 KiB, or one log entry if that is larger.
 type cacheBudget struct {
 	budget int64
 	used   atomic.Int64
-	shares atomic.Int64 // len(mu.holders)
+	shares atomic.Int64 // copy of len(mu.holders) that can be read without the lock
 
 	mu struct {
 		sync.Mutex
-		holders map[*Partition]struct{} // that have consumers
+		holders map[*Partition]struct{} // partitions that have consumers
 	}
 }
 
-// Bounds of what is read at a time, and of a partition's share.
+// Limits, in bytes, for a partition's share of the budget and for the size of one read.
 const (
-	mostShare  = 32 << 20
-	leastPiece = 16 << 10
-	mostPiece  = 256 << 10
+	maxCacheShare = 32 << 20
+	minChunkSize  = 16 << 10
+	maxChunkSize  = 256 << 10
 )
 
 func newCacheBudget(budget int64) *cacheBudget {
@@ -38,51 +38,52 @@ func newCacheBudget(budget int64) *cacheBudget {
 	return m
 }
 
-// join counts a partition that has consumers from now on; leave one that has none any more.
-func (m *cacheBudget) join(p *Partition) {
-	m.mu.Lock()
-	m.mu.holders[p] = struct{}{}
-	m.shares.Store(int64(len(m.mu.holders)))
-	m.mu.Unlock()
+// join registers a partition that now has consumers, so that it gets an equal part of the cache
+// budget. leave unregisters it.
+func (b *cacheBudget) join(p *Partition) {
+	b.mu.Lock()
+	b.mu.holders[p] = struct{}{}
+	b.shares.Store(int64(len(b.mu.holders)))
+	b.mu.Unlock()
 }
 
-func (m *cacheBudget) leave(p *Partition) {
-	m.mu.Lock()
-	delete(m.mu.holders, p)
-	m.shares.Store(int64(len(m.mu.holders)))
-	m.mu.Unlock()
+func (b *cacheBudget) leave(p *Partition) {
+	b.mu.Lock()
+	delete(b.mu.holders, p)
+	b.shares.Store(int64(len(b.mu.holders)))
+	b.mu.Unlock()
 }
 
-// share is what a partition may hold.
-func (m *cacheBudget) share() int { return int(min(m.budget/max(1, m.shares.Load()), mostShare)) }
+// share returns the number of bytes that one partition may cache.
+func (b *cacheBudget) share() int { return int(min(b.budget/max(1, b.shares.Load()), maxCacheShare)) }
 
-// pieceSize is how much is read at a time for a partition with so many groups, each of which may be
-// somewhere else.
-func (m *cacheBudget) pieceSize(groups int) int {
-	return min(max(m.share()/2/max(1, groups), leastPiece), mostPiece)
+// chunkSize returns the number of bytes to read at a time for a partition with the given number of
+// consumer groups. Each group may be reading at a different position in the log.
+func (b *cacheBudget) chunkSize(groups int) int {
+	return min(max(b.share()/2/max(1, groups), minChunkSize), maxChunkSize)
 }
 
-func (m *cacheBudget) take(bytes int) { m.used.Add(int64(bytes)) }
+func (b *cacheBudget) charge(bytes int) { b.used.Add(int64(bytes)) }
 
-func (m *cacheBudget) fits(bytes int) bool { return m.used.Load()+int64(bytes) <= m.budget }
+func (b *cacheBudget) fits(bytes int) bool { return b.used.Load()+int64(bytes) <= b.budget }
 
-// makeRoom has all partitions go back to half of their shares if so many bytes more would go beyond
-// the budget. The caller holds no lock.
-func (m *cacheBudget) makeRoom(bytes int) {
-	if m.fits(bytes) {
+// makeRoom trims the caches of every partition to half of its share if adding bytes would exceed
+// the budget. The caller must not hold any lock.
+func (b *cacheBudget) makeRoom(bytes int) {
+	if b.fits(bytes) {
 		return
 	}
-	m.mu.Lock()
-	holders := make([]*Partition, 0, len(m.mu.holders))
-	for p := range m.mu.holders {
+	b.mu.Lock()
+	holders := make([]*Partition, 0, len(b.mu.holders))
+	for p := range b.mu.holders {
 		holders = append(holders, p)
 	}
-	m.mu.Unlock()
-	share := m.share() / 4
+	b.mu.Unlock()
+	share := b.share() / 4
 	for _, p := range holders {
 		p.mu.Lock()
-		p.mu.tail.trim(m, share)
-		p.mu.read.trim(m, share)
+		p.mu.tail.trim(b, share)
+		p.mu.read.trim(b, share)
 		p.mu.Unlock()
 	}
 }

@@ -6,19 +6,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// What is held for consumers stays within the budget and one piece for each reader, however many
-// partitions and groups there are, while a backlog is read and more is published; and it is let go
-// of when nobody consumes.
+// While a backlog is consumed and more messages are published, the caches stay within the budget
+// plus one chunk per reader, for any number of partitions and groups. They are freed when the last
+// consumer leaves.
 func TestMemoryForConsumersIsBounded(t *testing.T) {
 	const (
 		budget     = 1 << 20
 		readers    = 2
-		piece      = 256<<10 + 10_000 // and an entry, and what stands beside it
+		piece      = 256<<10 + 10_000 // one chunk, plus one entry and its overhead
 		partitions = 200
 		backlog    = 4000
 		more       = 400
@@ -41,7 +41,7 @@ func TestMemoryForConsumersIsBounded(t *testing.T) {
 	for _, name := range groups {
 		consumers = append(consumers, r.consume(q, partition.GroupSpec{Name: name}, 8))
 	}
-	go func() { // ends by itself
+	go func() { // exits after the last publish
 		for i := range more {
 			key := []byte(fmt.Sprint(i))
 			m := &partition.Message{Topic: key, Key: partition.KeyOf(key), Payload: []byte(filler), QoS: 1}
@@ -78,8 +78,8 @@ func TestMemoryForConsumersIsBounded(t *testing.T) {
 	r.until("nothing is held", func() bool { return r.Held() == 0 })
 }
 
-// What is read for a dead letter when nobody consumes any more is let go of too.
-func TestDeadLetterWithoutConsumers(t *testing.T) {
+// Chunks that are read for a dead letter after the last consumer has left are freed too.
+func TestDeadLetterWithoutConsumersFreesCache(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDeliveries = 1 })
 	q := r.use("orders")
 	r.store(q, "k", "m")
@@ -93,9 +93,9 @@ func TestDeadLetterWithoutConsumers(t *testing.T) {
 	r.until("nothing is held", func() bool { return r.Held() == 0 })
 }
 
-// A group that settles nothing keeps its own messages and nothing else: what others publish and
-// settle goes through few segments of the log, the slow group's messages move out of their way, and
-// memory stays where it was.
+// A group that settles nothing retains only its own messages. Other traffic reuses a few log
+// segments, the slow group's messages are moved out of those segments, and memory use stays
+// constant.
 func TestSlowGroupPinsNothing(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes a lot")
@@ -113,7 +113,7 @@ func TestSlowGroupPinsNothing(t *testing.T) {
 	r.mu.got = nil
 	r.mu.Unlock()
 	r.consume(busy, partition.GroupSpec{Name: "g"}, 100)
-	const rounds, batch = 80, 50 // 80 MB, in segments of 4 MiB, 8 of which may be hot
+	const rounds, batch = 80, 50 // 80 MB in total; the log has up to 8 hot 4 MiB segments
 	for range rounds {
 		for range batch {
 			r.store(busy, "k", filler)
@@ -129,7 +129,7 @@ func TestSlowGroupPinsNothing(t *testing.T) {
 		r.unsettled(busy, "g", 0)
 	}
 	var s wal.Stats
-	// they are given back beside the writes
+	// Segments are reclaimed concurrently with the writes.
 	r.until("12 segments or fewer are in use", func() bool {
 		s = r.wal.Stats()
 		return s.HotSegments+s.ColdSegments <= 12

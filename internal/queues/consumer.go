@@ -3,49 +3,55 @@ package queues
 import (
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Consumer is somebody who takes messages from all partitions of a queue, as a member of a group.
-// Its exported fields are constant.
+// Consumer receives messages from all partitions of a queue as a member of a consumer group. Its
+// exported fields do not change after creation.
 type Consumer struct {
 	Queue *Queue
 	Group string
-	// Owner is the one who made it.
+	// Owner is the value that was passed to NewConsumer. It identifies the receiver of deliveries.
 	Owner any
-	// window is how many messages it takes at a time; own says that it chose so itself.
-	window  atomic.Int32
-	own     atomic.Bool
-	follows atomic.Bool  // see groupSubscriberCounts
-	settled atomic.Int64 // see Settled
-	// slots are the numbers of its places, by partition. Owned by whoever calls Attach and Detach,
-	// one at a time.
+	// window is the maximum number of messages in flight to the consumer. explicitWindow is true if
+	// the consumer requested that number, so the prefetch setting does not cap it.
+	window         atomic.Int32
+	explicitWindow atomic.Bool
+	subscribed     atomic.Bool  // the consumer is included in its group's subscriber count
+	settledAt      atomic.Int64 // when the consumer last acknowledged or rejected a message
+	// slots holds, by partition number, the consumer's index in that partition's list of consumers,
+	// or -1 if it is not attached. It has no lock, so calls to Attach and Detach must not overlap.
 	slots []int
 }
 
-// SetWindow says how many messages c takes at a time, before Attach. The prefetch of the queue or
-// the group bounds them, unless the consumer chose the number itself.
+// SetWindow sets the maximum number of messages in flight to the consumer. Call it before Attach.
+// If own is true, the consumer requested n explicitly. Otherwise, the prefetch setting of the queue
+// or consumer group caps n.
 func (c *Consumer) SetWindow(n int, own bool) {
 	c.window.Store(int32(n))
-	c.own.Store(own)
+	c.explicitWindow.Store(own)
 }
 
-// Window is how many messages c may have at a time, from all partitions together. A partition alone
-// never gives it more.
+// Window returns the maximum number of messages in flight to the consumer. The limit applies to
+// each partition and to all partitions together.
 func (c *Consumer) Window() int {
 	n := int(c.window.Load())
-	if s := c.Queue.Settings(); s != nil && !c.own.Load() {
+	if s := c.Queue.Settings(); s != nil && !c.explicitWindow.Load() {
 		n = min(n, s.PrefetchOf(c.Group))
 	}
 	return n
 }
 
-// Settled says that c has settled a message: it goes on, so what waits for its room has its turn.
-func (c *Consumer) Settled(now int64) { c.settled.Store(now) }
+// RecordSettlement records that the consumer acknowledged or rejected a message at time now. As
+// long as it keeps doing so, messages that it has no room for are held longer on this node before
+// they are returned to a remote leader.
+func (c *Consumer) RecordSettlement(now int64) { c.settledAt.Store(now) }
 
-// Attach begins to deliver to c, or goes on after Detach has kept places. It gives false when some
-// partition does not have c's group (Queue.Group): nothing is delivered from there. Whoever finds
-// the queue gone afterwards (Queue.Gone) may not hear of it by PumpScheduler.Lost. Pump runs soon.
+// Attach starts delivery to the consumer, or resumes it after Detach(true), and schedules a Pump of
+// each partition. It returns false if a partition lacks the consumer's group (see
+// Queue.EnsureGroup); that partition delivers nothing. The caller should check Queue.IsDeleted
+// afterwards, because PumpScheduler.ConsumerLost may not be called for a queue that is already
+// deleted.
 func (c *Consumer) Attach() (complete bool) {
 	parts := c.Queue.Partitions
 	if c.slots == nil {
@@ -63,12 +69,12 @@ func (c *Consumer) Attach() (complete bool) {
 	return complete
 }
 
-// Detach takes c out; what it has is released at once. keep says that it may still settle what it
-// has: then the places stay where it has something, without room for more, until Detach is called
-// without keep.
+// Detach stops delivery to the consumer. If keep is false, its unsettled messages are released for
+// redelivery immediately. If keep is true, the consumer may still settle them until Detach(false)
+// is called.
 func (c *Consumer) Detach(keep bool) {
 	if !keep {
-		defer c.unfollow()
+		defer c.unsubscribe()
 	}
 	for i, p := range c.Queue.Partitions {
 		if c.slots != nil && c.slots[i] >= 0 && p.detach(c.slots[i], keep) {
@@ -77,9 +83,9 @@ func (c *Consumer) Detach(keep bool) {
 	}
 }
 
-// Room says that c, or its connection, may have room again after partition.NoRoom in partition p.
-// Pump follows.
-func (c *Consumer) Room(p *Partition) {
+// NotifyRoom resumes delivery from p after the consumer declined a message with partition.NoRoom.
+// The caller must arrange for Pump to run afterwards.
+func (c *Consumer) NotifyRoom(p *Partition) {
 	if c.slots == nil || c.slots[p.Number] < 0 {
 		return
 	}
@@ -89,16 +95,17 @@ func (c *Consumer) Room(p *Partition) {
 	switch {
 	case s.consumer != c || s.leaving:
 	case s.member != nil && p.mu.dispatcher != nil:
-		p.mu.dispatcher.Room(s.member)
+		p.mu.dispatcher.Unblock(s.member)
 	case s.remote.full:
 		p.remoteJoin(c.slots[p.Number])
 	default:
-		s.remote.stays = false
+		s.remote.blocked = false
 	}
 }
 
-// attach gives c a slot, or gives it room again in the one that it has. It gives false when there
-// is no such group.
+// attach adds c to the partition's consumers if i is negative, and otherwise resumes delivery to
+// the consumer at index i. It returns the index of the consumer's slot, and false if its consumer
+// group does not exist.
 func (p *Partition) attach(c *Consumer, i int) (slotOf int, ok bool) {
 	p.mu.Lock()
 	switch n := len(p.mu.free); {
@@ -119,14 +126,15 @@ func (p *Partition) attach(c *Consumer, i int) (slotOf int, ok bool) {
 	return i, ok
 }
 
-// slotUsed counts a slot that was taken. The caller holds the lock.
+// slotUsed increments the partition's consumer count. The first consumer registers the partition
+// with the cache budget. The caller must hold p.mu.
 func (p *Partition) slotUsed() {
 	if p.mu.used++; p.mu.used == 1 {
 		p.set.caches.join(p)
 	}
 }
 
-// detach gives true when the slot is free.
+// detach detaches the consumer in slot i and reports whether the slot was freed.
 func (p *Partition) detach(i int, keep bool) bool {
 	p.mu.Lock()
 	s := &p.mu.slots[i]
@@ -142,14 +150,15 @@ func (p *Partition) detach(i int, keep bool) bool {
 		p.mu.Unlock()
 		return false
 	}
-	p.free(i)
+	p.freeSlot(i)
 	p.mu.Unlock()
 	p.Wake()
 	return true
 }
 
-// free gives a slot back. The caller holds the lock.
-func (p *Partition) free(i int) {
+// freeSlot marks consumer slot i as free, and drops the caches if no consumer is left. The caller
+// must hold p.mu.
+func (p *Partition) freeSlot(i int) {
 	p.mu.slots[i] = consumerSlot{}
 	p.mu.free = append(p.mu.free, i)
 	if p.mu.used--; p.mu.used == 0 {
@@ -157,29 +166,32 @@ func (p *Partition) free(i int) {
 	}
 }
 
-// epochBits is the length of what stands above a token: which time it is that the partition hands
-// out here, modulo. What a client still has of an earlier time must settle nothing of this one.
+// epochBits is the number of bits above a lease token that hold the partition's delivery epoch. The
+// epoch advances when the leader or the link to it changes, so that a token from an earlier epoch
+// cannot settle a message delivered in the current one.
 const epochBits = 6
 
 const stampedBits = partition.TokenBits + epochBits
 
-// stamp gives a token of now as consumers know it. The caller holds the lock, as for those below.
-func (p *Partition) stamp(t partition.LeaseToken) partition.LeaseToken {
+// stampToken adds the current delivery epoch (see epochBits) to a lease token. Every token that is
+// passed to a consumer has an epoch. The caller must hold p.mu.
+func (p *Partition) stampToken(t partition.LeaseToken) partition.LeaseToken {
 	return t | partition.LeaseToken(p.mu.epoch%(1<<epochBits))<<partition.TokenBits
 }
 
-// current gives the token that was stamped; ok is false for one of an earlier time.
-func (p *Partition) current(t partition.LeaseToken) (raw partition.LeaseToken, ok bool) {
+// unstampToken removes the delivery epoch from a token. ok is false if the token is from an earlier
+// epoch. The caller must hold p.mu.
+func (p *Partition) unstampToken(t partition.LeaseToken) (raw partition.LeaseToken, ok bool) {
 	return t & (1<<partition.TokenBits - 1), uint64(t>>partition.TokenBits) == p.mu.epoch%(1<<epochBits)
 }
 
-// Pack makes one number of a delivery's token and the partition, for session.Lease; Unpack takes it
-// apart.
-func Pack(p *Partition, t partition.LeaseToken) uint64 {
+// PackToken combines a partition number and a lease token into one value for session.Lease.
+func PackToken(p *Partition, t partition.LeaseToken) uint64 {
 	return uint64(p.Number)<<stampedBits | uint64(t)
 }
 
-// Unpack gives what Pack was given: the number of the partition within its queue, and the token.
-func Unpack(n uint64) (number int, t partition.LeaseToken) {
+// UnpackToken reverses PackToken. It returns the partition's number within its queue and the lease
+// token.
+func UnpackToken(n uint64) (number int, t partition.LeaseToken) {
 	return int(n >> stampedBits), partition.LeaseToken(n & (1<<stampedBits - 1))
 }

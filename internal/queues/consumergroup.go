@@ -1,45 +1,108 @@
 package queues
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Group sees to it that a group is there in every partition, and calls done, at once or later, on
-// any goroutine. The error is partition.ErrFilter when it has another filter,
-// partition.ErrTooManyGroups, or that of a log. The first partition decides between members that
-// make a group with different filters at the same time.
+// EnsureGroup creates the consumer group in every partition that lacks it. It calls done
+// immediately or later, on any goroutine. The error is partition.ErrFilter if the group exists with
+// a different filter, partition.ErrTooManyGroups, or an error from the log. If several members
+// create a group with different filters concurrently, the first partition decides which one wins.
 //
-// It is made on a full disk too: whoever joins it makes room.
+// The group is created even if the disk is full, because consuming frees disk space.
 //
-// The cursor of a stream is always made: one that is there may be about to go, by a command that
-// was proposed before.
+// For a stream cursor the command is always proposed, because a deletion that was proposed earlier
+// may be about to remove the existing cursor.
 //
-// When a leader dies on the way nobody knows whether the group is there, and it is made again,
-// which does no harm.
-func (q *Queue) Group(g *partition.GroupSpec, done func(error)) { q.makeGroup(g, patient, done) }
+// If a leader fails and the outcome is unknown, the creation is retried. It is idempotent.
+//
+// Partitions without a leader do not keep members from joining a group that all other partitions
+// have. A new group needs every partition, because it could otherwise miss messages; the error is
+// replog.ErrNotLeader if one has no leader within five seconds.
+func (q *Queue) EnsureGroup(g *partition.GroupSpec, done func(error)) {
+	if missing, _ := q.partitionsWithoutGroup(g); !g.Stream && slices.ContainsFunc(missing, (*Partition).LacksLeader) {
+		go q.ensureGroupWithoutLeaders(g, missing, done) // returns within creationTimeout
+		return
+	}
+	q.createGroup(g, maxAttempts, done)
+}
 
-// patient is how often is tried what does no harm when it is done again.
-const patient = 3
+const (
+	leaderPollInterval = 20 * time.Millisecond
+	// electionTime is the time after which a partition without a leader is assumed to have no
+	// quorum, and creationTimeout the time after which a new group is refused.
+	electionTime, creationTimeout = time.Second, 5 * time.Second
+)
 
-func (q *Queue) makeGroup(g *partition.GroupSpec, tries int, told func(error)) {
+// ensureGroupWithoutLeaders implements EnsureGroup while some of the partitions that may lack the
+// group have no leader. It blocks for about creationTimeout at most.
+func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Partition, done func(error)) {
+	for waited := time.Duration(0); slices.ContainsFunc(missing, (*Partition).LacksLeader); waited += leaderPollInterval {
+		if waited > 0 && waited%electionTime == 0 {
+			if found, err := q.findGroupOnLeaders(g); found {
+				done(err)
+				return
+			}
+		}
+		if waited == creationTimeout || !clock.Sleep(missing[0].set.stopping, leaderPollInterval) {
+			done(fmt.Errorf("cannot create consumer group %s while a partition has no leader: %w", g.Name, replog.ErrNotLeader))
+			return
+		}
+	}
+	q.createGroup(g, maxAttempts, done)
+}
+
+// findGroupOnLeaders reports whether the queue has partitions with a leader, and all of them have
+// the group. The error is partition.ErrFilter if the group differs from g. It blocks while it
+// queries the leaders.
+func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err error) {
+	for _, p := range q.Partitions {
+		if p.LacksLeader() {
+			continue
+		}
+		groups := p.Status().Groups
+		i := slices.IndexFunc(groups, func(s GroupStatus) bool { return s.Name == g.Name })
+		if found = i >= 0; !found {
+			return false, nil
+		}
+		if !matchesSpec(&groups[i].GroupInfo, g) {
+			return true, partition.ErrFilter
+		}
+	}
+	return found, nil
+}
+
+// matchesSpec reports whether an existing group has the filter and kind of g.
+func matchesSpec(info *partition.GroupInfo, g *partition.GroupSpec) bool {
+	return info.Filter == cmp.Or(g.Filter, "#") && info.Stream == g.Stream
+}
+
+// maxAttempts is how many times an idempotent command is proposed while its outcome is unknown.
+const maxAttempts = 3
+
+func (q *Queue) createGroup(g *partition.GroupSpec, tries int, told func(error)) {
 	done := func(err error) {
 		if errors.Is(err, replog.ErrUnknown) && tries > 1 {
-			q.makeGroup(g, tries-1, told)
+			q.createGroup(g, tries-1, told)
 			return
 		}
 		told(err)
 	}
-	missing, err := q.missing(g)
+	missing, err := q.partitionsWithoutGroup(g)
 	if g.Stream && err == nil {
 		missing = q.Partitions
 	}
@@ -51,12 +114,12 @@ func (q *Queue) makeGroup(g *partition.GroupSpec, tries int, told func(error)) {
 	if missing[0].Number != 0 {
 		first, rest = missing, nil
 	}
-	onAll(first, partition.AppendCreateGroup(nil, g), func(err error) {
+	proposeToAll(first, partition.AppendCreateGroup(nil, g), func(err error) {
 		if errors.Is(err, partition.ErrTooManyGroups) {
-			if names, _ := first[0].idle(); len(names) > 0 {
-				q.end(names[0], "a consumer group without members that never settled anything makes room for another group")
-				// behind it in the log
-				onAll(missing, partition.AppendCreateGroup(nil, g), done)
+			if names, _ := first[0].idleGroups(); len(names) > 0 {
+				q.deleteUnusedGroup(names[0], "deleted an unused consumer group because the queue reached its limit of groups")
+				// The log applies this command after the deletion, so the new group fits.
+				proposeToAll(missing, partition.AppendCreateGroup(nil, g), done)
 				return
 			}
 		}
@@ -64,16 +127,13 @@ func (q *Queue) makeGroup(g *partition.GroupSpec, tries int, told func(error)) {
 			done(err)
 			return
 		}
-		onAll(rest, partition.AppendCreateGroup(nil, g), done)
+		proposeToAll(rest, partition.AppendCreateGroup(nil, g), done)
 	})
 }
 
-// missing gives the partitions that do not have a group.
-func (q *Queue) missing(g *partition.GroupSpec) (missing []*Partition, err error) {
-	filter := g.Filter
-	if filter == "" {
-		filter = "#"
-	}
+// partitionsWithoutGroup returns the partitions that lack the group g. It returns
+// partition.ErrFilter if the group exists with a different filter or kind.
+func (q *Queue) partitionsWithoutGroup(g *partition.GroupSpec) (missing []*Partition, err error) {
 	for _, p := range q.Partitions {
 		p.mu.Lock()
 		info, ok := p.mu.machine.Group(g.Name)
@@ -81,15 +141,16 @@ func (q *Queue) missing(g *partition.GroupSpec) (missing []*Partition, err error
 		switch {
 		case !ok:
 			missing = append(missing, p)
-		case info.Filter != filter || info.Stream != g.Stream:
+		case !matchesSpec(&info, g):
 			return nil, partition.ErrFilter
 		}
 	}
 	return missing, nil
 }
 
-// HasGroup tells whether the first partition has a group. A node that keeps no copy of it does not
-// know, and says that it has: whoever does something to the group then hears it from the leader.
+// HasGroup reports whether the first partition has the named consumer group. A node without a
+// replica of that partition cannot check and returns true; an operation on a missing group then
+// fails at the leader.
 func (q *Queue) HasGroup(name string) bool {
 	p := q.Partitions[0]
 	if l, ok := p.log.(*replicas.ClusterLog); ok && !l.HasReplica() {
@@ -101,14 +162,14 @@ func (q *Queue) HasGroup(name string) bool {
 	return ok
 }
 
-// Seek moves a group in every partition. When a leader dies on the way it is done again, as with
-// Group.
+// Seek moves a consumer group to a new position in every partition. Like EnsureGroup, it retries if
+// a leader fails and the outcome is unknown.
 func (q *Queue) Seek(name string, to partition.StartPosition, done func(error)) {
-	q.seek(name, to, patient, done)
+	q.seek(name, to, maxAttempts, done)
 }
 
 func (q *Queue) seek(name string, to partition.StartPosition, tries int, done func(error)) {
-	onAll(q.Partitions, partition.AppendSeek(nil, name, to), func(err error) {
+	proposeToAll(q.Partitions, partition.AppendSeek(nil, name, to), func(err error) {
 		if errors.Is(err, replog.ErrUnknown) && tries > 1 {
 			q.seek(name, to, tries-1, done)
 			return
@@ -120,21 +181,22 @@ func (q *Queue) seek(name string, to partition.StartPosition, tries int, done fu
 	})
 }
 
-// DeleteGroup forgets a group in every partition. That a partition does not have it is no error,
-// unless none has. The error is partition.ErrGroupInUse while it has members: they would make it
-// again, and get everything once more.
+// DeleteGroup deletes a consumer group from every partition. It fails with partition.ErrNoGroup if
+// HasGroup reports false; other partitions that lack the group are ignored. It fails with
+// partition.ErrGroupInUse while the group has members, because they would recreate it and receive
+// all messages again.
 func (q *Queue) DeleteGroup(name string, done func(error)) {
-	if q.Gone() || !q.HasGroup(name) {
+	if q.IsDeleted() || !q.HasGroup(name) {
 		done(partition.ErrNoGroup)
 		return
 	}
 	for _, p := range q.Partitions {
-		if p.members(name) > 0 {
+		if p.memberCount(name) > 0 {
 			done(partition.ErrGroupInUse)
 			return
 		}
 	}
-	onAll(q.Partitions, partition.AppendDeleteGroup(nil, name), func(err error) {
+	proposeToAll(q.Partitions, partition.AppendDeleteGroup(nil, name), func(err error) {
 		if errors.Is(err, partition.ErrNoGroup) {
 			err = nil
 		}
@@ -142,8 +204,9 @@ func (q *Queue) DeleteGroup(name string, done func(error)) {
 	})
 }
 
-// members is the number of members that a group has here.
-func (p *Partition) members(group string) int {
+// memberCount returns the number of members of a consumer group, or 0 if this replica is not the
+// leader.
+func (p *Partition) memberCount(group string) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.dispatcher == nil {
@@ -153,9 +216,9 @@ func (p *Partition) members(group string) int {
 	return s.Members
 }
 
-// ForgetCursors deletes the cursors of streams that keep does not want, in every partition, and
-// calls done, at once or later, on any goroutine.
-func (q *Queue) ForgetCursors(keep func(name string) bool, done func(error)) {
+// DeleteCursors deletes from every partition the stream cursors for which keep returns false. It
+// calls done immediately or later, on any goroutine.
+func (q *Queue) DeleteCursors(keep func(name string) bool, done func(error)) {
 	a := &allPartitionsProposal{done: done}
 	a.left.Store(1)
 	for _, p := range q.Partitions {
@@ -169,10 +232,10 @@ func (q *Queue) ForgetCursors(keep func(name string) bool, done func(error)) {
 			}
 		}
 	}
-	a.ended(nil)
+	a.complete(nil)
 }
 
-// Purge drops every message that is there now, for all groups.
+// Purge drops all messages currently in the queue, for all consumer groups.
 func (q *Queue) Purge(done func(dropped uint64, err error)) {
 	a := &allPartitionsProposal{}
 	a.left.Store(int32(len(q.Partitions)))
@@ -182,17 +245,18 @@ func (q *Queue) Purge(done func(dropped uint64, err error)) {
 	}
 }
 
-// allPartitionsProposal proposes a command to several partitions and calls done once. All
-// such commands make room, or let somebody make it: they are essential.
+// allPartitionsProposal proposes commands to several partitions and calls done once, when all have
+// completed. The commands are accepted even on a full disk, because they free disk space or allow
+// consumers to free it.
 type allPartitionsProposal struct {
 	left atomic.Int32
-	sum  atomic.Uint64 // of the results
+	sum  atomic.Uint64 // sum of the command results
 	done func(error)
 	mu   sync.Mutex
-	err  error // guarded by mu; the first one
+	err  error // first error; guarded by mu
 }
 
-func onAll(parts []*Partition, command []byte, done func(error)) {
+func proposeToAll(parts []*Partition, command []byte, done func(error)) {
 	a := &allPartitionsProposal{done: done}
 	a.left.Store(int32(len(parts)))
 	for _, p := range parts {
@@ -202,7 +266,7 @@ func onAll(parts []*Partition, command []byte, done func(error)) {
 
 func (a *allPartitionsProposal) propose(p *Partition, command []byte) {
 	if err := p.log.Propose(command, true, a); err != nil {
-		a.ended(err)
+		a.complete(err)
 	}
 }
 
@@ -214,10 +278,10 @@ func (a *allPartitionsProposal) Proposed(o replog.Outcome) {
 		err = r.Err
 		a.sum.Add(r.Value)
 	}
-	a.ended(err)
+	a.complete(err)
 }
 
-func (a *allPartitionsProposal) ended(err error) {
+func (a *allPartitionsProposal) complete(err error) {
 	if err != nil {
 		a.mu.Lock()
 		if a.err == nil {
@@ -230,10 +294,10 @@ func (a *allPartitionsProposal) ended(err error) {
 	}
 }
 
-// ParsePlace reads a place in a queue, as users write it everywhere: earliest, latest, offset:N or
-// time:T, with T a date of RFC 3339 or Unix milliseconds. A number alone is an offset, a date alone
-// a time.
-func (d *Set) ParsePlace(text string) (partition.StartPosition, bool) {
+// ParseStartPosition parses a queue position: "earliest", "latest", "offset:N" or "time:T", where T
+// is an RFC 3339 timestamp or Unix milliseconds. Without a prefix, a number is an offset and an RFC
+// 3339 timestamp is a time. It returns false if text is invalid.
+func (qs *Set) ParseStartPosition(text string) (partition.StartPosition, bool) {
 	switch text {
 	case "earliest":
 		return partition.StartPosition{Kind: partition.Earliest}, true
@@ -241,19 +305,19 @@ func (d *Set) ParsePlace(text string) (partition.StartPosition, bool) {
 		return partition.StartPosition{Kind: partition.Latest}, true
 	}
 	if value, ok := strings.CutPrefix(text, "offset:"); ok {
-		return d.parsePosition(value, false)
+		return qs.parsePosition(value, false)
 	}
 	if value, ok := strings.CutPrefix(text, "time:"); ok {
-		return d.parsePosition(value, true)
+		return qs.parsePosition(value, true)
 	}
-	if f, ok := d.parsePosition(text, false); ok {
+	if f, ok := qs.parsePosition(text, false); ok {
 		return f, true
 	}
-	return d.parsePosition(text, true)
+	return qs.parsePosition(text, true)
 }
 
-// parsePosition reads an offset, or a time.
-func (d *Set) parsePosition(text string, isTime bool) (partition.StartPosition, bool) {
+// parsePosition parses text as a time if isTime is true, and as an offset otherwise.
+func (qs *Set) parsePosition(text string, isTime bool) (partition.StartPosition, bool) {
 	n, err := strconv.ParseUint(text, 10, 64)
 	valid := err == nil && n <= math.MaxInt64
 	if !isTime {
@@ -265,5 +329,5 @@ func (d *Set) parsePosition(text string, isTime bool) (partition.StartPosition, 
 			return partition.StartPosition{}, false
 		}
 	}
-	return partition.StartPosition{Kind: partition.AtTime, Value: uint64(max(0, d.clock.FromDate(date)))}, true
+	return partition.StartPosition{Kind: partition.AtTime, Value: uint64(max(0, qs.clock.FromDate(date)))}, true
 }

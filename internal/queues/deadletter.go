@@ -3,29 +3,43 @@ package queues
 import (
 	"strconv"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// The user properties of a dead letter, before those of the message.
+// Names of the user properties that are prepended to a message when it is dead-lettered.
 const (
 	PropReason    = "dlq-reason"
 	PropQueue     = "source-queue"
 	PropPartition = "source-partition"
 	PropOffset    = "source-offset"
 	PropGroup     = "dlq-group"
+	// PropExpires is when the original message expires, in Unix milliseconds; 0 means never. It is
+	// optional, and comes last so that earlier versions still recognize the others.
+	PropExpires = "source-expires"
 )
 
-// deadLetter is a message on its way to the dead-letter queue, with its own bytes.
-type deadLetter struct {
-	p       *Partition
-	token   partition.LeaseToken
-	message partition.Message
-	about   []any // for the log
+// appendExpiry appends the PropExpires property if m has an expiry time. It also does so if the
+// publisher's own first property is named PropExpires, because a redrive would otherwise mistake
+// that property for dead-letter metadata.
+func appendExpiry(props mqtt.UserProperties, m *partition.Message) mqtt.UserProperties {
+	if _, _, ambiguous := cutUserProperty(m.Props, PropExpires); m.Expires == 0 && !ambiguous {
+		return props
+	}
+	return props.Append(PropExpires, strconv.FormatInt(m.Expires, 10))
 }
 
-// newDeadLetter copies what a dispatcher gave out.
+// deadLetter is a copy of a message that is about to be stored in the dead-letter queue.
+type deadLetter struct {
+	p         *Partition
+	token     partition.LeaseToken
+	message   partition.Message
+	logFields []any // key-value pairs that identify the message in log records
+}
+
+// newDeadLetter copies the message of l. The dead letter does not expire, so that an operator can
+// inspect it, but it records the expiry for a redrive.
 func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	var props mqtt.UserProperties
 	props = props.Append(PropReason, l.Reason.String())
@@ -35,10 +49,10 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	props = props.Append(PropGroup, l.Group)
 	m := l.Message
 	m.Topic = append([]byte(nil), m.Topic...)
-	m.Props = append(props, m.Props...)
+	m.Props = append(appendExpiry(props, &m), m.Props...)
 	m.Payload = append([]byte(nil), m.Payload...)
 	m.Expires, m.NotBefore = 0, 0
-	// A dead letter is stored once, however often it is tried.
+	// The deduplication ID ensures that retries store the dead letter only once.
 	id := append([]byte(nil), p.queue.Name...)
 	id = append(id, 0)
 	id = strconv.AppendInt(id, int64(p.Number), 10)
@@ -47,35 +61,35 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	id = append(append(id, 0), l.Group...)
 	m.Dedup = partition.DedupOf(id)
 	about := []any{"queue", p.queue.Name, "partition", p.Number, "offset", l.Offset, "group", l.Group, "reason", l.Reason.String()}
-	return &deadLetter{p: p, token: l.Token, message: m, about: about}
+	return &deadLetter{p: p, token: l.Token, message: m, logFields: about}
 }
 
-// storeDeadLetter stores one, making the dead-letter queue if there is none yet, and tells the
-// partition that it came from.
-func (d *Set) storeDeadLetter(l *deadLetter) {
+// storeDeadLetter stores l in the dead-letter queue, creating that queue if necessary, and reports
+// the result to the source partition.
+func (qs *Set) storeDeadLetter(l *deadLetter) {
 	name := l.p.queue.Name + catalog.DeadLetterSuffix
 	store := func(q *Queue, err error) {
 		if err != nil {
-			l.ended(err)
+			l.complete(err)
 			return
 		}
-		q.Partition(l.message.Key).Store(&l.message, d.clock.Now(), func(o partition.AppendOutcome, err error) {
+		q.Partition(l.message.Key).Store(&l.message, qs.clock.Now(), func(o partition.AppendOutcome, err error) {
 			if err == nil && o.Status == partition.Full {
 				err = partition.ErrFull
 			}
-			l.ended(err)
+			l.complete(err)
 		})
 	}
-	if q := d.Find([]byte(name)); q != nil {
+	if q := qs.Find([]byte(name)); q != nil {
 		store(q, nil)
 		return
 	}
 	s := l.p.queue.Settings().ForDeadLetters()
-	d.create(name, s, AutoCreator{}, true, store)
+	qs.create(name, s, AutoCreator{}, true, store)
 }
 
-// ended tells the partition how it went.
-func (l *deadLetter) ended(err error) {
+// complete reports the result of storing the dead letter to the dispatcher of the source partition.
+func (l *deadLetter) complete(err error) {
 	p := l.p
 	p.mu.Lock()
 	if d := p.mu.dispatcher; d != nil {
@@ -87,9 +101,9 @@ func (l *deadLetter) ended(err error) {
 	}
 	p.mu.Unlock()
 	if err == nil {
-		p.set.log.Warn("a message became a dead letter", l.about...)
+		p.set.log.Warn("message moved to the dead-letter queue", l.logFields...)
 	} else {
-		p.set.log.Warn("dead letter not stored, it is tried again", append(l.about, "error", err)...)
+		p.set.log.Warn("failed to store dead letter, retrying", append(l.logFields, "error", err)...)
 	}
 	p.Wake()
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// lines passes on what is logged, a record each.
+// lines is a writer that sends each log record to a channel.
 type lines chan string
 
 func (l lines) Write(b []byte) (int, error) {
@@ -16,14 +16,14 @@ func (l lines) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Whoever reads the log alone learns of each message that nobody could handle, and where it is.
+// Each dead letter is logged with its queue, partition, offset, group and reason.
 func TestDeadLettersAreLogged(t *testing.T) {
 	log := make(lines, 100)
 	r := newRig(t, func(o *queues.Options) { o.Log = slog.New(slog.NewTextHandler(log, nil)) })
 	r.makeDeadLetters(r.use("orders"), 2)
 	for _, offset := range []string{"offset=0", "offset=1"} {
 		line := ""
-		for !strings.Contains(line, "dead letter") {
+		for !strings.Contains(line, "moved to the dead-letter queue") {
 			line = <-log
 		}
 		for _, want := range []string{"level=WARN", "queue=orders", "partition=0", offset, "group=g", "reason=rejected"} {

@@ -4,16 +4,17 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 )
 
-// declare makes the declared queues, and gives them their settings. A node starts without the one
-// of the history, which nobody has asked for, rather than not at all.
-func (d *Set) declare(ctx context.Context) error {
-	for name, s := range d.o.Declared {
-		err := d.Declare(ctx, name, s)
+// declare creates the queues in Options.Declared and applies their settings. A failure for the
+// internal history queue is only logged: the user did not declare that queue, so it must not
+// prevent the node from starting.
+func (qs *Set) declare(ctx context.Context) error {
+	for name, s := range qs.o.Declared {
+		err := qs.Declare(ctx, name, s)
 		if err != nil && name == catalog.History && ctx.Err() == nil {
-			d.log.Warn("the history cannot be begun or changed; the next start tries again", "error", err)
+			qs.log.Warn("failed to create or update the message history queue, retrying at the next start", "error", err)
 		} else if err != nil {
 			return fmt.Errorf("queue %s: %w", name, err)
 		}
@@ -21,39 +22,42 @@ func (d *Set) declare(ctx context.Context) error {
 	return nil
 }
 
-// Declare makes a queue that is to exist, or gives it its settings. The error is
-// catalog.ErrPartitions if it has another number of them.
-func (d *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings) error {
-	switch q := d.find(name); {
+// Declare creates the named queue, or updates its settings if it exists. It returns
+// catalog.ErrPartitions if the existing queue has a different number of partitions.
+func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings) error {
+	switch q := qs.find(name); {
 	case q == nil:
-		// Nodes that its replicas want may join later.
-		_, err := d.await(ctx, func(done func(*Queue, error)) {
-			d.create(name, s, AutoCreator{}, d.peers != nil, done) // others may declare it too
+		// Unlike Create, do not check the replica count: more nodes may join later.
+		_, err := qs.await(ctx, func(done func(*Queue, error)) {
+			// Other nodes may declare it too.
+			qs.create(name, s, AutoCreator{}, qs.peers != nil, done)
 		})
 		return err
 	case s.Partitions != len(q.Partitions):
-		return fmt.Errorf("%w: it has %d, and %d are declared", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
+		return fmt.Errorf("%w: the queue has %d, but the configuration declares %d", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
 	case !s.Equal(q.Settings()):
-		return d.alter(ctx, name, s)
+		return qs.alter(ctx, name, s)
 	}
 	return nil
 }
 
-// bound gives a limit of queues or partitions for the catalog, which counts that of the history
-// too. Nobody else does.
-func (d *Set) bound(name string, most int) int {
+// catalogLimit converts a configured limit on queues or partitions into the limit that the catalog
+// enforces; 0 means no limit. The catalog counts the internal history queue, but the configured
+// limit does not.
+func (qs *Set) catalogLimit(name string, most int) int {
 	switch {
 	case name == catalog.History || most == 0:
 		return 0
-	case d.History() != nil:
+	case qs.History() != nil:
 		return most + 1
 	}
 	return most
 }
 
-// setQuota tells the node's log what the history may take, if the record is that of its queue.
-func (d *Set) setQuota(r *catalog.QueueRecord) {
-	if r.Name == catalog.History && d.o.SetQuota != nil {
-		d.o.SetQuota(r.Groups[0], int64(r.Settings.MaxBytes))
+// setQuota passes the disk quota of the message history to Options.SetQuota if r describes the
+// history queue.
+func (qs *Set) setQuota(r *catalog.QueueRecord) {
+	if r.Name == catalog.History && qs.o.SetQuota != nil {
+		qs.o.SetQuota(r.Groups[0], int64(r.Settings.MaxBytes))
 	}
 }

@@ -1,7 +1,7 @@
-// Package queues runs the durable queues of a node: those in the catalog, their partitions, their
-// consumers, and the reading of their messages. It joins package partition, which decides, to the
-// logs of package replicas, which keep. It knows no network: the broker gives it messages to store,
-// and takes messages out.
+// Package queues runs the durable queues of a node. It opens the queues listed in the catalog,
+// manages their partitions and consumers, and reads their messages. It connects the state machines
+// of package partition to the replicated logs of package replicas. It has no client networking: the
+// broker passes in messages to store and receives the messages to deliver.
 //
 //	              Create, Find                Propose                Outcome
 //	broker ------------------------> Set      -------------> log ----------------+
@@ -10,35 +10,39 @@
 //	   +---------------------------> Partition ---------------+<------- partition.Machine
 //	   ^                               |                                partition.Dispatcher
 //	   |  DeliverySink.Deliver         |
-//	   +-------------------------------+  within Partition.Pump, which the broker calls when
-//	                                      PumpScheduler.Wake asks for it
+//	   +-------------------------------+  within Partition.Pump, which the broker calls
+//	                                      after PumpScheduler.Wake
 //
-// # A message's way in
+// # Publishing
 //
-// The broker gathers what one turn of a loop publishes to a partition into one partition.Batch, and
-// proposes it. When it is on disk where the queue's settings want it, the log applies it to the
-// machine and tells the proposer, who acknowledges. Nothing waits for a timer.
+// The broker collects the messages that one event loop turn publishes to a partition in one
+// partition.Batch and proposes it. Once the batch is on disk on the replicas that the queue's
+// settings require, the log applies it to the state machine and notifies the proposer, which
+// acknowledges the messages. No step waits for a timer.
 //
-// # A message's way out
+// # Delivery
 //
-// Whatever may make a message deliverable (it was stored, a consumer came or has room, a lease ran
-// out) wakes the partition: PumpScheduler.Wake, once until Pump is called. Pump asks the
-// dispatcher, which reads messages and hands them to a DeliverySink. Messages are read from what
-// was stored last, which stays in memory for a while if anybody consumes, or from pieces of the log
-// that a reader fetched from the disk; no pump waits for the disk.
+// Any event that may make a message deliverable wakes the partition: a message is stored, a
+// consumer attaches or has room again, or a lease expires. Waking calls PumpScheduler.Wake, at most
+// once until Pump runs. Pump runs the dispatcher, which reads messages and passes them to a
+// DeliverySink. Messages come from the tail cache, which holds recent batches while the partition
+// has consumers, or from chunks of the log that a background reader has loaded from disk. Pump
+// never waits for the disk.
+//
+// A delivery is settled when the consumer acknowledges or rejects it; see Settlement.
 //
 // # Locks
 //
-//	Partition.mu > whatever DeliverySink.Deliver takes > ...
+//	Partition.mu > locks taken by DeliverySink.Deliver > ...
 //
-// The log calls Apply, Lead and Proposed without holding a lock that Propose takes, and Propose is
-// never called under Partition.mu. Set.mu and the locks of timer and cache are taken for the time
-// of a few steps, and nothing is called under them.
+// The log calls Apply, Lead and Proposed without holding any lock that Propose takes, and Propose
+// is never called with Partition.mu held. Set.mu and the locks of the timer and the cache budget
+// are leaf locks: they are held briefly, and no callbacks run under them.
 //
 // # Rejected
 //
-//   - Reading ahead for each partition by itself: ten partitions with a backlog held 900 MB. There
-//     is one budget, of which each has a share.
-//   - Consumers that make a deleted queue again: deleting would be in vain. They wait for a queue
-//     of that name.
+//   - Independent read-ahead for each partition: ten partitions with a backlog used 900 MB.
+//     Instead, all partitions share one memory budget.
+//   - Letting consumers recreate a deleted queue: the deletion would have no effect. Instead,
+//     consumers wait until a queue with that name exists again.
 package queues

@@ -2,27 +2,34 @@ package queues
 
 import "time"
 
-// Held is the number of bytes of logs that are in memory for consumers.
-func (d *Set) Held() int64 { return d.caches.used.Load() }
+// Held returns the number of log bytes cached for consumers.
+func (qs *Set) Held() int64 { return qs.caches.used.Load() }
 
-// RaftGroup gives that of the partition's log.
+// RaftGroup returns the Raft group of the partition's log.
 func (p *Partition) RaftGroup() uint64 { return p.group }
 
-// Settles tells whether a message between nodes says what became of a delivery.
+// Settles reports whether a peer message is a settlement.
 func Settles(message []byte) bool { return message[0] == msgSettle }
 
-const SettleRest = settleRest
+const SettleRest = settleInterval
 
-// RestFor has settles rest for longer than they would.
-func (p *Partition) RestFor(d time.Duration) {
+// DeferSettles defers the next settle command by d.
+func (p *Partition) DeferSettles(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.rested = p.set.clock.Now() + d.Milliseconds()
+	p.mu.nextSettleAt = p.set.clock.Now() + d.Milliseconds()
 }
 
-// Reads tells whether the log is being read for the partition, or is to be.
+// Reads reports whether a log read for the partition is in progress or requested.
 func (p *Partition) Reads() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.read.reading || len(p.mu.read.wanted) > 0
+}
+
+// CountsPending reports whether the partition has applied partition.AppendCountPending.
+func (p *Partition) CountsPending() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.machine.CountsPending()
 }

@@ -4,67 +4,70 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// A group to which nobody subscribes any more would keep what it has not settled for ever. So it
-// ends:
+// A consumer group without subscribers would retain its unsettled messages forever. It is therefore
+// deleted:
 //
 //   - after the queue's group_expiry;
-//   - at once, when it never settled anything and stands in the way: the queue is full because of
-//     it, or has no room for another group. That is a mistyped name, or a client that looked in and
-//     left.
+//   - immediately, if it has never settled a message and either keeps the queue full or prevents
+//     the creation of another group. Such a group usually comes from a mistyped name or from a
+//     client that subscribed only briefly.
 //
-// A node knows of the subscriptions of its own clients only. So in a cluster whoever leads the
-// first partition asks all others before a group ends by its time; while one of them does not
-// answer, none does. There no group ends because it stands in the way.
+// A node only tracks the subscriptions of its own clients. In a cluster, the leader of the first
+// partition therefore queries all other nodes before it expires a group, and no group expires while
+// a node does not respond. Immediate deletion is disabled in a cluster.
 
-// comeBack is how long those who subscribed before a start of the node have to do so again, at
-// most.
-const comeBack = time.Hour
+// resubscribeGrace is how long after a node restart consumer groups do not expire, so that their
+// subscribers can reconnect. If group_expiry is shorter, it applies instead.
+const resubscribeGrace = time.Hour
 
-// Expires tells when a group ends unless somebody subscribes to it, in node time. ok is false while
-// somebody does, and where groups do not expire.
+// Expires returns the node time at which group g expires unless a client subscribes to it. ok is
+// false if the group has subscribers, if group expiry does not apply to it, or if the node is part
+// of a cluster.
 func (q *Queue) Expires(g *partition.GroupInfo) (at int64, ok bool) {
-	if q.Partitions[0].set.Shared() { // this node alone does not know
+	if q.Partitions[0].set.IsClustered() { // the group may have subscribers on other nodes
 		return 0, false
 	}
-	return q.expires(g, q.followed(g.Name))
+	return q.expires(g, q.localExpiryInfo(g.Name))
 }
 
-// groupExpiryInfo is what a node knows of the subscribers of a group, to decide whether the group
-// has expired.
+// groupExpiryInfo describes the subscribers of a consumer group on one node. It is used to decide
+// whether the group has expired.
 type groupExpiryInfo struct {
-	Now   bool  `json:"now"`   // somebody does
-	Since int64 `json:"since"` // nobody does; 0: in this run nobody did
-	Began int64 `json:"began"` // this run
+	Now   bool  `json:"now"`   // the group has subscribers
+	Since int64 `json:"since"` // when the last subscriber left; 0 if none since the node started
+	Began int64 `json:"began"` // when the node started
 }
 
-func (q *Queue) followed(group string) groupExpiryInfo {
-	f := q.followers.of(group)
-	return groupExpiryInfo{Now: f.n > 0, Since: f.since, Began: q.Partitions[0].set.began}
+func (q *Queue) localExpiryInfo(group string) groupExpiryInfo {
+	f := q.subscribers.get(group)
+	return groupExpiryInfo{Now: f.n > 0, Since: f.since, Began: q.Partitions[0].set.startedAt}
 }
 
-// expires is Expires as far as the clients of one node are concerned.
+// expires returns the time at which consumer group g expires, considering only the subscribers on
+// one node, as described by f. ok is false if the group does not expire.
 func (q *Queue) expires(g *partition.GroupInfo, f groupExpiryInfo) (at int64, ok bool) {
 	expiry := q.Settings().GroupExpiry.Milliseconds()
 	switch {
-	case expiry == 0 || g.Stream || f.Now || q.Gone():
+	case expiry == 0 || g.Stream || f.Now || q.IsDeleted():
 		return 0, false
 	case f.Since > 0:
 		return f.Since + expiry, true
 	}
-	return max(g.Active+expiry, f.Began+min(expiry, comeBack.Milliseconds())), true
+	return max(g.Active+expiry, f.Began+min(expiry, resubscribeGrace.Milliseconds())), true
 }
 
-// expiredEverywhere tells whether the time of a group is over on all nodes. It may wait for them.
+// expiredEverywhere reports whether the named group has expired on every node. It blocks while it
+// queries the other nodes.
 func (q *Queue) expiredEverywhere(name string, now int64) bool {
 	first := q.Partitions[0]
 	var all partition.GroupInfo
 	for _, p := range q.Partitions {
 		s := p.Status()
 		if !s.Leads && s.Leader == 0 {
-			return false // nobody knows what became of it there
+			return false // without a leader, the group's activity in this partition is unknown
 		}
 		for _, g := range s.Groups {
 			if g.Name == name {
@@ -73,8 +76,8 @@ func (q *Queue) expiredEverywhere(name string, now int64) bool {
 		}
 	}
 	for _, n := range first.peers().Nodes() {
-		f := q.followed(name)
-		if n.Number != first.peers().Node() && first.peers().Query(n.Number, first.group, &f, askFollowers, []byte(name)) != nil {
+		f := q.localExpiryInfo(name)
+		if n.Number != first.peers().Node() && first.peers().Query(n.Number, first.group, &f, queryKindSubscribers, []byte(name)) != nil {
 			return false
 		}
 		if at, ok := q.expires(&all, f); !ok || at > now {
@@ -84,8 +87,9 @@ func (q *Queue) expiredEverywhere(name string, now int64) bool {
 	return true
 }
 
-// expireGroups ends groups whose time is over, until Stop: five seconds late at most.
-func (d *Set) expireGroups() {
+// expireGroups deletes expired consumer groups until Stop is called. It checks at least every five
+// seconds.
+func (qs *Set) expireGroups() {
 	for {
 		pause := 5 * time.Second
 		soon := func(expiry time.Duration) {
@@ -93,15 +97,15 @@ func (d *Set) expireGroups() {
 				pause = min(pause, max(expiry/4, 10*time.Millisecond))
 			}
 		}
-		soon(d.o.Defaults.GroupExpiry) // of queues that are made meanwhile
-		for _, q := range d.Queues() {
+		soon(qs.o.Defaults.GroupExpiry) // covers queues that are created during the pause
+		for _, q := range qs.Queues() {
 			if expiry := q.Settings().GroupExpiry; expiry > 0 {
 				soon(expiry)
-				q.expireGroups(d.clock.Now())
+				q.expireGroups(qs.clock.Now())
 			}
 		}
 		select {
-		case <-d.stopping.Done():
+		case <-qs.stopping.Done():
 			return
 		case <-time.After(pause):
 		}
@@ -110,38 +114,40 @@ func (d *Set) expireGroups() {
 
 func (q *Queue) expireGroups(now int64) {
 	first := q.Partitions[0]
-	shared := first.set.Shared()
+	shared := first.set.IsClustered()
 	if shared && !first.Leads() {
 		return
 	}
 	over := func(g *partition.GroupInfo) bool {
-		at, ok := q.expires(g, q.followed(g.Name))
+		at, ok := q.expires(g, q.localExpiryInfo(g.Name))
 		return ok && at <= now
 	}
 	for _, g := range first.groups() {
 		if !over(&g) {
 			continue
 		}
-		if all := q.group(g.Name); !over(&all) { // it was busy in another partition
+		// Keep the consumer group if it was active more recently in another partition.
+		if all := q.groupTotals(g.Name); !over(&all) {
 			continue
 		}
 		if !shared || q.expiredEverywhere(g.Name, now) {
-			q.end(g.Name, "a consumer group without members has expired")
+			q.deleteUnusedGroup(g.Name, "deleted an expired consumer group that had no members")
 		}
 	}
 }
 
-// end deletes a group to which nobody subscribes.
-func (q *Queue) end(name, why string) {
-	if !q.followers.end(name) {
+// deleteUnusedGroup deletes the named consumer group if it has no subscribers. why is the message
+// to log on success.
+func (q *Queue) deleteUnusedGroup(name, why string) {
+	if !q.subscribers.beginDelete(name) {
 		return
 	}
-	left := q.group(name).Unsettled
+	left := q.groupTotals(name).Unsettled
 	log := q.Partitions[0].set.log
 	q.DeleteGroup(name, func(err error) {
-		q.followers.ended(name)
+		q.subscribers.finishDelete(name)
 		if err != nil {
-			log.Warn("a consumer group without members could not be deleted", "queue", q.Name, "group", name, "error", err)
+			log.Warn("failed to delete a consumer group that has no members", "queue", q.Name, "group", name, "error", err)
 			return
 		}
 		level := slog.LevelInfo
@@ -152,8 +158,8 @@ func (q *Queue) end(name, why string) {
 	})
 }
 
-// group sums up a group over the partitions.
-func (q *Queue) group(name string) (sum partition.GroupInfo) {
+// groupTotals aggregates the statistics of a consumer group over all partitions.
+func (q *Queue) groupTotals(name string) (sum partition.GroupInfo) {
 	sum.Name = name
 	for _, p := range q.Partitions {
 		p.mu.Lock()
@@ -172,16 +178,16 @@ func (p *Partition) groups() []partition.GroupInfo {
 	return p.mu.machine.Groups(nil)
 }
 
-// idle gives the groups that never settled anything and to which nobody subscribes. others tells
-// whether there are any beside them.
-func (p *Partition) idle() (names []string, others bool) {
-	if p.set.Shared() {
+// idleGroups returns the consumer groups that have no subscribers and have never settled a message.
+// others reports whether any other consumer groups exist. In a cluster, no group counts as idle.
+func (p *Partition) idleGroups() (names []string, others bool) {
+	if p.set.IsClustered() {
 		return nil, true
 	}
 	for _, g := range p.groups() {
 		switch {
 		case g.Stream:
-		case p.queue.followers.of(g.Name).n == 0 && p.queue.group(g.Name).Settled == 0:
+		case p.queue.subscribers.get(g.Name).n == 0 && p.queue.groupTotals(g.Name).Settled == 0:
 			names = append(names, g.Name)
 		default:
 			others = true
@@ -190,15 +196,15 @@ func (p *Partition) idle() (names []string, others bool) {
 	return names, others
 }
 
-// makeRoom ends groups that fill the queue for nobody. It gives true if there are any: what is
-// proposed next finds them gone.
+// makeRoom deletes idle consumer groups, whose backlog may be filling the queue, and reports
+// whether there were any. The log orders later proposals after the deletions.
 func (p *Partition) makeRoom() bool {
-	names, others := p.idle()
-	if !others { // without them the queue would be as full
+	names, others := p.idleGroups()
+	if !others { // deleting the last consumer groups would free no messages
 		return false
 	}
 	for _, name := range names {
-		p.queue.end(name, "a full queue has dropped a consumer group without members that never settled anything")
+		p.queue.deleteUnusedGroup(name, "deleted an unused consumer group because the queue is full")
 	}
 	return len(names) > 0
 }

@@ -1,41 +1,44 @@
 package queues
 
-import "github.com/millrace-mq/millrace/internal/partition"
+import "github.com/millrace-mq/millrace/internal/store/partition"
 
 // PumpScheduler arranges for Partition.Pump to be called.
 type PumpScheduler interface {
-	// Wake arranges that Pump of p is called soon, on a goroutine of the runner's choice. It does
-	// not block.
+	// Wake schedules a call to p.Pump on a goroutine of the scheduler's choice. It must not block.
 	Wake(p *Partition)
-	// Lost says that the queue of c was deleted, or its group: c gets nothing any more from some or
-	// all partitions. It is called once for each partition or more rarely, without a lock, by any
-	// goroutine, and must not block.
-	Lost(c *Consumer)
-	// Opened says that a queue can be used that was made, also when the Set is opened. As Lost.
-	Opened(q *Queue)
+	// ConsumerLost is called when the queue or the consumer group of c has been deleted, so that
+	// some or all partitions no longer deliver to c. It is called at most once per partition, on
+	// any goroutine and with no lock held. It must not block.
+	ConsumerLost(c *Consumer)
+	// QueueOpened is called when a queue becomes usable, including for existing queues during Open.
+	// It is called on any goroutine with no lock held, and must not block.
+	QueueOpened(q *Queue)
 }
 
-// DeliverySink takes what a partition hands out. It is called under the partition's lock and must
-// not call the partition.
+// DeliverySink receives the messages that a partition delivers. Its methods are called with the
+// partition's lock held and must not call back into the partition.
 type DeliverySink interface {
-	// Deliver offers a message to a consumer. It and its bytes are valid during the call only. What
-	// partition.OfferResult says applies; Lapsed in its place says that the message expired just
-	// now: it counts as sent and settled.
+	// Deliver offers a message to consumer c. d and its bytes are valid only during the call.
+	// Deliver returns one of the partition.OfferResult values, or MessageExpired if the message has
+	// just expired.
 	Deliver(p *Partition, c *Consumer, d *partition.Delivery) partition.OfferResult
-	// Overdue is asked what becomes of a message of c whose lease runs out: see
-	// partition.DispatchSink.
+	// Overdue is called when the lease of a message delivered to c is about to expire. See
+	// partition.DispatchSink for the results.
 	Overdue(p *Partition, c *Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool)
 }
 
-// DeliveryHandler is the Owner of a consumer inside of this process. It gets the messages of
-// partitions that this node leads, and no others: each node has such a consumer, and the next
-// leader's gets what was not settled. Its leases do not run out.
+// DeliveryHandler is implemented by the Owner of an in-process consumer, such as a connector. The
+// consumer receives messages only from partitions that this node leads, and its leases never
+// expire. Every node runs such a consumer, so after a failover the one on the new leader receives
+// the unsettled messages.
 type DeliveryHandler interface {
-	// Deliver is as DeliverySink.Deliver, but for Lapsed.
+	// Deliver is like DeliverySink.Deliver, but must not return MessageExpired.
 	Deliver(p *Partition, d *partition.Delivery) partition.OfferResult
-	// Lost is as PumpScheduler.Lost.
+	// Lost is called when the consumer's queue or consumer group has been deleted. The rules for
+	// PumpScheduler.ConsumerLost apply.
 	Lost()
 }
 
-// Lapsed is a verdict of DeliverySink.Deliver.
-const Lapsed partition.OfferResult = 255
+// MessageExpired is returned by DeliverySink.Deliver for a message that has just expired. The
+// partition treats the message as delivered and acknowledged.
+const MessageExpired partition.OfferResult = 255

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A message that lacks what the rule names is kept in order by its topic.
+// A message that lacks the property or topic level named by the rule is keyed by its topic.
 func TestPartitionKey(t *testing.T) {
 	props := mqtt.UserProperties(nil).Append("device", "7")
 	for rule, want := range map[string]string{

@@ -7,14 +7,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// late are logs whose leaders are not heard of before lead.
+// late wraps logs and delays their leadership notifications until lead is called.
 type late struct {
 	replicas.ReplicatedLogs
 	mu   sync.Mutex
@@ -50,11 +50,11 @@ func (l *late) lead() {
 	}
 }
 
-// A queue whose leaders come later than somebody waits for them can be used when they are there,
-// and holds up no other.
-func TestLateLeader(t *testing.T) {
+// A queue whose leaders are elected after the wait has timed out becomes usable later, and does not
+// block other queues.
+func TestQueueOpensAfterLateElection(t *testing.T) {
 	l := &late{}
-	r := newRig(t, func(o *queues.Options) { o.Patience = 20 * time.Millisecond })
+	r := newRig(t, func(o *queues.Options) { o.LeaderWaitTimeout = 20 * time.Millisecond })
 	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs { l.ReplicatedLogs = logs; return l }
 	r.restart()
 	l.mu.Lock()

@@ -2,96 +2,110 @@ package queues
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Partition is one log of a queue on this node: the state machine that the log drives, and while
-// this replica leads, the dispatch of its messages. Its methods may be called by any goroutine
-// unless they say otherwise.
+// Partition is one partition of a queue on this node. It holds the state machine that the
+// replicated log drives and, while this replica is the leader, dispatches messages to consumers.
+// Its methods are safe for concurrent use unless documented otherwise.
 type Partition struct {
 	set   *Set
 	queue *Queue
-	// Number is the place within the queue, Serial a number of its own on this node.
+	// Number is the index of the partition within its queue. Serial is unique among all partitions
+	// on this node.
 	Number int
 	Serial int
 	group  uint64
-	ready  chan struct{}          // closed when there is a leader for the first time
-	log    replicas.ReplicatedLog // set by opened, before anybody else has the partition
+	ready  chan struct{}          // closed when the first leader is known
+	log    replicas.ReplicatedLog // set by setLog before the partition is shared
 
-	woken  atomic.Bool   // Wake was called and Pump was not
-	tenure atomic.Uint64 // see Tenure; written under mu
+	woken  atomic.Bool   // Wake was called and Pump has not run since
+	tenure atomic.Uint64 // identifies this node's period as leader (see Tenure); written under mu
+
+	admission admission
 
 	mu struct {
 		sync.Mutex
 		machine    *partition.Machine
-		dispatcher *partition.Dispatcher // nil while this replica does not lead
+		dispatcher *partition.Dispatcher // nil unless this replica is the leader
 		leads      replog.Leadership
-		began      bool // ready is closed
+		began      bool // the ready channel has been closed
 		closed     bool // the queue was deleted
 		slots      []consumerSlot
-		free       []int // slots that nobody has
-		used       int   // slots that somebody has
+		free       []int // indexes of the unused entries in slots
+		used       int   // number of attached consumers
 		tail       tailCache
 		read       readCache
 
-		// Settles that were proposed and are not committed; one command at a time.
-		settling bool
-		rested   int64           // when the next one is due, in node time; see settleRest
-		again    []byte          // one that was refused, to be proposed again
-		waiting  []func()        // to be called when what was settled is committed
-		told     []func()        // those that wait for the command under way
-		alarm    int64           // when the timer wakes the partition, 0 for never
-		epoch    uint64          // see stamp
-		remote   remoteLeader    // the leader, when that is another node
-		remotes  remoteConsumers // consumers on other nodes, while this one leads
-		// how often the node had stood still when it was known last who leads; see sure
-		surely uint64
-		asks   bool // that is being found out
+		// settling is true while a command that records settlements is proposed but not committed.
+		// At most one such command is in flight.
+		settling          bool
+		nextSettleAt      int64    // node time when the next settle command is due
+		retrySettle       []byte   // failed settle command to propose again
+		waiting           []func() // callbacks for settlements that are not proposed yet
+		inFlightCallbacks []func() // callbacks to run when the in-flight command commits
+		alarm             int64    // node time of the next timer wakeup; 0 if none
+		// Incremented to invalidate earlier lease tokens; see epochBits.
+		epoch   uint64
+		remote  remoteLeader    // used while another node is the leader
+		remotes remoteConsumers // consumers on other nodes, while this node is the leader
+		// confirmedPauses is the number of process pauses that the node had detected when it last
+		// confirmed the partition's leader. See leaderConfirmed.
+		confirmedPauses uint64
+		confirming      bool // confirmLeader is running
 
-		// During Pump.
+		proposingCount bool // a command to start counting pending bytes is in flight
+
+		// The following fields are used only during Pump.
 		out         DeliverySink
 		lapsed      []partition.LeaseToken
 		deadLetters []*deadLetter
 
-		// promised is what was foretold, and may not be applied.
-		promised struct{ index, messages, bytes uint64 }
-		failure  error // the last one that was logged
-		gone     []uint64
+		// predicted totals the messages that Succeeds has approved but that may not be applied yet.
+		// index is the last log entry that contains any of them.
+		predicted struct{ index, messages, bytes uint64 }
+		failure   error // last read error that was logged
+		gone      []uint64
 	}
 }
 
-// consumerSlot is a consumer's entry in a partition; its index is the number that the dispatcher
-// knows it by.
+// consumerSlot is a consumer's entry in a partition. The dispatcher identifies the consumer by the
+// index of the slot.
 type consumerSlot struct {
-	consumer *Consumer // nil: free
+	consumer *Consumer // nil if the slot is free
 	member   *partition.GroupMember
-	leaving  bool // it keeps what it has, and gets nothing more
+	leaving  bool // the consumer may still settle its messages but receives no new ones
 	remote   remoteFlowControl
 }
 
 func newPartition(d *Set, q *Queue, number int, group uint64) *Partition {
 	p := &Partition{set: d, queue: q, Number: number, Serial: int(d.serials.Add(1)), group: group, ready: make(chan struct{})}
 	p.mu.machine = partition.New()
+	p.setRoom(0, partition.Unlimited)
 	return p
 }
 
-// opened gives the partition its log, which may have begun to drive it.
-func (p *Partition) opened(log replicas.ReplicatedLog) {
+// setLog attaches the opened log to the partition. The log may already be applying entries.
+func (p *Partition) setLog(log replicas.ReplicatedLog) {
 	p.mu.Lock()
 	p.log = log
 	p.mu.Unlock()
 	p.Wake()
 }
 
-// Queue gives the queue that the partition is of.
+// Queue returns the queue that the partition belongs to.
 func (p *Partition) Queue() *Queue { return p.queue }
 
-// Wake has the partition pumped soon.
+// Wake schedules a call to Pump, unless one is already scheduled.
 func (p *Partition) Wake() {
 	if !p.woken.Swap(true) {
 		p.set.runner.Wake(p)
@@ -99,7 +113,7 @@ func (p *Partition) Wake() {
 }
 
 // Apply implements replog.StateMachine.
-func (p *Partition) Apply(entries []replog.Entry) {
+func (p *Partition) Apply(entries []replog.Entry) error {
 	p.mu.Lock()
 	m := p.mu.machine
 	_, had := m.Offsets()
@@ -111,38 +125,48 @@ func (p *Partition) Apply(entries []replog.Entry) {
 			r := m.Apply(e.Index, n, c.Data)
 			c.Result.Value = r.Value
 			if r.Err != nil || r.Outcomes != nil {
-				c.Result.Detail = new(r) // a copy, or each result would be on the heap
+				if errors.Is(r.Err, partition.ErrUnknown) {
+					p.mu.Unlock()
+					return fmt.Errorf("queue %s, partition %d, entry %d: %w", p.queue.Name, p.Number, e.Index, feature.Unsupported(feature.Base, r.Err))
+				}
+				// Copy r so that it does not escape to the heap for every command.
+				c.Result.Detail = new(r)
 			}
 			if _, end := m.Offsets(); end != had {
 				had = end
-				if p.mu.used > 0 && p.mu.dispatcher != nil { // else nobody reads it here
-					p.mu.tail.add(p.set.caches, e.Index, n, c.Data, sizeOf(e))
+				// Cache only on a leader that has consumers.
+				if p.mu.used > 0 && p.mu.dispatcher != nil {
+					p.mu.tail.add(p.set.caches, e.Index, n, c.Data, entrySize(e))
 				}
 			}
 		}
 	}
+	p.set.clock.NotBefore(m.Time())
+	p.reportLosses()
+	p.setRoom(m.Applied(), m.Room())
 	wake := p.mu.dispatcher != nil && p.mu.used > 0
 	if p.mu.dispatcher != nil && !wake && p.mu.alarm == 0 && m.Settings().MaxAge > 0 {
-		p.setAlarm() // messages get old without consumers too
+		p.setAlarm() // set a timer so that max_age removes messages even without consumers
 	}
 	var settles []byte
 	if had != before {
-		settles = p.endRest()
+		settles = p.takeDeferredSettles()
 	}
 	p.mu.Unlock()
 	if settles != nil {
-		p.settle(settles)
+		p.proposeSettle(settles)
 	}
 	if wake {
 		p.Wake()
 	}
+	return nil
 }
 
 // Succeeds implements replog.SuccessPredictor.
 func (p *Partition) Succeeds(e *replog.Entry) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := &p.mu.promised
+	t := &p.mu.predicted
 	if p.mu.machine.Applied() >= t.index {
 		t.messages, t.bytes = 0, 0
 	}
@@ -156,8 +180,9 @@ func (p *Partition) Succeeds(e *replog.Entry) bool {
 	return true
 }
 
-// sizeOf is the size of an entry, all of which stays in memory with any of its commands.
-func sizeOf(e *replog.Entry) (bytes int) {
+// entrySize returns the total size of the commands of e. Caching any one of them keeps the whole
+// entry in memory.
+func entrySize(e *replog.Entry) (bytes int) {
 	for i := range e.Commands {
 		bytes += len(e.Commands[i].Data)
 	}
@@ -175,7 +200,13 @@ func (p *Partition) Snapshot(dst []byte) ([]byte, error) {
 func (p *Partition) Restore(index uint64, data []byte) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.mu.machine.Restore(index, data)
+	err := p.mu.machine.Restore(index, data)
+	p.set.clock.NotBefore(p.mu.machine.Time())
+	p.setRoom(index, p.mu.machine.Room())
+	if errors.Is(err, partition.ErrNewerSnapshot) {
+		return feature.Unsupported(feature.Base, err)
+	}
+	return err
 }
 
 // Floor implements replog.StateMachine.
@@ -187,6 +218,7 @@ func (p *Partition) Floor() uint64 {
 
 // Lead implements replog.StateMachine.
 func (p *Partition) Lead(l replog.Leadership) {
+	p.resetRoomAfterRepair(replog.CountRepairs(l.Term))
 	p.mu.Lock()
 	p.mu.leads = l
 	var lost []*Consumer
@@ -196,16 +228,17 @@ func (p *Partition) Lead(l replog.Leadership) {
 			p.mu.epoch++
 			p.mu.tail.clear(p.set.caches)
 		}
-		p.forgetSettles()
+		p.clearLeaderState()
 		for i := range p.mu.slots {
 			p.mu.slots[i].member = nil
 		}
-		if !p.set.here(&l) { // else it is about to lead
+		// Drop the consumers on other nodes, unless this node is about to become the leader.
+		if !p.set.isLocalLeader(&l) {
 			p.dropRemotes()
 		}
-		p.remoteElected(&l)
+		p.handleLeaderChange(&l)
 	case p.mu.dispatcher == nil && !p.mu.closed:
-		p.remoteElected(&l)
+		p.handleLeaderChange(&l)
 		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*partitionBatchSource)(p), (*partitionDispatchSink)(p))
 		p.tenure.Store(p.mu.epoch + 1)
 		for i := range p.mu.slots {
@@ -214,7 +247,7 @@ func (p *Partition) Lead(l replog.Leadership) {
 			}
 		}
 	}
-	led := l.Mine || p.set.elsewhere(&l)
+	led := l.Mine || p.set.isRemoteLeader(&l)
 	first := led && !p.mu.began
 	p.mu.began = p.mu.began || led
 	p.mu.Unlock()
@@ -224,22 +257,23 @@ func (p *Partition) Lead(l replog.Leadership) {
 	if l.Mine {
 		p.Wake()
 	}
-	p.set.lost(lost)
+	p.set.notifyLost(lost)
 }
 
-// join joins the consumer of a slot to its group, or gives it its room there again. It gives false
-// when there is no such group. The caller holds the lock.
+// join adds the consumer in slot i to its consumer group or, if it is already a member, resumes
+// delivery with its current window. It returns false if the group does not exist. The caller must
+// hold p.mu.
 func (p *Partition) join(i int) (ok bool) {
 	s := &p.mu.slots[i]
-	s.leaving = false // also if nobody leads: whoever is next is to know of it
+	s.leaving = false // also without a leader, so that the consumer registers with the next one
 	d := p.mu.dispatcher
 	if s.consumer == nil || d == nil {
 		p.remoteJoin(i)
 		return true
 	}
-	if s.member != nil && !s.member.Gone() {
+	if s.member != nil && !s.member.Removed() {
 		d.Resize(s.member, s.consumer.Window())
-		d.Room(s.member)
+		d.Unblock(s.member)
 		return true
 	}
 	m, err := d.Join(s.consumer.Group, uint64(i), s.consumer.Window())
@@ -251,14 +285,15 @@ func (p *Partition) join(i int) (ok bool) {
 	return true
 }
 
-// resize gives the consumers that there are the windows that they have by the queue's settings.
-func (p *Partition) resize() {
+// resizeWindows updates the windows of the attached consumers after the queue's settings have
+// changed.
+func (p *Partition) resizeWindows() {
 	p.mu.Lock()
 	if d := p.mu.dispatcher; d != nil {
 		for i := range p.mu.slots {
 			if s := &p.mu.slots[i]; s.member != nil && !s.leaving && !s.isRemote() {
 				d.Resize(s.member, s.consumer.Window())
-				d.Room(s.member)
+				d.Unblock(s.member)
 			}
 		}
 	} else {
@@ -272,14 +307,15 @@ func (p *Partition) resize() {
 	p.Wake()
 }
 
-// close ends the partition on this node, as its queue was deleted, and gives the consumers that it
-// had. What they have of it cannot be settled any more. The log may still drive the machine until
-// it is removed.
+// close shuts down the partition on this node after its queue was deleted, and returns the
+// consumers that were attached. Their messages can no longer be settled. The log may keep applying
+// entries until it is removed.
 func (p *Partition) close() (lost []*Consumer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.reportDrop(drop.Event{Reason: drop.QueuePurged, Detail: "the queue was deleted"}, p.mu.machine.Pending())
 	p.mu.closed = true
-	p.forgetSettles()
+	p.clearLeaderState()
 	for i := range p.mu.slots {
 		s := &p.mu.slots[i]
 		s.member = nil
@@ -291,38 +327,41 @@ func (p *Partition) close() (lost []*Consumer) {
 	return lost
 }
 
-// dropCaches lets go of what is held for consumers, as there are none. The caller holds the lock.
+// dropCaches frees the caches once the partition has no consumers. The caller must hold p.mu.
 func (p *Partition) dropCaches() {
 	p.mu.tail.clear(p.set.caches)
 	p.mu.read.clear(p.set.caches)
 	p.set.caches.leave(p)
 }
 
-// Propose hands a batch to the log. The error is partition.ErrFull when the queue would take
-// nothing of it: then nothing is written.
+// Propose proposes a batch to the log. If the queue would reject every message in the batch, it
+// writes nothing and returns partition.ErrFull.
 func (p *Partition) Propose(batch []byte, to replog.Proposer) error {
-	if err := p.takes(batch); err != nil {
+	if err := p.checkBatch(batch); err != nil {
 		return err
 	}
 	return p.log.Propose(batch, false, to)
 }
 
-// Admit implements replicas.PartitionMachine. Of what is essential only one thing can be wrong: a
-// group is to be deleted that has members.
+// Admit implements replicas.PartitionMachine. An essential command, which is accepted even on a
+// full disk, is rejected only if it deletes a consumer group that has members.
 func (p *Partition) Admit(command []byte, essential bool) error {
 	if !essential {
-		return p.takes(command)
+		return p.checkBatch(command)
+	}
+	if partition.IsBatch(command) { // a batch that is exempt from the limits; see ProposeAdmitted
+		return nil
 	}
 	for _, g := range p.groups() {
-		if bytes.Equal(command, partition.AppendDeleteGroup(nil, g.Name)) && p.members(g.Name) > 0 {
+		if bytes.Equal(command, partition.AppendDeleteGroup(nil, g.Name)) && p.memberCount(g.Name) > 0 {
 			return partition.ErrGroupInUse
 		}
 	}
 	return nil
 }
 
-// takes tells why the queue would take nothing of a batch, if this node knows.
-func (p *Partition) takes(batch []byte) error {
+// checkBatch returns an error if the local state shows that the queue would reject the whole batch.
+func (p *Partition) checkBatch(batch []byte) error {
 	if p.queue.settingsPending.Load() {
 		return replog.ErrTooFewInSync
 	}
@@ -330,25 +369,27 @@ func (p *Partition) takes(batch []byte) error {
 		return nil
 	}
 	p.settleAhead()
-	if p.refuses(batch) && !p.makeRoom() {
+	if p.rejectsBatch(batch) && !p.makeRoom() {
 		return partition.ErrFull
 	}
 	return nil
 }
 
-// settleAhead proposes the settles that rest, so that a batch behind them finds their room.
+// settleAhead proposes deferred settlements immediately, so that a batch proposed next can use the
+// capacity that they free.
 func (p *Partition) settleAhead() {
 	p.mu.Lock()
-	command := p.endRest()
+	command := p.takeDeferredSettles()
 	p.mu.Unlock()
 	if command != nil {
-		p.settle(command)
+		p.proposeSettle(command)
 	}
 }
 
-// First implements replicas.PartitionMachine: a machine has no limits before it has the queue's
-// settings.
-func (p *Partition) First() []byte {
+// InitialCommand implements replicas.PartitionMachine. It returns the command that configures the
+// state machine, or nil if it is already configured. Until then, the state machine enforces no
+// limits.
+func (p *Partition) InitialCommand() []byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.machine.Settings() != (partition.Settings{}) {
@@ -357,37 +398,39 @@ func (p *Partition) First() []byte {
 	return partition.AppendConfigure(nil, p.queue.limits.Load())
 }
 
-func (p *Partition) refuses(batch []byte) bool {
+func (p *Partition) rejectsBatch(batch []byte) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.mu.dispatcher != nil && p.mu.machine.Refuses(batch)
+	return p.mu.dispatcher != nil && p.mu.machine.RejectsAll(batch)
 }
 
-// Begin starts a batch in the memory of buf, with what the partition takes of a message.
+// Begin initializes b as an empty batch that uses buf as its buffer and applies the partition's
+// message limits.
 func (p *Partition) Begin(b *partition.Batch, buf []byte, now int64) {
 	s := p.queue.limits.Load()
 	b.Begin(buf, s, now)
 }
 
-// Pump hands out what can be handed out. The broker calls it when PumpScheduler.Wake asked for it,
-// and after Settle, Release and Room. more asks to be called again, after others had their turn.
+// Pump delivers the messages that are ready to out. The broker calls it after PumpScheduler.Wake,
+// and after it settles messages or calls Consumer.NotifyRoom. If more is true, the caller should
+// serve other partitions and then call Pump again.
 func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	p.woken.Store(false)
 	p.mu.Lock()
 	d := p.mu.dispatcher
-	if !p.sure() {
+	if !p.leaderConfirmed() {
 		p.mu.Unlock()
 		return false
 	}
 	if d == nil || p.log == nil {
 		lost := p.remotePump(now, out)
 		p.mu.Unlock()
-		p.set.lost(lost)
+		p.set.notifyLost(lost)
 		return false
 	}
-	p.mu.remotes.goOn(p)
+	p.mu.remotes.resumeStalled(p)
 	p.mu.out = out
-	d.Lag(p.set.clock.Lag())
+	d.SetLag(p.set.clock.Lag())
 	more, err := d.Pump(now)
 	p.mu.out = nil
 	for _, t := range p.mu.lapsed {
@@ -396,29 +439,33 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	p.mu.lapsed = p.mu.lapsed[:0]
 	letters := p.mu.deadLetters
 	p.mu.deadLetters = nil
-	wanted := p.mu.read.take()
-	if p.mu.used == 0 && !p.mu.read.reading { // it was for dead letters
+	wanted := p.mu.read.beginRead()
+	// Without consumers, the read cache is needed only to copy dead letters, so free it.
+	if p.mu.used == 0 && !p.mu.read.reading {
 		p.mu.read.clear(p.set.caches)
 	}
-	command := p.settles(now)
+	command := p.nextSettleCommand(now)
 	p.setAlarm()
 	if err != nil {
 		if p.mu.failure == nil {
-			p.set.log.Error("queue: a message cannot be read, trying on", "queue", p.queue.Name, "partition", p.Number, "error", err)
+			p.set.log.Error("failed to read a queued message, retrying", "queue", p.queue.Name, "partition", p.Number, "error", err)
 		}
 		p.wakeAt(now + retryPause)
 	}
 	if err != nil || !p.mu.read.reading {
 		p.mu.failure = err
 	}
-	lost := p.lost()
+	lost, count := p.lostConsumers(), p.needsCountPending()
 	p.mu.Unlock()
-	p.set.lost(lost)
+	p.set.notifyLost(lost)
+	if count {
+		p.proposeCountPending()
+	}
 	if wanted != nil {
 		p.set.readers.read(p, wanted)
 	}
 	if command != nil {
-		p.settle(command)
+		p.proposeSettle(command)
 	}
 	for _, l := range letters {
 		p.set.storeDeadLetter(l)
@@ -426,25 +473,26 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	return more
 }
 
-// lost gives the consumers whose group was deleted. The caller holds the lock.
-func (p *Partition) lost() (list []*Consumer) {
-	p.mu.gone = p.mu.dispatcher.Gone(p.mu.gone[:0])
+// lostConsumers returns the consumers whose group was deleted. The caller must hold p.mu.
+func (p *Partition) lostConsumers() (list []*Consumer) {
+	p.mu.gone = p.mu.dispatcher.DrainRemovedMembers(p.mu.gone[:0])
 	for _, i := range p.mu.gone {
-		if s := &p.mu.slots[i]; s.consumer != nil && s.member != nil && s.member.Gone() {
+		if s := &p.mu.slots[i]; s.consumer != nil && s.member != nil && s.member.Removed() {
 			list = append(list, s.consumer)
 		}
 	}
 	return list
 }
 
-// setAlarm sees to it that the partition is woken when something is due. The caller holds the lock.
+// setAlarm schedules a wakeup for the dispatcher's next deadline. The caller must hold p.mu.
 func (p *Partition) setAlarm() {
 	if due, ok := p.mu.dispatcher.NextDue(); ok {
 		p.wakeAt(due)
 	}
 }
 
-// wakeAt has the partition woken at a time at the latest. The caller holds the lock.
+// wakeAt ensures that the partition is woken no later than the node time due. The caller must hold
+// p.mu.
 func (p *Partition) wakeAt(due int64) {
 	if p.mu.alarm == 0 || due < p.mu.alarm {
 		p.mu.alarm = due
@@ -452,8 +500,8 @@ func (p *Partition) wakeAt(due int64) {
 	}
 }
 
-// ring is called by the timer.
-func (p *Partition) ring(at int64) {
+// handleTimer wakes the partition when its timer fires, unless the alarm has been rescheduled.
+func (p *Partition) handleTimer(at int64) {
 	p.mu.Lock()
 	mine := p.mu.alarm == at
 	if mine {
@@ -465,79 +513,84 @@ func (p *Partition) ring(at int64) {
 	}
 }
 
-// settles gives the next command that settles, if none is under way. The caller holds the lock, and
-// proposes it by settle afterwards.
-func (p *Partition) settles(now int64) []byte {
+// nextSettleCommand returns the next settle command, or nil if one is in flight or none is due. The
+// caller must hold p.mu, and must pass the command to proposeSettle after unlocking.
+func (p *Partition) nextSettleCommand(now int64) []byte {
 	if p.mu.settling {
 		return nil
 	}
-	command := p.mu.again
-	p.mu.again = nil
-	if command == nil && p.rests(now) {
-		p.wakeAt(p.mu.rested)
+	command := p.mu.retrySettle
+	p.mu.retrySettle = nil
+	if command == nil && p.canDeferSettles(now) {
+		p.wakeAt(p.mu.nextSettleAt)
 	} else if command == nil {
 		var more bool
 		if command, more = p.mu.dispatcher.Proposal(nil, now); command != nil && !more {
-			p.mu.told, p.mu.waiting = append(p.mu.told, p.mu.waiting...), p.mu.waiting[:0]
-			p.mu.rested = now + settleRest
+			p.mu.inFlightCallbacks, p.mu.waiting = append(p.mu.inFlightCallbacks, p.mu.waiting...), p.mu.waiting[:0]
+			p.mu.nextSettleAt = now + settleInterval
 		}
 	}
 	p.mu.settling = command != nil
 	return command
 }
 
-// settleRest is the time from one command of settles to the next, in milliseconds. Each costs every
-// replica a sync, whatever it holds. What was settled since comes again if the leader dies.
-const settleRest = 20
+// settleInterval is the time between settle commands, in milliseconds. Each command costs every
+// replica a sync regardless of its size, so settlements are batched. If the leader fails, the
+// messages settled since the last command are redelivered.
+const settleInterval = 20
 
-// rests tells whether settles may wait for others: nobody waits for them, be it for their commit,
-// for the room that they make or to hand over. The caller holds the lock.
-func (p *Partition) rests(now int64) bool {
+// canDeferSettles reports whether pending settlements may wait to form a larger batch. It returns
+// false if the next settle command is due, a callback is waiting for the commit, the queue is half
+// full, or leadership is being transferred. The caller must hold p.mu.
+func (p *Partition) canDeferSettles(now int64) bool {
 	d := p.mu.dispatcher
-	return now < p.mu.rested && d.Unproposed() && len(p.mu.waiting) == 0 && !d.Held() && !p.mu.machine.HalfFull()
+	return now < p.mu.nextSettleAt && d.Unproposed() && len(p.mu.waiting) == 0 && !d.Held() && !p.mu.machine.HalfFull()
 }
 
-// endRest gives the settles that rest, when messages were stored: more are likely to come, whose
-// sync they can share. So they are in the log before whatever is published in answer to an
-// acknowledgement. The caller holds the lock.
-func (p *Partition) endRest() []byte {
-	p.mu.rested = 0
-	if d := p.mu.dispatcher; d == nil || p.log == nil || p.mu.again != nil || !d.Unproposed() {
+// takeDeferredSettles returns a command with the deferred settlements, or nil if there is none to
+// propose. The caller must hold p.mu.
+//
+// Apply calls it after storing messages. More messages are likely to follow, so the command can be
+// synced to disk together with them. It also precedes, in the log, any message that is published in
+// response to an acknowledgement.
+func (p *Partition) takeDeferredSettles() []byte {
+	p.mu.nextSettleAt = 0
+	if d := p.mu.dispatcher; d == nil || p.log == nil || p.mu.retrySettle != nil || !d.Unproposed() {
 		return nil
 	}
-	return p.settles(p.set.clock.Now())
+	return p.nextSettleCommand(p.set.clock.Now())
 }
 
-// flushSettles delivers no more, and proposes what was settled. It tells whether all of that is
-// committed.
+// flushSettles stops delivery and proposes all pending settlements. It returns false while they are
+// waiting to be committed.
 func (p *Partition) flushSettles() bool {
 	p.mu.Lock()
-	if p.mu.dispatcher == nil || p.mu.closed || p.log == nil || p.mu.again != nil {
+	if p.mu.dispatcher == nil || p.mu.closed || p.log == nil || p.mu.retrySettle != nil {
 		p.mu.Unlock()
-		return true // or it cannot be
+		return true // the settlements cannot be committed, so do not wait
 	}
 	p.mu.dispatcher.Hold(true)
-	command := p.settles(p.set.clock.Now())
+	command := p.nextSettleCommand(p.set.clock.Now())
 	done := !p.mu.settling
 	p.mu.Unlock()
 	if command != nil {
-		p.settle(command)
+		p.proposeSettle(command)
 	}
 	return done
 }
 
-// forgetSettles is for a replica that does not lead: whoever does delivers again what is not
-// settled. The caller holds the lock.
-func (p *Partition) forgetSettles() {
+// clearLeaderState discards the dispatcher and the uncommitted settlements when this replica is not
+// the leader. The next leader redelivers the unsettled messages. The caller must hold p.mu.
+func (p *Partition) clearLeaderState() {
 	p.tenure.Store(0)
-	p.mu.dispatcher, p.mu.settling, p.mu.again, p.mu.waiting, p.mu.told = nil, false, nil, nil, nil
+	p.mu.dispatcher, p.mu.settling, p.mu.retrySettle, p.mu.waiting, p.mu.inFlightCallbacks = nil, false, nil, nil, nil
 }
 
-// settle proposes a command of settles.
-func (p *Partition) settle(command []byte) {
+// proposeSettle proposes a settle command. The caller must not hold p.mu.
+func (p *Partition) proposeSettle(command []byte) {
 	s := &pendingSettle{p, command}
 	if err := p.log.Propose(command, true, s); err != nil {
-		s.ended(err)
+		s.complete(err)
 	}
 }
 
@@ -548,57 +601,59 @@ type pendingSettle struct {
 }
 
 // Proposed implements replog.Proposer.
-func (s *pendingSettle) Proposed(o replog.Outcome) { s.ended(o.Err) }
+func (s *pendingSettle) Proposed(o replog.Outcome) { s.complete(o.Err) }
 
-// retryPause is the time before a command is proposed again that was refused, in milliseconds.
+// retryPause is the delay before a failed proposal, read or send is retried, in milliseconds.
 const retryPause = 100
 
-func (s *pendingSettle) ended(err error) {
+func (s *pendingSettle) complete(err error) {
 	p := s.p
 	p.mu.Lock()
 	if p.mu.dispatcher == nil {
 		p.mu.Unlock()
-		return // whoever leads next delivers again what was settled here
+		return // the next leader redelivers the messages whose settlement was not committed
 	}
 	p.mu.settling = false
 	if err != nil {
-		p.mu.again = s.command
+		p.mu.retrySettle = s.command
 		p.wakeAt(p.set.clock.Now() + retryPause)
 		p.mu.Unlock()
-		p.set.log.Debug("queue: settles are proposed again", "queue", p.queue.Name, "partition", p.Number, "error", err)
+		p.set.log.Debug("failed to commit queue acknowledgements, retrying", "queue", p.queue.Name, "partition", p.Number, "error", err)
 		return
 	}
-	told := p.mu.told
-	p.mu.told = nil
-	next := p.settles(p.set.clock.Now()) // what was settled meanwhile
+	told := p.mu.inFlightCallbacks
+	p.mu.inFlightCallbacks = nil
+	next := p.nextSettleCommand(p.set.clock.Now()) // settlements that arrived in the meantime
 	p.mu.Unlock()
 	for _, then := range told {
 		then()
 	}
 	if next != nil {
-		p.settle(next)
+		p.proposeSettle(next)
 	}
 }
 
-// Settlement is how a consumer ends the delivery of a message.
+// Settlement is the outcome with which a consumer ends the delivery of a message.
 type Settlement uint8
 
-// The settlements.
+// Settlement values.
 const (
-	Done     Settlement = iota // it is settled
-	Again                      // it is delivered again after the backoff
-	Rejected                   // it becomes a dead letter
-	Released                   // the consumer went, and had not begun with it: it was no delivery
-	// the consumer was lost while it was at it: it is delivered again at once
+	Done     Settlement = iota // the message is acknowledged
+	Retry                      // the message is redelivered after the backoff
+	Rejected                   // the message is dead-lettered
+	// The consumer left before processing the message; not a delivery attempt.
+	Released
+	// Failed means that the consumer was lost while processing the message. The message is
+	// redelivered immediately.
 	Failed
 )
 
-// Settle ends a delivery. A token that names nothing any more does nothing. Nothing is delivered
-// before Pump.
+// Settle ends the delivery identified by t. A stale token is ignored. No further messages are
+// delivered until Pump is called.
 func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t, ok := p.current(t)
+	t, ok := p.unstampToken(t)
 	if !ok {
 		return
 	}
@@ -606,33 +661,33 @@ func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 		p.remoteSettle(t, s)
 		return
 	}
-	p.settleHere(t, s, now)
+	p.settleLocal(t, s, now)
 }
 
-// SettleAll ends deliveries to a DeliveryHandler that ended alike, and has the partition go on.
-// then is called when that is committed, on any goroutine, but not if the leadership ends before;
-// nil: nobody waits for it.
+// SettleAll ends several deliveries to a DeliveryHandler with the same settlement and wakes the
+// partition. If then is not nil, it is called on any goroutine once the settlements are committed.
+// It is not called if this node loses leadership first.
 func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, then func()) {
 	p.mu.Lock()
 	if then != nil {
 		p.mu.waiting = append(p.mu.waiting, then)
 	}
 	for _, t := range list {
-		if t, ok := p.current(t); ok && p.mu.dispatcher != nil {
-			p.settleHere(t, s, now)
+		if t, ok := p.unstampToken(t); ok && p.mu.dispatcher != nil {
+			p.settleLocal(t, s, now)
 		}
 	}
 	p.mu.Unlock()
 	p.Wake()
 }
 
-// settleHere ends a delivery while this replica leads. The caller holds the lock.
-func (p *Partition) settleHere(t partition.LeaseToken, s Settlement, now int64) {
+// settleLocal ends a delivery while this replica is the leader. The caller must hold p.mu.
+func (p *Partition) settleLocal(t partition.LeaseToken, s Settlement, now int64) {
 	d := p.mu.dispatcher
 	switch s {
 	case Done:
 		d.Ack(t)
-	case Again:
+	case Retry:
 		d.Nack(t, now)
 	case Rejected:
 		d.Reject(t)
@@ -643,7 +698,8 @@ func (p *Partition) settleHere(t partition.LeaseToken, s Settlement, now int64) 
 	}
 }
 
-// partitionDispatchSink is the partition as its dispatcher sees it, under the lock, within Pump.
+// partitionDispatchSink adapts a Partition to partition.DispatchSink. The dispatcher calls it
+// during Pump, with the partition's lock held.
 type partitionDispatchSink Partition
 
 // Deliver implements partition.DispatchSink.
@@ -653,12 +709,12 @@ func (s *partitionDispatchSink) Deliver(d *partition.Delivery) partition.OfferRe
 	if g, ok := c.Owner.(*remoteConsumer); ok {
 		return g.deliver(p, d)
 	}
-	d.Token = p.stamp(raw)
+	d.Token = p.stampToken(raw)
 	if h, ok := c.Owner.(DeliveryHandler); ok {
 		return h.Deliver(p, d)
 	}
 	v := p.mu.out.Deliver(p, c, d)
-	if v == Lapsed {
+	if v == MessageExpired {
 		p.mu.lapsed = append(p.mu.lapsed, raw)
 		return partition.Leased
 	}
@@ -675,7 +731,7 @@ func (s *partitionDispatchSink) Overdue(o *partition.ExpiringLease, now int64) (
 	if _, ok := c.Owner.(DeliveryHandler); ok {
 		return now + o.Lease, false
 	}
-	o.Token = p.stamp(o.Token)
+	o.Token = p.stampToken(o.Token)
 	return p.mu.out.Overdue(p, c, o, now)
 }
 

@@ -5,43 +5,45 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// StoredMessage is a message as its partition keeps it, whoever has had it.
+// StoredMessage is a message as stored in a partition, independent of its deliveries.
 type StoredMessage struct {
 	Offset  uint64
 	Time    int64 // when it was stored, Unix milliseconds
-	Settled bool  // every group has settled it, and it waits for one before it to go
+	Settled bool  // settled by every consumer group, but kept until older messages go
 	Message partition.Message
 }
 
-// Peek gives messages that are kept, from an offset on, without consuming them: most at most, and
-// no more once they have maxBytes bytes, but one at least. next is where to go on. Messages that
-// are dropped meanwhile are left out. It reads the disk and blocks. The leader is asked for them,
-// if that is another node.
+// Peek returns stored messages, starting at offset from, without consuming them. The parameter most
+// limits their number. Peek also stops once their total size reaches maxBytes, so the last message
+// may exceed that limit. next is the offset to continue from. Messages that are dropped during the
+// call are skipped.
+//
+// Peek blocks while it reads from disk, or while it queries the leader on another node.
 func (p *Partition) Peek(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	var a peekResponse
-	if far, err := p.query(&a, askPeek, from, uint64(most), uint64(maxBytes)); far {
+	if far, err := p.query(&a, queryKindPeek, from, uint64(most), uint64(maxBytes)); far {
 		if err == nil && a.Error != "" {
 			err = errors.New(a.Error)
 		}
 		return a.List, a.Next, err
 	}
-	return p.peekHere(from, most, maxBytes)
+	return p.peekLocal(from, most, maxBytes)
 }
 
-// From gives the offset of the first message that was stored at a time or later, or that of the
-// next one to come, as this node has them.
+// From returns the offset of the first message stored at or after the given node time, or the next
+// offset to be assigned if there is none. It uses the local replica.
 func (p *Partition) From(time int64) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.machine.Resolve(partition.StartPosition{Kind: partition.AtTime, Value: uint64(max(0, time))})
 }
 
-// peekHere is Peek on this node.
-func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
+// peekLocal implements Peek using the local replica.
+func (p *Partition) peekLocal(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	var entries []replog.Entry
 	for bytes := 0; len(list) < most && bytes < maxBytes; {
 		k, pos, ok := p.locate(from)
@@ -50,20 +52,20 @@ func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMess
 		}
 		i, found := slices.BinarySearchFunc(entries, pos.Index, func(e replog.Entry, index uint64) int { return int(int64(e.Index - index)) })
 		if !found {
-			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekPiece(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
+			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
 				if now, _, _ := p.locate(k.Offset); now.Offset != k.Offset {
-					continue // it was dropped before it was read
+					continue // the message was dropped before it could be read
 				}
-				return list, k.Offset, fmt.Errorf("queue: message %d of partition %d cannot be read: %w", k.Offset, p.Number, errOr(err))
+				return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, errOrMalformed(err))
 			}
 			i = 0
 		}
 		commands := entries[i].Commands
 		if pos.Command >= len(commands) {
-			return list, k.Offset, fmt.Errorf("queue: message %d of partition %d cannot be read: %w", k.Offset, p.Number, partition.ErrMalformed)
+			return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, partition.ErrMalformed)
 		}
 		if err := partition.MessageAt(commands[pos.Command].Data, pos.Message, &k.Message); err != nil {
-			return list, k.Offset, fmt.Errorf("queue: message %d of partition %d cannot be read: %w", k.Offset, p.Number, err)
+			return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, err)
 		}
 		list = append(list, k)
 		bytes += k.Message.Size()
@@ -72,24 +74,24 @@ func (p *Partition) peekHere(from uint64, most, maxBytes int) (list []StoredMess
 	return list, from, nil
 }
 
-// peekPiece is how much of the log is read at a time for so many messages, in bytes: a little more
-// than they take if they are like the others. What is read beyond them is read in vain.
-func (p *Partition) peekPiece(messages int) int {
+// peekReadSize returns the number of log bytes to read for the given number of messages. It adds
+// only a small margin to the average message size, because any excess is discarded.
+func (p *Partition) peekReadSize(messages int) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	mean := p.mu.machine.Bytes() / max(1, p.mu.machine.Messages())
-	return int(min(uint64(min(messages, mostPiece))*(mean+mean/8+64), mostPiece))
+	return int(min(uint64(min(messages, maxChunkSize))*(mean+mean/8+64), maxChunkSize))
 }
 
-func errOr(err error) error {
+func errOrMalformed(err error) error {
 	if err == nil {
 		return partition.ErrMalformed
 	}
 	return err
 }
 
-// locate finds the message at an offset or, where that is not kept any more, the first one after
-// it. Without any, ok is false and the offset is that of the next one to come.
+// locate finds the first stored message at or after offset from. If there is none, ok is false and
+// k.Offset is the next offset to be assigned.
 func (p *Partition) locate(from uint64) (k StoredMessage, pos partition.LogPosition, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

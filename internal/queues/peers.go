@@ -5,46 +5,60 @@ import (
 	"errors"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// What a partition says to its like on other nodes, and what it does for package replicas.
+// This file defines the messages that a partition exchanges with its counterparts on other nodes,
+// and implements the methods that package replicas calls.
 
-// Messages between them begin with their kind; those below 16 are of package replicas.
+// Kinds of peer message. The kind is the first byte of a message. Values below 16 belong to package
+// replicas.
 const (
-	// Of consumers, to the leader. All have the group, and then the number of the slot, as
-	// uvarints.
-	msgJoin   = 16 // window uvarint | name of the group of consumers
-	msgLeave  = 17 // slot 0: all
-	msgSettle = 18 // term, token, Settlement: uvarints
-	// of older nodes, which do not wait for msgHeard before they say that there is room, and do not
-	// join again
-	msgReady = 19
-	// And from the leader.
-	msgMessage = 32 // term, token, offset: uvarints | see appendDelivery
-	msgLapsed  = 33 // term, token, offset: uvarints | whether it was the last delivery u8
-	msgGone    = 34 // there is no such group of consumers
-	msgHeard   = 35 // of the slot, or that it has no room: what was sent before has arrived
+	// Messages from a consumer's node to the leader. Each starts with two uvarints: the Raft group,
+	// and the slot number that identifies the consumer on its node.
+
+	// Registers a consumer or updates its window. The body is the window as a uvarint, followed by
+	// the consumer group name.
+	msgJoin  = 16
+	msgLeave = 17 // removes a consumer, or all of the node's consumers if the slot number is 0
+	// Ends a delivery. The body is the Raft term, the lease token and the Settlement, as uvarints.
+	msgSettle = 18
+	// Kind 19 was used by peer protocol versions before 7. Never reuse it.
+
+	// Messages from the leader to a consumer's node.
+
+	// Delivers a message. The body is the Raft term, the lease token and the offset as uvarints,
+	// followed by the output of appendDelivery.
+	msgMessage = 32
+	// Reports that a lease has expired. The body is the Raft term, the lease token and the offset
+	// as uvarints, followed by a byte that is 1 if this was the last delivery attempt.
+	msgLeaseExpired = 33
+	msgGroupMissing = 34 // reports that the consumer group does not exist
+	// Confirms a consumer's registration or its noRoom settlement. It arrives after all earlier
+	// deliveries to that consumer.
+	msgBarrier = 35
 )
 
-// What the leader is asked; the numbers between are of package replicas.
+// Kinds of query between nodes. The numbers missing from this list are used by package replicas.
 const (
-	askStatus    = 1 // PartitionStatus
-	askPeek      = 2 // offset, messages, bytes: uvarints; peeked
-	askFollowers = 4 // name of a group of consumers; groupExpiryInfo
+	queryKindStatus = 1 // returns PartitionStatus
+	// Takes an offset, a message limit and a byte limit as uvarints; returns peekResponse.
+	queryKindPeek        = 2
+	queryKindSubscribers = 4 // takes a consumer group name; returns groupExpiryInfo
+	queryKindRoom        = 7 // returns roomResponse
 )
 
-// peekResponse is what Peek gives.
+// peekResponse carries the results of Peek from the leader to another node.
 type peekResponse struct {
 	List  []StoredMessage `json:"list"`
 	Next  uint64          `json:"next"`
 	Error string          `json:"error,omitempty"`
 }
 
-// query asks the leader of the partition. ok is false if that is this node, or nobody: then this
-// node answers as well as it can.
+// query sends a query to the partition's leader and decodes the response into answer. ok is false
+// if this node is the leader or no leader is known; the caller then falls back to local state.
 func (p *Partition) query(answer any, what byte, numbers ...uint64) (ok bool, err error) {
 	p.mu.Lock()
 	leader := p.mu.remote.leader
@@ -59,48 +73,51 @@ func (p *Partition) query(answer any, what byte, numbers ...uint64) (ok bool, er
 	return true, p.peers().Query(leader, p.group, answer, what, about)
 }
 
-// Answer implements replicas.PartitionMachine.
-func (p *Partition) Answer(what byte, about []byte) (answer any, ok bool) {
+// AnswerQuery implements replicas.PartitionMachine.
+func (p *Partition) AnswerQuery(what byte, about []byte) (answer any, ok bool) {
 	switch what {
-	case askStatus:
+	case queryKindStatus:
 		return p.statusAsLeader(), true
-	case askFollowers:
-		return p.queue.followed(string(about)), true
-	case askPeek:
+	case queryKindRoom:
+		return p.reportRoom(), true
+	case queryKindSubscribers:
+		return p.queue.localExpiryInfo(string(about)), true
+	case queryKindPeek:
 		r := wire.Decoder{Rest: about}
 		offset, most, maxBytes := r.Uvarint(), r.Uvarint(), r.Uvarint()
 		if r.Bad {
 			return nil, false
 		}
-		list, next, err := p.peekHere(offset, int(most), int(maxBytes))
+		list, next, err := p.peekLocal(offset, int(most), int(maxBytes))
 		a := peekResponse{List: list, Next: next}
 		if err != nil {
 			a.Error = err.Error()
 		}
 		return a, true
 	}
-	return nil, true // of a later build
+	return nil, true // unknown query from a newer version
 }
 
-// FromPeer implements replicas.PartitionMachine.
-func (p *Partition) FromPeer(node uint64, kind byte, body []byte) {
+// HandlePeerMessage implements replicas.PartitionMachine.
+func (p *Partition) HandlePeerMessage(node uint64, kind byte, body []byte) {
 	if r := (wire.Decoder{Rest: body}); kind >= msgMessage {
-		p.fromLeader(node, kind, &r)
+		p.handleLeaderMessage(node, kind, &r)
 	} else {
-		p.fromConsumer(node, kind, &r)
+		p.handleConsumerMessage(node, kind, &r)
 	}
 }
 
-// Linked implements replicas.PartitionMachine: consumers join a leader there anew.
+// Linked implements replicas.PartitionMachine. If node is the leader, the local consumers register
+// with it again.
 func (p *Partition) Linked(node uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if f := &p.mu.remote; f.leader == node {
-		p.remoteBegin(node, f.term)
+		p.resetRemoteLeader(node, f.term)
 	}
 }
 
-// Unlinked implements replicas.PartitionMachine: the consumers on that node are gone.
+// Unlinked implements replicas.PartitionMachine. It removes the consumers of the disconnected node.
 func (p *Partition) Unlinked(node uint64) { p.leaveRemote(remoteConsumerID{node: node}) }
 
 // Name implements replicas.PartitionMachine.
@@ -116,22 +133,22 @@ func (p *Partition) LogStatus() replicas.LogStatus {
 }
 
 const (
-	// settleTime is how long consumers are given to settle what they have, before another node
-	// leads. The rest is delivered again.
-	settleTime = time.Second
-	// settlePause is the time between two looks at how far they are.
-	settlePause = time.Millisecond
+	// settleTimeout is how long to wait for in-flight messages to be settled before a leadership
+	// transfer or a shutdown. Messages that remain unsettled are redelivered.
+	settleTimeout = time.Second
+	// settlePollInterval is the polling interval during that wait.
+	settlePollInterval = time.Millisecond
 )
 
 // Yield implements replicas.PartitionMachine.
 func (p *Partition) Yield() {
-	for limit := time.Now().Add(settleTime); time.Now().Before(limit); time.Sleep(settlePause) {
+	for limit := time.Now().Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
 		p.mu.Lock()
 		d := p.mu.dispatcher
 		if d != nil {
 			d.Hold(true)
 		}
-		idle := d == nil || d.Idle() && !p.mu.settling && p.mu.again == nil
+		idle := d == nil || d.Idle() && !p.mu.settling && p.mu.retrySettle == nil
 		p.mu.Unlock()
 		if idle {
 			return
@@ -150,51 +167,53 @@ func (p *Partition) Resume() {
 	p.Wake()
 }
 
-// elsewhere tells whether another node leads.
-func (d *Set) elsewhere(l *replog.Leadership) bool {
-	return d.peers != nil && l.Node != 0 && l.Node != d.peers.Node()
+// isRemoteLeader reports whether another node is the leader.
+func (qs *Set) isRemoteLeader(l *replog.Leadership) bool {
+	return qs.peers != nil && l.Node != 0 && l.Node != qs.peers.Node()
 }
 
-// here tells whether this node leads, or is about to.
-func (d *Set) here(l *replog.Leadership) bool {
-	return d.peers == nil || l.Node == d.peers.Node()
+// isLocalLeader reports whether this node is the leader or is about to become it.
+func (qs *Set) isLocalLeader(l *replog.Leadership) bool {
+	return qs.peers == nil || l.Node == qs.peers.Node()
 }
 
-// sure tells whether this node may hand out messages of the partition. After it has stood still it
-// may not know that others lead by now, and hand out what it had: so it asks first, and has the
-// partition woken when it knows. The caller holds the lock.
-func (p *Partition) sure() bool {
+// leaderConfirmed reports whether this node may deliver messages of the partition. After a process
+// pause, the node may have missed a leader change and would deliver stale messages. In that case
+// leaderConfirmed returns false and starts confirmLeader, which wakes the partition when it is
+// done. The caller must hold p.mu.
+func (p *Partition) leaderConfirmed() bool {
 	x := p.peers()
 	if x == nil || p.log == nil || p.mu.used == 0 && len(p.mu.remote.inbox) == 0 {
 		return true
 	}
-	stops := x.Stops()
-	if stops == p.mu.surely {
+	stops := x.PauseCount()
+	if stops == p.mu.confirmedPauses {
 		return true
 	}
-	if !p.mu.asks {
-		p.mu.asks = true
-		go p.makeSure(stops, p.mu.remote.leader) // ends within two seconds
+	if !p.mu.confirming {
+		p.mu.confirming = true
+		go p.confirmLeader(stops, p.mu.remote.leader) // returns within two seconds
 	}
 	return false
 }
 
-// confirmPause is the time until it is asked again after an error.
+// confirmPause is the delay before a failed leader confirmation is retried.
 const confirmPause = 20 * time.Millisecond
 
-// makeSure asks whether the leader is still the one that this node knows.
-func (p *Partition) makeSure(stops, leader uint64) {
+// confirmLeader checks that the partition's leader has not changed, and then wakes the partition.
+// stops is the number of process pauses that the node had detected when the check began.
+func (p *Partition) confirmLeader(stops, leader uint64) {
 	err := p.log.(*replicas.ClusterLog).ConfirmLeader(leader)
 	p.mu.Lock()
-	p.mu.asks = false
+	p.mu.confirming = false
 	if err == nil {
-		p.mu.surely = stops
+		p.mu.confirmedPauses = stops
 	}
 	p.mu.Unlock()
 	switch {
 	case err == nil:
 		p.Wake()
 	case !errors.Is(err, replog.ErrStopped):
-		time.AfterFunc(confirmPause, p.Wake) // ends by itself
+		time.AfterFunc(confirmPause, p.Wake) // fires once and needs no cleanup
 	}
 }

@@ -4,51 +4,55 @@ import (
 	"bytes"
 	"context"
 	"sync/atomic"
+	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Queue is a queue that can be used on this node.
+// Queue is a queue that is open on this node.
 type Queue struct {
-	// constant
+	// These fields do not change after the queue is opened.
 	Name       string
 	ID         uint64
 	Partitions []*Partition
 
-	record   *catalog.QueueRecord // the newest one; owned by whoever follows the catalog
-	settings atomic.Pointer[catalog.QueueSettings]
-	limits   atomic.Pointer[partition.Settings] // of one partition
-	turn     atomic.Uint64                      // of Spread
-	gone     atomic.Bool                        // it was deleted
+	record     *catalog.QueueRecord // latest catalog record; accessed only by reconcile
+	settings   atomic.Pointer[catalog.QueueSettings]
+	limits     atomic.Pointer[partition.Settings] // settings of each partition
+	roundRobin atomic.Uint64                      // counter that spreads messages without a key
+	deleted    atomic.Bool
 
-	// its partitions have too few replicas in sync to take its settings: they take no message
-	// before them
+	// settingsPending is true while a partition has too few in-sync replicas to apply the queue's
+	// settings. The queue rejects publishes until they are applied.
 	settingsPending atomic.Bool
-	// why a partition did not take its settings, for another reason; nil: all did
+	// settingsError is set if a partition failed to apply the settings for a reason other than too
+	// few in-sync replicas.
 	settingsError atomic.Pointer[error]
-	redriving     atomic.Bool // Redrive runs, of which there is one at a time
-	followers     groupSubscriberCounts
+	redriving     atomic.Bool // Redrive is running; only one may run at a time
+	subscribers   groupSubscriberCounts
 	key           atomic.Pointer[config.PartitionKey]
 }
 
-// set takes new settings. No message may be longer than a log takes, whatever they say.
-func (q *Queue) set(s *catalog.QueueSettings, maxCommand int) {
+// storeSettings replaces the queue's settings. It caps the message size so that a message fits in a
+// log command of maxCommand bytes, regardless of the configured limit.
+func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	q.settings.Store(s)
-	key, _ := config.ParsePartitionKey(s.PartitionKey) // they were checked
+	key, _ := config.ParsePartitionKey(s.PartitionKey) // already validated
 	q.key.Store(&key)
 	limits := partitionSettings(s, q.Name)
-	most := int64(maxCommand) - besideMessage
+	most := int64(maxCommand) - commandOverhead
 	if catalog.IsDeadLetterQueue(q.Name) {
-		most += msgRoom
+		most += deadLetterOverhead
 	}
 	limits.MaxMessageSize = min(limits.MaxMessageSize, max(most, 1))
 	q.limits.Store(&limits)
 }
 
-// PartitionKey gives what of a message its partition key is, by a rule.
+// PartitionKey extracts the partition key from a message according to the rule by. If the message
+// lacks the property or topic level that the rule names, the key is the topic.
 func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 	switch {
 	case by.Property != "":
@@ -70,39 +74,42 @@ func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 	return topic
 }
 
-// RetainedProperty is the last of the properties of a captured message that was to be retained: the
-// user property retain, 1.
-var RetainedProperty = mqtt.UserProperties(nil).Append("retain", "1")
-
-// MaxMessage bounds topic, properties and payload of a message together, in bytes.
+// MaxMessage returns the size limit for the topic, properties and payload of a message combined, in
+// bytes.
 func (q *Queue) MaxMessage() int64 { return q.limits.Load().MaxMessageSize }
 
-// Settings gives those in force. They must not be changed.
+// Settings returns the current settings. The caller must not modify them.
 func (q *Queue) Settings() *catalog.QueueSettings { return q.settings.Load() }
 
-// Gone tells that the queue was deleted.
-func (q *Queue) Gone() bool { return q.gone.Load() }
+// Deduplicates reports whether the queue would recognize a second copy of m for at least d.
+func (q *Queue) Deduplicates(m *partition.Message, d time.Duration) bool {
+	return m.Dedup != partition.DedupID{} && q.limits.Load().DedupWindow >= d.Milliseconds()
+}
 
-// Absent stands for a queue that was deleted and of which nothing is left but the name.
-func Absent(name string) *Queue {
+// IsDeleted reports whether the queue has been deleted.
+func (q *Queue) IsDeleted() bool { return q.deleted.Load() }
+
+// DeletedQueue returns a placeholder for a deleted queue. It has only a name.
+func DeletedQueue(name string) *Queue {
 	q := &Queue{Name: name}
-	q.gone.Store(true)
+	q.deleted.Store(true)
 	return q
 }
 
-// spreadRun is how many messages without a key go to one partition before the next, where there are
-// so many partitions that a batch for each would be short: one for each spreadPer partitions.
+// Messages without a key are assigned to partitions round-robin. Several consecutive messages go to
+// the same partition, so that batches stay large when there are many partitions. Their number is
+// the partition count divided by spreadPer, but at least 1 and at most spreadRun.
 const (
 	spreadPer = 16
 	spreadRun = 64
 )
 
-// KeyOf gives the key of a message whose publisher has named none.
+// KeyOf returns the key hash for a message whose publisher did not specify a key.
 func (q *Queue) KeyOf(m *partition.Message) partition.KeyHash {
 	return partition.KeyOf(PartitionKey(q.key.Load(), m.Topic, m.Props))
 }
 
-// Partition gives the partition for a message with a key, or, with key 0, the next one in turn.
+// Partition returns the partition for a key. If key is 0, it selects a partition round-robin.
 func (q *Queue) Partition(key partition.KeyHash) *Partition {
 	n := len(q.Partitions)
 	switch {
@@ -112,12 +119,12 @@ func (q *Queue) Partition(key partition.KeyHash) *Partition {
 		return q.Partitions[key.Partition(n)]
 	}
 	run := uint64(min(max(n/spreadPer, 1), spreadRun))
-	return q.Partitions[q.turn.Add(1)/run%uint64(n)]
+	return q.Partitions[q.roundRobin.Add(1)/run%uint64(n)]
 }
 
-// Publish stores one message and waits until it is stored as the queue's settings want it. The
-// error is partition.ErrFull, partition.ErrTooLarge or that of the log; after one of ctx, or
-// replog.ErrUnknown, the message may be stored or not.
+// Publish stores one message and waits until it is as durable as the queue's settings require. The
+// error is partition.ErrFull, partition.ErrTooLarge or an error from the log. After a context error
+// or replog.ErrUnknown, the message may or may not be stored.
 func (q *Queue) Publish(ctx context.Context, m *partition.Message) (number int, o partition.AppendOutcome, err error) {
 	type answer struct {
 		o   partition.AppendOutcome
@@ -140,18 +147,18 @@ func (q *Queue) Publish(ctx context.Context, m *partition.Message) (number int, 
 	}
 }
 
-// What the addresses of queues begin with.
+// Topic prefixes that address queues and streams.
 const (
 	Prefix       = "$queue/"
 	StreamPrefix = "$stream/"
 )
 
-// MaxGroupName bounds the name of a consumer group, in bytes: a dead letter names its group, see
-// msgRoom.
+// MaxGroupName is the maximum length of a consumer group name, in bytes. The name must fit in the
+// properties of a dead letter; see deadLetterOverhead.
 const MaxGroupName = 1024
 
-// Split takes what follows Prefix or StreamPrefix apart: the name of the queue, and what follows
-// it, without the slash between them.
+// Split splits the part of a topic after Prefix or StreamPrefix at the first slash, into the queue
+// name and the remaining topic levels.
 func Split(rest []byte) (name, levels []byte) {
 	if i := bytes.IndexByte(rest, '/'); i >= 0 {
 		return rest[:i], rest[i+1:]

@@ -11,95 +11,100 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/clock"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
 )
 
 // Options are the fixed settings of a Set.
 type Options struct {
-	// Replicas has the catalog, and opens the logs.
+	// Replicas provides the catalog and opens the logs.
 	Replicas *replicas.Controller
 	Log      *slog.Logger
-	// Clock is the time of the node; nil: one of its own.
+	// Clock provides node time. If nil, the Set creates its own clock.
 	Clock *clock.Clock
-	// Runner has partitions pumped.
+	// Runner schedules calls to Partition.Pump.
 	Runner PumpScheduler
-	// AutoCreate makes a queue that is used and does not exist, with Defaults.
+	// Drops receives reports of discarded messages. It may be nil.
+	Drops *drop.Reporter
+	// AutoCreate enables creating a queue on first use, with Defaults as its settings.
 	AutoCreate bool
 	Defaults   catalog.QueueSettings
-	// Declared are queues that must exist, with their settings.
+	// Declared holds the queues that must exist, with their settings.
 	Declared map[string]catalog.QueueSettings
-	// MaxQueues and MaxPartitions bound what is created, queues and the partitions of all of them;
-	// 0: no bound.
+	// MaxQueues and MaxPartitions limit the number of queues and their total number of partitions.
+	// They are checked when a queue is created. 0 means no limit.
 	MaxQueues, MaxPartitions int
-	// Memory bounds what is held of the logs in memory for consumers, in bytes, all partitions
-	// together, but for a piece for each reader; 0: 64 MiB.
+	// Memory limits the log data that all partitions together cache for consumers, in bytes. Each
+	// reader may exceed it by one chunk. 0 means 64 MiB.
 	Memory int64
-	// Readers is the number of reads from the disk for consumers at a time; 0: 4.
+	// Readers is the number of concurrent disk reads for consumers. 0 means 4.
 	Readers int
-	// SetQuota, unless nil, is told the log of the history and its max_bytes, before that is opened
-	// and when they change.
+	// SetQuota, if not nil, is called with the Raft group and the max_bytes of the history queue,
+	// before its log is opened and whenever its settings change.
 	SetQuota func(group uint64, bytes int64)
-	// Patience bounds how long a change of the queues waits for the leaders of new ones, which are
-	// tried again later; 0: a minute.
-	Patience time.Duration
+	// LeaderWaitTimeout limits how long the Set waits for the partitions of new queues to elect
+	// leaders after a catalog change. Queues that time out are retried later. 0 means one minute.
+	LeaderWaitTimeout time.Duration
 }
 
-// Set is the queues of a node. Its methods may be called by any goroutine.
+// Set holds the queues of a node. It is safe for concurrent use.
 type Set struct {
-	o       Options
-	log     *slog.Logger
-	runner  PumpScheduler
-	caches  *cacheBudget
-	readers logReaderPool
-	clock   *clock.Clock
-	timer   *clock.Timer[*Partition] // rings them, in node time
-	logs    replicas.ReplicatedLogs
-	peers   *replicas.Peers // nil: there is no cluster
-	changed <-chan struct{} // has a token when the catalog may have changed
-	serials atomic.Int64
-	began   int64 // in node time
+	o         Options
+	log       *slog.Logger
+	runner    PumpScheduler
+	caches    *cacheBudget
+	readers   logReaderPool
+	clock     *clock.Clock
+	timer     *clock.Timer[*Partition] // wakes partitions at a given node time
+	logs      replicas.ReplicatedLogs
+	peers     *replicas.Peers // nil without a cluster
+	changed   <-chan struct{} // signaled when the catalog may have changed
+	serials   atomic.Int64
+	startedAt int64 // node time when Open finished loading the catalog
 
-	// queues and captures are replaced when they change; readers take no lock.
+	// queues and captures are copy-on-write, so readers need no lock.
 	queues   atomic.Pointer[map[string]*Queue]
-	captures atomic.Pointer[topic.Router[Queue]] // nil: no queue captures
+	captures atomic.Pointer[topic.Router[Queue]] // nil if no queue captures topics
 
-	// opened are the queues whose logs are open, by id, also those that cannot be used yet.
-	// settingsPending says that there are some of these, or of Queue.settingsPending. keep and
-	// follow have both.
+	// opened holds, by ID, the queues whose logs are open, including queues that are not usable
+	// yet. settingsPending is true if any queue still has to apply its settings. Only watchCatalog
+	// and reconcile access these two fields.
 	opened          map[uint64]*Queue
 	settingsPending bool
+	level           feature.Level // the cluster's feature level at the last reconcile
 
 	mu struct {
 		sync.Mutex
-		waiting []queueReadyWaiter // for queues to be open
+		waiting []queueReadyWaiter // callers waiting for a queue to open
 		stopped bool
 	}
 
-	stopping context.Context // ends with Stop
+	stopping context.Context // canceled by Stop
 	stop     context.CancelFunc
 	running  sync.WaitGroup
 }
 
-// queueReadyWaiter waits until the queue of an id can be used.
+// queueReadyWaiter holds a callback to run when the queue with the given ID becomes usable.
 type queueReadyWaiter struct {
 	id   uint64
 	done func(*Queue, error)
 }
 
-// owingPause is how long a queue that could not take its settings waits until it is tried again.
-const owingPause = time.Second
+// configureRetryInterval is the delay before retrying a queue that failed to apply its settings.
+const configureRetryInterval = time.Second
 
-// ErrStopped: the Set has ended.
+// ErrStopped is returned after the Set has been stopped.
 var ErrStopped = errors.New("queue: stopped")
 
-// Open opens every queue of the catalog, and makes and alters queues so that they are as
-// declared. ctx bounds the wait. Stop ends what Open began, also after an error.
+// Open opens every queue in the catalog, then creates or alters queues to match o.Declared. ctx
+// limits how long it waits. The caller must call Stop, even if Open returns an error.
 func Open(ctx context.Context, o Options) (*Set, error) {
 	if o.Memory == 0 {
 		o.Memory = 64 << 20
@@ -107,8 +112,8 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	if o.Readers == 0 {
 		o.Readers = 4
 	}
-	if o.Patience == 0 {
-		o.Patience = time.Minute
+	if o.LeaderWaitTimeout == 0 {
+		o.LeaderWaitTimeout = time.Minute
 	}
 	if o.Clock == nil {
 		o.Clock = clock.New(clock.System())
@@ -118,150 +123,154 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(),
 	}
 	o.Replicas.UsePartitions(d.partitions)
-	d.timer = clock.NewTimer(d.clock.Now, func(at int64, p *Partition) { p.ring(at) })
+	d.timer = clock.NewTimer(d.clock.Now, func(at int64, p *Partition) { p.handleTimer(at) })
 	d.stopping, d.stop = context.WithCancel(context.Background())
 	d.queues.Store(&map[string]*Queue{})
 	d.readers.start(o.Readers)
 	d.running.Go(func() { d.timer.Run(d.stopping.Done()) })
-	if err := d.follow(ctx); err != nil {
+	if err := d.reconcile(ctx); err != nil {
 		return d, err
 	}
-	if err := d.forget(); err != nil {
-		return d, fmt.Errorf("queue: logs of deleted queues: %w", err)
+	if err := d.removeDeletedLogs(); err != nil {
+		return d, fmt.Errorf("queue: failed to remove the logs of deleted queues: %w", err)
 	}
-	d.began = d.clock.Now()
-	d.running.Go(d.keep)
+	d.startedAt = d.clock.Now()
+	d.running.Go(d.watchCatalog)
 	d.running.Go(d.expireGroups)
 	return d, d.declare(ctx)
 }
 
-// Clock is the time that messages are stored with.
-func (d *Set) Clock() *clock.Clock { return d.clock }
+// Clock returns the clock that timestamps stored messages.
+func (qs *Set) Clock() *clock.Clock { return qs.clock }
 
-// Stop ends the Set's own work. Logs are whoever gave them's to close.
-func (d *Set) Stop() {
-	d.mu.Lock()
-	stopped := d.mu.stopped
-	d.mu.stopped = true
-	waiting := d.mu.waiting
-	d.mu.waiting = nil
-	d.mu.Unlock()
+// Stop stops the Set's goroutines and flushes pending settlements. It does not close the logs,
+// which belong to Options.Replicas.
+func (qs *Set) Stop() {
+	qs.mu.Lock()
+	stopped := qs.mu.stopped
+	qs.mu.stopped = true
+	waiting := qs.mu.waiting
+	qs.mu.waiting = nil
+	qs.mu.Unlock()
 	if stopped {
 		return
 	}
-	d.stop()
-	d.running.Wait()
-	d.flushSettles()
-	d.readers.stop()
+	qs.stop()
+	qs.running.Wait()
+	qs.flushSettles()
+	qs.readers.stop()
 	for _, w := range waiting {
 		w.done(nil, ErrStopped)
 	}
 }
 
-// flushSettles has what consumers have settled committed, if that takes no more than settleTime.
-func (d *Set) flushSettles() {
+// flushSettles commits the pending settlements of all partitions, waiting at most settleTimeout.
+func (qs *Set) flushSettles() {
 	var left []*Partition
-	for _, q := range d.Queues() {
+	for _, q := range qs.Queues() {
 		left = append(left, q.Partitions...)
 	}
-	for limit := time.Now().Add(settleTime); time.Now().Before(limit); time.Sleep(settlePause) {
+	for limit := time.Now().Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
 		if left = slices.DeleteFunc(left, (*Partition).flushSettles); len(left) == 0 {
 			return
 		}
 	}
 }
 
-// keep follows the catalog until Stop.
-func (d *Set) keep() {
+// watchCatalog calls reconcile after each catalog change, until Stop is called.
+func (qs *Set) watchCatalog() {
 	for {
 		var again <-chan time.Time
-		if d.settingsPending {
-			again = time.After(owingPause)
+		if qs.settingsPending {
+			again = time.After(configureRetryInterval)
 		}
 		select {
-		case <-d.stopping.Done():
+		case <-qs.stopping.Done():
 			return
-		case <-d.changed:
+		case <-qs.changed:
 		case <-again:
 		}
-		patience := d.o.Patience
-		if d.settingsPending { // others do not wait again for those that made them wait once
-			patience = min(patience, owingPause)
+		patience := qs.o.LeaderWaitTimeout
+		if qs.settingsPending { // do not let a queue that already timed out delay the others again
+			patience = min(patience, configureRetryInterval)
 		}
-		ctx, cancel := context.WithTimeout(d.stopping, patience)
-		err := d.follow(ctx)
+		ctx, cancel := context.WithTimeout(qs.stopping, patience)
+		err := qs.reconcile(ctx)
 		cancel()
-		if err != nil && d.stopping.Err() == nil {
-			d.log.Error("queues could not be opened", "error", err)
+		if err != nil && qs.stopping.Err() == nil {
+			qs.log.Error("failed to open queues", "error", err)
 		}
 	}
 }
 
-// follow makes what is open that of the catalog. One goroutine calls it at a time.
-func (d *Set) follow(ctx context.Context) error {
-	table, err := d.o.Replicas.Follow()
+// reconcile opens, reconfigures and removes queues to match the catalog. It must not be called
+// concurrently.
+func (qs *Set) reconcile(ctx context.Context) error {
+	table, err := qs.o.Replicas.Reconcile()
 	if err != nil {
 		return err
 	}
 	records := table.Queues
-	old := *d.queues.Load()
-	now, fresh, errs := d.openQueues(records, old)
-	if err := d.logs.Begin(); err != nil {
+	old := *qs.queues.Load()
+	now, fresh, errs := qs.openQueues(records, old)
+	if err := qs.logs.Begin(); err != nil {
 		return err
 	}
-	d.settingsPending = false
+	qs.settingsPending = false
 	for _, q := range fresh {
-		if err := d.giveSettings(ctx, q); err != nil {
+		if err := qs.applySettings(ctx, q); err != nil {
 			errs = append(errs, err)
-			if old[q.Name] != q { // else it goes on with the settings of before
+			// A queue that is already in use keeps running with its old settings.
+			if old[q.Name] != q {
 				delete(now, q.Name)
-				d.settingsPending = true
+				qs.settingsPending = true
 			}
 		}
 	}
-	d.queues.Store(&now)
-	d.capture(now)
+	qs.queues.Store(&now)
+	qs.rebuildCaptures(now)
+	qs.followFeatureLevel(table.Level)
 	kept := make(map[uint64]bool, len(records))
 	for _, r := range records {
 		kept[r.ID] = true
 	}
-	for id, q := range d.opened {
+	for id, q := range qs.opened {
 		if !kept[id] {
-			delete(d.opened, id)
-			errs = append(errs, d.remove(q))
+			delete(qs.opened, id)
+			errs = append(errs, qs.remove(q))
 		}
 	}
 	for name, q := range now {
 		if old[name] != q {
-			d.runner.Opened(q)
+			qs.runner.QueueOpened(q)
 		}
 	}
-	d.tell(now, errors.Join(errs...))
+	qs.notifyWaiters(now, errors.Join(errs...))
 	return errors.Join(errs...)
 }
 
-// openQueues gives the queues of the catalog, and those of them that are new, or have not taken
-// their settings.
-func (d *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue) (now map[string]*Queue, fresh []*Queue, errs []error) {
+// openQueues opens the queues in records and returns them by name. fresh lists the queues that are
+// new or still have to apply their settings.
+func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue) (now map[string]*Queue, fresh []*Queue, errs []error) {
 	now = make(map[string]*Queue, len(records))
 	for _, r := range records {
-		q := d.opened[r.ID]
+		q := qs.opened[r.ID]
 		if q == nil {
 			var err error
-			if q, err = d.openQueue(r); err != nil {
+			if q, err = qs.openQueue(r); err != nil {
 				errs = append(errs, err)
 				continue
 			}
-			d.opened[r.ID] = q
-		} else if err := q.setPlaces(r); err != nil {
+			qs.opened[r.ID] = q
+		} else if err := q.updatePlacement(r); err != nil {
 			errs = append(errs, err)
 		}
 		changed := !q.Settings().Equal(&r.Settings)
 		if changed {
-			q.set(&r.Settings, d.logs.MaxCommand())
-			d.setQuota(r)
+			q.storeSettings(&r.Settings, qs.logs.MaxCommand())
+			qs.setQuota(r)
 			for _, p := range q.Partitions {
-				p.resize()
+				p.resizeWindows()
 			}
 		}
 		if changed || old[r.Name] != q || q.settingsPending.Load() || q.settingsError.Load() != nil {
@@ -272,13 +281,13 @@ func (d *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue) 
 	return now, fresh, errs
 }
 
-// giveSettings has the partitions of a queue take its settings. Where too few replicas are in sync
-// for that, the queue can be looked at and altered, and publishes are refused.
-func (d *Set) giveSettings(ctx context.Context, q *Queue) error {
-	err := d.configure(ctx, q)
+// applySettings applies a queue's settings to its partitions. Too few in-sync replicas is not an
+// error: the queue can still be inspected and altered, but it rejects publishes.
+func (qs *Set) applySettings(ctx context.Context, q *Queue) error {
+	err := qs.configure(ctx, q)
 	q.settingsError.Store(nil)
-	if q.settingsPending.Store(tooFew(err)); tooFew(err) {
-		d.settingsPending = true
+	if q.settingsPending.Store(isTooFewInSync(err)); isTooFewInSync(err) {
+		qs.settingsPending = true
 		return nil
 	}
 	if err != nil {
@@ -288,78 +297,84 @@ func (d *Set) giveSettings(ctx context.Context, q *Queue) error {
 	return err
 }
 
-// remove ends a queue that was deleted, with all that it holds.
-func (d *Set) remove(q *Queue) error {
-	q.gone.Store(true)
+// remove closes the partitions of a deleted queue and removes their logs.
+func (qs *Set) remove(q *Queue) error {
+	q.deleted.Store(true)
 	var errs []error
 	for _, p := range q.Partitions {
-		d.lost(p.close())
-		if err := d.logs.Remove(p.group); err != nil {
+		qs.notifyLost(p.close())
+		if err := qs.logs.Remove(p.group); err != nil {
 			errs = append(errs, fmt.Errorf("queue %s: partition %d: %w", q.Name, p.Number, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// forget removes the logs of queues that were deleted while this node did not run, or just before
-// it ended.
-func (d *Set) forget() error {
+// removeDeletedLogs removes the logs of queues that were deleted while this node was down, or just
+// before it stopped. It removes nothing unless the catalog was read in full, because a queue that
+// is missing from an incomplete catalog would look deleted.
+func (qs *Set) removeDeletedLogs() error {
+	table := qs.o.Replicas.Table()
+	if err := qs.o.Replicas.Err(); err != nil {
+		return err
+	}
 	known := map[uint64]bool{}
-	for _, r := range d.o.Replicas.Table().Queues {
+	for _, r := range table.Queues {
 		for _, group := range r.Groups {
 			known[group] = true
 		}
 	}
 	var errs []error
-	for _, group := range d.logs.Kept() {
+	for _, group := range qs.logs.StoredGroups() {
 		if group >= catalog.FirstGroup && !known[group] {
-			errs = append(errs, d.logs.Remove(group))
+			errs = append(errs, qs.logs.Remove(group))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// lost tells of consumers that lost their group or queue.
-func (d *Set) lost(consumers []*Consumer) {
+// notifyLost notifies the owners of consumers whose group or queue was deleted.
+func (qs *Set) notifyLost(consumers []*Consumer) {
 	for _, c := range consumers {
 		if g, ok := c.Owner.(*remoteConsumer); ok {
-			g.lost()
+			g.sendGroupLost()
 			continue
 		}
 		if h, ok := c.Owner.(DeliveryHandler); ok {
 			h.Lost()
 			continue
 		}
-		d.runner.Lost(c)
+		qs.runner.ConsumerLost(c)
 	}
 }
 
-// tooFew tells whether an error says that too few replicas are in sync.
-func tooFew(err error) bool {
+// isTooFewInSync reports whether err indicates that too few replicas are in sync.
+func isTooFewInSync(err error) bool {
 	return errors.Is(err, replog.ErrTooFewInSync) || errors.Is(err, replog.ErrUnknown)
 }
 
-// opening is how many logs are opened at a time: a new one waits for the disk.
-const opening = 32
+// maxConcurrentOpens is the number of logs that are opened in parallel. Creating a log waits for
+// the disk.
+const maxConcurrentOpens = 32
 
 // openQueue opens the logs of a queue.
-func (d *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
+func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), record: r}
-	q.set(&r.Settings, d.logs.MaxCommand())
-	d.setQuota(r)
+	q.storeSettings(&r.Settings, qs.logs.MaxCommand())
+	qs.setQuota(r)
 	errs := make([]error, len(r.Groups))
 	var running sync.WaitGroup
-	room := make(chan struct{}, opening)
+	room := make(chan struct{}, maxConcurrentOpens)
 	for i, group := range r.Groups {
-		p := newPartition(d, q, i, group)
+		p := newPartition(qs, q, i, group)
 		q.Partitions[i] = p
 		room <- struct{}{}
 		running.Go(func() {
-			log, err := d.logs.Open(group, p, replicationOf(&r.Settings), r.Place(i))
+			log, err := qs.logs.Open(group, p, replicationOf(&r.Settings), r.Place(i))
 			if err != nil {
 				errs[i] = fmt.Errorf("queue %s: partition %d: %w", r.Name, i, err)
 			} else {
-				p.opened(log)
+				p.setLog(log)
 			}
 			<-room
 		})
@@ -368,8 +383,9 @@ func (d *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 	return q, errors.Join(errs...)
 }
 
-// setPlaces gives the partitions that are open what the catalog says of their replicas.
-func (q *Queue) setPlaces(r *catalog.QueueRecord) error {
+// updatePlacement passes the replication settings and replica placement in r to the logs of the
+// partitions.
+func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 	if q.record == r {
 		return nil
 	}
@@ -383,20 +399,22 @@ func (q *Queue) setPlaces(r *catalog.QueueRecord) error {
 	return errors.Join(errs...)
 }
 
-// configure waits until a queue's partitions have leaders, and gives those that lead here the
-// queue's settings where they have others. Those that are led by other nodes get them there. At the
-// start of a node in a cluster nobody waits: proposals do, for each partition by itself.
-func (d *Set) configure(ctx context.Context, q *Queue) error {
+// configure waits until the partitions of q have leaders, then proposes the queue's settings to
+// each locally led partition whose settings differ. Other nodes configure the partitions that they
+// lead. During the startup of a cluster node, configure does not wait for leaders; each later
+// proposal waits for its own partition's leader instead.
+func (qs *Set) configure(ctx context.Context, q *Queue) error {
 	answers := make(chan error, len(q.Partitions))
 	proposed := 0
 	for _, p := range q.Partitions {
-		if d.peers == nil || d.began != 0 {
+		if qs.peers == nil || qs.startedAt != 0 {
 			select {
 			case <-p.ready:
 			case <-ctx.Done():
 				return fmt.Errorf("partition %d: %w", p.Number, context.Cause(ctx))
 			}
 		}
+		p.startCountingPending() // must happen before a new queue stores its first message
 		want := *q.limits.Load()
 		p.mu.Lock()
 		skip := p.mu.dispatcher == nil || p.mu.machine.Settings() == want
@@ -422,8 +440,8 @@ func (d *Set) configure(ctx context.Context, q *Queue) error {
 	return nil
 }
 
-// capture makes the table of captured topics.
-func (d *Set) capture(queues map[string]*Queue) {
+// rebuildCaptures rebuilds the router that maps topics to the queues that capture them.
+func (qs *Set) rebuildCaptures(queues map[string]*Queue) {
 	var r *topic.Router[Queue]
 	for _, q := range queues {
 		for _, f := range q.Settings().Capture {
@@ -433,13 +451,13 @@ func (d *Set) capture(queues map[string]*Queue) {
 			r.Subscribe(f, q)
 		}
 	}
-	d.captures.Store(r)
+	qs.captures.Store(r)
 }
 
-// Captures appends the queues that capture a topic to dst, each once. into is the caller's, to be
-// used again.
-func (d *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) []*Queue {
-	r := d.captures.Load()
+// Captures appends to dst each queue that captures the topic name, without duplicates. into is
+// scratch space that the caller can reuse between calls.
+func (qs *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) []*Queue {
+	r := qs.captures.Load()
 	if r == nil {
 		return dst
 	}
@@ -454,22 +472,23 @@ func (d *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) []
 	return dst
 }
 
-// tell answers those who wait for queues.
-func (d *Set) tell(now map[string]*Queue, failure error) {
+// notifyWaiters runs the callbacks of the waiters whose queue is in now. If failure is not nil, all
+// other waiters fail with it.
+func (qs *Set) notifyWaiters(now map[string]*Queue, failure error) {
 	byID := make(map[uint64]*Queue, len(now))
 	for _, q := range now {
 		byID[q.ID] = q
 	}
-	d.mu.Lock()
+	qs.mu.Lock()
 	var ready []queueReadyWaiter
-	d.mu.waiting = slices.DeleteFunc(d.mu.waiting, func(w queueReadyWaiter) bool {
+	qs.mu.waiting = slices.DeleteFunc(qs.mu.waiting, func(w queueReadyWaiter) bool {
 		if byID[w.id] == nil && failure == nil {
 			return false
 		}
 		ready = append(ready, w)
 		return true
 	})
-	d.mu.Unlock()
+	qs.mu.Unlock()
 	for _, w := range ready {
 		if q := byID[w.id]; q != nil {
 			w.done(q, nil)
@@ -479,35 +498,36 @@ func (d *Set) tell(now map[string]*Queue, failure error) {
 	}
 }
 
-// Find gives the queue with a name, nil when there is none.
-func (d *Set) Find(name []byte) *Queue {
+// Find returns the named queue, or nil if it does not exist.
+func (qs *Set) Find(name []byte) *Queue {
 	if string(name) == catalog.History {
 		return nil
 	}
-	return d.find(string(name))
+	return qs.find(string(name))
 }
 
-// find is Find of all queues, the internal one too.
-func (d *Set) find(name string) *Queue { return (*d.queues.Load())[name] }
+// find is like Find, but can also return the internal history queue.
+func (qs *Set) find(name string) *Queue { return (*qs.queues.Load())[name] }
 
-// History gives the internal queue with what was published, nil when there is none. Nobody else can
-// find, list, change or delete it.
-func (d *Set) History() *Queue { return d.find(catalog.History) }
+// History returns the internal queue that stores the message history, or nil if there is none.
+// Users cannot find, list, change or delete this queue.
+func (qs *Set) History() *Queue { return qs.find(catalog.History) }
 
-// Known tells whether there is a queue with a name, or one whose dead letters would go there.
-func (d *Set) Known(name string) bool {
-	all := *d.queues.Load()
+// Known reports whether name is an existing queue or the dead-letter queue of an existing queue.
+// The dead-letter queue itself need not exist yet.
+func (qs *Set) Known(name string) bool {
+	all := *qs.queues.Load()
 	return all[name] != nil || all[strings.TrimSuffix(name, catalog.DeadLetterSuffix)] != nil
 }
 
-// Queues gives all queues, by name, but for the internal one.
-func (d *Set) Queues() []*Queue {
-	return slices.DeleteFunc(d.all(), func(q *Queue) bool { return q.Name == catalog.History })
+// Queues returns all queues except the internal history queue, sorted by name.
+func (qs *Set) Queues() []*Queue {
+	return slices.DeleteFunc(qs.all(), func(q *Queue) bool { return q.Name == catalog.History })
 }
 
-// all gives the internal one too.
-func (d *Set) all() []*Queue {
-	all := *d.queues.Load()
+// all returns all queues, including the internal history queue, sorted by name.
+func (qs *Set) all() []*Queue {
+	all := *qs.queues.Load()
 	list := make([]*Queue, 0, len(all))
 	for _, q := range all {
 		list = append(list, q)
@@ -516,9 +536,9 @@ func (d *Set) all() []*Queue {
 	return list
 }
 
-// partitions gives those of all queues, in the order of their names and numbers.
-func (d *Set) partitions() (list []replicas.PartitionMachine) {
-	for _, q := range d.all() {
+// partitions returns the partitions of all queues, sorted by queue name and partition number.
+func (qs *Set) partitions() (list []replicas.PartitionMachine) {
+	for _, q := range qs.all() {
 		for _, p := range q.Partitions {
 			list = append(list, p)
 		}
@@ -526,23 +546,24 @@ func (d *Set) partitions() (list []replicas.PartitionMachine) {
 	return list
 }
 
-// Shared tells whether there are other nodes.
-func (d *Set) Shared() bool { return d.peers != nil && d.logs.Nodes() > 1 }
+// IsClustered reports whether this node is in a cluster with at least one other node.
+func (qs *Set) IsClustered() bool { return qs.peers != nil && qs.logs.Nodes() > 1 }
 
-// AutoCreator is the client in whose name a queue is created when it is used and does not exist.
-// The zero AutoCreator may make any.
+// AutoCreator identifies the client on whose behalf a queue is created on first use, and holds that
+// client's quotas. The zero value has no restrictions.
 type AutoCreator struct {
-	Name     string // counts the queues that were made in it
-	Max      int    // number of them; 0: any
-	MaxBytes int64  // that each of them keeps, unless the defaults say less; 0: as they say
-	Refused  error  // not nil: none is made, and this is why
+	Name     string // name under which the created queues are counted
+	Max      int    // maximum number of queues created under Name; 0 means no limit
+	MaxBytes int64  // caps the default max_bytes of each created queue; 0 means no cap
+	Refused  error  // if not nil, creating a queue fails with this error
 }
 
-// Use gives the queue with a name to done, at once or later, on any goroutine, and makes it if that
-// is allowed. The error is ErrNotFound, ErrName, ErrTooMany, ErrTooManyMade, that of by, or what
-// kept the queue from being opened.
-func (d *Set) Use(name string, by AutoCreator, done func(*Queue, error)) {
-	if q := d.Find([]byte(name)); q != nil {
+// FindOrCreate passes the named queue to done, creating it first if it does not exist and automatic
+// creation is allowed. done is called immediately or later, on any goroutine. The error is one of
+// the catalog errors ErrNotFound, ErrName, ErrTooMany and ErrTooManyMade, by.Refused, or an error
+// from opening the queue.
+func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error)) {
+	if q := qs.Find([]byte(name)); q != nil {
 		done(q, nil)
 		return
 	}
@@ -550,7 +571,7 @@ func (d *Set) Use(name string, by AutoCreator, done func(*Queue, error)) {
 		done(nil, err)
 		return
 	}
-	if !d.o.AutoCreate {
+	if !qs.o.AutoCreate {
 		done(nil, catalog.ErrNotFound)
 		return
 	}
@@ -558,24 +579,24 @@ func (d *Set) Use(name string, by AutoCreator, done func(*Queue, error)) {
 		done(nil, by.Refused)
 		return
 	}
-	s := d.o.Defaults
+	s := qs.o.Defaults
 	if most := config.Size(by.MaxBytes); most > 0 && (s.MaxBytes == 0 || s.MaxBytes > most) {
 		s.MaxBytes = most
 	}
-	d.create(name, s, by, true, done)
+	qs.create(name, s, by, true, done)
 }
 
-// Create makes a queue and waits until it can be used. Errors: ErrExists, ErrName, ErrTooMany,
-// ErrReplicas, those of Settings.Check.
-func (d *Set) Create(ctx context.Context, name string, s catalog.QueueSettings) (*Queue, error) {
-	if err := errors.Join(checkName(name), s.CheckReplicas(d.logs.Nodes(), &d.o.Defaults)); err != nil {
+// Create creates a queue and waits until it is usable. The error is one of the catalog errors
+// ErrExists, ErrName, ErrTooMany and ErrReplicas, or a validation error for the settings.
+func (qs *Set) Create(ctx context.Context, name string, s catalog.QueueSettings) (*Queue, error) {
+	if err := errors.Join(checkName(name), s.CheckReplicas(qs.logs.Nodes(), &qs.o.Defaults)); err != nil {
 		return nil, err
 	}
-	return d.await(ctx, func(done func(*Queue, error)) { d.create(name, s, AutoCreator{}, false, done) })
+	return qs.await(ctx, func(done func(*Queue, error)) { qs.create(name, s, AutoCreator{}, false, done) })
 }
 
-// await calls begin and waits for what it is told.
-func (d *Set) await(ctx context.Context, begin func(func(*Queue, error))) (*Queue, error) {
+// await calls begin and blocks until begin invokes its callback or ctx is done.
+func (qs *Set) await(ctx context.Context, begin func(func(*Queue, error))) (*Queue, error) {
 	type answer struct {
 		q   *Queue
 		err error
@@ -590,7 +611,7 @@ func (d *Set) await(ctx context.Context, begin func(func(*Queue, error))) (*Queu
 	}
 }
 
-// checkName tells whether somebody may make a queue of the name.
+// checkName returns an error if users may not create a queue with this name.
 func checkName(name string) error {
 	if name == catalog.History {
 		return catalog.ErrName
@@ -598,39 +619,40 @@ func checkName(name string) error {
 	return catalog.CheckName(name)
 }
 
-// create proposes a queue. found says that one that exists will do.
-func (d *Set) create(name string, s catalog.QueueSettings, by AutoCreator, found bool, done func(*Queue, error)) {
+// create proposes a new queue to the catalog and calls done once it is usable. If a queue with that
+// name exists, done receives it if found is true, and catalog.ErrExists otherwise.
+func (qs *Set) create(name string, s catalog.QueueSettings, by AutoCreator, found bool, done func(*Queue, error)) {
 	c := catalog.Change{Create: &catalog.CreateQueue{
-		Name: name, Settings: s, Maker: by.Name, MaxMade: by.Max, MaxQueues: d.bound(name, d.o.MaxQueues), MaxPartitions: d.bound(name, d.o.MaxPartitions),
+		Name: name, Settings: s, Creator: by.Name, MaxPerCreator: by.Max, MaxQueues: qs.catalogLimit(name, qs.o.MaxQueues), MaxPartitions: qs.catalogLimit(name, qs.o.MaxPartitions),
 	}}
-	d.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
+	qs.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
 		if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
 			done(nil, err)
 			return
 		}
-		d.whenOpen(name, id, done)
+		qs.whenOpen(name, id, done)
 	})
 }
 
-// whenOpen calls done when the queue of an id can be used; with id 0, the one of a name.
-func (d *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
+// whenOpen calls done once the queue with the given ID is usable. If id is 0, it looks up the ID by
+// name in the catalog.
+func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	if id == 0 {
-		for _, r := range d.o.Replicas.Table().Queues {
-			if r.Name == name {
-				id = r.ID
-			}
+		if r := qs.o.Replicas.Table().FindQueue(name); r != nil {
+			id = r.ID
 		}
 	}
-	d.mu.Lock()
-	q := d.find(name)
-	stopped := d.mu.stopped
+	qs.mu.Lock()
+	q := qs.find(name)
+	stopped := qs.mu.stopped
 	if !stopped && (q == nil || q.ID != id) {
-		d.mu.waiting = append(d.mu.waiting, queueReadyWaiter{id, done})
-		d.mu.Unlock()
-		d.o.Replicas.Look() // it may have been opened just before
+		qs.mu.waiting = append(qs.mu.waiting, queueReadyWaiter{id, done})
+		qs.mu.Unlock()
+		// Force a reconcile in case the last one just missed this waiter.
+		qs.o.Replicas.NotifyWatchers()
 		return
 	}
-	d.mu.Unlock()
+	qs.mu.Unlock()
 	if stopped {
 		done(nil, ErrStopped)
 		return
@@ -638,36 +660,41 @@ func (d *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	done(q, nil)
 }
 
-// Alter changes the settings of a queue and waits until they are in force, or until a partition has
-// too few replicas to take them yet. Another refusal of a partition is the error, and then they
-// come into force when they are given again, or any queue is changed.
-func (d *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) error {
+// Alter changes the settings of a queue. It waits until they take effect, or until a partition
+// turns out to have too few in-sync replicas to apply them yet. If a partition rejects them for
+// another reason, Alter returns that error; the settings are then retried on the next call to Alter
+// or the next change to any queue. Of concurrent changes, the last one in the catalog's log wins.
+func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) error {
 	if err := s.Check(); err != nil {
 		return err
 	}
-	if q := d.Find([]byte(name)); q != nil {
-		if err := s.CheckReplicas(d.logs.Nodes(), q.Settings()); err != nil {
+	if q := qs.Find([]byte(name)); q != nil {
+		if err := s.CheckReplicas(qs.logs.Nodes(), q.Settings()); err != nil {
 			return err
 		}
 	}
-	return d.alter(ctx, name, s)
+	return qs.alter(ctx, name, s)
 }
 
-// alter is Alter with any number of replicas.
-func (d *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) error {
-	if err := d.o.Replicas.Change(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s}}); err != nil {
+// alter is like Alter, but does not validate the settings or the replica count.
+func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) error {
+	index, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s}})
+	if err != nil {
 		return err
 	}
 	for {
-		q := d.find(name)
-		if q == nil {
+		applied := qs.o.Replicas.HasApplied(index)
+		q, r := qs.find(name), qs.o.Replicas.Table().FindQueue(name)
+		if q == nil || r == nil {
 			return catalog.ErrNotFound
 		}
-		set := s.Equal(q.Settings())
-		if _, err := d.await(ctx, func(done func(*Queue, error)) { d.followed(q.ID, done) }); err != nil {
+		// Compare with the catalog, because a later change may already have replaced s.
+		set := applied && r.Settings.Equal(q.Settings())
+		if _, err := qs.await(ctx, func(done func(*Queue, error)) { qs.afterReconcile(q.ID, done) }); err != nil {
 			return err
 		}
-		// whoever sets them configures the partitions before the catalog counts as followed
+		// reconcile stores the settings and configures the partitions before it notifies waiters.
+		// So if the new settings were already stored before the wait, settingsError refers to them.
 		if set {
 			if refusal := q.settingsError.Load(); refusal != nil {
 				return *refusal
@@ -677,23 +704,23 @@ func (d *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) e
 	}
 }
 
-// followed calls done when the catalog was followed next, with the queue of an id; if that is
-// deleted, when the Set stops.
-func (d *Set) followed(id uint64, done func(*Queue, error)) {
-	d.mu.Lock()
-	stopped := d.mu.stopped
+// afterReconcile calls done with the queue that has the given ID after the next reconcile. If that
+// queue has been deleted, done is not called until the Set stops.
+func (qs *Set) afterReconcile(id uint64, done func(*Queue, error)) {
+	qs.mu.Lock()
+	stopped := qs.mu.stopped
 	if !stopped {
-		d.mu.waiting = append(d.mu.waiting, queueReadyWaiter{id, done})
+		qs.mu.waiting = append(qs.mu.waiting, queueReadyWaiter{id, done})
 	}
-	d.mu.Unlock()
+	qs.mu.Unlock()
 	if stopped {
 		done(nil, ErrStopped)
 		return
 	}
-	d.o.Replicas.Look()
+	qs.o.Replicas.NotifyWatchers()
 }
 
-// Delete removes a queue with all that it holds.
-func (d *Set) Delete(ctx context.Context, name string) error {
-	return d.o.Replicas.Change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}})
+// Delete deletes a queue and all its messages.
+func (qs *Set) Delete(ctx context.Context, name string) error {
+	return qs.o.Replicas.Change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}})
 }

@@ -6,18 +6,19 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-func TestWhatIsSettledStaysSettledAcrossARestart(t *testing.T) {
+func TestSettlementsSurviveRestart(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
 	for i := range 4 {
@@ -36,7 +37,7 @@ func TestWhatIsSettledStaysSettledAcrossARestart(t *testing.T) {
 	r.want("after a restart", "m0#1", "m2#1")
 }
 
-// A consumer that begins far behind reads from the disk, in the order of the offsets.
+// A consumer that starts far behind reads from disk, in offset order.
 func TestBacklogIsReadFromTheDisk(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Memory = 1 })
 	q := r.use("orders")
@@ -54,7 +55,7 @@ func TestBacklogIsReadFromTheDisk(t *testing.T) {
 	}
 }
 
-func TestDisconnectReleasesAtOnce(t *testing.T) {
+func TestDisconnectReleasesMessagesImmediately(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Lease = time.Hour })
 	q := r.use("orders")
 	a := r.consume(q, partition.GroupSpec{Name: "g"}, 10)
@@ -67,7 +68,7 @@ func TestDisconnectReleasesAtOnce(t *testing.T) {
 	}
 }
 
-func TestLeaseEndBringsTheMessageBack(t *testing.T) {
+func TestExpiredLeaseRedeliversMessage(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Lease = 30 * time.Millisecond })
 	q := r.use("orders")
 	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
@@ -75,18 +76,39 @@ func TestLeaseEndBringsTheMessageBack(t *testing.T) {
 	r.want("two deliveries", "m#1", "m#2")
 }
 
-// The configuration cannot change the number of partitions: whoever tries is told what there is.
-func TestDeclaredPartitionsStay(t *testing.T) {
+// The configuration cannot change the number of partitions, and the error states the current
+// number.
+func TestDeclareCannotChangePartitionCount(t *testing.T) {
 	r := newRig(t, nil)
 	r.use("orders")
 	s := catalog.DefaultSettings()
 	s.Partitions = 4
 	r.o.Declared = map[string]catalog.QueueSettings{"orders": s}
-	r.refusal = "queue orders: queue: the number of partitions of a queue cannot be changed: it has 1, and 4 are declared"
+	r.refusal = "queue orders: queue: the number of partitions of a queue cannot be changed: the queue has 1, but the configuration declares 4"
 	r.restart()
 }
 
-// Messages get old where nobody consumes and nobody publishes either.
+// Alter returns even if another change replaces its settings before they take effect. Nodes with
+// different disks declare the history queue in that way when they start together.
+func TestConcurrentAltersReturn(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	var alters sync.WaitGroup
+	for i := range 16 {
+		settings := *q.Settings()
+		settings.MaxDepth = 100 + i
+		alters.Go(func() {
+			if err := r.Alter(ctx, "orders", settings); err != nil {
+				t.Errorf("max_depth %d: %v", settings.MaxDepth, err)
+			}
+		})
+	}
+	alters.Wait()
+}
+
+// Messages expire by max_age even without consumers or publishers.
 func TestMaxAgeNeedsNoConsumer(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxAge = 50 * time.Millisecond })
 	q := r.use("orders")
@@ -114,9 +136,9 @@ func TestRejectedMessagesGoToTheDeadLetterQueue(t *testing.T) {
 	}
 }
 
-// The longest message that a queue takes is what its log takes, also as a dead letter; more is
-// refused with the setting's name.
-func TestLongestMessage(t *testing.T) {
+// The largest message that a queue accepts fits in its log, even as a dead letter. A larger limit
+// is rejected with an error that names the setting.
+func TestLargestMessageFitsInLog(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxMessageSize = 0 })
 	s := catalog.DefaultSettings()
 	s.MaxMessageSize = queues.MaxMessage + 1
@@ -145,7 +167,7 @@ func TestLongestMessage(t *testing.T) {
 	r.want("letter", payload+"#1")
 }
 
-// stubborn are logs that refuse commands for a while.
+// stubborn wraps logs and temporarily rejects their commands.
 type stubborn struct {
 	replicas.ReplicatedLogs
 	refuses atomic.Bool
@@ -162,15 +184,15 @@ func (s *stubborn) Open(group uint64, m replog.StateMachine, r replicas.Replicat
 }
 
 func (l stubbornLog) Propose(data []byte, essential bool, to replog.Proposer) error {
-	if l.of.refuses.Load() && data[0] == 1 && data[1] == 7 { // what configures a partition
+	if l.of.refuses.Load() && data[0] == 1 && data[1] == 7 { // a configure command
 		return replog.ErrBusy
 	}
 	return l.ReplicatedLog.Propose(data, essential, to)
 }
 
-// A queue whose new settings a partition does not take says so, and goes on, with all that it
-// holds. They can be given again.
-func TestSettingsThatAreNotTakenLoseNothing(t *testing.T) {
+// If a partition rejects new settings, Alter returns the error and the queue keeps running with all
+// its messages. The settings can be applied again.
+func TestRejectedSettingsLoseNoMessages(t *testing.T) {
 	s := &stubborn{}
 	r := newRigOf(t, replicas.Options{Logs: s}, nil)
 	q := r.use("orders")
@@ -189,7 +211,7 @@ func TestSettingsThatAreNotTakenLoseNothing(t *testing.T) {
 	if err := r.Alter(ctx, "orders", settings); err != nil {
 		t.Errorf("no partition refuses the settings any more, and Alter says %v", err)
 	}
-	if q.Gone() || r.Find([]byte("orders")) != q {
+	if q.IsDeleted() || r.Find([]byte("orders")) != q {
 		t.Fatal("the queue is gone")
 	}
 	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
@@ -202,9 +224,9 @@ func TestSettingsThatAreNotTakenLoseNothing(t *testing.T) {
 	}
 }
 
-// When a queue is deleted, its consumers hear of it once per partition, and nothing reads its logs
-// any more.
-func TestDeletedQueueTellsItsConsumers(t *testing.T) {
+// When a queue is deleted, its consumers are notified once per partition, and its logs are no
+// longer read.
+func TestDeletingQueueNotifiesConsumers(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 3 })
 	q := r.use("orders")
 	c := r.consume(q, partition.GroupSpec{Name: "g"}, 10)
@@ -216,10 +238,10 @@ func TestDeletedQueueTellsItsConsumers(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.until("the consumer hears of it", func() bool { return len(r.mu.lost) == 3 })
-	if r.mu.lost[0] != c || !q.Gone() {
-		t.Errorf("lost %v, gone %v", r.mu.lost, q.Gone())
+	if r.mu.lost[0] != c || !q.IsDeleted() {
+		t.Errorf("lost %v, gone %v", r.mu.lost, q.IsDeleted())
 	}
-	r.settle(got, queues.Done) // finds nothing
+	r.settle(got, queues.Done) // has no effect
 	for _, s := range q.Status() {
 		if s.Leads {
 			t.Error("a partition of a deleted queue leads")
@@ -236,9 +258,9 @@ func TestDeletedQueueTellsItsConsumers(t *testing.T) {
 	r.want("delivery from the new one", "new#1")
 }
 
-// A member whose group is deleted hears of it; where it comes back to places that it kept, it has
-// them again.
-func TestDeletedGroupTellsItsMembers(t *testing.T) {
+// A member is notified when its group is deleted. A member that reattaches to slots that it kept
+// can use them again.
+func TestDeletingGroupNotifiesMembers(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
 	c := r.consume(q, partition.GroupSpec{Name: "g"}, 2)
@@ -257,7 +279,7 @@ func TestDeletedGroupTellsItsMembers(t *testing.T) {
 		t.Errorf("%d members, want 1", s.Members)
 	}
 	answers := make(chan error, 1)
-	// something is on its way
+	// Put a message in flight.
 	q.Partitions[0].Store(&partition.Message{}, 0, func(partition.AppendOutcome, error) {})
 	q.DeleteGroup("g", func(err error) { answers <- err })
 	if err := wait(t, "a refusal", answers); !errors.Is(err, partition.ErrGroupInUse) {
@@ -272,9 +294,9 @@ func TestDeletedGroupTellsItsMembers(t *testing.T) {
 	}
 }
 
-// A full queue says so, whenever publishes are acknowledged, and writes nothing of what it refuses.
-// A repeat of what it has is no refusal.
-func TestFullQueue(t *testing.T) {
+// A full queue rejects publishes in every acknowledgement mode, and does not write the rejected
+// messages. A duplicate of a stored message is not rejected.
+func TestFullQueueRejectsPublishes(t *testing.T) {
 	for _, sync := range []string{"quorum", "all", "leader"} {
 		r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.ReplicaSync = 2, sync })
 		q := r.use("orders")
@@ -302,7 +324,7 @@ func TestFullQueue(t *testing.T) {
 	}
 }
 
-// groupNames are those of a queue, without cursors.
+// groupNames returns the names of a queue's consumer groups, excluding stream cursors.
 func groupNames(q *queues.Queue) (names []string) {
 	for _, g := range q.Status()[0].Groups {
 		names = append(names, g.Name)
@@ -311,8 +333,8 @@ func groupNames(q *queues.Queue) (names []string) {
 	return names
 }
 
-// A group ends when nobody has subscribed to it for group_expiry; one whose consumer is away, or
-// never leaves, does not.
+// A group expires after group_expiry without subscribers. A group whose consumer is offline or
+// still connected does not expire.
 func TestGroupsExpire(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) {
 		o.Defaults.Partitions, o.Defaults.GroupExpiry = 2, 50*time.Millisecond
@@ -330,7 +352,7 @@ func TestGroupsExpire(t *testing.T) {
 		if names := groupNames(q); !restarted && fmt.Sprint(names) != "[away there]" {
 			t.Errorf("groups: %v", names)
 		}
-		if !restarted { // what nobody subscribes to after a start expires too
+		if !restarted { // groups without subscribers also expire after a restart
 			r.consume(q, partition.GroupSpec{Name: "ghost"}, 1)
 			r.restart()
 			q = r.use("orders")
@@ -338,9 +360,9 @@ func TestGroupsExpire(t *testing.T) {
 	}
 }
 
-// A group that was made by a client that looked in and left neither fills a queue nor takes the
-// place of another group. One that has worked does: its messages wait.
-func TestIdleGroupsStandInNobodysWay(t *testing.T) {
+// A group created by a client that subscribed only briefly neither fills the queue nor blocks the
+// creation of another group. A group that has settled messages keeps its backlog.
+func TestIdleGroupsDoNotFillQueue(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.Partitions = 4, 2 })
 	q := r.use("orders")
 	r.consume(q, partition.GroupSpec{Name: "works"}, 10)

@@ -7,79 +7,81 @@ import (
 	"sort"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// tailCache is what a partition stored last: consumers that keep up read from here.
+// tailCache holds the most recently stored batches of a partition. Consumers that keep up with
+// publishers read from it instead of from disk.
 type tailCache struct {
-	list  []cachedBatch // from head on, in the order of the log
+	list  []cachedBatch // list[head:] holds the batches in log order
 	head  int
 	bytes int
 }
 
-// cachedBatch is a batch and its position.
+// cachedBatch is an encoded batch and its position in the log.
 type cachedBatch struct {
 	index   uint64
 	command int
 	data    []byte
-	// cost is what it holds in memory, in bytes. Of the batches of one entry, which lie in the same
-	// memory, the first bears all.
+	// cost is the memory charged for the batch, in bytes. The batches of one log entry share a
+	// buffer, which is charged to the first of them.
 	cost int
 }
 
-// storedSize is what stands beside a batch in memory.
-const storedSize = 48
+// cachedBatchOverhead is the bookkeeping memory for one cached batch, in bytes.
+const cachedBatchOverhead = 48
 
-// add keeps a batch, if there is room, and lets go of the oldest beyond the share. cost is that of
-// its entry.
-func (r *tailCache) add(m *cacheBudget, index uint64, command int, data []byte, cost int) {
-	cost += storedSize
-	if n := len(r.list); n > r.head && r.list[n-1].index == index {
-		cost = storedSize // it is held already
+// add caches a batch if the node's cache budget allows it. It evicts the oldest entries so that the
+// tail cache uses at most half of the bytes that one partition may cache. cost is the size of the
+// log entry that contains the batch.
+func (c *tailCache) add(m *cacheBudget, index uint64, command int, data []byte, cost int) {
+	cost += cachedBatchOverhead
+	if n := len(c.list); n > c.head && c.list[n-1].index == index {
+		cost = cachedBatchOverhead // the entry's buffer is already charged
 	}
-	for share := m.share() / 2; r.head < len(r.list) && (r.bytes+cost > share || !m.fits(cost)); {
-		r.drop(m)
+	for share := m.share() / 2; c.head < len(c.list) && (c.bytes+cost > share || !m.fits(cost)); {
+		c.evictOldest(m)
 	}
 	if !m.fits(cost) {
 		return
 	}
-	r.list = append(r.list, cachedBatch{index, command, data, cost})
-	r.bytes += cost
-	m.take(cost)
-	if r.head > 64 && 2*r.head > len(r.list) {
-		n := copy(r.list, r.list[r.head:])
-		clear(r.list[n:])
-		r.list, r.head = r.list[:n], 0
+	c.list = append(c.list, cachedBatch{index, command, data, cost})
+	c.bytes += cost
+	m.charge(cost)
+	if c.head > 64 && 2*c.head > len(c.list) {
+		n := copy(c.list, c.list[c.head:])
+		clear(c.list[n:])
+		c.list, c.head = c.list[:n], 0
 	}
 }
 
-// drop lets go of the oldest entry.
-func (r *tailCache) drop(m *cacheBudget) {
-	for index := r.list[r.head].index; r.head < len(r.list) && r.list[r.head].index == index; r.head++ {
-		r.bytes -= r.list[r.head].cost
-		m.take(-r.list[r.head].cost)
-		r.list[r.head] = cachedBatch{}
+// evictOldest removes the batches of the oldest log entry.
+func (c *tailCache) evictOldest(m *cacheBudget) {
+	for index := c.list[c.head].index; c.head < len(c.list) && c.list[c.head].index == index; c.head++ {
+		c.bytes -= c.list[c.head].cost
+		m.charge(-c.list[c.head].cost)
+		c.list[c.head] = cachedBatch{}
 	}
 }
 
-func (r *tailCache) trim(m *cacheBudget, share int) {
-	for r.head < len(r.list) && r.bytes > share {
-		r.drop(m)
+func (c *tailCache) trim(m *cacheBudget, share int) {
+	for c.head < len(c.list) && c.bytes > share {
+		c.evictOldest(m)
 	}
 }
 
-func (r *tailCache) clear(m *cacheBudget) {
-	m.take(-r.bytes)
-	*r = tailCache{}
+func (c *tailCache) clear(m *cacheBudget) {
+	m.charge(-c.bytes)
+	*c = tailCache{}
 }
 
-func (r *tailCache) find(index uint64, command int) []byte {
-	return find(r.list[r.head:], index, command)
+func (c *tailCache) find(index uint64, command int) []byte {
+	return findBatch(c.list[c.head:], index, command)
 }
 
-// find looks for a batch in a list that is in the order of the log.
-func find(list []cachedBatch, index uint64, command int) []byte {
+// findBatch returns the data of a batch from a list in log order, or nil if it is not in the list.
+func findBatch(list []cachedBatch, index uint64, command int) []byte {
 	i := sort.Search(len(list), func(i int) bool {
 		return list[i].index > index || list[i].index == index && list[i].command >= command
 	})
@@ -89,26 +91,26 @@ func find(list []cachedBatch, index uint64, command int) []byte {
 	return nil
 }
 
-// readCache is what was read of a partition's log, the piece used last behind the others.
+// readCache holds the chunks that were read from a partition's log, least recently used first.
 type readCache struct {
 	list    []*logChunk
 	bytes   int
-	wanted  []uint64 // indexes to be read from
+	wanted  []uint64 // log indexes at which to read chunks
 	reading bool
-	failed  error // of the last read, until somebody was told
+	failed  error // error of the last read; cleared when find returns it
 }
 
-// logChunk is the batches of consecutive entries, in memory of their own.
+// logChunk holds a copy of the batches of consecutive log entries.
 type logChunk struct {
-	first, last uint64 // indexes of the entries
+	first, last uint64 // indexes of the first and last entry
 	list        []cachedBatch
 	bytes       int
 }
 
-func (p *logChunk) has(index uint64) bool { return p.first <= index && index <= p.last }
+func (c *logChunk) contains(index uint64) bool { return c.first <= index && index <= c.last }
 
-// newPiece copies the batches of entries, so that nothing else of what was read is held.
-func newPiece(entries []replog.Entry) *logChunk {
+// newLogChunk copies the batches out of entries, so that the chunk does not retain the read buffer.
+func newLogChunk(entries []replog.Entry) *logChunk {
 	p := &logChunk{first: entries[0].Index, last: entries[len(entries)-1].Index}
 	p.list = make([]cachedBatch, 0, len(entries))
 	batches := make([][]byte, 0, len(entries))
@@ -119,79 +121,83 @@ func newPiece(entries []replog.Entry) *logChunk {
 			}
 		}
 	}
-	held := bytes.Join(batches, nil) // unlike make, it does not clear the memory first
-	p.bytes = len(held) + cap(p.list)*storedSize
+	held := bytes.Join(batches, nil) // unlike make, Join does not zero the memory first
+	p.bytes = len(held) + cap(p.list)*cachedBatchOverhead
 	for i, b := range batches {
 		p.list[i].data, held = held[:len(b):len(b)], held[len(b):]
 	}
 	return p
 }
 
-// find gives a command that was read, and says what is to be read when it was not, or will soon be.
-func (ps *readCache) find(index uint64, command int) ([]byte, error) {
-	for i := len(ps.list) - 1; i >= 0; i-- {
-		p := ps.list[i]
-		if !p.has(index) {
+// find returns a cached command. On a cache miss, it requests a read of the entry and returns
+// partition.ErrLater.
+func (c *readCache) find(index uint64, command int) ([]byte, error) {
+	for i := len(c.list) - 1; i >= 0; i-- {
+		p := c.list[i]
+		if !p.contains(index) {
 			continue
 		}
-		if i < len(ps.list)-1 {
-			copy(ps.list[i:], ps.list[i+1:])
-			ps.list[len(ps.list)-1] = p
+		if i < len(c.list)-1 {
+			copy(c.list[i:], c.list[i+1:])
+			c.list[len(c.list)-1] = p
 		}
-		if data := find(p.list, index, command); data != nil {
+		if data := findBatch(p.list, index, command); data != nil {
 			return data, nil
 		}
-		return nil, fmt.Errorf("queue: the log has no batch as command %d of entry %d", command, index)
+		return nil, fmt.Errorf("queue: command %d of log entry %d is not a message batch", command, index)
 	}
-	if err := ps.failed; err != nil {
-		ps.failed = nil
+	if err := c.failed; err != nil {
+		c.failed = nil
 		return nil, err
 	}
-	ps.want(index)
+	c.requestRead(index)
 	return nil, partition.ErrLater
 }
 
-func (ps *readCache) want(index uint64) {
-	if !slices.Contains(ps.wanted, index) {
-		ps.wanted = append(ps.wanted, index)
+func (c *readCache) requestRead(index uint64) {
+	if !slices.Contains(c.wanted, index) {
+		c.wanted = append(c.wanted, index)
 	}
 }
 
-// take gives what is to be read now, if nothing is being read.
-func (ps *readCache) take() []uint64 {
-	if ps.reading || len(ps.wanted) == 0 {
+// beginRead returns the requested log indexes and marks a read as in progress. It returns nil if
+// there are none or a read is already in progress.
+func (c *readCache) beginRead() []uint64 {
+	if c.reading || len(c.wanted) == 0 {
 		return nil
 	}
-	w := ps.wanted
-	ps.wanted, ps.reading = nil, true
+	w := c.wanted
+	c.wanted, c.reading = nil, true
 	return w
 }
 
-// add takes a piece that was read, and lets go of those unused for longest beyond the share.
-func (ps *readCache) add(m *cacheBudget, p *logChunk) {
-	ps.trim(m, max(0, m.share()/2-p.bytes))
-	ps.list = append(ps.list, p)
-	ps.bytes += p.bytes
-	m.take(p.bytes)
-	ps.wanted = slices.DeleteFunc(ps.wanted, p.has) // by each Pump while it was being read
+// add caches a chunk. It evicts the least recently used chunks so that the read cache uses at most
+// half of the bytes that one partition may cache. A larger chunk is still cached, by itself.
+func (c *readCache) add(m *cacheBudget, p *logChunk) {
+	c.trim(m, max(0, m.share()/2-p.bytes))
+	c.list = append(c.list, p)
+	c.bytes += p.bytes
+	m.charge(p.bytes)
+	// A Pump during the read may have requested this chunk again.
+	c.wanted = slices.DeleteFunc(c.wanted, p.contains)
 }
 
-func (ps *readCache) trim(m *cacheBudget, share int) {
+func (c *readCache) trim(m *cacheBudget, share int) {
 	n := 0
-	for ; n < len(ps.list) && ps.bytes > share; n++ {
-		ps.bytes -= ps.list[n].bytes
-		m.take(-ps.list[n].bytes)
+	for ; n < len(c.list) && c.bytes > share; n++ {
+		c.bytes -= c.list[n].bytes
+		m.charge(-c.list[n].bytes)
 	}
-	ps.list = slices.Delete(ps.list, 0, n)
+	c.list = slices.Delete(c.list, 0, n)
 }
 
-func (ps *readCache) clear(m *cacheBudget) {
-	m.take(-ps.bytes)
-	*ps = readCache{reading: ps.reading}
+func (c *readCache) clear(m *cacheBudget) {
+	m.charge(-c.bytes)
+	*c = readCache{reading: c.reading}
 }
 
-// partitionBatchSource is the partition's log as its dispatcher reads it, under the lock, within
-// Pump.
+// partitionBatchSource adapts a Partition to partition.BatchSource. The dispatcher calls it during
+// Pump, with the partition's lock held.
 type partitionBatchSource Partition
 
 // Command implements partition.BatchSource.
@@ -202,7 +208,7 @@ func (s *partitionBatchSource) Command(index uint64, n int) ([]byte, error) {
 	return s.mu.read.find(index, n)
 }
 
-// logReaderPool is the goroutines that read chunks of logs for partitions that wait for them.
+// logReaderPool is a pool of goroutines that read log chunks from disk on behalf of partitions.
 type logReaderPool struct {
 	done sync.WaitGroup
 	mu   struct {
@@ -218,7 +224,7 @@ type readJob struct {
 	wanted []uint64
 }
 
-// start runs n goroutines; stop ends them.
+// start starts n reader goroutines, which run until stop is called.
 func (r *logReaderPool) start(n int) {
 	r.mu.wake.L = &r.mu
 	for range n {
@@ -234,8 +240,8 @@ func (r *logReaderPool) stop() {
 	r.done.Wait()
 }
 
-// read has entries read for a partition, from each index on, and the partition woken. A partition
-// has one job at a time.
+// read queues a job that reads a chunk at each wanted index and then wakes p. A partition has at
+// most one job at a time.
 func (r *logReaderPool) read(p *Partition, wanted []uint64) {
 	r.mu.Lock()
 	r.mu.jobs = append(r.mu.jobs, readJob{p, wanted})
@@ -244,7 +250,7 @@ func (r *logReaderPool) read(p *Partition, wanted []uint64) {
 }
 
 func (r *logReaderPool) run() {
-	// its buffers are used again: they would be most of what a node allocates
+	// Reuse the reader's buffers, which would otherwise dominate the node's allocations.
 	var from replog.Reader
 	for {
 		r.mu.Lock()
@@ -267,19 +273,19 @@ func (j *readJob) do(from *replog.Reader) {
 	m := p.set.caches
 	for _, index := range j.wanted {
 		p.mu.Lock()
-		size := m.pieceSize(p.mu.machine.GroupCount())
+		size := m.chunkSize(p.mu.machine.GroupCount())
 		p.mu.Unlock()
 		entries, err := p.log.Read(from, index, size)
 		if err == nil && len(entries) == 0 {
-			err = fmt.Errorf("queue: the log has no entry %d", index)
+			err = fmt.Errorf("queue: log entry %d not found", index)
 		}
 		var c *logChunk
 		if err == nil {
-			c = newPiece(entries)
+			c = newLogChunk(entries)
 			m.makeRoom(c.bytes)
 		}
-		if c == nil || c.bytes > 2*mostPiece {
-			*from = replog.Reader{} // a large entry leaves no large buffer
+		if c == nil || c.bytes > 2*maxChunkSize {
+			*from = replog.Reader{} // release the buffer after a large entry or an error
 		}
 		p.mu.Lock()
 		switch {

@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// failing are logs that cannot be read so many times.
+// failing wraps logs and fails a given number of reads.
 type failing struct {
 	replicas.ReplicatedLogs
 	left atomic.Int32
@@ -35,14 +35,14 @@ func (l failingLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.En
 	return l.ReplicatedLog.Read(r, lo, maxBytes)
 }
 
-// A disk that fails for a moment stops no queue, even if nothing else happens to it.
-func TestReadFails(t *testing.T) {
+// Delivery resumes after a transient read error, even without further activity on the queue.
+func TestDeliveryResumesAfterReadError(t *testing.T) {
 	f := &failing{}
 	r := newRig(t, nil)
 	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs { f.ReplicatedLogs = logs; return f }
 	r.restart()
 	q := r.use("orders")
-	r.store(q, "k", "m") // nobody consumes: it is on the disk alone
+	r.store(q, "k", "m") // no consumer is attached, so the message is not cached
 	f.left.Store(2)
 	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
 	r.want("delivery", "m#1")
@@ -51,7 +51,7 @@ func TestReadFails(t *testing.T) {
 	}
 }
 
-// slow are logs whose reads are counted, and wait for leave.
+// slow wraps logs, counts their reads and blocks each read until the test releases it.
 type slow struct {
 	replicas.ReplicatedLogs
 	reads atomic.Int32
@@ -74,8 +74,9 @@ func (l slowLog) Read(r *replog.Reader, lo uint64, maxBytes int) ([]replog.Entry
 	return l.ReplicatedLog.Read(r, lo, maxBytes)
 }
 
-// Acknowledgements have a partition pumped while it waits for a piece. That is read once.
-func TestPieceIsReadOnce(t *testing.T) {
+// Acknowledgements trigger Pump while the partition waits for a chunk. The chunk is still read only
+// once.
+func TestChunkIsReadOnce(t *testing.T) {
 	s := &slow{leave: make(chan struct{})}
 	r := newRig(t, nil)
 	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs { s.ReplicatedLogs = logs; return s }

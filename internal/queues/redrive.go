@@ -10,69 +10,71 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Refusals of Redrive.
+// Errors returned by Redrive.
 var (
-	ErrNoLetters = errors.New("queue: not the name of a dead-letter queue, which ends in " + catalog.DeadLetterSuffix)
-	ErrNoLetter  = errors.New("queue: no such dead letter")
-	ErrNoSource  = errors.New("queue: the queue that the dead letters came from does not exist")
-	ErrRedriving = errors.New("queue: the dead letters of this queue are being sent back already")
+	ErrNotDeadLetterQueue = errors.New("queue: not a dead-letter queue: the name must end in " + catalog.DeadLetterSuffix)
+	ErrNoDeadLetter       = errors.New("queue: no such dead letter")
+	ErrNoSource           = errors.New("queue: the source queue of these dead letters does not exist")
+	ErrRedriving          = errors.New("queue: a redrive of this dead-letter queue is already running")
 )
 
-// MessageID is where a message is kept in a queue.
+// MessageID identifies a message within a queue.
 type MessageID struct {
 	Partition int    `json:"partition"`
 	Offset    uint64 `json:"offset"`
 }
 
-// RedriveRequest says which dead letters are sent back.
+// RedriveRequest selects the dead letters to redrive.
 type RedriveRequest struct {
-	// Letters are the chosen ones; nil: all that are there when it begins, the oldest of each
-	// partition first.
-	Letters []MessageID
-	Limit   int           // letters at most
-	Lasting time.Duration // it begins nothing new afterwards
+	// Letters lists the dead letters to redrive. If nil, all dead letters present at the start are
+	// redriven, oldest first within each partition.
+	Letters   []MessageID
+	Limit     int           // maximum number of dead letters to process
+	TimeLimit time.Duration // no new batch is started after this duration
 }
 
-// RedriveResult is what Redrive did.
+// RedriveResult summarizes a call to Redrive.
 type RedriveResult struct {
-	Moved   int    // letters that are back in their queue
-	Dropped int    // letters that every group of the dead-letter queue had settled
-	Stuck   int    // letters that stay, since the group that failed at them is gone
-	Left    uint64 // letters that the dead-letter queue still has, those among them
+	Moved   int    // dead letters moved back to the source queue
+	Dropped int    // dead letters dropped because all consumer groups had settled them
+	Stuck   int    // dead letters not moved because their consumer group no longer exists
+	Left    uint64 // dead letters remaining in the dead-letter queue, including Stuck
 }
 
-// What Redrive moves at a time. A message of any length is taken behind that many bytes: see
-// maxBatch of the broker.
+// Limits for one batch of Redrive. The last message of a batch may exceed redriveBytes by any
+// amount, as in the broker's publish batches.
 const (
 	redriveMessages = 256
 	redriveBytes    = 256 << 10
 )
 
-// Redrive sends dead letters back to the queue that they came from, each to the group that failed
-// at it and to no other. Dead letters that every group of the dead-letter queue has settled are
-// done with, and are dropped instead.
+// Redrive moves dead letters back to their source queue. Each is delivered only to the consumer
+// group that failed to process it. Dead letters that every consumer group of the dead-letter queue
+// has already settled are dropped instead.
 //
-// The queue follows from the name of the dead-letter queue, the group from a user property of the
-// letter. One that has none, since a publisher wrote it, goes to all groups. A dead letter is
-// stored in its queue before it is dropped here. What ends in between, a crash among it, leaves it
-// in both, and the next Redrive stores it again: a dedup-id keeps that out within the dedup_window
-// of the queue.
-func (d *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r RedriveResult, err error) {
+// The source queue is derived from the name of the dead-letter queue, and the consumer group from a
+// user property of the dead letter. A message without that property, such as one published directly
+// to the dead-letter queue, goes to all consumer groups.
+//
+// A dead letter is stored in the source queue before it is removed from the dead-letter queue. A
+// failure or crash between the two steps leaves it in both, and the next Redrive stores it again. A
+// deduplication ID suppresses that duplicate within the dedup_window of the source queue.
+func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r RedriveResult, err error) {
 	if !catalog.IsDeadLetterQueue(name) {
-		return r, ErrNoLetters
+		return r, ErrNotDeadLetterQueue
 	}
-	from := d.Find([]byte(name))
+	from := qs.Find([]byte(name))
 	if from == nil {
 		return r, catalog.ErrNotFound
 	}
-	to := d.Find([]byte(strings.TrimSuffix(name, catalog.DeadLetterSuffix)))
+	to := qs.Find([]byte(strings.TrimSuffix(name, catalog.DeadLetterSuffix)))
 	if to == nil {
 		return r, ErrNoSource
 	}
@@ -80,11 +82,11 @@ func (d *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Red
 		return r, ErrRedriving
 	}
 	defer from.redriving.Store(false)
-	stretches, err := from.letters(o.Letters)
+	stretches, err := from.deadLetterRanges(o.Letters)
 	if err != nil {
 		return r, err
 	}
-	until := time.Now().Add(o.Lasting)
+	until := time.Now().Add(o.TimeLimit)
 	for _, s := range stretches {
 		for at := s.first; err == nil && at < s.end && r.Moved+r.Dropped < o.Limit && time.Now().Before(until); {
 			var list []StoredMessage
@@ -92,7 +94,7 @@ func (d *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Red
 				break
 			}
 			list = slices.DeleteFunc(list, func(k StoredMessage) bool { return k.Offset >= s.end })
-			err = errors.Join(err, s.p.giveBack(ctx, to, list, &r))
+			err = errors.Join(err, s.p.redriveBatch(ctx, to, list, &r))
 		}
 	}
 	for _, s := range from.Status() {
@@ -101,15 +103,15 @@ func (d *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Red
 	return r, err
 }
 
-// offsetRange is the messages of a partition from an offset on and before another.
+// offsetRange is the range [first, end) of offsets in a partition.
 type offsetRange struct {
 	p          *Partition
 	first, end uint64
 }
 
-// letters gives the stretches that the chosen dead letters are, each of which must be there;
-// without any, all that the queue has now.
-func (q *Queue) letters(chosen []MessageID) (list []offsetRange, err error) {
+// deadLetterRanges returns the offset ranges of the chosen dead letters, or ErrNoDeadLetter if one
+// does not exist. If chosen is nil, the ranges cover all messages currently in the queue.
+func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err error) {
 	if chosen == nil {
 		for i, s := range q.Status() {
 			list = append(list, offsetRange{q.Partitions[i], s.Start, s.End})
@@ -128,20 +130,21 @@ func (q *Queue) letters(chosen []MessageID) (list []offsetRange, err error) {
 				continue
 			}
 		}
-		return nil, fmt.Errorf("%w: partition %d, offset %d", ErrNoLetter, l.Partition, l.Offset)
+		return nil, fmt.Errorf("%w: partition %d, offset %d", ErrNoDeadLetter, l.Partition, l.Offset)
 	}
 	return list, nil
 }
 
-// giveBack stores dead letters in the queue that they came from, and drops them here. The error is
-// that of the first one which was not stored.
-func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
+// redriveBatch stores dead letters in their source queue, given as to. It then removes them from
+// this partition and adds the counts to r. Dead letters that could not be stored remain, and their
+// errors are returned.
+func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
 	type target struct {
 		p     *Partition
 		group string
 	}
-	var done []uint64 // offsets of letters that are there or need not be
-	moved := 0        // of these, those that are there
+	var done []uint64 // offsets of the dead letters to remove: redriven or already settled
+	moved := 0        // number of redriven dead letters in done
 	batches := map[target]*pendingRedrive{}
 	for i := range list {
 		k := &list[i]
@@ -149,19 +152,19 @@ func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessag
 			done = append(done, k.Offset)
 			continue
 		}
-		m, group := p.original(k)
+		m, group := p.originalMessage(k)
 		t := target{to.Partition(m.PartitionKey()), group}
 		b := batches[t]
 		if b == nil {
 			b = &pendingRedrive{ended: make(chan replog.Outcome, 1)}
 			t.p.Begin(&b.batch, nil, p.set.clock.Now())
 			if group != "" {
-				b.batch.For(group)
+				b.batch.SetGroup(group)
 			}
 			batches[t] = b
 		}
 		if _, e := b.batch.Add(&m); e != nil {
-			err = errors.Join(err, fmt.Errorf("letter %d of partition %d: %w", k.Offset, p.Number, e))
+			err = errors.Join(err, fmt.Errorf("dead letter %d of partition %d: %w", k.Offset, p.Number, e))
 			continue
 		}
 		b.letters = append(b.letters, k.Offset)
@@ -200,21 +203,22 @@ func (p *Partition) giveBack(ctx context.Context, to *Queue, list []StoredMessag
 	return err
 }
 
-// pendingRedrive is dead letters on their way to a partition of their queue.
+// pendingRedrive is a batch of dead letters proposed to one partition of the source queue.
 type pendingRedrive struct {
 	batch   partition.Batch
-	letters []uint64 // their offsets
+	letters []uint64 // offsets in the dead-letter partition
 	ended   chan replog.Outcome
 }
 
 // Proposed implements replog.Proposer.
-func (b *pendingRedrive) Proposed(o replog.Outcome) { b.ended <- o }
+func (p *pendingRedrive) Proposed(o replog.Outcome) { p.ended <- o }
 
-// wait gives the dead letters that were stored, and why others were not.
-func (b *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) {
+// wait waits for the proposal and returns the offsets of the dead letters that were stored. err
+// explains why any others were not.
+func (p *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) {
 	var o replog.Outcome
 	select {
-	case o = <-b.ended:
+	case o = <-p.ended:
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
@@ -225,7 +229,7 @@ func (b *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 	if r.Err != nil {
 		return nil, r.Err
 	}
-	for i, offset := range b.letters {
+	for i, offset := range p.letters {
 		if r.Outcome(i).Status == partition.Full {
 			err = partition.ErrFull
 		} else {
@@ -235,11 +239,15 @@ func (b *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 	return stored, err
 }
 
-// original is the message that a dead letter was, with a dedup-id of the dead letter's own, and the
-// group that failed at it, "" if it does not say.
-func (p *Partition) original(k *StoredMessage) (m partition.Message, group string) {
+// originalMessage restores the message from which dead letter k was created, with its original
+// expiry and a deduplication ID derived from k. It also returns the consumer group that failed to
+// process the message, or "" if unknown.
+func (p *Partition) originalMessage(k *StoredMessage) (m partition.Message, group string) {
 	m = k.Message
-	m.Props, group = withoutBody(m.Props)
+	var expires int64
+	if m.Props, group, expires = cutDeadLetterProperties(m.Props); expires != 0 {
+		m.Expires = expires
+	}
 	id := append([]byte("redrive\x00"), strconv.FormatUint(p.queue.ID, 10)...)
 	id = strconv.AppendInt(append(id, 0), int64(p.Number), 10)
 	id = strconv.AppendUint(append(id, 0), k.Offset, 10)
@@ -247,30 +255,41 @@ func (p *Partition) original(k *StoredMessage) (m partition.Message, group strin
 	return m, group
 }
 
-// withoutBody takes the user properties of a dead letter from the front of encoded properties, and
-// gives the group that is among them.
-func withoutBody(props []byte) (rest []byte, group string) {
-	for _, want := range []string{PropReason, PropQueue, PropPartition, PropOffset, PropGroup} {
-		if len(props) == 0 || props[0] != byte(mqtt.PropUser) {
-			return props, ""
-		}
-		key, after, ok := text(props[1:])
-		if !ok || string(key) != want {
-			return props, ""
-		}
-		value, after, ok := text(after)
-		if !ok {
-			return props, ""
-		}
-		if props = after; want == PropGroup {
-			group = string(value)
+// cutDeadLetterProperties removes the dead-letter user properties from the front of the encoded
+// properties. It returns the consumer group and the expiry time that they record. The time is in
+// Unix milliseconds, or 0 if the message does not expire.
+func cutDeadLetterProperties(props []byte) (rest []byte, group string, expires int64) {
+	var value []byte
+	for _, key := range []string{PropReason, PropQueue, PropPartition, PropOffset, PropGroup} {
+		var ok bool
+		if value, props, ok = cutUserProperty(props, key); !ok {
+			return props, "", 0
 		}
 	}
-	return props, group
+	if at, after, ok := cutUserProperty(props, PropExpires); ok {
+		if n, err := strconv.ParseInt(string(at), 10, 64); err == nil && n >= 0 {
+			props, expires = after, n
+		}
+	}
+	return props, string(value), expires
 }
 
-// text splits a string with its length before it from what follows.
-func text(b []byte) (s, rest []byte, ok bool) {
+// cutUserProperty returns the value of the first encoded property and the properties after it, if
+// it is a user property with the given key. Otherwise it returns props unchanged and false.
+func cutUserProperty(props []byte, key string) (value, rest []byte, ok bool) {
+	if len(props) == 0 || props[0] != byte(mqtt.PropUser) {
+		return nil, props, false
+	}
+	if name, after, ok := cutString(props[1:]); ok && string(name) == key {
+		if value, rest, ok = cutString(after); ok {
+			return value, rest, true
+		}
+	}
+	return nil, props, false
+}
+
+// cutString splits b into a leading string with a two-byte length prefix and the remaining bytes.
+func cutString(b []byte) (s, rest []byte, ok bool) {
 	if len(b) < 2 {
 		return nil, nil, false
 	}

@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// makeDeadLetters makes dead letters of n messages of a queue with a group.
+// makeDeadLetters dead-letters n messages of q through a consumer group.
 func (r *rig) makeDeadLetters(q *queues.Queue, n int) {
 	r.t.Helper()
 	c := r.consume(q, partition.GroupSpec{Name: "g"}, n)
@@ -31,7 +31,7 @@ func (r *rig) makeDeadLetters(q *queues.Queue, n int) {
 		want = append(want, fmt.Sprintf("m%d#1", i))
 	}
 	for i, g := range r.want("what is rejected", want...) {
-		r.settle(g, queues.Rejected) // one after the other: letters have no order of their own
+		r.settle(g, queues.Rejected) // one at a time, because dead letters are unordered
 		r.unsettled(q, "g", uint64(n-1-i))
 	}
 	c.Detach(false)
@@ -39,14 +39,14 @@ func (r *rig) makeDeadLetters(q *queues.Queue, n int) {
 
 func (r *rig) redrive(name string, limit int) queues.RedriveResult {
 	r.t.Helper()
-	done, err := r.Redrive(r.t.Context(), name, queues.RedriveRequest{Limit: limit, Lasting: time.Minute})
+	done, err := r.Redrive(r.t.Context(), name, queues.RedriveRequest{Limit: limit, TimeLimit: time.Minute})
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	return done
 }
 
-// kept gives what a queue keeps, in the order of partition and offset.
+// kept returns the messages stored in q, ordered by partition and offset.
 func (r *rig) kept(q *queues.Queue) (all []queues.StoredMessage) {
 	r.t.Helper()
 	for _, p := range q.Partitions {
@@ -65,7 +65,7 @@ func (r *rig) kept(q *queues.Queue) (all []queues.StoredMessage) {
 	return all
 }
 
-func TestRedriveBringsLettersBackAsTheyWere(t *testing.T) {
+func TestRedriveRestoresOriginalMessages(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 4 })
 	q := r.use("orders")
 	r.makeDeadLetters(q, 10)
@@ -88,7 +88,7 @@ func TestRedriveBringsLettersBackAsTheyWere(t *testing.T) {
 		if own := string(mqtt.UserProperties(nil).Append("own", "property")); g.topic != "k" || g.props != own {
 			t.Errorf("%s came back on %q with %q", g.payload, g.topic, g.props)
 		}
-		r.settle(g, queues.Rejected) // and may go there again
+		r.settle(g, queues.Rejected) // a redriven message can be dead-lettered again
 	}
 	r.unsettled(q, "g", 0)
 	c.Detach(false)
@@ -97,15 +97,15 @@ func TestRedriveBringsLettersBackAsTheyWere(t *testing.T) {
 	}
 }
 
-// What goes wrong between the two steps, that letters are stored in their queue and that they are
-// dropped, loses none and brings none twice, across a restart too.
-func TestRedriveThatFailsHalfWay(t *testing.T) {
+// A failure between storing dead letters in the source queue and removing them from the dead-letter
+// queue neither loses nor duplicates any, even across a restart.
+func TestInterruptedRedriveLosesAndDuplicatesNothing(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 2 })
 	q := r.use("orders")
 	r.makeDeadLetters(q, 10)
 	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return noRemove{l} }
 	r.restart()
-	done, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 100, Lasting: time.Minute})
+	done, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: time.Minute})
 	if !errors.Is(err, errNoRemove) || done != (queues.RedriveResult{Left: 10}) {
 		t.Fatalf("redrive when letters stay: %+v %v", done, err)
 	}
@@ -126,7 +126,7 @@ func TestRedriveThatFailsHalfWay(t *testing.T) {
 
 var errNoRemove = errors.New("nothing is removed")
 
-// noRemove gives logs that refuse to drop messages.
+// noRemove wraps logs and rejects commands that remove messages.
 type noRemove struct{ replicas.ReplicatedLogs }
 
 func (n noRemove) Open(group uint64, m replog.StateMachine, rep replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
@@ -143,8 +143,8 @@ func (n noRemoveLog) Propose(data []byte, essential bool, to replog.Proposer) er
 	return n.ReplicatedLog.Propose(data, essential, to)
 }
 
-// A letter goes to the group that failed at it, and to no other that had settled the message. One
-// whose group is gone stays, until it is there again. Letters can be chosen.
+// A redriven message goes only to the group that failed to process it. If that group was deleted,
+// the dead letter stays until the group exists again. Individual dead letters can be selected.
 func TestRedriveToTheGroupThatFailed(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 3 })
 	q := r.use("orders")
@@ -154,11 +154,11 @@ func TestRedriveToTheGroupThatFailed(t *testing.T) {
 		members[group] = r.consume(q, partition.GroupSpec{Name: group}, 100)
 		groups[members[group]] = group
 	}
-	// come gives what comes to which group.
+	// come waits for n deliveries and returns them.
 	come := func(n int) (list []string, all []got) {
 		t.Helper()
 		r.until(fmt.Sprint(n, " deliveries"), func() bool { return len(r.mu.got) >= n })
-		time.Sleep(20 * time.Millisecond) // for what should not come
+		time.Sleep(20 * time.Millisecond) // allow time for unexpected deliveries
 		r.mu.Lock()
 		all, r.mu.got = r.mu.got, nil
 		r.mu.Unlock()
@@ -206,19 +206,20 @@ func TestRedriveToTheGroupThatFailed(t *testing.T) {
 			places = append(places, queues.MessageID{Partition: p.Number, Offset: list[0].Offset})
 		}
 	}
-	chosen := queues.RedriveRequest{Letters: places, Limit: 10, Lasting: time.Minute}
+	chosen := queues.RedriveRequest{Letters: places, Limit: 10, TimeLimit: time.Minute}
 	if done, err := r.Redrive(t.Context(), "orders.dlq", chosen); err != nil || done != (queues.RedriveResult{Moved: 1}) {
 		t.Errorf("a chosen letter: %+v %v", done, err)
 	}
 	if list, _ := come(1); fmt.Sprint(list) != "[b m1]" {
 		t.Errorf("came back: %v", list)
 	}
-	if _, err := r.Redrive(t.Context(), "orders.dlq", chosen); !errors.Is(err, queues.ErrNoLetter) {
+	if _, err := r.Redrive(t.Context(), "orders.dlq", chosen); !errors.Is(err, queues.ErrNoDeadLetter) {
 		t.Errorf("a letter that is gone: %v", err)
 	}
 }
 
-// A queue that is full takes as many letters as it has room for; the others stay.
+// Redrive moves only as many dead letters as fit in the source queue. The rest stay in the
+// dead-letter queue.
 func TestRedriveToAFullQueue(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
@@ -230,7 +231,7 @@ func TestRedriveToAFullQueue(t *testing.T) {
 	if err := r.Alter(ctx, "orders", s); err != nil {
 		t.Fatal(err)
 	}
-	done, err := r.Redrive(ctx, "orders.dlq", queues.RedriveRequest{Limit: 100, Lasting: time.Minute})
+	done, err := r.Redrive(ctx, "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: time.Minute})
 	if !errors.Is(err, partition.ErrFull) || done != (queues.RedriveResult{Moved: 3, Left: 7}) {
 		t.Errorf("%+v %v", done, err)
 	}
@@ -239,8 +240,8 @@ func TestRedriveToAFullQueue(t *testing.T) {
 	}
 }
 
-// A letter that somebody dealt with does not come back; where it goes does not follow from what a
-// publisher wrote.
+// A dead letter that has been settled is not redriven. Properties written by a publisher cannot
+// redirect a redrive to another queue.
 func TestRedriveLeavesSettledLettersAndForeignQueuesAlone(t *testing.T) {
 	r := newRig(t, nil)
 	r.use("secret")
@@ -269,19 +270,18 @@ func TestRedriveLeavesSettledLettersAndForeignQueuesAlone(t *testing.T) {
 	}
 }
 
-func TestRefusedRedrives(t *testing.T) {
+func TestInvalidRedrivesAreRejected(t *testing.T) {
 	r := newRig(t, nil)
 	r.use("orders")
 	r.use("alone.dlq")
-	for name, want := range map[string]error{"orders": queues.ErrNoLetters, "orders.dlq": catalog.ErrNotFound, "alone.dlq": queues.ErrNoSource} {
-		if _, err := r.Redrive(t.Context(), name, queues.RedriveRequest{Limit: 1, Lasting: time.Minute}); !errors.Is(err, want) {
+	for name, want := range map[string]error{"orders": queues.ErrNotDeadLetterQueue, "orders.dlq": catalog.ErrNotFound, "alone.dlq": queues.ErrNoSource} {
+		if _, err := r.Redrive(t.Context(), name, queues.RedriveRequest{Limit: 1, TimeLimit: time.Minute}); !errors.Is(err, want) {
 			t.Errorf("%s: %v, want %v", name, err, want)
 		}
 	}
 }
 
-// Peek gives every message that is kept, from wherever one begins, in batches of any size, from the
-// disk.
+// Peek returns every stored message from disk, for any start offset and batch size.
 func TestPeek(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
@@ -323,14 +323,14 @@ func TestPeek(t *testing.T) {
 	}
 }
 
-// threeNodes says that there are three, of which only one is up.
+// threeNodes reports a cluster of three nodes, of which only one is up.
 type threeNodes struct{ replicas.ReplicatedLogs }
 
 func (threeNodes) Nodes() int { return 3 }
 
-// A queue that wants more replicas than there are takes no messages, and keeps nobody from
-// starting; it can be altered.
-func TestTooFewReplicas(t *testing.T) {
+// A queue that needs more replicas than are available rejects messages, but it does not prevent
+// startup and can be altered.
+func TestQueueWithTooFewReplicasRejectsPublishes(t *testing.T) {
 	r := newRig(t, nil)
 	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { return threeNodes{l} }
 	r.restart()
@@ -352,12 +352,13 @@ func TestTooFewReplicas(t *testing.T) {
 	}
 	var err error
 	for err = replog.ErrTooFewInSync; errors.Is(err, replog.ErrTooFewInSync) && ctx.Err() == nil; time.Sleep(time.Millisecond) {
-		_, _, err = q.Publish(ctx, &partition.Message{}) // the log notices a little later
+		// Retry until the log has applied the change.
+		_, _, err = q.Publish(ctx, &partition.Message{})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Its settings are in force from the first message that it takes.
+	// The settings apply to the first message that the queue accepts.
 	if _, _, err := q.Publish(ctx, &partition.Message{}); !errors.Is(err, partition.ErrFull) {
 		t.Errorf("one message too many: %v", err)
 	}

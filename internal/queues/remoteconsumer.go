@@ -3,42 +3,46 @@ package queues
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// remoteConsumers are the consumers on other nodes of a partition that leads here; see
-// remoteleader.go.
+// remoteConsumers tracks the consumers on other nodes while this node leads the partition.
+// remoteleader.go implements the consumers' side.
 type remoteConsumers struct {
-	slots   map[remoteConsumerID]int // the slots that they have here
-	stalled bool                     // something could not be sent to one of them
+	slots   map[remoteConsumerID]int // index of each remote consumer in the partition's slots
+	stalled bool                     // a send to a consumer failed and must be retried
 }
 
-// remoteConsumerID identifies a consumer of another node: the node, and its number there.
+// remoteConsumerID identifies a consumer on another node by the node and the slot number that the
+// node assigned.
 type remoteConsumerID struct{ node, number uint64 }
 
-// remoteConsumer owns the consumer that stands for one on another node.
+// remoteConsumer is the Owner of the local Consumer that represents a consumer on another node.
 type remoteConsumer struct {
 	remoteConsumerID
-	p     *Partition
-	out   []partition.LeaseToken // what it has, the oldest first
-	since int64                  // when it last settled something, in the time that leases go by
-	// the offset above which it has settled nothing since it was at that message; 0: none
-	stuck  uint64
-	window int
-	full   bool // its node said that it has no room, and not that there is some again
-	owed   bool // msgHeard could not be sent
+	p   *Partition
+	out []partition.LeaseToken // unsettled deliveries, oldest first
+	// When the consumer last settled a message, on the clock for leases.
+	settledAt int64
+	// stuck identifies the message that the consumer was processing when its lease expired, as its
+	// offset plus one. It is 0 if no lease has expired that way since the consumer last settled a
+	// message.
+	stuck          uint64
+	window         int
+	full           bool // the consumer has no room, and no msgJoin has resumed delivery yet
+	barrierPending bool // msgBarrier could not be sent and must be retried
 }
 
-// isRemote tells whether the consumer of a slot is on another node, which says itself how much it
-// takes.
+// isRemote reports whether the slot's consumer is on another node. That node sets the consumer's
+// window.
 func (s *consumerSlot) isRemote() bool {
 	_, ok := s.consumer.Owner.(*remoteConsumer)
 	return ok
 }
 
-// fromConsumer takes a message of a node with consumers.
-func (p *Partition) fromConsumer(node uint64, kind byte, r *wire.Decoder) {
+// handleConsumerMessage handles a peer message from a node that has consumers of this partition.
+func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decoder) {
 	at := remoteConsumerID{node, r.Uvarint()}
 	switch kind {
 	case msgJoin:
@@ -47,17 +51,17 @@ func (p *Partition) fromConsumer(node uint64, kind byte, r *wire.Decoder) {
 		}
 	case msgLeave:
 		p.leaveRemote(at)
-	case msgReady, msgSettle:
+	case msgSettle:
 		p.mu.Lock()
 		if i, ok := p.mu.remotes.slots[at]; ok && p.mu.dispatcher != nil {
-			p.answered(i, kind, r)
+			p.handleSettlement(i, r)
 		}
 		p.mu.Unlock()
 		p.Wake()
 	}
 }
 
-// joinRemote gives a remote consumer a slot, or a new window.
+// joinRemote allocates a slot for a remote consumer, or updates its window if it already has one.
 func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	p.mu.Lock()
 	if i, ok := p.mu.remotes.slots[at]; ok {
@@ -68,7 +72,9 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 		joined := p.join(i)
 		p.mu.Unlock()
 		if p.Wake(); !joined {
-			g.lost() // its group may be known there already, and not here
+			// The leader lacks the consumer group, possibly because it applies the group's creation
+			// later than the consumer's node.
+			g.sendGroupLost()
 		}
 		return
 	}
@@ -77,7 +83,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	c := NewConsumer(p.queue, group, g)
 	c.SetWindow(window, true)
 	p.mu.Lock()
-	g.hear(p)
+	g.sendBarrier(p)
 	p.mu.Unlock()
 	i, ok := p.attach(c, -1)
 	p.mu.Lock()
@@ -87,11 +93,11 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	p.mu.remotes.slots[at] = i
 	p.mu.Unlock()
 	if !ok {
-		g.lost()
+		g.sendGroupLost()
 	}
 }
 
-// leaveRemote takes a remote consumer out or, with number 0, all of its node.
+// leaveRemote removes a remote consumer, or all consumers of the node if at.number is 0.
 func (p *Partition) leaveRemote(at remoteConsumerID) {
 	p.mu.Lock()
 	var list []int
@@ -108,36 +114,30 @@ func (p *Partition) leaveRemote(at remoteConsumerID) {
 	p.mu.Unlock()
 	for n, i := range list {
 		p.detach(i, false)
-		consumers[n].unfollow()
+		consumers[n].unsubscribe()
 	}
 }
 
-// dropRemotes forgets all remote consumers, since this replica leads no more: they go to the next
-// leader. The caller holds the lock, as for those below.
+// dropRemotes removes all consumers on other nodes after this replica has lost leadership. They
+// register again with the next leader. The caller must hold p.mu.
 func (p *Partition) dropRemotes() {
 	for s, i := range p.mu.remotes.slots {
-		p.mu.slots[i].consumer.unfollow()
-		p.free(i)
+		p.mu.slots[i].consumer.unsubscribe()
+		p.freeSlot(i)
 		delete(p.mu.remotes.slots, s)
 	}
 }
 
-// answered takes what a remote consumer says of its room, or of a message.
-func (p *Partition) answered(i int, kind byte, r *wire.Decoder) {
+// handleSettlement handles a msgSettle from the remote consumer in slot i. The caller must hold
+// p.mu.
+func (p *Partition) handleSettlement(i int, r *wire.Decoder) {
 	s, d := &p.mu.slots[i], p.mu.dispatcher
 	g := s.consumer.Owner.(*remoteConsumer)
-	if kind == msgReady {
-		if g.full = false; s.member != nil {
-			d.Resize(s.member, g.window)
-			d.Room(s.member)
-		}
-		return
-	}
 	term, t, how := r.Uvarint(), partition.LeaseToken(r.Uvarint()), Settlement(r.Uvarint())
 	if r.Bad || term != p.mu.leads.Term {
 		return
 	}
-	g.drop(t)
+	g.removeLease(t)
 	now := p.set.clock.Now()
 	switch how {
 	case noRoom:
@@ -146,88 +146,93 @@ func (p *Partition) answered(i int, kind byte, r *wire.Decoder) {
 		}
 		if !g.full {
 			g.full = true
-			g.hear(p)
+			g.sendBarrier(p)
 		}
 		how = Released
-	case Done, Again, Rejected:
-		g.since, g.stuck = now-p.set.clock.Lag(), 0
+	case Done, Retry, Rejected:
+		g.settledAt, g.stuck = now-p.set.clock.Lag(), 0
 	}
-	p.settleHere(t, how, now)
+	p.settleLocal(t, how, now)
 }
 
-func (g *remoteConsumer) drop(t partition.LeaseToken) (oldest bool) {
-	i := slices.Index(g.out, t)
-	if i == 0 { // nearly always, and nothing has to move
-		g.out = g.out[1:]
+func (c *remoteConsumer) removeLease(t partition.LeaseToken) (oldest bool) {
+	i := slices.Index(c.out, t)
+	if i == 0 { // common case, which needs no copying
+		c.out = c.out[1:]
 	} else if i > 0 {
-		g.out = slices.Delete(g.out, i, i+1)
+		c.out = slices.Delete(c.out, i, i+1)
 	}
 	return i == 0
 }
 
-// deliver sends a message.
-func (g *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.OfferResult {
+// deliver sends a message to the consumer's node. The caller must hold p.mu.
+func (c *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.OfferResult {
 	buf := shortBuffers.Get().(*shortBuffer)
 	defer shortBuffers.Put(buf)
-	b := p.appendHeader(buf[:0], msgMessage, g.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
-	if g.owed || !p.peers().Post(g.node, appendDelivery(slices.Grow(b, d.Message.Size()+32), d)) {
-		p.remotesStall()
+	b := p.appendHeader(buf[:0], msgMessage, c.number, p.mu.leads.Term, uint64(d.Token), d.Offset)
+	if c.barrierPending || !p.peers().Post(c.node, appendDelivery(slices.Grow(b, d.Message.Size()+32), d)) {
+		p.scheduleResend()
 		return partition.NoRoom
 	}
-	g.out = append(g.out, d.Token)
+	c.out = append(c.out, d.Token)
 	return partition.Leased
 }
 
-// hear tells the node that all has arrived that was sent to the consumer so far. The caller holds
-// the lock of the partition.
-func (g *remoteConsumer) hear(p *Partition) {
-	if g.owed = !p.peers().Post(g.node, p.header(msgHeard, g.number)); g.owed {
-		p.remotesStall()
+// sendBarrier sends msgBarrier, which signals to the consumer's node that all earlier deliveries
+// have arrived. The caller must hold p.mu.
+func (c *remoteConsumer) sendBarrier(p *Partition) {
+	if c.barrierPending = !p.peers().Post(c.node, p.header(msgBarrier, c.number)); c.barrierPending {
+		p.scheduleResend()
 	}
 }
 
-// overdue decides about a message whose lease runs out as the broker does for a client here: one
-// that goes on is given time, and of what it has only the message that it was at counts as
-// delivered.
-func (g *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
-	if until = g.since + o.Lease; until > now {
+// overdue handles an expiring lease with the same policy that the broker uses for local clients. If
+// the consumer is still settling messages, the lease is extended. Otherwise it expires, and only
+// the message that the consumer was processing counts as a delivery attempt. The caller must hold
+// p.mu.
+func (c *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
+	if until = c.settledAt + o.Lease; until > now {
 		return until, false
 	}
 	last := byte(0)
 	if o.Last {
 		last = 1
 	}
-	p.peers().Post(g.node, append(p.header(msgLapsed, g.number, p.mu.leads.Term, uint64(o.Token), o.Offset), last))
-	oldest := g.drop(o.Token)
-	if begun = g.stuck == o.Offset+1 || g.stuck == 0 && oldest; begun {
-		if g.stuck = o.Offset + 1; o.Last {
-			g.stuck = 0
+	p.peers().Post(c.node, append(p.header(msgLeaseExpired, c.number, p.mu.leads.Term, uint64(o.Token), o.Offset), last))
+	oldest := c.removeLease(o.Token)
+	if begun = c.stuck == o.Offset+1 || c.stuck == 0 && oldest; begun {
+		if c.stuck = o.Offset + 1; o.Last {
+			c.stuck = 0
 		}
 	}
 	return now, begun
 }
 
-// lost tells the node that its consumer has no group any more.
-func (g *remoteConsumer) lost() { g.p.peers().Post(g.node, g.p.header(msgGone, g.number)) }
+// sendGroupLost notifies the consumer's node that the consumer group does not exist.
+func (c *remoteConsumer) sendGroupLost() {
+	c.p.peers().Post(c.node, c.p.header(msgGroupMissing, c.number))
+}
 
-// remotesStall has the partition try again soon to send what could not be sent to another node.
-func (p *Partition) remotesStall() {
+// scheduleResend schedules a wakeup to retry after a send to another node has failed. The caller
+// must hold p.mu.
+func (p *Partition) scheduleResend() {
 	p.mu.remotes.stalled = true
 	p.wakeAt(p.set.clock.Now() + retryPause)
 }
 
-// goOn tries again to send.
-func (gs *remoteConsumers) goOn(p *Partition) {
-	if !gs.stalled {
+// resumeStalled resends pending msgBarrier messages and resumes delivery to remote consumers after
+// a failed send. The caller must hold p.mu.
+func (c *remoteConsumers) resumeStalled(p *Partition) {
+	if !c.stalled {
 		return
 	}
-	gs.stalled = false
-	for _, i := range gs.slots {
-		if g := p.mu.slots[i].consumer.Owner.(*remoteConsumer); g.owed {
-			g.hear(p)
+	c.stalled = false
+	for _, i := range c.slots {
+		if g := p.mu.slots[i].consumer.Owner.(*remoteConsumer); g.barrierPending {
+			g.sendBarrier(p)
 		}
 		if m := p.mu.slots[i].member; m != nil {
-			p.mu.dispatcher.Room(m)
+			p.mu.dispatcher.Unblock(m)
 		}
 	}
 }

@@ -5,78 +5,83 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Consumers of a partition that another node leads.
+// This file serves local consumers of a partition whose leader is another node.
 //
-// The partition here tells the leader of each slot, and the leader deals with it as with a consumer
-// of its own (remoteconsumer.go): it sends as many messages as the window of the slot has room for.
-// They are handed out here by the next Pump, and what becomes of them goes back. When the leader
-// changes, or the link to it is lost, all of that is void, and begins anew: the next leader
-// delivers what was not settled.
+// The local partition registers each of its consumers with the leader under a slot number. The
+// leader treats it like one of its own consumers (see remoteconsumer.go) and sends as many messages
+// as the consumer's window allows. The next Pump delivers them locally, and their settlements are
+// sent back to the leader. When the leader changes or the link to it is lost, this state is
+// discarded and the consumers register again. The leader then redelivers the unsettled messages.
 
-// remoteLeader is the leader of a partition on another node.
+// remoteLeader is the state of a partition whose leader is another node.
 type remoteLeader struct {
-	leader uint64 // its node, which was told of the slots; 0: there is none
+	leader uint64 // node that the local consumers are registered with; 0 if there is none
 	term   uint64
-	serial uint64 // of the numbers of slots
+	serial uint64 // counter that makes each consumer registration's number unique
 	out    map[partition.LeaseToken]remoteLease
 	inbox  []messageFromLeader
-	gone   []*Consumer // those whose group the leader does not have
+	gone   []*Consumer // consumers whose group does not exist on the leader
 }
 
-// remoteLease is a message from a leader on another node that a client of this node has.
+// remoteLease is a message from a remote leader that was delivered to a local client and is not
+// settled yet.
 type remoteLease struct {
 	slot int
-	term uint64 // in which the leader sent it
+	term uint64 // Raft term in which the leader sent the message
 }
 
-// remoteFlowControl is the flow control between a consumer of this node and the leader on another
-// node. What its consumer has no room for stays a moment, and then goes back, for others. So does
-// all that was sent before the leader heard of that: if it were delivered as soon as there is room,
-// it would overtake the first that was not.
+// remoteFlowControl is the flow control state between a local consumer and a remote leader. A
+// message that the consumer has no room for is held briefly and then returned to the leader, so
+// that other consumers can receive it. Later messages that are already in flight from the leader
+// are returned too, because they would otherwise overtake the first one.
 type remoteFlowControl struct {
-	number  uint64 // by which the leader knows the slot; 0: it does not
-	tells   bool   // the leader sends msgHeard: older ones do not
-	stays   bool   // there is no room for the next message
-	since   int64  // when there was none for it, Unix milliseconds; 0: there was
-	full    bool   // the leader is told that there is no room
-	heard   bool   // and has heard it: nothing is on its way
-	hasRoom bool   // there is room again, and the leader is to know once it has heard
+	number          uint64 // identifies the consumer to the leader; 0 if not registered
+	sendsBarriers   bool   // the leader sends msgBarrier; older versions do not
+	blocked         bool   // the consumer has no room for the next message
+	blockedSince    int64  // when the consumer ran out of room, in Unix milliseconds, or 0
+	full            bool   // a message was returned to the leader with noRoom
+	barrierReceived bool   // the leader has confirmed noRoom, so no deliveries are in flight
+	hasRoom         bool   // the consumer has room again; send msgJoin after the barrier arrives
 }
 
 // messageFromLeader is a message from the leader on another node to a consumer of this node.
 type messageFromLeader struct {
-	kind   byte // msgMessage, msgLapsed or msgHeard
+	kind   byte // msgMessage, msgLeaseExpired or msgBarrier
 	number uint64
 	term   uint64
-	last   bool // it becomes a dead letter if it was begun with
+	last   bool // final delivery attempt: the message is dead-lettered if processing had begun
 	partition.Delivery
-	buf *shortBuffer // that its bytes lie in; nil: they have memory of their own
+	buf *shortBuffer // pooled buffer that holds the message bytes; nil if they were allocated
 }
 
 const (
-	slotNumberBits = 20 // of a slot's number, which are its index
+	slotNumberBits = 20 // number of low bits in a slot number that hold the index into slots
 
-	// A message that there is no room for waits for its turn, as whoever got it instead may have
-	// had later ones: up to turnPause and half of its lease while the consumer goes on. One who has
-	// settled nothing for roomPause may be stuck, and others could have it. In milliseconds: a busy
-	// machine holds up a client for some hundred.
-	roomPause = 1000
-	turnPause = 15000
+	// These values limit how long a message is held for a consumer without room, in milliseconds.
+	// Holding it preserves order, because another consumer may already have received later
+	// messages. While the consumer keeps settling, the limit is maxHoldTime or half of the lease,
+	// whichever is less. A consumer that has settled nothing for stalledHoldTime may be stuck, so
+	// the message is returned for other consumers. A busy machine can delay a healthy client by
+	// several hundred milliseconds.
+	stalledHoldTime = 1000
+	maxHoldTime     = 15000
 
-	// noRoom is a Settlement between nodes: as Released, and the slot has no room until msgJoin.
+	// noRoom is a Settlement used only between nodes. It acts like Released, and also stops
+	// deliveries to the consumer until its next msgJoin.
 	noRoom Settlement = 100
 )
 
 func (p *Partition) peers() *replicas.Peers { return p.set.peers }
 
-// header begins a message to the leader, or from it, about this partition.
+// header returns the start of a peer message about this partition: the kind, the Raft group and the
+// given numbers.
 func (p *Partition) header(kind byte, numbers ...uint64) []byte {
 	return p.appendHeader(make([]byte, 0, 64), kind, numbers...)
 }
@@ -89,13 +94,15 @@ func (p *Partition) appendHeader(b []byte, kind byte, numbers ...uint64) []byte 
 	return b
 }
 
-// shortBuffer holds what is said between nodes for each message, which would be garbage else.
-type shortBuffer [cluster.ShortPost]byte
+// shortBuffer is a pooled buffer for deliveries and settlements between nodes. It avoids an
+// allocation per message.
+type shortBuffer [mesh.ShortPost]byte
 
 var shortBuffers = sync.Pool{New: func() any { return new(shortBuffer) }}
 
-// remoteElected hears who leads. The caller of this and of all below holds the lock.
-func (p *Partition) remoteElected(l *replog.Leadership) {
+// handleLeaderChange updates the remote leader after a leadership change. The caller must hold
+// p.mu, as for the functions below.
+func (p *Partition) handleLeaderChange(l *replog.Leadership) {
 	x, f := p.peers(), &p.mu.remote
 	if x == nil {
 		return
@@ -104,15 +111,16 @@ func (p *Partition) remoteElected(l *replog.Leadership) {
 	if node == x.Node() {
 		node = 0
 	}
-	// without a leader, the one of before may come back
+	// Keep the state while there is no leader, because the previous one may return.
 	if node == 0 && !l.Mine || node == f.leader && l.Term == f.term {
 		return
 	}
-	p.remoteBegin(node, l.Term)
+	p.resetRemoteLeader(node, l.Term)
 }
 
-// remoteBegin begins anew, with a leader or none.
-func (p *Partition) remoteBegin(leader, term uint64) {
+// resetRemoteLeader discards the state for the previous remote leader and registers the local
+// consumers with the node leader. If leader is 0, there is no remote leader.
+func (p *Partition) resetRemoteLeader(leader, term uint64) {
 	f := &p.mu.remote
 	if f.leader != 0 {
 		p.peers().Post(f.leader, p.header(msgLeave, 0))
@@ -122,13 +130,14 @@ func (p *Partition) remoteBegin(leader, term uint64) {
 	for i := range p.mu.slots {
 		s := &p.mu.slots[i]
 		s.remote = remoteFlowControl{}
-		if !s.leaving { // else what it had is void
+		if !s.leaving { // a detached consumer stayed only to settle leases, which are now invalid
 			p.remoteJoin(i)
 		}
 	}
 }
 
-// remoteJoin tells the leader of a slot, or of its window and that it has room.
+// remoteJoin registers the consumer in slot i with the remote leader, or updates its window and
+// resumes delivery.
 func (p *Partition) remoteJoin(i int) {
 	s, f := &p.mu.slots[i], &p.mu.remote
 	at := &s.remote
@@ -138,7 +147,7 @@ func (p *Partition) remoteJoin(i int) {
 	if _, ok := s.consumer.Owner.(DeliveryHandler); ok {
 		return
 	}
-	if at.full && at.tells && !at.heard {
+	if at.full && at.sendsBarriers && !at.barrierReceived {
 		at.hasRoom = true
 		return
 	}
@@ -146,17 +155,17 @@ func (p *Partition) remoteJoin(i int) {
 		f.serial++
 		at.number = f.serial<<slotNumberBits | uint64(i)
 	}
-	at.full, at.heard, at.hasRoom = false, false, false
-	// A consumer has one window for all partitions. If each leader sent as much, most would come
-	// back for want of room.
+	at.full, at.barrierReceived, at.hasRoom = false, false, false
+	// A consumer has one window for all partitions, so divide it among them. If each leader sent a
+	// full window, most messages would be returned for lack of room.
 	window := int64(max(0, s.consumer.Window()))
-	b := p.header(msgJoin, at.number, uint64(share(window, len(p.queue.Partitions))))
-	// if it cannot be sent, the next link begins anew
+	b := p.header(msgJoin, at.number, uint64(perPartitionLimit(window, len(p.queue.Partitions))))
+	// If the send fails, the consumer registers again when the link is reestablished.
 	p.peers().Post(f.leader, append(b, s.consumer.Group...))
 }
 
-// remoteDetach takes a slot away from the leader. It gives true when the slot stays, for what its
-// consumer may still settle.
+// remoteDetach unregisters the consumer in slot i from the remote leader. If keep is set and the
+// consumer has unsettled messages, it only stops further deliveries and returns true.
 func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 	s, f := &p.mu.slots[i], &p.mu.remote
 	if f.leader == 0 || s.remote.number == 0 {
@@ -177,7 +186,7 @@ func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 	return false
 }
 
-// remoteSettle tells the leader what became of a message.
+// remoteSettle sends the settlement of a message to the remote leader.
 func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement) {
 	f := &p.mu.remote
 	l, ok := f.out[t]
@@ -185,23 +194,23 @@ func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement) {
 		return
 	}
 	delete(f.out, t)
-	p.remoteAnswer(p.mu.slots[l.slot].remote.number, l.term, t, how)
+	p.sendSettlement(p.mu.slots[l.slot].remote.number, l.term, t, how)
 }
 
-func (p *Partition) remoteAnswer(number, term uint64, t partition.LeaseToken, how Settlement) {
+func (p *Partition) sendSettlement(number, term uint64, t partition.LeaseToken, how Settlement) {
 	buf := shortBuffers.Get().(*shortBuffer)
 	defer shortBuffers.Put(buf)
 	p.peers().Post(p.mu.remote.leader, p.appendHeader(buf[:0], msgSettle, number, term, uint64(t), uint64(how)))
 }
 
-// remotePump hands out what the leader has sent, and gives the consumers that have lost their
-// group.
+// remotePump delivers the messages received from the remote leader, and returns the consumers whose
+// group no longer exists.
 func (p *Partition) remotePump(now int64, out DeliverySink) (lost []*Consumer) {
 	f := &p.mu.remote
 	f.inbox = slices.DeleteFunc(f.inbox, func(a messageFromLeader) bool {
-		at, ok := p.numbered(a.number)
-		// ok is false if it has left, and the leader knows
-		done := !ok || !p.remoteTake(at, &a, now, out)
+		at, ok := p.slotByNumber(a.number)
+		// If ok is false, the consumer has left and the leader has already been notified.
+		done := !ok || !p.processInboxMessage(at, &a, now, out)
 		if done && a.buf != nil {
 			shortBuffers.Put(a.buf)
 		}
@@ -211,62 +220,64 @@ func (p *Partition) remotePump(now int64, out DeliverySink) (lost []*Consumer) {
 	return lost
 }
 
-// numbered finds the slot that the leader knows by a number, if somebody has it still.
-func (p *Partition) numbered(number uint64) (i int, ok bool) {
+// slotByNumber returns the slot index of the consumer that is registered with the leader under
+// number. ok is false if that consumer has left.
+func (p *Partition) slotByNumber(number uint64) (i int, ok bool) {
 	i = int(number & (1<<slotNumberBits - 1))
 	return i, number != 0 && i < len(p.mu.slots) && p.mu.slots[i].remote.number == number && p.mu.slots[i].consumer != nil
 }
 
-// remoteTake does what an arrival asks for. It gives true for a message that stays until there is
-// room.
-func (p *Partition) remoteTake(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
+// processInboxMessage processes a message from the leader for the consumer whose slot index is at.
+// It returns true if the message must stay in the inbox until the consumer has room.
+func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
 	s, f := &p.mu.slots[at], &p.mu.remote
 	turn := &s.remote
 	switch {
-	case a.kind == msgHeard:
-		if turn.tells, turn.heard = true, turn.full; turn.hasRoom {
+	case a.kind == msgBarrier:
+		if turn.sendsBarriers, turn.barrierReceived = true, turn.full; turn.hasRoom {
 			p.remoteJoin(at)
 		}
-	case a.kind == msgLapsed:
+	case a.kind == msgLeaseExpired:
 		if _, ok := f.out[a.Token]; ok {
 			delete(f.out, a.Token)
-			o := partition.ExpiringLease{Member: uint64(at), Token: p.stamp(a.Token), Offset: a.Offset, Last: a.last}
+			o := partition.ExpiringLease{Member: uint64(at), Token: p.stampToken(a.Token), Offset: a.Offset, Last: a.last}
 			out.Overdue(p, s.consumer, &o, now-p.set.clock.Lag())
 		}
-	case turn.stays && !s.leaving && now < turn.until(s.consumer):
-		p.wakeAt(turn.until(s.consumer))
+	case turn.blocked && !s.leaving && now < turn.holdDeadline(s.consumer):
+		p.wakeAt(turn.holdDeadline(s.consumer))
 		return true
-	case turn.stays || turn.full || s.leaving:
-		turn.stays, turn.since, turn.full = false, 0, true
-		p.remoteAnswer(a.number, a.term, a.Token, noRoom)
+	case turn.blocked || turn.full || s.leaving:
+		turn.blocked, turn.blockedSince, turn.full = false, 0, true
+		p.sendSettlement(a.number, a.term, a.Token, noRoom)
 	default:
 		return p.remoteDeliver(at, a, now, out)
 	}
 	return false
 }
 
-// until says when what stays goes back.
-func (t *remoteFlowControl) until(c *Consumer) int64 {
-	most := int64(turnPause)
+// holdDeadline returns the time at which a message that consumer c has no room for is returned to
+// the leader.
+func (r *remoteFlowControl) holdDeadline(c *Consumer) int64 {
+	most := int64(maxHoldTime)
 	if s := c.Queue.Settings(); s != nil && s.Lease > 0 {
 		most = min(most, s.Lease.Milliseconds()/2)
 	}
-	return min(t.since+most, max(t.since, c.settled.Load())+roomPause)
+	return min(r.blockedSince+most, max(r.blockedSince, c.settledAt.Load())+stalledHoldTime)
 }
 
 func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
 	s, f := &p.mu.slots[at], &p.mu.remote
 	d := a.Delivery
-	d.Token = p.stamp(a.Token)
+	d.Token = p.stampToken(a.Token)
 	verdict := out.Deliver(p, s.consumer, &d)
 	if verdict == partition.NoRoom {
-		if s.remote.stays = true; s.remote.since == 0 {
-			s.remote.since = now
+		if s.remote.blocked = true; s.remote.blockedSince == 0 {
+			s.remote.blockedSince = now
 		}
-		p.wakeAt(s.remote.until(s.consumer))
+		p.wakeAt(s.remote.holdDeadline(s.consumer))
 		return true
 	}
-	s.remote.since = 0
+	s.remote.blockedSince = 0
 	switch verdict {
 	case partition.Leased:
 		if f.out == nil {
@@ -274,15 +285,16 @@ func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out D
 		}
 		f.out[a.Token] = remoteLease{at, a.term}
 	case partition.Unfit:
-		p.remoteAnswer(a.number, a.term, a.Token, Rejected)
-	default: // done, or expired on its way
-		p.remoteAnswer(a.number, a.term, a.Token, Done)
+		p.sendSettlement(a.number, a.term, a.Token, Rejected)
+	default: // the message needs no acknowledgement, or it expired in transit
+		p.sendSettlement(a.number, a.term, a.Token, Done)
 	}
 	return false
 }
 
-// fromLeader takes a message of the node that leads.
-func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
+// handleLeaderMessage decodes a peer message from the leader and queues it for the next Pump.
+// Unlike the functions above, it acquires p.mu itself.
+func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f := &p.mu.remote
@@ -291,20 +303,21 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 	}
 	a := messageFromLeader{kind: kind, number: r.Uvarint()}
 	switch kind {
-	case msgMessage, msgLapsed:
+	case msgMessage, msgLeaseExpired:
 		a.term, a.Token, a.Offset = r.Uvarint(), partition.LeaseToken(r.Uvarint()), r.Uvarint()
-		if kind == msgLapsed {
+		if kind == msgLeaseExpired {
 			a.last = r.Byte() != 0
 		} else {
-			a.keep(r)
+			a.copyBody(r)
 			readDelivery(r, &a.Delivery)
 		}
 		if r.Bad {
 			return
 		}
-		// What lapses while it waits for room here is somebody else's.
+		// If the lease expired while the message waited in the inbox, discard the message. The
+		// leader may already have delivered it to another consumer.
 		here := len(f.inbox)
-		if kind == msgLapsed {
+		if kind == msgLeaseExpired {
 			f.inbox = slices.DeleteFunc(f.inbox, func(o messageFromLeader) bool {
 				return o.kind == msgMessage && o.Token == a.Token && o.term == a.term
 			})
@@ -312,10 +325,10 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 		if len(f.inbox) == here {
 			f.inbox = append(f.inbox, a)
 		}
-	case msgHeard:
+	case msgBarrier:
 		f.inbox = append(f.inbox, a)
-	case msgGone:
-		i, ok := p.numbered(a.number)
+	case msgGroupMissing:
+		i, ok := p.slotByNumber(a.number)
 		if !ok {
 			return
 		}
@@ -324,7 +337,7 @@ func (p *Partition) fromLeader(node uint64, kind byte, r *wire.Decoder) {
 	p.Wake()
 }
 
-// appendDelivery encodes what a consumer gets to see of a message, behind its offset:
+// appendDelivery appends the encoded delivery that follows the offset in a msgMessage:
 //
 //	time uvarint | count uvarint | expires uvarint | QoS and 0x80 if captured u8
 //	| topic, properties: length uvarint and bytes | payload
@@ -342,17 +355,18 @@ func appendDelivery(b []byte, d *partition.Delivery) []byte {
 	return append(append(b, m.Props...), m.Payload...)
 }
 
-// keep has r go on in a copy, which lasts as long as the message waits.
-func (a *messageFromLeader) keep(r *wire.Decoder) {
-	if n := len(r.Rest); n < len(a.buf)/4 || n > len(a.buf) {
+// copyBody replaces the remaining input of r with a copy that stays valid while the message waits
+// in the inbox.
+func (l *messageFromLeader) copyBody(r *wire.Decoder) {
+	if n := len(r.Rest); n < len(l.buf)/4 || n > len(l.buf) {
 		r.Rest = slices.Clone(r.Rest)
 		return
 	}
-	a.buf = shortBuffers.Get().(*shortBuffer)
-	r.Rest = append(a.buf[:0], r.Rest...)
+	l.buf = shortBuffers.Get().(*shortBuffer)
+	r.Rest = append(l.buf[:0], r.Rest...)
 }
 
-// readDelivery decodes one, in place.
+// readDelivery decodes the output of appendDelivery. The byte slices in d alias the input of r.
 func readDelivery(r *wire.Decoder, d *partition.Delivery) {
 	d.Time, d.Count = int64(r.Uvarint()), uint32(r.Uvarint())
 	m := &d.Message

@@ -8,17 +8,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// wire takes messages to a node, in order, and keeps them while it is held.
+// wire carries peer messages to a node in order, and buffers them while held is locked.
 type wire struct {
 	to       *replicas.Peers
 	messages chan []byte
@@ -28,12 +28,12 @@ type wire struct {
 func (w *wire) run() {
 	for b := range w.messages {
 		w.held.Lock()
-		w.to.Message(2, b)
+		w.to.HandleMessage(2, b)
 		w.held.Unlock()
 	}
 }
 
-// address has messages about a partition come to it, as to one that has no replica on its node.
+// address routes the peer messages for p to it, as for a partition without a local replica.
 func (w *wire) address(t *testing.T, p *queues.Partition) {
 	log, err := wal.Open(wal.Options{FS: memdisk.New(), Dir: "wal", SegmentSize: 1 << 20})
 	if err != nil {
@@ -42,14 +42,14 @@ func (w *wire) address(t *testing.T, p *queues.Partition) {
 	defer log.Close()
 	host := replog.New(replog.Options{Log: log, Node: 1})
 	defer host.Close()
-	if _, err := replicas.OnCluster(host, w.to).Open(p.RaftGroup(), p, replicas.ReplicationSettings{}, &catalog.Placement{Born: []uint64{2}}); err != nil {
+	if _, err := replicas.NewClusterLogs(host, w.to).Open(p.RaftGroup(), p, replicas.ReplicationSettings{}, &catalog.Placement{CreatedOn: []uint64{2}}); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// nodes are two of a cluster, each of which takes itself for node 1 and the other for 2: the first
-// leads the partition of a queue, the second has consumers. back takes messages from the second to
-// the first, and answers counts those that settle.
+// nodes returns two cluster nodes, each of which sees itself as node 1 and the other as node 2. The
+// first leads the queue's partition, and the second has the consumers. back carries messages from
+// the second to the first, and answers counts the settlements among them.
 func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, answers *atomic.Int32) {
 	wires := [2]*wire{{messages: make(chan []byte, 1<<10)}, {messages: make(chan []byte, 1<<10)}}
 	answers = new(atomic.Int32)
@@ -59,7 +59,7 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 			if i == 1 && queues.Settles(b) {
 				answers.Add(1)
 			}
-			if len(b) <= cluster.ShortPost { // as the mesh does
+			if len(b) <= mesh.ShortPost { // the mesh copies short messages too
 				b = slices.Clone(b)
 			}
 			wires[1-i].messages <- b
@@ -69,10 +69,11 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 		wires[i].to = x
 		rigs[i] = newRigOf(t, replicas.Options{Peers: x, Self: &catalog.Node{Number: 1, Name: "n", Folder: "f"}, Nodes: func([]catalog.Node) {}}, nil)
 		q[i] = rigs[i].use("orders")
-		rigs[i].consume(q[i], partition.GroupSpec{Name: "g"}, 0) // it leads its log by then
+		// This call waits until the node is the partition's leader.
+		rigs[i].consume(q[i], partition.GroupSpec{Name: "g"}, 0)
 	}
 	for _, w := range wires {
-		go w.run() // ends with the process: messages come until the last consumer has left
+		go w.run() // exits with the process, because test cleanup still sends messages
 	}
 	for i, w := range wires {
 		w.address(t, q[i].Partitions[0])
@@ -81,8 +82,9 @@ func nodes(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, an
 	return rigs[0], rigs[1], q, wires[0], answers
 }
 
-// What a consumer on another node has no room for is not overtaken, whenever there is room again.
-func TestNoRoomOnAnotherNode(t *testing.T) {
+// A message that a remote consumer has no room for is not overtaken, no matter when room becomes
+// available.
+func TestRemoteBackPressurePreservesOrder(t *testing.T) {
 	leader, other, q, back, answers := nodes(t)
 	p := q[1].Partitions[0]
 	offered, room := false, false
@@ -97,12 +99,12 @@ func TestNoRoomOnAnotherNode(t *testing.T) {
 	c.Attach()
 	leader.store(q[0], "k", "a")
 	other.until("it comes", func() bool { return offered })
-	back.held.Lock() // the leader does not hear that there is no room, and sends more
+	back.held.Lock() // delay noRoom, so that the leader sends more
 	other.until("it goes back", func() bool { return answers.Load() == 1 })
 	other.mu.Lock()
 	room = true
 	other.mu.Unlock()
-	c.Room(p)
+	c.NotifyRoom(p)
 	p.Wake()
 	leader.store(q[0], "k", "b")
 	other.until("the next one has come", func() bool { return answers.Load() == 2 || len(other.mu.got) > 0 })
@@ -111,8 +113,8 @@ func TestNoRoomOnAnotherNode(t *testing.T) {
 	other.want("delivery", "a#1", "b#1", "c#1")
 }
 
-// halfway has a consumer on another node that has one message, and no room for the next, which has
-// gone back.
+// halfway sets up a remote consumer that holds one message and has returned the next one to the
+// leader for lack of room.
 func halfway(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, answers *atomic.Int32, c *queues.Consumer) {
 	leader, other, q, back, answers = nodes(t)
 	c = queues.NewConsumer(q[1], "g", nil)
@@ -132,8 +134,8 @@ func halfway(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, 
 	return leader, other, q, back, answers, c
 }
 
-// Who comes back while the leader is lost that was to hear of him is known to the next one.
-func TestBackWhileLeadersChange(t *testing.T) {
+// A consumer that reattaches while the leader is unreachable is registered with the next leader.
+func TestConsumerReattachesDuringLeaderChange(t *testing.T) {
 	_, other, q, back, _, c := halfway(t)
 	c.Detach(true)
 	c.Attach()
@@ -142,14 +144,14 @@ func TestBackWhileLeadersChange(t *testing.T) {
 	other.want("delivery", "a#1", "a#1", "b#1")
 }
 
-// Who may settle what he has, and no more, gets nothing on another node either when he has room
-// again.
-func TestRoomOfWhoLeaves(t *testing.T) {
+// A detached remote consumer that may still settle its messages receives no new ones, even when it
+// has room again.
+func TestDetachedRemoteConsumerReceivesNoMessages(t *testing.T) {
 	leader, other, q, back, _, c := halfway(t)
 	back.held.Unlock()
 	c.Detach(true)
 	p := q[1].Partitions[0]
-	c.Room(p)
+	c.NotifyRoom(p)
 	p.Wake()
 	other.settle(other.want("delivery", "a#1")[0], queues.Done)
 	leader.unsettled(q[0], "g", 1)
@@ -157,12 +159,12 @@ func TestRoomOfWhoLeaves(t *testing.T) {
 	leader.want("delivery to somebody else", "b#1")
 }
 
-// New settings of the queue give nobody on another node room that he does not have.
-func TestSettingsWithoutRoom(t *testing.T) {
+// Changing the queue's settings does not resume delivery to a remote consumer that has no room.
+func TestNewSettingsKeepRemoteBackPressure(t *testing.T) {
 	leader, other, q, back, answers, _ := halfway(t)
 	back.held.Unlock()
 	other.settle(other.want("delivery", "a#1")[0], queues.Done)
-	leader.unsettled(q[0], "g", 1) // and the leader has heard that there is no room
+	leader.unsettled(q[0], "g", 1) // the leader has now received noRoom
 	s := *q[0].Settings()
 	s.Prefetch++
 	if err := leader.Alter(t.Context(), "orders", s); err != nil {
@@ -176,9 +178,9 @@ func TestSettingsWithoutRoom(t *testing.T) {
 	}
 }
 
-// Whoever joins a group that the leader does not know hears it each time: a node may hear of a new
-// group before the leader has made it.
-func TestGroupMissingAtLeader(t *testing.T) {
+// Every attempt to join a group that the leader lacks is reported, because a node may see a new
+// group before the leader has created it.
+func TestMissingGroupIsReportedOnEveryJoin(t *testing.T) {
 	leader, other, q, _, _ := nodes(t)
 	c := queues.NewConsumer(q[1], "new", nil)
 	c.SetWindow(10, true)
@@ -192,9 +194,9 @@ func TestGroupMissingAtLeader(t *testing.T) {
 	other.want("delivery", "a#1")
 }
 
-// What a consumer on another node has no room for waits for its turn while he goes on, and not for
-// ever.
-func TestTurnOnAnotherNode(t *testing.T) {
+// A message is held for a remote consumer without room while that consumer makes progress, but not
+// indefinitely.
+func TestRemoteMessageIsHeldWhileConsumerProgresses(t *testing.T) {
 	leader, other, q, _, answers := nodes(t)
 	p := q[1].Partitions[0]
 	offered := false
@@ -204,7 +206,7 @@ func TestTurnOnAnotherNode(t *testing.T) {
 	}
 	c := queues.NewConsumer(q[1], "g", nil)
 	c.SetWindow(10, true)
-	c.Settled(time.Now().Add(time.Hour).UnixMilli())
+	c.RecordSettlement(time.Now().Add(time.Hour).UnixMilli())
 	c.Attach()
 	before := time.Now().UnixMilli()
 	leader.store(q[0], "k", "a")
@@ -220,12 +222,12 @@ func TestTurnOnAnotherNode(t *testing.T) {
 	}
 }
 
-// What lapses at the leader while it waits for room is not delivered here any more: somebody else
-// may have it.
-func TestLapsesWhileItWaits(t *testing.T) {
+// A held message whose lease expires on the leader is not delivered locally, because another
+// consumer may have received it.
+func TestHeldMessageIsDiscardedAfterLeaseExpiry(t *testing.T) {
 	leader, other, q, _, _ := nodes(t)
 	s := *q[0].Settings()
-	s.Lease = 30 * time.Millisecond // less than anything waits for room
+	s.Lease = 30 * time.Millisecond // shorter than the hold time for a consumer without room
 	if err := leader.Alter(t.Context(), "orders", s); err != nil {
 		t.Fatal(err)
 	}
@@ -238,17 +240,17 @@ func TestLapsesWhileItWaits(t *testing.T) {
 	}
 	c := queues.NewConsumer(q[1], "g", nil)
 	c.SetWindow(1, true)
-	c.Settled(time.Now().Add(time.Hour).UnixMilli())
+	c.RecordSettlement(time.Now().Add(time.Hour).UnixMilli())
 	c.Attach()
 	leader.store(q[0], "k", "a")
 	other.until("it waits there", func() bool { return offered })
 	leader.consume(q[0], partition.GroupSpec{Name: "g"}, 10)
 	leader.until("somebody else has it", func() bool { return len(leader.mu.got) > 0 })
-	other.store(q[1], "k", "b") // the answer comes behind the news that the lease has run out
+	other.store(q[1], "k", "b") // the response arrives after the lease expiry notice
 	other.mu.Lock()
 	room = true
 	other.mu.Unlock()
-	c.Room(q[1].Partitions[0])
+	c.NotifyRoom(q[1].Partitions[0])
 	q[1].Partitions[0].Wake()
 	other.until("it has the next one", func() bool { return len(other.mu.got) > 0 })
 	if m := other.mu.got[0]; m.payload == "a" && m.count == 1 {
@@ -256,14 +258,13 @@ func TestLapsesWhileItWaits(t *testing.T) {
 	}
 }
 
-// Messages of all lengths come whole to a consumer on another node, though their memory is used
-// again.
-func TestLengthsOnAnotherNode(t *testing.T) {
+// Messages of all sizes reach a remote consumer intact, even though their buffers are reused.
+func TestRemoteDeliveryPreservesPayloadsOfAllSizes(t *testing.T) {
 	leader, other, q, _, _ := nodes(t)
 	other.consume(q[1], partition.GroupSpec{Name: "g"}, 100)
 	var want []string
 	for i := range 40 {
-		payload := strings.Repeat(string(rune('A'+i)), 1+i*cluster.ShortPost/32)
+		payload := strings.Repeat(string(rune('A'+i)), 1+i*mesh.ShortPost/32)
 		leader.store(q[0], "k", payload)
 		want = append(want, payload+"#1")
 	}

@@ -9,20 +9,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/vfs"
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// patience is how long a test waits for what must come.
+// patience is the timeout for expected events.
 const patience = 20 * time.Second
 
-// rig is a set of queues over a disk in memory, with consumers that write down what they get.
+// rig is a queues.Set on an in-memory disk, with consumers that record their deliveries.
 type rig struct {
 	*queues.Set
 	t    testing.TB
@@ -31,8 +31,8 @@ type rig struct {
 	of   replicas.Options
 	wal  *wal.Log
 	host *replog.Host
-	wrap func(replicas.ReplicatedLogs) replicas.ReplicatedLogs // nil: logs are used as they are
-	// refusal is the text of the error that opening must end with.
+	wrap func(replicas.ReplicatedLogs) replicas.ReplicatedLogs // wraps the logs; may be nil
+	// refusal is the text of the error that Open is expected to return.
 	refusal string
 
 	wake    chan *queues.Partition
@@ -84,8 +84,12 @@ func (r *rig) start() {
 	}
 	r.wal, r.host = w, replog.New(replog.Options{Log: w, Node: 1})
 	r.wake, r.stop = make(chan *queues.Partition, 1<<16), make(chan struct{})
-	logs := replicas.OnHost(r.host, 1)
+	logs := replicas.NewStandaloneLogs(r.host, 1)
 	if s, ok := r.of.Logs.(*stubborn); ok {
+		s.ReplicatedLogs = logs
+		logs = s
+	}
+	if s, ok := r.of.Logs.(*logsWithOldPeer); ok {
 		s.ReplicatedLogs = logs
 		logs = s
 	}
@@ -104,7 +108,7 @@ func (r *rig) start() {
 	}
 }
 
-// close ends it as a process does that is told to.
+// close shuts the rig down gracefully.
 func (r *rig) close() {
 	if r.Set == nil {
 		return
@@ -127,16 +131,16 @@ func (r *rig) restart() {
 	r.start()
 }
 
-// Wake implements queues.PumpScheduler, as the two below it.
+// Wake implements queues.PumpScheduler, as do the next two methods.
 func (r *rig) Wake(p *queues.Partition) { r.wake <- p }
 
-func (r *rig) Lost(c *queues.Consumer) {
+func (r *rig) ConsumerLost(c *queues.Consumer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.lost = append(r.mu.lost, c)
 }
 
-func (r *rig) Opened(q *queues.Queue) {
+func (r *rig) QueueOpened(q *queues.Queue) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.opened = append(r.mu.opened, q)
@@ -174,7 +178,7 @@ func (r *rig) Overdue(_ *queues.Partition, _ *queues.Consumer, _ *partition.Expi
 	return now, true
 }
 
-// use gives a queue, made with the defaults if need be.
+// use returns the named queue, creating it with the defaults if necessary.
 func (r *rig) use(name string) *queues.Queue {
 	r.t.Helper()
 	type answer struct {
@@ -182,7 +186,7 @@ func (r *rig) use(name string) *queues.Queue {
 		err error
 	}
 	answers := make(chan answer, 1)
-	r.Use(name, queues.AutoCreator{}, func(q *queues.Queue, err error) { answers <- answer{q, err} })
+	r.FindOrCreate(name, queues.AutoCreator{}, func(q *queues.Queue, err error) { answers <- answer{q, err} })
 	a := wait(r.t, "a queue", answers)
 	if a.err != nil {
 		r.t.Fatal(a.err)
@@ -200,7 +204,7 @@ func wait[T any](t testing.TB, what string, c <-chan T) (v T) {
 	return v
 }
 
-// store stores a message and gives its offset.
+// store stores a message and returns the outcome, which includes its offset.
 func (r *rig) store(q *queues.Queue, key, payload string) partition.AppendOutcome {
 	r.t.Helper()
 	m := &partition.Message{Topic: []byte(key), Key: partition.KeyOf([]byte(key)), Payload: []byte(payload), QoS: 1}
@@ -217,11 +221,11 @@ func (r *rig) store(q *queues.Queue, key, payload string) partition.AppendOutcom
 	return a.o
 }
 
-// consume joins a group, which is made.
+// consume creates the group g and attaches a new consumer to it.
 func (r *rig) consume(q *queues.Queue, g partition.GroupSpec, window int) *queues.Consumer {
 	r.t.Helper()
 	errs := make(chan error, 1)
-	q.Group(&g, func(err error) { errs <- err })
+	q.EnsureGroup(&g, func(err error) { errs <- err })
 	if err := wait(r.t, "a group", errs); err != nil {
 		r.t.Fatal(err)
 	}
@@ -231,8 +235,8 @@ func (r *rig) consume(q *queues.Queue, g partition.GroupSpec, window int) *queue
 	return c
 }
 
-// want waits until these payloads were delivered, in the order of delivery where sorted is false,
-// and forgets them.
+// want waits until the given payloads have been delivered, then returns and clears the recorded
+// deliveries.
 func (r *rig) want(what string, payloads ...string) []got {
 	r.t.Helper()
 	var all []got
@@ -266,11 +270,11 @@ func (r *rig) settle(g got, s queues.Settlement) {
 	g.p.Wake()
 }
 
-// Proposed implements replog.Proposer, for those who do not wait.
+// Proposed implements replog.Proposer for proposals whose outcome is ignored.
 func (r *rig) Proposed(replog.Outcome) {}
 
-// until waits for something that is guarded by r.mu, and takes no lock of a partition: that is held
-// while messages are delivered, which takes r.mu.
+// until polls the condition is with r.mu held. The condition must not take a partition's lock,
+// because deliveries acquire r.mu while holding it.
 func (r *rig) until(what string, is func() bool) {
 	r.t.Helper()
 	r.unguarded(what, func() bool {
@@ -280,7 +284,7 @@ func (r *rig) until(what string, is func() bool) {
 	})
 }
 
-// unguarded waits for anything else.
+// unguarded is like until, but does not hold r.mu.
 func (r *rig) unguarded(what string, is func() bool) {
 	r.t.Helper()
 	for deadline := time.Now().Add(patience); !is(); time.Sleep(time.Millisecond) {
@@ -290,7 +294,7 @@ func (r *rig) unguarded(what string, is func() bool) {
 	}
 }
 
-// unsettled waits until the group owes n messages.
+// unsettled waits until the group has n unsettled messages.
 func (r *rig) unsettled(q *queues.Queue, group string, n uint64) {
 	r.t.Helper()
 	deadline := time.Now().Add(patience)

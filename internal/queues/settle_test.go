@@ -7,14 +7,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// countedLogs count what is proposed to them.
+// countedLogs wraps logs and counts their proposals.
 type countedLogs struct {
 	replicas.ReplicatedLogs
 	proposals atomic.Int64
@@ -35,7 +35,7 @@ func (l countedLog) Propose(data []byte, essential bool, to replog.Proposer) err
 	return l.ReplicatedLog.Propose(data, essential, to)
 }
 
-// leased stores n messages in a queue, and has them delivered.
+// leased stores n messages in q and waits until they are delivered.
 func (r *rig) leased(q *queues.Queue, n int) []got {
 	for range n {
 		r.store(q, "k", "m")
@@ -44,7 +44,7 @@ func (r *rig) leased(q *queues.Queue, n int) []got {
 	return r.want("delivery", slices.Repeat([]string{"m#1"}, n)...)
 }
 
-func TestSettlesShareCommandsAndOutlastAStop(t *testing.T) {
+func TestSettlementsAreBatchedAndSurviveStop(t *testing.T) {
 	r, logs := newRig(t, nil), new(countedLogs)
 	r.wrap = func(l replicas.ReplicatedLogs) replicas.ReplicatedLogs { logs.ReplicatedLogs = l; return logs }
 	r.restart()
@@ -61,8 +61,8 @@ func TestSettlesShareCommandsAndOutlastAStop(t *testing.T) {
 	r.unsettled(r.use("orders"), "g", 0)
 }
 
-// The room that a settle makes is there at once, where it is likely to be needed.
-func TestSettlesOfAFullQueueDoNotRest(t *testing.T) {
+// In a nearly full queue, settlements are proposed immediately so that they free capacity.
+func TestFullQueueDoesNotDeferSettlements(t *testing.T) {
 	r, s := newRig(t, nil), catalog.DefaultSettings()
 	s.MaxDepth = 10
 	q, err := r.Create(context.Background(), "orders", s)
@@ -70,23 +70,23 @@ func TestSettlesOfAFullQueueDoNotRest(t *testing.T) {
 		t.Fatal(err)
 	}
 	all := r.leased(q, 10)
-	q.Partitions[0].RestFor(time.Hour)
+	q.Partitions[0].DeferSettles(time.Hour)
 	r.settle(all[0], queues.Done)
 	r.unsettled(q, "g", 9)
 }
 
-func TestSettlesGoWithMessagesThatAreStored(t *testing.T) {
+func TestStoringMessagesFlushesSettlements(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
 	all := r.leased(q, 2)
-	q.Partitions[0].RestFor(time.Hour)
+	q.Partitions[0].DeferSettles(time.Hour)
 	r.settle(all[0], queues.Done)
 	r.store(q, "k", "m")
 	r.unsettled(q, "g", 2)
 }
 
-// behindSettles has a queue of depth 10 hold some messages, settles all but the oldest, and stores
-// a batch while those settles rest.
+// behindSettles stores held messages in a queue with a maximum depth of 10, settles all but the
+// oldest, and stores a batch while those settlements are deferred.
 func behindSettles(t *testing.T, overflow string, held, batch int) (*queues.Queue, partition.CommandResult) {
 	r, s := newRig(t, nil), catalog.DefaultSettings()
 	s.MaxDepth, s.Overflow = 10, overflow
@@ -95,7 +95,7 @@ func behindSettles(t *testing.T, overflow string, held, batch int) (*queues.Queu
 		t.Fatal(err)
 	}
 	all, p := r.leased(q, held), q.Partitions[0]
-	p.RestFor(time.Hour)
+	p.DeferSettles(time.Hour)
 	for _, g := range all[1:] {
 		p.Settle(g.token, queues.Done, time.Now().UnixMilli())
 	}
@@ -111,14 +111,14 @@ func behindSettles(t *testing.T, overflow string, held, batch int) (*queues.Queu
 	return q, wait(t, "an outcome", results)
 }
 
-func TestNothingIsDroppedForRoomThatSettlesHaveMade(t *testing.T) {
+func TestDeferredSettlementsDoNotCauseDrops(t *testing.T) {
 	q, _ := behindSettles(t, "drop_oldest", 10, 2)
 	if g := q.Status()[0].Groups[0]; g.Floor != 0 {
 		t.Errorf("with 3 of 10 places needed, the message that nobody has settled was dropped: %+v", g.GroupInfo)
 	}
 }
 
-func TestNothingIsRefusedForRoomThatSettlesHaveMade(t *testing.T) {
+func TestDeferredSettlementsDoNotCauseRejections(t *testing.T) {
 	if _, r := behindSettles(t, "reject", 5, 8); r.Outcomes != nil {
 		t.Errorf("with 9 of 10 places needed: %+v", r.Outcomes)
 	}

@@ -1,38 +1,39 @@
 package queues
 
 import (
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// PartitionStatus describes a partition at a moment.
+// PartitionStatus is a snapshot of the state of a partition.
 type PartitionStatus struct {
-	Partition  int
-	Leads      bool
-	Start, End uint64 // offsets of the oldest message that is kept and of the next to come
-	Messages   uint64 // that are kept: those between that were not dropped one by one
-	Depth      uint64 // what max_depth bounds
-	Bytes      uint64
-	Dropped    uint64
-	Oldest     int64 // when the oldest message was stored that is kept, in node time; 0 without one
-	Groups     []GroupStatus
-	// Leader is the node that leads, and Replicas are as it sees them. Without a cluster there are
-	// none.
+	Partition    int
+	Leads        bool
+	Start, End   uint64 // offset of the oldest stored message, and the next offset to assign
+	Messages     uint64 // number of stored messages; less than End-Start if there are gaps
+	Depth        uint64 // message count that max_depth limits
+	Bytes        uint64
+	PendingBytes uint64 // byte count that max_bytes limits
+	Dropped      uint64
+	Oldest       int64 // node time of the oldest stored message; 0 if the partition is empty
+	Groups       []GroupStatus
+	// Leader is the leader's node number, and Replicas is the leader's view of the replicas. Both
+	// are zero without a cluster.
 	Leader   uint64
 	Replicas []replicas.ReplicaStatus
 }
 
-// GroupStatus describes a group in a partition.
+// GroupStatus describes a consumer group in a partition.
 type GroupStatus struct {
 	partition.GroupInfo
-	partition.GroupStatus // zero where the partition does not lead
-	// Oldest is when the oldest message was stored that the group has not settled, in node time; 0
-	// without one.
+	partition.GroupStatus // zero if this replica is not the leader
+	// Oldest is the node time at which the consumer group's oldest unsettled message was stored, or
+	// 0 if the group has no unsettled message.
 	Oldest int64
 }
 
-// Status describes every partition of the queue.
+// Status returns the status of every partition of the queue.
 func (q *Queue) Status() []PartitionStatus {
 	list := make([]PartitionStatus, len(q.Partitions))
 	for i, p := range q.Partitions {
@@ -41,19 +42,20 @@ func (q *Queue) Status() []PartitionStatus {
 	return list
 }
 
-// Status describes the partition as its leader sees it, which may be asked on another node, for two
-// seconds at most; else as StatusHere.
+// Status returns the leader's view of the partition. If the leader is another node, Status queries
+// it and blocks for up to two seconds. If that fails, it falls back to the local replica.
 func (p *Partition) Status() PartitionStatus {
 	var s PartitionStatus
-	if far, err := p.query(&s, askStatus); far && err == nil {
+	if far, err := p.query(&s, queryKindStatus); far && err == nil {
 		return s
 	}
 	return p.statusAsLeader()
 }
 
-// statusAsLeader is StatusHere with the replicas, if this node leads. It waits for the log.
+// statusAsLeader returns LocalStatus, and adds the replica status if this node is the leader. It
+// blocks until the log responds.
 func (p *Partition) statusAsLeader() PartitionStatus {
-	s := p.StatusHere()
+	s := p.LocalStatus()
 	if l, ok := p.log.(*replicas.ClusterLog); ok && s.Leads {
 		log := l.StatusAsLeader()
 		s.Leader, s.Replicas = log.Leader, log.Replicas
@@ -61,13 +63,14 @@ func (p *Partition) statusAsLeader() PartitionStatus {
 	return s
 }
 
-// StatusHere describes the partition as this node has it.
-func (p *Partition) StatusHere() PartitionStatus {
+// LocalStatus returns the status of this node's replica of the partition.
+func (p *Partition) LocalStatus() PartitionStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m := p.mu.machine
 	s := PartitionStatus{
 		Partition: p.Number, Leads: p.mu.dispatcher != nil, Messages: m.Messages(), Depth: m.Depth(), Bytes: m.Bytes(), Dropped: m.Dropped(),
+		PendingBytes: m.PendingBytes(),
 	}
 	s.Start, s.End = m.Offsets()
 	stored := func(offset uint64) int64 {
@@ -85,30 +88,34 @@ func (p *Partition) StatusHere() PartitionStatus {
 	return s
 }
 
-// Defaults gives the settings of queues that are made by use. They are the caller's.
-func (d *Set) Defaults() catalog.QueueSettings {
-	return catalog.QueueSettings{Queue: d.o.Defaults.Clone()}
+// Defaults returns a copy of the settings for automatically created queues.
+func (qs *Set) Defaults() catalog.QueueSettings {
+	return catalog.QueueSettings{Queue: qs.o.Defaults.Clone()}
 }
 
-// Leader gives the number of the node that leads the partition, as far as this one knows; 0: nobody
-// does, or there is no cluster.
+// Leader returns the node number of the last known leader of the partition. It returns 0 if there
+// is no leader or no cluster.
 func (p *Partition) Leader() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.leads.Node
 }
 
-// Leads tells whether this node leads the partition.
+// LacksLeader reports whether the partition is part of a cluster and has no known leader.
+func (p *Partition) LacksLeader() bool { return p.set.IsClustered() && p.Leader() == 0 }
+
+// Leads reports whether this node is the leader of the partition.
 func (p *Partition) Leads() bool { return p.Tenure() != 0 }
 
-// Tenure numbers the times that this node leads the partition, from 1; 0: it does not. What was
-// delivered in an earlier one may have been settled by another leader since. It takes no lock, so
-// that a DeliveryHandler may call it.
+// Tenure returns a number that identifies this node's current period as leader of the partition, or
+// 0 if it is not the leader. Messages delivered in an earlier tenure may since have been settled by
+// another leader. Tenure takes no lock, so a DeliveryHandler may call it.
 func (p *Partition) Tenure() uint64 { return p.tenure.Load() }
 
-// Confirm returns when this replica knows all that a majority had decided when the call began, such
-// as that another one leads. It waits for a few seconds at most.
-func (p *Partition) Confirm() error {
+// ConfirmLeadership blocks until this replica has caught up with all decisions that a quorum made
+// before the call, including the election of another leader. It returns an error if that takes more
+// than a few seconds.
+func (p *Partition) ConfirmLeadership() error {
 	if l, ok := p.log.(*replicas.ClusterLog); ok {
 		return l.ConfirmLeader(0)
 	}

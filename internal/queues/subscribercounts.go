@@ -2,71 +2,73 @@ package queues
 
 import "sync"
 
-// groupSubscriberCounts counts the subscribers of each group of a queue, including sessions that
-// are offline.
+// groupSubscriberCounts counts the subscribers of each consumer group of a queue, including
+// sessions that are offline.
 type groupSubscriberCounts struct {
 	mu     sync.Mutex
 	groups map[string]subscriberCount
 }
 
-// subscriberCount is how many subscribe to a group and, when none does, since when: node time in
-// milliseconds, 0 for not in this run.
+// subscriberCount is the number of subscribers of a consumer group. If n is 0, the since field is
+// the node time in milliseconds at which the last subscriber left. It is 0 if the group has had no
+// subscriber since the node started.
 type subscriberCount struct {
 	n      int
 	since  int64
 	ending bool // the group is being deleted
 }
 
-// NewConsumer gives a consumer of a queue. Its group has a follower until Detach without keep.
+// NewConsumer returns a consumer of q. It counts as a subscriber of the group until Detach(false)
+// is called.
 func NewConsumer(q *Queue, group string, owner any) *Consumer {
 	c := &Consumer{Queue: q, Group: group, Owner: owner}
-	c.follows.Store(true)
-	q.followers.change(group, 1, 0)
+	c.subscribed.Store(true)
+	q.subscribers.add(group, 1, 0)
 	return c
 }
 
-// unfollow says that c will not come back.
-func (c *Consumer) unfollow() {
-	if c.follows.Swap(false) && len(c.Queue.Partitions) > 0 {
-		c.Queue.followers.change(c.Group, -1, c.Queue.Partitions[0].set.clock.Now())
+// unsubscribe removes the consumer from the subscriber count of its group. It is idempotent.
+func (c *Consumer) unsubscribe() {
+	if c.subscribed.Swap(false) && len(c.Queue.Partitions) > 0 {
+		c.Queue.subscribers.add(c.Group, -1, c.Queue.Partitions[0].set.clock.Now())
 	}
 }
 
-func (f *groupSubscriberCounts) change(group string, by int, now int64) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.groups == nil {
-		f.groups = map[string]subscriberCount{}
+func (c *groupSubscriberCounts) add(group string, by int, now int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.groups == nil {
+		c.groups = map[string]subscriberCount{}
 	}
-	f.groups[group] = subscriberCount{n: f.groups[group].n + by, since: now}
+	c.groups[group] = subscriberCount{n: c.groups[group].n + by, since: now}
 }
 
-func (f *groupSubscriberCounts) of(group string) subscriberCount {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.groups[group]
+func (c *groupSubscriberCounts) get(group string) subscriberCount {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.groups[group]
 }
 
-// end notes that a group to which nobody subscribes is being deleted. It gives false if that is so
-// already.
-func (f *groupSubscriberCounts) end(group string) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if g := f.groups[group]; g.n > 0 || g.ending {
+// beginDelete marks a group as being deleted. It returns false if the group has subscribers or is
+// already marked.
+func (c *groupSubscriberCounts) beginDelete(group string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if g := c.groups[group]; g.n > 0 || g.ending {
 		return false
 	}
-	if f.groups == nil {
-		f.groups = map[string]subscriberCount{}
+	if c.groups == nil {
+		c.groups = map[string]subscriberCount{}
 	}
-	f.groups[group] = subscriberCount{ending: true}
+	c.groups[group] = subscriberCount{ending: true}
 	return true
 }
 
-// ended forgets it.
-func (f *groupSubscriberCounts) ended(group string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.groups[group].ending {
-		delete(f.groups, group)
+// finishDelete removes the entry of a group that beginDelete marked.
+func (c *groupSubscriberCounts) finishDelete(group string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.groups[group].ending {
+		delete(c.groups, group)
 	}
 }

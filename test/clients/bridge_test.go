@@ -10,12 +10,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/target"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// bridged is a node, a mosquitto that has a bridge to it, and one client at each, which get what
-// the other publishes.
+// bridged is a node and a Mosquitto broker that bridges to it. Each has one client, which receives
+// the other client's messages.
 type bridged struct {
 	*testing.T
 	protocol   string // bridge_protocol_version
@@ -23,17 +24,15 @@ type bridged struct {
 	here, far  string // addresses of the node and of mosquitto
 	node       *target.Node
 	mosquitto  *exec.Cmd
-	state      *wire.Conn // hears of the bridge at the node
+	state      *wire.Conn // receives the bridge's state notifications on the node
 	near, away *wire.Conn
 }
 
-// Mosquitto's bridges with hardly a setting of their own carry each message once, both ways, in
-// every version that they speak. Either side may restart: what is published meanwhile arrives
-// afterwards. $SYS tells whether the bridge is there.
+// A Mosquitto bridge with nearly default settings forwards each message once, in both directions
+// and with every protocol version. Messages published while either broker restarts arrive
+// afterwards. $SYS reports the state of the bridge.
 func TestMosquittoBridge(t *testing.T) {
-	if _, err := exec.LookPath("mosquitto"); err != nil {
-		missing(t, "mosquitto", "the broker of the Debian package mosquitto is not installed")
-	}
+	need.Program(t, "mosquitto")
 	for _, protocol := range []string{"mqttv31", "mqttv311", "mqttv50"} {
 		t.Run(protocol, func(t *testing.T) {
 			t.Parallel()
@@ -44,16 +43,17 @@ func TestMosquittoBridge(t *testing.T) {
 			b.awaitSubscription()
 			b.cross("first", 0, 1, 2)
 
-			b.away.Ping() // what it has acknowledged is read
+			b.away.Ping() // ensures that mosquitto has read the acknowledgements
 			b.stopMosquitto()
 			b.awaitState("0")
 			var kept []byte
-			// in which mosquitto 2.0 asks for a session that ends with the connection
+			// With MQTT 5.0, the bridge of mosquitto 2.0 requests a session that ends with the
+			// connection, so no messages are queued for it.
 			if protocol != "mqttv50" {
 				kept = []byte{1, 2}
 			}
 			b.publish(b.near, "while mosquitto is away", kept...)
-			// the publisher is subscribed itself
+			// The publisher is also a subscriber.
 			b.receive(b.near, "while mosquitto is away", kept...)
 			b.startMosquitto()
 			b.receive(b.away, "while mosquitto is away", kept...)
@@ -81,8 +81,8 @@ func (b *bridged) startNode() {
 	b.state = b.client(b.here, "state", "$SYS/broker/connection/+/state")
 }
 
-// client is one whose session is durable, which is subscribed: what comes before it is back waits
-// for it.
+// client returns a subscribed client with a durable session, so messages are queued while it is
+// offline.
 func (b *bridged) client(addr, name, filter string) *wire.Conn {
 	b.Helper()
 	c := wire.Dial(b, wire.TCP, addr, wire.V311, name)
@@ -118,25 +118,26 @@ func (b *bridged) startMosquitto() {
 }
 
 func (b *bridged) stopMosquitto() {
-	b.mosquitto.Process.Signal(syscall.SIGTERM) // it stores its sessions
+	b.mosquitto.Process.Signal(syscall.SIGTERM) // on SIGTERM, mosquitto saves its sessions
 	b.mosquitto.Wait()
 }
 
-// awaitState waits until the node says so of the bridge: 1, connected, or 0.
+// awaitState waits until the node reports the bridge state want: "1" for connected, "0" for
+// disconnected.
 func (b *bridged) awaitState(want string) {
 	b.Helper()
 	for string(b.state.Message().Payload) != want {
 	}
 }
 
-// awaitSubscription waits until what is published at the node crosses, which may be a little later
-// than the bridge's connection.
+// awaitSubscription waits until the bridge forwards messages from the node, which may start
+// slightly after it connects.
 func (b *bridged) awaitSubscription() {
 	b.Helper()
 	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
 		b.near.Publish(wire.Publish{Topic: "b/ready"})
 		b.near.Message()
-		if _, err := b.away.Take(100 * time.Millisecond); err != nil {
+		if _, err := b.away.ReadWithin(100 * time.Millisecond); err != nil {
 			continue
 		}
 		b.publish(b.near, "ready", 1)
@@ -148,7 +149,7 @@ func (b *bridged) awaitSubscription() {
 	b.Fatal("nothing crosses the bridge")
 }
 
-// cross publishes at either side, and expects each message once at both.
+// cross publishes on each broker and expects every message to arrive once on both.
 func (b *bridged) cross(text string, qos ...byte) {
 	b.Helper()
 	for _, from := range []*wire.Conn{b.near, b.away} {

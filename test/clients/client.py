@@ -1,5 +1,5 @@
-"""One paho client, driven by a JSON object on its command line: see clientJob in
-scripts_test.go. It prints a line for each message that arrives, until its input
+"""Runs one paho client, configured by a JSON argument (see clientJob in
+scripts_test.go). It prints a line for each received message until standard input
 is closed."""
 import json
 import os
@@ -67,7 +67,7 @@ def on_message(client, userdata, m):
             more = {"properties": p}
         to = getattr(getattr(m, "properties", None), "ResponseTopic", job["answer"])
         client.publish(to, b"answer to " + m.payload, qos=1, **more)
-    # PUBACK is sent when this function returns. paho has no other code than success.
+    # paho sends PUBACK when this function returns, always with reason code Success (0x00).
     for prefix, what in (job.get("rules") or {}).items():
         if what == "hold" and m.payload.startswith(prefix.encode()) and "delivery-count" not in user:
             time.sleep(1000)

@@ -1,9 +1,8 @@
-// Package clients lets clients that we did not write talk to the server, each
-// to each: mosquitto's and the three paho command line clients, paho for
-// Python, MQTT.js over TCP and over WebSocket, and paho for Go in both
-// versions. What one publishes every other must receive exactly, once. And it
-// lets them work on durable queues, with everything that they have a call for.
+// Package clients tests interoperability with third-party MQTT clients: the Mosquitto and Paho
+// command-line clients, Paho for Python, MQTT.js over TCP and WebSocket, and Paho for Go in both
+// protocol versions. Every client must receive each message of every other client exactly once. The
+// tests also exercise durable queues with every feature that a client's API exposes.
 //
-// A client that a machine lacks is left out with a message; with CI=true in the
-// environment that is a failure.
+// A client that is not installed is skipped with a message. If CI=true is set in the environment, a
+// missing client fails the test instead.
 package clients

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/target"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -13,8 +14,8 @@ import (
 // perQoS is how many messages each client publishes at each QoS.
 const perQoS = 5
 
-// batch is what one client publishes: payloads that tell the stream before the
-// '#', and their place in it.
+// batch returns the messages that one client publishes. Each payload holds the stream name, '#' and
+// a sequence number.
 func batch(r *run, name string) []message {
 	var all []message
 	for qos := range 3 {
@@ -25,12 +26,13 @@ func batch(r *run, name string) []message {
 	return all
 }
 
-// Every client subscribes, every client publishes: each receives exactly what
-// all have sent, once, in order, at the QoS of the publisher.
-func TestEachToEach(t *testing.T) { everywhere(t, (*run).eachToEach) }
+// Every client subscribes and publishes. Each must receive all messages once, in order, at the
+// publisher's QoS.
+func TestEveryClientReceivesFromEveryOther(t *testing.T) { everywhere(t, (*run).eachToEach) }
 
-// The same when they are connected to different nodes of a cluster.
-func TestEachToEachAcrossNodes(t *testing.T) {
+// Every client receives all messages when the clients are connected to different nodes of a
+// cluster.
+func TestEveryClientReceivesAcrossNodes(t *testing.T) {
 	first := wire.FreeAddress(t)
 	nodes := []*target.Node{target.Start(t, target.Backends()[0], "cluster.address="+first)}
 	for range 2 {
@@ -70,8 +72,8 @@ func (r *run) eachToEach() {
 	}
 }
 
-// A subscription at QoS 0 and 1 lowers what comes.
-func TestLowerQoS(t *testing.T) {
+// A subscription at QoS 0 or 1 downgrades the QoS of delivered messages.
+func TestSubscriptionDowngradesQoS(t *testing.T) {
 	both(t, func(r *run) {
 		var receivers []*receiver
 		granted := map[*receiver]int{}
@@ -101,13 +103,20 @@ func TestLowerQoS(t *testing.T) {
 	})
 }
 
-// Every client retains a message; every client that comes later gets all of
-// them, marked as retained. Every client takes its message back with an empty
-// one, and nobody gets anything any more.
+// Every client publishes a retained message, and later subscribers receive all of them with the
+// RETAIN flag. After each client clears its message with an empty payload, new subscribers receive
+// none.
 func TestRetained(t *testing.T) {
 	both(t, func(r *run) {
 		all := names(r.T, r.version)
+		// A QoS 0 publisher can exit before the node has handled its message, so a subscriber
+		// confirms the arrival.
+		watch := r.job("watch")
+		watch.filter, watch.qos = r.topic("retained/#"), 2
+		watcher := kinds[map[byte]string{wire.V311: "paho-go", wire.V5: "paho-go5"}[r.version]].subscribe(r.T, watch)
+		r.probe(watcher, r.topic("retained/probe"))
 		publish := func(payload func(name string) string) {
+			total := len(watcher.messages()) + len(all)
 			var publishing sync.WaitGroup
 			for i, name := range all {
 				m := message{topic: r.topic("retained/" + name), payload: payload(name), qos: i % 3, retain: 1}
@@ -118,6 +127,7 @@ func TestRetained(t *testing.T) {
 				})
 			}
 			publishing.Wait()
+			r.await("the retained messages", func() bool { return len(watcher.messages()) >= total })
 			r.raw.Ping()
 		}
 		publish(func(name string) string { return "kept-" + name + "#0" })
@@ -133,7 +143,7 @@ func TestRetained(t *testing.T) {
 				receivers = append(receivers, kinds[name].subscribe(r.T, j))
 			}
 			for _, recv := range receivers {
-				r.probe(recv, r.topic("retained/probe")) // behind the retained ones
+				r.probe(recv, r.topic("retained/probe")) // arrives after the retained messages
 				r.exactly(recv, want)
 				recv.stop(false)
 			}
@@ -144,8 +154,8 @@ func TestRetained(t *testing.T) {
 	})
 }
 
-// Every client has a will and is cut off: all others hear it once. A client that
-// disconnects leaves none.
+// When a client loses its connection, all other clients receive its will message once. A normal
+// disconnect publishes no will.
 func TestWills(t *testing.T) {
 	both(t, func(r *run) {
 		watch := job{node: r.node, version: r.version, id: r.id("watch"), filter: r.topic("wills/#"), qos: 2}
@@ -168,8 +178,7 @@ func TestWills(t *testing.T) {
 		for _, d := range all {
 			r.probe(d.recv, d.filter)
 			d.recv.stop(d.kill)
-			// mosquitto_sub leaves with reason code 4, which asks for the will, when it is
-			// interrupted.
+			// When interrupted, mosquitto_sub sends Disconnect with Will Message (0x04).
 			if d.kill || d.recv.name == "mosquitto" && r.version == wire.V5 {
 				want = append(want, *d.will)
 			}
@@ -177,18 +186,18 @@ func TestWills(t *testing.T) {
 		r.exactly(watcher, want)
 		last := message{topic: r.topic("wills/last"), payload: "last#0", qos: 1}
 		r.raw.Publish(wire.Publish{Topic: last.topic, Payload: last.payload, QoS: 1})
-		r.exactly(watcher, append(want, last)) // nothing else has come meanwhile
+		r.exactly(watcher, append(want, last)) // no other message has arrived
 	})
 }
 
-// A client with a session of its own is cut off or leaves, and comes back: what
-// every client published meanwhile at QoS 1 and 2 arrives, once.
+// A client with a persistent session goes offline and reconnects. It receives every QoS 1 and QoS 2
+// message published in the meantime, once.
 func TestSessions(t *testing.T) {
 	both(t, func(r *run) {
 		all := names(r.T, r.version)
 		for i, name := range all {
 			if strings.HasPrefix(name, "paho-c") {
-				continue // they always ask for a clean session
+				continue // these clients always request a clean session
 			}
 			j := r.job("session-" + name)
 			j.keep, j.filter, j.qos = true, r.topic("session/"+name), 2
@@ -196,7 +205,7 @@ func TestSessions(t *testing.T) {
 			r.probe(first, j.filter)
 			first.stop(i%2 == 0)
 			var want []message
-			from := all[(i+1)%len(all)] // another one each time, the C clients too
+			from := all[(i+1)%len(all)] // rotate through all publishers, including the C clients
 			for n := range 6 {
 				want = append(want, message{topic: j.filter, payload: fmt.Sprintf("away-q%d#%d", 1+n%2, n), qos: 1 + n%2})
 			}
@@ -218,9 +227,10 @@ func TestSessions(t *testing.T) {
 	})
 }
 
-// Payloads of every byte, and a large one, arrive as they were. The subscribers of paho for C print
-// lines, and a payload up to its first zero; they get the bytes that are no part of that.
-func TestBinary(t *testing.T) {
+// Payloads with every byte value, and a large payload, arrive unchanged. The Paho C subscribers
+// print one line per message and stop at a zero byte, so their payloads omit the bytes that would
+// interfere.
+func TestBinaryPayloadsArriveUnchanged(t *testing.T) {
 	both(t, func(r *run) {
 		var every, printed strings.Builder
 		for b := range 256 {
@@ -241,7 +251,8 @@ func TestBinary(t *testing.T) {
 			r.probe(recv, j.filter)
 			var want []message
 			from := all[(i+1)%len(all)]
-			// 51,200 bytes; in hexadecimal it still fits a command line
+			// The large payload has 51,200 bytes, which still fits on a command line in
+			// hexadecimal.
 			for _, p := range []string{"bytes#" + bytes, "large#" + strings.Repeat(bytes, 200)} {
 				want = append(want, message{topic: j.filter, payload: p, qos: 1})
 			}
@@ -254,14 +265,13 @@ func TestBinary(t *testing.T) {
 	})
 }
 
-// mosquitto_rr asks, and each client that can be told to answers, on the topic that the request
-// names.
+// mosquitto_rr sends a request, and each client that supports it replies on the response topic.
 func TestRequestResponse(t *testing.T) {
 	both(t, func(r *run) {
-		need(r.T, "mosquitto", "mosquitto_rr", "mosquitto-clients")
+		need.Program(r.T, "mosquitto_rr")
 		for _, name := range names(r.T, r.version) {
 			if name == "mosquitto" || strings.HasPrefix(name, "paho-c") {
-				continue // they print what arrives and answer nothing
+				continue // these clients only print messages and cannot respond
 			}
 			request, reply := r.topic("request/"+name), r.topic("reply/"+name)
 			j := r.job("server-" + name)

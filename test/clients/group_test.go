@@ -10,10 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// count tells how often each payload came.
+// count returns how many times each payload was received.
 func (r *receiver) count() map[string]int {
 	n := map[string]int{}
 	for _, m := range r.messages() {
@@ -22,7 +23,7 @@ func (r *receiver) count() map[string]int {
 	return n
 }
 
-// stream publishes numbered lines with one mosquitto_pub, and gives the payloads once all are
+// stream publishes numbered lines with one mosquitto_pub, and returns the payloads once all are
 // acknowledged.
 func (r *run) stream(topic string, n int) (payloads []string) {
 	host, number := port(r.node.TCP)
@@ -37,22 +38,22 @@ func (r *run) stream(topic string, n int) (payloads []string) {
 	return payloads
 }
 
-// Three mosquitto_sub share a group, and one is killed in the middle of it.
+// Three mosquitto_sub processes share a consumer group, and one is killed while it consumes.
 //
-// What can be promised: a message that the broker has an acknowledgement for comes to nobody again,
-// and every other one comes to a member that lives. What cannot: mosquitto_sub acknowledges a
-// message before it prints it, so the one that it was about to print is settled and seen by nobody;
-// and a system that kills a process with unread input may throw away acknowledgements that are
-// still on their way, so that what it printed last comes again.
+// The broker guarantees that an acknowledged message is not redelivered, and that every other
+// message reaches a surviving member. Two effects are outside its control. First, mosquitto_sub
+// acknowledges a message before printing it, so one message may be settled but never printed.
+// Second, when the kernel kills a process with unread input, it may discard acknowledgements in
+// transit, so the last printed messages are redelivered.
 //
-// stopped takes both away but the one message: the process is stopped before it is killed, so that
-// all it sent has been read, and the broker goes on to send to it until its window is full. What it
-// never read goes to the others.
-func TestGroupOfThreeOneKilled(t *testing.T) {
+// The "stopped" case removes the second effect by suspending the process before killing it. The
+// broker then reads all of its acknowledgements and keeps sending until its window is full. The
+// messages that it never read go to the other members.
+func TestGroupSurvivesKilledMember(t *testing.T) {
 	for _, how := range []string{"killed", "stopped"} {
 		t.Run(how, func(t *testing.T) {
 			queues(t, eitherVersion, func(r *run) {
-				need(r.T, "mosquitto", "mosquitto_sub", "mosquitto-clients")
+				mosquitto{}.ready(r.T)
 				const n = 3000
 				var members []*receiver
 				for i := range 3 {
@@ -76,7 +77,7 @@ func TestGroupOfThreeOneKilled(t *testing.T) {
 	}
 }
 
-// settled checks what came to whom.
+// settled checks which member received each message.
 func (r *run) settled(how string, payloads []string, victim *receiver, others []*receiver) {
 	r.Helper()
 	its := victim.count()
@@ -91,7 +92,7 @@ func (r *run) settled(how string, payloads []string, victim *receiver, others []
 	if len(missing) > 1 {
 		r.Errorf("%d messages came to nobody: %.10q", len(missing), missing)
 	}
-	time.Sleep(quiet) // for what comes once too often
+	time.Sleep(quiet) // wait for any duplicates
 	a, b := others[0].count(), others[1].count()
 	if len(a) == 0 || len(b) == 0 || len(its) == 0 {
 		r.Errorf("the members got %d, %d and %d messages", len(its), len(a), len(b))
@@ -105,19 +106,22 @@ func (r *run) settled(how string, payloads []string, victim *receiver, others []
 			again++
 		}
 	}
-	// a window at most
+	// At most one receive window of messages is redelivered.
 	if limit := map[string]int{"killed": 100, "stopped": 0}[how]; again > limit {
 		r.Errorf("%d of %d messages of the victim came again, want %d at most", again, len(its), limit)
 	}
 	r.Logf("victim %d, others %d and %d; came again: %d, came to nobody: %q", len(its), len(a), len(b), again, missing)
 }
 
-// Three members of a group with key order, of three makes; one of them goes while it holds a
-// message. Of a key nothing comes before what was published earlier, a key is with one member at a
-// time, and moves when that one goes.
-func TestKeyOrderWithThreeMakes(t *testing.T) {
+// Three different client implementations form a group with key ordering, and one leaves while it
+// holds a message. The messages of a key arrive in publish order. Each key is assigned to one
+// member at a time, and is reassigned when that member leaves.
+func TestKeyOrderWithThreeClientLibraries(t *testing.T) {
 	queues(t, only5, func(r *run) {
-		makes := r.those("paho-go5", "mqttjs", "paho-python")
+		makes := []string{"paho-go5", "mqttjs", "paho-python"}
+		for _, name := range makes {
+			kinds[name].ready(r.T)
+		}
 		members := map[string]*receiver{}
 		for _, name := range makes {
 			members[name] = r.member(name, "member-"+name, "$share/g/$queue/keys", func(j *job) {
@@ -137,7 +141,7 @@ func TestKeyOrderWithThreeMakes(t *testing.T) {
 		const keys, each = 24, 20
 		publish := func(from, to int, word string) {
 			var publishing sync.WaitGroup
-			// each publisher has its keys, so that what it sends is in order
+			// Each publisher has its own keys, so the messages of a key are published in order.
 			for i, name := range makes {
 				var all []message
 				for n := from; n < to; n++ {
@@ -163,7 +167,7 @@ func TestKeyOrderWithThreeMakes(t *testing.T) {
 		r.await("the first half", func() bool { return total() == keys*each/2 })
 		leaver := members["paho-go5"]
 		before := len(leaver.messages())
-		publish(each/2, each/2+1, "hold") // paho for Go holds these
+		publish(each/2, each/2+1, "hold") // the Go Paho client leaves these unacknowledged
 		r.await("one of each key", func() bool { return total() == keys*(each/2+1) })
 		publish(each/2+1, each, "work")
 		time.Sleep(quiet)
@@ -174,14 +178,14 @@ func TestKeyOrderWithThreeMakes(t *testing.T) {
 	}, append(patient, "queues.defaults.dispatch=key_ordered", "queues.defaults.partitions=4")...)
 }
 
-// checkKeys checks what the members got: each key in order, from one member, but what moved when
-// the leaver went.
+// checkKeys checks that each key was received in order and by one member, except for the keys that
+// were reassigned from leaver.
 func (r *run) checkKeys(members map[string]*receiver, leaver *receiver, held []message, keys, each int) {
 	r.Helper()
 	if len(held) == 0 {
 		r.Fatal("the leaver held nothing")
 	}
-	got := map[string]map[string][]int{} // key, member
+	got := map[string]map[string][]int{} // by key, then by member
 	for name, m := range members {
 		for _, one := range m.messages() {
 			f := strings.Fields(one.payload)
@@ -209,7 +213,7 @@ func (r *run) checkKeys(members map[string]*receiver, leaver *receiver, held []m
 			if len(first) != each/2+1 || first[each/2] != each/2 {
 				r.Errorf("the leaver got %v of %s, want up to %d, which it held", first, key, each/2)
 			}
-			seen = first[:min(len(first), each/2)] // what it held comes again
+			seen = first[:min(len(first), each/2)] // its unacknowledged messages are redelivered
 		}
 		if len(got[key]) != 1 {
 			r.Errorf("%s is with several: %v", key, got[key])
@@ -226,12 +230,12 @@ func (r *run) checkKeys(members map[string]*receiver, leaver *receiver, held []m
 	}
 }
 
-// Members of a group are of every make. Everything is consumed once, by one of them, and nothing is
-// left when they have gone.
-func TestMembersOfEveryMake(t *testing.T) {
+// A group has one member of each client implementation. Every message is consumed exactly once, and
+// the queue is empty after the members leave.
+func TestGroupWithEveryClientLibrary(t *testing.T) {
 	queues(t, eitherVersion, func(r *run) {
 		all := names(r.T, r.version)
-		need(r.T, "mosquitto", "mosquitto_pub", "mosquitto-clients")
+		need.Program(r.T, "mosquitto_pub")
 		const n = 2000
 		var payloads []string
 		var publishing sync.WaitGroup

@@ -12,21 +12,22 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/config"
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
+	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
-	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
-// imported are configurations of Mosquitto as its packages ship them, and as people write them.
-// @1 and so on are ports, with what is spoken there if that is not MQTT over TCP, DIR is a folder
-// with passwd, acl and a certificate. A ~ before a line is what the installed Mosquitto does not
-// know, and a ! what says the same to it. What stands behind --- is a file in DIR/conf.d.
+// imported holds Mosquitto configurations from distribution packages and typical user setups.
+//   - @1, @2 and so on are ports, followed by the protocol if it is not MQTT over TCP.
+//   - DIR is a directory with passwd, acl and a certificate.
+//   - A line that starts with ~ is not supported by the installed Mosquitto; a line that starts
+//     with ! is its supported equivalent.
+//   - The text after --- is a file in DIR/conf.d.
 var imported = map[string]string{
 	"Debian, with a file in conf.d": `
 pid_file DIR/mosquitto.pid
@@ -55,10 +56,6 @@ log_type warning
 log_timestamp_format %Y-%m-%d %H:%M:%S
 persistence true
 persistence_location DIR/
-~auth_plugin /usr/share/mosquitto/go-auth.so
-~auth_opt_backends files,http
-~auth_opt_files_password_path /etc/mosquitto/pw
-~auth_opt_http_host 127.0.0.1
 listener @1
 protocol mqtt
 listener @2ws
@@ -150,7 +147,7 @@ acl_file DIR/acl`,
 listener @1`,
 }
 
-// importTopics are what is asked about: of each of these, those below it that rules tell apart.
+// importTopics returns the topics to probe, including the subtopics that the ACL rules distinguish.
 func importTopics() (all []string) {
 	for _, first := range []string{"open", "ann", "bob", "c1", "secret", "in", "other"} {
 		for _, rest := range []string{"", "/", "/a", "/a/b", "/a/b/c", "/x", "/ann", "/c1/x"} {
@@ -175,11 +172,11 @@ pattern read secret/%u
 pattern readwrite in/%c/+
 `
 
-// door is a port of a configuration.
-type door struct{ number, transport string }
+// listenPort is a listener port in a configuration.
+type listenPort struct{ number, transport string }
 
-// conf writes a configuration, for Mosquitto or to be imported, with ports of its own.
-func conf(p *pair, text string, mosquitto bool) (file string, ports []door) {
+// conf writes a configuration with newly allocated ports, either for Mosquitto or for the import.
+func conf(p *pair, text string, mosquitto bool) (file string, ports []listenPort) {
 	p.Helper()
 	side, skip, drop := "here", "~", regexp.MustCompile(`(?m)^!.*\n?`)
 	if mosquitto {
@@ -188,7 +185,7 @@ func conf(p *pair, text string, mosquitto bool) (file string, ports []door) {
 	text = strings.ReplaceAll(drop.ReplaceAllString(text, ""), "\n"+skip, "\n")
 	text = regexp.MustCompile(`@\d(ws|tls)?`).ReplaceAllStringFunc(text, func(at string) string {
 		_, number, _ := net.SplitHostPort(wire.FreeAddress(p))
-		ports = append(ports, door{number, cmp.Or(at[2:], wire.TCP)})
+		ports = append(ports, listenPort{number, cmp.Or(at[2:], wire.TCP)})
 		return ports[len(ports)-1].number
 	})
 	text = strings.ReplaceAll(strings.ReplaceAll(text, "DIR/conf.d", "DIR/"+side+".d"), "DIR", p.dir)
@@ -200,9 +197,9 @@ func conf(p *pair, text string, mosquitto bool) (file string, ports []door) {
 	return p.write(side+".conf", text), ports
 }
 
-// What is imported has the ports of Mosquitto, lets in the same clients at each, and these may do
-// the same.
-func TestImportedConfigurationsDoWhatMosquittoDoes(t *testing.T) {
+// An imported configuration has the same ports as Mosquitto, accepts the same clients on each, and
+// grants them the same permissions.
+func TestImportedConfigurationsMatchMosquitto(t *testing.T) {
 	needMosquitto(t)
 	for name, text := range imported {
 		t.Run(name, func(t *testing.T) {
@@ -210,7 +207,7 @@ func TestImportedConfigurationsDoWhatMosquittoDoes(t *testing.T) {
 			p := &pair{T: t, dir: t.TempDir()}
 			p.write("passwd", hashed(t))
 			p.write("acl", importRules)
-			if err := brokers.Certificate(filepath.Join(p.dir, "cert.pem"), filepath.Join(p.dir, "key.pem")); err != nil {
+			if err := testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), filepath.Join(p.dir, "cert.pem"), filepath.Join(p.dir, "key.pem")); err != nil {
 				t.Fatal(err)
 			}
 			there, theirs := conf(p, text, true)
@@ -231,47 +228,56 @@ func TestImportedConfigurationsDoWhatMosquittoDoes(t *testing.T) {
 					}
 				}
 			}
-			if asked < 200 && asked > 12*len(theirs) { // else nobody is let in
+			if asked < 200 && asked > 12*len(theirs) { // unless every connection was refused
 				t.Errorf("%d questions are too few", asked)
 			}
 		})
 	}
 }
 
-func runMosquitto(p *pair, file string, ports []door) {
+func runMosquitto(p *pair, file string, ports []listenPort) {
 	p.Helper()
 	text, err := os.ReadFile(file)
 	if err != nil {
 		p.Fatal(err)
 	}
-	more := "set_tcp_nodelay true\n" // else each answer waits 40 ms
+	more := "set_tcp_nodelay true\n" // avoids a 40 ms delay for each response
 	if !strings.Contains(string(text), "user root") {
-		more += "user root\n" // so that it may read the folder of the test
+		more += "user root\n" // lets mosquitto read the test directory
 	}
 	text = append([]byte(more), text...)
 	c := exec.Command("mosquitto", "-c", p.write("m.conf", string(text)))
-	c.Dir = p.dir // for what it keeps
+	c.Dir = p.dir // mosquitto writes its persistence file here
+	var log strings.Builder
+	c.Stderr = &log
 	if err := c.Start(); err != nil {
 		p.Fatal(err)
 	}
-	p.Cleanup(func() {
-		c.Process.Signal(syscall.SIGTERM)
+	running, exited := context.WithCancel(context.Background())
+	go func() { // ends with the process
 		c.Wait()
+		exited()
+	}()
+	p.Cleanup(func() {
+		c.Process.Kill()
+		if <-running.Done(); p.Failed() {
+			p.Logf("Mosquitto (%v) logged:\n%.3000s", c.ProcessState, log.String())
+		}
 	})
 	for _, port := range ports {
 		for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
 			if c, err := net.Dial("tcp", "127.0.0.1:"+port.number); err == nil {
 				c.Close()
 				break
-			} else if time.Now().After(deadline) {
+			} else if running.Err() != nil || time.Now().After(deadline) {
 				p.Fatalf("Mosquitto does not start with\n%s", text)
 			}
 		}
 	}
 }
 
-// runImported starts a node with what a mosquitto.conf becomes. It chooses its ports itself: find
-// gives the address of the listener that was to have one.
+// runImported starts a node with an imported mosquitto.conf. The node listens on ephemeral ports;
+// find maps a configured port to the listener's real address.
 func runImported(p *pair, file string) (find func(port string) string) {
 	p.Helper()
 	r, err := mosquittoconf.Convert(file)
@@ -281,6 +287,12 @@ func runImported(p *pair, file string) (find func(port string) string) {
 	cfg, err := config.Load(config.Source{File: p.write("millrace.yaml", r.YAML())})
 	if err != nil {
 		p.Fatalf("%v\n%s", err, r.YAML())
+	}
+	for name, c := range cfg.Connectors {
+		if c.PasswordFile != "" {
+			c.PasswordFile = p.write(c.PasswordFile, "secret")
+			cfg.Connectors[name] = c
+		}
 	}
 	names := map[string]string{}
 	for name, l := range cfg.Listeners {
@@ -302,7 +314,7 @@ func runImported(p *pair, file string) (find func(port string) string) {
 	}
 }
 
-// answers says what all sorts of clients are told at a port.
+// answers returns the responses that various kinds of client receive on a port.
 func answers(p *pair, transport, address string) (all []string) {
 	p.Helper()
 	text := func(s string) *string { return &s }
@@ -332,7 +344,7 @@ func answers(p *pair, transport, address string) (all []string) {
 				}
 			}
 			if ack.Code == 0 {
-				c.Leave() // the identifier is free when the connection has ended
+				c.Leave() // the client ID is free once the connection has closed
 			}
 			c.Close()
 		}

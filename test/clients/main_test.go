@@ -21,49 +21,49 @@ import (
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
-		f.Value.Set("6") // the tests wait more than they work
+		f.Value.Set("6") // the tests mostly wait and use little CPU
 	}
 	code := m.Run()
 	target.StopAll()
 	os.Exit(code)
 }
 
-// patience bounds failing tests; starting forty processes on two cores is slow.
+// patience is the timeout for expected events. It is long because starting forty processes on two
+// cores is slow.
 const patience = 60 * time.Second
 
-// message is what is published, and what came. What a client does not tell of a
-// received message is -1.
+// message is a published or received message. Fields that a client does not report are -1.
 type message struct {
 	topic   string
 	payload string
 	qos     int
 	retain  int
-	user    map[string]string // user properties; 5.0
-	expiry  int               // seconds; 5.0
+	user    map[string]string // user properties; MQTT 5.0 only
+	expiry  int               // in seconds; MQTT 5.0 only
 }
 
-// job is what one client is asked to do.
+// job describes the work of one client.
 type job struct {
 	node    *target.Node
 	version byte
 	id      string
-	keep    bool // a session that outlives the connection
+	keep    bool // request a persistent session
 	filter  string
 	qos     int
 	will    *message
-	user    map[string]string // user properties of SUBSCRIBE; 5.0
-	window  int               // receive maximum, where the client lets it be chosen; 5.0
-	// rules say with which code of PUBACK the first delivery of a message is
-	// answered, by the beginning of its payload. hold: with nothing at all.
+	user    map[string]string // user properties of SUBSCRIBE; MQTT 5.0 only
+	window  int               // Receive Maximum, if the client supports setting it; MQTT 5.0 only
+	// rules maps a payload prefix to the PUBACK reason code for the first delivery of a message.
+	// The value hold means that no PUBACK is sent.
 	rules map[string]int
-	// answer makes it answer each message but probes: to its response topic, and
-	// to this one when it names none.
+	// answer, if set, makes the client respond to every message except probes. The response goes to
+	// the message's response topic, or to this topic if the message has none.
 	answer string
 }
 
 const hold = -1
 
-// rule is how a message is answered.
+// rule returns how the client acknowledges a message.
 func (j job) rule(payload string, user map[string]string) int {
 	for prefix, code := range j.rules {
 		if strings.HasPrefix(payload, prefix) && user["delivery-count"] == "" {
@@ -73,19 +73,19 @@ func (j job) rule(payload string, user map[string]string) int {
 	return 0
 }
 
-// A client is one kind of client.
+// A client drives one third-party client implementation.
 type client interface {
-	// ready fails or skips the test when the machine lacks the client.
+	// ready fails or skips the test if the client is not installed.
 	ready(t *testing.T)
-	// speaks tells whether it knows the version.
+	// speaks reports whether the client supports the MQTT version.
 	speaks(version byte) bool
-	// publish sends messages, one after the other, each to its end.
+	// publish sends the messages in order and completes each QoS exchange before the next.
 	publish(t *testing.T, j job, all []message) error
 	// subscribe connects and subscribes. The messages go to the receiver.
 	subscribe(t *testing.T, j job) *receiver
 }
 
-// kinds are all clients, by name.
+// kinds holds all client implementations, by name.
 var kinds = map[string]client{
 	"mosquitto":   mosquitto{},
 	"paho-c":      pahoC{"paho_c"},
@@ -98,14 +98,19 @@ var kinds = map[string]client{
 	"paho-go5":    pahoGo5{},
 }
 
-// names are the clients that know a version and that this machine has, sorted.
+// names returns the sorted names of the installed clients that support a protocol version.
 func names(t *testing.T, version byte) []string {
 	var all []string
 	for name, c := range kinds {
 		if !c.speaks(version) {
 			continue
 		}
-		if t.Run("have "+name, c.ready) && usable(name) {
+		skipped := false
+		passed := t.Run("have "+name, func(t *testing.T) {
+			defer func() { skipped = t.Skipped() }()
+			c.ready(t)
+		})
+		if passed && !skipped {
 			all = append(all, name)
 		}
 	}
@@ -113,33 +118,16 @@ func names(t *testing.T, version byte) []string {
 	return all
 }
 
-// missing fails the test in CI and skips it elsewhere.
-func missing(t *testing.T, name, why string) {
-	t.Helper()
-	unusable.Store(name, true)
-	if os.Getenv("CI") == "true" {
-		t.Fatalf("%s: %s", name, why)
-	}
-	t.Skipf("%s: %s (make deps installs what the tests need)", name, why)
-}
-
-var unusable sync.Map
-
-func usable(name string) bool {
-	_, is := unusable.Load(name)
-	return !is
-}
-
-// receiver collects what one subscriber got.
+// receiver collects the messages of one subscriber.
 type receiver struct {
 	name   string
-	stop   func(kill bool)      // ends it: normally, or as a broken connection would
-	signal func(syscall.Signal) // of those that are processes
+	stop   func(kill bool)      // disconnects the client, abruptly if kill is set
+	signal func(syscall.Signal) // set only for clients that run as a process
 
 	mu struct {
 		sync.Mutex
 		got     []message
-		present string // session present, where the client tells: "0" or "1"
+		present string // Session Present flag, "0" or "1", if the client reports it
 		ready   bool
 		failed  error
 	}
@@ -151,7 +139,7 @@ func (r *receiver) add(m message) {
 	r.mu.got = append(r.mu.got, m)
 }
 
-// messages gives what came, without the probes.
+// messages returns the received messages, excluding probes.
 func (r *receiver) messages() []message {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -178,17 +166,17 @@ func (r *receiver) err() error {
 
 var counter atomic.Int64
 
-// run is one test against one node: names of its own, and a raw client.
+// run is one test run against one node, with unique names and a raw client.
 type run struct {
 	*testing.T
 	node    *target.Node
-	others  []*target.Node // of its cluster, if it has one
+	others  []*target.Node // the other nodes of the cluster, if any
 	version byte
 	number  int64
 	raw     *wire.Conn
 }
 
-// spread has the clients of the test connect to the nodes of a cluster in turn.
+// spread assigns the test's clients to the nodes of a cluster in round-robin order.
 func (r *run) spread(nodes []*target.Node) {
 	r.node, r.others = nodes[0], nodes[1:]
 	r.raw = wire.Dial(r.T, wire.TCP, r.node.TCP, wire.V311, "raw")
@@ -201,8 +189,8 @@ func both(t *testing.T, test func(r *run)) {
 	on(t, target.Backends()[:1], test)
 }
 
-// everywhere runs it on all of them; with MILLRACE_TEST_ALL=1 both does so too. The clients can
-// hardly tell one back end from the other, and test/spec shows that they are alike.
+// everywhere runs a test for both versions on all back ends. With MILLRACE_TEST_ALL=1, the function
+// both does too. One back end is usually enough, because test/spec shows that they behave alike.
 func everywhere(t *testing.T, test func(r *run)) {
 	t.Helper()
 	on(t, target.Backends(), test)
@@ -237,7 +225,7 @@ func (r *run) id(name string) string    { return fmt.Sprintf("cl%d-%s", r.number
 func (r *run) topic(name string) string { return fmt.Sprintf("clients%d/%s", r.number, name) }
 
 func (r *run) job(name string) job {
-	if len(r.others) > 0 { // the next one's turn
+	if len(r.others) > 0 { // rotate to the next node
 		r.node, r.others = r.others[0], append(r.others[1:len(r.others):len(r.others)], r.node)
 	}
 	return job{node: r.node, version: r.version, id: r.id(name)}
@@ -253,8 +241,8 @@ func (r *run) await(what string, ok func() bool) {
 	}
 }
 
-// probe publishes to a topic until the receiver hears it: then its subscription
-// is there. Some clients do not tell.
+// probe publishes to a topic until the receiver gets a message, which shows that its subscription
+// is active. Some clients do not report the SUBACK.
 func (r *run) probe(recv *receiver, topic string) {
 	r.Helper()
 	token := fmt.Sprintf("probe%d", counter.Add(1))
@@ -271,8 +259,8 @@ func (r *run) probe(recv *receiver, topic string) {
 	})
 }
 
-// exactly fails unless these messages came, each once, those of one topic and
-// QoS in order.
+// exactly fails the test unless each wanted message was received once, in order for each topic and
+// QoS.
 func (r *run) exactly(recv *receiver, want []message) {
 	r.Helper()
 	deadline := time.Now().Add(patience)
@@ -309,7 +297,7 @@ func (r *run) exactly(recv *receiver, want []message) {
 	}
 }
 
-// port splits an address for clients that want the port alone.
+// port splits an address, for clients that take the host and port separately.
 func port(addr string) (host, number string) {
 	host, number, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -17,24 +17,24 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// pahoGo3 is eclipse/paho.mqtt.golang, which speaks 3.1.1, in this process.
+// pahoGo3 drives eclipse/paho.mqtt.golang (MQTT 3.1.1) in this process.
 type pahoGo3 struct{ transport string }
 
 func (pahoGo3) ready(*testing.T)         {}
 func (pahoGo3) speaks(version byte) bool { return version == wire.V311 }
 
-// connect gives a connected client and the connection below it.
-func (c pahoGo3) connect(j job, r *receiver) (mqtt3.Client, net.Conn, error) {
+// connect returns a connected client and its underlying connection.
+func (g pahoGo3) connect(j job, r *receiver) (mqtt3.Client, net.Conn, error) {
 	var below atomic.Pointer[net.Conn]
 	o := mqtt3.NewClientOptions()
-	if c.transport == "ws" {
+	if g.transport == "ws" {
 		o.AddBroker("ws://" + j.node.WS + wire.Path)
 	} else {
 		o.AddBroker("tcp://" + j.node.TCP)
 	}
 	o.SetClientID(j.id).SetProtocolVersion(4).SetCleanSession(!j.keep).SetAutoReconnect(false).SetConnectTimeout(patience)
 	o.SetCustomOpenConnectionFn(func(uri *url.URL, o mqtt3.ClientOptions) (nc net.Conn, err error) {
-		if c.transport == "ws" {
+		if g.transport == "ws" {
 			nc, err = mqtt3.NewWebsocket(uri.String(), nil, patience, nil, &mqtt3.WebsocketOptions{})
 		} else {
 			nc, err = net.DialTimeout("tcp", uri.Host, patience)
@@ -78,8 +78,8 @@ func bit(b bool) int {
 	return 0
 }
 
-func (c pahoGo3) publish(t *testing.T, j job, all []message) error {
-	client, _, err := c.connect(j, nil)
+func (g pahoGo3) publish(t *testing.T, j job, all []message) error {
+	client, _, err := g.connect(j, nil)
 	if err != nil {
 		return err
 	}
@@ -96,10 +96,10 @@ func (c pahoGo3) publish(t *testing.T, j job, all []message) error {
 	return nil
 }
 
-func (c pahoGo3) subscribe(t *testing.T, j job) *receiver {
+func (g pahoGo3) subscribe(t *testing.T, j job) *receiver {
 	t.Helper()
-	r := &receiver{name: "paho-go " + c.transport}
-	client, below, err := c.connect(j, r)
+	r := &receiver{name: "paho-go " + g.transport}
+	client, below, err := g.connect(j, r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func (c pahoGo3) subscribe(t *testing.T, j job) *receiver {
 	return r
 }
 
-// pahoGo5 is eclipse/paho.golang, which speaks 5.0, in this process.
+// pahoGo5 drives eclipse/paho.golang (MQTT 5.0) in this process.
 type pahoGo5 struct{}
 
 func (pahoGo5) ready(*testing.T)         {}
@@ -129,8 +129,8 @@ func (pahoGo5) connect(j job, r *receiver) (*paho.Client, net.Conn, error) {
 		return nil, nil, err
 	}
 	nc = packets.NewThreadSafeConn(nc)
-	// With manual acknowledgement and nothing told to the client, it sends none: what it has no
-	// call for we send ourselves.
+	// With manual acknowledgement enabled and Ack never called, Paho sends no PUBACK. The test
+	// writes the PUBACK itself, because Paho has no API to set the reason code.
 	config := paho.ClientConfig{Conn: nc, ClientID: j.id, PacketTimeout: patience, EnableManualAcknowledgment: j.rules != nil}
 	if r != nil {
 		config.OnPublishReceived = []func(paho.PublishReceived) (bool, error){func(p paho.PublishReceived) (bool, error) {
@@ -144,7 +144,7 @@ func (pahoGo5) connect(j job, r *receiver) (*paho.Client, net.Conn, error) {
 				answer.Properties = &paho.PublishProperties{CorrelationData: p.Packet.Properties.CorrelationData}
 				ctx, cancel := context.WithTimeout(context.Background(), patience)
 				defer cancel()
-				p.Client.Publish(ctx, answer) // if that fails, who waits for the answer tells
+				p.Client.Publish(ctx, answer) // a failure shows up as a missing response
 			}
 			return true, nil
 		}}
@@ -178,7 +178,7 @@ func (pahoGo5) connect(j job, r *receiver) (*paho.Client, net.Conn, error) {
 	return client, nc, nil
 }
 
-// received is a message that came.
+// received converts a received PUBLISH to a message.
 func received(p *paho.Publish) message {
 	m := message{topic: p.Topic, payload: string(p.Payload), qos: int(p.QoS), retain: bit(p.Retain), user: map[string]string{}}
 	for _, u := range p.Properties.User {
@@ -190,22 +190,22 @@ func received(p *paho.Publish) message {
 	return m
 }
 
-// settle answers a message of QoS 1.
+// settle acknowledges a QoS 1 message with a reason code.
 func settle(nc net.Conn, id uint16, code int) {
 	if code != hold {
 		ack := packets.Puback{Properties: &packets.Properties{}, PacketID: id, ReasonCode: byte(code)}
-		ack.WriteTo(nc) // if that fails the connection is gone, and the test sees it
+		ack.WriteTo(nc) // fails only on a closed connection, which the test detects
 	}
 }
 
-func (c pahoGo5) publish(t *testing.T, j job, all []message) error {
-	_, err := c.place(t, j, all)
+func (g pahoGo5) publish(t *testing.T, j job, all []message) error {
+	_, err := g.place(t, j, all)
 	return err
 }
 
-// place publishes, and gives the user properties of the acknowledgements.
-func (c pahoGo5) place(t *testing.T, j job, all []message) (places []map[string]string, err error) {
-	client, _, err := c.connect(j, nil)
+// place publishes messages and returns the user properties of their acknowledgements.
+func (g pahoGo5) place(t *testing.T, j job, all []message) (places []map[string]string, err error) {
+	client, _, err := g.connect(j, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -236,10 +236,10 @@ func (c pahoGo5) place(t *testing.T, j job, all []message) (places []map[string]
 	return places, nil
 }
 
-func (c pahoGo5) subscribe(t *testing.T, j job) *receiver {
+func (g pahoGo5) subscribe(t *testing.T, j job) *receiver {
 	t.Helper()
 	r := &receiver{name: "paho-go5"}
-	client, below, err := c.connect(j, r)
+	client, below, err := g.connect(j, r)
 	if err != nil {
 		t.Fatal(err)
 	}

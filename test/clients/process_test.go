@@ -15,18 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// need looks for a command of a Debian package.
-func need(t *testing.T, name, command, pkg string) {
-	t.Helper()
-	if _, err := exec.LookPath(command); err != nil {
-		missing(t, name, command+" of the Debian package "+pkg+" is not installed")
-	}
-}
-
-// output is what a process says on standard error, up to a bound.
+// output captures a bounded amount of a process's standard error.
 type output struct {
 	sync.Mutex
 	bytes.Buffer
@@ -41,7 +34,7 @@ func (o *output) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// once runs a command to its end, with an input, and gives its output.
+// once runs a command to completion with the given input and returns its output.
 func once(input string, command ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -54,8 +47,8 @@ func once(input string, command ...string) (string, error) {
 	return string(out), nil
 }
 
-// follow starts a command and gives each line of its output to hear. It is
-// killed when the test ends; stop ends it as a user would, or kills it.
+// follow starts a command and calls hear for each line of its output. The process is killed when
+// the test ends; the receiver's stop function ends it earlier, gracefully or by killing it.
 func follow(t *testing.T, r *receiver, end func(*exec.Cmd, io.Closer), hear func(line string), command ...string) {
 	t.Helper()
 	cmd := exec.Command(command[0], command[1:]...)
@@ -113,14 +106,18 @@ func follow(t *testing.T, r *receiver, end func(*exec.Cmd, io.Closer), hear func
 	})
 }
 
-// interrupt is how the command line clients are told to disconnect.
+// interrupt sends SIGINT, which makes the command-line clients disconnect.
 func interrupt(cmd *exec.Cmd, _ io.Closer) { cmd.Process.Signal(syscall.SIGINT) }
 
-// mosquitto is mosquitto_pub and mosquitto_sub.
+// mosquitto drives mosquitto_pub and mosquitto_sub.
 type mosquitto struct{}
 
-func (mosquitto) ready(t *testing.T) { need(t, "mosquitto", "mosquitto_sub", "mosquitto-clients") }
-func (mosquitto) speaks(byte) bool   { return true }
+func (mosquitto) ready(t *testing.T) {
+	need.Program(t, "mosquitto_pub")
+	need.Program(t, "mosquitto_sub")
+}
+
+func (mosquitto) speaks(byte) bool { return true }
 
 func (mosquitto) args(j job) []string {
 	host, port := port(j.node.TCP)
@@ -134,10 +131,10 @@ func (mosquitto) args(j job) []string {
 	return args
 }
 
-func (c mosquitto) publish(t *testing.T, j job, all []message) error {
+func (mos mosquitto) publish(t *testing.T, j job, all []message) error {
 	for _, m := range all {
-		args := append([]string{"mosquitto_pub"}, c.args(j)...)
-		// -s: the payload is the input, byte for byte
+		args := append([]string{"mosquitto_pub"}, mos.args(j)...)
+		// With -s, the payload is read verbatim from stdin.
 		args = append(args, "-t", m.topic, "-q", strconv.Itoa(m.qos), "-s")
 		if m.payload == "" {
 			args[len(args)-1] = "-n"
@@ -152,9 +149,9 @@ func (c mosquitto) publish(t *testing.T, j job, all []message) error {
 	return nil
 }
 
-func (c mosquitto) subscribe(t *testing.T, j job) *receiver {
+func (mos mosquitto) subscribe(t *testing.T, j job) *receiver {
 	r := &receiver{name: "mosquitto"}
-	args := append([]string{"mosquitto_sub"}, c.args(j)...)
+	args := append([]string{"mosquitto_sub"}, mos.args(j)...)
 	args = append(args, "-t", j.filter, "-q", strconv.Itoa(j.qos), "-F", "%q %r %x. %t")
 	if j.keep {
 		args = append(args, "-c")
@@ -171,12 +168,13 @@ func (c mosquitto) subscribe(t *testing.T, j job) *receiver {
 	return r
 }
 
-// pahoC is one of the two pairs of command line clients of paho for C. They
-// tell neither QoS nor retain of a message, and always ask for a clean session.
+// pahoC drives one of the two pairs of Paho C command-line clients. They report neither the QoS nor
+// the RETAIN flag of a message, and always use a clean session.
 type pahoC struct{ prefix string }
 
 func (c pahoC) ready(t *testing.T) {
-	need(t, map[string]string{"paho_c": "paho-c", "paho_cs": "paho-c-sync"}[c.prefix], c.prefix+"_sub", "paho.mqtt.c-examples")
+	need.Program(t, c.prefix+"_pub")
+	need.Program(t, c.prefix+"_sub")
 }
 func (pahoC) speaks(byte) bool { return true }
 
@@ -220,11 +218,11 @@ func (c pahoC) subscribe(t *testing.T, j job) *receiver {
 	args := append(c.args(j, "_sub"), "-t", j.filter, "-q", strconv.Itoa(j.qos), "--delimiter", "\n")
 	follow(t, r, interrupt, func(line string) {
 		for _, news := range []string{"URL is ", "Connecting", "Subscribing to topic "} {
-			if strings.HasPrefix(line, news) { // of the client itself
+			if strings.HasPrefix(line, news) { // a status line, not a message
 				return
 			}
 		}
-		// it prints topics for filters with wildcards
+		// For a filter with wildcards, the client prints the topic before the payload.
 		if _, payload, ok := strings.Cut(line, "\t"); ok {
 			line = payload
 		}

@@ -12,9 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// queues runs a test of durable queues for versions, on both back ends, each
-// time on a node with these settings that nobody else uses. The runs share the
-// machine with each other: most of their time is waiting.
+// queues runs a durable queue test for each version on both back ends, each time on a dedicated
+// node with these settings. The runs are parallel because they mostly wait.
 func queues(t *testing.T, versions []byte, test func(r *run), settings ...string) {
 	if testing.Short() {
 		t.Skip("starts many processes")
@@ -35,16 +34,18 @@ var (
 	only5         = []byte{wire.V5}
 )
 
-// Nothing comes back because it took long; what comes back by a refusal waits 200 ms.
+// patient holds settings under which leases never expire, and a nacked message is redelivered after
+// 200 ms.
 var patient = []string{"queues.defaults.lease=1h", "queues.defaults.backoff=200ms"}
 
-// those are the clients of a list that this machine has.
-func (r *run) those(list ...string) []string {
+// installed returns the clients in list that are installed on this machine.
+func (r *run) installed(list ...string) []string {
 	have := names(r.T, r.version)
 	return slices.DeleteFunc(list, func(name string) bool { return !slices.Contains(have, name) })
 }
 
-// workers are the clients that settle when the work is done, and so can be caught at it.
+// workers returns the clients that acknowledge a message only after processing it, so a test can
+// kill them during processing.
 func (r *run) workers() []string {
 	return slices.DeleteFunc(names(r.T, r.version), func(name string) bool { return name == "mosquitto" || strings.HasPrefix(name, "paho-c") })
 }
@@ -75,7 +76,7 @@ func (r *run) send(id string, all ...message) []map[string]string {
 	return nil
 }
 
-// member lets a client join with its rules.
+// member adds a client to a group. The change function adjusts its job.
 func (r *run) member(name, id, filter string, change func(*job)) *receiver {
 	r.Helper()
 	j := r.job(id)
@@ -86,14 +87,14 @@ func (r *run) member(name, id, filter string, change func(*job)) *receiver {
 	return kinds[name].subscribe(r.T, j)
 }
 
-// helper is a member that tells of each message how often it was delivered: paho for Go with 5.0.
+// helper adds a member that reports the delivery count of each message: Paho for Go with MQTT 5.0.
 func (r *run) helper(id, filter string) *receiver {
 	r.Helper()
 	return r.member("paho-go5", id, filter, func(j *job) { j.version = wire.V5 })
 }
 
-// came waits until these payloads came to a receiver, in any order, and nothing else did.
-func (r *run) came(recv *receiver, want ...string) []message {
+// expectPayloads waits until a receiver has exactly these payloads, in any order.
+func (r *run) expectPayloads(recv *receiver, want ...string) []message {
 	r.Helper()
 	want = slices.Sorted(slices.Values(want))
 	var got []string
@@ -116,43 +117,43 @@ func (r *run) came(recv *receiver, want ...string) []message {
 	}
 }
 
-// quiet is long enough for what is on its way to arrive. Nothing tells a client that its PUBACK is
-// read.
+// quiet is long enough for packets in flight to arrive. Tests must sleep because a PUBACK gets no
+// response.
 const quiet = 300 * time.Millisecond
 
-// A worker is killed while it works on a message. That one goes to another worker, as its second
-// delivery; what the dead one settled before does not come again.
-func TestKilledWorker(t *testing.T) {
+// A worker is killed while it processes a message. Another worker receives that message as its
+// second delivery. Messages that the killed worker had settled are not redelivered.
+func TestKilledWorkersMessageIsRedelivered(t *testing.T) {
 	queues(t, eitherVersion, func(r *run) {
 		for _, name := range r.workers() {
 			queue := fmt.Sprintf("$queue/killed-%s/k", name)
 			worker := r.member(name, "worker-"+name, queue, func(j *job) { j.rules = map[string]int{"hold": hold} })
 			r.put(queue, "done1", "done2", "done3")
-			r.came(worker, "done1", "done2", "done3")
+			r.expectPayloads(worker, "done1", "done2", "done3")
 			time.Sleep(quiet)
 			r.put(queue, "hold")
-			r.came(worker, "done1", "done2", "done3", "hold")
+			r.expectPayloads(worker, "done1", "done2", "done3", "hold")
 			helper := r.helper("helper-"+name, queue)
 			time.Sleep(quiet)
-			r.came(helper)
+			r.expectPayloads(helper)
 			worker.stop(true)
-			got := r.came(helper, "hold")
+			got := r.expectPayloads(helper, "hold")
 			if count := got[0].user["delivery-count"]; count != "2" {
 				r.Errorf("%s: what it held comes with delivery-count %q", name, count)
 			}
 			r.put(queue, "last")
-			r.came(helper, "hold", "last")
+			r.expectPayloads(helper, "hold", "last")
 			helper.stop(false)
 		}
 	}, patient...)
 }
 
-// A worker refuses: what it nacks comes again after the backoff, what it rejects is with the dead
-// letters at once. Of the clients here MQTT.js has a call for that, and paho for Go lets one send
-// the packet. Python's paho can neither.
+// A nacked message is redelivered after the backoff, and a rejected message is dead-lettered
+// immediately. MQTT.js has an API for this, and Paho for Go allows sending the raw packet. Paho for
+// Python supports neither.
 func TestNackAndReject(t *testing.T) {
 	queues(t, only5, func(r *run) {
-		for _, name := range r.those("paho-go5", "mqttjs", "mqttjs-ws") {
+		for _, name := range r.installed("paho-go5", "mqttjs", "mqttjs-ws") {
 			queue := "refusals-" + name
 			worker := r.member(name, "worker-"+name, "$queue/"+queue+"/#", func(j *job) {
 				j.rules = map[string]int{"nack80": 0x80, "nack83": 0x83, "nack97": 0x97, "reject99": 0x99, "reject90": 0x90}
@@ -163,8 +164,8 @@ func TestNackAndReject(t *testing.T) {
 			}
 			begin := time.Now()
 			places := r.send("pub-"+name, all...)
-			got := r.came(worker, "fine", "nack80", "nack83", "nack97", "reject99", "reject90", "nack80", "nack83", "nack97")
-			// the broker's clock has whole milliseconds
+			got := r.expectPayloads(worker, "fine", "nack80", "nack83", "nack97", "reject99", "reject90", "nack80", "nack83", "nack97")
+			// The broker's clock has millisecond resolution.
 			if took := time.Since(begin); took < 199*time.Millisecond {
 				r.Errorf("%s: what it nacked was back after %v, the backoff is 200ms", name, took)
 			}
@@ -174,9 +175,9 @@ func TestNackAndReject(t *testing.T) {
 					r.Errorf("%s: %q came with %v, want delivery-count %q", name, m.payload, m.user, want)
 				}
 			}
-			// The dead letters are read by a client that is not the worker.
+			// Read the dead letters with a different client library than the worker's.
 			reader := r.member(map[bool]string{true: "mqttjs", false: "paho-python"}[name == "paho-go5"], "reader-"+name, "$queue/"+queue+".dlq/#", nil)
-			for _, m := range r.came(reader, "reject99", "reject90") {
+			for _, m := range r.expectPayloads(reader, "reject99", "reject90") {
 				i := slices.IndexFunc(all, func(o message) bool { return o.payload == m.payload })
 				want := map[string]string{"dlq-reason": "rejected", "source-queue": queue, "source-partition": places[i]["partition"], "source-offset": places[i]["offset"], "color": m.payload}
 				for key, value := range want {
@@ -189,17 +190,17 @@ func TestNackAndReject(t *testing.T) {
 				}
 			}
 			time.Sleep(2 * quiet)
-			r.came(worker, "fine", "nack80", "nack83", "nack97", "reject99", "reject90", "nack80", "nack83", "nack97")
+			r.expectPayloads(worker, "fine", "nack80", "nack83", "nack97", "reject99", "reject90", "nack80", "nack83", "nack97")
 			worker.stop(false)
 			reader.stop(false)
 		}
 	}, patient...)
 }
 
-// What a queue makes of the user properties of a publish, with publishers of three makes.
+// A queue applies the user properties of a publish, tested with three client implementations.
 func TestPublisherProperties(t *testing.T) {
 	queues(t, only5, func(r *run) {
-		for _, name := range r.those("paho-go5", "mqttjs", "paho-python") {
+		for _, name := range r.installed("paho-go5", "mqttjs", "paho-python") {
 			topic := "$queue/properties-" + name
 			publish := func(all ...message) (places []map[string]string) {
 				r.Helper()
@@ -230,8 +231,8 @@ func TestPublisherProperties(t *testing.T) {
 				one("k1", 0, "partition-key", "k"), one("k2", 0, "partition-key", "k"), one("k3", 0, "partition-key", "k"))
 			time.Sleep(1100 * time.Millisecond)
 			reader := r.helper("reader-"+name, topic)
-			got := r.came(reader, "lasts", "first", "other", "k1", "k2", "k3", "delayed")
-			// the broker's clock has whole milliseconds
+			got := r.expectPayloads(reader, "lasts", "first", "other", "k1", "k2", "k3", "delayed")
+			// The broker's clock has millisecond resolution.
 			if took := time.Since(begin); took < 1999*time.Millisecond {
 				r.Errorf("%s: a delay of 2s took %v", name, took)
 			}
@@ -254,7 +255,7 @@ func TestPublisherProperties(t *testing.T) {
 				r.Errorf("%s: %d seconds are left of 100, after more than one", name, left)
 			}
 			if name == "paho-python" {
-				continue // it hides the properties of a PUBACK
+				continue // this client does not expose PUBACK properties
 			}
 			if len(places) != 9 || !maps.Equal(places[3], places[4]) || maps.Equal(places[3], places[5]) {
 				r.Errorf("%s: acknowledged with %v; the repeat is where the first one is, and no other", name, places)
@@ -269,8 +270,8 @@ func TestPublisherProperties(t *testing.T) {
 	}, append(patient, "queues.defaults.partitions=8")...)
 }
 
-// Readers of three makes go back: alone by $stream with an offset or a time, as a new group with a
-// start.
+// Three client implementations reread a queue: individually through $stream from an offset or a
+// time, and as a new group with a start position.
 func TestReplay(t *testing.T) {
 	queues(t, only5, func(r *run) {
 		topic := "$queue/history"
@@ -280,7 +281,7 @@ func TestReplay(t *testing.T) {
 		time.Sleep(20 * time.Millisecond)
 		r.put(topic, "m3", "m4")
 		all := []string{"m0", "m1", "m2", "m3", "m4"}
-		for _, name := range r.those("paho-go5", "mqttjs", "paho-python") {
+		for _, name := range r.installed("paho-go5", "mqttjs", "paho-python") {
 			var readers []*receiver
 			for i, from := range []struct {
 				filter, property, value string
@@ -298,7 +299,7 @@ func TestReplay(t *testing.T) {
 						j.user = map[string]string{from.property: from.value}
 					}
 				})
-				for i, m := range r.came(reader, all[from.first:]...) {
+				for i, m := range r.expectPayloads(reader, all[from.first:]...) {
 					if m.payload != all[from.first+i] {
 						r.Errorf("%s of %s from %q: %q is at place %d", name, from.filter, from.value, m.payload, i)
 					}

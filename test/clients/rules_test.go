@@ -18,22 +18,23 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// The same files of passwords and rules at Mosquitto and here: whoever may publish or read
-// something there may do so here, and nobody else.
+// These tests give Mosquitto and Millrace the same password and ACL files. Both brokers must grant
+// exactly the same publish and subscribe permissions.
 
-// people are who connects; the first reads and writes everything. The identifier of one is
-// dangerous in patterns, and one has a level too many.
+// people lists the test clients. The first may read and write every topic. One client ID is
+// dangerous in ACL patterns, and one contains an extra topic level.
 var people = []struct{ id, user string }{
 	{"boss", "boss"}, {"c1", "ann"}, {"c2", "bob"}, {"c3", ""}, {"c+4", "ann"}, {"x/y", "bob"}, {"c5", "w/z"},
 }
 
-// places are the topics of the small world that rules are about.
+// places lists the topics that the generated ACL rules cover.
 var places = []string{"a", "b", "a/b", "a/b/c", "b/a", "ann/a", "bob/b", "c1/a", "c3", "x/y/a", "w/z/b", "a/c1", "a/ann/b"}
 
-// pair is a Mosquitto and a node with the same files.
+// pair is a Mosquitto broker and a node that use the same files.
 type pair struct {
 	*testing.T
 	dir             string
@@ -43,7 +44,7 @@ type pair struct {
 func newPair(t *testing.T, rules, name, more string) *pair {
 	p := &pair{T: t, dir: t.TempDir()}
 	file, passwords := p.write(name, rules), p.write("passwd", hashed(t))
-	if strings.HasSuffix(name, ".json") { // which has its own
+	if strings.HasSuffix(name, ".json") { // the JSON file contains its own passwords
 		passwords = file
 	}
 	p.startMosquitto(more)
@@ -59,7 +60,7 @@ func newPair(t *testing.T, rules, name, more string) *pair {
 	return p
 }
 
-// hashed is a password file in which everybody has the name as password.
+// hashed returns a password file in which each user's password equals the username.
 func hashed(t *testing.T) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "passwd")
@@ -118,8 +119,8 @@ func (p *pair) startMosquitto(more string) {
 	}
 }
 
-// outcome is what somebody may do at a broker: the codes of a SUBSCRIBE for each filter, and the
-// topics that it may publish to and is given.
+// outcome returns a client's permissions on a broker: the SUBACK code for each filter, and the
+// topics that it can publish to and receive from.
 func (p *pair) outcome(addr string, id, user string, filters []string) []string {
 	p.Helper()
 	dial := func(id, user string) *wire.Conn {
@@ -160,24 +161,24 @@ func (p *pair) outcome(addr string, id, user string, filters []string) []string 
 	return all
 }
 
-// tally counts decisions, and how many of them allow something.
+// tally counts authorization decisions, and how many of them grant access.
 type tally struct{ all, yes int }
 
-func (n *tally) check(t *testing.T) {
-	if t.Logf("%d decisions compared, %d of them allow something", n.all, n.yes); n.yes < n.all/5 || n.yes > n.all*4/5 {
+func (ta *tally) check(t *testing.T) {
+	if t.Logf("%d decisions compared, %d of them allow something", ta.all, ta.yes); ta.yes < ta.all/5 || ta.yes > ta.all*4/5 {
 		t.Error("nearly all are the same: that says little")
 	}
 }
 
-// same compares what everybody may do.
-func (n *tally) same(p *pair, rules string, filters []string) {
+// same compares the permissions of every client on both brokers.
+func (ta *tally) same(p *pair, rules string, filters []string) {
 	p.Helper()
 	for _, who := range people[1:] {
 		there, here := p.outcome(p.mosquitto, who.id, who.user, filters), p.outcome(p.node, who.id, who.user, filters)
 		for i := range there {
-			n.all++
+			ta.all++
 			if strings.Contains(there[i], "true") {
-				n.yes++
+				ta.yes++
 			}
 			if there[i] != here[i] {
 				p.Errorf("client %q, user %q: Mosquitto has %q, the node %q, with\n%s", who.id, who.user, there[i], here[i], rules)
@@ -186,8 +187,8 @@ func (n *tally) same(p *pair, rules string, filters []string) {
 	}
 }
 
-// somewhere gives a filter of the small world.
-func somewhere(r *rand.Rand, values ...string) string {
+// randomFilter returns a random filter over the test topics.
+func randomFilter(r *rand.Rand, values ...string) string {
 	words := append([]string{"a", "a", "b", "+", "+", "+"}, values...)
 	var levels []string
 	for range r.IntN(3) {
@@ -203,13 +204,12 @@ func needMosquitto(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts many processes")
 	}
-	if _, err := exec.LookPath("mosquitto"); err != nil {
-		missing(t, "mosquitto", "the broker of the Debian package mosquitto is not installed")
-	}
+	need.Program(t, "mosquitto")
+	need.Program(t, "mosquitto_passwd")
 	t.Parallel()
 }
 
-func TestACLFilesMeanWhatTheyMeanAtMosquitto(t *testing.T) {
+func TestACLFilesMatchMosquitto(t *testing.T) {
 	needMosquitto(t)
 	r := rand.New(rand.NewPCG(3, 7))
 	var n tally
@@ -217,7 +217,7 @@ func TestACLFilesMeanWhatTheyMeanAtMosquitto(t *testing.T) {
 		var b strings.Builder
 		line := func(word string, values ...string) {
 			access := []string{"read ", "write ", "readwrite ", "deny ", ""}[r.IntN(5)]
-			fmt.Fprintf(&b, "%s %s%s\n", word, access, somewhere(r, values...))
+			fmt.Fprintf(&b, "%s %s%s\n", word, access, randomFilter(r, values...))
 		}
 		fmt.Fprintln(&b, "# generated")
 		for _, user := range []string{"", "ann", "bob", "w/z"} {
@@ -239,12 +239,9 @@ func TestACLFilesMeanWhatTheyMeanAtMosquitto(t *testing.T) {
 	n.check(t)
 }
 
-func TestDynamicSecurityMeansWhatItMeansAtMosquitto(t *testing.T) {
+func TestDynamicSecurityMatchesMosquitto(t *testing.T) {
 	needMosquitto(t)
-	plugins, _ := filepath.Glob("/usr/lib/*/mosquitto_dynamic_security.so")
-	if len(plugins) == 0 {
-		missing(t, "mosquitto", "it has no plugin for dynamic security")
-	}
+	plugin := need.File(t, "/usr/lib/*/mosquitto_dynamic_security.so", "/usr/lib*/mosquitto_dynamic_security.so")
 	r := rand.New(rand.NewPCG(5, 11))
 	type object = map[string]any
 	var n tally
@@ -258,7 +255,7 @@ func TestDynamicSecurityMeansWhatItMeansAtMosquitto(t *testing.T) {
 			acls := []object{}
 			for range r.IntN(6) {
 				kind := []string{"publishClientSend", "publishClientReceive", "subscribePattern", "subscribeLiteral"}[r.IntN(4)]
-				acls = append(acls, object{"acltype": kind, "topic": somewhere(r), "priority": r.IntN(3), "allow": r.IntN(3) > 0})
+				acls = append(acls, object{"acltype": kind, "topic": randomFilter(r), "priority": r.IntN(3), "allow": r.IntN(3) > 0})
 			}
 			roles = append(roles, object{"rolename": name, "acls": acls})
 		}
@@ -294,10 +291,10 @@ func TestDynamicSecurityMeansWhatItMeansAtMosquitto(t *testing.T) {
 			},
 		}, "", "\t")
 		rules := string(text)
-		p := newPair(t, rules, "dynamic-security.json", "plugin "+plugins[0]+"\nplugin_opt_config_file DIR/dynamic-security.json")
+		p := newPair(t, rules, "dynamic-security.json", "plugin "+plugin+"\nplugin_opt_config_file DIR/dynamic-security.json")
 		filters := []string{"#"}
 		for range 6 {
-			if f := somewhere(r); !slices.Contains(filters, f) {
+			if f := randomFilter(r); !slices.Contains(filters, f) {
 				filters = append(filters, f)
 			}
 		}

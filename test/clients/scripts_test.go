@@ -4,67 +4,49 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"io"
-	"os"
 	"os/exec"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/npm"
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// script is a client that a script of ours drives.
+// script is a client that is driven by one of the test scripts.
 type script struct {
 	language  language
 	transport string
 }
 
 type language struct {
-	name    string
-	ready   func(t *testing.T, name string)
-	command func() []string
+	name string
+	// command returns the command that runs the script. It ends the test if the interpreter or the
+	// client library is missing.
+	command func(t *testing.T) []string
 }
 
-var python = language{"paho-python", func(t *testing.T, name string) {
-	if err := exec.Command(interpreter(), "-c", "import paho.mqtt.client").Run(); err != nil {
-		missing(t, name, "the Debian package python3-paho-mqtt is not installed")
-	}
-}, func() []string { return []string{interpreter(), "client.py"} }}
+var python = language{"paho-python", func(t *testing.T) []string {
+	return []string{need.PahoPython(t), "client.py"}
+}}
 
-// interpreter is Debian's Python, which has Debian's packages; another one may
-// come first in the path.
-func interpreter() string {
-	const debian = "/usr/bin/python3"
-	if _, err := os.Stat(debian); err == nil {
-		return debian
+var node = language{"mqttjs", func(t *testing.T) []string {
+	need.NodeModules(t, "js")
+	return []string{"node", "js/client.mjs"}
+}}
+
+func (s script) name() string {
+	if s.transport == "ws" {
+		return s.language.name + "-ws"
 	}
-	return "python3"
+	return s.language.name
 }
 
-var node = language{"mqttjs", func(t *testing.T, name string) {
-	need(t, name, "node", "nodejs")
-	if err := modules(); err != nil {
-		missing(t, name, err.Error())
-	}
-}, func() []string { return []string{"node", "js/client.mjs"} }}
-
-// modules installs what js/package-lock.json lists.
-var modules = sync.OnceValue(func() error { return npm.Install("js") })
-
-func (c script) name() string {
-	if c.transport == "ws" {
-		return c.language.name + "-ws"
-	}
-	return c.language.name
-}
-
-func (c script) ready(t *testing.T) { c.language.ready(t, c.name()) }
+func (s script) ready(t *testing.T) { s.language.command(t) }
 func (script) speaks(byte) bool     { return true }
 
-// clientJob is what the scripts read.
+// clientJob is the input of a script.
 type clientJob struct {
 	URL     string        `json:"url"`
 	Host    string        `json:"host"`
@@ -72,16 +54,16 @@ type clientJob struct {
 	Version int           `json:"version"` // 4 or 5
 	ID      string        `json:"id"`
 	Clean   bool          `json:"clean"`
-	Expiry  int           `json:"expiry"` // seconds; 5.0
+	Expiry  int           `json:"expiry"` // in seconds; MQTT 5.0 only
 	Filter  string        `json:"filter,omitempty"`
 	QoS     int           `json:"qos"`
 	Will    *clientWill   `json:"will,omitempty"`
 	Publish []clientWrite `json:"publish,omitempty"`
 
-	User   map[string]string `json:"user,omitempty"`   // user properties of SUBSCRIBE; 5.0
-	Window int               `json:"window,omitempty"` // receive maximum; 5.0
-	Rules  map[string]any    `json:"rules,omitempty"`  // see job
-	Answer string            `json:"answer,omitempty"` // see job
+	User   map[string]string `json:"user,omitempty"`   // SUBSCRIBE user properties; MQTT 5.0 only
+	Window int               `json:"window,omitempty"` // Receive Maximum; MQTT 5.0 only
+	Rules  map[string]any    `json:"rules,omitempty"`  // see job.rules
+	Answer string            `json:"answer,omitempty"` // see job.answer
 }
 
 type clientWill struct {
@@ -97,11 +79,11 @@ type clientWrite struct {
 	QoS     int    `json:"qos"`
 	Retain  bool   `json:"retain"`
 
-	User   map[string]string `json:"user,omitempty"`   // 5.0
-	Expiry int               `json:"expiry,omitempty"` // seconds; 5.0
+	User   map[string]string `json:"user,omitempty"`   // MQTT 5.0 only
+	Expiry int               `json:"expiry,omitempty"` // in seconds; MQTT 5.0 only
 }
 
-// clientGot is what they print of a message.
+// clientGot is a script's output for one received message.
 type clientGot struct {
 	Topic   string            `json:"topic"`
 	Payload string            `json:"payload"` // hexadecimal
@@ -110,9 +92,9 @@ type clientGot struct {
 	User    map[string]string `json:"user"`
 }
 
-func (c script) command(j job, all []message) []string {
+func (s script) command(t *testing.T, j job, all []message) []string {
 	addr, url := j.node.TCP, process.URL(j.node.TCP)
-	if c.transport == "ws" {
+	if s.transport == "ws" {
 		addr, url = j.node.WS, "ws://"+j.node.WS+wire.Path
 	}
 	host, number := port(addr)
@@ -137,17 +119,17 @@ func (c script) command(j job, all []message) []string {
 	if err != nil {
 		panic(err)
 	}
-	return append(c.language.command(), string(text))
+	return append(s.language.command(t), string(text))
 }
 
-func (c script) publish(t *testing.T, j job, all []message) error {
-	_, err := once("", c.command(j, all)...)
+func (s script) publish(t *testing.T, j job, all []message) error {
+	_, err := once("", s.command(t, j, all)...)
 	return err
 }
 
-// place publishes, and gives the user properties of the acknowledgements.
-func (c script) place(t *testing.T, j job, all []message) (places []map[string]string, err error) {
-	out, err := once("", c.command(j, all)...)
+// place publishes messages and returns the user properties of their acknowledgements.
+func (s script) place(t *testing.T, j job, all []message) (places []map[string]string, err error) {
+	out, err := once("", s.command(t, j, all)...)
 	if err != nil {
 		return nil, err
 	}
@@ -163,8 +145,8 @@ func (c script) place(t *testing.T, j job, all []message) (places []map[string]s
 	return places, nil
 }
 
-func (c script) subscribe(t *testing.T, j job) *receiver {
-	r := &receiver{name: c.name()}
+func (s script) subscribe(t *testing.T, j job) *receiver {
+	r := &receiver{name: s.name()}
 	follow(t, r, func(_ *exec.Cmd, in io.Closer) { in.Close() }, func(line string) {
 		word, rest, _ := strings.Cut(line, " ")
 		switch word {
@@ -182,6 +164,6 @@ func (c script) subscribe(t *testing.T, j job) *receiver {
 			r.mu.ready = true
 			r.mu.Unlock()
 		}
-	}, c.command(j, nil)...)
+	}, s.command(t, j, nil)...)
 	return r
 }

@@ -12,17 +12,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Users, rules and quotas are the cluster's: what is changed on one node counts on all, also on one
-// that was down, whether over the admin API or in a file that is read again.
-func TestAccessIsOneOnAllNodes(t *testing.T) {
+// Users, ACL rules and quotas are cluster-wide. A change on one node, through the admin API or a
+// reloaded file, takes effect on all nodes, including one that was down.
+func TestAccessChangesApplyToAllNodes(t *testing.T) {
 	c := start(t, 3, "limits.refusal_delay=0s")
 	ctx := within(t)
-	c.ask(ctx, 0, "PUT", "/api/v1/users/anna", `{"password":"a"}`)
-	c.ask(ctx, 0, "PUT", "/api/v1/users/mallory", `{"password":"m"}`)
+	c.callAPI(ctx, 0, "PUT", "/api/v1/users/anna", `{"password":"a"}`)
+	c.callAPI(ctx, 0, "PUT", "/api/v1/users/mallory", `{"password":"m"}`)
 	for i := range c.list {
 		c.admits(ctx, i, "anna", "a", true)
 	}
@@ -31,29 +31,29 @@ func TestAccessIsOneOnAllNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// One login to the admin listener is enough for all, and one logout.
-	c.ask(ctx, 0, "PUT", "/api/v1/users/guard", `{"password":"g","groups":["millrace-viewer"]}`)
+	// A login to the admin API is valid on every node, and so is a logout.
+	c.callAPI(ctx, 0, "PUT", "/api/v1/users/guard", `{"password":"g","groups":["millrace-viewer"]}`)
 	for i := range c.list {
 		c.admits(ctx, i, "guard", "g", true)
 	}
 	short, long := c.token(ctx, 2, "guard", "g"), c.token(ctx, 2, "guard", "g")
-	c.knows(ctx, 0, short, "GET", "/api/v1/me", 200)
-	c.knows(ctx, 1, short, "DELETE", "/api/v1/login", 204)
+	c.checkToken(ctx, 0, short, "GET", "/api/v1/me", 200)
+	c.checkToken(ctx, 1, short, "DELETE", "/api/v1/login", 204)
 	for i := range c.list {
-		c.knows(ctx, i, short, "GET", "/api/v1/me", 401)
+		c.checkToken(ctx, i, short, "GET", "/api/v1/me", 401)
 	}
-	c.knows(ctx, 0, long, "GET", "/api/v1/me", 200)
+	c.checkToken(ctx, 0, long, "GET", "/api/v1/me", 200)
 
-	// One node is down meanwhile, and a file is changed by hand on another.
+	// Change users while one node is down, and edit the users file by hand on another node.
 	c.kill(2)
-	c.knows(ctx, 1, long, "GET", "/api/v1/me", 200) // it was made at the one that is down
-	c.ask(ctx, 0, "DELETE", "/api/v1/users/guard", "")
-	c.knows(ctx, 0, long, "GET", "/api/v1/me", 401)
-	c.ask(ctx, 0, "DELETE", "/api/v1/users/mallory", "")
-	<-mallory.Done() // at another node
+	c.checkToken(ctx, 1, long, "GET", "/api/v1/me", 200) // the token was issued by the stopped node
+	c.callAPI(ctx, 0, "DELETE", "/api/v1/users/guard", "")
+	c.checkToken(ctx, 0, long, "GET", "/api/v1/me", 401)
+	c.callAPI(ctx, 0, "DELETE", "/api/v1/users/mallory", "")
+	<-mallory.Done() // disconnected, although connected to another node
 	users := filepath.Join(c.list[1].Dir, "users")
 	text, err := os.ReadFile(users)
-	for err == nil && bytes.Contains(text, []byte("mallory")) { // the file follows
+	for err == nil && bytes.Contains(text, []byte("mallory")) { // wait for the file to be updated
 		time.Sleep(time.Millisecond)
 		text, err = os.ReadFile(users)
 	}
@@ -63,13 +63,13 @@ func TestAccessIsOneOnAllNodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.ask(ctx, 1, "POST", "/api/v1/reload", "")
+	c.callAPI(ctx, 1, "POST", "/api/v1/reload", "")
 	c.admits(ctx, 0, "ben", "a", true)
 	c.up(2)
 	c.admits(ctx, 2, "ben", "a", true)
 	c.admits(ctx, 2, "mallory", "m", false)
 
-	// A node brings rules and quotas that the others have not.
+	// A node starts with ACL rules and quotas that the other nodes do not have.
 	rules := filepath.Join(t.TempDir(), "ours.yaml")
 	if err := os.WriteFile(rules, []byte("rules:\n  - {users: ben, allow: subscribe, topics: [a, b]}\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -85,7 +85,7 @@ func TestAccessIsOneOnAllNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	change, _ := json.Marshal(map[string]string{"text": strings.Replace(have.Text, "[a, b]", "[c]", 1), "version": have.Version})
-	c.ask(ctx, 1, "PUT", "/api/v1/access/rules", string(change))
+	c.callAPI(ctx, 1, "PUT", "/api/v1/access/rules", string(change))
 	c.subscribes(ctx, 2, "a", mqtt.NotAuthorized)
 	c.subscribes(ctx, 2, "c", 0)
 	if text, err := os.ReadFile(rules); err != nil || !strings.Contains(string(text), "[c]") {
@@ -93,87 +93,87 @@ func TestAccessIsOneOnAllNodes(t *testing.T) {
 	}
 }
 
-// ask has a node do something by its admin API.
-func (c *nodes) ask(ctx context.Context, node int, method, path, body string) {
-	c.t.Helper()
-	status, answer, err := request(ctx, method, "http://"+c.admin[node]+path, body)
+// callAPI sends a request to a node's admin API.
+func (no *nodes) callAPI(ctx context.Context, node int, method, path, body string) {
+	no.t.Helper()
+	status, answer, err := request(ctx, method, "http://"+no.admin[node]+path, body)
 	if err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	if status >= 300 {
-		c.t.Fatalf("%s %s: %d %s", method, path, status, answer)
+		no.t.Fatalf("%s %s: %d %s", method, path, status, answer)
 	}
 }
 
-// token logs a user in at the admin listener of a node.
-func (c *nodes) token(ctx context.Context, node int, user, password string) string {
-	c.t.Helper()
-	status, answer, err := request(ctx, "POST", "http://"+c.admin[node]+"/api/v1/login", fmt.Sprintf(`{"user":%q,"password":%q}`, user, password))
+// token logs a user in to a node's admin API and returns the token.
+func (no *nodes) token(ctx context.Context, node int, user, password string) string {
+	no.t.Helper()
+	status, answer, err := request(ctx, "POST", "http://"+no.admin[node]+"/api/v1/login", fmt.Sprintf(`{"user":%q,"password":%q}`, user, password))
 	var in struct{ Token string }
 	if err == nil {
 		err = json.Unmarshal([]byte(answer), &in)
 	}
 	if err != nil || status != 200 {
-		c.t.Fatalf("%d %s: %v", status, answer, err)
+		no.t.Fatalf("%d %s: %v", status, answer, err)
 	}
 	return in.Token
 }
 
-// knows checks how a node answers who has a token.
-func (c *nodes) knows(ctx context.Context, node int, token, method, path string, want int) {
-	c.t.Helper()
-	r, err := http.NewRequestWithContext(ctx, method, "http://"+c.admin[node]+path, nil)
+// checkToken checks the status that a node returns for a request with a token.
+func (no *nodes) checkToken(ctx context.Context, node int, token, method, path string, want int) {
+	no.t.Helper()
+	r, err := http.NewRequestWithContext(ctx, method, "http://"+no.admin[node]+path, nil)
 	if err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	r.Header.Set("Authorization", "Bearer "+token)
 	a, err := http.DefaultClient.Do(r)
 	if err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	_ = a.Body.Close()
 	if a.StatusCode != want {
-		c.t.Errorf("node %d, %s %s: %d, want %d", node+1, method, path, a.StatusCode, want)
+		no.t.Errorf("node %d, %s %s: %d, want %d", node+1, method, path, a.StatusCode, want)
 	}
 }
 
-func (c *nodes) login(ctx context.Context, node int, user, password string) (*client.Client, error) {
-	return c.connect(ctx, node, client.Options{CleanStart: true, ClientID: fmt.Sprint(user, node), Username: user, Password: []byte(password)})
+func (no *nodes) login(ctx context.Context, node int, user, password string) (*client.Client, error) {
+	return no.connect(ctx, node, client.Options{CleanStart: true, ClientID: fmt.Sprint(user, node), Username: user, Password: []byte(password)})
 }
 
-// admits waits until a node lets a user in, or does not.
-func (c *nodes) admits(ctx context.Context, node int, user, password string, want bool) {
-	c.t.Helper()
+// admits waits until a node accepts or refuses a user, as want specifies.
+func (no *nodes) admits(ctx context.Context, node int, user, password string, want bool) {
+	no.t.Helper()
 	began := time.Now()
 	for {
-		l, err := c.login(ctx, node, user, password)
+		l, err := no.login(ctx, node, user, password)
 		if err == nil {
 			_ = l.Close()
 		}
 		if (err == nil) == want {
-			c.t.Logf("node %d, user %s, let in: %t, after %v", node+1, user, want, time.Since(began).Round(time.Millisecond))
+			no.t.Logf("node %d, user %s, let in: %t, after %v", node+1, user, want, time.Since(began).Round(time.Millisecond))
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("node %d, user %s: %v", node+1, user, err)
+			no.t.Fatalf("node %d, user %s: %v", node+1, user, err)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// subscribes waits until a node answers the last of some filters of ben's with a code.
-func (c *nodes) subscribes(ctx context.Context, node int, filters string, want mqtt.ReasonCode) {
-	c.t.Helper()
+// subscribes waits until a node responds with the wanted code to the last of user ben's filters.
+func (no *nodes) subscribes(ctx context.Context, node int, filters string, want mqtt.ReasonCode) {
+	no.t.Helper()
 	for {
-		l, err := c.login(ctx, node, "ben", "a")
+		l, err := no.login(ctx, node, "ben", "a")
 		if err != nil {
-			c.t.Fatal(err)
+			no.t.Fatal(err)
 		}
 		code := mqtt.ReasonCode(0)
 		for f := range strings.FieldsSeq(filters) {
 			codes, err := l.Subscribe(ctx, &mqtt.Subscribe{Subscriptions: []mqtt.Subscription{{Filter: []byte(f)}}})
 			if err != nil {
-				c.t.Fatal(err)
+				no.t.Fatal(err)
 			}
 			code = codes[0]
 		}
@@ -182,7 +182,7 @@ func (c *nodes) subscribes(ctx context.Context, node int, filters string, want m
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("node %d answers %s with %v", node+1, filters, code)
+			no.t.Fatalf("node %d answers %s with %v", node+1, filters, code)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// Nodes come back with other addresses: the one that dials no other, two in each other's places,
-// and all at once. Each finds its place again, with what it had.
-func TestAddressesChange(t *testing.T) {
+// Nodes restart with new addresses: first the node that dials no peer, then two nodes that swap
+// addresses, then all nodes at once. Each rejoins the cluster with its data.
+func TestNodesRejoinWithNewAddresses(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)

@@ -13,40 +13,40 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// keptData is one of everything that a cluster keeps: a session with a message, a retained message,
-// and what a load has published to a queue.
+// keptData is a sample of each kind of persistent data: a session with a message, a retained
+// message, and the messages that a load published to a queue.
 type keptData struct {
 	c    *nodes
 	load *load
 }
 
-func (c *nodes) keepData(messages int) *keptData {
-	c.t.Helper()
-	e := &keptData{c: c, load: startLoad(c, "orders", 3)}
+func (no *nodes) keepData(messages int) *keptData {
+	no.t.Helper()
+	e := &keptData{c: no, load: startLoad(no, "orders", 3)}
 	e.load.more(messages)
 	e.load.end()
-	ctx := within(c.t)
-	reader := e.dial(ctx, c, 0, "reader")
+	ctx := within(no.t)
+	reader := e.dial(ctx, no, 0, "reader")
 	if err := reader.SubscribeTo(ctx, 1, "news"); err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	_ = reader.Close()
-	writer := e.dial(ctx, c, 1, "writer")
+	writer := e.dial(ctx, no, 1, "writer")
 	defer writer.Close()
 	for _, m := range []*mqtt.Publish{{Topic: []byte("news"), Payload: []byte("for the reader"), QoS: 1}, {Topic: []byte("lamp"), Payload: []byte("on"), QoS: 1, Retain: true}} {
 		if err := writer.Publish(ctx, m); err != nil {
-			c.t.Fatal(err)
+			no.t.Fatal(err)
 		}
 	}
 	return e
 }
 
-func (e *keptData) dial(ctx context.Context, c *nodes, node int, id string) *client.Client {
+func (d *keptData) dial(ctx context.Context, c *nodes, node int, id string) *client.Client {
 	c.t.Helper()
 	for {
 		o := client.Options{ClientID: id, KeepAlive: 5 * time.Second}
@@ -61,11 +61,11 @@ func (e *keptData) dial(ctx context.Context, c *nodes, node int, id string) *cli
 	}
 }
 
-// found fails the test if a cluster does not have everything.
-func (e *keptData) found(c *nodes) {
+// found fails the test if any of the data is missing from the cluster.
+func (d *keptData) found(c *nodes) {
 	c.t.Helper()
 	ctx := within(c.t)
-	reader := e.dial(ctx, c, 0, "reader")
+	reader := d.dial(ctx, c, 0, "reader")
 	defer reader.Close()
 	if err := reader.SubscribeTo(ctx, 1, "lamp"); err != nil {
 		c.t.Fatal(err)
@@ -81,11 +81,11 @@ func (e *keptData) found(c *nodes) {
 	if !got["news for the reader"] || !got["lamp on"] {
 		c.t.Errorf("the reader got %v", got)
 	}
-	e.load.c = c
-	e.load.consume(ctx, "all")
+	d.load.c = c
+	d.load.consume(ctx, "all")
 }
 
-// grown is a cluster of the node that has a folder, alone at first, and then of two new ones.
+// grown starts a single node on an existing data directory and adds two new nodes.
 func grown(t *testing.T, dir string) *nodes {
 	t.Helper()
 	a := freeAddresses(t, 2)
@@ -97,12 +97,12 @@ func grown(t *testing.T, dir string) *nodes {
 	return c
 }
 
-// backup gives that of a node.
-func (c *nodes) backup(i int, query string) (*bytes.Reader, error) {
-	c.t.Helper()
-	status, b, err := request(within(c.t), http.MethodPost, "http://"+c.admin[i]+"/api/v1/backup"+query, "")
+// backup returns a backup of node i.
+func (no *nodes) backup(i int, query string) (*bytes.Reader, error) {
+	no.t.Helper()
+	status, b, err := request(within(no.t), http.MethodPost, "http://"+no.admin[i]+"/api/v1/backup"+query, "")
 	if status == 0 {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	if err == nil && status != http.StatusOK {
 		err = fmt.Errorf("%d: %.1000s", status, b)
@@ -110,7 +110,7 @@ func (c *nodes) backup(i int, query string) (*bytes.Reader, error) {
 	return bytes.NewReader(b), err
 }
 
-// A backup of one node has what the cluster had. A new cluster begins with it, when all nodes are
+// A backup of one node contains the cluster's data, and can seed a new cluster after all nodes are
 // lost.
 func TestBackup(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
@@ -125,15 +125,15 @@ func TestBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := grown(t, dir)
-	again.kill(0) // the others have it all
+	again.kill(0) // the other nodes have all the data
 	e.found(again)
 }
 
-// Where no node keeps everything, the backups of several have it together.
-func TestBackupOfParts(t *testing.T) {
-	c := start(t, 2, "queues.defaults.partitions=4") // with two nodes each log is on one of them
+// If no node has a replica of everything, the backups of several nodes together contain all data.
+func TestPartialBackupsCombine(t *testing.T) {
+	c := start(t, 2, "queues.defaults.partitions=4") // with two nodes, each log has one replica
 	e := c.keepData(200)
-	if _, err := c.backup(0, ""); err == nil || !strings.Contains(err.Error(), "does not keep everything") {
+	if _, err := c.backup(0, ""); err == nil || !strings.Contains(err.Error(), "stores only part of the cluster's data") {
 		t.Fatalf("a backup of a node that has not got everything: %v", err)
 	}
 	parts := make([]io.Reader, len(c.list))
@@ -150,7 +150,7 @@ func TestBackupOfParts(t *testing.T) {
 		t.Fatalf("one part was restored: %v", err)
 	}
 	for _, p := range parts {
-		_, _ = p.(io.Seeker).Seek(0, io.SeekStart) // it is in memory
+		_, _ = p.(io.Seeker).Seek(0, io.SeekStart) // cannot fail: the part is in memory
 	}
 	if _, err := millrace.Restore(parts[0], dir, nil, parts[1:]...); err != nil {
 		t.Fatal(err)
@@ -160,8 +160,8 @@ func TestBackupOfParts(t *testing.T) {
 	e.found(&nodes{t: t, addrs: []string{alone.Addr}, list: []*process.Node{alone}})
 }
 
-// Of three nodes two are lost for good. What the third has becomes a new cluster; a node that knows
-// nothing of clusters can go on with it, too.
+// Two of three nodes are lost permanently. The third node's data becomes a new cluster, and can
+// also be used by a standalone node.
 func TestRecover(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	e := c.keepData(200)

@@ -4,11 +4,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// A node that was dead gets its leaderships back when it has caught up, and nobody who publishes or
-// consumes notices.
+// A restarted node regains its leaderships after it has caught up, without affecting publishers or
+// consumers.
 func TestLeadershipsReturn(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=6", "queues.defaults.replication_factor=3")
 	l := startLoad(c, "orders", 6)
@@ -27,14 +27,14 @@ func TestLeadershipsReturn(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// led waits until the nodes with these names lead all partitions, evenly.
-func (c *nodes) led(names ...string) {
-	c.t.Helper()
+// led waits until the named nodes lead all partitions, evenly distributed.
+func (no *nodes) led(names ...string) {
+	no.t.Helper()
 	began := time.Now()
-	ctx := within(c.t)
+	ctx := within(no.t)
 	for i := 0; ; i++ {
 		var s admin.Cluster
-		err := get(ctx, "http://"+c.admin[i%len(c.admin)]+"/api/v1/cluster", &s)
+		err := get(ctx, "http://"+no.admin[i%len(no.admin)]+"/api/v1/cluster", &s)
 		leads, all := map[string]int{}, 0
 		for _, n := range s.Nodes {
 			leads[n.Name] = n.Leads
@@ -46,11 +46,11 @@ func (c *nodes) led(names ...string) {
 			left -= leads[name]
 		}
 		if even && left == 0 {
-			c.t.Logf("%v lead all after %v", names, time.Since(began).Round(time.Millisecond))
+			no.t.Logf("%v lead all after %v", names, time.Since(began).Round(time.Millisecond))
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("%v do not lead all evenly: %v, %+v", names, err, s.Nodes)
+			no.t.Fatalf("%v do not lead all evenly: %v, %+v", names, err, s.Nodes)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

@@ -9,9 +9,10 @@ import (
 	"time"
 )
 
-// All processors are busy with other things, and nothing is lost. For as long as MILLRACE_BUSY says
-// nobody is taken for dead either; without it other tests may run at the same time.
-func TestBusy(t *testing.T) {
+// No message is lost while other work saturates all CPUs. If MILLRACE_BUSY is set to a duration,
+// the test runs that long and also checks that no node is declared dead. That check is off by
+// default because other tests may run concurrently.
+func TestNoLossUnderCPUContention(t *testing.T) {
 	lasting, err := time.ParseDuration(os.Getenv("MILLRACE_BUSY"))
 	if err != nil {
 		lasting = 2 * time.Second
@@ -26,7 +27,7 @@ func TestBusy(t *testing.T) {
 		}
 		defer func() {
 			_ = spin.Process.Kill()
-			_ = spin.Wait() // it was killed
+			_ = spin.Wait() // always an error, because the process was killed
 		}()
 	}
 	time.Sleep(lasting)

@@ -6,17 +6,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Whoever knows the identifier of another user's client cannot end its connection: not from another
-// node, and not where the nodes have lost each other.
-func TestIdentifierOfAnotherUser(t *testing.T) {
+// A client cannot take over another user's connection by using its client ID, even from another
+// node or during a network partition.
+func TestClientIDOfAnotherUserIsProtected(t *testing.T) {
 	c := start(t, 3, "limits.refusal_delay=0s")
 	ctx := within(t)
-	c.ask(ctx, 0, "PUT", "/api/v1/users/anna", `{"password":"anna"}`)
-	c.ask(ctx, 0, "PUT", "/api/v1/users/bob", `{"password":"bob"}`)
+	c.callAPI(ctx, 0, "PUT", "/api/v1/users/anna", `{"password":"anna"}`)
+	c.callAPI(ctx, 0, "PUT", "/api/v1/users/bob", `{"password":"bob"}`)
 	for i := range c.list {
 		c.admits(ctx, i, "bob", "bob", true)
 	}
@@ -54,7 +54,7 @@ func TestIdentifierOfAnotherUser(t *testing.T) {
 				t.Errorf("%s: the other user is answered %v", what, err)
 			}
 			lives(first, what)
-			// the user itself may
+			// The same user may take over the session.
 			if next, err := connect("anna", node, what, kept[0]); err != nil {
 				t.Errorf("%s: the same user is answered %v", what, err)
 			} else {
@@ -70,7 +70,7 @@ func TestIdentifierOfAnotherUser(t *testing.T) {
 		c.list[0].Pause()
 		second, err := connect("bob", 1, what, false)
 		c.list[0].Resume()
-		if time.Since(began) > 2*time.Second { // the node may have been taken for dead
+		if time.Since(began) > 2*time.Second { // the paused node may have been declared dead
 			continue
 		}
 		met := time.Now()

@@ -13,14 +13,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// A connector goes on when the node dies that sends: all that was acknowledged comes to the other
-// side, in order.
+// A connector fails over when its sending node dies. Every acknowledged message reaches the remote
+// broker in order.
 func TestConnectorOutlivesItsNode(t *testing.T) {
 	far := start(t, 1)
 	c := start(t, 3, "connectors.far.url="+process.URL(far.addr(0)), "connectors.far.out=a")
@@ -53,8 +53,8 @@ func TestConnectorOutlivesItsNode(t *testing.T) {
 	}
 }
 
-// BenchmarkConnectorFailover tells how long the other side gets nothing when the node dies that
-// sends, and how much of that the connector adds to what its queue takes.
+// BenchmarkConnectorFailover measures how long the remote broker receives nothing after the sending
+// node dies, and how much the connector adds to the failover time of its queue.
 func BenchmarkConnectorFailover(b *testing.B) {
 	far := start(b, 1)
 	c := start(b, 3, "connectors.far.url="+process.URL(far.addr(0)), "connectors.far.out=a")
@@ -74,24 +74,24 @@ func BenchmarkConnectorFailover(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// connectorFailover kills the node that sends and starts it again, and gives the time from its
-// death until a message is acknowledged that was published after it, and until the other side has
-// one.
-func (c *nodes) connectorFailover(far *nodes) (queue, whole time.Duration) {
-	c.t.Helper()
-	ctx := within(c.t)
+// connectorFailover kills and restarts the sending node. It returns the time from the kill until a
+// new message is acknowledged, and until the remote broker receives one.
+func (no *nodes) connectorFailover(far *nodes) (queue, whole time.Duration) {
+	no.t.Helper()
+	ctx := within(no.t)
 	victim := 0
-	there := far.client(c.t, ctx, 0, "")
+	there := far.client(no.t, ctx, 0, "")
 	if err := there.SubscribeTo(ctx, 1, "a"); err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	quit, stop := context.WithCancel(ctx)
 	var publishing sync.WaitGroup
-	var death, taken atomic.Int64 // in nanoseconds after began
+	// Times of the kill and of the first publish acknowledged after it, in nanoseconds since began.
+	var death, taken atomic.Int64
 	began, killed := time.Now(), time.Duration(0)
 	publishing.Go(func() {
 		for quit.Err() == nil {
-			pub, err := c.dial(quit, 0)
+			pub, err := no.dial(quit, 0)
 			for ; err == nil; time.Sleep(time.Millisecond) {
 				sent := time.Since(began)
 				err = pub.Publish(quit, &mqtt.Publish{Topic: []byte("a"), QoS: 1, Payload: []byte(strconv.FormatInt(int64(sent), 10))})
@@ -107,34 +107,35 @@ func (c *nodes) connectorFailover(far *nodes) (queue, whole time.Duration) {
 	for n := 0; whole == 0; n++ {
 		m, err := there.Receive(ctx)
 		if err != nil {
-			c.t.Fatal(err)
+			no.t.Fatal(err)
 		}
 		sent, _ := strconv.ParseInt(string(m.Payload), 10, 64)
 		switch died := death.Load(); {
 		case died > 0 && sent > died:
 			whole = time.Since(began) - killed
-		case n == 1000: // by now a node that has led before knows that it does not
-			victim = c.sender(0)
+		case n == 1000: // by now any former leader has stepped down
+			victim = no.sender(0)
 			killed = time.Since(began)
-			c.kill(victim)
+			no.kill(victim)
 			death.Store(int64(time.Since(began)))
 		}
 	}
-	for taken.Load() == 0 { // the answer is on its way
+	for taken.Load() == 0 { // the PUBACK is still in flight
 		time.Sleep(time.Millisecond)
 	}
 	stop()
 	publishing.Wait()
-	c.up(victim)
-	c.moved(victim)
+	no.up(victim)
+	no.moved(victim)
 	return time.Duration(taken.Load()) - killed, whole
 }
 
-// The next node sends as soon as the queue takes messages again: it waits for nothing of its own.
+// The new leader starts sending as soon as the queue accepts messages again. The connector adds no
+// delay of its own.
 func TestConnectorFailsOverWithItsQueue(t *testing.T) {
 	far := start(t, 1)
 	c := start(t, 3, "connectors.far.url="+process.URL(far.addr(0)), "connectors.far.out=a")
-	for tries, good := 1, 0; good < 2; tries++ { // the machine may be busy now and then
+	for tries, good := 1, 0; good < 2; tries++ { // retry, because the machine may be busy
 		queue, whole := c.connectorFailover(far)
 		t.Logf("the queue took messages after %v, and the other side had one after %v", queue, whole)
 		if whole < 3*queue {
@@ -145,9 +146,9 @@ func TestConnectorFailsOverWithItsQueue(t *testing.T) {
 	}
 }
 
-// A connector goes on when the node dies that fetches: what the other side has comes in by the next
-// one.
-func TestConnectorFetchesOn(t *testing.T) {
+// An inbound connector fails over when its node dies. The next node receives the remote broker's
+// messages.
+func TestInboundConnectorFailsOver(t *testing.T) {
 	far := start(t, 1)
 	c := start(t, 3, "connectors.far.url="+process.URL(far.addr(0)), "connectors.far.in=a")
 	ctx := within(t)
@@ -168,7 +169,7 @@ func TestConnectorFetchesOn(t *testing.T) {
 	inOrder(t, ctx, here, 0, 600)
 }
 
-// inOrder takes messages that are numbered from next up to total, of which some may come again.
+// inOrder receives the messages numbered from next up to total, allowing duplicates.
 func inOrder(t *testing.T, ctx context.Context, c *client.Client, next, total int) {
 	t.Helper()
 	for next < total {
@@ -184,25 +185,25 @@ func inOrder(t *testing.T, ctx context.Context, c *client.Client, next, total in
 	}
 }
 
-// sender waits until one of the nodes has a connection for the connector, and gives it.
-func (c *nodes) sender(ask int) int {
-	c.t.Helper()
-	for ctx := within(c.t); ; time.Sleep(10 * time.Millisecond) {
+// sender waits until a node has a connection for the connector, and returns that node.
+func (no *nodes) sender(ask int) int {
+	no.t.Helper()
+	for ctx := within(no.t); ; time.Sleep(10 * time.Millisecond) {
 		var page admin.Page[admin.ConnectorState]
-		err := get(ctx, "http://"+c.admin[ask]+"/api/v1/connectors", &page)
+		err := get(ctx, "http://"+no.admin[ask]+"/api/v1/connectors", &page)
 		if err == nil && len(page.Items) == 1 && len(page.Items[0].Nodes) == 1 && (page.Items[0].State == "sending" || page.Items[0].State == "receiving") {
 			i, _ := strconv.Atoi(page.Items[0].Nodes[0][len("n"):])
 			return i - 1
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("nobody sends: %+v, %v", page, err)
+			no.t.Fatalf("nobody sends: %+v, %v", page, err)
 		}
 	}
 }
 
-// A node that has waited for the other side while another one led, and leads again, does not send
-// what the other has settled.
-func TestConnectorForgetsWhatItHadAsLeader(t *testing.T) {
+// A node that was waiting for the remote broker loses its leadership and later regains it. It must
+// not send the messages that the interim leader settled.
+func TestFormerLeaderSkipsSettledMessages(t *testing.T) {
 	var asked atomic.Bool
 	calls := make(chan string, 100)
 	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -9,13 +9,13 @@ import (
 
 var deaths = flag.Int("deaths", 2, "how many times a node is killed in TestNodesDieUnderLoad")
 
-// Nodes are killed, one after the other, while messages for durable sessions are published on all
-// nodes, and come back under the same load. Each message that was acknowledged comes, in the order
-// of its publisher, and those of QoS 2 once; of a group whose members are all kept each comes to
-// one of them, at QoS 1 to one at least.
+// Nodes are killed and restarted one at a time while all nodes receive messages for durable
+// sessions. Every acknowledged message is delivered in publish order, exactly once at QoS 2. In a
+// shared subscription group of persistent sessions, each message reaches one member, or at least
+// one at QoS 1.
 func TestNodesDieUnderLoad(t *testing.T) {
 	c := start(t, 3, "limits.max_queued_messages=1000000")
-	subs, members := make([]*device, 8), make([]*device, 2) // at different owners
+	subs, members := make([]*device, 8), make([]*device, 2) // spread over shard owners
 	for i := range subs {
 		subs[i] = &device{c: c, id: fmt.Sprint("camera", i), node: i % 3}
 		subs[i].subscribe("t/#")
@@ -35,13 +35,13 @@ func TestNodesDieUnderLoad(t *testing.T) {
 		l.more(30)
 	}
 	l.end()
-	l.judge(subs)
-	l.judgeShared(members)
+	l.checkDelivery(subs)
+	l.checkShared(members)
 }
 
-// judgeShared has the members of a group receive all that was acknowledged, each its part.
-func (l *stream) judgeShared(members []*device) {
-	l.c.t.Helper()
+// checkShared checks that the members of a group together receive every acknowledged message.
+func (s *stream) checkShared(members []*device) {
+	s.c.t.Helper()
 	var receiving sync.WaitGroup
 	var mu sync.Mutex
 	got := map[string]int{}
@@ -55,11 +55,11 @@ func (l *stream) judgeShared(members []*device) {
 			}
 		})
 	}
-	(&device{c: l.c, id: "end", clean: true}).publish("end", "end", 1)
+	(&device{c: s.c, id: "end", clean: true}).publish("end", "end", 1)
 	receiving.Wait()
-	for i := range l.sent {
+	for i := range s.sent {
 		qos, lost, twice := 1+i%2, 0, 0
-		for n := 1; n <= int(l.sent[i].Load()); n++ {
+		for n := 1; n <= int(s.sent[i].Load()); n++ {
 			switch times := got[fmt.Sprint(i, " ", n)]; {
 			case times == 0:
 				lost++
@@ -68,7 +68,7 @@ func (l *stream) judgeShared(members []*device) {
 			}
 		}
 		if lost+twice > 0 {
-			l.c.t.Errorf("the group: of %d messages of publisher %d at QoS %d %d are lost, %d came twice", l.sent[i].Load(), i, qos, lost, twice)
+			s.c.t.Errorf("the group: of %d messages of publisher %d at QoS %d %d are lost, %d came twice", s.sent[i].Load(), i, qos, lost, twice)
 		}
 	}
 }

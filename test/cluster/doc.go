@@ -1,3 +1,4 @@
-// Package cluster runs clusters of real nodes, each a process of its own, on loopback addresses,
-// kills and pauses them under load, and holds what clients were told against what consumers get.
+// Package cluster tests clusters of real nodes, each in its own process on a loopback address. The
+// tests kill and pause nodes under load, and compare the acknowledgements that publishers received
+// with the messages that consumers received.
 package cluster

@@ -9,13 +9,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// BenchmarkFailover tells how long it takes from the death of a node until each partition takes
-// messages again: it kills each node in turn, MILLRACE_KILLS times in all, and publishes one
-// message after the other to each partition through the nodes that live.
+// BenchmarkFailover measures the time from a node's death until every partition accepts messages
+// again. It kills the nodes in turn, MILLRACE_KILLS times in total, while publishing sequentially
+// to each partition through the surviving nodes.
 func BenchmarkFailover(b *testing.B) {
 	kills, _ := strconv.Atoi(os.Getenv("MILLRACE_KILLS"))
 	kills = max(kills, 3)
@@ -34,17 +34,18 @@ func BenchmarkFailover(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// failover kills a node and starts it again, and gives the time until the last of the partitions
-// took a message that was sent after its death.
-func (c *nodes) failover(victim int) time.Duration {
-	ctx := within(c.t)
+// failover kills and restarts a node. It returns the time until every partition had accepted a
+// message sent after the kill.
+func (no *nodes) failover(victim int) time.Duration {
+	ctx := within(no.t)
 	var probing sync.WaitGroup
 	var mu sync.Mutex
-	next := map[string]time.Duration{} // by partition, after the death
+	// Time from the kill to the next acknowledgement, by partition.
+	next := map[string]time.Duration{}
 	warm := make(chan struct{}, 64)
 	var died time.Time // guarded by mu
 	quit, stop := context.WithCancel(ctx)
-	for probe := range 12 { // their keys reach all partitions
+	for probe := range 12 { // enough keys to cover all partitions
 		probing.Go(func() {
 			var conn *client.Client
 			defer func() {
@@ -55,7 +56,7 @@ func (c *nodes) failover(victim int) time.Duration {
 			for quit.Err() == nil {
 				var err error
 				if conn == nil {
-					if conn, err = c.dial(quit, victim+1+probe%2); err != nil {
+					if conn, err = no.dial(quit, victim+1+probe%2); err != nil {
 						conn = nil
 						continue
 					}
@@ -99,13 +100,13 @@ func (c *nodes) failover(victim int) time.Duration {
 	mu.Lock()
 	died = time.Now()
 	mu.Unlock()
-	c.kill(victim)
+	no.kill(victim)
 	probing.Wait()
 	stop()
 	if len(next) < 3 {
-		c.t.Fatalf("only partitions %v took messages again", next)
+		no.t.Fatalf("only partitions %v took messages again", next)
 	}
-	c.up(victim)
+	no.up(victim)
 	longest := time.Duration(0)
 	for _, d := range next {
 		longest = max(longest, d)

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// A consumer group ends when nobody has subscribed to it for long, on whichever node. Each node
-// tells in its metrics how the cluster stands.
+// A consumer group expires when it has had no subscriber on any node for long enough. The metrics
+// of each node report the cluster-wide state.
 func TestGroupsExpire(t *testing.T) {
 	c := start(t, 3, "queues.defaults.group_expiry=2s", "queues.defaults.partitions=3")
 	ctx := within(t)

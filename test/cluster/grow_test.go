@@ -9,7 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// A node with data that was alone becomes three under load, and then any may die.
+// A single node with data grows into a three-node cluster under load, which then survives the loss
+// of any node.
 func TestGrow(t *testing.T) {
 	addresses := freeAddresses(t, 6)
 	c := &nodes{t: t, addrs: make([]string, 3), admin: addresses[3:]}
@@ -33,7 +34,7 @@ func TestGrow(t *testing.T) {
 	c.up(2)
 	l.more(100)
 	c.settle("orders", 3)
-	c.kill(0) // which had everything at first
+	c.kill(0) // the node that initially held all the data
 	l.more(100)
 	c.up(0)
 	c.kill(1)
@@ -43,8 +44,8 @@ func TestGrow(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// A cluster grows and shrinks under load, until none of its first nodes is left: nothing is lost,
-// and nothing comes twice.
+// A cluster grows and shrinks under load until none of its original nodes remains. No message is
+// lost or duplicated.
 func TestGrowAndShrink(t *testing.T) {
 	c := start(t, 1, "queues.defaults.partitions=5")
 	l := startLoad(c, "orders", 6)
@@ -65,20 +66,20 @@ func TestGrowAndShrink(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// leave takes nodes out of the cluster, by way of one that stays, and stops them.
-func (c *nodes) leave(by int, which ...int) {
-	c.t.Helper()
+// leave removes nodes from the cluster through the remaining node by, and stops them.
+func (no *nodes) leave(by int, which ...int) {
+	no.t.Helper()
 	for _, i := range which {
 		began := time.Now()
-		c.remove(by, fmt.Sprint("n", i+1))
-		c.t.Logf("node %d was out after %v", i+1, time.Since(began).Round(time.Millisecond))
-		c.set(i, "")
-		c.list[i].Stop()
+		no.remove(by, fmt.Sprint("n", i+1))
+		no.t.Logf("node %d was out after %v", i+1, time.Since(began).Round(time.Millisecond))
+		no.set(i, "")
+		no.list[i].Stop()
 	}
 }
 
-// A node that was down while its replicas moved finds that out, and deletes them.
-func TestMovedWhileDown(t *testing.T) {
+// A node that was down while its replicas moved elsewhere deletes them after it restarts.
+func TestReplicasMovedWhileDownAreDeleted(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=8")
 	l := startLoad(c, "orders", 3)
 	l.more(100)
@@ -86,8 +87,8 @@ func TestMovedWhileDown(t *testing.T) {
 	c.add(1)
 	c.moved(0)
 	c.up(2)
-	const said = "deleted a replica, as others have taken its place"
-	// its share of 24 is six, and it had eight
+	const said = "deleted a replica that was moved to another node"
+	// The node had 8 of the 24 replicas and now keeps 6, so it must delete 2.
 	for ctx := within(t); strings.Count(c.list[2].Log(), said) < 2; time.Sleep(20 * time.Millisecond) {
 		if ctx.Err() != nil {
 			t.Fatal("it keeps what has moved")

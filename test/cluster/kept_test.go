@@ -5,20 +5,20 @@ import (
 	"testing"
 	"time"
 
-	mesh "github.com/millrace-mq/millrace/internal/cluster"
+	mesh "github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Sessions that are kept are the same on all nodes, whichever of them their client comes to, and
-// one that it does not want any more ends everywhere. The nodes talk by TLS, over which goroutines
-// carry the connections of clients, not event loops.
-func TestSessionIsOneOnAllNodes(t *testing.T) {
+// A persistent session is the same whichever node its client connects to, and a session that the
+// client discards ends on all nodes. The links use TLS, so client connections are forwarded by
+// goroutines instead of event loops.
+func TestSessionIsSharedByAllNodes(t *testing.T) {
 	certs := t.TempDir()
 	if err := mesh.MakeCertificates(certs, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	c := start(t, 3, "cluster.tls.cert="+certs+"/"+mesh.FileCert, "cluster.tls.key="+certs+"/"+mesh.FileKey, "cluster.tls.ca="+certs+"/"+mesh.FileCA)
-	for i := range 12 { // their owners are different ones
+	for i := range 12 { // enough sessions to cover different shard owners
 		d := &device{c: c, id: fmt.Sprint("wanderer-", i), node: i}
 		d.subscribe("nothing")
 		old := *d
@@ -32,7 +32,7 @@ func TestSessionIsOneOnAllNodes(t *testing.T) {
 			t.Errorf("%s: the earlier connection ended with %v, %v", d.id, end.Code, err)
 		}
 		d.close()
-		for _, clean := range []bool{true, false} { // each on another node
+		for _, clean := range []bool{true, false} { // each connection goes to a different node
 			d.clean = clean
 			d.persist(func() error { return nil })
 			if d.present {
@@ -43,8 +43,8 @@ func TestSessionIsOneOnAllNodes(t *testing.T) {
 	}
 }
 
-// A node dies. The wills of its clients are published once, by whoever has their sessions now, and
-// sessions whose time was over meanwhile have ended.
+// After a node dies, the new owners of its sessions publish each will message once, and remove the
+// sessions that expired in the meantime.
 func TestWillsAndExpiryOutliveNode(t *testing.T) {
 	c := start(t, 3)
 	watcher := &device{c: c, id: "watcher", node: 0}
@@ -104,13 +104,12 @@ func TestWillsAndExpiryOutliveNode(t *testing.T) {
 	}
 }
 
-// A node is stopped. Those who are connected to it are told so, and where to go, wherever their
-// sessions are. Those whose session it had, and who are connected to another node, lose the
-// connection without a word: their server goes on, and some clients would never come back.
+// When a node stops, it notifies its own clients and redirects them, wherever their sessions are.
+// Clients of other nodes stay connected, even if it owned their sessions.
 func TestStoppedNodeSendsClientsElsewhere(t *testing.T) {
 	c := start(t, 3, "mqtt.server_reference=elsewhere:1883")
 	var here, there []*device
-	for i := range 12 { // their owners are different ones
+	for i := range 12 { // enough sessions to cover different shard owners
 		here = append(here, &device{c: c, id: fmt.Sprint("here-", i), node: 0})
 		there = append(there, &device{c: c, id: fmt.Sprint("there-", i), node: 1})
 	}
@@ -137,7 +136,7 @@ func TestStoppedNodeSendsClientsElsewhere(t *testing.T) {
 			t.Errorf("%s was sent %v", d.id, h.Type)
 		}
 	}
-	if moved == 0 || moved == len(there) {
+	if moved > 0 {
 		t.Errorf("%d of %d clients of another node lost the connection", moved, len(there))
 	}
 	for _, d := range append(here, there...) {

@@ -2,16 +2,16 @@ package cluster
 
 import "testing"
 
-// A message that was acknowledged outlives the node that acknowledged it, whichever is killed, is
-// in the log of every node, the same byte by byte, and is consumed through any.
-func TestKill(t *testing.T) {
+// An acknowledged message survives when any one node is killed. It is identical in the log of every
+// node, and can be consumed through any of them.
+func TestAcknowledgedMessagesSurviveKill(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)
 	for round := range 6 {
 		i := round % len(c.list)
 		c.kill(i)
-		l.more(300) // the others go on
+		l.more(300) // the remaining nodes keep serving
 		c.up(i)
 		l.more(300)
 	}
@@ -19,9 +19,9 @@ func TestKill(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// What was acknowledged is there after all nodes were killed at once. A declared queue gets its
-// replicas although the first node begins alone.
-func TestKillAll(t *testing.T) {
+// Acknowledged messages survive when all nodes are killed at once. A declared queue gets all of its
+// replicas even though the first node starts alone.
+func TestMessagesSurviveKillOfAllNodes(t *testing.T) {
 	c := start(t, 3, "queues.declared.orders.partitions=3", "queues.declared.orders.replication_factor=3", "queues.declared.orders.min_isr=2")
 	c.settle("orders", 3)
 	l := startLoad(c, "orders", 6)
@@ -34,9 +34,9 @@ func TestKillAll(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// After all nodes were killed at once any two of them are the cluster again, without the third. One
-// that led the catalog before it had read it once took the vote of the other away.
-func TestTwoComeBack(t *testing.T) {
+// After all three nodes are killed at once, any two can restore the cluster. In particular, a node
+// that leads the catalog before it has read it must not remove the other node's vote.
+func TestMajorityRestartsWithoutThirdNode(t *testing.T) {
 	c := start(t, 3, "queues.declared.orders.partitions=3", "queues.declared.orders.replication_factor=3", "queues.declared.orders.min_isr=2")
 	c.settle("orders", 3)
 	l := startLoad(c, "orders", 3)

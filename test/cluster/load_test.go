@@ -8,17 +8,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// load publishes to a queue, some messages at a time, with a name for each, so that those without
-// an answer are sent again and stored once.
+// load publishes to a queue with several messages in flight. Each message has a deduplication ID,
+// so unanswered messages can be resent and are stored once.
 type load struct {
 	c       *nodes
 	queue   string
 	mu      sync.Mutex
-	acked   map[int]bool // guarded by mu, by number; false: there is no answer yet
+	acked   map[int]bool // by message number; false while in flight; guarded by mu
 	last    int          // guarded by mu
 	failed  int          // guarded by mu: attempts without an acknowledgement
 	wake    chan struct{}
@@ -26,7 +26,7 @@ type load struct {
 	stop    context.CancelFunc
 }
 
-// startLoad runs as many publishers, spread over the nodes.
+// startLoad starts the given number of publishers, spread over the nodes.
 func startLoad(c *nodes, queue string, publishers int) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{c: c, queue: queue, acked: map[int]bool{}, stop: cancel, wake: make(chan struct{}, 1)}
@@ -40,10 +40,10 @@ func startLoad(c *nodes, queue string, publishers int) *load {
 	return l
 }
 
-// slow is when a publish is worth a line in the test's log.
+// slow is the latency above which a publish is logged.
 const slow = 2 * time.Second
 
-// publish sends one message after the other until each has its answer.
+// publish sends messages sequentially, retrying each until it is answered.
 func (l *load) publish(ctx context.Context, at int) {
 	var conn *client.Client
 	number := 0
@@ -114,7 +114,7 @@ func (l *load) told(number int) {
 	}
 }
 
-// failures is how often a message had to be sent again.
+// failures returns the number of times that a message was resent.
 func (l *load) failures() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -132,7 +132,7 @@ func (l *load) count() (n int) {
 	return n
 }
 
-// more waits until so many more messages were acknowledged.
+// more waits until n more messages are acknowledged.
 func (l *load) more(n int) {
 	l.c.t.Helper()
 	began := time.Now()
@@ -147,16 +147,16 @@ func (l *load) more(n int) {
 	}
 }
 
-// end stops the publishers, each when its last message has its answer, and gives how many messages
-// there are.
+// end stops each publisher once its last message is answered, and returns the total number of
+// messages.
 func (l *load) end() int {
 	l.stop()
 	l.running.Wait()
 	return l.count()
 }
 
-// consume takes messages through each node until all that were acknowledged have come, and fails if
-// one comes twice.
+// consume receives through every node until all acknowledged messages have arrived. A duplicate
+// fails the test.
 func (l *load) consume(ctx context.Context, group string) {
 	t := l.c.t
 	t.Helper()
@@ -169,7 +169,7 @@ func (l *load) consume(ctx context.Context, group string) {
 	for i := range l.c.list {
 		consuming.Go(func() {
 			for r.ctx.Err() == nil {
-				if err := l.take(r, i, "$share/"+group+"/$queue/"+l.queue); r.ctx.Err() == nil {
+				if err := l.consumeFrom(r, i, "$share/"+group+"/$queue/"+l.queue); r.ctx.Err() == nil {
 					t.Logf("consumer at node %d begins anew: %v", i+1, err)
 				}
 			}
@@ -179,16 +179,16 @@ func (l *load) consume(ctx context.Context, group string) {
 	r.judge(t)
 }
 
-// received is what consumers got.
+// received records the messages that consumers received.
 type received struct {
 	all  int
-	ctx  context.Context // ends when all have come
+	ctx  context.Context // canceled when all messages have arrived
 	done func()
 	mu   sync.Mutex
-	got  map[string]int // guarded by mu, by payload
+	got  map[string]int // delivery count by payload; guarded by mu
 }
 
-func (l *load) take(r *received, node int, filter string) error {
+func (l *load) consumeFrom(r *received, node int, filter string) error {
 	conn, err := l.c.dial(r.ctx, node)
 	if err != nil {
 		return err
@@ -204,7 +204,7 @@ func (l *load) take(r *received, node int, filter string) error {
 		}
 		r.mu.Lock()
 		if r.got[string(m.Payload)]++; len(r.got) == r.all {
-			time.AfterFunc(200*time.Millisecond, r.done) // something may come twice
+			time.AfterFunc(200*time.Millisecond, r.done) // wait for any duplicates
 		}
 		r.mu.Unlock()
 	}

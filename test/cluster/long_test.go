@@ -7,13 +7,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A message that is longer than what can be stored is refused, wherever the sessions are that are
-// to have it. Those around it are not concerned.
-func TestTooLongToStore(t *testing.T) {
+// A message that is too large to store is rejected, whichever nodes own the receiving sessions. The
+// messages before and after it are not affected.
+func TestOversizedMessageIsRejected(t *testing.T) {
 	c := start(t, 3, "limits.max_packet_size=32MiB")
 	ctx := within(t)
 	kept := func(node int, id string) *client.Client {

@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// Sessions that are kept move between nodes that live, again and again, while messages for them are
-// published on all nodes: each that is acknowledged comes, in the order of its publisher, and those
-// of QoS 2 once; the latter also to who stays connected without a durable session.
+// Persistent sessions move repeatedly between running nodes while all nodes receive messages for
+// them. Every acknowledged message is delivered in publish order, and exactly once at QoS 2. The
+// QoS 2 guarantee also holds for a connected subscriber without a durable session.
 func TestSessionsMoveUnderLoad(t *testing.T) {
 	c := start(t, 3, "limits.max_queued_messages=1000000")
-	subs := make([]*device, 8) // at different owners
+	subs := make([]*device, 8) // spread over shard owners
 	for i := range subs {
 		subs[i] = &device{c: c, id: fmt.Sprint("camera", i), node: i % 3}
 		subs[i].subscribe("t/#")
@@ -39,7 +39,7 @@ func TestSessionsMoveUnderLoad(t *testing.T) {
 	c.up(1)
 	l.more(30)
 	l.end()
-	l.judge(subs)
+	l.checkDelivery(subs)
 	for i, got := 1, <-seen; i < len(l.sent); i += 2 {
 		all, times := int(l.sent[i].Load()), map[int]int{}
 		for n := 1; n <= all; n++ {
@@ -51,39 +51,40 @@ func TestSessionsMoveUnderLoad(t *testing.T) {
 	}
 }
 
-// drain has a node lead nothing (PUT), or its share again (DELETE), and returns when that is so.
-func (c *nodes) drain(i int, method string) {
-	c.t.Helper()
-	ctx := within(c.t)
+// drain drains (PUT) or undrains (DELETE) a node, and waits until the leaderships have moved.
+func (no *nodes) drain(i int, method string) {
+	no.t.Helper()
+	ctx := within(no.t)
 	var s admin.Cluster
-	if err := get(ctx, "http://"+c.admin[i]+"/api/v1/cluster", &s); err != nil {
-		c.t.Fatal(err)
+	if err := get(ctx, "http://"+no.admin[i]+"/api/v1/cluster", &s); err != nil {
+		no.t.Fatal(err)
 	}
 	for _, n := range s.Nodes {
 		if n.Name != fmt.Sprint("n", i+1) {
 			continue
 		}
-		c.ask(ctx, i, method, fmt.Sprintf("/api/v1/cluster/nodes/%d/drain", n.Number), "")
+		no.callAPI(ctx, i, method, fmt.Sprintf("/api/v1/cluster/nodes/%d/drain", n.Number), "")
 	}
 	began := time.Now()
-	c.moved(i)
-	c.t.Logf("%s of node %d took %v", method, i+1, time.Since(began).Round(time.Millisecond))
+	no.moved(i)
+	no.t.Logf("%s of node %d took %v", method, i+1, time.Since(began).Round(time.Millisecond))
 }
 
-// stream is publishers that send numbered messages until they are stopped, each to a topic of its
-// own, one after the other.
+// stream is a set of publishers that each send numbered messages to their own topic until they are
+// stopped.
 type stream struct {
 	c       *nodes
 	pubs    []*device
-	sent    []atomic.Int64 // acknowledged, by publisher
+	sent    []atomic.Int64 // number of acknowledged messages, by publisher
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }
 
-// burst is how many messages of QoS 2 are on their way at once.
+// burst is the number of QoS 2 messages in flight at once.
 const burst = 10
 
-// publishAll has publishers on each node: one at QoS 1, one at QoS 2 in a durable session.
+// publishAll starts two publishers on each node: one at QoS 1, and one at QoS 2 with a durable
+// session.
 func publishAll(c *nodes) *stream {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &stream{c: c, stop: stop, sent: make([]atomic.Int64, 2*len(c.list))}
@@ -110,50 +111,50 @@ func publishAll(c *nodes) *stream {
 	return l
 }
 
-// more waits until each publisher has sent so many more.
-func (l *stream) more(n int64) {
-	l.c.t.Helper()
-	ctx, began := within(l.c.t), time.Now()
+// more waits until each publisher has sent n more messages.
+func (s *stream) more(n int64) {
+	s.c.t.Helper()
+	ctx, began := within(s.c.t), time.Now()
 	defer func() {
-		l.c.t.Logf("each publisher has sent %d more after %v", n, time.Since(began).Round(time.Millisecond))
+		s.c.t.Logf("each publisher has sent %d more after %v", n, time.Since(began).Round(time.Millisecond))
 	}()
-	want := make([]int64, len(l.sent))
+	want := make([]int64, len(s.sent))
 	for i := range want {
-		want[i] = l.sent[i].Load() + n
+		want[i] = s.sent[i].Load() + n
 	}
 	for i := range want {
-		for ; l.sent[i].Load() < want[i]; time.Sleep(time.Millisecond) {
+		for ; s.sent[i].Load() < want[i]; time.Sleep(time.Millisecond) {
 			if ctx.Err() != nil {
-				l.c.t.Fatalf("publisher %d stands still after %d messages", i, l.sent[i].Load())
+				s.c.t.Fatalf("publisher %d stands still after %d messages", i, s.sent[i].Load())
 			}
 		}
 	}
 }
 
-func (l *stream) end() {
-	l.stop()
-	l.running.Wait()
+func (s *stream) end() {
+	s.stop()
+	s.running.Wait()
 }
 
-// judge has each subscriber receive all that was acknowledged.
-func (l *stream) judge(subs []*device) {
-	l.c.t.Helper()
-	last := &device{c: l.c, id: "last", clean: true}
+// checkDelivery checks that each subscriber receives every acknowledged message.
+func (s *stream) checkDelivery(subs []*device) {
+	s.c.t.Helper()
+	last := &device{c: s.c, id: "last", clean: true}
 	last.publish("t/last", "last", 1)
 	for _, sub := range subs {
-		newest := make([]int, len(l.sent))
+		newest := make([]int, len(s.sent))
 		sub.heard = func(payload string) {
 			var i, n int
 			if _, err := fmt.Sscan(payload, &i, &n); err == nil && n > newest[i] {
 				if n > newest[i]+1 {
-					l.c.t.Errorf("%s: message %d of publisher %d came after %d", sub.id, n, i, newest[i])
+					s.c.t.Errorf("%s: message %d of publisher %d came after %d", sub.id, n, i, newest[i])
 				}
 				newest[i] = n
 			}
 		}
 		got := sub.receive("last")
-		for i := range l.sent {
-			all, twice, lost := int(l.sent[i].Load()), 0, 0
+		for i := range s.sent {
+			all, twice, lost := int(s.sent[i].Load()), 0, 0
 			for n := 1; n <= all; n++ {
 				if got[fmt.Sprint(i, " ", n)] == 0 {
 					lost++
@@ -163,7 +164,7 @@ func (l *stream) judge(subs []*device) {
 				}
 			}
 			if lost > 0 || twice > 0 {
-				l.c.t.Errorf("%s: of %d messages of publisher %d at QoS %d %d are lost, and %d came twice", sub.id, all, i, 1+i%2, lost, twice)
+				s.c.t.Errorf("%s: of %d messages of publisher %d at QoS %d %d are lost, and %d came twice", sub.id, all, i, 1+i%2, lost, twice)
 			}
 		}
 	}

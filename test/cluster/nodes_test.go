@@ -13,31 +13,31 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// patience bounds what must happen; no test is judged by it otherwise.
+// patience is the timeout for expected events. Only a failing test waits this long.
 const patience = 2 * time.Minute
 
-// nodes are the nodes of a cluster.
+// nodes is a test cluster.
 type nodes struct {
 	t        testing.TB
 	list     []*process.Node
 	join     string
 	admin    []string
-	settings []string // of all
+	settings []string // settings common to all nodes
 	mu       sync.Mutex
-	addrs    []string // guarded by mu: where clients connect; "": the node is down
+	addrs    []string // MQTT address of each node, "" while it is down; guarded by mu
 }
 
-// start forms a cluster of n nodes, all with the same list of addresses, and waits until all have
-// their copies: before that the loss of one may stop it.
+// start forms a cluster of n nodes with the same join list. It waits until all replicas exist,
+// because until then the loss of one node may stop the cluster.
 func start(t testing.TB, n int, settings ...string) *nodes {
 	t.Helper()
 	c := &nodes{t: t, addrs: make([]string, n), settings: settings}
@@ -52,86 +52,85 @@ func start(t testing.TB, n int, settings ...string) *nodes {
 	return c
 }
 
-// add starts new nodes, one after the other, which join.
-func (c *nodes) add(n int) {
-	c.t.Helper()
+// add starts n new nodes, which join the cluster one at a time.
+func (no *nodes) add(n int) {
+	no.t.Helper()
 	for range n {
-		addresses, i := freeAddresses(c.t, 2), len(c.list)
-		own := append([]string{"cluster.address=" + addresses[0], "cluster.join=" + c.join, fmt.Sprint("node.name=n", i+1), "admin.address=" + addresses[1]}, c.settings...)
-		c.join += "," + addresses[0] // those of before may go
-		c.admin, c.list = append(c.admin, addresses[1]), append(c.list, process.New(c.t, "", own...))
-		c.mu.Lock()
-		c.addrs = append(c.addrs, "")
-		c.mu.Unlock()
-		c.up(i)
+		addresses, i := freeAddresses(no.t, 2), len(no.list)
+		own := append([]string{"cluster.address=" + addresses[0], "cluster.join=" + no.join, fmt.Sprint("node.name=n", i+1), "admin.address=" + addresses[1]}, no.settings...)
+		no.join += "," + addresses[0] // the earlier nodes may be removed later
+		no.admin, no.list = append(no.admin, addresses[1]), append(no.list, process.New(no.t, "", own...))
+		no.mu.Lock()
+		no.addrs = append(no.addrs, "")
+		no.mu.Unlock()
+		no.up(i)
 	}
 }
 
-// moved waits until all replicas and leaderships are where they are to be, as one of the nodes sees
-// it.
-func (c *nodes) moved(by int) {
-	c.t.Helper()
-	ctx := within(c.t)
+// moved waits until node by reports that all replicas and leaderships are in their assigned places.
+func (no *nodes) moved(by int) {
+	no.t.Helper()
+	ctx := within(no.t)
 	for {
 		m := replicas.PendingMoves{Replicas: 1}
-		err := get(ctx, "http://"+c.admin[by]+"/api/v1/cluster/moves", &m)
+		err := get(ctx, "http://"+no.admin[by]+"/api/v1/cluster/moves", &m)
 		if err == nil && m == (replicas.PendingMoves{}) {
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("left to move: %+v, %v", m, err)
+			no.t.Fatalf("left to move: %+v, %v", m, err)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-func (c *nodes) all() []int {
-	list := make([]int, len(c.list))
+func (no *nodes) all() []int {
+	list := make([]int, len(no.list))
 	for i := range list {
 		list[i] = i
 	}
 	return list
 }
 
-// up starts nodes, all at once.
-func (c *nodes) up(which ...int) {
-	c.t.Helper()
-	errs := make([]error, len(c.list))
+// up starts nodes concurrently.
+func (no *nodes) up(which ...int) {
+	no.t.Helper()
+	errs := make([]error, len(no.list))
 	var starting sync.WaitGroup
 	for _, i := range which {
-		starting.Go(func() { errs[i] = c.list[i].TryStart() })
+		starting.Go(func() { errs[i] = no.list[i].TryStart() })
 	}
 	starting.Wait()
 	for _, i := range which {
 		if errs[i] != nil {
-			c.t.Fatalf("node %d: %v", i+1, errs[i])
+			no.t.Fatalf("node %d: %v", i+1, errs[i])
 		}
-		c.t.Logf("node %d was ready after %v", i+1, c.list[i].Took.Round(time.Millisecond))
-		c.set(i, c.list[i].Addr)
+		no.t.Logf("node %d was ready after %v", i+1, no.list[i].Took.Round(time.Millisecond))
+		no.set(i, no.list[i].Addr)
 	}
 }
 
-// kill ends nodes as a power switch would.
-func (c *nodes) kill(which ...int) {
-	c.t.Helper()
+// kill terminates nodes with SIGKILL.
+func (no *nodes) kill(which ...int) {
+	no.t.Helper()
 	for _, i := range which {
-		c.set(i, "")
-		c.list[i].Kill()
+		no.set(i, "")
+		no.list[i].Kill()
 	}
 }
 
-func (c *nodes) set(i int, addr string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.addrs[i] = addr
+func (no *nodes) set(i int, addr string) {
+	no.mu.Lock()
+	defer no.mu.Unlock()
+	no.addrs[i] = addr
 }
 
-// addr is where clients of a node connect or, while it is down, those of the next one that is up.
-func (c *nodes) addr(i int) string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for range c.addrs {
-		if a := c.addrs[i%len(c.addrs)]; a != "" {
+// addr returns the client address of node i or, while it is down, that of the next running node.
+func (no *nodes) addr(i int) string {
+	no.mu.Lock()
+	defer no.mu.Unlock()
+	for range no.addrs {
+		if a := no.addrs[i%len(no.addrs)]; a != "" {
 			return a
 		}
 		i++
@@ -139,41 +138,41 @@ func (c *nodes) addr(i int) string {
 	return ""
 }
 
-// url is addr as clients want it. There is none while all nodes are down.
-func (c *nodes) url(i int) (string, error) {
-	a := c.addr(i)
+// url returns addr as a client URL. It returns an error if all nodes are down.
+func (no *nodes) url(i int) (string, error) {
+	a := no.addr(i)
 	if a == "" {
 		return "", errors.New("no node is up")
 	}
 	return process.URL(a), nil
 }
 
-// connect connects a client to a node, or to the next one.
-func (c *nodes) connect(ctx context.Context, i int, o client.Options) (*client.Client, error) {
+// connect connects a client to node i, or to the next running node.
+func (no *nodes) connect(ctx context.Context, i int, o client.Options) (*client.Client, error) {
 	var err error
-	if o.URL, err = c.url(i); err != nil {
+	if o.URL, err = no.url(i); err != nil {
 		return nil, err
 	}
 	return client.Dial(ctx, o)
 }
 
-// dial connects one without a name.
-func (c *nodes) dial(ctx context.Context, i int) (*client.Client, error) {
-	return c.connect(ctx, i, client.Options{CleanStart: true, KeepAlive: 5 * time.Second})
+// dial connects an anonymous client.
+func (no *nodes) dial(ctx context.Context, i int) (*client.Client, error) {
+	return no.connect(ctx, i, client.Options{CleanStart: true, KeepAlive: 5 * time.Second})
 }
 
-// settle waits until each partition of a queue has so many replicas that count, all of them in
+// settle waits until each partition of a queue has the given number of voting replicas, all in
 // sync.
-func (c *nodes) settle(queue string, copies int) {
-	c.t.Helper()
+func (no *nodes) settle(queue string, copies int) {
+	no.t.Helper()
 	began := time.Now()
 	defer func() {
-		c.t.Logf("the replicas of %s were in sync after %v", queue, time.Since(began).Round(time.Millisecond))
+		no.t.Logf("the replicas of %s were in sync after %v", queue, time.Since(began).Round(time.Millisecond))
 	}()
-	ctx := within(c.t)
+	ctx := within(no.t)
 	for i := 0; ; i++ {
 		var page admin.Page[admin.Partition]
-		err := get(ctx, "http://"+c.admin[i%len(c.admin)]+"/api/v1/queues/"+queue+"/partitions", &page)
+		err := get(ctx, "http://"+no.admin[i%len(no.admin)]+"/api/v1/queues/"+queue+"/partitions", &page)
 		wrong := slices.IndexFunc(page.Items, func(p admin.Partition) bool {
 			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r replicas.ReplicaStatus) bool { return !r.InSync })
 		})
@@ -181,7 +180,7 @@ func (c *nodes) settle(queue string, copies int) {
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("the replicas of %s are not as they should be: %v, %+v", queue, err, page.Items)
+			no.t.Fatalf("the replicas of %s are not as they should be: %v, %+v", queue, err, page.Items)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
@@ -195,7 +194,7 @@ func get(ctx context.Context, url string, into any) error {
 	return json.Unmarshal(answer, into)
 }
 
-// request asks an admin listener, with JSON unless body is empty.
+// request sends a request to an admin listener. A non-empty body is sent as JSON.
 func request(ctx context.Context, method, url, body string) (status int, answer []byte, err error) {
 	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
@@ -213,7 +212,7 @@ func request(ctx context.Context, method, url, body string) (status int, answer 
 	return a.StatusCode, answer, err
 }
 
-// freeAddresses gives loopback addresses that nobody listens at.
+// freeAddresses returns n unused loopback addresses.
 func freeAddresses(t testing.TB, n int) (list []string) {
 	t.Helper()
 	for range n {

@@ -10,13 +10,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// What a durable session publishes at QoS 2 without waiting for answers is in the queue in its
-// order, also where the leader is lost with some of it. Of what a connection publishes at QoS 1 the
-// queue has a beginning without a gap, so that the rest comes in order when it is sent again.
+// Pipelined QoS 2 messages from a durable session are stored in order, even if the leader fails
+// while it holds some of them. At QoS 1, the queue stores a gap-free prefix of a connection's
+// messages, so the rest stays in order when it is resent.
 func TestOrderWhenLeaderIsLost(t *testing.T) {
 	c := start(t, 3)
 	ctx := within(t)
@@ -25,19 +25,20 @@ func TestOrderWhenLeaderIsLost(t *testing.T) {
 	l.end()
 	c.settle("jobs", 3)
 	var acknowledged sync.Map
-	const publishers = 6    // the sessions of some are the victim's: they end early
-	const atLeastOnce = 100 // the first of those with QoS 1
+	const publishers = 6
+	const atLeastOnce = 100 // number of the first QoS 1 publisher
 	for victim := range c.list {
 		var over atomic.Bool
 		var running sync.WaitGroup
 		for i := range publishers {
 			o := client.Options{ClientID: fmt.Sprint(victim*publishers + i)}
 			o.Properties.Has, o.Properties.SessionExpiry = o.Properties.Has.With(mqtt.PropSessionExpiry), 600
-			// its session may be moving
+			// Connecting can fail while the session moves to another node.
 			if conn, err := c.connect(ctx, (victim+1+i%2)%3, o); err == nil {
 				running.Go(func() { publishInOrder(ctx, conn, 2, &over, &acknowledged) })
 			}
-			// by 3.1.1, whose connections end with any failure: 5.0 may be told of a gap
+			// Use MQTT 3.1.1, where any failure closes the connection. With 5.0, the broker can
+			// reject a single message, which leaves a gap in the sequence.
 			o = client.Options{ClientID: fmt.Sprint(atLeastOnce + victim*publishers + i), CleanStart: true, Version: mqtt.V311}
 			if conn, err := c.connect(ctx, (victim+1+i%2)%3, o); err == nil {
 				running.Go(func() { publishInOrder(ctx, conn, 1, &over, &acknowledged) })
@@ -62,8 +63,8 @@ func TestOrderWhenLeaderIsLost(t *testing.T) {
 	}
 }
 
-// offsetsInQueue reads the queue jobs to its end, and gives the offset of each payload. Those in
-// acknowledged must be there.
+// offsetsInQueue reads the queue "jobs" to its end and returns the offset of each payload. Every
+// payload in acknowledged must be present.
 func offsetsInQueue(ctx context.Context, t *testing.T, c *nodes, acknowledged *sync.Map) map[string]int {
 	offsets, seen := map[string]int{}, map[int]bool{}
 	first, last := math.MaxInt, -1
@@ -99,7 +100,7 @@ func offsetsInQueue(ctx context.Context, t *testing.T, c *nodes, acknowledged *s
 	return offsets
 }
 
-// publishInOrder sends numbered messages until it is over, and notes which are acknowledged.
+// publishInOrder sends numbered messages until over is set, and records which are acknowledged.
 func publishInOrder(ctx context.Context, conn *client.Client, qos byte, over *atomic.Bool, acknowledged *sync.Map) {
 	defer conn.Close()
 	tokens := map[string]*client.Token{}

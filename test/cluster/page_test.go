@@ -13,32 +13,36 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// Each command of docs/clustering.md is run, one after the other, but for the ports.
-func TestPage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/clustering.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+// The shell commands in the high availability guides work when run in order, with only their ports
+// changed.
+func TestCommandsOfTheClusteringPage(t *testing.T) {
 	script := "set -e\n"
-	for _, block := range regexp.MustCompile(`(?m)^\n(?:    .*\n)+`).FindAllString(string(page), -1) {
-		if !strings.HasPrefix(block, "\n    cluster:") { // settings
-			// it takes as long as it is told
-			block = regexp.MustCompile(`millrace verify.*`).ReplaceAllString(block, "millrace verify --kills 2")
-			// the node runs
-			script += strings.ReplaceAll(block, "cluster recover", "cluster recover --help")
+	for _, name := range []string{"high-availability.md", "clustering.md", "rolling-upgrades.md", "scaling.md", "failover.md"} {
+		page, err := os.ReadFile("../../docs/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		blocks := regexp.MustCompile("(?ms)^```sh\n(.*?)^```$").FindAllStringSubmatch(string(page), -1)
+		if len(blocks) == 0 {
+			t.Fatalf("%s has no sh blocks", name)
+		}
+		for _, block := range blocks {
+			// Shorten the run, which takes ten minutes as documented.
+			commands := regexp.MustCompile(`millrace verify.*`).ReplaceAllString(block[1], "millrace verify --kills 2")
+			// Recovery requires a stopped node, and this node is running.
+			script += strings.ReplaceAll(commands, "cluster recover", "cluster recover --help")
 		}
 	}
 	out := run(t, script, "2", "%1 %2 %3 %4 %5 %6")
-	for _, said := range []string{"order 1", "n3 is drained", "n3 leads its share again", "orders/0: led by n2 now", "all that n1 led: led by n2 now", "spread evenly", "n4 has taken the place of n3", "removed node n4", "the nodes keep the same"} {
+	for _, said := range []string{"order 1", "n3 is drained", "n3 is no longer drained", "orders/0: leadership transferred to n2", "partitions led by n1: leadership transferred to n2", "replicas and leaders are balanced", "n4 replaced node n3", "removed node n4", "all replicas are consistent"} {
 		if !strings.Contains(out, said) {
 			t.Errorf("nothing has said %q", said)
 		}
 	}
 }
 
-// run has a shell run a script, with ports that begin with a digit of their own, 3 at most, since
-// the kernel gives those above 32767 to connections. It ends some of its jobs. It gives what the
-// script prints.
+// run runs a script in a shell, ends the listed jobs, and returns the output. It prefixes each port
+// with digit, which must be at most 3 because ports above 32767 are ephemeral.
 func run(t *testing.T, script, digit, jobs string) string {
 	t.Helper()
 	script = strings.NewReplacer("189", digit+"189", "1809", digit+"180", "794", digit+"179").Replace(script)

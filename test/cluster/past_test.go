@@ -7,36 +7,38 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// remembers waits until a node tells of payloads, the oldest first, and has the last in its tree.
-func (c *nodes) remembers(ctx context.Context, node int, want string) {
-	c.t.Helper()
+// awaitHistory waits until a node's history returns the wanted payloads, oldest first, and its
+// topic tree has the last one.
+func (no *nodes) awaitHistory(ctx context.Context, node int, want string) {
+	no.t.Helper()
 	for {
 		var page admin.Page[admin.PastMessage]
-		err := get(ctx, "http://"+c.admin[node]+"/api/v1/history/messages?filter=past/%23", &page)
+		err := get(ctx, "http://"+no.admin[node]+"/api/v1/history/messages?filter=past/%23", &page)
 		var got []string
 		for _, m := range page.Items {
 			got = append(got, *m.Payload)
 		}
 		var tree admin.TopicTree
 		if err == nil && strings.Join(got, " ") == want {
-			err = get(ctx, "http://"+c.admin[node]+"/api/v1/history/topics?under=past/", &tree)
+			err = get(ctx, "http://"+no.admin[node]+"/api/v1/history/topics?under=past/", &tree)
 		}
 		if len(tree.Items) == 1 && tree.Items[0].Message != nil && *tree.Items[0].Message.Payload == got[len(got)-1] {
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("node %d remembers %q, want %q; its tree is %+v: %v", node, got, want, tree, err)
+			no.t.Fatalf("node %d remembers %q, want %q; its tree is %+v: %v", node, got, want, tree, err)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
-// What was published on any node is known on each, also when the one that kept it is dead.
-func TestThePastOfAllNodes(t *testing.T) {
+// Every node can query the history of messages published on any node, even after the node that
+// stored them dies.
+func TestHistoryIsAvailableOnAllNodes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs nodes in processes of their own")
 	}
@@ -51,12 +53,12 @@ func TestThePastOfAllNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = client.Close()
-		time.Sleep(10 * time.Millisecond) // the clocks of the nodes differ by less
+		time.Sleep(10 * time.Millisecond) // longer than the clock skew between the nodes
 	}
 	for i := range c.all() {
-		c.remembers(ctx, i, "0 1 2")
+		c.awaitHistory(ctx, i, "0 1 2")
 	}
 	c.kill(0)
-	c.remembers(within(t), 1, "0 1 2")
-	c.remembers(within(t), 2, "0 1 2")
+	c.awaitHistory(within(t), 1, "0 1 2")
+	c.awaitHistory(within(t), 2, "0 1 2")
 }

@@ -1,24 +1,22 @@
 package cluster
 
 import (
-	"errors"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A node that stands still, with all its connections open, is replaced as a dead one is. When it
-// goes on it acknowledges nothing that the others do not know.
-func TestPause(t *testing.T) {
+// A paused node with open connections is replaced like a dead one. After it resumes, it
+// acknowledges no message that its peers do not have.
+func TestPausedNodeIsReplaced(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)
 	for i := range c.list {
 		addr := c.list[i].Addr
-		c.set(i, "") // new connections go to others; those that there are stay
+		c.set(i, "") // send new connections to other nodes; existing ones stay open
 		c.list[i].Pause()
 		l.more(300)
 		time.Sleep(time.Second)
@@ -30,12 +28,12 @@ func TestPause(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// A node stands still. Clients of other nodes whose sessions it had lose the connection, and have
-// their sessions from the next owner.
-func TestClientsLeaveNodeThatStandsStill(t *testing.T) {
+// When a node is paused, clients of other nodes whose sessions it owned stay connected, and the new
+// owner responds to them.
+func TestSessionsMoveOffPausedNode(t *testing.T) {
 	c := start(t, 3)
 	var list []*device
-	for i := range 12 { // their owners are different ones
+	for i := range 12 { // enough sessions to cover different shard owners
 		d := &device{c: c, id: fmt.Sprint("there-", i), node: 1}
 		d.persist(func() error { return nil })
 		list = append(list, d)
@@ -43,24 +41,17 @@ func TestClientsLeaveNodeThatStandsStill(t *testing.T) {
 	c.set(0, "")
 	c.list[0].Pause()
 	defer c.list[0].Resume()
-	moved := 0
 	for _, d := range list {
 		err := d.send([]byte{byte(mqtt.PINGREQ) << 4, 0})
 		if err == nil {
 			_, _, err = mqtt.ReadPacket(d.r, 1<<20)
 		}
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%s is still connected, and nobody answers", d.id)
-		}
 		if err != nil {
-			moved++
+			t.Errorf("%s received no response: %v", d.id, err)
 		}
 		d.close()
 		if d.persist(func() error { return nil }); !d.present {
 			t.Errorf("%s has lost its session", d.id)
 		}
-	}
-	if moved == 0 {
-		t.Error("no client lost the connection")
 	}
 }

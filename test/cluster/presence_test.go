@@ -7,27 +7,27 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// presence is what a test knows of clients that say whether they are there, as it is done
-// everywhere: with a retained message when they have connected, and with their will.
+// presence tracks clients that use the common presence pattern: a retained message on connect, and
+// a will message when the connection is lost.
 type presence struct {
 	*nodes
 	t       *testing.T
 	ctx     context.Context
 	devices [3][]*client.Client // by node
-	watch   *client.Client      // at the last node
-	gone    map[string]int      // how often each was said to be offline
-	deaths  [3]int              // of the nodes, as far as others can tell
+	watch   *client.Client      // connected to the last node
+	gone    map[string]int      // number of offline messages per device
+	deaths  [3]int              // failures of each node that its peers could detect
 }
 
-const devices = 6 // of each node
+const devices = 6 // per node
 
-// Whatever happens to nodes, a client that is lost with its node is offline once, one that lives
-// never, and one that was taken for lost loses the connection, so that it says anew that it is
-// there.
+// Under node failures, a client that is lost with its node is reported offline once, and a
+// connected client never is. A client that was wrongly declared lost is disconnected, so that it
+// announces itself again.
 func TestPresence(t *testing.T) {
 	p := &presence{nodes: start(t, 3), t: t, ctx: within(t), gone: map[string]int{}}
 	for i := range p.list {
@@ -40,12 +40,12 @@ func TestPresence(t *testing.T) {
 	t.Log("a node dies, and is back at once")
 	p.kill(0)
 	p.up(0)
-	p.mourn(0)
-	p.back(0)
+	p.awaitOffline(0)
+	p.reconnect(0)
 
 	t.Log("a node stands still for so long that it is taken for dead")
 	p.list[1].Pause()
-	p.mourn(1)
+	p.awaitOffline(1)
 	p.list[1].Resume()
 	for _, d := range p.devices[1] {
 		select {
@@ -54,28 +54,28 @@ func TestPresence(t *testing.T) {
 			t.Fatal("a client that was said to be offline is still connected")
 		}
 	}
-	p.back(1)
+	p.reconnect(1)
 
 	t.Log("two of three nodes die at once")
 	p.kill(0, 1)
 	p.up(0, 1)
-	p.mourn(0, 1)
-	p.back(0, 1)
+	p.awaitOffline(0, 1)
+	p.reconnect(0, 1)
 }
 
-// mourn waits until the clients of nodes are offline.
-func (p *presence) mourn(which ...int) {
+// awaitOffline waits until the clients of the given nodes are reported offline.
+func (p *presence) awaitOffline(which ...int) {
 	p.t.Helper()
 	for _, i := range which {
 		p.deaths[i]++
 	}
 	for list := p.wrong(); len(list) > 0; list = p.wrong() {
-		p.hear(list)
+		p.receiveStatus(list)
 	}
 }
 
-// hear takes the next that anybody says of a client.
-func (p *presence) hear(wrong map[string]int) (said string) {
+// receiveStatus receives the next status message about any client.
+func (p *presence) receiveStatus(wrong map[string]int) (said string) {
 	p.t.Helper()
 	m, err := p.watch.Receive(p.ctx)
 	if err != nil {
@@ -87,7 +87,8 @@ func (p *presence) hear(wrong map[string]int) (said string) {
 	return string(m.Payload)
 }
 
-// wrong gives the clients that were offline more often or less than their nodes were dead.
+// wrong returns the clients whose number of offline reports differs from the number of times their
+// node died.
 func (p *presence) wrong() map[string]int {
 	list := map[string]int{}
 	for i, deaths := range p.deaths {
@@ -100,9 +101,9 @@ func (p *presence) wrong() map[string]int {
 	return list
 }
 
-// back has the clients of nodes connect again, and returns when all nodes have it that everybody is
-// online.
-func (p *presence) back(which ...int) {
+// reconnect reconnects the clients of the given nodes, and waits until every node reports all
+// clients online.
+func (p *presence) reconnect(which ...int) {
 	p.t.Helper()
 	for _, i := range which {
 		p.arrive(i)
@@ -124,7 +125,7 @@ func (p *presence) back(which ...int) {
 		if err := look.Publish(p.ctx, &mqtt.Publish{Topic: []byte("presence/nobody"), QoS: 1, Payload: fmt.Append(nil, i)}); err != nil {
 			p.t.Fatal(err)
 		}
-		for p.hear(nil) != fmt.Sprint(i) { // what was said before
+		for p.receiveStatus(nil) != fmt.Sprint(i) { // consume the earlier status messages
 		}
 	}
 	if list := p.wrong(); len(list) > 0 {
@@ -132,7 +133,7 @@ func (p *presence) back(which ...int) {
 	}
 }
 
-// arrive has the clients of a node connect, and say so.
+// arrive connects the clients of a node and publishes their online status.
 func (p *presence) arrive(node int) {
 	p.t.Helper()
 	p.devices[node] = nil

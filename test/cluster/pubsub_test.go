@@ -9,34 +9,37 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Ordinary topics are those of one broker, whichever nodes clients are connected to.
+// For ordinary topics, the cluster behaves like a single broker, whichever nodes the clients
+// connect to.
 func TestOrdinaryTopics(t *testing.T) {
-	c := start(t, 3)
+	c := start(t, 3, smallCapture...)
 	t.Run("publish on one node, subscribe on another", c.acrossNodes)
 	t.Run("one client identifier, one connection", c.oneConnection)
 	t.Run("shared subscription", c.sharedSubscription)
 	t.Run("retained", c.retained)
+	t.Run("full capturing queue", c.fullCapturingQueue)
+	t.Run("the last member of a group leaves a backlog", c.lastMemberLeaves)
 	t.Run("any node knows all clients", c.clientsOfAll)
 	t.Run("a node is silent", c.deadSubscribers)
 	t.Run("a node dies with its clients", c.willsOfTheDead)
 }
 
-// The will of a client whose node dies is published once, by another one; that of a client that had
-// said goodbye is not.
-func (c *nodes) willsOfTheDead(t *testing.T) {
+// When a node dies, another node publishes the will message of each of its clients once, except for
+// clients that had disconnected normally.
+func (no *nodes) willsOfTheDead(t *testing.T) {
 	ctx := within(t)
-	watch := c.client(t, ctx, 0, "")
+	watch := no.client(t, ctx, 0, "")
 	if err := watch.SubscribeTo(ctx, 1, "gone/+"); err != nil {
 		t.Fatal(err)
 	}
 	const lost = 10
 	for i := range 2 * lost {
-		l, err := c.connect(ctx, 2, client.Options{CleanStart: true, Will: &mqtt.Will{Topic: fmt.Append(nil, "gone/", i), QoS: 1, Payload: []byte("x")}})
+		l, err := no.connect(ctx, 2, client.Options{CleanStart: true, Will: &mqtt.Will{Topic: fmt.Append(nil, "gone/", i), QoS: 1, Payload: []byte("x")}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,15 +47,15 @@ func (c *nodes) willsOfTheDead(t *testing.T) {
 			err = l.Disconnect(&mqtt.Disconnect{})
 		} else {
 			defer l.Close()
-			// a filter that is new here: its SUBACK says that the other nodes have heard of the
-			// client, and of what was before
+			// Subscribe to a filter that is new on this node. The SUBACK confirms that the other
+			// nodes have learned of this client and of all earlier changes.
 			err = l.SubscribeTo(ctx, 0, fmt.Sprint("x/", i))
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.kill(2)
+	no.kill(2)
 	got := map[string]int{}
 	for range lost {
 		m, err := watch.Receive(ctx)
@@ -61,7 +64,7 @@ func (c *nodes) willsOfTheDead(t *testing.T) {
 		}
 		got[string(m.Topic)]++
 	}
-	c.up(2)
+	no.up(2)
 	publish(t, ctx, watch, "gone/end", 1, "")
 	if m, err := watch.Receive(ctx); err != nil || string(m.Topic) != "gone/end" {
 		t.Errorf("%v, %v came after %v", err, m, got)
@@ -74,9 +77,9 @@ func (c *nodes) willsOfTheDead(t *testing.T) {
 }
 
 // client connects to a node.
-func (c *nodes) client(t testing.TB, ctx context.Context, node int, id string) *client.Client {
+func (no *nodes) client(t testing.TB, ctx context.Context, node int, id string) *client.Client {
 	t.Helper()
-	l, err := c.connect(ctx, node, client.Options{CleanStart: true, ClientID: id})
+	l, err := no.connect(ctx, node, client.Options{CleanStart: true, ClientID: id})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,13 +94,13 @@ func publish(t *testing.T, ctx context.Context, c *client.Client, topic string, 
 	}
 }
 
-// What is published on any node after a SUBACK reaches the subscriber on another, at every quality
-// of service, in order and once.
-func (c *nodes) acrossNodes(t *testing.T) {
+// A message published on any node after a SUBACK reaches the subscriber on another node, once and
+// in order, at every QoS.
+func (no *nodes) acrossNodes(t *testing.T) {
 	ctx := within(t)
 	for round := range 9 {
 		from := round % 3
-		sub, pub := c.client(t, ctx, from+1, ""), c.client(t, ctx, from, "")
+		sub, pub := no.client(t, ctx, from+1, ""), no.client(t, ctx, from, "")
 		topic := []string{"plant/", "$aws/things/"}[round%2] + fmt.Sprint(round)
 		if err := sub.SubscribeTo(ctx, 2, topic+"/+"); err != nil {
 			t.Fatal(err)
@@ -118,13 +121,13 @@ func (c *nodes) acrossNodes(t *testing.T) {
 	}
 }
 
-// A client that connects to another node takes over its earlier connection, and of many at once one
-// remains.
-func (c *nodes) oneConnection(t *testing.T) {
+// A client that connects to another node takes over its earlier connection. Of many concurrent
+// connections, one remains.
+func (no *nodes) oneConnection(t *testing.T) {
 	ctx := within(t)
 	var all []*client.Client
 	for i := range 9 {
-		all = append(all, c.client(t, ctx, i, "pump"))
+		all = append(all, no.client(t, ctx, i, "pump"))
 		if i == 0 {
 			continue
 		}
@@ -143,20 +146,20 @@ func (c *nodes) oneConnection(t *testing.T) {
 	}
 }
 
-// Every node lists the clients of all, page by page and each once, finds their subscriptions, and
-// disconnects them wherever they are.
-func (c *nodes) clientsOfAll(t *testing.T) {
+// Every node can list the clients of the whole cluster, paginated and without duplicates, find
+// their subscriptions, and disconnect them.
+func (no *nodes) clientsOfAll(t *testing.T) {
 	ctx := within(t)
 	want, all := []string{}, map[string]*client.Client{}
 	for i := range 6 {
 		id := fmt.Sprint("listed-", i)
-		all[id] = c.client(t, ctx, i%3, id)
+		all[id] = no.client(t, ctx, i%3, id)
 		if err := all[id].SubscribeTo(ctx, 0, "listed/all"); err != nil {
 			t.Fatal(err)
 		}
 		want = append(want, id)
 	}
-	for i, at := range c.admin {
+	for i, at := range no.admin {
 		for list, id := range map[string]func(map[string]any) any{
 			"clients?id=listed-":              func(item map[string]any) any { return item["id"] },
 			"subscriptions?filter=listed/all": func(item map[string]any) any { return item["client"] },
@@ -179,7 +182,7 @@ func (c *nodes) clientsOfAll(t *testing.T) {
 				t.Errorf("%s at node %d: %v", list, i+1, got)
 			}
 		}
-		id := want[len(want)-1] // it is at another node for two of the three
+		id := want[len(want)-1] // connected to a different node in two of three cases
 		want = want[:len(want)-1]
 		status, _, err := request(ctx, http.MethodDelete, "http://"+at+"/api/v1/clients/"+id, "")
 		if err != nil {
@@ -196,12 +199,12 @@ func (c *nodes) clientsOfAll(t *testing.T) {
 	}
 }
 
-// Each message of a group goes to one member, whichever node it is on, and each member gets its
-// part.
-func (c *nodes) sharedSubscription(t *testing.T) {
+// Each message for a shared subscription goes to one member on any node, and every member receives
+// a share.
+func (no *nodes) sharedSubscription(t *testing.T) {
 	ctx := within(t)
 	got := make(chan string, 1000)
-	members := []*client.Client{c.client(t, ctx, 0, ""), c.client(t, ctx, 1, ""), c.client(t, ctx, 1, ""), c.client(t, ctx, 2, "")}
+	members := []*client.Client{no.client(t, ctx, 0, ""), no.client(t, ctx, 1, ""), no.client(t, ctx, 1, ""), no.client(t, ctx, 2, "")}
 	counts := make([]int, len(members))
 	done := make(chan int, 1000)
 	for i, m := range members {
@@ -248,11 +251,11 @@ func (c *nodes) sharedSubscription(t *testing.T) {
 	}
 }
 
-// What is retained is there on every node when it is acknowledged, and a node that was away hears
-// what has changed, also what was cleared.
-func (c *nodes) retained(t *testing.T) {
+// A retained message is on every node when it is acknowledged. A node that was down catches up on
+// changes, including cleared topics.
+func (no *nodes) retained(t *testing.T) {
 	ctx := within(t)
-	pub := c.client(t, ctx, 0, "")
+	pub := no.client(t, ctx, 0, "")
 	set := func(topic string, payload string) {
 		t.Helper()
 		if err := pub.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Retain: true, Payload: []byte(payload)}); err != nil {
@@ -261,7 +264,7 @@ func (c *nodes) retained(t *testing.T) {
 	}
 	check := func(node int, want string) {
 		t.Helper()
-		sub := c.client(t, ctx, node, "")
+		sub := no.client(t, ctx, node, "")
 		if err := sub.SubscribeTo(ctx, 1, "$iothub/+"); err != nil {
 			t.Fatal(err)
 		}
@@ -284,27 +287,27 @@ func (c *nodes) retained(t *testing.T) {
 		check(1+i%2, fmt.Sprintf("map[$iothub/a:%d]", i))
 	}
 	set("$iothub/b", "1")
-	c.kill(2)
+	no.kill(2)
 	set("$iothub/a", "")
 	set("$iothub/b", "2")
 	set("$iothub/c", "3")
-	c.up(2)
+	no.up(2)
 	check(2, "map[$iothub/b:2 $iothub/c:3]")
 	check(1, "map[$iothub/b:2 $iothub/c:3]")
 }
 
-// A publisher waits no longer for a node that has died than until that is noticed, and what a
-// group's members there had not taken goes to others.
-func (c *nodes) deadSubscribers(t *testing.T) {
+// A publisher waits for a dead node only until the failure is detected. Messages that group members
+// on that node had not acknowledged go to other members.
+func (no *nodes) deadSubscribers(t *testing.T) {
 	ctx := within(t)
-	pub, near, far := c.client(t, ctx, 0, ""), c.client(t, ctx, 1, ""), c.client(t, ctx, 2, "")
+	pub, near, far := no.client(t, ctx, 0, ""), no.client(t, ctx, 1, ""), no.client(t, ctx, 2, "")
 	for _, l := range []*client.Client{near, far} {
 		if err := l.SubscribeTo(ctx, 1, "$share/g/alarm", "alarm"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.list[2].Pause()
-	defer c.list[2].Resume()
+	no.list[2].Pause()
+	defer no.list[2].Resume()
 	const alarms = 20
 	var tokens []*client.Token
 	for i := range alarms {

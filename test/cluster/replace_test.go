@@ -6,16 +6,18 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// A node that is lost for good is replaced by a new one, under load, and then another one may die.
+// A permanently lost node is replaced under load, and the cluster then survives the loss of another
+// node.
 func TestReplace(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)
-	// what has one replica yet, on the node that began the cluster, would be lost with it
+	// Wait for replication. Until then, some logs have their only replica on the node that founded
+	// the cluster and would be lost with it.
 	c.moved(0)
 	c.kill(2)
 	fresh := freeAddresses(t, 2)
@@ -33,24 +35,24 @@ func TestReplace(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
-// remove takes the node with a name out of the cluster, by way of another one.
-func (c *nodes) remove(by int, name string) {
-	c.t.Helper()
-	ctx := within(c.t)
-	url := "http://" + c.admin[by] + "/api/v1/cluster"
+// remove removes the named node from the cluster through node by.
+func (no *nodes) remove(by int, name string) {
+	no.t.Helper()
+	ctx := within(no.t)
+	url := "http://" + no.admin[by] + "/api/v1/cluster"
 	var s admin.Cluster
 	if err := get(ctx, url, &s); err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
 	for _, n := range s.Nodes {
 		if n.Name == name {
 			if err := remove(ctx, fmt.Sprint(url, "/nodes/", n.Number)); err != nil {
-				c.t.Fatal(err)
+				no.t.Fatal(err)
 			}
 			return
 		}
 	}
-	c.t.Fatalf("there is no node %s: %+v", name, s)
+	no.t.Fatalf("there is no node %s: %+v", name, s)
 }
 
 func remove(ctx context.Context, url string) error {

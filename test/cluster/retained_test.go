@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Of all that was acknowledged for a topic the newest stays on every node, also that it was
-// cleared, whichever nodes were there then and in whatever order they come back.
+// Every node keeps the newest acknowledged retained message or deletion for a topic, regardless of
+// which nodes were up at the time and the order in which they restart.
 func TestNewestRetainedMessageOutlivesAllNodes(t *testing.T) {
 	c := start(t, 3)
 	set := func(node int, value string, topics ...string) {
@@ -30,7 +30,7 @@ func TestNewestRetainedMessageOutlivesAllNodes(t *testing.T) {
 	set(1, "", "s/cleared", "s/back")
 	set(1, "again", "s/back")
 	c.kill(1)
-	set(0, "new", "s/changed alone") // two of three have still to hear of it
+	set(0, "new", "s/changed alone") // the two stopped nodes miss this change
 	set(0, "", "s/cleared alone")
 	c.kill(0)
 	c.up(c.all()...)
@@ -44,18 +44,18 @@ func TestNewestRetainedMessageOutlivesAllNodes(t *testing.T) {
 		c.retains(i, "s/#", want)
 	}
 	var check admin.RetainedCheck
-	if err := get(within(t), "http://"+c.admin[1]+"/api/v1/cluster/check/retained", &check); err != nil || check.Parts+len(check.Problems) > 0 {
+	if err := get(within(t), "http://"+c.admin[1]+"/api/v1/cluster/check/retained", &check); err != nil || check.DifferingBuckets+len(check.Problems) > 0 {
 		t.Errorf("%+v, %v", check, err)
 	}
 }
 
-// retains waits until a node retains so much and nothing else.
-func (c *nodes) retains(node int, filter, want string) {
-	c.t.Helper()
-	for ctx := within(c.t); ; time.Sleep(20 * time.Millisecond) {
+// retains waits until a node's retained messages for filter equal want.
+func (no *nodes) retains(node int, filter, want string) {
+	no.t.Helper()
+	for ctx := within(no.t); ; time.Sleep(20 * time.Millisecond) {
 		got := map[string]string{}
 		var page admin.Page[admin.RetainedTopic]
-		api := "http://" + c.admin[node] + "/api/v1/retained/message"
+		api := "http://" + no.admin[node] + "/api/v1/retained/message"
 		err := get(ctx, api+"s?filter="+url.QueryEscape(filter), &page)
 		for _, r := range page.Items {
 			var m admin.RetainedMessage
@@ -67,7 +67,7 @@ func (c *nodes) retains(node int, filter, want string) {
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Fatalf("node %d retains %v (%v), want %s", node+1, got, err, want)
+			no.t.Fatalf("node %d retains %v (%v), want %s", node+1, got, err, want)
 		}
 	}
 }

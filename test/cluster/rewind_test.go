@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,25 +13,26 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// counters are a publisher on each node, who counts to count/<node>, and subscribers who join late.
+// counters is one publisher per node, which sends sequence numbers to count/<node>, and subscribers
+// that join late.
 type counters struct {
 	*nodes
 	ctx    context.Context
-	victim int            // the node that dies; -1: none does
-	acked  []atomic.Int64 // of each publisher
+	victim int            // index of the node to kill, or -1 for none
+	acked  []atomic.Int64 // number of acknowledged messages, by publisher
 	ending atomic.Bool
 	all    sync.WaitGroup
-	old    atomic.Int64 // messages that came from the past
+	old    atomic.Int64 // number of messages replayed from history
 	live   atomic.Int64
 }
 
-// publish counts until the end, which it says, or until its node dies.
+// publish sends sequence numbers followed by an end marker. It stops early if its node dies.
 func (c *counters) publish(node int, conn *client.Client) {
 	defer conn.Close()
 	name := fmt.Append(nil, "count/", node)
@@ -58,7 +60,7 @@ func (c *counters) publish(node int, conn *client.Client) {
 	}
 }
 
-// join subscribes from the past in one of the ways that there are.
+// join subscribes with a history replay, using one of the supported methods.
 func (c *counters) join(number, node int) (*client.Client, error) {
 	o := client.Options{ClientID: fmt.Sprint("late-", number), CleanStart: true}
 	s := &mqtt.Subscribe{Subscriptions: []mqtt.Subscription{{Filter: []byte("count/#"), QoS: 1}}}
@@ -66,7 +68,7 @@ func (c *counters) join(number, node int) (*client.Client, error) {
 		s.Properties.AddUser(history.SinceProperty, "1h")
 	} else {
 		o.Version, s.Subscriptions[0].Filter = mqtt.V311, []byte("$history/1h/count/#")
-		o.CleanStart = number%10 != 1 || c.victim >= 0 // else it is durable, and may be on any node
+		o.CleanStart = number%10 != 1 || c.victim >= 0 // a durable session may be on any node
 	}
 	conn, err := c.connect(c.ctx, node, o)
 	if err != nil {
@@ -75,7 +77,8 @@ func (c *counters) join(number, node int) (*client.Client, error) {
 	return conn, conn.SubscribeAll(c.ctx, s)
 }
 
-// follow has every message once and in order. Of a node that died some may lack, if it was told so.
+// follow checks that every message arrives once and in order. Messages from a node that died may be
+// missing only after a gap notice.
 func (c *counters) follow(conn *client.Client) error {
 	defer conn.Close()
 	next, told, live := make([]int64, len(c.list)), false, false
@@ -114,33 +117,33 @@ func (c *counters) follow(conn *client.Client) error {
 	return nil
 }
 
-func (c *nodes) joinUnderLoad(victim int) {
-	x := &counters{nodes: c, ctx: within(c.t), victim: victim, acked: make([]atomic.Int64, len(c.list))}
+func (no *nodes) joinUnderLoad(victim int) {
+	x := &counters{nodes: no, ctx: within(no.t), victim: victim, acked: make([]atomic.Int64, len(no.list))}
 	defer x.all.Wait()
 	defer x.ending.Store(true)
-	for node := range c.list {
-		conn, err := c.connect(x.ctx, node, client.Options{CleanStart: true})
+	for node := range no.list {
+		conn, err := no.connect(x.ctx, node, client.Options{CleanStart: true})
 		if err != nil {
-			c.t.Fatal(err)
+			no.t.Fatal(err)
 		}
 		x.all.Go(func() { x.publish(node, conn) })
 	}
 	for i := range 100 {
 		time.Sleep(rand.N(20 * time.Millisecond))
 		if i == 50 && victim >= 0 {
-			c.kill(victim)
+			no.kill(victim)
 		}
-		node := i % len(c.list)
+		node := i % len(no.list)
 		if node == victim {
-			node = (node + 1) % len(c.list)
+			node = (node + 1) % len(no.list)
 		}
 		conn, err := x.join(i, node)
 		if err != nil {
-			c.t.Fatalf("subscriber %d: %v", i, err)
+			no.t.Fatalf("subscriber %d: %v", i, err)
 		}
 		x.all.Go(func() {
 			if err := x.follow(conn); err != nil {
-				c.t.Errorf("subscriber %d: %v", i, err)
+				no.t.Errorf("subscriber %d: %v", i, err)
 			}
 		})
 	}
@@ -149,16 +152,16 @@ func (c *nodes) joinUnderLoad(victim int) {
 	}
 	x.ending.Store(true)
 	x.all.Wait()
-	c.t.Logf("%d messages came from the past, %d live", x.old.Load(), x.live.Load())
+	no.t.Logf("%d messages came from the past, %d live", x.old.Load(), x.live.Load())
 }
 
-// A hundred subscribers join at random moments under load, and each has every message once and in
-// order: on a node alone, on three, and while one of them dies.
-func TestFromThePastToLive(t *testing.T) {
+// A hundred subscribers start a replay at random times under load, and each receives every message
+// once and in order. The test runs on one node, on three nodes, and while one of three dies.
+func TestReplaySwitchesToLiveWithoutGaps(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs nodes in processes of their own")
 	}
-	// no subscriber is too slow, however busy the machine is
+	// Raise the queue limit so that no subscriber drops messages on a busy machine.
 	settings := []string{"history.enabled=true", "limits.max_queued_messages=1000000"}
 	t.Run("alone", func(t *testing.T) {
 		c := &nodes{t: t, addrs: make([]string, 1), list: []*process.Node{process.New(t, "", settings...)}}
@@ -167,8 +170,60 @@ func TestFromThePastToLive(t *testing.T) {
 	})
 	t.Run("three", func(t *testing.T) { start(t, 3, settings...).joinUnderLoad(-1) })
 	t.Run("one dies", func(t *testing.T) {
-		victim := rand.N(3) // one of them leads the log of the history
+		victim := rand.N(3) // sometimes the leader of the history log
 		t.Logf("node %d dies", victim+1)
 		start(t, 3, settings...).joinUnderLoad(victim)
 	})
+}
+
+// Persistent sessions that are in the middle of a replay when their owner is killed receive the
+// rest of the history, and then every live message once and in order. The live messages are not in
+// the history.
+func TestReplayOutlivesOwner(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs nodes in processes of their own")
+	}
+	const old, live = 10, 10
+	c := start(t, 3, "history.enabled=true", "history.exclude=a/live", "limits.max_inflight=2")
+	publisher := &device{c: c, id: "publisher"}
+	defer publisher.close()
+	var want []string
+	publish := func(topic string, n int) {
+		for range n {
+			want = append(want, strconv.Itoa(len(want)))
+			publisher.publish(topic, want[len(want)-1], 2)
+		}
+	}
+	publish("a/old", old)
+	var subscribers []*device
+	for i := range 9 { // enough sessions that the killed node owns some
+		d := &device{c: c, id: fmt.Sprint("late-", i), node: i % 3}
+		defer d.close()
+		d.subscribe("$history/1h/a/#")
+		d.persist(func() error { // a replayed message proves that the history is stored
+			var p mqtt.Publish
+			for p.QoS == 0 {
+				if err := d.read(mqtt.PUBLISH, p.Decode); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		subscribers = append(subscribers, d)
+	}
+	publish("a/live", live/2)
+	c.kill(0)
+	publish("a/live", live/2)
+	for _, d := range subscribers {
+		var got []string
+		d.close()
+		d.heard = func(payload string) {
+			if !strings.HasPrefix(payload, "{") { // not a gap notice
+				got = append(got, payload)
+			}
+		}
+		if d.receive(want[len(want)-1]); !slices.Equal(got, want) {
+			t.Errorf("%s received %v", d.id, got)
+		}
+	}
 }

@@ -14,22 +14,22 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// device is a client whose session is durable. It connects again and again, to one node after the
-// other, and goes on where it was.
+// device is a client with a durable session. It reconnects to the nodes in turn and resumes its
+// session.
 type device struct {
 	c    *nodes
 	id   string
-	node int // that it connects to next
+	node int // index of the node for the next connection
 	conn net.Conn
 	r    *bufio.Reader
-	// present says what CONNACK said of the session.
+	// present is the Session Present flag of the last CONNACK.
 	present bool
 	will    bool
-	delay   uint32               // of the will, in seconds
-	expiry  uint32               // of the session, in seconds; 0: an hour
-	clean   bool                 // it begins with nothing each time, and leaves nothing
-	last    uint16               // packet identifier
-	heard   func(payload string) // is told each message that is received; may be nil
+	delay   uint32               // will delay, in seconds
+	expiry  uint32               // session expiry, in seconds; 0 means one hour
+	clean   bool                 // use a clean session that ends with the connection
+	last    uint16               // last packet identifier used
+	heard   func(payload string) // called for each received message; may be nil
 }
 
 var errNotAccepted = errors.New("CONNACK says no")
@@ -78,7 +78,7 @@ func (d *device) send(b []byte) error {
 	return err
 }
 
-// read waits for a packet of a type, and passes over others.
+// read waits for a packet of the wanted type and skips other packets.
 func (d *device) read(want mqtt.Type, decode func(mqtt.Version, byte, []byte) error) error {
 	for {
 		h, body, err := mqtt.ReadPacket(d.r, 1<<20)
@@ -91,7 +91,7 @@ func (d *device) read(want mqtt.Type, decode func(mqtt.Version, byte, []byte) er
 	}
 }
 
-// persist does something until it succeeds, on new connections when the one before has broken.
+// persist retries do until it succeeds, reconnecting whenever the connection breaks.
 func (d *device) persist(do func() error) {
 	d.c.t.Helper()
 	limit := time.Now().Add(patience)
@@ -123,8 +123,8 @@ func (d *device) subscribe(filter string) {
 	})
 }
 
-// publish returns when the message is acknowledged: at QoS 2 once and for all, at QoS 1 it may have
-// been sent several times.
+// publish returns when the message is acknowledged. At QoS 2 it is published exactly once; at QoS 1
+// it may be duplicated.
 func (d *device) publish(topic, payload string, qos byte) {
 	d.c.t.Helper()
 	d.last = d.last%1000 + 1
@@ -156,8 +156,7 @@ func (d *device) publish(topic, payload string, qos byte) {
 	})
 }
 
-// publishAtOnce sends messages of QoS 2 without waiting for each, and returns when all are
-// acknowledged, once and for all.
+// publishAtOnce pipelines QoS 2 messages and returns when all are acknowledged.
 func (d *device) publishAtOnce(topic string, payloads []string) {
 	d.c.t.Helper()
 	taken, again := make([]bool, len(payloads)), false
@@ -197,7 +196,7 @@ func (d *device) publishAtOnce(topic string, payloads []string) {
 	})
 }
 
-// receive takes messages until the last one comes, and gives how often each came.
+// receive reads messages until the payload last arrives, and returns how often each was received.
 func (d *device) receive(last string) map[string]int {
 	d.c.t.Helper()
 	got, held := map[string]int{}, map[uint16]bool{}
@@ -251,16 +250,17 @@ func (d *device) receive(last string) map[string]int {
 	return got
 }
 
-// A durable session outlives every node: a client subscribes on one and goes, the nodes are killed
-// one after the other while messages are published, and on another node it gets each of them, those
-// of QoS 2 once.
+// A durable session survives the loss of each node. A client subscribes and goes offline, and the
+// nodes are killed in turn while messages are published. The client then receives every message
+// through another node, exactly once at QoS 2.
 func TestSessionOutlivesNodes(t *testing.T) {
 	c := start(t, 3)
 	sub := &device{c: c, id: "camera"}
 	sub.subscribe("t")
 	sub.close()
 	n, began := 0, time.Now()
-	pubs := []*device{{c: c, id: "p0"}, {c: c, id: "p1"}, {c: c, id: "p2"}} // at different owners
+	// Spread over shard owners.
+	pubs := []*device{{c: c, id: "p0"}, {c: c, id: "p1"}, {c: c, id: "p2"}}
 	more := func(count int) {
 		for range count {
 			n++
@@ -273,7 +273,8 @@ func TestSessionOutlivesNodes(t *testing.T) {
 		c.kill(i)
 		more(12)
 		c.up(i)
-		// here nodes die; TestSessionsMoveUnderLoad is about what moves between those that live
+		// Wait for rebalancing to finish. This test covers node failures; TestSessionsMoveUnderLoad
+		// covers sessions that move between running nodes.
 		c.moved(i)
 		more(12)
 	}

@@ -2,8 +2,8 @@ package cluster
 
 import "testing"
 
-// A queue with fewer replicas than there are nodes is used through all of them, also those that
-// keep nothing of it.
+// A queue with fewer replicas than nodes can be used through every node, including nodes without a
+// replica.
 func TestFewerReplicasThanNodes(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3", "queues.defaults.replication_factor=1")
 	l := startLoad(c, "orders", 6)

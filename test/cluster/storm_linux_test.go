@@ -14,55 +14,54 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-var stormSessions = flag.Int("sessions", 2000, "how many sessions come back at once in TestStorm")
+var stormSessions = flag.Int("sessions", 2000, "number of sessions that reconnect at once in TestStorm")
 
 const (
-	// stormClients is how many connections the clients of a storm have at a time, all together.
+	// stormClients is the total number of concurrent connections in a storm.
 	stormClients = 512
-	// stormTopics is how many topics their sessions share.
+	// stormTopics is the number of topics that the sessions share.
 	stormTopics = 100
-	// stormPause is what a client waits before it tries again.
+	// stormPause is the delay before a client retries.
 	stormPause = 20 * time.Millisecond
 )
 
-// crowd is clients whose sessions are durable, and that are away most of the time. They share the
-// machine with the nodes, so one thread drives them all, with as few calls of the kernel as there
-// can be.
+// crowd is a set of clients with durable sessions that are mostly offline. They share the machine
+// with the nodes, so one thread drives them all with as few system calls as possible.
 type crowd struct {
 	c *nodes
-	// talk gives what a client answers to a packet, and whether it leaves then.
+	// talk returns a client's response to a packet, and whether the client then disconnects.
 	talk  func(id int, h mqtt.Header, body []byte) (answer []byte, leaves bool, err error)
 	poll  int
 	there []visitor
-	free  []int // places in there
+	free  []int // unused indexes in the there slice
 	again []late
 }
 
-// visitor is a client that is connected.
+// visitor is a connected client.
 type visitor struct {
 	id, fd int
 	in     []byte
 }
 
-// late is a client that tries again, at a time.
+// late is a client that is scheduled to retry.
 type late struct {
 	id int
 	at time.Time
 }
 
-// visit has n clients connect, talk and leave, and gives how long after the beginning each was
-// done, sorted, and how many attempts failed.
-func (c *nodes) visit(n int, talk func(id int, h mqtt.Header, body []byte) ([]byte, bool, error)) (done []time.Duration, failed int) {
-	c.t.Helper()
+// visit makes n clients connect, exchange packets and disconnect. It returns their sorted
+// completion times and the number of failed attempts.
+func (no *nodes) visit(n int, talk func(id int, h mqtt.Header, body []byte) ([]byte, bool, error)) (done []time.Duration, failed int) {
+	no.t.Helper()
 	poll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
-		c.t.Fatal(err)
+		no.t.Fatal(err)
 	}
-	w := &crowd{c: c, talk: talk, poll: poll, there: make([]visitor, min(n, stormClients))}
+	w := &crowd{c: no, talk: talk, poll: poll, there: make([]visitor, min(n, stormClients))}
 	defer unix.Close(poll)
 	for i := range w.there {
 		w.free = append(w.free, i)
@@ -70,19 +69,19 @@ func (c *nodes) visit(n int, talk func(id int, h mqtt.Header, body []byte) ([]by
 	began, events := time.Now(), make([]unix.EpollEvent, stormClients)
 	for next := 0; len(done) < n; {
 		for now := time.Now(); len(w.free) > 0 && len(w.again) > 0 && now.After(w.again[0].at); w.again = w.again[1:] {
-			w.come(w.again[0].id)
+			w.connect(w.again[0].id)
 		}
 		for ; len(w.free) > 0 && next < n; next++ {
-			w.come(next)
+			w.connect(next)
 		}
 		ready, err := unix.EpollWait(poll, events, int(stormPause.Milliseconds()))
 		if err != nil && err != unix.EINTR {
-			c.t.Fatal(err)
+			no.t.Fatal(err)
 		}
 		for _, e := range events[:max(ready, 0)] {
 			switch leaves, err := w.read(&w.there[e.Fd]); {
 			case errors.Is(err, errSessionLost):
-				c.t.Fatalf("session %d: %v", w.there[e.Fd].id, err)
+				no.t.Fatalf("session %d: %v", w.there[e.Fd].id, err)
 			case err != nil:
 				failed++
 				w.retry(w.there[e.Fd].id)
@@ -93,37 +92,37 @@ func (c *nodes) visit(n int, talk func(id int, h mqtt.Header, body []byte) ([]by
 			}
 		}
 		if time.Since(began) > 2*patience {
-			c.t.Fatalf("%d of %d sessions are not back", n-len(done), n)
+			no.t.Fatalf("%d of %d sessions are not back", n-len(done), n)
 		}
 	}
 	return done, failed
 }
 
-// come connects a client to a node, and sends its CONNECT.
-func (w *crowd) come(id int) {
-	place := w.free[len(w.free)-1]
-	v := &w.there[place]
+// connect connects a client to a node and sends its CONNECT.
+func (c *crowd) connect(id int) {
+	place := c.free[len(c.free)-1]
+	v := &c.there[place]
 	p := mqtt.Connect{Version: mqtt.V5, ClientID: strconv.AppendInt([]byte("sleeper-"), int64(id), 10)}
 	p.Properties.Has, p.Properties.SessionExpiry = p.Properties.Has.With(mqtt.PropSessionExpiry), 3600
-	fd, err := dial(w.c.addr(id))
+	fd, err := dial(c.c.addr(id))
 	if err == nil {
 		_, err = unix.Write(fd, p.Append(nil, mqtt.V5))
 	}
 	if err == nil {
-		err = unix.EpollCtl(w.poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(place)})
+		err = unix.EpollCtl(c.poll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(place)})
 	}
 	if err != nil {
 		if fd >= 0 {
 			_ = unix.Close(fd)
 		}
-		w.retry(id)
+		c.retry(id)
 		return
 	}
-	w.free = w.free[:len(w.free)-1]
+	c.free = c.free[:len(c.free)-1]
 	v.id, v.fd, v.in = id, fd, v.in[:0]
 }
 
-// dial connects to an address of this machine, which takes no time.
+// dial connects to a local address, which completes immediately.
 func dial(address string) (fd int, err error) {
 	a, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -135,15 +134,15 @@ func dial(address string) (fd int, err error) {
 	return fd, unix.Connect(fd, &unix.SockaddrInet4{Port: int(a.Port()), Addr: a.Addr().As4()})
 }
 
-func (w *crowd) retry(id int) { w.again = append(w.again, late{id, time.Now().Add(stormPause)}) }
+func (c *crowd) retry(id int) { c.again = append(c.again, late{id, time.Now().Add(stormPause)}) }
 
-func (w *crowd) leave(place int) {
-	_ = unix.Close(w.there[place].fd)
-	w.free = append(w.free, place)
+func (c *crowd) leave(place int) {
+	_ = unix.Close(c.there[place].fd)
+	c.free = append(c.free, place)
 }
 
-// read has a client answer what has come.
-func (w *crowd) read(v *visitor) (leaves bool, err error) {
+// read reads a client's pending packets and responds to them.
+func (c *crowd) read(v *visitor) (leaves bool, err error) {
 	v.in = slices.Grow(v.in, 512)
 	n, err := unix.Read(v.fd, v.in[len(v.in):cap(v.in)])
 	if n <= 0 {
@@ -162,7 +161,7 @@ func (w *crowd) read(v *visitor) (leaves bool, err error) {
 			break
 		}
 		var answer []byte
-		if answer, leaves, err = w.talk(v.id, h, rest[h.Size:end]); err != nil {
+		if answer, leaves, err = c.talk(v.id, h, rest[h.Size:end]); err != nil {
 			return false, err
 		}
 		out, rest = append(out, answer...), rest[end:]
@@ -179,8 +178,8 @@ func (w *crowd) read(v *visitor) (leaves bool, err error) {
 
 func sleepTopic(id int) []byte { return strconv.AppendInt([]byte("sleep/"), int64(id%stormTopics), 10) }
 
-// settleDown makes a session.
-func settleDown(id int, h mqtt.Header, body []byte) (answer []byte, leaves bool, err error) {
+// createSession is the packet handler of a client that creates its session.
+func createSession(id int, h mqtt.Header, body []byte) (answer []byte, leaves bool, err error) {
 	if h.Type == mqtt.SUBACK {
 		return nil, true, nil
 	}
@@ -194,8 +193,8 @@ func settleDown(id int, h mqtt.Header, body []byte) (answer []byte, leaves bool,
 
 var errSessionLost = errors.New("the session is lost")
 
-// wake takes the message that waits.
-func wake(_ int, h mqtt.Header, body []byte) (answer []byte, leaves bool, err error) {
+// receiveQueued is the packet handler of a client that receives its queued message.
+func receiveQueued(_ int, h mqtt.Header, body []byte) (answer []byte, leaves bool, err error) {
 	if h.Type == mqtt.PUBLISH {
 		var m mqtt.Publish
 		err := m.Decode(mqtt.V5, h.Flags, body)
@@ -211,22 +210,22 @@ func wake(_ int, h mqtt.Header, body []byte) (answer []byte, leaves bool, err er
 	return nil, false, nil
 }
 
-// used is the processor time that nodes have used so far, and this process.
-func (c *nodes) used(which ...int) (nodes, clients time.Duration) {
+// used returns the CPU time used so far by the given nodes and by this process.
+func (no *nodes) used(which ...int) (nodes, clients time.Duration) {
 	var pids []int
 	for _, i := range which {
-		pids = append(pids, c.list[i].PID())
+		pids = append(pids, no.list[i].PID())
 	}
-	return bench.UseOf(pids).CPU, bench.UseOf([]int{os.Getpid()}).CPU
+	return bench.UsageOf(pids).CPU, bench.UsageOf([]int{os.Getpid()}).CPU
 }
 
-// All sessions of a cluster come back at the moment at which one of its nodes dies, and each finds
-// its message.
+// All clients of a cluster reconnect at the moment a node dies, and each receives its queued
+// message.
 func TestStorm(t *testing.T) {
 	n := *stormSessions
 	c := start(t, 3)
 	began := time.Now()
-	c.visit(n, settleDown)
+	c.visit(n, createSession)
 	t.Logf("%d sessions after %v", n, time.Since(began).Round(time.Millisecond))
 	d := &device{c: c, id: "publisher"}
 	for i := range stormTopics {
@@ -235,7 +234,7 @@ func TestStorm(t *testing.T) {
 	t.Logf("a message waits for each of %d after %v", n, time.Since(began).Round(time.Millisecond))
 	c.kill(0)
 	nodes, clients := c.used(1, 2)
-	done, failed := c.visit(n, wake)
+	done, failed := c.visit(n, receiveQueued)
 	nodesNow, clientsNow := c.used(1, 2)
 	t.Logf("%d sessions had their messages %v after the kill (half: %v), with %d attempts more; processor time for each: nodes %v, clients %v",
 		n, done[n-1].Round(time.Millisecond), done[n/2].Round(time.Millisecond), failed, (nodesNow-nodes)/time.Duration(n), (clientsNow-clients)/time.Duration(n))

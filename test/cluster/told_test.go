@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// told is what publishers heard of messages, by payload.
-type told struct {
+// outcomeLog records the outcomes that publishers saw, by payload.
+type outcomeLog struct {
 	c       *nodes
 	mu      sync.Mutex
 	heard   map[string]answer // guarded by mu
@@ -22,14 +22,14 @@ type told struct {
 	unknown int               // guarded by mu
 }
 
-// answer is what became of a message, as its publisher knows.
+// answer is the outcome of a message as seen by its publisher.
 type answer struct {
-	least, most int // how often it is there
+	least, most int // bounds on the number of stored copies
 }
 
-// publish sends messages, one after the other, until ctx ends. One of which nobody knows what
-// became of it is sent again until it has an answer.
-func (a *told) publish(ctx context.Context, publisher int, version mqtt.Version) {
+// publish sends messages sequentially until ctx is canceled. A message with an unknown outcome is
+// resent until it is answered.
+func (l *outcomeLog) publish(ctx context.Context, publisher int, version mqtt.Version) {
 	var conn *client.Client
 	for number := 0; ctx.Err() == nil; number++ {
 		name := fmt.Sprint("v", version, "/", publisher, "/", number)
@@ -41,7 +41,7 @@ func (a *told) publish(ctx context.Context, publisher int, version mqtt.Version)
 		for sent := 0; limit.Err() == nil; {
 			var err error
 			if conn == nil {
-				if conn, err = a.c.connect(limit, publisher, client.Options{Version: version, CleanStart: true}); err != nil {
+				if conn, err = l.c.connect(limit, publisher, client.Options{Version: version, CleanStart: true}); err != nil {
 					conn = nil
 					time.Sleep(time.Millisecond)
 					continue
@@ -49,7 +49,7 @@ func (a *told) publish(ctx context.Context, publisher int, version mqtt.Version)
 			}
 			again := p // the client fills in the packet identifier
 			err = conn.Publish(limit, &again)
-			if sent++; a.note(name, version, sent, err) {
+			if sent++; l.record(name, version, sent, err) {
 				break
 			}
 			if failed := new(client.PublishError); !errors.As(err, &failed) {
@@ -64,42 +64,42 @@ func (a *told) publish(ctx context.Context, publisher int, version mqtt.Version)
 	}
 }
 
-// note notes an answer, and gives false if it says nothing about the message.
-func (a *told) note(name string, version mqtt.Version, sent int, err error) (final bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+// record records the result of a publish. It returns false if the outcome is unknown.
+func (l *outcomeLog) record(name string, version mqtt.Version, sent int, err error) (final bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	failed := new(client.PublishError)
 	switch {
 	case err == nil && version == mqtt.V5:
-		a.heard[name] = answer{1, 1}
+		l.heard[name] = answer{1, 1}
 	case err == nil:
-		a.heard[name] = answer{1, sent}
+		l.heard[name] = answer{1, sent}
 	case errors.As(err, &failed):
-		a.refused++
+		l.refused++
 		if sent > 1 {
-			return false // this time; nobody knows about the time before
+			return false // this attempt was rejected, but an earlier one may have been stored
 		}
-		a.heard[name] = answer{0, 0}
+		l.heard[name] = answer{0, 0}
 	default:
-		a.unknown++
+		l.unknown++
 		return false
 	}
 	return true
 }
 
-func (a *told) refusals() int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.refused
+func (l *outcomeLog) refusals() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.refused
 }
 
-// What publishers hear is true when nodes die. A message that was acknowledged is there, one that
-// was refused is not, and where nobody knows the connection ends: with its dedup-id the message can
-// be sent again, and is there once. 3.1.1 has neither refusals nor a dedup-id, so that the
-// connection ends in both cases, and the message may be there as often as it was sent.
-func TestPublishersHearTheTruth(t *testing.T) {
+// Publish outcomes stay accurate when nodes die. An acknowledged message is stored, and a rejected
+// one is not. An unknown outcome closes the connection; the message can be resent with its dedup-id
+// and is stored once. MQTT 3.1.1 has neither rejections nor a dedup-id, so the connection closes in
+// both cases, and a message may be stored as often as it was sent.
+func TestPublishOutcomesAreAccurate(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
-	a := &told{c: c, heard: map[string]answer{}}
+	a := &outcomeLog{c: c, heard: map[string]answer{}}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var publishing sync.WaitGroup
@@ -113,7 +113,7 @@ func TestPublishersHearTheTruth(t *testing.T) {
 		c.up(i)
 	}
 	c.kill(1, 2)
-	// after some seconds without a majority
+	// Publishes are rejected after a few seconds without a quorum.
 	for limit := within(t); a.refusals() < 3; time.Sleep(20 * time.Millisecond) {
 		if limit.Err() != nil {
 			t.Fatal("nothing was refused while two of three nodes were down")
@@ -131,10 +131,10 @@ func TestPublishersHearTheTruth(t *testing.T) {
 	}
 }
 
-// consume takes all messages, until a last one that is sent now to each partition.
-func (a *told) consume(ctx context.Context) map[string]int {
-	t := a.c.t
-	conn, err := a.c.dial(ctx, 0)
+// consume sends a final marker to each partition and receives all messages up to the markers.
+func (l *outcomeLog) consume(ctx context.Context) map[string]int {
+	t := l.c.t
+	conn, err := l.c.dial(ctx, 0)
 	if err == nil {
 		err = conn.SubscribeTo(ctx, 1, "$queue/orders")
 	}
@@ -142,7 +142,7 @@ func (a *told) consume(ctx context.Context) map[string]int {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	const keys = 30 // that reach all partitions
+	const keys = 30 // enough to cover all partitions
 	for i := range keys {
 		if err := conn.Publish(ctx, &mqtt.Publish{Topic: []byte("$queue/orders/last/" + strconv.Itoa(i)), Payload: []byte("last"), QoS: 1}); err != nil {
 			t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,17 +14,21 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
-	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-var old = flag.String("old", "", "the `commit` whose nodes TestUpgrade begins with")
+var old = flag.String("old", "", "the `commit` that TestUpgrade upgrades from")
 
-// Nodes of an older program are replaced by ones of this one, one after the other, and one goes
-// back if the older program can read its folder, while clients use a queue, durable sessions and
-// retained messages: nothing that was acknowledged is lost, and nothing is refused for longer than
-// when a node dies.
+// The nodes get a rolling upgrade from an older version, and one is rolled back if the older
+// version can read its data directory. Meanwhile, clients use a queue, durable sessions and
+// retained messages. No acknowledged message is lost, and no interruption lasts longer than a
+// failover. After each restart, every node creates and alters a queue.
 func TestUpgrade(t *testing.T) {
 	if *old == "" {
 		t.Skip("make upgrade")
@@ -53,7 +58,7 @@ func TestUpgrade(t *testing.T) {
 			describe(ctx, t, c)
 			t.Fatal(err)
 		}
-		time.Sleep(time.Second) // under load, each time with other programs
+		time.Sleep(time.Second) // run each mix of versions under load
 	}
 	whole()
 	type step struct {
@@ -61,10 +66,13 @@ func TestUpgrade(t *testing.T) {
 		program string
 	}
 	steps := []step{{0, now}, {1, now}, {2, now}}
-	if formatOf(t, *old) == datadir.Format {
+	if format, err := os.ReadFile(filepath.Join(c.Nodes[0].Dir, datadir.FormatFile)); err != nil {
+		t.Fatal(err)
+	} else if string(format) == datadir.FormatText() {
 		steps = append(steps, step{1, before}, step{1, now})
 	}
-	for _, step := range steps {
+	var created []string
+	for i, step := range steps {
 		n := c.Nodes[step.node]
 		o := load.Outage("restart")
 		if err := n.Stop(); err != nil {
@@ -77,43 +85,111 @@ func TestUpgrade(t *testing.T) {
 		<-o.Over()
 		t.Logf("%s restarted with %s: the queue took no messages for %v", n.Name, step.program, o.Took())
 		whole()
+		created = append(created, changeQueues(ctx, t, c, i)...)
 	}
+	checkQueues(ctx, t, c, created)
 	r := load.Drain(ctx)
 	t.Logf("queue %+v", r.MessageCounts)
 	for _, o := range r.Others {
-		t.Logf("%s: %+v, %d came twice, %d out of order", o.Name, o.MessageCounts, o.Doubled, o.Reordered)
-		// with the older program these may come twice, or late, while sessions move
-		if strings.HasSuffix(o.Name, "QoS 2") && o.Lost == 0 && o.Forgotten == 0 {
-			o.Doubled, o.Reordered, o.Unexplained = 0, 0, 0
+		t.Logf("%s: %+v, %d came twice, %d out of order", o.Name, o.MessageCounts, o.Duplicated, o.Reordered)
+		// With the older version, QoS 2 messages may be duplicated or reordered while sessions
+		// move.
+		if strings.HasSuffix(o.Name, "QoS 2") && o.Lost == 0 && o.SessionsLost == 0 {
+			o.Duplicated, o.Reordered, o.Unexplained = 0, 0, 0
 		}
 	}
 	if err := s.Report(r).Err(); err != nil {
 		t.Error(err)
 	}
-	// milliseconds; a node that dies is missed much sooner, unless the machine is busy
+	// failover is in milliseconds. A failed node is detected much sooner unless the machine is
+	// busy.
 	const failover = 2000
 	if worst := r.Worst("restart"); worst > failover {
 		t.Errorf("the queue took no messages for %v ms", worst)
 	}
 }
 
-// formatOf gives the format of the data folders of a commit.
-func formatOf(t *testing.T, commit string) (format int) {
+// changeQueues creates a queue through each node and alters it through the next one. The third node
+// then publishes the queue's name to it, and to the topic that it captures. It returns the names.
+func changeQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, step int) (names []string) {
 	t.Helper()
-	source, err := exec.Command("git", "show", commit+":internal/datadir/datadir.go").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for line := range strings.Lines(string(source)) {
-		if n, _ := fmt.Sscanf(line, "const Format = %d", &format); n == 1 {
-			return format
+	for i := range c.Nodes {
+		name := fmt.Sprintf("mixed-%d-%d", step, i)
+		url := func(offset int) string { return "http://" + c.Nodes[(i+offset)%len(c.Nodes)].Admin + "/api/v1/queues" }
+		body := fmt.Sprintf(`{"name":%q,"settings":{"partition_key":"level:1","capture":[%[1]q]}}`, name)
+		if status, answer, err := request(ctx, http.MethodPost, url(0), body); err != nil || status >= 300 {
+			t.Fatalf("creating %s: %d %s %v", name, status, answer, err)
 		}
+		awaitQueue(ctx, t, url(1)+"/"+name, 0)
+		if status, answer, err := request(ctx, http.MethodPatch, url(1)+"/"+name, `{"max_depth":300}`); err != nil || status >= 300 {
+			t.Fatalf("altering %s: %d %s %v", name, status, answer, err)
+		}
+		awaitQueue(ctx, t, url(2)+"/"+name, 300)
+		publisher, err := c.Dial(ctx, (i+2)%len(c.Nodes), client.Options{ClientID: name, CleanStart: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, topic := range []string{"$queue/" + name, name} {
+			if err := publisher.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), Payload: []byte(name), QoS: 1}); err != nil {
+				t.Fatalf("publishing to %s: %v", topic, err)
+			}
+		}
+		publisher.Close()
+		names = append(names, name)
 	}
-	t.Fatal("commit", commit, "does not say its format")
-	return 0
+	return names
 }
 
-// describe tells how the nodes stand.
+// awaitQueue waits until the queue at url exists and has at least the given max_depth.
+func awaitQueue(ctx context.Context, t *testing.T, url string, maxDepth int) {
+	t.Helper()
+	for limit := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+		var queue struct {
+			Settings *struct {
+				MaxDepth int `json:"max_depth"`
+			}
+		}
+		err := get(ctx, url, &queue)
+		if err == nil && queue.Settings != nil && queue.Settings.MaxDepth >= maxDepth {
+			return
+		}
+		if time.Now().After(limit) {
+			t.Fatalf("%s: settings %+v, %v", url, queue.Settings, err)
+		}
+	}
+}
+
+// checkQueues checks that the feature level has risen, that all nodes have the altered queues of
+// changeQueues, and that each queue delivers its own two messages.
+func checkQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, names []string) {
+	t.Helper()
+	for _, n := range c.Nodes {
+		for _, name := range names {
+			awaitQueue(ctx, t, "http://"+n.Admin+"/api/v1/queues/"+name, 300)
+		}
+		var status admin.Cluster
+		if err := get(ctx, "http://"+n.Admin+"/api/v1/cluster", &status); err != nil || status.FeatureLevel != int(feature.Supported()) {
+			t.Errorf("%s is at feature level %d: %v", n.Name, status.FeatureLevel, err)
+		}
+	}
+	for i, name := range names {
+		consumer, err := c.Dial(ctx, i%len(c.Nodes), client.Options{ClientID: name, CleanStart: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := consumer.SubscribeTo(ctx, 1, "$queue/"+name); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			if m, err := consumer.Receive(ctx); err != nil || string(m.Payload) != name {
+				t.Fatalf("queue %s delivered %+v, %v", name, m, err)
+			}
+		}
+		consumer.Close()
+	}
+}
+
+// describe logs the status of the nodes.
 func describe(ctx context.Context, t *testing.T, c *chaos.Cluster) {
 	for _, n := range c.Nodes {
 		for _, what := range []string{"cluster", "cluster/moves", "queues/upgrade/partitions"} {
@@ -126,7 +202,7 @@ func describe(ctx context.Context, t *testing.T, c *chaos.Cluster) {
 	}
 }
 
-// buildOld builds the program of a commit, and skips the test where there is none.
+// buildOld builds the binary of a commit. It skips the test if the commit is not available.
 func buildOld(t *testing.T, commit string) string {
 	t.Helper()
 	root, err := exec.Command("git", "rev-parse", "--show-toplevel").Output()

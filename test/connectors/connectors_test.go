@@ -1,4 +1,5 @@
-// Package connectors has Millrace send to real brokers and servers, over connections that break.
+// Package connectors tests connectors against real brokers and servers, over unreliable
+// connections.
 package connectors
 
 import (
@@ -27,6 +28,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -34,12 +36,10 @@ import (
 
 const patience = time.Minute
 
-// mosquitto runs one, and gives its address.
+// mosquitto starts a Mosquitto broker and returns its address.
 func mosquitto(t *testing.T, settings string) string {
 	t.Helper()
-	if _, err := exec.LookPath("mosquitto"); err != nil {
-		t.Fatal("the broker of the Debian package mosquitto is not installed: make deps")
-	}
+	need.Program(t, "mosquitto")
 	address := wire.FreeAddress(t)
 	_, port, _ := net.SplitHostPort(address)
 	conf := filepath.Join(t.TempDir(), "mosquitto.conf")
@@ -51,7 +51,8 @@ func mosquitto(t *testing.T, settings string) string {
 	return address
 }
 
-// runBroker runs another broker until the test ends, and returns when its address answers.
+// runBroker runs another broker until the test ends. It returns once the address accepts
+// connections.
 func runBroker(t *testing.T, address, program string, args ...string) {
 	t.Helper()
 	c := exec.Command(program, args...)
@@ -72,14 +73,13 @@ func runBroker(t *testing.T, address, program string, args ...string) {
 	}
 }
 
-// badLink passes on what comes to its address, and ends each connection after a while until it is
-// to hold.
+// badLink is a TCP proxy that closes each connection after a short time, until hold is called.
 type badLink struct {
 	net.Listener
 	to    string
 	mu    sync.Mutex
 	holds bool // guarded by mu
-	cuts  int  // likewise
+	cuts  int  // guarded by mu
 }
 
 func newBadLink(t *testing.T, to string) *badLink {
@@ -102,8 +102,9 @@ func (l *badLink) run() {
 		if last.IsZero() {
 			last = time.Now()
 		}
-		// Who has waited long gets longer. On a busy machine no connection would be good for
-		// anything else, and a connector would pause for up to a minute, as it should then.
+		// The longer the client took to reconnect, the longer its connection lives. Otherwise, on a
+		// busy machine, no connection would last long enough to make progress, and the connector
+		// would correctly back off for up to a minute.
 		life := time.Duration(5+rand.IntN(60))*time.Millisecond + min(time.Second, max(0, time.Since(last)-300*time.Millisecond))
 		b, err := net.Dial("tcp", l.to)
 		if err != nil {
@@ -126,9 +127,9 @@ func (l *badLink) run() {
 	}
 }
 
-// hold has the link last from now on, once it has ended often enough to show something.
+// hold makes the link stable, once it has cut enough connections for a meaningful test.
 func (l *badLink) hold() (cuts int) {
-	for ; ; time.Sleep(time.Millisecond) { // whoever lost it comes again
+	for ; ; time.Sleep(time.Millisecond) { // the connector reconnects after each cut
 		l.mu.Lock()
 		l.holds = l.cuts >= 3
 		cuts = l.cuts
@@ -139,8 +140,8 @@ func (l *badLink) hold() (cuts int) {
 	}
 }
 
-// inOrder takes the messages of a topic that are numbered from first up to total, of which some may
-// come again, and gives how many did.
+// inOrder receives a topic's messages numbered from first up to total, and returns the number of
+// duplicates.
 func inOrder(t *testing.T, c *wire.Conn, topic string, first, total int) (again int) {
 	t.Helper()
 	for next := first; next < total; {
@@ -158,9 +159,8 @@ func inOrder(t *testing.T, c *wire.Conn, topic string, first, total int) (again 
 	return again
 }
 
-// All that is published comes to the other broker, in order, through a link that ends again and
-// again.
-func TestNothingIsLostOnTheWay(t *testing.T) {
+// Every message reaches the remote broker in order, through a link that fails repeatedly.
+func TestOutboundMessagesSurviveBadLink(t *testing.T) {
 	for _, version := range []string{"5", "3.1.1"} {
 		t.Run(version, func(t *testing.T) {
 			far := mosquitto(t, "")
@@ -179,15 +179,16 @@ func TestNothingIsLostOnTheWay(t *testing.T) {
 	}
 }
 
-// A broker is asked by 3.1.1 when it says that it knows nothing else, not when a connection ends.
-func TestOlderBrokersSaySo(t *testing.T) {
+// The connector falls back to MQTT 3.1.1 only if the remote broker refuses MQTT 5.0, not when a
+// connection merely closes.
+func TestFallbackToMQTT311NeedsRefusal(t *testing.T) {
 	far, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer far.Close()
 	target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far.Addr().String()), "connectors.far.in=a")
-	answers := []string{"", "", "\x20\x02\x00\x01", ""} // the third one is Mosquitto 1.4's
+	answers := []string{"", "", "\x20\x02\x00\x01", ""} // the third is Mosquitto 1.4's CONNACK
 	for i, want := range []byte{5, 5, 5, 4} {
 		conn, err := far.Accept()
 		if err != nil {
@@ -202,9 +203,9 @@ func TestOlderBrokersSaySo(t *testing.T) {
 	}
 }
 
-// A message that the other broker never takes is set aside, with what it says, and stops nobody.
-// One that speaks 3.1.1 says it by closing.
-func TestWhatIsNeverTakenIsSetAside(t *testing.T) {
+// A message that the remote broker always rejects is dead-lettered with the reason, and does not
+// block later messages. An MQTT 3.1.1 broker rejects by closing the connection.
+func TestRejectedMessageIsDeadLettered(t *testing.T) {
 	for _, version := range []string{"5", "3.1.1"} {
 		t.Run(version, func(t *testing.T) {
 			far := mosquitto(t, "max_packet_size 1000")
@@ -232,8 +233,8 @@ func TestWhatIsNeverTakenIsSetAside(t *testing.T) {
 	}
 }
 
-// A webhook gets each message until it has taken it, one after the other, signed, and a repeat with
-// the identifier of before. A redirect is no answer.
+// A webhook receives signed messages one at a time, and each is retried with the same identifier
+// until it is accepted. A redirect does not count as success.
 func TestWebhook(t *testing.T) {
 	key := []byte("a key of 24 bytes, or so")
 	file := filepath.Join(t.TempDir(), "secret")
@@ -284,8 +285,9 @@ func TestWebhook(t *testing.T) {
 	}
 }
 
-// Two that send each other the same topics have each message once, and what is retained.
-func TestBothWays(t *testing.T) {
+// Two brokers that bridge the same topics to each other deliver each message once, including
+// retained messages.
+func TestBidirectionalBridgeDeliversOnce(t *testing.T) {
 	east, west := wire.FreeAddress(t), wire.FreeAddress(t)
 	begin := func(name, at, other string) *wire.Conn {
 		target.Start(t, target.Backends()[0], "listeners.mqtt.address="+at, "connectors.other.url="+process.URL(other), "connectors.other.out=a/#")
@@ -318,7 +320,7 @@ func TestBothWays(t *testing.T) {
 	}
 }
 
-// joined is a client at a broker, with a session that ends with it.
+// joined connects a client with a clean session.
 func joined(t *testing.T, address, id string) *wire.Conn {
 	t.Helper()
 	c := wire.Dial(t, wire.TCP, address, wire.V5, id)
@@ -326,7 +328,7 @@ func joined(t *testing.T, address, id string) *wire.Conn {
 	return c
 }
 
-// returned is joined for a client whose session outlives its connection.
+// returned connects a client with a persistent session.
 func returned(t *testing.T, address, id string) *wire.Conn {
 	t.Helper()
 	c := wire.Dial(t, wire.TCP, address, wire.V5, id)
@@ -334,8 +336,8 @@ func returned(t *testing.T, address, id string) *wire.Conn {
 	return c
 }
 
-// Kafka gets everything, in order for each device, though it fails now and then; a record that is
-// too large for it does not keep out those that travel with it.
+// Kafka receives every message, in order for each device, despite intermittent failures. A record
+// that is too large does not block the rest of its batch.
 func TestKafka(t *testing.T) {
 	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(2, "telemetry"), kfake.BrokerConfigs(map[string]string{"message.max.bytes": "20000"}))
 	if err != nil {
@@ -347,7 +349,7 @@ func TestKafka(t *testing.T) {
 		fake.KeepControl()
 		return nil, errors.New("the connection ends"), asked.Add(1)%7 == 3
 	})
-	large := make([]byte, 45000) // which no compression makes much smaller
+	large := make([]byte, 45000) // filled with incompressible data
 	for i := range large {
 		large[i] = byte(32 + rand.IntN(90))
 	}
@@ -370,7 +372,7 @@ func TestKafka(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	had, next := 0, map[string]int{"0": 0, "1": 1, "2": 2}
-	for had < total-1 { // the large one is set aside
+	for had < total-1 { // the large message is dead-lettered
 		all := client.PollFetches(ctx)
 		if err := all.Err0(); err != nil {
 			t.Fatalf("after %d: %v", had, err)

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// gated passes on what comes to the address that it gives, but not while the gate is locked.
+// gated starts a TCP proxy that forwards nothing while gate is locked, and returns its address.
 func gated(t *testing.T, to string, gate *sync.RWMutex) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -26,7 +26,7 @@ func gated(t *testing.T, to string, gate *sync.RWMutex) string {
 		from.Close()
 		to.Close()
 	}
-	go func() { // ends with the listener, and the others with their connections
+	go func() { // exits with the listener; its goroutines exit with their connections
 		for a, err := ln.Accept(); err == nil; a, err = ln.Accept() {
 			if b, err := net.Dial("tcp", to); err != nil {
 				a.Close()
@@ -50,9 +50,9 @@ func (w gatedWriter) Write(b []byte) (int, error) {
 	return w.to.Write(b)
 }
 
-// Two brokers that have both changed or cleared a topic while they did not hear of each other end
-// with the same, where Mosquitto's bridges leave each with the other's.
-func TestStatesThatCross(t *testing.T) {
+// Two brokers that both changed or cleared a retained topic while disconnected converge on the same
+// value. Mosquitto's bridges would swap the two values.
+func TestConflictingRetainedMessagesConverge(t *testing.T) {
 	begin := func(t *testing.T, url string, once bool, settings ...string) string {
 		settings = append(settings, "connectors.far.url="+url, "connectors.far.out=a/#", "connectors.far.timeout=1m", fmt.Sprint("connectors.far.exactly_once=", once))
 		return target.Start(t, target.Backends()[0], settings...).TCP
@@ -73,7 +73,7 @@ func TestStatesThatCross(t *testing.T) {
 	}
 }
 
-// side is a client at one of two brokers, with what that retains as far as the client has heard.
+// side is a client of one of the two brokers, with the retained values that it has received.
 type side struct {
 	*wire.Conn
 	has   map[string]string
@@ -86,8 +86,8 @@ func (s *side) retain(topic string, payloads ...string) {
 	}
 }
 
-// hear takes messages up to one that is no state.
-func (s *side) hear(mark string) {
+// receiveUntil receives retained state updates until the marker message arrives.
+func (s *side) receiveUntil(mark string) {
 	for p := s.Message(); string(p.Payload) != mark; p = s.Message() {
 		if p.Topic != "a/mark" {
 			s.has[p.Topic] = string(p.Payload)
@@ -102,21 +102,22 @@ func cross(t *testing.T, gate *sync.RWMutex, east, west string) {
 		s.has = map[string]string{}
 		s.Subscribe("a/#", 1)
 	}
-	// All goes in order, so that after two round trips each has had the other's echoes too.
+	// Messages are forwarded in order, so after two round trips each side has also received any
+	// echoes from the other.
 	marks := 0
 	rest := func() {
 		for i := range 4 {
 			marks++
 			mark := fmt.Sprint("mark ", marks)
 			sides[i%2].Publish(wire.Publish{Topic: "a/mark", Payload: mark, QoS: 2})
-			sides[0].hear(mark)
-			sides[1].hear(mark)
+			sides[0].receiveUntil(mark)
+			sides[1].receiveUntil(mark)
 		}
 	}
-	for i, from := range sides { // until the connectors are there
+	for i, from := range sides { // wait until the connectors are connected
 		for came := false; !came; {
 			from.Publish(wire.Publish{Topic: "a/mark", Payload: fmt.Sprint("from ", i), QoS: 1})
-			for p, err := sides[1-i].Take(50 * time.Millisecond); err == nil; p, err = sides[1-i].Take(50 * time.Millisecond) {
+			for p, err := sides[1-i].ReadWithin(50 * time.Millisecond); err == nil; p, err = sides[1-i].ReadWithin(50 * time.Millisecond) {
 				sides[1-i].Acknowledge(p)
 				came = came || string(p.Payload) == fmt.Sprint("from ", i)
 			}

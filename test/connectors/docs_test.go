@@ -12,34 +12,53 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/process"
-	"github.com/millrace-mq/millrace/tools/brokers"
 
+	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// The connectors that docs/connectors.md shows start as they stand there, and get as far as the
-// other side, which is nobody here.
+// The example connectors in the documentation start unchanged and try to reach their remote
+// endpoint, which does not exist in this test.
 func TestConnectorsOfTheDocs(t *testing.T) {
-	page, err := os.ReadFile("../../docs/connectors.md")
-	if err != nil {
-		t.Fatal(err)
+	block := regexp.MustCompile("(?s)```yaml\nconnectors:\n(.*?)```")
+	for page, atLeast := range map[string]int{
+		"connectors.md": 1, "mqtt-bridge.md": 5, "kafka.md": 3, "webhooks.md": 1, "connector-kinds.md": 1,
+	} {
+		t.Run(page, func(t *testing.T) {
+			content, err := os.ReadFile(filepath.Join("../../docs", page))
+			if err != nil {
+				t.Fatal(err)
+			}
+			var text strings.Builder
+			text.WriteString("connectors:\n")
+			for _, m := range block.FindAllStringSubmatch(string(content), -1) {
+				text.WriteString(m[1])
+			}
+			startDocumentedConnectors(t, text.String(), atLeast)
+		})
 	}
-	_, text, _ := strings.Cut(string(page), "```yaml\n")
-	text, _, _ = strings.Cut(text, "```")
+}
+
+// startDocumentedConnectors runs a node with the configuration in text, which must define at least
+// atLeast connectors, and checks the state of each.
+func startDocumentedConnectors(t *testing.T, text string, atLeast int) {
+	t.Helper()
 	names := regexp.MustCompile(`(?m)^  (\w+):`).FindAllStringSubmatch(text, -1)
-	if len(names) < 8 {
-		t.Fatalf("%d connectors:\n%s", len(names), text)
+	if len(names) < atLeast {
+		t.Fatalf("%d connectors, want at least %d:\n%s", len(names), atLeast, text)
 	}
-	text = regexp.MustCompile(`://\S+`).ReplaceAllString(text, "://127.0.0.1:1")
+	text = regexp.MustCompile(`://[^/\s]\S*`).ReplaceAllString(text, "://127.0.0.1:1")
+	text = regexp.MustCompile(`exec://\S+`).ReplaceAllString(text, "exec:///bin/cat")
 	dir, admin := t.TempDir(), wire.FreeAddress(t)
 	for name, content := range map[string]string{
-		"millrace.yaml": text, "cloud.password": "x\n", "site7.password": "x\n", "pager.secret": "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3\n",
+		"millrace.yaml": text, "cloud.password": "x\n", "site7.password": "x\n", "kafka.password": "x\n",
+		"pager.secret": "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3\n",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := brokers.Certificate(filepath.Join(dir, "gateway.pem"), filepath.Join(dir, "gateway.key")); err != nil {
+	if err := testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), filepath.Join(dir, "gateway.pem"), filepath.Join(dir, "gateway.key")); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Link(filepath.Join(dir, "gateway.pem"), filepath.Join(dir, "AmazonRootCA1.pem")); err != nil {

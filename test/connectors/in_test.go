@@ -12,9 +12,9 @@ import (
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// What another broker has comes in, in order, through a link that ends again and again, and though
-// the node is killed.
-func TestNothingIsLostOnTheWayIn(t *testing.T) {
+// All messages of a remote broker arrive in order, even though the link fails repeatedly and the
+// node is killed.
+func TestInboundMessagesSurviveBadLink(t *testing.T) {
 	for _, version := range []string{"5", "3.1.1"} {
 		t.Run(version, func(t *testing.T) {
 			far := mosquitto(t, "")
@@ -25,7 +25,7 @@ func TestNothingIsLostOnTheWayIn(t *testing.T) {
 			here.Start()
 			near := returned(t, here.Addr, "near")
 			near.Subscribe("a/#", 1)
-			near.Deliver("a/state", "0") // so it has subscribed there
+			near.Deliver("a/state", "0") // shows that the connector has subscribed remotely
 			const total = 1000
 			for i := 1; i < total; i++ {
 				there.Publish(wire.Publish{Topic: "site7/x/y", Payload: strconv.Itoa(i), QoS: 1})
@@ -41,8 +41,9 @@ func TestNothingIsLostOnTheWayIn(t *testing.T) {
 	}
 }
 
-// A message that cannot be published here is set aside, and those behind it come in.
-func TestWhatCannotComeInIsSetAside(t *testing.T) {
+// An inbound message that cannot be published locally is dead-lettered, and later messages still
+// arrive.
+func TestRejectedInboundMessageIsDeadLettered(t *testing.T) {
 	far := mosquitto(t, "")
 	here := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far), "connectors.far.in=a/# -> #", "limits.max_topic_levels=4")
 	there := joined(t, far, "there")
@@ -54,7 +55,7 @@ func TestWhatCannotComeInIsSetAside(t *testing.T) {
 	for _, topic := range append(bad, "a/7") {
 		there.Publish(wire.Publish{Topic: topic, Payload: topic, QoS: 1})
 	}
-	for near.Message().Topic != "7" { // what had no answer when the connection ended comes again
+	for near.Message().Topic != "7" { // unacknowledged messages are redelivered after the reconnect
 	}
 	near.Subscribe("$queue/connector.far.refused", 1)
 	var aside []string
@@ -66,8 +67,8 @@ func TestWhatCannotComeInIsSetAside(t *testing.T) {
 	}
 }
 
-// Who sends and receives the same topics has each message once, on both sides.
-func TestNothingGoesRound(t *testing.T) {
+// A connector that sends and receives the same topics delivers each message once on both brokers.
+func TestMessagesDoNotLoop(t *testing.T) {
 	far := mosquitto(t, "")
 	here := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far), "connectors.far.in=a/#", "connectors.far.out=a/#")
 	there := joined(t, far, "there")
@@ -90,8 +91,8 @@ func TestNothingGoesRound(t *testing.T) {
 	there.Quiet()
 }
 
-// With exactly_once nothing comes twice, whatever happens to connections and nodes: out to a broker
-// that keeps to the specification, and in from one.
+// With exactly_once, connection and node failures cause no duplicates, in either direction, if the
+// remote broker conforms to the specification.
 func TestExactlyOnce(t *testing.T) {
 	for way, topics := range map[string]string{"out": "out=a", "in": "in=a"} {
 		t.Run(way, func(t *testing.T) {
@@ -107,7 +108,7 @@ func TestExactlyOnce(t *testing.T) {
 			returned(t, to.Addr, "reader").Subscribe("a", 2)
 			writer := returned(t, from.Addr, "writer")
 			if way == "in" {
-				// until somebody has subscribed
+				// Publish until the connector has subscribed.
 				for writer.Publish(wire.Publish{Topic: "a", Payload: "first", QoS: 2}).Code == 0x10 {
 				}
 			}

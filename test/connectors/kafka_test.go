@@ -19,10 +19,10 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// What Kafka has comes in, in order for each key, though Kafka fails now and then and the node is
-// killed when Kafka hears for the first time that records are here. A record whose key makes no
-// topic is set aside, and those behind it come in.
-func TestKafkaComesIn(t *testing.T) {
+// Kafka records arrive in order for each key, even though Kafka fails intermittently and the node
+// is killed at its first offset commit. A record whose key is not a valid topic is dead-lettered,
+// and later records still arrive.
+func TestInboundKafkaRecordsArriveInOrder(t *testing.T) {
 	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(2, "commands"))
 	if err != nil {
 		t.Fatal(err)
@@ -77,14 +77,14 @@ func TestKafkaComesIn(t *testing.T) {
 	near = returned(t, here.Addr, "near")
 	produce(total/2, total)
 	next := map[string]int{"cmd/0": 0, "cmd/1": 1, "cmd/2": 2}
-	for left := total; left > 1; { // one has another key
+	for left := total; left > 1; { // record 100 has a different key and is not delivered here
 		p := near.Message()
 		if all := p.Props.All(wire.UserProperty); len(all) != 1 || all[0] != wire.User("from", "erp") {
 			t.Errorf("%v has no header of the record", p)
 		}
 		n, err := strconv.Atoi(string(p.Payload))
 		want, known := next[p.Topic]
-		if want == 100 { // which has another key
+		if want == 100 { // skip the record with the different key
 			want += 3
 		}
 		if !known || err != nil || n > want {
@@ -101,15 +101,16 @@ func TestKafkaComesIn(t *testing.T) {
 	}
 }
 
-// With exactly_once those who read committed records get each message once and in order, also one
-// that Kafka commits when the node that asked for it has been killed.
+// With exactly_once, consumers that read committed records receive each message once and in order.
+// This includes a transaction that Kafka commits after the requesting node was killed.
 func TestKafkaExactlyOnce(t *testing.T) {
 	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "telemetry"), kfake.BrokerConfigs(map[string]string{"message.max.bytes": "20000"}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer fake.Close()
-	var produced, holds atomic.Bool // a long record has come; its commit waits for the kill
+	// A long record was produced; its commit is blocked until the kill.
+	var produced, holds atomic.Bool
 	commits, killed := make(chan struct{}), make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(killed) })
 	defer goOn()

@@ -4,25 +4,22 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// natsServer runs one with its listener for MQTT, and gives its address. What it has sent without
-// an answer it sends again after a second, not after half a minute.
+// natsServer starts a NATS server with an MQTT listener and returns its address. The server resends
+// unacknowledged messages after one second instead of thirty.
 func natsServer(t *testing.T) string {
 	t.Helper()
-	program, err := exec.LookPath("nats-server")
-	if err != nil {
-		t.Skip("no nats-server here: make deps installs it")
-	}
+	program := need.Program(t, "nats-server")
 	dir, address := t.TempDir(), wire.FreeAddress(t)
 	_, port, _ := net.SplitHostPort(address)
 	conf := filepath.Join(dir, "nats.conf")
@@ -34,9 +31,9 @@ func natsServer(t *testing.T) string {
 	return address
 }
 
-// NATS closes the connection at a topic with a blank: that message is set aside, and the others get
-// there in order. All that it has comes in through a link that ends again and again, though it
-// sends what was in flight then after newer messages.
+// NATS closes the connection when a topic contains a space. That message is dead-lettered, and the
+// others arrive in order. All inbound messages arrive through a link that fails repeatedly,
+// although NATS resends in-flight messages after newer ones.
 func TestNATS(t *testing.T) {
 	far := natsServer(t)
 	out := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far), "connectors.far.out=out/#")
@@ -67,19 +64,20 @@ func TestNATS(t *testing.T) {
 		t.Errorf("%q is set aside", p.Payload)
 	}
 
-	// not before there is something to fetch: connections that bring nothing make its pauses longer
+	// Start the unreliable link only once there are messages to fetch, because connections that
+	// transfer nothing increase the connector's backoff.
 	link := newBadLink(t, far)
 	in := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(link.Addr().String()), "connectors.far.in=in/#")
 	other := joined(t, in.TCP, "other")
 	other.Subscribe("in/#", 1)
-	for came := false; !came; { // until it has subscribed there
+	for came := false; !came; { // publish until the connector has subscribed remotely
 		there.Publish(wire.Publish{Topic: "in/a", Payload: "first", QoS: 1})
-		_, err := other.Take(10 * time.Millisecond)
+		_, err := other.ReadWithin(10 * time.Millisecond)
 		came = err == nil
 	}
 	for i := range total {
 		there.Publish(wire.Publish{Topic: "in/a", Payload: strconv.Itoa(i), QoS: 1})
-		time.Sleep(5 * time.Millisecond) // so that some come while the link is down
+		time.Sleep(5 * time.Millisecond) // so that some messages arrive while the link is down
 	}
 	link.hold()
 	for came := map[string]bool{}; len(came) < total; {

@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// What make bridge-proof does with ten million messages, with some.
-func TestProof(t *testing.T) {
+// This is a small version of make bridge-proof, which sends ten million messages.
+func TestShortBridgeProof(t *testing.T) {
 	program, err := process.Binary()
 	if err != nil {
 		t.Fatal(err)

@@ -14,18 +14,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// rabbitmq runs one with its plugin for MQTT, and gives its address, and what calls rabbitmqctl.
+// rabbitmq starts RabbitMQ with its MQTT plugin. It returns the address and a function that runs
+// rabbitmqctl.
 func rabbitmq(t *testing.T) (address string, control func(...string)) {
 	t.Helper()
-	// Not the one in PATH: Debian's, which the benchmarks install, runs as a user of its own.
+	// Do not use rabbitmq-server from PATH. The Debian package, which the benchmarks install, runs
+	// as a separate user.
 	program, _ := filepath.Abs("../../bin/conda/bin/rabbitmq-server")
 	if _, err := os.Stat(program); err != nil {
-		t.Skip("no rabbitmq-server here: make deps installs it")
+		need.Missing(t, "rabbitmq-server is not installed in bin/conda (needs micromamba)")
 	}
 	dir := t.TempDir()
 	address = wire.FreeAddress(t)
@@ -44,7 +47,7 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 		fmt.Sprintf("RABBITMQ_NODENAME=test%s@localhost", links), "RABBITMQ_DIST_PORT="+links, "ERL_EPMD_PORT="+names, "ERL_EPMD_ADDRESS=127.0.0.1",
 		"RABBITMQ_CONFIG_FILE="+filepath.Join(dir, "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE="+filepath.Join(dir, "enabled_plugins"),
 		"RABBITMQ_MNESIA_BASE="+filepath.Join(dir, "data"), "RABBITMQ_LOG_BASE="+filepath.Join(dir, "log"))
-	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // it is a script that starts others
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the script starts child processes
 	said, err := os.Create(filepath.Join(dir, "output"))
 	if err != nil {
 		t.Fatal(err)
@@ -57,7 +60,8 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 	t.Cleanup(func() {
 		syscall.Kill(-c.Process.Pid, syscall.SIGKILL)
 		c.Wait()
-		for range 100 { // Erlang's names outlive it, and go when they are nobody's
+		// Epmd outlives RabbitMQ and can be stopped only once no names are registered.
+		for range 100 {
 			names := exec.Command(filepath.Join(filepath.Dir(program), "epmd"), "-kill")
 			names.Env = c.Env
 			if out, _ := names.CombinedOutput(); strings.Contains(string(out), "Killed") {
@@ -85,23 +89,23 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 	}
 }
 
-// RabbitMQ answers messages of QoS 2 as if they had QoS 1, without a word in 3.1.1. They get there,
-// in order, and all that it has comes in, through a link that ends again and again. RabbitMQ sends
-// what was in flight then after newer messages.
+// RabbitMQ treats QoS 2 messages as QoS 1, silently with MQTT 3.1.1. Outbound messages still arrive
+// in order, and all inbound messages arrive, through a link that fails repeatedly. RabbitMQ resends
+// in-flight messages after newer ones.
 func TestRabbitMQ(t *testing.T) {
 	far, control := rabbitmq(t)
 	for _, version := range []string{"3.1.1", "5"} {
 		t.Run(version, func(t *testing.T) {
 			link := newBadLink(t, far)
-			// topics of their own: RabbitMQ keeps the session of the other version, which would
-			// answer for the one that is not there yet
+			// Use separate topics for each MQTT version. RabbitMQ keeps the session of the other
+			// version, and its subscription would be mistaken for that of the new connector.
 			in, out := "in/"+version[:1], "out/"+version[:1]
 			here := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(link.Addr().String()), "connectors.far.version="+version,
 				"connectors.far.exactly_once=true", "connectors.far.out="+out, "connectors.far.in="+in, "connectors.far.client_id=test"+version)
 			there, near := joined(t, far, "there"+version), joined(t, here.TCP, "near")
 			there.Subscribe(out, 1)
 			near.Subscribe(in, 1)
-			// until it has subscribed there
+			// Publish until the connector has subscribed on the remote broker.
 			for there.Publish(wire.Publish{Topic: in, Payload: "0", QoS: 1}).Code == 0x10 {
 				time.Sleep(10 * time.Millisecond)
 			}
@@ -120,8 +124,8 @@ func TestRabbitMQ(t *testing.T) {
 	t.Run("short of memory", func(t *testing.T) { shortOfMemory(t, far, control) })
 }
 
-// While RabbitMQ is short of memory it says nothing to who publishes, not even to pings. Messages
-// wait, and none of them is to blame.
+// While RabbitMQ is low on memory, it does not respond to publishers, even to pings. Messages must
+// stay queued, and none may be treated as the cause of the failure.
 func shortOfMemory(t *testing.T, far string, control func(...string)) {
 	here := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far), "connectors.far.timeout=1s", "connectors.far.out=a")
 	there, near := joined(t, far, "there"), joined(t, here.TCP, "near")

@@ -16,11 +16,10 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Real brokers say nothing to a CONNECT (RabbitMQ with a node dead) or to messages (short of
-// memory), and take a message for delivered that was refused (Mosquitto's bridge, PUBACK 0x97).
-// Here the connector has limits of its own, and begins again with the first message that nobody has
-// taken.
-func TestNoAnswerIsNoDelivery(t *testing.T) {
+// Real brokers may ignore a CONNECT (RabbitMQ with a dead node), ignore messages (when low on
+// memory), or treat a rejected message as delivered (Mosquitto's bridge on PUBACK 0x97). The
+// connector applies its own timeouts and resumes from the first message that was not accepted.
+func TestUnansweredMessagesAreResent(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -35,9 +34,9 @@ func TestNoAnswerIsNoDelivery(t *testing.T) {
 	taken := 0
 	for _, far := range []struct {
 		name  string
-		mute  bool            // it does not answer CONNECT
-		takes int             // messages, before
-		then  mqtt.ReasonCode // what it says to the next one; 0: nothing
+		mute  bool            // the remote broker does not respond to CONNECT
+		takes int             // number of messages that it accepts first
+		then  mqtt.ReasonCode // reason code for the next message; 0 means no response
 	}{
 		{name: "says nothing to CONNECT", mute: true},
 		{name: "says nothing to messages"},
@@ -88,13 +87,13 @@ func TestNoAnswerIsNoDelivery(t *testing.T) {
 	}
 }
 
-// A packet identifier that the other broker still holds would swallow the message that has it next.
-// None is left, however long PUBRELs got no answer, however many messages were passed over or
-// dropped meanwhile, and though the node remembers nothing of it.
+// If the remote broker still holds a QoS 2 packet identifier, it discards the next message that
+// uses it. The connector must release every identifier, however long its PUBRELs went unanswered,
+// however many messages were skipped or dropped, and even after the node has lost that state.
 func TestNoIdentifierIsLeftHeld(t *testing.T) {
 	t.Run("passed over", func(t *testing.T) {
 		const total, passedOver = 1200, 1100
-		leavesNoIdentifier(t, func(near *wire.Conn) {
+		leavesNoIdentifier(t, func(near *wire.Conn) { // near connects as a connector
 			for i := range total {
 				p := wire.Publish{Topic: "a", Payload: strconv.Itoa(i)}
 				if i >= 10 && i < 10+passedOver {
@@ -112,12 +111,12 @@ func TestNoIdentifierIsLeftHeld(t *testing.T) {
 				}
 			}
 		}
-		leavesNoIdentifier(t, publish(10), publish(2500)) // of which 500 have room
+		leavesNoIdentifier(t, publish(10), publish(2500)) // only 500 of these fit
 	})
 }
 
-// leavesNoIdentifier has messages published before a connection that hears no PUBREL, and after it;
-// then the node is killed.
+// leavesNoIdentifier publishes messages before and after a connection on which PUBRELs are lost,
+// and then kills the node.
 func leavesNoIdentifier(t *testing.T, before, after func(near *wire.Conn)) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -127,7 +126,7 @@ func leavesNoIdentifier(t *testing.T, before, after func(near *wire.Conn)) {
 	here := process.New(t, "", "connectors.far.url="+process.URL(ln.Addr().String()), "connectors.far.out=a", "connectors.far.exactly_once=true",
 		"connectors.far.timeout=1m", "connectors.far.max_bytes=1MiB")
 	here.Start()
-	near := joined(t, here.Addr, "near")
+	near := joinAsConnector(t, here.Addr, "near")
 	before(near)
 	near.Publish(wire.Publish{Topic: "a", Payload: "all are on disk", QoS: 1})
 	held, last := map[uint16]bool{}, false
@@ -162,7 +161,7 @@ func leavesNoIdentifier(t *testing.T, before, after func(near *wire.Conn)) {
 		}
 		return nil
 	}
-	_ = serve(false) // until it is silent
+	_ = serve(false) // runs until the remote broker stops responding
 	after(near)
 	near.Publish(wire.Publish{Topic: "a", Payload: "and so are these", QoS: 1})
 	here.Kill()
@@ -174,9 +173,10 @@ func leavesNoIdentifier(t *testing.T, before, after func(near *wire.Conn)) {
 	}
 }
 
-// Connections that end without an answer have the next one begin with one message, which may be to
-// blame. When that is taken more go at once: else each of a thousand would wait for its answer.
-func TestBadLinkIsSoonAtFullSpeed(t *testing.T) {
+// After connections close without a response, the connector starts with a single message, in case
+// that message is the cause. Once it is accepted, the window must grow; otherwise each of a
+// thousand messages would wait for a round trip.
+func TestWindowRecoversAfterBadLink(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -188,7 +188,8 @@ func TestBadLinkIsSoonAtFullSpeed(t *testing.T) {
 	for i := range total {
 		near.Publish(wire.Publish{Topic: "a", Payload: strconv.Itoa(i), QoS: 1})
 	}
-	// each takes so many messages at a time, and answers them unless it is all of them
+	// Each list holds the batch sizes expected on one connection. A batch is acknowledged unless it
+	// contains all the messages.
 	for _, steps := range [][]int{{total}, {total}, {total}, {1, 2, 4, 8}} {
 		conn, err := ln.Accept()
 		if err != nil {

@@ -15,9 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// What was retained before there was a connector goes to the other side too, and once more when
-// that is asked for.
-func TestRetainedGoesFirst(t *testing.T) {
+// Retained messages that predate a connector are sent to the remote broker too, and are sent again
+// on request.
+func TestExistingRetainedMessagesAreForwarded(t *testing.T) {
 	far, admin := mosquitto(t, ""), wire.FreeAddress(t)
 	here := process.New(t, "", "admin.address="+admin)
 	here.Start()
@@ -55,11 +55,12 @@ func TestRetainedGoesFirst(t *testing.T) {
 	take()
 }
 
-// A program gets each message until it has answered, and what it never takes is set aside.
+// A program connector retries each message until the program responds. A message that the program
+// never accepts is dead-lettered.
 func TestProgram(t *testing.T) {
 	dir := t.TempDir()
 	script, had := filepath.Join(dir, "store"), filepath.Join(dir, "had")
-	// it ends now and then, without an answer to what it has read
+	// The script exits periodically without acknowledging the last message that it read.
 	text := `#!/bin/sh
 n=0
 while read -r line; do
@@ -105,9 +106,10 @@ done
 	}
 }
 
-// A queue that out names goes to the queue of that name at another Millrace, beside those who
-// consume it here, and waits while the connector is paused.
-func TestQueueGoesToAnother(t *testing.T) {
+// A queue listed in the out setting is forwarded to the queue with the same name on another
+// Millrace broker, without affecting local consumers. Its messages wait while the connector is
+// paused.
+func TestQueueIsForwardedToRemoteQueue(t *testing.T) {
 	far, admin := target.Start(t, target.Backends()[0]), wire.FreeAddress(t)
 	here := target.Start(t, target.Backends()[0], "admin.address="+admin, "connectors.standby.url="+process.URL(far.TCP),
 		"connectors.standby.exactly_once=true", "connectors.standby.out=#,$queue/orders")
@@ -117,11 +119,12 @@ func TestQueueGoesToAnother(t *testing.T) {
 	order := func(i int) {
 		near.Publish(wire.Publish{Topic: "$queue/orders/shop" + strconv.Itoa(i%2), Payload: strconv.Itoa(i), QoS: 1})
 	}
-	// The connector joins the queue after its start. What others have settled before is gone.
+	// The connector joins the queue after startup and misses messages that other groups have
+	// already settled, so publish until one arrives.
 	for err := errors.New("nothing yet"); err != nil; {
 		near.Publish(wire.Publish{Topic: "$queue/orders", Payload: "first", QoS: 1})
 		var p wire.Packet
-		if p, err = there.Take(10 * time.Millisecond); err == nil {
+		if p, err = there.ReadWithin(10 * time.Millisecond); err == nil {
 			there.Acknowledge(p)
 		}
 	}
@@ -149,7 +152,7 @@ func TestQueueGoesToAnother(t *testing.T) {
 		answer.Body.Close()
 	}
 	say("pause")
-	time.Sleep(2 * time.Second) // it looks once in a second
+	time.Sleep(2 * time.Second) // the connector checks its state once per second
 	order(20)
 	arrive(near, 20)
 	there.Quiet()

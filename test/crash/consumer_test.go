@@ -5,28 +5,28 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition/check"
+	"github.com/millrace-mq/millrace/internal/store/partition/check"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/device"
 )
 
-// consumer is a member of a group. What is below the device is guarded by its lock.
+// consumer is a member of a consumer group. The device's lock guards the fields that follow it.
 type consumer struct {
 	group   string
 	version mqtt.Version
 	qos     byte
-	stays   bool // its session is durable, with the subscription
-	roams   bool // it comes and goes while the node runs
-	holds   bool // it answers in bundles, the last one first
+	stays   bool // uses a durable session, which keeps the subscription
+	roams   bool // disconnects and reconnects while the node runs
+	holds   bool // acknowledges in batches, in reverse order
 	decides func(id uint64, first bool) check.DeliveryOutcome
 
 	q       *trial
 	d       *device.Device
-	out     map[uint64]outcome // what it has, by message
-	packets map[uint16]uint64  // what it has of QoS 2, by packet identifier
+	out     map[uint64]outcome // unsettled deliveries, by message ID
+	packets map[uint16]uint64  // message IDs of open QoS 2 deliveries, by packet identifier
 	held    []answer
 	settled []settle // acknowledged since the last pings
-	leaving bool     // what still comes is for nobody: another member may have it already
+	leaving bool     // ignore further deliveries: another member may already have them
 }
 
 type outcome struct {
@@ -40,7 +40,7 @@ type answer struct {
 	qos    byte
 }
 
-// refuses rejects some, and gives others back the first time.
+// refuses rejects some messages, and nacks some others on their first delivery.
 func refuses(id uint64, first bool) check.DeliveryOutcome {
 	switch {
 	case id%97 == 0:
@@ -51,7 +51,7 @@ func refuses(id uint64, first bool) check.DeliveryOutcome {
 	return check.Settled
 }
 
-// wearsOut gives some back for ever.
+// wearsOut nacks some messages on every delivery.
 func wearsOut(id uint64, _ bool) check.DeliveryOutcome {
 	if id%101 == 0 {
 		return check.Nacked
@@ -72,7 +72,7 @@ func (c *consumer) begin(q *trial, number int) *consumer {
 	return c
 }
 
-// join connects, and subscribes unless the subscription is kept.
+// join connects, and subscribes unless the session already has the subscription.
 func (c *consumer) join(addr string, first bool) error {
 	c.d.Lock()
 	c.leaving = false
@@ -87,16 +87,16 @@ func (c *consumer) join(addr string, first bool) error {
 	return err
 }
 
-// leave ends the connection in order.
+// leave disconnects gracefully.
 func (c *consumer) leave() {
 	c.left()
-	c.d.Leave()
+	c.d.Disconnect()
 	c.d.Lock()
 	c.leaving = false
 	c.d.Unlock()
 }
 
-// left notes that the connection is over, or will be: what was out is given back.
+// left records that the connection has ended or is about to, which releases the messages in flight.
 func (c *consumer) left() {
 	c.d.Lock()
 	defer c.d.Unlock()
@@ -111,13 +111,13 @@ func (c *consumer) left() {
 	}
 }
 
-// got is called for every message.
+// got is called for every received message.
 func (c *consumer) got(m *mqtt.Publish, again bool) device.Answer {
 	q := c.q
 	id, ok := q.number(m)
 	if c.leaving || q.parting.Load() {
 		if ok && m.QoS == 2 {
-			c.packets[m.PacketID] = id // the device remembers it
+			c.packets[m.PacketID] = id // the device still tracks the packet identifier
 		}
 		return device.Answer{Never: true}
 	}
@@ -129,9 +129,9 @@ func (c *consumer) got(m *mqtt.Publish, again bool) device.Answer {
 		q.problem("%s: message %d comes under packet identifier %d, which message %d still has: a client drops it", c.d.ID, id, m.PacketID, had)
 	}
 	if m.QoS == 2 && m.Dup {
-		// The exchange that the crash interrupted is brought to its end, so that the client can
-		// free the identifier. The queue knows nothing of it any more: it delivers the message
-		// again, under another one.
+		// Complete the exchange that the crash interrupted, so that the client can free the packet
+		// identifier. The queue has no record of the exchange and redelivers the message under a
+		// new identifier.
 		c.packets[m.PacketID] = id
 		return device.Answer{}
 	}
@@ -141,7 +141,7 @@ func (c *consumer) got(m *mqtt.Publish, again bool) device.Answer {
 		if c.version == mqtt.V5 {
 			q.problem("%s: message %d comes without its place", c.d.ID, id)
 		}
-		at = check.MessagePosition{Partition: q.partition[key], Offset: check.Untold}
+		at = check.MessagePosition{Partition: q.partition[key], Offset: check.UnknownOffset}
 	}
 	count, _ := strconv.Atoi(text(m, "delivery-count"))
 	if count > 1 {
@@ -167,7 +167,7 @@ func (c *consumer) got(m *mqtt.Publish, again bool) device.Answer {
 	return device.Answer{Code: c.decide(id, first)}
 }
 
-// decide says how a delivery ends, before the answer leaves.
+// decide chooses and records the outcome of a delivery before it is acknowledged.
 func (c *consumer) decide(id uint64, first bool) mqtt.ReasonCode {
 	how := check.Settled
 	if c.decides != nil {
@@ -185,20 +185,20 @@ func (c *consumer) decide(id uint64, first bool) mqtt.ReasonCode {
 	return mqtt.Success
 }
 
-// done is called when the exchange of a QoS 2 message is over.
+// done is called when the exchange of a QoS 2 message completes.
 func (c *consumer) done(packet uint16) {
 	id := c.packets[packet]
 	delete(c.packets, packet)
 	if o, ok := c.out[id]; !ok || o.packet != packet {
-		return // it is of a connection before: nothing is settled by it
+		return // the packet belongs to an earlier connection and settles nothing
 	}
 	delete(c.out, id)
 	c.q.deliveries.Ended(c.group, id, check.Settled)
 	c.settled = append(c.settled, settle{c.group, id})
 }
 
-// run answers what is held, and finds out what the node has handled, until the connection breaks or
-// end is closed.
+// run acknowledges held messages and determines which settlements the node has processed. It
+// returns when the connection breaks or end is closed.
 func (c *consumer) run(addr string, end <-chan struct{}) {
 	for n := 1; ; n++ {
 		select {
@@ -221,18 +221,18 @@ func (c *consumer) run(addr string, end <-chan struct{}) {
 				return
 			}
 		}
-		c.tell(list)
+		c.recordProcessed(list)
 		if c.roams && n%8 == 0 {
 			c.leave()
 			if c.join(addr, false) != nil {
-				return // the node is gone meanwhile
+				return // the node has been killed
 			}
 		}
 	}
 }
 
-// tell says which settles the node knows.
-func (c *consumer) tell(list []settle) {
+// recordProcessed records the settlements that the node has processed.
+func (c *consumer) recordProcessed(list []settle) {
 	for partition, s := range c.q.settled {
 		var mine []settle
 		for _, x := range list {
@@ -244,7 +244,7 @@ func (c *consumer) tell(list []settle) {
 	}
 }
 
-// partitionOf is where a message is: its number tells its key.
-func (q *trial) partitionOf(id uint64) int {
-	return q.partition[fmt.Sprint("k", id&(1<<32-1)%keysOfTrial)]
+// partitionOf returns the partition of a message. The message number determines its key.
+func (t *trial) partitionOf(id uint64) int {
+	return t.partition[fmt.Sprint("k", id&(1<<32-1)%keysOfTrial)]
 }

@@ -1,29 +1,35 @@
-// Package crash kills a node under load, again and again, and judges what is left. It has tests
-// only.
+// Package crash repeatedly kills a node under load and checks the recovered state. It contains only
+// tests.
 //
-// The load is producers and consumers of durable queues of every kind (trial_test.go), and durable
-// sessions with what waits for them, and retained messages (session_test.go). What everybody sent,
-// was told and got is recorded, and internal/partition/check judges it: what was acknowledged is
-// there exactly once where the acknowledgement said, in the order of its producer; nothing is there
-// that was not sent; what had no answer is there once or never; each group got everything, or it is
-// a dead letter; nothing came again without a reason.
+// The workload consists of producers and consumers on durable queues of every kind (trial_test.go),
+// and of durable sessions with queued messages and retained messages (session_test.go). Every
+// publish, acknowledgement and delivery is recorded, and internal/store/partition/check verifies
+// these invariants:
+//   - An acknowledged message is stored exactly once, at the position that the acknowledgement
+//     reported, and in the order in which its producer sent it.
+//   - No message is stored that was not sent.
+//   - An unacknowledged message is stored at most once.
+//   - Each consumer group receives every message that was not dead-lettered.
+//   - No message is redelivered without a reason.
 //
-// # When a settled message may come again
+// # When a settled message may be redelivered
 //
-// A consumer's PUBACK has no answer, so a client cannot know when it is on the disk; a crash before
-// brings the message again. But it can conclude it (settled_test.go): after two pings on the
-// consumer's connection the broker has begun to store the settle, or will when the one under way is
-// stored; and after two publishes to the same partition, one after the other, both acknowledged, it
-// has stored it, since a partition's log has an order. From then on the message must not come
-// again.
+// The broker does not respond to a consumer's PUBACK, so the client is not notified when the
+// settlement reaches the disk. A crash before that point causes a redelivery. The client can infer
+// it, however (settled_test.go). After two pings on the consumer's connection, the broker has
+// either started to store the settlement or will do so when the write in progress completes. After
+// two further sequential publishes to the same partition are acknowledged, the settlement is
+// stored, because a partition's log is ordered. From then on the message must not be redelivered.
 //
 // # Power loss
 //
-// power_test.go runs a whole node in this process on disks that lose power in a chosen write of a
-// workload, both the log's and that of the sessions' state, and starts it again on what was synced.
-// A few writes are chosen in every run of the tests, all of them by make powerloss.
+// power_test.go runs a complete node in the test process on simulated disks, one for the log and
+// one for the session state. Both lose power during a chosen write of the workload, and the node
+// restarts from the data that was synced. A normal test run tries a few writes; make powerloss
+// tries all of them.
 //
 // # Full disk
 //
-// full_linux_test.go gives a node a small file system of its own, and has somebody else fill it.
+// full_linux_test.go runs a node on a small dedicated file system and fills it with an unrelated
+// file.
 package crash

@@ -11,23 +11,22 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// smallDisk mounts a file system of some bytes, which only this goroutine and the processes that it
-// starts see.
+// smallDisk mounts a file system of the given size. It is only visible to this goroutine and the
+// processes that it starts.
 func smallDisk(t *testing.T, size string) string {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("mounts a file system, as root only")
-	}
+	need.Root(t, "mount a file system")
 	dir := t.TempDir()
-	// for good: the thread ends with the test, and its view of the mounts with it
+	// Never unlock the thread, so that it exits with the test and its mount namespace is discarded.
 	runtime.LockOSThread()
 	if err := syscall.Unshare(syscall.CLONE_NEWNS); err != nil {
-		t.Skip("no mounts of its own: ", err)
+		t.Skip("cannot create a mount namespace:", err)
 	}
 	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 		t.Fatal(err)
@@ -43,7 +42,7 @@ func smallDisk(t *testing.T, size string) string {
 	return dir
 }
 
-// fillDisk takes all the room that is left, and gives the file that has it.
+// fillDisk fills the remaining free space with a file and returns its path.
 func fillDisk(t *testing.T, dir string) string {
 	t.Helper()
 	f, err := os.Create(filepath.Join(dir, "of somebody else"))
@@ -60,8 +59,8 @@ func fillDisk(t *testing.T, dir string) string {
 	return f.Name()
 }
 
-// Somebody else fills the disk of a node: it refuses messages, hands out those that it has, and
-// takes new ones without a restart when there is room.
+// When another program fills the disk, the node rejects new messages and still delivers stored
+// ones. It accepts messages again without a restart once space is free.
 func TestFullDisk(t *testing.T) {
 	dir := smallDisk(t, "384m")
 	n := process.New(t, filepath.Join(dir, "data"), "storage.min_free=64MiB")
@@ -113,7 +112,7 @@ func TestFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	for refused(publish()) {
-		time.Sleep(20 * time.Millisecond) // the node looks now and then
+		time.Sleep(20 * time.Millisecond) // the node checks free disk space periodically
 	}
 	receive(1)
 	n.Alive()

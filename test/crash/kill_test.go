@@ -11,14 +11,14 @@ import (
 )
 
 var (
-	killsWanted = flag.Int("kills", 0, "how often the node is killed; 0: a few times")
-	seedWanted  = flag.Uint64("seed", 0, "when it is killed follows from this; 0: another one each time")
+	killsWanted = flag.Int("kills", 0, "number of times to kill the node; 0 uses a small default")
+	seedWanted  = flag.Uint64("seed", 0, "random seed for the kill times; 0 picks a new seed")
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// killsOr is how many kills a test makes: as many as are asked for, else the given number, or a few
-// in a short run.
+// killsOr returns the number of kills for a test: the -kills flag if set, a few in short mode, and
+// otherwise usual.
 func killsOr(usual int) int {
 	switch {
 	case *killsWanted > 0:
@@ -29,7 +29,7 @@ func killsOr(usual int) int {
 	return usual
 }
 
-// seeded gives the chance that the moments of a test follow from.
+// seeded returns the random source that determines the timing of a test.
 func seeded(t *testing.T) *rand.Rand {
 	seed := *seedWanted
 	if seed == 0 {
@@ -39,8 +39,8 @@ func seeded(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 1))
 }
 
-// A node is killed at random moments under load, and started again on what is on the disk. doc.go
-// says what must hold.
+// A node is killed at random times under load and restarted from its disk. See doc.go for the
+// invariants.
 func TestKills(t *testing.T) {
 	kills := killsOr(15)
 	rng := seeded(t)
@@ -48,7 +48,7 @@ func TestKills(t *testing.T) {
 	settings := []string{"limits.max_queued_messages=1048576"}
 	for _, q := range trials {
 		if *killsWanted == 0 {
-			q.limit = 150 // so that the end does not take long to consume
+			q.limit = 150 // keeps the final backlog quick to consume
 		}
 		settings = append(settings, q.settings(len(q.settled))...)
 	}

@@ -10,15 +10,15 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// QoS 2 into queues, from durable sessions: whatever moment the node is killed at, each message is
-// stored once, also by a queue that captures it and without a window for repeats. The partitions
-// are many, so that a repeat could come to another one.
+// QoS 2 messages from durable sessions are stored exactly once whenever the node is killed, also by
+// a capturing queue and without a deduplication window. The queue has many partitions, so a
+// duplicate could land in a different one.
 func TestQueuesStoreQoS2OnceAcrossKills(t *testing.T) {
 	kills := killsOr(8)
 	n := process.New(t, "", "queues.defaults.dedup_window=0s", "queues.defaults.partitions=3", "queues.declared.taken.capture=c/#")
 	n.Start()
 	rng := seeded(t)
-	// The topics with levels have a key, the others go to any partition.
+	// Topics with extra levels have a partition key. The rest go to any partition.
 	topics := []string{"$queue/q", "$queue/q/k", "c/x"}
 	sent := make([]int, len(topics))
 	peers := make([]*device.Witness, len(topics))
@@ -30,7 +30,7 @@ func TestQueuesStoreQoS2OnceAcrossKills(t *testing.T) {
 		for i, p := range peers {
 			p.MustConnect(n.Addr, false, sent[i] > 0)
 			go func() { // ends with the connection
-				for p.Room(1 + i*20) {
+				for p.AwaitWindow(1 + i*20) {
 					sent[i]++
 					p.Post(topics[i], strconv.Itoa(sent[i]), 2, false, nil)
 				}
@@ -49,7 +49,7 @@ func TestQueuesStoreQoS2OnceAcrossKills(t *testing.T) {
 	}
 	for i, p := range peers {
 		p.MustConnect(n.Addr, false, sent[i] > 0)
-		p.MustSettle()
+		p.MustAwaitAcks()
 	}
 	want := map[string]int{}
 	for i, on := range []string{"$queue/q", "$queue/q/k", "$queue/taken/c/x"} {
@@ -64,7 +64,7 @@ func TestQueuesStoreQoS2OnceAcrossKills(t *testing.T) {
 	if err := reader.Await(func() bool { return len(reader.Got) >= len(want) }); err != nil {
 		t.Error(err)
 	}
-	time.Sleep(100 * time.Millisecond) // for what should not come
+	time.Sleep(100 * time.Millisecond) // wait for any unexpected messages
 	reader.Lock()
 	defer reader.Unlock()
 	problems := 0

@@ -15,56 +15,56 @@ import (
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node"
-	"github.com/millrace-mq/millrace/internal/storage"
-	"github.com/millrace-mq/millrace/internal/vfs/memdisk"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 )
 
-var cutsWanted = flag.Int("cuts", 0, "at how many writes of a workload the power is cut (make powerloss); 0: at a few, the same each time; -1: at every one")
+var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power (make powerloss); 0 uses a small fixed set, -1 uses every write")
 
-// machine is a computer with a node: two disks that lose power at the same moment, that of the log
-// and that of the state of sessions.
+// machine is a simulated computer that runs a node. Its two disks, for the log and for the session
+// state, lose power at the same moment.
 type machine struct {
 	log   *memdisk.Faulty
 	state *pebblefs.MemFS
-	node  *millrace.Node
-	said  *said
+	node  *node.Node
+	said  *logBuffer
 
 	mu    sync.Mutex
-	rng   *rand.Rand      // guarded by mu
-	ops   int             // guarded by mu: changes of the disks since the start
-	cutAt int             // guarded by mu: the power is cut in this one; 0 never
-	found *pebblefs.MemFS // guarded by mu: what the power cut left of state; nil: there was none
-	off   chan struct{}   // closed by the power cut
+	rng   *rand.Rand // guarded by mu
+	ops   int        // number of disk writes since the start; guarded by mu
+	cutAt int        // value of ops at which power is cut, or 0 for never; guarded by mu
+	// State files that survived the power cut, or nil if there was no cut; guarded by mu.
+	found *pebblefs.MemFS
+	off   chan struct{} // closed by the power cut
 }
 
-// said is what a node logs.
-type said struct {
+// logBuffer collects the log output of a node.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (s *said) Write(b []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.Write(b)
+func (l *logBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
 }
 
-func (s *said) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.text.String()
+func (l *logBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
 }
 
 func newMachine(seed uint64) *machine {
-	m := &machine{log: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), rng: rand.New(rand.NewPCG(seed, 2)), said: &said{}, off: make(chan struct{})}
+	m := &machine{log: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), rng: rand.New(rand.NewPCG(seed, 2)), said: &logBuffer{}, off: make(chan struct{})}
 	m.log.Watch(m.change)
 	return m
 }
 
-// change is called before each change of a disk.
+// change is called before each disk write.
 func (m *machine) change() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -76,26 +76,26 @@ func (m *machine) change() {
 	}
 }
 
-// left is what the state would be after a power cut now. The caller holds the lock.
+// left returns the session state that would survive a power cut now. The caller holds the lock.
 func (m *machine) left() *pebblefs.MemFS {
 	return m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 50 * m.rng.IntN(3), RNG: m.rng})
 }
 
-// changes is the number of changes of the disks so far.
+// changes returns the number of disk writes so far.
 func (m *machine) changes() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.ops
 }
 
-// cutPower cuts the power in the n-th change from now.
+// cutPower cuts the power during the n-th write from now.
 func (m *machine) cutPower(n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.cutAt = m.ops + n
 }
 
-// start starts a node on what the disks hold.
+// start starts a node from the contents of the disks.
 func (m *machine) start(settings ...string) error {
 	flags := []config.Flag{}
 	for _, s := range append([]string{"listeners.mqtt.address=127.0.0.1:0", "admin.address=", "node.data_dir=/data", "node.loops=2"}, settings...) {
@@ -110,29 +110,29 @@ func (m *machine) start(settings ...string) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			m.change()
 		}
-		return nil // Pebble goes on with a disk that nobody looks at any more
+		return nil // Pebble keeps writing, but to a disk that is discarded
 	}))
 	log := slog.New(slog.NewTextHandler(m.said, nil))
-	// A start that hangs, also on a disk that is off, is left to the limit of the tests, which
-	// shows who waits for what.
-	m.node, err = millrace.Start(context.Background(), cfg, log, node.OnDisk(storage.Disk{Log: m.log, State: state, Segment: 512 << 10}))
+	// Start has no timeout. If it hangs, even on a powered-off disk, the test timeout prints the
+	// blocked goroutines.
+	m.node, err = node.Start(context.Background(), cfg, log, node.OnDisk(storage.Disk{Log: m.log, State: state, Segment: 512 << 10}))
 	return err
 }
 
 func (m *machine) addr() string { return m.node.Addr("mqtt").String() }
 
-// stop ends the node, if there is one.
+// stop stops the node, if one is running.
 func (m *machine) stop() {
 	if m.node != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
-		_ = m.node.Stop(ctx) // the disks may be dead
+		_ = m.node.Stop(ctx) // may fail, because the disks may be powered off
 		m.node = nil
 	}
 }
 
-// again is the machine after the power came back.
-func (m *machine) again() *machine {
+// reboot returns the machine as it is after power is restored.
+func (m *machine) reboot() *machine {
 	m.stop()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -149,12 +149,12 @@ type outage struct {
 	t     *testing.T
 	seed  uint64
 	plant func(*memdisk.Faulty)
-	// bare leaves the sessions out, whose witnesses fail the test at once.
+	// bare disables the session clients, whose checks would fail the test immediately.
 	bare bool
 }
 
-// run gives what is wrong afterwards, and whether the workload was over before the n-th write.
-// writes is the number of writes.
+// run returns the violations found after recovery, whether the workload finished before the n-th
+// write, and the number of writes.
 func (o *outage) run(n int) (found []string, over bool, writes int) {
 	q := newTrial(o.t, "q", n%2 == 1, true, 2)
 	q.limit, q.window, q.refuses = 12, 4, true
@@ -179,13 +179,13 @@ func (o *outage) run(n int) (found []string, over bool, writes int) {
 	m.cutPower(n)
 	over = !o.load(m, q, s)
 	writes = m.changes() - before
-	m = m.again()
-	if n%3 == 0 && !over { // and once more, while the node recovers or soon after
+	m = m.reboot()
+	if n%3 == 0 && !over { // cut power again, during or soon after recovery
 		m.cutPower(1 + n%40)
 		if m.start(settings...) == nil {
 			o.load(m, q, s)
 		}
-		m = m.again()
+		m = m.reboot()
 	}
 	if err := m.start(settings...); err != nil {
 		return []string{fmt.Sprintf("start on what is left: %v\n%s", err, m.said)}, over, writes
@@ -197,7 +197,8 @@ func (o *outage) run(n int) (found []string, over bool, writes int) {
 	return found, over, writes
 }
 
-// load has everybody work until the workload is done or the power is cut, and gives whether it was.
+// load runs the workload until it finishes or the power is cut, and reports whether the power was
+// cut.
 func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
 	end := make(chan struct{})
 	if s != nil {
@@ -205,7 +206,7 @@ func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
 	}
 	q.begin(m.addr(), end)
 	done := make(chan struct{})
-	go func() { // ends when the producers have, or their connections
+	go func() { // exits when the producers finish or lose their connections
 		q.publishing.Wait()
 		if s != nil {
 			s.wg.Wait()
@@ -218,7 +219,7 @@ func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
 	case <-done:
 	}
 	close(end)
-	q.part() // a node that ends in order gives what a member had to those that are still there
+	q.part() // a graceful shutdown redelivers a member's messages to the remaining members
 	m.stop()
 	q.crashed()
 	if s != nil {
@@ -227,9 +228,8 @@ func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
 	return cut
 }
 
-// The power is cut in every write of a workload, or in some that are spread over it, and the node
-// started again on what is left: what was not synced is lost, whole or in part, and the last write
-// is torn.
+// The power is cut during every write of a workload, or during a sample of them, and the node
+// restarts from the surviving data. Some or all unsynced data is lost, and the last write is torn.
 func TestPowerLoss(t *testing.T) {
 	cuts, seed := *cutsWanted, *seedWanted
 	if cuts == 0 {
@@ -262,8 +262,8 @@ func TestPowerLoss(t *testing.T) {
 	t.Logf("%d power cuts", done)
 }
 
-// The power is cut in every write of the first start.
-func TestPowerLossWhileTheNodeIsMade(t *testing.T) {
+// The power is cut during every write of a node's first start.
+func TestPowerLossDuringFirstStart(t *testing.T) {
 	step := 16
 	if *cutsWanted < 0 {
 		step = 1
@@ -272,7 +272,7 @@ func TestPowerLossWhileTheNodeIsMade(t *testing.T) {
 		m := newMachine(uint64(n))
 		m.cutPower(n)
 		over := m.start() == nil
-		m = m.again()
+		m = m.reboot()
 		if err := m.start(); err != nil {
 			t.Fatalf("power cut in write %d: start on what is left: %v\n%s", n, err, m.said)
 		}
@@ -284,7 +284,7 @@ func TestPowerLossWhileTheNodeIsMade(t *testing.T) {
 	}
 }
 
-// A checker that finds nothing proves nothing: a disk that lies about having synced is found out.
+// This test validates the checker: it must detect a disk that reports a sync without performing it.
 func TestPowerLossFindsPlantedBugs(t *testing.T) {
 	for name, plant := range map[string]func(*memdisk.Faulty){
 		"acknowledge before fsync": (*memdisk.Faulty).LieAboutSync, "forget the directory": (*memdisk.Faulty).LieAboutSyncDir,

@@ -3,14 +3,14 @@ package crash
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/internal/partition/check"
+	"github.com/millrace-mq/millrace/internal/store/partition/check"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/device"
 )
 
-// producer publishes to a queue. Those of QoS 2, and those that name each message with a dedup-id,
-// send again after a crash what had no answer, and it must be stored once; the others give it up,
-// and it may be stored or not.
+// producer publishes to a queue. A producer that uses QoS 2 or a dedup-id resends unanswered
+// messages after a crash, and each must be stored once. Other producers abandon them, and they may
+// or may not be stored.
 type producer struct {
 	qos     byte
 	version mqtt.Version
@@ -18,12 +18,12 @@ type producer struct {
 
 	q      *trial
 	d      *device.Device
-	number uint64 // also in the high half of its messages' numbers
+	number uint64 // also the high half of this producer's message IDs
 	sent   uint64
 }
 
-// again tells whether what has no answer is sent again.
-func (p *producer) again() bool { return p.dedup || p.qos == 2 }
+// resends reports whether the producer resends unanswered messages.
+func (p *producer) resends() bool { return p.dedup || p.qos == 2 }
 
 func (p *producer) begin(q *trial, number uint64) *producer {
 	p.q, p.number = q, number
@@ -33,7 +33,7 @@ func (p *producer) begin(q *trial, number uint64) *producer {
 	return p
 }
 
-// publish sends the next message, and gives its number.
+// publish sends the next message and returns its number.
 func (p *producer) publish() uint64 {
 	p.sent++
 	number, q := p.sent, p.q
@@ -57,13 +57,13 @@ func (p *producer) publish() uint64 {
 			return
 		}
 		told = true
-		p.told(id, key, a)
+		p.recordAck(id, key, a)
 	})
 	return id
 }
 
-// told notes an acknowledgement.
-func (p *producer) told(id uint64, key string, a *mqtt.Ack) {
+// recordAck records an acknowledgement.
+func (p *producer) recordAck(id uint64, key string, a *mqtt.Ack) {
 	q := p.q
 	if a.Code.IsError() {
 		if !q.refuses {
@@ -77,9 +77,9 @@ func (p *producer) told(id uint64, key string, a *mqtt.Ack) {
 		if p.version == mqtt.V5 && p.qos == 1 {
 			q.problem("message %d is acknowledged without its place", id)
 		}
-		at = check.MessagePosition{Partition: q.partition[key], Offset: check.Untold}
+		at = check.MessagePosition{Partition: q.partition[key], Offset: check.UnknownOffset}
 	} else if _, known := q.partition[key]; !known {
-		q.partition[key] = at.Partition // learn is alone
+		q.partition[key] = at.Partition // no lock: learn runs before any concurrent use
 	} else if at.Partition != q.partition[key] {
 		q.problem("key %s is in partition %d and in %d", key, at.Partition, q.partition[key])
 	}

@@ -15,10 +15,10 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// redriven is what the node answers.
+// redriven is the node's response to a redrive request.
 type redriven struct{ Moved, Left int }
 
-// redrive has a node send the dead letters of a queue back.
+// redrive redrives the dead letters of a queue.
 func redrive(n *process.Node, queue string) (r redriven, err error) {
 	found := regexp.MustCompile(`admin +http +(\S+)`).FindAllStringSubmatch(n.Log(), -1)
 	if found == nil {
@@ -38,11 +38,10 @@ func redrive(n *process.Node, queue string) (r redriven, err error) {
 	return r, json.NewDecoder(answer.Body).Decode(&r)
 }
 
-// The node is killed while it sends dead letters back to their queue: none is lost, and none comes
-// back twice.
-func TestNoLetterIsLostAcrossKills(t *testing.T) {
+// The node is killed during a redrive. No dead letter is lost or redriven twice.
+func TestRedriveIsExactlyOnceAcrossKills(t *testing.T) {
 	kills := killsOr(8)
-	const letters = 1500 // of each round: several steps of a redrive
+	const letters = 1500 // per round; enough for several redrive batches
 	rng := seeded(t)
 	n := process.New(t, "", "admin.address=127.0.0.1:0", "queues.declared.orders.partitions=2")
 	n.Start()
@@ -51,11 +50,11 @@ func TestNoLetterIsLostAcrossKills(t *testing.T) {
 	for range kills {
 		writer.MustConnect(n.Addr, true, false)
 		for range letters {
-			writer.Room(64)
+			writer.AwaitWindow(64)
 			sent++
 			writer.Post("$queue/orders.dlq", strconv.Itoa(sent), 1, false, func() {})
 		}
-		writer.MustSettle()
+		writer.MustAwaitAcks()
 		writer.Drop()
 		ended := make(chan bool)
 		go func() { // ends with the node
@@ -81,7 +80,7 @@ func TestNoLetterIsLostAcrossKills(t *testing.T) {
 	if err := reader.Await(func() bool { return len(reader.Got) >= sent }); err != nil {
 		t.Error(err)
 	}
-	time.Sleep(100 * time.Millisecond) // for what should not come
+	time.Sleep(100 * time.Millisecond) // wait for any unexpected messages
 	reader.Lock()
 	defer reader.Unlock()
 	came, problems := count(reader.Got), 0

@@ -10,22 +10,26 @@ import (
 	"github.com/millrace-mq/millrace/test/device"
 )
 
-// sessions is publishers of every quality of service to two subscribers with durable sessions, and
-// of retained messages. All go on after a crash as the protocol says.
+// sessions is a workload of publishers at every QoS, two subscribers with durable sessions, and
+// retained messages. After a crash, all clients resume as the protocol requires.
 type sessions struct {
 	t *testing.T
-	// twice publishes at QoS 2, once at QoS 1, keeper retained messages at QoS 1.
+	// The client once publishes at QoS 1, twice publishes at QoS 2, and keeper publishes retained
+	// messages at QoS 1.
 	once, twice, keeper *device.Witness
-	// reader comes and goes, sleeper comes at the end only.
+	// The subscriber reader connects and disconnects repeatedly; sleeper reconnects only at the
+	// end.
 	reader, sleeper *device.Witness
-	sent            map[string]*int // by kind: the number of the last message
-	acked           []int           // of QoS 1, by the publisher's reader
-	slots           [retainedTopics]struct{ sent, acked int }
-	wg              sync.WaitGroup
-	mu              sync.Mutex
-	// guarded by mu: there was an acknowledgement in the session
+	sent            map[string]*int // number of the last message sent, by kind
+	// Acknowledged QoS 1 messages; appended by the publisher's read goroutine.
+	acked []int
+	slots [retainedTopics]struct{ sent, acked int }
+	wg    sync.WaitGroup
+	mu    sync.Mutex
+	// proven records the sessions in which the broker has acknowledged a packet. It is guarded by
+	// mu.
 	proven map[*device.Witness]bool
-	// of messages of each kind between two crashes, 0 for none
+	// limit is the maximum number of messages of each kind between two crashes, or 0 for no limit.
 	limit int
 }
 
@@ -46,26 +50,26 @@ func newSessions(t *testing.T, addr string) *sessions {
 	return l
 }
 
-// begin connects everybody and starts to publish, until the connections break or the limit is
-// reached. That the node goes meanwhile is no problem; that a session is gone is one, when anything
-// was acknowledged in it.
-func (l *sessions) begin(addr string) {
-	for _, p := range []*device.Witness{l.once, l.twice, l.keeper, l.reader} {
-		if p.Connect(addr, false) == nil && l.proven[p] && !p.Present {
-			l.t.Fatalf("%s: the session is gone", p.ID)
+// begin connects all clients and publishes until the connections break or the limit is reached. The
+// node may die at any time. A missing session is a violation if the broker had acknowledged any
+// packet in it.
+func (ses *sessions) begin(addr string) {
+	for _, p := range []*device.Witness{ses.once, ses.twice, ses.keeper, ses.reader} {
+		if p.Connect(addr, false) == nil && ses.proven[p] && !p.Present {
+			ses.t.Fatalf("%s: the session is gone", p.ID)
 		}
 	}
-	l.wg.Go(func() { l.publish(l.once, "one", 1) })
-	l.wg.Go(func() { l.publish(l.twice, "two", 2) })
-	l.wg.Go(l.retain)
+	ses.wg.Go(func() { ses.publish(ses.once, "one", 1) })
+	ses.wg.Go(func() { ses.publish(ses.twice, "two", 2) })
+	ses.wg.Go(ses.retain)
 }
 
-func (l *sessions) publish(p *device.Witness, kind string, qos byte) {
-	n := l.sent[kind]
+func (ses *sessions) publish(p *device.Witness, kind string, qos byte) {
+	n := ses.sent[kind]
 	acked := 0
-	for i := 0; p.Room(32); i++ {
-		if l.limit > 0 && i == l.limit {
-			p.Room(1)
+	for i := 0; p.AwaitWindow(32); i++ {
+		if ses.limit > 0 && i == ses.limit {
+			p.AwaitWindow(1)
 			break
 		}
 		*n++
@@ -73,86 +77,87 @@ func (l *sessions) publish(p *device.Witness, kind string, qos byte) {
 		p.Post("m/"+kind, strconv.Itoa(number), qos, false, func() {
 			acked++
 			if qos == 1 {
-				l.acked = append(l.acked, number)
+				ses.acked = append(ses.acked, number)
 			}
 		})
 	}
-	// an acknowledgement of QoS 1 says nothing of the session: it is the message that is stored,
-	// elsewhere
+	// A QoS 1 acknowledgement does not prove that the publisher's session is on disk, because the
+	// message is stored separately from it.
 	if qos == 2 {
-		l.prove(p, &acked)
+		ses.prove(p, &acked)
 	}
 }
 
-// prove notes that a session must be there from now on, if anything was acknowledged in it.
-func (l *sessions) prove(p *device.Witness, acked *int) {
+// prove records that a session must exist from now on, if the broker has acknowledged any packet in
+// it.
+func (ses *sessions) prove(p *device.Witness, acked *int) {
 	p.Lock()
 	defer p.Unlock()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.proven[p] = l.proven[p] || *acked > 0
+	ses.mu.Lock()
+	defer ses.mu.Unlock()
+	ses.proven[p] = ses.proven[p] || *acked > 0
 }
 
-func (l *sessions) retain() {
-	for i := 0; l.keeper.Room(16); i++ {
-		if l.limit > 0 && i == l.limit {
-			l.keeper.Room(1)
+func (ses *sessions) retain() {
+	for i := 0; ses.keeper.AwaitWindow(16); i++ {
+		if ses.limit > 0 && i == ses.limit {
+			ses.keeper.AwaitWindow(1)
 			break
 		}
-		slot := &l.slots[i%retainedTopics]
+		slot := &ses.slots[i%retainedTopics]
 		slot.sent++
 		number := slot.sent
-		l.keeper.Post(fmt.Sprint("r/", i%retainedTopics), strconv.Itoa(number), 1, true, func() { slot.acked = max(slot.acked, number) })
+		ses.keeper.Post(fmt.Sprint("r/", i%retainedTopics), strconv.Itoa(number), 1, true, func() { slot.acked = max(slot.acked, number) })
 	}
 }
 
-// crashed waits until everybody has noticed that the node is gone.
-func (l *sessions) crashed() {
-	l.wg.Wait()
-	for _, p := range []*device.Witness{l.once, l.twice, l.keeper, l.reader} {
+// crashed waits until all clients have detected that the node is down.
+func (ses *sessions) crashed() {
+	ses.wg.Wait()
+	for _, p := range []*device.Witness{ses.once, ses.twice, ses.keeper, ses.reader} {
 		p.Drop()
 	}
 }
 
-func (l *sessions) check(addr string) {
-	t := l.t
-	for _, p := range []*device.Witness{l.once, l.twice, l.keeper} {
+func (ses *sessions) check(addr string) {
+	t := ses.t
+	for _, p := range []*device.Witness{ses.once, ses.twice, ses.keeper} {
 		if err := p.Connect(addr, false); err != nil {
 			t.Fatal(err)
 		}
-		if l.proven[p] && !p.Present {
+		if ses.proven[p] && !p.Present {
 			t.Errorf("%s: the session is gone", p.ID)
 		}
-		p.MustSettle()
+		p.MustAwaitAcks()
 	}
-	l.twice.Post("m/end", "2", 2, false, nil)
-	l.once.Post("m/end", "1", 1, false, nil)
-	for _, p := range []*device.Witness{l.reader, l.sleeper} {
+	ses.twice.Post("m/end", "2", 2, false, nil)
+	ses.once.Post("m/end", "1", 1, false, nil)
+	for _, p := range []*device.Witness{ses.reader, ses.sleeper} {
 		p.MustConnect(addr, false, true)
 		p.MustGet("m/end 2")
 		p.MustGet("m/end 1")
-		l.checkGot(p)
+		ses.checkGot(p)
 	}
 	fresh := device.NewWitness(t, "fresh")
 	fresh.MustConnect(addr, true, false)
 	fresh.MustSubscribe("r/#", 1)
-	l.once.Post("m/end", "3", 1, false, nil)
+	ses.once.Post("m/end", "3", 1, false, nil)
 	fresh.MustSubscribe("m/end", 1)
-	l.once.MustSettle()
-	l.once.Post("m/end", "4", 1, false, nil)
+	ses.once.MustAwaitAcks()
+	ses.once.Post("m/end", "4", 1, false, nil)
 	fresh.MustGet("m/end 4")
 	fresh.Lock()
 	defer fresh.Unlock()
-	for i := range l.slots {
+	for i := range ses.slots {
 		have, _ := strconv.Atoi(fresh.Retained[fmt.Sprint("r/", i)])
-		if s := l.slots[i]; have < s.acked || have > s.sent {
+		if s := ses.slots[i]; have < s.acked || have > s.sent {
 			t.Errorf("retained in r/%d is %d; %d was acknowledged, %d sent", i, have, s.acked, s.sent)
 		}
 	}
-	t.Logf("%d of QoS 1, %d of QoS 2, %d retained; reader: %d again", *l.sent["one"], *l.sent["two"], l.slots[0].sent*retainedTopics, l.reader.Dups)
+	t.Logf("%d of QoS 1, %d of QoS 2, %d retained; reader: %d again", *ses.sent["one"], *ses.sent["two"], ses.slots[0].sent*retainedTopics, ses.reader.Dups)
 }
 
-func (l *sessions) checkGot(p *device.Witness) {
+func (ses *sessions) checkGot(p *device.Witness) {
 	p.Lock()
 	defer p.Unlock()
 	count := map[string]int{}
@@ -162,7 +167,7 @@ func (l *sessions) checkGot(p *device.Witness) {
 		if s, ok := strings.CutPrefix(text, "m/two "); ok {
 			n, _ := strconv.Atoi(s)
 			if n < last {
-				l.t.Errorf("%s: of QoS 2, %d came after %d", p.ID, n, last)
+				ses.t.Errorf("%s: of QoS 2, %d came after %d", p.ID, n, last)
 			}
 			last = n
 		}
@@ -170,20 +175,20 @@ func (l *sessions) checkGot(p *device.Witness) {
 	problems := 0
 	problem := func(format string, args ...any) {
 		if problems++; problems <= 10 {
-			l.t.Errorf(p.ID+": "+format, args...)
+			ses.t.Errorf(p.ID+": "+format, args...)
 		}
 	}
-	for _, n := range l.acked {
+	for _, n := range ses.acked {
 		if count["m/one "+strconv.Itoa(n)] == 0 {
 			problem("%d was acknowledged at QoS 1, and is lost", n)
 		}
 	}
-	for n := 1; n <= *l.sent["two"]; n++ {
+	for n := 1; n <= *ses.sent["two"]; n++ {
 		if c := count["m/two "+strconv.Itoa(n)]; c != 1 {
 			problem("%d came %d times at QoS 2", n, c)
 		}
 	}
 	if problems > 0 {
-		l.t.Errorf("%s: %d problems", p.ID, problems)
+		ses.t.Errorf("%s: %d problems", p.ID, problems)
 	}
 }

@@ -3,21 +3,21 @@ package crash
 import (
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/partition/check"
+	"github.com/millrace-mq/millrace/internal/store/partition/check"
 )
 
-// settled finds out which settles of one partition are on the disk; doc.go says how. Its methods
-// may be called by any goroutine.
+// settled infers which settlements of one partition are on disk; see doc.go for the method. It is
+// safe for concurrent use.
 type settled struct {
 	to *check.DeliveryChecker
 	mu struct {
 		sync.Mutex
-		fresh   []settle // the broker knows of them
-		covered []settle // those that wait for two publishes
-		// 0: none sent, 1: the first is on its way, 2: it is acknowledged, 3: the second is on its
-		// way
+		fresh   []settle // processed by the broker, but not known to be on disk
+		covered []settle // on disk once two more publishes are acknowledged
+		// step tracks the two publishes: 0 if none was sent, 1 while the first is in flight, 2 once
+		// it is acknowledged, and 3 while the second is in flight.
 		step  int
-		waits uint64 // for the answer to this message
+		waits uint64 // ID of the message whose acknowledgement is awaited
 		sure  int
 	}
 }
@@ -27,15 +27,15 @@ type settle struct {
 	id    uint64
 }
 
-// known says that the broker has handled the acknowledgements of these messages: two pings were
-// answered since.
+// known records that the broker has processed these settlements, because it has answered two pings
+// since.
 func (s *settled) known(list []settle) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.fresh = append(s.mu.fresh, list...)
 }
 
-// sends says that a message is about to be sent to the partition for the first time.
+// sends records that a message is about to be sent to the partition for the first time.
 func (s *settled) sends(id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -48,7 +48,7 @@ func (s *settled) sends(id uint64) {
 	}
 }
 
-// acknowledged says that a message was.
+// acknowledged records that a published message was acknowledged.
 func (s *settled) acknowledged(id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -67,7 +67,7 @@ func (s *settled) acknowledged(id uint64) {
 	}
 }
 
-// crashed forgets what is not sure.
+// crashed discards the settlements that are not known to be on disk.
 func (s *settled) crashed() (sure int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

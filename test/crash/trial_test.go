@@ -10,17 +10,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/partition/check"
+	"github.com/millrace-mq/millrace/internal/store/partition/check"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/device"
 )
 
-// trial is a queue under load with the history of what happened to it.
+// trial is a queue under load, with a record of all events.
 type trial struct {
 	t          *testing.T
 	name       string
-	keys       bool // dispatch is key_ordered
-	kept       bool // retention is log: the log can be read at the end
+	keys       bool // the queue uses key_ordered dispatch
+	kept       bool // the queue uses log retention, so it can be read at the end
 	log        *check.LogChecker
 	deliveries *check.DeliveryChecker
 	settled    []*settled     // by partition
@@ -29,9 +29,10 @@ type trial struct {
 	consumers  []*consumer
 	running    sync.WaitGroup
 	publishing sync.WaitGroup
-	limit      int // of messages that each producer sends between two crashes, 0 for none
-	window     int // of messages that each producer has under way
-	// the node may refuse: its disk dies before it does. What it refused must not be there
+	limit      int // maximum messages per producer between two crashes; 0 means no limit
+	window     int // maximum in-flight messages per producer
+	// refuses allows the node to reject messages, because its disk fails before it stops. Rejected
+	// messages must not be stored.
 	refuses bool
 	counts  struct{ acknowledged, delivered, again atomic.Int64 }
 	parting atomic.Bool
@@ -39,28 +40,28 @@ type trial struct {
 		sync.Mutex
 		problems []string
 	}
-	dead  map[settle]string // by group and message: why
-	since int64             // when the node was started last, Unix milliseconds
+	dead  map[settle]string // dead-letter reason, by group and message
+	since int64             // time of the node's last start, in Unix milliseconds
 }
 
-// keysOfTrial are the keys that messages have, and maxDeliveries is the setting of every queue
-// here.
+// keysOfTrial is the number of distinct message keys. maxDeliveries is the max_deliveries of every
+// queue in these tests.
 const (
 	keysOfTrial   = 7
 	maxDeliveries = 4
 )
 
-// settings are those of the queue.
-func (q *trial) settings(partitions int) []string {
+// settings returns the settings of the queue.
+func (t *trial) settings(partitions int) []string {
 	s := []string{fmt.Sprint("partitions=", partitions), fmt.Sprint("max_deliveries=", maxDeliveries), "backoff=10ms", "max_backoff=50ms"}
-	if q.keys {
+	if t.keys {
 		s = append(s, "dispatch=key_ordered")
 	}
-	if q.kept {
+	if t.kept {
 		s = append(s, "retention=log")
 	}
 	for i := range s {
-		s[i] = "queues.declared." + q.name + "." + s[i]
+		s[i] = "queues.declared." + t.name + "." + s[i]
 	}
 	return s
 }
@@ -87,56 +88,56 @@ func newTrial(t *testing.T, name string, keys, kept bool, partitions int) *trial
 	return q
 }
 
-// problem notes something that is wrong.
-func (q *trial) problem(format string, args ...any) {
-	q.found.Lock()
-	defer q.found.Unlock()
-	if len(q.found.problems) < 20 { // the first ones tell
-		q.found.problems = append(q.found.problems, q.name+": "+fmt.Sprintf(format, args...))
+// problem records a violation.
+func (t *trial) problem(format string, args ...any) {
+	t.found.Lock()
+	defer t.found.Unlock()
+	if len(t.found.problems) < 20 { // the first few are enough for diagnosis
+		t.found.problems = append(t.found.problems, t.name+": "+fmt.Sprintf(format, args...))
 	}
 }
 
-// flawed says that something is wrong.
-func (q *trial) flawed() bool {
-	q.found.Lock()
-	defer q.found.Unlock()
-	return len(q.found.problems) > 0
+// flawed reports whether a violation was recorded.
+func (t *trial) flawed() bool {
+	t.found.Lock()
+	defer t.found.Unlock()
+	return len(t.found.problems) > 0
 }
 
-// learn makes the groups, and finds out which partition each key has.
-func (q *trial) learn(addr string) error {
-	for _, c := range q.consumers {
+// learn creates the consumer groups and determines the partition of each key.
+func (t *trial) learn(addr string) error {
+	for _, c := range t.consumers {
 		if err := c.join(addr, true); err != nil {
 			return err
 		}
 		c.leave()
 	}
-	p := q.producers[0]
+	p := t.producers[0]
 	if err := p.d.Connect(addr, true); err != nil {
 		return err
 	}
 	defer p.d.Drop()
 	for range keysOfTrial {
 		p.publish()
-		if err := p.d.Settle(); err != nil {
+		if err := p.d.AwaitAcks(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// begin connects everybody, and lets them work until their connections break: producers also when
-// they have reached the limit, consumers also when end is closed.
-func (q *trial) begin(addr string, end <-chan struct{}) {
-	q.consume(addr, end)
-	for _, p := range q.producers {
-		q.publishing.Go(func() {
-			if err := p.d.Connect(addr, !p.again()); err != nil {
-				return // the node is gone already
+// begin connects all clients and runs them until their connections break. Producers also stop at
+// the limit, and consumers when end is closed.
+func (t *trial) begin(addr string, end <-chan struct{}) {
+	t.consume(addr, end)
+	for _, p := range t.producers {
+		t.publishing.Go(func() {
+			if err := p.d.Connect(addr, !p.resends()); err != nil {
+				return // the node has already been killed
 			}
-			for n := 0; p.d.Room(q.window); n++ {
-				if q.limit > 0 && n == q.limit {
-					p.d.Room(1)
+			for n := 0; p.d.AwaitWindow(t.window); n++ {
+				if t.limit > 0 && n == t.limit {
+					p.d.AwaitWindow(1)
 					return
 				}
 				p.publish()
@@ -145,121 +146,120 @@ func (q *trial) begin(addr string, end <-chan struct{}) {
 	}
 }
 
-// consume connects the consumers, and lets them work until their connections break or end is
-// closed.
-func (q *trial) consume(addr string, end <-chan struct{}) {
-	for _, c := range q.consumers {
-		q.running.Go(func() {
+// consume connects the consumers and runs them until their connections break or end is closed.
+func (t *trial) consume(addr string, end <-chan struct{}) {
+	for _, c := range t.consumers {
+		t.running.Go(func() {
 			if err := c.join(addr, false); err != nil {
-				return // the node is gone already
+				return // the node has already been killed
 			}
 			c.run(addr, end)
 		})
 	}
 }
 
-// part has every consumer go, before the node does. What still comes is for nobody.
-func (q *trial) part() {
-	q.parting.Store(true) // what one had goes to another, who must not look at it any more
-	for _, c := range q.consumers {
+// part disconnects every consumer before the node stops. Later deliveries are ignored.
+func (t *trial) part() {
+	t.parting.Store(true) // consumers must ignore messages redelivered from departing members
+	for _, c := range t.consumers {
 		c.d.Drop()
 	}
 }
 
-// crashed notes that the node is gone, when all that it had sent has been read.
-func (q *trial) crashed() {
-	q.publishing.Wait()
-	q.running.Wait()
-	q.since = time.Now().UnixMilli()
-	for _, p := range q.producers {
+// crashed records that the node is down, after all of its packets have been read.
+func (t *trial) crashed() {
+	t.publishing.Wait()
+	t.running.Wait()
+	t.since = time.Now().UnixMilli()
+	for _, p := range t.producers {
 		p.d.Drop()
-		if !p.again() {
-			p.d.Forget()
+		if !p.resends() {
+			p.d.DiscardUnacked()
 		}
 	}
-	for _, c := range q.consumers {
+	for _, c := range t.consumers {
 		c.d.Drop()
 		c.left()
 	}
-	for i, s := range q.settled {
+	for i, s := range t.settled {
 		s.crashed()
-		q.deliveries.Failover(i)
+		t.deliveries.Failover(i)
 	}
-	q.parting.Store(false)
+	t.parting.Store(false)
 }
 
-// finish has what is unanswered answered, and everything consumed, and gives what is wrong.
-func (q *trial) finish(addr string) []string {
-	if err := q.drain(addr); err != nil {
-		q.problem("at the end: %v", err)
+// finish completes the unanswered publishes, consumes all messages, and returns the violations.
+func (t *trial) finish(addr string) []string {
+	if err := t.drain(addr); err != nil {
+		t.problem("at the end: %v", err)
 	}
-	q.found.Lock()
-	defer q.found.Unlock()
-	found := q.found.problems
+	t.found.Lock()
+	defer t.found.Unlock()
+	found := t.found.problems
 	if len(found) > 0 {
-		return found // the end was not waited for
+		return found // the queue was not drained, so skip the final checks
 	}
-	if q.kept {
-		found = append(found, q.log.Done()...)
+	if t.kept {
+		found = append(found, t.log.Done()...)
 	}
-	return append(found, q.deliveries.Done()...)
+	return append(found, t.deliveries.Done()...)
 }
 
-func (q *trial) drain(addr string) error {
-	for _, p := range q.producers {
-		if err := p.d.Connect(addr, !p.again()); err != nil {
+func (t *trial) drain(addr string) error {
+	for _, p := range t.producers {
+		if err := p.d.Connect(addr, !p.resends()); err != nil {
 			return err
 		}
 		defer p.d.Drop()
-		if err := p.d.Settle(); err != nil {
+		if err := p.d.AwaitAcks(); err != nil {
 			return err
 		}
 	}
-	last := map[uint64]bool{} // the ends of the partitions, by message
+	last := map[uint64]bool{} // IDs of the last message in each partition
 	for range keysOfTrial {
-		last[q.producers[0].publish()] = true
+		last[t.producers[0].publish()] = true
 	}
-	if err := q.producers[0].d.Settle(); err != nil {
+	if err := t.producers[0].d.AwaitAcks(); err != nil {
 		return err
 	}
-	for _, c := range q.consumers {
+	for _, c := range t.consumers {
 		c.roams = false
 	}
 	end := make(chan struct{})
-	q.consume(addr, end)
+	t.consume(addr, end)
 	defer func() {
 		close(end)
-		q.running.Wait()
-		for _, c := range q.consumers {
+		t.running.Wait()
+		for _, c := range t.consumers {
 			c.leave()
 		}
 	}()
-	graves, err := q.reader(addr, "graves", "$stream/"+q.name+".dlq/#", q.buried)
+	graves, err := t.reader(addr, "graves", "$stream/"+t.name+".dlq/#", t.recordDeadLetter)
 	if err != nil {
 		return err
 	}
 	defer graves.Drop()
-	// A long run leaves much to do, and a busy disk takes its time: it has come to a stop when
-	// nothing more comes.
-	least, since := q.deliveries.Left(), time.Now()
-	for least > 0 && time.Since(since) < device.Patience {
-		if q.flawed() {
-			return nil // it is no use to wait for the rest
+	// A long run leaves a large backlog and a busy disk is slow, so time out only when deliveries
+	// stop making progress.
+	least, since := t.deliveries.Left(), time.Now()
+	for least > 0 && time.Since(since) < device.Timeout {
+		if t.flawed() {
+			return nil // the trial has already failed
 		}
-		if left := q.deliveries.Left(); left < least {
+		if left := t.deliveries.Left(); left < least {
 			least, since = left, time.Now()
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	if !q.kept {
+	if !t.kept {
 		return nil
 	}
-	return q.readLog(addr, last)
+	return t.readLog(addr, last)
 }
 
-// reader is a device that reads a stream from its beginning.
-func (q *trial) reader(addr, id, filter string, got func(m *mqtt.Publish)) (*device.Device, error) {
-	d := device.New(q.name + "-" + id)
+// reader returns a device that reads a stream from its beginning.
+func (t *trial) reader(addr, id, filter string, got func(m *mqtt.Publish)) (*device.Device, error) {
+	d := device.New(t.name + "-" + id)
 	d.Message = func(m *mqtt.Publish, _ bool) device.Answer { got(m); return device.Answer{} }
 	err := d.Connect(addr, true)
 	if err == nil {
@@ -268,37 +268,37 @@ func (q *trial) reader(addr, id, filter string, got func(m *mqtt.Publish)) (*dev
 	return d, err
 }
 
-// buried notes a dead letter.
-func (q *trial) buried(m *mqtt.Publish) {
-	id, ok := q.number(m)
+// recordDeadLetter records a received dead letter.
+func (t *trial) recordDeadLetter(m *mqtt.Publish) {
+	id, ok := t.number(m)
 	why := text(m, "dlq-reason")
 	group := "c"
 	if why == "rejected" {
 		group = "a"
 	}
-	place := strconv.Itoa(q.partition[keyOf(m.Topic)])
-	if !ok || text(m, "source-queue") != q.name || text(m, "source-partition") != place {
-		q.problem("dead letter %v of %s", m, text(m, "source-queue"))
+	place := strconv.Itoa(t.partition[keyOf(m.Topic)])
+	if !ok || text(m, "source-queue") != t.name || text(m, "source-partition") != place {
+		t.problem("dead letter %v of %s", m, text(m, "source-queue"))
 		return
 	}
-	if at, err := strconv.ParseInt(text(m, "timestamp"), 10, 64); err != nil || at < q.since {
-		q.deliveries.DeadLetterBefore(group, id)
+	if at, err := strconv.ParseInt(text(m, "timestamp"), 10, 64); err != nil || at < t.since {
+		t.deliveries.DeadLetterBefore(group, id)
 	} else {
-		q.deliveries.DeadLetter(group, id)
+		t.deliveries.DeadLetter(group, id)
 	}
-	q.dead[settle{group, id}] = why
+	t.dead[settle{group, id}] = why
 }
 
-// readLog gives what is in the queue to its checker, up to the last messages.
-func (q *trial) readLog(addr string, last map[uint64]bool) error {
-	auditor, err := q.reader(addr, "auditor", "$stream/"+q.name, func(m *mqtt.Publish) {
-		id, ok := q.number(m)
+// readLog passes the contents of the queue to the checker, up to the messages in last.
+func (t *trial) readLog(addr string, last map[uint64]bool) error {
+	auditor, err := t.reader(addr, "auditor", "$stream/"+t.name, func(m *mqtt.Publish) {
+		id, ok := t.number(m)
 		at, told := placeOf(m.Properties)
 		if !ok || !told {
-			q.problem("the log has %.100q", m.Payload)
+			t.problem("the log has %.100q", m.Payload)
 			return
 		}
-		q.log.Stored(id, at)
+		t.log.Stored(id, at)
 		delete(last, id)
 	})
 	if err != nil {
@@ -308,35 +308,34 @@ func (q *trial) readLog(addr string, last map[uint64]bool) error {
 	return auditor.Await(func() bool { return len(last) == 0 })
 }
 
-// String tells how much there was.
-func (q *trial) String() string {
+// String summarizes the size of the trial.
+func (t *trial) String() string {
 	sure := 0
-	for _, s := range q.settled {
+	for _, s := range t.settled {
 		sure += s.crashed()
 	}
-	return fmt.Sprintf("%s: %d acknowledged, %d deliveries, %d of them again, %d settles known to be stored, %d dead letters", q.name,
-		q.counts.acknowledged.Load(), q.counts.delivered.Load(), q.counts.again.Load(), sure, len(q.dead))
+	return fmt.Sprintf("%s: %d acknowledged, %d deliveries, %d of them again, %d settles known to be stored, %d dead letters", t.name,
+		t.counts.acknowledged.Load(), t.counts.delivered.Load(), t.counts.again.Load(), sure, len(t.dead))
 }
 
-// content is the payload of a message: its number, something of a length that varies, and a
-// checksum.
+// content returns the payload of a message: its number, padding of variable length, and a checksum.
 func content(id uint64) []byte {
 	b := fmt.Appendf(nil, "%d %s ", id, strings.Repeat("x", int(id*31%700)))
 	return fmt.Appendf(b, "%08x", crc32.ChecksumIEEE(b))
 }
 
-// number finds out which message it is, whole.
-func (q *trial) number(m *mqtt.Publish) (uint64, bool) {
+// number returns the number of a message, and whether its payload is intact.
+func (t *trial) number(m *mqtt.Publish) (uint64, bool) {
 	first, _, _ := strings.Cut(string(m.Payload), " ")
 	id, err := strconv.ParseUint(first, 10, 64)
 	if err != nil || string(content(id)) != string(m.Payload) {
-		q.problem("nobody sent %.100q", m.Payload)
+		t.problem("nobody sent %.100q", m.Payload)
 		return 0, false
 	}
 	return id, true
 }
 
-// text is the value of a user property, "" when there is none.
+// text returns the value of a user property, or "" if it is missing.
 func text(m *mqtt.Publish, key string) string {
 	if !m.Properties.Has.Contains(mqtt.PropUser) {
 		return ""
@@ -345,10 +344,10 @@ func text(m *mqtt.Publish, key string) string {
 	return string(v)
 }
 
-// keyOf is the last level of a topic.
+// keyOf returns the last level of a topic.
 func keyOf(name []byte) string { return string(name[strings.LastIndexByte(string(name), '/')+1:]) }
 
-// placeOf reads the partition and the offset among the user properties.
+// placeOf reads the partition and offset from the user properties.
 func placeOf(p mqtt.Properties) (at check.MessagePosition, ok bool) {
 	if !p.Has.Contains(mqtt.PropUser) {
 		return at, false

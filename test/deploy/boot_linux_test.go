@@ -12,11 +12,12 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// machine boots a copy of this system, on a disk in memory and without a network, in which a script
-// runs as root. Nothing but the basic services is started there.
+// machine is a script that boots a copy of this system on an in-memory disk without a network, and
+// runs a script in it as root. Only the basic services are started.
 const machine = `set -e
 mount -t tmpfs none "$1" || exit 77
 mkdir "$1/upper" "$1/work" "$1/root"
@@ -32,7 +33,7 @@ const (
 	testService = "[Unit]\nAfter=basic.target\n[Service]\nType=oneshot\nEnvironment=HOME=/srv\nWorkingDirectory=/srv\nExecStart=/bin/sh -c 'sh /srv/script > /srv/said 2>&1; systemctl poweroff --force'\n"
 )
 
-// install copies what the Debian package has to a folder, where the package has it.
+// install copies the files of the Debian package to their installed paths under root.
 func install(t *testing.T, root string) {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/debian/nfpm.yaml")
@@ -72,19 +73,25 @@ func install(t *testing.T, root string) {
 	place(filepath.Join("../..", file.Scripts.Postinstall), "/srv/install")
 }
 
-// operating gives the commands of docs/operating.md, as they can be run in the machine: those that
-// look do so for a second, and other machines are left out.
+// operating returns the commands in the operations guides, adapted to the booted system: commands
+// that watch output run for one second, and commands for other hosts or a cluster are omitted.
 func operating(t *testing.T) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/operating.md")
-	if err != nil {
-		t.Fatal(err)
+	var blocks []byte
+	for _, name := range []string{"operating.md", "troubleshooting.md", "backup.md"} {
+		page, err := os.ReadFile("../../docs/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile("(?ms)^```sh\n(.*?)^```$").FindAllSubmatch(page, -1) {
+			blocks = append(blocks, m[1]...)
+		}
 	}
 	var all []string
-	for _, m := range regexp.MustCompile(`(?m)^    (millrace .*?)(?: +# .*)?$`).FindAllStringSubmatch(string(page), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^(millrace .*?)(?: +# .*)?$`).FindAllStringSubmatch(string(blocks), -1) {
 		c := m[1]
 		switch {
-		case strings.Contains(c, " ssh "), strings.Contains(c, "http://10."):
+		case strings.Contains(c, " ssh "), strings.Contains(c, "http://10."), strings.Contains(c, "cluster"):
 			continue
 		case strings.HasPrefix(c, "millrace serve"):
 			c = "timeout --preserve-status 3 " + c + " --mqtt :1999 --admin off"
@@ -93,21 +100,21 @@ func operating(t *testing.T) string {
 		}
 		all = append(all, strings.Replace(c, "--for 1m", "--for 1s", 1))
 	}
-	if len(all) < 8 {
+	if len(all) < 14 {
 		t.Errorf("only %q", all)
 	}
 	return strings.Join(all, "\n")
 }
 
-// The Debian package serves its operator in a booted system: its unit starts, root may use all
-// commands, and a reload needs nothing that a small system lacks.
+// The Debian package works in a booted system: its unit starts, root can use all commands, and a
+// reload needs no tool that a minimal system lacks.
 func TestPackageInABootedSystem(t *testing.T) {
 	if testing.Short() {
 		t.Skip("boots a system")
 	}
-	if _, err := exec.LookPath("systemd-nspawn"); err != nil || os.Geteuid() != 0 {
-		t.Skip("this test needs root, and systemd-nspawn of the Debian package systemd-container")
-	}
+	need.Root(t, "boot a container")
+	need.Program(t, "systemd-nspawn")
+	need.Program(t, "unshare")
 	root, out := t.TempDir(), t.TempDir()
 	install(t, root)
 	script := `
@@ -122,7 +129,7 @@ step millrace queue list
 echo sesame | step runuser -u millrace -- millrace user add --stdin anna -c /etc/millrace/millrace.yaml
 step millrace user list
 step systemctl reload millrace
-for i in $(seq 100); do journalctl -u millrace | grep -q 'no setting has changed' && break; sleep 0.1; done
+for i in $(seq 100); do journalctl -u millrace | grep -q 'no settings changed' && break; sleep 0.1; done
 journalctl -u millrace --no-pager
 `
 	for c := range strings.Lines(operating(t) + "\n") {
@@ -146,14 +153,14 @@ journalctl -u millrace --no-pager
 	said, _ := os.ReadFile(filepath.Join(out, "said"))
 	console, _ := os.ReadFile(filepath.Join(out, "console"))
 	if c.ProcessState.ExitCode() == 77 {
-		t.Skipf("this machine boots no other: %s\n%s", text, console)
+		t.Skipf("this machine cannot boot a container:\n%s\n%s", text, console)
 	}
 	if err != nil {
 		t.Fatalf("%v: %s\n%s", err, text, console)
 	}
 	steps := strings.Split(string(said), "\n== ")
 	bad := fmt.Sprint(regexp.MustCompile(`== status (?:[1-9]\d*)`).FindAllString(string(said), -1))
-	if strings.Count(string(said), "== status 0") < len(steps)/2-1 || bad != "[]" || !strings.Contains(string(said), "no setting has changed") {
+	if strings.Count(string(said), "== status 0") < len(steps)/2-1 || bad != "[]" || !strings.Contains(string(said), "no settings changed") {
 		t.Errorf("%s in\n%s", bad, said)
 	}
 }

@@ -16,19 +16,18 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// TestChart: what the Helm chart makes of its values would start, with the Secret that its Job
-// makes, and rendering it again changes nothing.
+// The configuration that the Helm chart renders is valid together with the Secret that its Job
+// creates, and rendering is deterministic.
 func TestChart(t *testing.T) {
-	helm, err := exec.LookPath("helm")
-	if err != nil {
-		t.Skip("no helm here (make deps installs it where it finds micromamba)")
-	}
+	helm := need.Program(t, "helm")
 	for name, values := range map[string]string{
 		"three": "replicas=3", "one": "replicas=1", "without disks": "persistence.enabled=false",
-		"TLS": "config.listeners.mqtt.type=mqtt,service.more[0].name=web,service.more[0].port=8083,config.listeners.web.type=ws",
+		"zones": "replicas=5,zoneAware=true,config.cluster.replication_factor=5",
+		"TLS":   "config.listeners.mqtt.type=mqtt,service.more[0].name=web,service.more[0].port=8083,config.listeners.web.type=ws",
 	} {
 		t.Run(name, func(t *testing.T) {
 			render := func() string {
@@ -47,7 +46,7 @@ func TestChart(t *testing.T) {
 	}
 }
 
-// starts has the program do what the objects say.
+// starts runs the binary as the rendered objects specify.
 func starts(t *testing.T, objects string) {
 	t.Helper()
 	dir, env := t.TempDir(), []string(nil)
@@ -77,7 +76,7 @@ func starts(t *testing.T, objects string) {
 	check(t, env, "-c", filepath.Join(dir, "millrace.yaml"))
 }
 
-// object is as much of one of Kubernetes as is looked at.
+// object holds the fields of a Kubernetes object that the test uses.
 type object struct {
 	Kind string
 	Data map[string]string
@@ -93,8 +92,8 @@ type object struct {
 	}
 }
 
-// prepare runs the Job of the chart, twice, with an API server that has nothing but the Secret, and
-// puts that into a folder.
+// prepare runs the chart's Job twice against a fake API server that only stores the Secret, and
+// writes the Secret to dir.
 func prepare(t *testing.T, dir string, args ...string) {
 	t.Helper()
 	var mu sync.Mutex

@@ -12,12 +12,13 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// check has the program judge settings, as `millrace serve` would begin.
+// check has the binary validate settings as `millrace serve` does at startup.
 func check(t *testing.T, env []string, args ...string) {
 	t.Helper()
 	binary, err := process.Binary()
@@ -31,7 +32,7 @@ func check(t *testing.T, env []string, args ...string) {
 	}
 }
 
-// certificates makes those of a cluster, and gives their folder.
+// certificates creates the certificates for a cluster and returns their directory.
 func certificates(t *testing.T) string {
 	t.Helper()
 	binary, err := process.Binary()
@@ -45,7 +46,7 @@ func certificates(t *testing.T) string {
 	return dir
 }
 
-// TestCompose: each service of the compose file would start.
+// Each service in the Compose file has valid settings.
 func TestCompose(t *testing.T) {
 	text, err := os.ReadFile("../../deploy/compose.yaml")
 	if err != nil {
@@ -75,15 +76,17 @@ func TestCompose(t *testing.T) {
 	}
 }
 
-// TestPackage: the settings that the Debian package installs are right.
-func TestPackage(t *testing.T) { check(t, nil, "-c", "../../deploy/debian/millrace.yaml") }
+// The settings that the Debian package installs are valid.
+func TestPackage(t *testing.T) {
+	// The package's data directory does not exist until the package is installed.
+	check(t, nil, "-c", "../../deploy/debian/millrace.yaml", "--data", t.TempDir())
+}
 
-// TestPackageVersions: each build is newer to Debian than those before, and than all that had no
-// number of its own.
+// In Debian's version order, each build is newer than earlier builds, including those without their
+// own version number.
 func TestPackageVersions(t *testing.T) {
-	if _, err := exec.LookPath("dpkg"); err != nil {
-		t.Skip("dpkg compares versions")
-	}
+	need.Program(t, "dpkg")
+	need.Program(t, "git")
 	script, err := filepath.Abs("../../scripts/debversion")
 	if err != nil {
 		t.Fatal(err)

@@ -1,3 +1,3 @@
-// Package deploy holds what deploy has for operators against the program: each setting in it is one
-// that a node takes.
+// Package deploy checks the files in the deploy directory against the binary: a node must accept
+// every setting that they use.
 package deploy

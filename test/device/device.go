@@ -1,6 +1,6 @@
-// Package device is an MQTT client as tests of lost connections need it: like a device in the field
-// it keeps its session over connections, sends again what has no answer (4.4), and tells its user
-// of every packet that counts, before it answers.
+// Package device provides an MQTT client for tests that lose connections. Like a device in the
+// field, it keeps its session across connections and resends unacknowledged packets (section 4.4).
+// It reports messages and acknowledgements through callbacks before it responds to them.
 package device
 
 import (
@@ -14,56 +14,57 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Patience is how long a device waits for an answer. It bounds failing tests alone.
-const Patience = 30 * time.Second
+// Timeout is how long a device waits for a response. Only a failing test waits this long.
+const Timeout = 30 * time.Second
 
-// Answer is how a device answers a message.
+// Answer specifies how a device acknowledges a received message.
 type Answer struct {
-	Code  mqtt.ReasonCode // of PUBACK or PUBREC; an error ends the exchange of QoS 2
-	Never bool            // not at all
+	Code  mqtt.ReasonCode // reason code of the PUBACK or PUBREC; an error ends a QoS 2 exchange
+	Never bool            // send no acknowledgement
 }
 
-// Device is a client. Its fields are set before it connects. Its methods may be called by any
-// goroutine; one at a time connects, drops, subscribes and pings. The functions in it are called
-// under its lock, by the goroutine that reads its connection: they must not call its methods.
+// Device is an MQTT client. Set its fields before calling Connect. Its methods may be called from
+// any goroutine, but calls that connect, disconnect, subscribe or ping must not overlap. Callbacks
+// run on the connection's reader goroutine with the device's lock held, so they must not call its
+// methods.
 type Device struct {
 	ID      string
 	Version mqtt.Version
-	Expiry  uint32 // seconds that its session lasts; 5.0
-	Will    string // payload of a will to w, "" for none
-	// Window is its Receive Maximum, 0 for none; 5.0.
+	Expiry  uint32 // session expiry interval in seconds; MQTT 5.0 only
+	Will    string // payload of a will message on topic "w"; "" means no will
+	// Window is the Receive Maximum sent in CONNECT; 0 omits it. MQTT 5.0 only.
 	Window uint16
-	// Message is called for every PUBLISH that comes. again tells that it is of QoS 2 and came
-	// before. nil answers everything.
+	// Message is called for every received PUBLISH. The again argument is true for a QoS 2
+	// duplicate. If Message is nil, every message is acknowledged.
 	Message func(m *mqtt.Publish, again bool) Answer
-	// Done is called when the exchange of a QoS 2 message that came is over, with its packet
-	// identifier.
+	// Done is called with the packet identifier when the PUBREL for a received QoS 2 message
+	// arrives.
 	Done func(id uint16)
-	// Present is what the last CONNACK said of the session.
+	// Present is the Session Present flag of the latest CONNACK.
 	Present bool
 
 	mu       sync.Mutex
 	conn     net.Conn
-	ended    chan struct{} // closed when the reader of conn is
-	err      error         // why a connection that nobody closed has ended
+	ended    chan struct{} // closed when the reader goroutine of conn exits
+	err      error         // why the connection ended, unless the device closed it
 	nextID   uint16
 	sending  map[uint16]*outgoing
-	order    []*outgoing // of sending, some done
+	order    []*outgoing // entries of sending in send order; may include completed ones
 	received map[uint16]bool
-	answers  chan []mqtt.ReasonCode // of SUBACK and UNSUBACK
+	answers  chan []mqtt.ReasonCode // reason codes of each SUBACK; nil for an UNSUBACK
 	pongs    chan struct{}
 	changed  *sync.Cond
 }
 
-// outgoing is a message without its last acknowledgement.
+// outgoing is a published message that is waiting for its final acknowledgement.
 type outgoing struct {
 	m        *mqtt.Publish
 	released bool
-	over     bool
-	told     func(*mqtt.Ack)
+	done     bool
+	onAck    func(*mqtt.Ack)
 }
 
-// New makes a device of MQTT 5.0 whose session lasts for an hour.
+// New returns an MQTT 5.0 device with a session expiry interval of one hour.
 func New(id string) *Device {
 	d := &Device{
 		ID: id, Version: mqtt.V5, Expiry: 3600, sending: map[uint16]*outgoing{}, received: map[uint16]bool{},
@@ -73,45 +74,45 @@ func New(id string) *Device {
 	return d
 }
 
-// Lock holds the device still; Unlock lets it go on. What its functions write can be read in
-// between.
+// Lock acquires the device's lock. While it is held, no callback runs, so the caller can read data
+// that the callbacks write.
 func (d *Device) Lock() { d.mu.Lock() }
 
-// Unlock ends Lock.
+// Unlock releases the device's lock.
 func (d *Device) Unlock() { d.mu.Unlock() }
 
-// Await waits until ready, which is called under the lock, gives true; an error when the connection
-// ended before.
+// Await blocks until ready returns true. It calls ready with the lock held. It returns an error if
+// the connection ends or Timeout passes first.
 func (d *Device) Await(ready func() bool) error {
-	limit := time.AfterFunc(Patience, d.changed.Broadcast)
+	limit := time.AfterFunc(Timeout, d.changed.Broadcast)
 	defer limit.Stop()
-	deadline := time.Now().Add(Patience)
+	deadline := time.Now().Add(Timeout)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for !ready() {
 		if d.conn == nil {
-			return fmt.Errorf("%s: the connection ended: %w", d.ID, d.why())
+			return fmt.Errorf("%s: the connection ended: %w", d.ID, d.closeReason())
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s: nothing came within %v", d.ID, Patience)
+			return fmt.Errorf("%s: condition not met within %v", d.ID, Timeout)
 		}
 		d.changed.Wait()
 	}
 	return nil
 }
 
-func (d *Device) why() error {
+func (d *Device) closeReason() error {
 	if d.err == nil {
 		return net.ErrClosed
 	}
 	return d.err
 }
 
-// Connect begins a connection. If the session is there, what was not finished on the last one is
-// sent again; with clean, or if it is not there, only what was not sent yet or has no answer to
-// PUBLISH.
+// Connect opens a connection and resends every PUBLISH and PUBREL that is still unacknowledged,
+// including messages sent while the device was offline. If the broker has no session for the
+// device, the identifiers of received QoS 2 messages are discarded.
 func (d *Device) Connect(addr string, clean bool) error {
-	conn, err := net.DialTimeout("tcp", addr, Patience)
+	conn, err := net.DialTimeout("tcp", addr, Timeout)
 	if err != nil {
 		return err
 	}
@@ -127,14 +128,14 @@ func (d *Device) Connect(addr string, clean bool) error {
 	if !present {
 		clear(d.received)
 	}
-	for len(d.answers)+len(d.pongs) > 0 { // of the connection before
+	for len(d.answers)+len(d.pongs) > 0 { // discard responses from the previous connection
 		select {
 		case <-d.answers:
 		case <-d.pongs:
 		}
 	}
-	d.again()
-	go d.read(conn, r, d.ended) // ends with the connection
+	d.resendUnacked()
+	go d.read(conn, r, d.ended) // exits when the connection closes
 	return nil
 }
 
@@ -150,7 +151,7 @@ func (d *Device) handshake(conn net.Conn, r *bufio.Reader, clean bool) (present 
 	if d.Will != "" {
 		c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("w"), Payload: []byte(d.Will), QoS: 1}
 	}
-	_ = conn.SetDeadline(time.Now().Add(Patience)) // a failure shows in Write
+	_ = conn.SetDeadline(time.Now().Add(Timeout)) // if this fails, the Write below fails too
 	if _, err := conn.Write(c.Append(nil, d.Version)); err != nil {
 		return false, err
 	}
@@ -168,11 +169,11 @@ func (d *Device) handshake(conn net.Conn, r *bufio.Reader, clean bool) (present 
 	return ack.SessionPresent, conn.SetDeadline(time.Time{})
 }
 
-// again sends what has no answer. The caller holds the lock.
-func (d *Device) again() {
+// resendUnacked resends all unacknowledged packets in order. It must be called with mu held.
+func (d *Device) resendUnacked() {
 	kept := d.order[:0]
 	for _, o := range d.order {
-		if !o.over {
+		if !o.done {
 			kept = append(kept, o)
 		}
 	}
@@ -188,15 +189,15 @@ func (d *Device) again() {
 	}
 }
 
-// Forget gives up what has no answer: it is not sent again.
-func (d *Device) Forget() {
+// DiscardUnacked discards all unacknowledged messages, so that they are not resent.
+func (d *Device) DiscardUnacked() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	clear(d.sending)
 	d.order = nil
 }
 
-// Drop breaks the connection and waits for the end of what was read of it.
+// Drop closes the connection without sending DISCONNECT and waits for the reader goroutine to exit.
 func (d *Device) Drop() {
 	d.mu.Lock()
 	conn, ended := d.conn, d.ended
@@ -208,8 +209,9 @@ func (d *Device) Drop() {
 	}
 }
 
-// Leave sends DISCONNECT and reads to the end: whatever the broker had sent is told.
-func (d *Device) Leave() {
+// Disconnect sends DISCONNECT and reads until the broker closes the connection, so the callbacks
+// see every packet that the broker sent.
+func (d *Device) Disconnect() {
 	d.mu.Lock()
 	ended := d.ended
 	gone := d.conn == nil
@@ -223,7 +225,7 @@ func (d *Device) Leave() {
 
 func (d *Device) write(b []byte) {
 	if d.conn != nil {
-		_, _ = d.conn.Write(b) // an error ends the reader too
+		_, _ = d.conn.Write(b) // the reader goroutine detects a broken connection
 	}
 }
 
@@ -233,7 +235,7 @@ func (d *Device) read(conn net.Conn, r *bufio.Reader, ended chan struct{}) {
 		h, body, err := mqtt.ReadPacket(r, 1<<28)
 		d.mu.Lock()
 		if err == nil {
-			err = d.packet(h, body)
+			err = d.handlePacket(h, body)
 		}
 		if err != nil {
 			if d.conn == conn {
@@ -249,10 +251,10 @@ func (d *Device) read(conn net.Conn, r *bufio.Reader, ended chan struct{}) {
 	}
 }
 
-func (d *Device) packet(h mqtt.Header, body []byte) error {
+func (d *Device) handlePacket(h mqtt.Header, body []byte) error {
 	switch h.Type {
 	case mqtt.PUBLISH:
-		return d.arrived(h, body)
+		return d.handlePublish(h, body)
 	case mqtt.SUBACK:
 		var a mqtt.Suback
 		if err := a.Decode(d.Version, h.Flags, body); err != nil {
@@ -277,12 +279,12 @@ func (d *Device) packet(h mqtt.Header, body []byte) error {
 		if err := a.Decode(d.Version, h.Flags, body); err != nil {
 			return err
 		}
-		return d.acknowledged(&a)
+		return d.handleAck(&a)
 	}
 	return fmt.Errorf("unexpected %v", h.Type)
 }
 
-func (d *Device) arrived(h mqtt.Header, body []byte) error {
+func (d *Device) handlePublish(h mqtt.Header, body []byte) error {
 	m := &mqtt.Publish{}
 	if err := m.Decode(d.Version, h.Flags, body); err != nil {
 		return err
@@ -302,7 +304,7 @@ func (d *Device) arrived(h mqtt.Header, body []byte) error {
 	return nil
 }
 
-func (d *Device) acknowledged(a *mqtt.Ack) error {
+func (d *Device) handleAck(a *mqtt.Ack) error {
 	id := a.PacketID
 	if a.Type == mqtt.PUBREL {
 		if d.received[id] && d.Done != nil {
@@ -314,29 +316,30 @@ func (d *Device) acknowledged(a *mqtt.Ack) error {
 	}
 	o := d.sending[id]
 	if o == nil {
-		if a.Code.IsError() { // the answer to what was given up
+		if a.Code.IsError() { // response to a message that was discarded
 			return nil
 		}
-		return fmt.Errorf("%v for %d, which is not under way", a.Type, id)
+		return fmt.Errorf("%v for packet %d, which is not in flight", a.Type, id)
 	}
 	bad := a.Code.IsError() && a.Code != mqtt.PacketIdentifierNotFound
-	if o.told == nil && bad {
-		return fmt.Errorf("%v %v for %d", a.Type, a.Code, id)
+	if o.onAck == nil && bad {
+		return fmt.Errorf("%v %v for packet %d", a.Type, a.Code, id)
 	}
-	if o.told != nil {
-		o.told(a)
+	if o.onAck != nil {
+		o.onAck(a)
 	}
 	if a.Type == mqtt.PUBREC && !a.Code.IsError() {
 		o.released = true
 		d.write(mqtt.AppendAck(nil, d.Version, mqtt.PUBREL, id, mqtt.Success))
 		return nil
 	}
-	o.over = true
+	o.done = true
 	delete(d.sending, id)
 	return nil
 }
 
-// AnswerHeld answers a message that Message had not answered. The caller holds the lock.
+// AnswerHeld acknowledges a message that the Message callback left unacknowledged. It must be
+// called with the lock held.
 func (d *Device) AnswerHeld(qos byte, id uint16, code mqtt.ReasonCode) {
 	kind := mqtt.PUBACK
 	if qos == 2 {
@@ -348,9 +351,11 @@ func (d *Device) AnswerHeld(qos byte, id uint16, code mqtt.ReasonCode) {
 	d.write(mqtt.AppendAck(nil, d.Version, kind, id, code))
 }
 
-// Send publishes a message, or keeps it for the next connection. told is called for each
-// acknowledgement of it; nil ends the connection when one says no. sent, if not nil, is called
-// before it leaves.
+// Send publishes a message, or queues it for the next connection if the device is offline.
+//
+// The first callback, if not nil, runs just before the message is written. The second receives each
+// acknowledgement of the message. If the second is nil, a negative acknowledgement closes the
+// connection.
 func (d *Device) Send(m *mqtt.Publish, sent func(), told func(*mqtt.Ack)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -358,12 +363,12 @@ func (d *Device) Send(m *mqtt.Publish, sent func(), told func(*mqtt.Ack)) {
 		for d.nextID++; d.nextID == 0 || d.sending[d.nextID] != nil; d.nextID++ {
 		}
 		m.PacketID = d.nextID
-		o := &outgoing{m: m, told: told}
+		o := &outgoing{m: m, onAck: told}
 		d.sending[d.nextID] = o
-		if len(d.order) == cap(d.order) { // a good time to let go of what is done
+		if len(d.order) == cap(d.order) { // remove completed entries before the slice grows
 			kept := make([]*outgoing, 0, 2*len(d.sending)+16)
 			for _, o := range d.order {
-				if !o.over {
+				if !o.done {
 					kept = append(kept, o)
 				}
 			}
@@ -377,9 +382,9 @@ func (d *Device) Send(m *mqtt.Publish, sent func(), told func(*mqtt.Ack)) {
 	d.write(m.Append(nil, d.Version))
 }
 
-// Room waits until fewer than n messages are without their acknowledgement; false when the
-// connection is gone.
-func (d *Device) Room(n int) bool {
+// AwaitWindow blocks until fewer than n messages are unacknowledged. It returns false if the
+// connection has ended.
+func (d *Device) AwaitWindow(n int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for len(d.sending) >= n && d.conn != nil {
@@ -388,38 +393,39 @@ func (d *Device) Room(n int) bool {
 	return d.conn != nil
 }
 
-// Settle waits until everything that was sent is acknowledged.
-func (d *Device) Settle() error { return d.Await(func() bool { return len(d.sending) == 0 }) }
+// AwaitAcks blocks until every sent message is acknowledged.
+func (d *Device) AwaitAcks() error { return d.Await(func() bool { return len(d.sending) == 0 }) }
 
 var errRefused = errors.New("refused")
 
-// Subscribe subscribes to a filter, with user properties in pairs.
+// Subscribe subscribes to a filter. The properties are user properties, given as alternating keys
+// and values.
 func (d *Device) Subscribe(filter string, qos byte, properties ...string) error {
 	s := mqtt.Subscribe{PacketID: 65535, Subscriptions: []mqtt.Subscription{{Filter: []byte(filter), QoS: qos}}}
 	for i := 0; i+1 < len(properties); i += 2 {
 		s.Properties.AddUser(properties[i], properties[i+1])
 	}
-	codes, err := d.ask(s.Append(nil, d.Version), filter)
+	codes, err := d.request(s.Append(nil, d.Version), filter)
 	if err == nil && (len(codes) != 1 || codes[0].IsError()) {
 		err = fmt.Errorf("%s: subscription to %s: %w: %v", d.ID, filter, errRefused, codes)
 	}
 	return err
 }
 
-// Unsubscribe takes a filter back.
+// Unsubscribe removes the subscription to a filter.
 func (d *Device) Unsubscribe(filter string) error {
 	s := mqtt.Unsubscribe{PacketID: 65534, Filters: [][]byte{[]byte(filter)}}
-	_, err := d.ask(s.Append(nil, d.Version), filter)
+	_, err := d.request(s.Append(nil, d.Version), filter)
 	return err
 }
 
-// ask writes a packet and waits for its SUBACK or UNSUBACK.
-func (d *Device) ask(packet []byte, what string) ([]mqtt.ReasonCode, error) {
+// request writes a packet and waits for its SUBACK or UNSUBACK.
+func (d *Device) request(packet []byte, what string) ([]mqtt.ReasonCode, error) {
 	d.mu.Lock()
 	ended := d.ended
 	if d.conn == nil {
 		defer d.mu.Unlock()
-		return nil, d.why()
+		return nil, d.closeReason()
 	}
 	d.write(packet)
 	d.mu.Unlock()
@@ -427,19 +433,20 @@ func (d *Device) ask(packet []byte, what string) ([]mqtt.ReasonCode, error) {
 	case codes := <-d.answers:
 		return codes, nil
 	case <-ended:
-		return nil, fmt.Errorf("%s: no answer for %s: the connection ended", d.ID, what)
-	case <-time.After(Patience):
-		return nil, fmt.Errorf("%s: no answer for %s", d.ID, what)
+		return nil, fmt.Errorf("%s: no response for %s: the connection ended", d.ID, what)
+	case <-time.After(Timeout):
+		return nil, fmt.Errorf("%s: no response for %s", d.ID, what)
 	}
 }
 
-// Ping sends PINGREQ and waits for the answer: the broker has handled what was sent before.
+// Ping sends PINGREQ and waits for PINGRESP, which shows that the broker has processed all earlier
+// packets.
 func (d *Device) Ping() error {
 	d.mu.Lock()
 	ended := d.ended
 	if d.conn == nil {
 		defer d.mu.Unlock()
-		return d.why()
+		return d.closeReason()
 	}
 	d.write((&mqtt.Pingreq{}).Append(nil, d.Version))
 	d.mu.Unlock()
@@ -447,8 +454,8 @@ func (d *Device) Ping() error {
 	case <-d.pongs:
 		return nil
 	case <-ended:
-		return fmt.Errorf("%s: no answer to a ping: the connection ended", d.ID)
-	case <-time.After(Patience):
-		return fmt.Errorf("%s: no answer to a ping", d.ID)
+		return fmt.Errorf("%s: no response to PINGREQ: the connection ended", d.ID)
+	case <-time.After(Timeout):
+		return fmt.Errorf("%s: no response to PINGREQ", d.ID)
 	}
 }

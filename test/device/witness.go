@@ -6,26 +6,26 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Witness is a device that notes what it got, and fails its test when something does not go as it
-// must. What is below the device is guarded by its lock.
+// Witness is a Device that records the messages it receives and fails its test on errors. The
+// device's lock guards the fields of Witness.
 type Witness struct {
 	*Device
 	t        testing.TB
-	Got      []string          // "topic payload", each once for QoS 2
-	Retained map[string]string // payloads by topic
-	Dups     int               // messages that were marked as sent again
-	Mute     bool              // it does not acknowledge
+	Got      []string          // received messages as "topic payload", without QoS 2 duplicates
+	Retained map[string]string // payloads of retained messages, by topic
+	Dups     int               // number of messages received with the DUP flag
+	Mute     bool              // if set, messages are not acknowledged
 }
 
-// NewWitness makes one.
+// NewWitness returns a Witness whose connection is closed when the test ends.
 func NewWitness(t testing.TB, id string) *Witness {
 	w := &Witness{Device: New(id), t: t, Retained: map[string]string{}}
-	w.Message = w.note
+	w.Message = w.recordMessage
 	t.Cleanup(w.Drop)
 	return w
 }
 
-func (w *Witness) note(m *mqtt.Publish, again bool) Answer {
+func (w *Witness) recordMessage(m *mqtt.Publish, again bool) Answer {
 	if m.Dup {
 		w.Dups++
 	}
@@ -37,7 +37,8 @@ func (w *Witness) note(m *mqtt.Publish, again bool) Answer {
 	return Answer{Never: w.Mute}
 }
 
-// MustConnect connects to a node that runs, and expects the session to be there or not.
+// MustConnect connects to a running node. It fails the test unless the Session Present flag equals
+// present.
 func (w *Witness) MustConnect(addr string, clean, present bool) {
 	w.t.Helper()
 	if err := w.Connect(addr, clean); err != nil {
@@ -48,8 +49,8 @@ func (w *Witness) MustConnect(addr string, clean, present bool) {
 	}
 }
 
-// Post publishes a message, or keeps it for the next connection. done is called, under the peer's
-// lock, when it has its last acknowledgement.
+// Post publishes a message, or queues it for the next connection. If done is not nil, it is called
+// with the device's lock held when the final acknowledgement arrives.
 func (w *Witness) Post(topic, payload string, qos byte, retain bool, done func()) {
 	m := &mqtt.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: qos, Retain: retain}
 	if done == nil {
@@ -57,7 +58,7 @@ func (w *Witness) Post(topic, payload string, qos byte, retain bool, done func()
 		return
 	}
 	w.Send(m, nil, func(a *mqtt.Ack) {
-		// the latter is none during recovery (3.7.2.1)
+		// Packet Identifier not found (0x92) is not an error during recovery (section 3.7.2.1).
 		if a.Code.IsError() && (a.Type != mqtt.PUBCOMP || a.Code != mqtt.PacketIdentifierNotFound) {
 			w.t.Errorf("%s: %v: %v", w.ID, a.Type, a.Code)
 		} else if a.Type != mqtt.PUBREC {
@@ -66,15 +67,15 @@ func (w *Witness) Post(topic, payload string, qos byte, retain bool, done func()
 	})
 }
 
-// MustSettle waits until everything is acknowledged.
-func (w *Witness) MustSettle() {
+// MustAwaitAcks waits until every sent message is acknowledged, or fails the test.
+func (w *Witness) MustAwaitAcks() {
 	w.t.Helper()
-	if err := w.Settle(); err != nil {
+	if err := w.AwaitAcks(); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-// MustSubscribe subscribes to a filter.
+// MustSubscribe subscribes to a filter, or fails the test.
 func (w *Witness) MustSubscribe(filter string, qos byte) {
 	w.t.Helper()
 	if err := w.Subscribe(filter, qos); err != nil {
@@ -82,7 +83,7 @@ func (w *Witness) MustSubscribe(filter string, qos byte) {
 	}
 }
 
-// MustUnsubscribe takes a filter back.
+// MustUnsubscribe removes the subscription to a filter, or fails the test.
 func (w *Witness) MustUnsubscribe(filter string) {
 	w.t.Helper()
 	if err := w.Unsubscribe(filter); err != nil {
@@ -90,7 +91,7 @@ func (w *Witness) MustUnsubscribe(filter string) {
 	}
 }
 
-// MustGet waits for a message that came, or comes.
+// MustGet waits until Got contains text, or fails the test.
 func (w *Witness) MustGet(text string) {
 	w.t.Helper()
 	from := 0
@@ -103,6 +104,6 @@ func (w *Witness) MustGet(text string) {
 		return false
 	})
 	if err != nil {
-		w.t.Fatalf("%q has not come: %v", text, err)
+		w.t.Fatalf("%q was not received: %v", text, err)
 	}
 }

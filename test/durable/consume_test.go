@@ -27,17 +27,18 @@ func TestEveryGroupGetsEveryMessage(t *testing.T) {
 		var members []*wire.Conn
 		for _, filter := range []string{e.topic(""), "$share/a/" + e.topic("#"), "$share/b/" + e.topic("")} {
 			s := e.client()
-			// what no group is left to settle is gone, so nobody takes anything yet
+			// Subscribe all groups before acknowledging anything, because a message is deleted once
+			// every existing group has settled it.
 			s.Subscribe(filter, 1)
 			members = append(members, s)
 		}
 		for _, s := range members {
-			same(e, s.Name, take(s, 10), numbers(0, 10), false)
+			same(e, s.Name, receivePayloads(s, 10), numbers(0, 10), false)
 		}
 	})
 }
 
-func TestMembersOfAGroupShare(t *testing.T) {
+func TestGroupMembersShareMessages(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
 		var members []*wire.Conn
@@ -53,7 +54,7 @@ func TestMembersOfAGroupShare(t *testing.T) {
 			s.Ping()
 			mine := 0
 			for {
-				p, err := s.Take(50 * time.Millisecond)
+				p, err := s.ReadWithin(50 * time.Millisecond)
 				if err != nil {
 					break
 				}
@@ -79,13 +80,13 @@ func TestConsumerGroupProperty(t *testing.T) {
 		a.Deliver(e.topic("k"), "m")
 		b.Deliver(e.topic("k"), "m")
 		s := e.client()
-		s.Subscribe("$share/a/"+e.topic("#"), 1) // the same group by another way
+		s.Subscribe("$share/a/"+e.topic("#"), 1) // another filter for the same group
 		quiet(s, 50*time.Millisecond)
 		e.denied(e.client(), e.topic("#"), 0x83, wire.User("consumer-group", "a/b"))
 	})
 }
 
-// denied expects that a subscription is refused in the SUBACK.
+// denied expects the SUBACK to reject a subscription.
 func (e *env) denied(c *wire.Conn, filter string, code byte, props ...wire.Prop) {
 	e.Helper()
 	id := c.ID()
@@ -117,8 +118,8 @@ func TestAGroupHasOneFilter(t *testing.T) {
 	})
 }
 
-// A group that is away fills no queue with what its filter leaves out.
-func TestAFilterHoldsBackNothingElse(t *testing.T) {
+// Messages that do not match the filter of an offline group do not fill the queue.
+func TestUnmatchedMessagesDoNotFillQueue(t *testing.T) {
 	both(t, func(e *env) {
 		away, us, c := e.client(), e.client(), e.client()
 		away.Subscribe("$share/eu/"+e.topic("eu/#"), 1)
@@ -144,7 +145,7 @@ func TestSubscriptionsThatAreRefused(t *testing.T) {
 	}, "queues.auto_create=false")
 }
 
-// One SUBSCRIBE may have filters of both kinds; each has its own code, in order.
+// One SUBSCRIBE may contain queue filters and ordinary filters. Each gets its own code, in order.
 func TestMixedSubscribe(t *testing.T) {
 	both(t, func(e *env) {
 		s, c := e.client(), e.client()
@@ -159,7 +160,7 @@ func TestMixedSubscribe(t *testing.T) {
 		}
 		put(c, "plain/2", "m1")
 		put(c, e.topic("k"), "m2")
-		same(e, "both", take(s, 2), []string{"m1", "m2"}, true)
+		same(e, "both", receivePayloads(s, 2), []string{"m1", "m2"}, true)
 	})
 }
 
@@ -176,7 +177,7 @@ func TestStartOfANewGroup(t *testing.T) {
 		} {
 			s := e.client()
 			s.Subscribe("$share/g"+fmt.Sprint(first, len(start))+"/"+e.topic("#"), 1, wire.User("start", start))
-			same(e, start, take(s, 6-first), numbers(first, 6), false)
+			same(e, start, receivePayloads(s, 6-first), numbers(first, 6), false)
 			quiet(s, 20*time.Millisecond)
 		}
 		for _, start := range []string{"", "now", "offset:x", "offset:-1", "time:yesterday"} {
@@ -196,7 +197,7 @@ func TestStreamsReadEverything(t *testing.T) {
 				s.Deliver("$stream/"+e.queue+"/k", n)
 			}
 		}
-		e.denied(c, "$share/g/$stream/"+e.queue, 0x8F) // that would be a group
+		e.denied(c, "$share/g/$stream/"+e.queue, 0x8F) // a stream cannot have a consumer group
 	}, "queues.defaults.retention=log")
 }
 
@@ -213,23 +214,23 @@ func TestStreamOffsets(t *testing.T) {
 			offset string
 			first  int
 		}{{"earliest", 0}, {"latest", 6}, {"4", 4}, {middle.Format(time.RFC3339Nano), 3}, {"earliest", 0}} {
-			// the cursor moves
+			// Subscribing again moves the cursor.
 			s.Subscribe("$stream/"+e.queue, 1, wire.User("stream-offset", o.offset))
-			same(e, o.offset, take(s, 6-o.first), numbers(o.first, 6), false)
+			same(e, o.offset, receivePayloads(s, 6-o.first), numbers(o.first, 6), false)
 			quiet(s, 20*time.Millisecond)
 		}
 		e.denied(s, "$stream/"+e.queue, 0x83, wire.User("stream-offset", "somewhere"))
 	}, "queues.defaults.retention=log")
 }
 
-// The cursor of a stream belongs to the session: it goes on where it was, and ends with it.
-func TestStreamCursorIsOfTheSession(t *testing.T) {
+// A stream's cursor belongs to the session: it resumes with the session and is deleted with it.
+func TestStreamCursorBelongsToSession(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
 		e.fill(c, e.topic("k"), 0, 4)
 		s, _ := e.stay("reader")
 		s.Subscribe("$stream/"+e.queue, 1)
-		same(e, "first", take(s, 4), numbers(0, 4), false)
+		same(e, "first", receivePayloads(s, 4), numbers(0, 4), false)
 		s.Ping()
 		s.Close()
 		e.fill(c, e.topic("k"), 4, 6)
@@ -237,7 +238,7 @@ func TestStreamCursorIsOfTheSession(t *testing.T) {
 		if ack.Present != 1 {
 			e.Fatalf("the session is gone: %v", ack)
 		}
-		same(e, "resumed", take(s, 2), numbers(4, 6), false)
+		same(e, "resumed", receivePayloads(s, 2), numbers(4, 6), false)
 	}, "queues.defaults.retention=log")
 }
 
@@ -265,8 +266,8 @@ func TestPrefetchIsReceiveMaximum(t *testing.T) {
 	}, ten)
 }
 
-// Who sets no Receive Maximum is sent a few messages at a time, from all partitions together; the
-// queue, or the group, says how many.
+// A consumer that sets no Receive Maximum has a limited number of messages in flight across all
+// partitions. The queue or group sets the limit.
 func TestPrefetch(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
@@ -292,16 +293,19 @@ func TestPrefetch(t *testing.T) {
 	}, ten, "queues.defaults.retention=log", "queues.defaults.prefetch=7", "queues.defaults.group_prefetch=[careful=2]")
 }
 
-// The room of a consumer goes round: no partition has it until it is empty. What others have for a
-// consumer on another node would go to somebody else meanwhile, who has had later messages of its
-// key.
+// Partitions share a consumer's window in round-robin order, so none occupies it until it is empty.
+// Otherwise, messages that other partitions hold for a consumer on another node would be reassigned
+// to a member that has already received later messages with the same key.
 func TestPartitionsTakeTurns(t *testing.T) {
 	only5(t, func(e *env) {
 		e.fill(e.client(), e.topic(""), 0, 100)
 		s := e.client(wire.Num(wire.ReceiveMaximum, 3))
 		s.Subscribe(e.topic("#"), 1)
+		// Partitions learn of the consumer on different event loops. Publish to each, so that all
+		// of them wait for the window before it opens.
+		e.fill(e.client(), e.topic(""), 100, 120)
 		seen := map[int]int{}
-		for range 35 { // each may take all three places in its turn
+		for range 35 { // a partition may fill all three window slots at a time
 			p, _ := place(e, s.Message())
 			seen[p]++
 		}
@@ -311,9 +315,9 @@ func TestPartitionsTakeTurns(t *testing.T) {
 	}, ten)
 }
 
-// Clients find their handler by the filter that they subscribed with: what arrives is on a topic
-// that it matches. The one that the message was published to is a user property.
-func TestWhatArrivesMatchesTheFilter(t *testing.T) {
+// Clients select a handler by subscription filter, so a delivered message has a topic that matches
+// the filter. The original topic is in a user property.
+func TestDeliveredTopicMatchesFilter(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
 		captured := e.queue + "/captured"
@@ -332,7 +336,7 @@ func TestWhatArrivesMatchesTheFilter(t *testing.T) {
 				s := e.client()
 				name := e.queue
 				filter := prefix + name + below.levels
-				if i < 2 { // a group of its own
+				if i < 2 { // use a separate group
 					filter = fmt.Sprintf("$share/g%d%d/$queue/%s%s", i, len(below.levels), name, below.levels)
 				}
 				s.Subscribe(filter, 1)
@@ -354,7 +358,7 @@ func TestWhatArrivesMatchesTheFilter(t *testing.T) {
 	}, "queues.defaults.retention=log", "queues.defaults.capture=[+/captured]")
 }
 
-func TestDeliveryTellsItsPlace(t *testing.T) {
+func TestDeliveryIncludesPartitionAndOffset(t *testing.T) {
 	only5(t, func(e *env) {
 		c := e.client()
 		before := time.Now().UnixMilli()
@@ -380,7 +384,7 @@ func TestDeliveryTellsItsPlace(t *testing.T) {
 	}, ten)
 }
 
-func TestQoS0SubscriberSettlesByBeingWrittenTo(t *testing.T) {
+func TestQoS0DeliveryIsSettledWhenSent(t *testing.T) {
 	both(t, func(e *env) {
 		c, s := e.client(), e.client()
 		s.Subscribe(e.topic("#"), 0)
@@ -415,7 +419,7 @@ func TestKeyOrderKeepsAKeyWithOneMember(t *testing.T) {
 		where, round := map[string]int{}, map[string]int{}
 		for left := 24; left > 0; {
 			for i, s := range members {
-				p, err := s.Take(20 * time.Millisecond)
+				p, err := s.ReadWithin(20 * time.Millisecond)
 				if err != nil || p.Type != wire.PUBLISH {
 					continue
 				}
@@ -427,7 +431,7 @@ func TestKeyOrderKeepsAKeyWithOneMember(t *testing.T) {
 				}
 				where[p.Topic] = i
 				round[p.Topic]++
-				// While this one is out, the next of its key is not.
+				// The next message with this key is not delivered until this one is acknowledged.
 				s.Acknowledge(p)
 				left--
 			}
@@ -442,26 +446,26 @@ func TestKeyOrderKeepsAKeyWithOneMember(t *testing.T) {
 	}, "queues.defaults.dispatch=key_ordered")
 }
 
-func TestUnsubscribeEndsIt(t *testing.T) {
+func TestUnsubscribeStopsDeliveries(t *testing.T) {
 	both(t, func(e *env) {
 		c, s := e.client(), e.client()
 		s.Subscribe(e.topic("#"), 1)
 		put(c, e.topic("k"), "m1")
-		first := s.Expect(wire.PUBLISH) // not settled
+		first := s.Expect(wire.PUBLISH) // left unacknowledged
 		s.Unsubscribe(e.topic("#"))
 		put(c, e.topic("k"), "m2")
 		quiet(s, 50*time.Millisecond)
 		other := e.client()
 		other.Subscribe(e.topic("#"), 1)
-		same(e, "released at once", take(other, 2), []string{"m1", "m2"}, false)
-		s.Acknowledge(first) // too late: it does nothing
+		same(e, "released at once", receivePayloads(other, 2), []string{"m1", "m2"}, false)
+		s.Acknowledge(first) // too late, so it has no effect
 		s.Subscribe(e.topic("#"), 1)
 		put(c, e.topic("k"), "m3")
 	})
 }
 
-// Subscribing again with the same filter changes the options and keeps what is out.
-func TestSubscribeAgain(t *testing.T) {
+// Subscribing again with the same filter updates the options and keeps the messages in flight.
+func TestResubscribeKeepsMessagesInFlight(t *testing.T) {
 	both(t, func(e *env) {
 		c, s := e.client(), e.client()
 		s.Subscribe(e.topic("#"), 1)
@@ -477,8 +481,9 @@ func TestSubscribeAgain(t *testing.T) {
 	})
 }
 
-// Who reads a name that is none, a mistyped one for example, is told so, and makes no queue.
-func TestAStreamMakesNoQueue(t *testing.T) {
+// A stream subscription to a queue that does not exist, such as a mistyped name, is rejected and
+// creates no queue.
+func TestStreamDoesNotCreateQueue(t *testing.T) {
 	both(t, func(e *env) {
 		s := e.client()
 		e.denied(s, "$stream/"+e.queue, 0x8F)
@@ -489,9 +494,9 @@ func TestAStreamMakesNoQueue(t *testing.T) {
 	})
 }
 
-// A client that comes back at once reads its stream anew: the cursor of before goes, and does not
-// take the new one with it.
-func TestStreamAnewAtOnce(t *testing.T) {
+// A client that reconnects immediately restarts its stream. Deleting the old cursor must not delete
+// the new one.
+func TestStreamRestartsAfterQuickReconnect(t *testing.T) {
 	both(t, func(e *env) {
 		e.fill(e.client(), e.topic("k"), 0, 3)
 		for range 20 {
@@ -499,7 +504,7 @@ func TestStreamAnewAtOnce(t *testing.T) {
 			c := wire.Dial(e, wire.TCP, e.node.TCP, e.version, id)
 			c.Join(wire.Connect{ClientID: id, Clean: true})
 			c.Subscribe("$stream/"+e.queue+"/#", 1)
-			same(e, "the stream", take(c, 3), numbers(0, 3), false)
+			same(e, "the stream", receivePayloads(c, 3), numbers(0, 3), false)
 			c.Close()
 		}
 	})

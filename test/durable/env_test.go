@@ -19,7 +19,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// env is one run of one test: a version, a node, and names that no other run uses.
+// env is one run of one test: a protocol version, a node, and unique names.
 type env struct {
 	*testing.T
 	version byte
@@ -30,8 +30,8 @@ type env struct {
 
 var runs atomic.Int64
 
-// both runs a test for both versions, on a node of its own with settings if there are any, else on
-// one that all share.
+// both runs a test for both protocol versions. It uses a dedicated node if there are settings, and
+// the shared node otherwise.
 func both(t *testing.T, test func(*env), settings ...string) {
 	t.Helper()
 	for _, v := range []byte{wire.V311, wire.V5} {
@@ -39,7 +39,7 @@ func both(t *testing.T, test func(*env), settings ...string) {
 	}
 }
 
-// only5 runs a test for 5.0.
+// only5 runs a test for MQTT 5.0 only.
 func only5(t *testing.T, test func(*env), settings ...string) {
 	t.Helper()
 	test(newEnv(t, wire.V5, settings...))
@@ -58,7 +58,7 @@ func newEnv(t *testing.T, version byte, settings ...string) *env {
 
 func (e *env) v5() bool { return e.version == wire.V5 }
 
-// topic gives a topic of the queue.
+// topic returns a topic of the test's queue.
 func (e *env) topic(levels string) string {
 	if levels == "" {
 		return "$queue/" + e.queue
@@ -66,7 +66,7 @@ func (e *env) topic(levels string) string {
 	return "$queue/" + e.queue + "/" + levels
 }
 
-// join connects a client with a session that ends with its connection.
+// join connects a client with a clean session.
 func (e *env) join(version byte, props ...wire.Prop) *wire.Conn {
 	e.Helper()
 	e.ids++
@@ -76,13 +76,13 @@ func (e *env) join(version byte, props ...wire.Prop) *wire.Conn {
 	return c
 }
 
-// client is join in the version of the run.
+// client calls join with the protocol version of the run.
 func (e *env) client(props ...wire.Prop) *wire.Conn {
 	e.Helper()
 	return e.join(e.version, props...)
 }
 
-// stay connects a client whose session outlives its connection.
+// stay connects a client with a persistent session.
 func (e *env) stay(id string, props ...wire.Prop) (*wire.Conn, wire.Packet) {
 	e.Helper()
 	c := wire.Dial(e, wire.TCP, e.node.TCP, e.version, id)
@@ -93,13 +93,13 @@ func (e *env) stay(id string, props ...wire.Prop) (*wire.Conn, wire.Packet) {
 	return c, c.Join(connect)
 }
 
-// put publishes at QoS 1 and gives the acknowledgement.
+// put publishes at QoS 1 and returns the acknowledgement.
 func put(c *wire.Conn, topic, payload string, props ...wire.Prop) wire.Packet {
 	c.TB().Helper()
 	return c.Publish(wire.Publish{Topic: topic, Payload: payload, QoS: 1, Props: props})
 }
 
-// user gives the value of a user property, "" when there is none.
+// user returns the value of a user property, or "" if it is missing.
 func user(p wire.Packet, key string) string {
 	for _, u := range p.Props.All(wire.UserProperty) {
 		if u.Key == key {
@@ -109,7 +109,7 @@ func user(p wire.Packet, key string) string {
 	return ""
 }
 
-// place is the partition and the offset that a packet tells.
+// place returns the partition and offset in a packet's user properties.
 func place(tb testing.TB, p wire.Packet) (partition, offset int) {
 	tb.Helper()
 	partition, err := strconv.Atoi(user(p, "partition"))
@@ -122,8 +122,9 @@ func place(tb testing.TB, p wire.Packet) (partition, offset int) {
 	return partition, offset
 }
 
-// take reads n messages, acknowledges each with PUBACK, and gives their payloads in order.
-func take(c *wire.Conn, n int) []string {
+// receivePayloads reads n messages, acknowledges each with PUBACK, and returns their payloads in
+// order.
+func receivePayloads(c *wire.Conn, n int) []string {
 	c.TB().Helper()
 	var got []string
 	for range n {
@@ -132,7 +133,7 @@ func take(c *wire.Conn, n int) []string {
 	return got
 }
 
-// same compares two lists, in any order if sorted is set.
+// same compares two lists, ignoring order if sorted is set.
 func same(tb testing.TB, what string, got, want []string, sorted bool) {
 	tb.Helper()
 	if sorted {
@@ -143,7 +144,7 @@ func same(tb testing.TB, what string, got, want []string, sorted bool) {
 	}
 }
 
-// numbers gives the texts of from to to-1.
+// numbers returns the integers in [from, to) as strings.
 func numbers(from, to int) (list []string) {
 	for i := from; i < to; i++ {
 		list = append(list, fmt.Sprint("m", i))
@@ -151,7 +152,7 @@ func numbers(from, to int) (list []string) {
 	return list
 }
 
-// fill publishes numbers and acknowledges nothing else.
+// fill publishes the numbers in [from, to). It does not acknowledge incoming messages.
 func (e *env) fill(c *wire.Conn, topic string, from, to int) {
 	e.Helper()
 	for _, n := range numbers(from, to) {
@@ -159,20 +160,21 @@ func (e *env) fill(c *wire.Conn, topic string, from, to int) {
 	}
 }
 
-// settled waits for what a client settled to be on the disk. Nothing tells a client, so that there
-// is nothing to wait for but time; what comes too late is delivered again.
+// settled sleeps long enough for a client's settlements to reach the disk. The broker does not
+// confirm them, so there is no event to wait for. A settlement that is not stored in time causes a
+// redelivery.
 func settled() { time.Sleep(100 * time.Millisecond) }
 
-// quiet proves that nothing is on its way to c: whatever the node had for it would come before the
-// answer to a ping that follows some time later.
+// quiet checks that no message is pending for c. It waits for d and sends a ping; a pending message
+// would arrive before the response.
 func quiet(c *wire.Conn, d time.Duration) {
 	c.TB().Helper()
 	time.Sleep(d)
 	c.Quiet()
 }
 
-// refuses sends a PUBLISH that must be refused with a code: 5.0 is told, with a reason; 3.1.1 sees
-// the connection end without an acknowledgement.
+// refuses sends a PUBLISH that must be rejected. An MQTT 5.0 client receives the code and a reason
+// string; an MQTT 3.1.1 connection closes without an acknowledgement.
 func (e *env) refuses(c *wire.Conn, p wire.Publish, code byte) {
 	e.Helper()
 	p.QoS, p.ID = max(p.QoS, 1), c.ID()

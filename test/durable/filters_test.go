@@ -8,17 +8,17 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// mixed is one of the filters of a packet.
+// mixed is one filter of a SUBSCRIBE or UNSUBSCRIBE.
 type mixed struct {
 	text    string
 	qos     byte
-	code    byte     // of SUBACK, for 5.0; 3.1.1 has 0x80 for all that fails
-	left    byte     // of UNSUBACK
-	arrives []string // the topics of what comes by it
+	code    byte     // SUBACK reason code in MQTT 5.0; 3.1.1 uses 0x80 for every failure
+	left    byte     // UNSUBACK reason code
+	arrives []string // topics of the messages that the filter receives
 }
 
-// filtersOfAllKinds is good and bad filters of the queues a and b and of topics below t. The group
-// taken has another filter.
+// filtersOfAllKinds returns valid and invalid filters for the queues a and b and for topics under
+// t. The group named "taken" already has a different filter.
 func filtersOfAllKinds(a, b, t string) []mixed {
 	return []mixed{
 		{t + "/t/#", 1, 1, 0, []string{t + "/t/x"}},
@@ -32,9 +32,9 @@ func filtersOfAllKinds(a, b, t string) []mixed {
 	}
 }
 
-// A SUBSCRIBE may mix filters of queues, streams and ordinary topics, good ones and bad ones, in
-// any order: each has its own code, in its own place, what was granted delivers, and what was
-// refused does not. UNSUBSCRIBE likewise.
+// A SUBSCRIBE may mix valid and invalid filters for queues, streams and ordinary topics in any
+// order. Each gets its own code in the matching position, and only granted filters deliver
+// messages. The same applies to UNSUBSCRIBE.
 func TestFiltersOfAllKindsInOnePacket(t *testing.T) {
 	both(t, func(e *env) {
 		for turn := range filtersOfAllKinds("", "", "") {

@@ -10,7 +10,7 @@ import (
 
 const ten = "queues.defaults.partitions=10"
 
-func TestPublishIsAcknowledgedWithItsPlace(t *testing.T) {
+func TestAckIncludesPartitionAndOffset(t *testing.T) {
 	only5(t, func(e *env) {
 		c := e.client()
 		for i := range 3 {
@@ -18,7 +18,8 @@ func TestPublishIsAcknowledgedWithItsPlace(t *testing.T) {
 				e.Errorf("message %d is at %d of partition %d", i, o, p)
 			}
 		}
-		// A client that does not want such properties gets none ([MQTT-3.1.2-29]).
+		// A client that sets Request Problem Information to 0 receives no properties
+		// ([MQTT-3.1.2-29]).
 		c = e.client(wire.Num(wire.RequestProblemInfo, 0))
 		if a := put(c, e.topic("k"), "m"); len(a.Props) > 0 {
 			e.Errorf("unwanted properties: %v", a)
@@ -37,7 +38,7 @@ func TestPartitionFollowsTheKey(t *testing.T) {
 				e.Errorf("key levels %s in partitions %d and %d", key, had, p)
 			}
 			byKey[key], seen[p] = p, true
-			// The property counts above the levels.
+			// The partition-key property takes precedence over the topic levels.
 			if other, _ := place(e, put(c, e.topic(fmt.Sprint(i)), "m", wire.User("partition-key", key))); other != p {
 				e.Errorf("partition-key %s in partition %d, the same key as levels in %d", key, other, p)
 			}
@@ -76,12 +77,12 @@ func TestDedupIDIsStoredOnce(t *testing.T) {
 		}
 		s := e.client()
 		s.Subscribe(e.topic("#"), 1)
-		same(e, "stored", take(s, 2), []string{"m1", "m2"}, true)
+		same(e, "stored", receivePayloads(s, 2), []string{"m1", "m2"}, true)
 		quiet(s, 50*time.Millisecond)
 	}, ten)
 }
 
-func TestDedupIDMayComeAgainAfterTheWindow(t *testing.T) {
+func TestDedupIDIsReusableAfterTheWindow(t *testing.T) {
 	only5(t, func(e *env) {
 		c := e.client()
 		_, first := place(e, put(c, e.topic(""), "m", wire.User("dedup-id", "a")))
@@ -92,15 +93,15 @@ func TestDedupIDMayComeAgainAfterTheWindow(t *testing.T) {
 	}, "queues.defaults.dedup_window=50ms")
 }
 
-func TestDelayedMessagesComeLater(t *testing.T) {
+func TestDelayedMessagesAreDeliveredLater(t *testing.T) {
 	only5(t, func(e *env) {
 		c, s := e.client(), e.client()
 		s.Subscribe(e.topic("#"), 1)
 		begin := time.Now()
 		put(c, e.topic("k"), "later", wire.User("delay", "300ms"))
 		put(c, e.topic("k"), "now")
-		same(e, "order", take(s, 2), []string{"now", "later"}, false)
-		// the broker's clock has whole milliseconds
+		same(e, "order", receivePayloads(s, 2), []string{"now", "later"}, false)
+		// The broker's clock has millisecond resolution.
 		if took := time.Since(begin); took < 299*time.Millisecond {
 			e.Errorf("a delay of 300ms took %v", took)
 		}
@@ -126,7 +127,7 @@ func TestExpiredMessagesAreNotDelivered(t *testing.T) {
 	})
 }
 
-// A log is bounded by number and by bytes too, and drops the oldest for the newest.
+// A log is limited by message count and by bytes, and drops its oldest messages to store new ones.
 func TestALogIsBounded(t *testing.T) {
 	for _, bound := range []string{"queues.defaults.max_depth=2", "queues.defaults.max_bytes=1KiB"} {
 		both(t, func(e *env) {
@@ -137,7 +138,7 @@ func TestALogIsBounded(t *testing.T) {
 			}
 			s := e.client()
 			s.Subscribe("$stream/"+e.queue, 1)
-			same(e, bound, take(s, 2), []string{"m3" + fill, "m4" + fill}, false)
+			same(e, bound, receivePayloads(s, 2), []string{"m3" + fill, "m4" + fill}, false)
 		}, bound, "queues.defaults.retention=log")
 	}
 }
@@ -172,8 +173,8 @@ func TestCaptureStoresAndDelivers(t *testing.T) {
 	}, "queues.declared.log.capture=sensors/+/t")
 }
 
-// The acknowledgement of a captured message waits for the store, and one that the queue refuses is
-// refused.
+// A captured message is acknowledged only after the queue stores it. If the queue rejects it, the
+// publish is rejected.
 func TestCaptureIsPartOfTheAcknowledgement(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
@@ -184,6 +185,34 @@ func TestCaptureIsPartOfTheAcknowledgement(t *testing.T) {
 		}
 		e.refuses(c, wire.Publish{Topic: "s", Payload: "m2"}, 0x97)
 	}, "queues.declared.log.capture=s", "queues.declared.log.max_depth=1")
+}
+
+// Queue options are not read from captured messages: each is accepted and stored once, in order,
+// with its properties.
+func TestCaptureIgnoresQueueOptions(t *testing.T) {
+	only5(t, func(e *env) {
+		options := [][2]string{
+			{"delay", "120"}, {"delay", "1h"}, {"dedup-id", "same"}, {"dedup-id", "same"},
+			{"partition-key", "a"}, {"partition-key", "b"}, {"partition-key", "c"},
+		}
+		clean := e.client()
+		persistent := wire.Dial(e, wire.TCP, e.node.TCP, wire.V5, "persistent")
+		persistent.Join(wire.Connect{ClientID: "persistent", Props: []wire.Prop{wire.Num(wire.SessionExpiry, 60)}})
+		s := e.client()
+		s.Subscribe("$queue/log/#", 1)
+		for qos, c := range []*wire.Conn{clean, clean, persistent} {
+			partitions := map[string]bool{}
+			for i, o := range options {
+				c.Publish(wire.Publish{Topic: "train", Payload: fmt.Sprint(i), QoS: byte(qos), Props: []wire.Prop{wire.User(o[0], o[1])}})
+				m := s.Deliver("$queue/log/train", fmt.Sprint(i))
+				if partitions[user(m, "partition")] = true; user(m, o[0]) != o[1] || len(partitions) > 1 {
+					e.Fatalf("QoS %d, %s=%s: got %v in partitions %v", qos, o[0], o[1], m, partitions)
+				}
+			}
+		}
+		put(clean, "train", "\xff", wire.Num(wire.PayloadFormat, 1))
+		s.Deliver("$queue/log/train", "\xff")
+	}, "queues.declared.log.capture=train", "queues.declared.log.partitions=10")
 }
 
 func TestWillsAreCaptured(t *testing.T) {
@@ -204,22 +233,22 @@ func TestQoS2IsStoredOnce(t *testing.T) {
 		c.Write(p.Bytes(e.version))
 		c.Expect(wire.PUBREC)
 		p.Dup = true
-		c.Write(p.Bytes(e.version)) // again on the same connection
+		c.Write(p.Bytes(e.version)) // retransmit on the same connection
 		c.Expect(wire.PUBREC)
 		c.Close()
-		c, _ = e.stay("p") // and on the next
+		c, _ = e.stay("p") // retransmit on a new connection
 		c.Write(p.Bytes(e.version))
 		c.Expect(wire.PUBREC)
-		taker, _ := e.stay("p") // and after a takeover
+		taker, _ := e.stay("p") // retransmit after a session takeover
 		taker.Write(p.Bytes(e.version))
 		taker.Expect(wire.PUBREC)
 		taker.Write(wire.Ack(wire.PUBREL, 7))
 		taker.Expect(wire.PUBCOMP)
-		p.Dup, p.Payload = false, "next" // the identifier is free
+		p.Dup, p.Payload = false, "next" // the packet identifier can be reused
 		taker.Publish(p)
 		s := e.client()
 		s.Subscribe(e.topic("#"), 1)
-		same(e, "stored", take(s, 2), []string{"m", "next"}, false)
+		same(e, "stored", receivePayloads(s, 2), []string{"m", "next"}, false)
 		quiet(s, 50*time.Millisecond)
 	})
 }
@@ -235,9 +264,8 @@ func TestQoS0IsStored(t *testing.T) {
 	})
 }
 
-// Messages of one publisher are acknowledged in order, whatever becomes of each and wherever they
-// go.
-func TestAcknowledgementsLeaveInOrder(t *testing.T) {
+// A publisher's messages are acknowledged in order, regardless of their destinations and outcomes.
+func TestAcknowledgementsAreSentInOrder(t *testing.T) {
 	only5(t, func(e *env) {
 		c := e.client()
 		var packets [][]byte
@@ -266,7 +294,7 @@ func TestRefusals(t *testing.T) {
 			for _, qos := range []byte{1, 2} {
 				e.refuses(e.client(), wire.Publish{Topic: e.topic("k"), QoS: qos}, 0x90)
 			}
-			e.client().Publish(wire.Publish{Topic: e.topic("k")}) // nothing to answer
+			e.client().Publish(wire.Publish{Topic: e.topic("k")}) // QoS 0 gets no response
 		}, "queues.auto_create=false")
 	})
 	t.Run("bad name", func(t *testing.T) {
@@ -287,11 +315,11 @@ func TestRefusals(t *testing.T) {
 			e.refuses(c, wire.Publish{Topic: e.topic("k"), Payload: "refused"}, 0x97)
 			s := e.client()
 			s.Subscribe(e.topic("#"), 1)
-			same(e, "stored", take(s, 3), numbers(0, 3), false)
+			same(e, "stored", receivePayloads(s, 3), numbers(0, 3), false)
 			quiet(s, 50*time.Millisecond)
-			// With room again, it goes on.
+			// Once the queue has space, it accepts messages again.
 			put(e.client(), e.topic("k"), "after")
-			same(e, "after", take(s, 1), []string{"after"}, false)
+			same(e, "after", receivePayloads(s, 1), []string{"after"}, false)
 		}, "queues.defaults.max_depth=3")
 	})
 	t.Run("full by its size", func(t *testing.T) {
@@ -307,7 +335,7 @@ func TestRefusals(t *testing.T) {
 			e.fill(c, e.topic("k"), 0, 5)
 			s := e.client()
 			s.Subscribe(e.topic("#"), 1)
-			same(e, "kept", take(s, 3), numbers(2, 5), false)
+			same(e, "kept", receivePayloads(s, 3), numbers(2, 5), false)
 		}, "queues.defaults.max_depth=3", "queues.defaults.overflow=drop_oldest")
 	})
 	t.Run("too large", func(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// again stops the node and starts it on the same folder.
-func (e *env) again(dir string, settings ...string) {
+// restart stops the node and starts it on the same data directory.
+func (e *env) restart(dir string, settings ...string) {
 	e.Helper()
 	if e.node != nil {
 		e.node.Stop()
@@ -17,11 +17,11 @@ func (e *env) again(dir string, settings ...string) {
 	e.node = target.Start(e, target.Backends()[0], append(settings, "node.data_dir="+dir)...)
 }
 
-func TestRestartKeepsMessagesGroupsAndWhatIsSettled(t *testing.T) {
+func TestRestartKeepsMessagesGroupsAndSettlements(t *testing.T) {
 	both(t, func(e *env) {
 		dir := e.TempDir()
 		e.node = nil
-		e.again(dir)
+		e.restart(dir)
 		c, s := e.client(), e.client()
 		s.Subscribe("$share/g/"+e.topic("eu/#"), 1)
 		e.fill(c, e.topic("eu/k"), 0, 5)
@@ -33,13 +33,13 @@ func TestRestartKeepsMessagesGroupsAndWhatIsSettled(t *testing.T) {
 		}
 		s.Ping()
 		settled()
-		e.again(dir)
+		e.restart(dir)
 		e.denied(e.client(), "$share/g/"+e.topic("#"), 0x8F) // the group keeps its filter
 		s = e.client()
 		s.Subscribe("$share/g/"+e.topic("eu/#"), 1)
-		same(e, "after the restart", take(s, 3), []string{"m0", "m2", "m4"}, false)
+		same(e, "after the restart", receivePayloads(s, 3), []string{"m0", "m2", "m4"}, false)
 		e.fill(e.client(), e.topic("eu/k"), 5, 7)
-		same(e, "and on", take(s, 2), numbers(5, 7), false)
+		same(e, "and on", receivePayloads(s, 2), numbers(5, 7), false)
 		if !e.v5() {
 			return
 		}
@@ -53,20 +53,20 @@ func TestDeclaredQueuesAreEnforced(t *testing.T) {
 	only5(t, func(e *env) {
 		dir := e.TempDir()
 		e.node = nil
-		e.again(dir, "queues.auto_create=false", "queues.declared.q.max_depth=2")
+		e.restart(dir, "queues.auto_create=false", "queues.declared.q.max_depth=2")
 		c := e.client()
 		e.fill(c, "$queue/q", 0, 2)
 		e.refuses(c, wire.Publish{Topic: "$queue/q"}, 0x97)
-		// Other settings take effect at the next start.
-		e.again(dir, "queues.auto_create=false", "queues.declared.q.max_depth=3")
+		// Changed settings take effect at the next start.
+		e.restart(dir, "queues.auto_create=false", "queues.declared.q.max_depth=3")
 		c = e.client()
 		put(c, "$queue/q", "m2")
 		e.refuses(c, wire.Publish{Topic: "$queue/q"}, 0x97)
-		// A queue that is no longer declared stays.
-		e.again(dir, "queues.auto_create=false")
+		// A queue is kept after its declaration is removed.
+		e.restart(dir, "queues.auto_create=false")
 		s := e.client()
 		s.Subscribe("$queue/q", 1)
-		same(e, "kept", take(s, 3), numbers(0, 3), false)
+		same(e, "kept", receivePayloads(s, 3), numbers(0, 3), false)
 		quiet(s, 30*time.Millisecond)
 	})
 }

@@ -9,7 +9,7 @@ import (
 
 const slow = "queues.defaults.lease=1h"
 
-func TestSettlingIsForGood(t *testing.T) {
+func TestSettledMessagesAreNotRedelivered(t *testing.T) {
 	for _, qos := range []byte{1, 2} {
 		both(t, func(e *env) {
 			c, s := e.client(), e.client()
@@ -21,18 +21,18 @@ func TestSettlingIsForGood(t *testing.T) {
 			for range 3 {
 				got = append(got, s.Expect(wire.PUBLISH))
 			}
-			s.Acknowledge(got[1]) // settling the second leaves the others alone
+			s.Acknowledge(got[1]) // settling the second message does not affect the rest
 			s.Ping()
 			s.Close()
 			other := e.client()
 			other.Subscribe(e.topic("#"), qos)
-			same(e, "not settled", take(other, 2), []string{"m0", "m2"}, false)
+			same(e, "not settled", receivePayloads(other, 2), []string{"m0", "m2"}, false)
 			quiet(other, 50*time.Millisecond)
 		})
 	}
 }
 
-func TestNackBringsItBackAfterTheBackoff(t *testing.T) {
+func TestNackRedeliversAfterBackoff(t *testing.T) {
 	only5(t, func(e *env) {
 		c, s := e.client(), e.client()
 		s.Subscribe(e.topic("#"), 1)
@@ -41,7 +41,7 @@ func TestNackBringsItBackAfterTheBackoff(t *testing.T) {
 		begin := time.Now()
 		s.Write(wire.AckCode(wire.PUBACK, p.ID, 0x80))
 		p = s.Expect(wire.PUBLISH)
-		// the broker's clock has whole milliseconds
+		// The broker's clock has millisecond resolution.
 		if took := time.Since(begin); took < 199*time.Millisecond {
 			e.Errorf("a backoff of 200ms took %v", took)
 		}
@@ -90,8 +90,8 @@ func TestRejectedMessagesBecomeDeadLetters(t *testing.T) {
 	}
 }
 
-// Whoever looks at some dead letters leaves the others where they are: a group with a filter would
-// drop them.
+// Reading a subset of the dead letters as a stream leaves the rest in place. A group with a filter
+// would drop them.
 func TestSomeDeadLettersAreReadAsAStream(t *testing.T) {
 	only5(t, func(e *env) {
 		c, s := e.client(), e.client()
@@ -108,7 +108,7 @@ func TestSomeDeadLettersAreReadAsAStream(t *testing.T) {
 		e.denied(c, "$share/g/$queue/"+letters+"/us/#", 0x8F)
 		all := e.client()
 		all.Subscribe("$queue/"+letters+"/#", 1)
-		same(e, "all of them", take(all, 2), []string{"eu/1", "us/1"}, false)
+		same(e, "all of them", receivePayloads(all, 2), []string{"eu/1", "us/1"}, false)
 	}, slow)
 }
 
@@ -130,8 +130,8 @@ func TestMaxDeliveries(t *testing.T) {
 	}, slow, "queues.defaults.max_deliveries=3", "queues.defaults.backoff=1ms")
 }
 
-// Clients of 3.1.1 cannot refuse; the message that they were at when their connection broke was
-// delivered in vain.
+// An MQTT 3.1.1 client cannot nack. The message that it was processing when its connection broke
+// counts as a failed delivery.
 func TestLostConnectionsUseUpDeliveries(t *testing.T) {
 	both(t, func(e *env) {
 		put(e.client(), e.topic("k"), "m")
@@ -149,8 +149,9 @@ func TestLostConnectionsUseUpDeliveries(t *testing.T) {
 	}, slow, "queues.defaults.max_deliveries=2")
 }
 
-// Whoever takes a message, and says goodbye with others in hand, has not looked at those.
-func TestGoodbyesUseUpNoDeliveries(t *testing.T) {
+// If a client disconnects normally with unacknowledged messages, they do not count as failed
+// deliveries.
+func TestCleanDisconnectUsesUpNoDeliveries(t *testing.T) {
 	both(t, func(e *env) {
 		e.fill(e.client(), e.topic("k"), 0, 20)
 		for _, n := range numbers(0, 20) {
@@ -163,9 +164,9 @@ func TestGoodbyesUseUpNoDeliveries(t *testing.T) {
 	}, slow, "queues.defaults.max_deliveries=2")
 }
 
-// A message that its workers do not survive stands before 50 good ones, in several partitions.
-// Whether they crash or hang, it becomes the one dead letter, and the others are done. A worker
-// that hangs has room for little more than its three deliveries, each with nine others.
+// A poison message precedes 50 good messages in several partitions. Whether it makes workers crash
+// or hang, it becomes the only dead letter, and all other messages are processed. The window of a
+// hanging worker fits little more than its three deliveries, each with nine other messages.
 func TestPoisonBeforeGoodMessages(t *testing.T) {
 	for _, hangs := range []bool{false, true} {
 		both(t, func(e *env) {
@@ -189,7 +190,7 @@ func TestPoisonBeforeGoodMessages(t *testing.T) {
 					s.Acknowledge(p)
 				}
 				if hangs && workers == 1 {
-					// while the worker is at it
+					// The message is dead-lettered while the worker still holds it.
 					letters.Deliver("$queue/"+e.queue+".dlq/poison", "poison")
 				}
 				s.Close()
@@ -217,7 +218,7 @@ func TestDisconnectReleasesAtOnce(t *testing.T) {
 		s.Close()
 		for _, n := range numbers(0, 5) {
 			count := ""
-			if n == "m0" { // the only one that the client can have been at
+			if n == "m0" { // the only message that the client can have been processing
 				count = "2"
 			}
 			if p := other.Message(); string(p.Payload) != n || user(p, "delivery-count") != count {
@@ -227,9 +228,9 @@ func TestDisconnectReleasesAtOnce(t *testing.T) {
 	}, slow)
 }
 
-// A session that outlives its connection keeps no lease at QoS 1 either, and takes part again when
-// it is back.
-func TestPersistentConsumerComesBack(t *testing.T) {
+// A persistent session releases its QoS 1 leases when it goes offline, and rejoins the group when
+// it reconnects.
+func TestPersistentConsumerRejoinsGroup(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
 		s, _ := e.stay("worker")
@@ -239,19 +240,19 @@ func TestPersistentConsumerComesBack(t *testing.T) {
 		s.Close()
 		other := e.client()
 		other.Subscribe(e.topic("#"), 1)
-		same(e, "released", take(other, 1), []string{"m1"}, false)
+		same(e, "released", receivePayloads(other, 1), []string{"m1"}, false)
 		other.Leave()
 		s, ack := e.stay("worker")
 		if ack.Present != 1 {
 			e.Fatalf("the session is gone: %v", ack)
 		}
 		put(c, e.topic("k"), "m2")
-		same(e, "without subscribing again", take(s, 1), []string{"m2"}, false)
+		same(e, "without subscribing again", receivePayloads(s, 1), []string{"m2"}, false)
 	}, slow)
 }
 
-// A message of QoS 2 in flight stays with a session that may come back: under its packet identifier
-// the client would take another message for a duplicate.
+// A QoS 2 message in flight stays with an offline persistent session. Otherwise the client would
+// mistake another message with the same packet identifier for a duplicate.
 func TestQoS2InFlightWaitsForItsSession(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
@@ -284,7 +285,7 @@ func TestLeaseEndsAlsoForTheOnlyMember(t *testing.T) {
 		if second.ID == first.ID || string(second.Payload) != "m" || second.Flags&8 != 0 {
 			e.Errorf("the second delivery %v, the first %v", second, first)
 		}
-		s.Acknowledge(first) // no longer its own
+		s.Acknowledge(first) // the lease of this delivery has already ended
 		third := s.Expect(wire.PUBLISH)
 		s.Acknowledge(third)
 		quiet(s, 300*time.Millisecond)

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// house is a node with users, whose passwords are PASSWORD-OF- and their names, and with rules.
+// house is a node with ACL rules and users. Each password is PASSWORD-OF- followed by the username.
 type house struct {
 	*testing.T
 	node *millrace.Node
@@ -28,7 +28,7 @@ type house struct {
 	log  record
 }
 
-// record is what the node logs.
+// record captures the node's log.
 type record struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -93,7 +93,8 @@ func (h *house) rule(text string) {
 	}
 }
 
-// connect sends a CONNECT as a user, "" for none, and gives the code of the answer.
+// connect sends a CONNECT as user ("" for anonymous) and returns the connection and the CONNACK
+// code.
 func (h *house) connect(user, id string, change func(*wire.Connect)) (*wire.Conn, byte) {
 	h.Helper()
 	c := wire.Dial(h, wire.TCP, h.node.Addr("tcp").String(), wire.V5, id)
@@ -117,7 +118,7 @@ func (h *house) join(user, id string) *wire.Conn {
 	return c
 }
 
-// publishes and subscribes tell whether a client may.
+// publishes and subscribes report whether the client is authorized for the operation.
 func publishes(c *wire.Conn, topic string) bool {
 	c.Write(wire.Publish{Topic: topic, QoS: 1, ID: c.ID()}.Bytes(wire.V5))
 	return c.Await(wire.PUBACK).Code < 0x80
@@ -128,8 +129,8 @@ func subscribes(c *wire.Conn, filter string) bool {
 	return c.Await(wire.SUBACK).Codes[0] < 0x80
 }
 
-// Every identity with every action. x: it may.
-func TestWhoMayDoWhat(t *testing.T) {
+// Every identity tries every action. In the table, x means allowed.
+func TestPermissionMatrix(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", nil)
 	if boss := h.join("anna", "boss"); !publishes(boss, "$queue/jobs") || !publishes(boss, "$queue/other") {
 		t.Fatal("anna makes no queues")
@@ -138,7 +139,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 	for _, row := range []struct {
 		do   func(*wire.Conn, string) bool
 		what string
-		may  string // by who
+		may  string // one character per identity; x means allowed
 	}{
 		{publishes, "home/lamp", "x...."},
 		{publishes, "home/secret/x", "x...."},
@@ -171,8 +172,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 	}
 }
 
-func TestRow24NoCredentialsForALoginService(t *testing.T) {
-	service := httptest.NewServer(http.NotFoundHandler()) // it knows nobody
+func TestRow24HTTPAuthWithoutCredentials(t *testing.T) {
+	service := httptest.NewServer(http.NotFoundHandler()) // rejects every user
 	defer service.Close()
 	h := newHouse(t, houseRules, "rules.yaml", func(c *millrace.Config) {
 		c.Access.HTTP.URL, c.Access.Anonymous = service.URL, "false"
@@ -192,13 +193,13 @@ func TestRow26And27IdentifiersThatLookLikePatterns(t *testing.T) {
 			if publishes(c, "up/device-1/t") || publishes(c, "up/device-1/t/t") || subscribes(c, "up/#") {
 				t.Errorf("%s, user %q, has what is another's", id, user)
 			}
-			c.Leave() // else the next user would find the identifier taken
+			c.Leave() // frees the client ID for the next user
 			c.Closed()
 		}
 	}
 }
 
-func TestRow28WillWithoutARight(t *testing.T) {
+func TestRow28UnauthorizedWill(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", nil)
 	_, code := h.connect("ben", "b", func(p *wire.Connect) { p.Will = &wire.Will{Topic: "home/secret/x"} })
 	if code != 0x87 {
@@ -206,9 +207,9 @@ func TestRow28WillWithoutARight(t *testing.T) {
 	}
 }
 
-// Nobody who subscribes is given what somebody has published who might not any more, also after a
-// restart; with the right it comes back.
-func TestRow29RetainedAfterTheRightIsLost(t *testing.T) {
+// A retained message is not delivered once its publisher has lost permission for the topic, even
+// after a restart. It is delivered again if the permission is restored.
+func TestRow29RetainedAfterPermissionIsRevoked(t *testing.T) {
 	with := houseRules + "  - {users: carl, allow: publish, topics: [home/door]}\n"
 	h := newHouse(t, with, "rules.yaml", nil)
 	h.join("carl", "c").Publish(wire.Publish{Topic: "home/door", Payload: "open", QoS: 1, Retain: true})
@@ -255,9 +256,9 @@ func TestRow29RetainedAfterTheRightIsLost(t *testing.T) {
 	given("without the user", false)
 }
 
-// Rows 30 to 33: what is retained, shared, queued or read again is no way past a rule, nor is a
-// wildcard, nor a subscription from before.
-func TestRow30To33WaysPastADeny(t *testing.T) {
+// Rows 30 to 33: a deny rule cannot be bypassed through retained messages, shared subscriptions,
+// queues, replays, wildcards or an existing subscription.
+func TestRow30To33DenyCannotBeBypassed(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", func(c *millrace.Config) {
 		q := c.Queues.Defaults.Clone()
 		q.Capture = []string{"home/#"}
@@ -303,7 +304,7 @@ func TestRow37EmptyRules(t *testing.T) {
 	}
 }
 
-func TestRow38BlankLinesAreNobody(t *testing.T) {
+func TestRow38BlankLinesDefineNoUser(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", func(c *millrace.Config) { c.Access.Anonymous = "false" })
 	empty := ""
 	for _, user := range []string{"", " ", "# people"} {
@@ -344,9 +345,9 @@ func TestRow40RulesOfAListener(t *testing.T) {
 	}
 }
 
-// Rows 42 and 43: no client writes lines into the log, and neither log, metrics nor API have a
-// password.
-func TestRow42And43WhatOthersCanRead(t *testing.T) {
+// Rows 42 and 43: a client cannot inject lines into the log, and no password appears in the log,
+// the metrics or the admin API.
+func TestRow42And43NoLogInjectionOrPasswordLeak(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", nil)
 	ben := h.join("ben", "b")
 	publishes(ben, "home/secret/x")
@@ -367,7 +368,7 @@ func TestRow42And43WhatOthersCanRead(t *testing.T) {
 		}
 		seen += string(text)
 	}
-	if err := h.node.Stop(t.Context()); err != nil { // which writes what is left of the log
+	if err := h.node.Stop(t.Context()); err != nil { // stopping flushes the log output
 		t.Fatal(err)
 	}
 	log := h.log.String()
@@ -379,7 +380,7 @@ func TestRow42And43WhatOthersCanRead(t *testing.T) {
 	}
 }
 
-func TestRow46PagesThatOverflow(t *testing.T) {
+func TestRow46PaginationOverflow(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", nil)
 	for _, list := range []string{"clients", "subscriptions", "queues", "retained/messages?filter=%23"} {
 		for _, page := range []string{"limit=99999999999999999999", "limit=-1", "limit=0", "after=18446744073709551616.1", "after=1.99999999999999999999", "after=-1.-1"} {
@@ -395,7 +396,8 @@ func TestRow46PagesThatOverflow(t *testing.T) {
 	}
 }
 
-// Rows 47 and 48: data is its owner's, and no name leads out of the folder.
+// Rows 47 and 48: only the owner can read the data files, and no name allows path traversal out of
+// the data directory.
 func TestRow47And48Files(t *testing.T) {
 	h := newHouse(t, houseRules, "rules.yaml", nil)
 	anna := h.join("anna", "a")
@@ -408,7 +410,8 @@ func TestRow47And48Files(t *testing.T) {
 	if subscribes(anna, "$share/../$queue/jobs") {
 		t.Error("there can be a consumer group ..")
 	}
-	for _, id := range []string{"..", "../../x", "/etc/passwd"} { // which are but identifiers
+	// Client IDs must not be used as paths.
+	for _, id := range []string{"..", "../../x", "/etc/passwd"} {
 		c, code := h.connect("anna", id, func(p *wire.Connect) { p.Clean, p.Props = false, []wire.Prop{wire.Num(wire.SessionExpiry, 100)} })
 		if code != 0 {
 			t.Errorf("client %q: %#02x", id, code)
@@ -416,7 +419,7 @@ func TestRow47And48Files(t *testing.T) {
 		subscribes(c, "x")
 	}
 	err := filepath.WalkDir(h.cfg.Node.DataDir, func(path string, e fs.DirEntry, err error) error {
-		if err != nil || path == h.cfg.Node.DataDir { // which the test has made
+		if err != nil || path == h.cfg.Node.DataDir { // the test created the data directory itself
 			return err
 		}
 		info, err := e.Info()

@@ -15,11 +15,12 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// child makes this test binary a node that may have few descriptors.
+// child is the environment variable that makes the test binary run a node with a low file
+// descriptor limit.
 const child = "MILLRACE_TEST_FEW_DESCRIPTORS"
 
-// A node without descriptors serves those it has, closes or holds back the
-// others, and accepts again when there is room.
+// A node that runs out of file descriptors keeps serving existing connections, closes or defers new
+// ones, and accepts again when descriptors are free.
 func TestNoDescriptorsLeft(t *testing.T) {
 	if backend := os.Getenv(child); backend != "" {
 		fewDescriptors(t, backend)
@@ -34,7 +35,7 @@ func TestNoDescriptorsLeft(t *testing.T) {
 			h.witnessed(func(h *hub) {
 				var all []net.Conn
 				for range 300 {
-					nc, err := net.DialTimeout("tcp", h.node.TCP, wire.Patience)
+					nc, err := net.DialTimeout("tcp", h.node.TCP, wire.Timeout)
 					if err != nil {
 						break
 					}
@@ -42,12 +43,13 @@ func TestNoDescriptorsLeft(t *testing.T) {
 					all = append(all, nc)
 					nc.Write(wire.Connect{Version: wire.V311, ClientID: h.id(fmt.Sprint(len(all))), Clean: true}.Bytes())
 				}
-				time.Sleep(time.Second) // the witness goes on meanwhile
+				time.Sleep(time.Second) // the well-behaved client must still be served meanwhile
 				for _, nc := range all {
 					nc.Close()
 				}
-				deadline := time.Now().Add(wire.Patience)
-				for served := 0; served < 20; { // when it has seen that there is room again
+				deadline := time.Now().Add(wire.Timeout)
+				// Retry until the node has free file descriptors again.
+				for served := 0; served < 20; {
 					c := h.dial(wire.V5, "after")
 					c.TryWrite(wire.Connect{Version: wire.V5, ClientID: h.id("after"), Clean: true}.Bytes())
 					if p, err := c.Answer(); err == nil && p.Type == wire.CONNACK && p.Code == 0 {
@@ -62,7 +64,7 @@ func TestNoDescriptorsLeft(t *testing.T) {
 	}
 }
 
-// few starts the child and reads its address.
+// few starts the child process and reads its address.
 func few(t *testing.T, backend string) *target.Node {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^TestNoDescriptorsLeft$", "-test.timeout=2m")
@@ -76,7 +78,7 @@ func few(t *testing.T, backend string) *target.Node {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		in.Close() // the child ends when its input does
+		in.Close() // the child process exits when its stdin closes
 		cmd.Wait()
 	})
 	lines := bufio.NewScanner(out)

@@ -13,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// A subscriber that stops reading costs its own limit and nobody else. What was
-// kept for it arrives when it reads again, or its connection has ended.
+// A subscriber that stops reading uses only its own buffer limit and does not affect other clients.
+// When it reads again, it receives its buffered messages or finds its connection closed.
 func TestSlowSubscriber(t *testing.T) {
 	onOwn(t, []string{"limits.max_outbound_buffer=1MiB", "limits.max_queued_messages=100", "limits.max_queued_bytes=1MiB"}, func(h *hub) {
 		slow, fast, p := h.join(wire.V5, "slow"), h.join(wire.V5, "fast"), h.join(wire.V5, "p")
@@ -22,7 +22,7 @@ func TestSlowSubscriber(t *testing.T) {
 		fast.Subscribe(h.topic("slow/#"), 1)
 		payload := strings.Repeat("x", 64<<10)
 		h.bounded(64*mib, func() {
-			for i := range 600 { // 37 MiB, at both QoS
+			for i := range 600 { // 37 MiB, alternating QoS 0 and 1
 				p.Publish(wire.Publish{Topic: h.topic("slow/a"), Payload: fmt.Sprintf("%06d", i) + payload[6:], QoS: byte(i % 2)})
 				if got := fast.Message(); len(got.Payload) != len(payload) {
 					h.Fatalf("a message of %d bytes came to the other subscriber", len(got.Payload))
@@ -32,7 +32,7 @@ func TestSlowSubscriber(t *testing.T) {
 		p.Publish(wire.Publish{Topic: h.topic("slow/end"), Payload: "end", QoS: 1})
 		n, last := 0, [3]string{}
 		for {
-			m, err := slow.Take(wire.Patience)
+			m, err := slow.ReadWithin(wire.Timeout)
 			if err != nil {
 				if strings.Contains(err.Error(), "timeout") {
 					h.Errorf("after %d messages the slow subscriber is sent nothing more and is not closed", n)
@@ -45,7 +45,7 @@ func TestSlowSubscriber(t *testing.T) {
 			if m.Topic == h.topic("slow/end") {
 				break
 			}
-			if m.Type == wire.PUBLISH { // some are gone, but none comes out of turn
+			if m.Type == wire.PUBLISH { // messages may be dropped, but not reordered
 				if number := string(m.Payload[:6]); number <= last[m.QoS()] {
 					h.Errorf("at QoS %d message %s came after %s", m.QoS(), number, last[m.QoS()])
 				} else {
@@ -60,7 +60,8 @@ func TestSlowSubscriber(t *testing.T) {
 	})
 }
 
-// descriptors counts this process's open files, or -1 where that is not told.
+// descriptors returns the number of files that this process has open, or -1 if the system does not
+// report it.
 func descriptors() int {
 	all, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -69,8 +70,8 @@ func descriptors() int {
 	return len(all)
 }
 
-// besideLog counts them without the segments of the log: the history notes there who subscribes,
-// within a bound of its own.
+// besideLog counts the open files, excluding log segments. The history records subscriptions in the
+// log, which has its own limit.
 func besideLog() (n int) {
 	all, _ := filepath.Glob("/proc/self/fd/*")
 	for _, fd := range all {
@@ -81,19 +82,18 @@ func besideLog() (n int) {
 	return n
 }
 
-// 10,000 connects, subscribes and disconnects leave goroutines and descriptors
-// where they were.
+// 10,000 cycles of connect, subscribe and disconnect leak no goroutines or file descriptors.
 func TestConnectLeak(t *testing.T) {
 	on(t, func(h *hub) {
 		if h.node.Stop == nil {
 			h.Skip("the server is another process")
 		}
-		h.leak(200) // what is made once is made
+		h.leak(200) // warm up, so that one-time allocations are not counted
 		goroutines, files := runtime.NumGoroutine(), besideLog()
 		h.settles(8*mib, func() { h.leak(10000) })
-		for deadline := time.Now().Add(wire.Patience); ; time.Sleep(20 * time.Millisecond) {
+		for deadline := time.Now().Add(wire.Timeout); ; time.Sleep(20 * time.Millisecond) {
 			g, f := runtime.NumGoroutine(), besideLog()
-			if g <= goroutines+2 && f <= files+2 { // +2: the collector's own
+			if g <= goroutines+2 && f <= files+2 { // +2 allows for the garbage collector
 				break
 			}
 			if time.Now().After(deadline) {
@@ -104,7 +104,7 @@ func TestConnectLeak(t *testing.T) {
 	})
 }
 
-// leak makes connections that subscribe and leave, in every way there is.
+// leak opens n connections that subscribe and then close in every possible way.
 func (h *hub) leak(n int) {
 	h.Helper()
 	for i := range n {
@@ -119,7 +119,7 @@ func (h *hub) leakOne(i int) error {
 	if ws {
 		addr = h.node.WS
 	}
-	nc, err := net.DialTimeout("tcp", addr, wire.Patience)
+	nc, err := net.DialTimeout("tcp", addr, wire.Timeout)
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (h *hub) leakOne(i int) error {
 		}
 	}
 	v := versions[i%2]
-	nc.SetDeadline(time.Now().Add(wire.Patience))
+	nc.SetDeadline(time.Now().Add(wire.Timeout))
 	nc.Write(wire.Connect{Version: v, ClientID: h.id(fmt.Sprint("leak", i%100)), Clean: true, KeepAlive: 30}.Bytes())
 	nc.Write(wire.Subscribe(v, 1, []wire.Sub{{Filter: h.topic(fmt.Sprintf("leak/%d/+", i)), Options: 1}, {Filter: h.topic(fmt.Sprint("leak/", i))}}))
 	nc.Write(wire.Publish{Topic: h.topic(fmt.Sprint("leak/", i)), Payload: "x"}.Bytes(v))
@@ -145,7 +145,7 @@ func (h *hub) leakOne(i int) error {
 	}
 	if i%3 != 0 {
 		nc.Write(wire.Disconnect(v, 0))
-		nc.Read(make([]byte, 64)) // the end
+		nc.Read(make([]byte, 64)) // wait for the server to close the connection
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// hub is what an attack has: a node, and names of its own.
+// hub is the environment of an attack: a node and unique names.
 type hub struct {
 	*testing.T
 	node    *target.Node
@@ -42,7 +42,7 @@ func on(t *testing.T, attack func(h *hub)) {
 	}
 }
 
-// onOwn does the same with a node of its own, for attacks on settings.
+// onOwn is like on, but uses a dedicated node with the given settings.
 func onOwn(t *testing.T, settings []string, attack func(h *hub)) {
 	for _, backend := range target.Backends() {
 		t.Run(backend, func(t *testing.T) {
@@ -70,7 +70,7 @@ func (h *hub) dialWS(version byte, name string) (*wire.Conn, *wire.WebSocket) {
 	return c, c.Net().(*wire.WebSocket)
 }
 
-// join connects a client with a session that ends with it.
+// join connects a client with a clean session.
 func (h *hub) join(version byte, name string, props ...wire.Prop) *wire.Conn {
 	h.Helper()
 	c := h.dial(version, name)
@@ -78,7 +78,7 @@ func (h *hub) join(version byte, name string, props ...wire.Prop) *wire.Conn {
 	return c
 }
 
-// ends expects that the server closes the connection. It gives what came before.
+// ends expects the server to close the connection, and returns the packets received before that.
 func ends(c *wire.Conn) []wire.Packet { return c.Closed() }
 
 // witness is a publisher and a subscriber that exchange messages at QoS 1.
@@ -101,7 +101,8 @@ func (h *hub) witnessed(attack func(h *hub)) {
 	}
 	attack(h)
 	before := w.count.Load()
-	for w.count.Load() == before && len(w.done) == 0 { // served after the attack as well
+	// Clients must be served after the attack too.
+	for w.count.Load() == before && len(w.done) == 0 {
 		time.Sleep(time.Millisecond)
 	}
 	close(w.stop)
@@ -122,10 +123,10 @@ func (w *witness) run() error {
 		if err := w.pub.TryWrite(wire.Publish{Topic: w.topic, Payload: payload, QoS: 1, ID: id}.Bytes(wire.V311)); err != nil {
 			return err
 		}
-		if p, err := w.pub.Take(wire.Patience); err != nil || p.Type != wire.PUBACK || p.ID != id {
+		if p, err := w.pub.ReadWithin(wire.Timeout); err != nil || p.Type != wire.PUBACK || p.ID != id {
 			return fmt.Errorf("message %d: acknowledgement %v, %w", n, p, err)
 		}
-		p, err := w.sub.Take(wire.Patience)
+		p, err := w.sub.ReadWithin(wire.Timeout)
 		if err != nil || p.Type != wire.PUBLISH || string(p.Payload) != payload {
 			return fmt.Errorf("message %d: delivery %v, %w", n, p, err)
 		}
@@ -139,7 +140,7 @@ func (w *witness) run() error {
 
 const mib = 1 << 20
 
-// heap is what live objects take, after a collection.
+// heap returns the size of the live heap after a garbage collection.
 func heap() int64 {
 	runtime.GC()
 	runtime.GC()
@@ -152,16 +153,16 @@ func objects() int64 {
 	return int64(s[0].Value.Uint64())
 }
 
-// bounded runs a step and fails when the heap grows by more than limit bytes
-// meanwhile. The clients live in the same process, so that a step must not hold
-// much itself.
+// bounded runs step and fails the test if the heap grows by more than limit bytes meanwhile. The
+// clients run in the same process, so the step itself must not hold much memory.
 func (h *hub) bounded(limit int64, step func()) {
 	h.Helper()
-	if h.node.Stop == nil { // another process
+	if h.node.Stop == nil { // the server is another process
 		step()
 		return
 	}
-	// what is garbage counts too, and is as much as what other tests have left, by default
+	// Collect garbage more often. The measurement includes garbage, which by default can grow as
+	// large as the heap left by other tests.
 	defer debug.SetGCPercent(debug.SetGCPercent(10))
 	start := heap()
 	var peak atomic.Int64
@@ -185,18 +186,18 @@ func (h *hub) bounded(limit int64, step func()) {
 	}
 }
 
-// settles fails when the heap stays more than limit bytes above its start after
-// a step, however long one waits.
+// settles fails the test if, after step, the heap does not return to within limit bytes of its
+// initial size.
 func (h *hub) settles(limit int64, step func()) {
 	h.Helper()
-	if left := h.leaves(limit, wire.Patience, step); left > limit {
+	if left := h.leaves(limit, wire.Timeout, step); left > limit {
 		h.Errorf("%d KiB stay in memory, more than %d", left>>10, limit>>10)
 	}
 }
 
-// settlesInTime is settles for a step that also fills buffers of the store on disk, which grow in
-// steps to a bound (sessionstore.Options.MemTable) and stay: what leaks grows in every round, a
-// buffer in a few.
+// settlesInTime is like settles, for a step that also fills the buffers of the on-disk store. Those
+// buffers grow to a limit (sessionstore.Options.MemTable) and are not freed. A leak grows the heap
+// in every round, while the buffers grow it in only a few.
 func (h *hub) settlesInTime(limit int64, step func()) {
 	h.Helper()
 	var left int64
@@ -208,10 +209,10 @@ func (h *hub) settlesInTime(limit int64, step func()) {
 	h.Errorf("each round leaves memory behind, the last one %d KiB, more than %d", left>>10, limit>>10)
 }
 
-// leaves gives how many bytes of memory a step leaves behind, when that has fallen to limit or
-// patience is over.
+// leaves returns how many bytes of heap remain after step. It waits until that amount falls to
+// limit or the timeout passes.
 func (h *hub) leaves(limit int64, patience time.Duration, step func()) int64 {
-	if h.node.Stop == nil { // another server's memory is not ours to see
+	if h.node.Stop == nil { // the memory of another process cannot be measured
 		step()
 		return 0
 	}

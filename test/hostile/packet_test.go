@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// huge is a remaining length that promises 256 MiB less one byte.
+// huge is a Remaining Length of 256 MiB minus one byte.
 var huge = []byte{0xff, 0xff, 0xff, 0x7f}
 
 func TestRow01HugeLengthBeforeAuthentication(t *testing.T) {
@@ -27,7 +27,7 @@ func TestRow01HugeLengthBeforeAuthentication(t *testing.T) {
 	})
 }
 
-func TestRow02LargeFirstPacketThatIsNoConnect(t *testing.T) {
+func TestRow02LargeFirstPacketIsNotConnect(t *testing.T) {
 	on(t, func(h *hub) {
 		h.bounded(48*mib, func() {
 			for kind := byte(0); kind < 16; kind++ {
@@ -38,7 +38,7 @@ func TestRow02LargeFirstPacketThatIsNoConnect(t *testing.T) {
 				c.Write([]byte{kind << 4}, huge)
 				chunk := make([]byte, 64<<10)
 				for range 32 {
-					if c.TryWrite(chunk) != nil { // closed already
+					if c.TryWrite(chunk) != nil { // the server has closed the connection
 						break
 					}
 				}
@@ -60,7 +60,7 @@ func TestRow04FiveByteInteger(t *testing.T) {
 				c = h.join(v, "later")
 				c.Write([]byte{wire.PUBLISH << 4}, []byte(long))
 				c.Refused(0x81)
-				if v == wire.V5 { // as the length of properties
+				if v == wire.V5 { // the same bytes as a property length
 					c = h.join(v, "props")
 					c.Write(wire.Frame(wire.PUBLISH<<4, []byte("\x00\x01a"), []byte(long), []byte("xxxx")))
 					c.Refused(0x81)
@@ -70,8 +70,7 @@ func TestRow04FiveByteInteger(t *testing.T) {
 	})
 }
 
-// valid is one good packet of each type that a client sends, with everything
-// that it may hold.
+// valid returns a valid packet of each type that a client sends, with all optional fields.
 func valid(h *hub, v byte) map[string][]byte {
 	var props, will []wire.Prop
 	if v == wire.V5 {
@@ -100,9 +99,9 @@ func valid(h *hub, v byte) map[string][]byte {
 	return all
 }
 
-// Every packet is cut at every byte: once with a remaining length that tells the
-// truth about the cut, so that the server has to parse it, and once as it was,
-// with the connection broken in the middle.
+// Every packet is truncated at every byte, in two ways: with a Remaining Length that matches the
+// truncated size, so that the server parses it, and with the original length and a closed
+// connection.
 func TestRow06Truncated(t *testing.T) {
 	on(t, func(h *hub) {
 		for _, v := range versions {
@@ -135,7 +134,8 @@ func (h *hub) truncated(v byte, packet []byte, cut int) {
 	}
 	c = open()
 	c.Write(wire.Frame(packet[0], packet[2:cut]), wire.Pingreq())
-	// Some cuts leave a packet that is whole: it may be answered. None may hang.
+	// Some truncations leave a valid packet, which may get a response. None may hang the
+	// connection.
 	for p, err := c.Answer(); err == nil && p.Type != wire.PINGRESP; {
 		p, err = c.Answer()
 	}
@@ -189,7 +189,7 @@ func TestRow09Topics(t *testing.T) {
 					h.Errorf("a subscription to %q was granted", topic)
 				}
 			}
-			// Levels may be empty, and are levels then.
+			// An empty topic level still counts as a level.
 			s := h.join(v, "s")
 			s.Subscribe(h.topic("+//+"), 0)
 			p := h.join(v, "p")
@@ -214,7 +214,7 @@ func TestRow10DollarTopics(t *testing.T) {
 				for qos := range byte(3) {
 					c := h.join(v, "c")
 					c.Write(wire.Publish{Topic: topic, Payload: "forged", QoS: qos, ID: 3, Retain: true}.Bytes(v), wire.Pingreq())
-					for p, err := c.Answer(); err == nil && p.Type != wire.PINGRESP; p, err = c.Take(wire.Patience) {
+					for p, err := c.Answer(); err == nil && p.Type != wire.PINGRESP; p, err = c.ReadWithin(wire.Timeout) {
 						if v == wire.V5 && (p.Type == wire.PUBACK || p.Type == wire.PUBREC) && p.Code < 0x80 {
 							h.Errorf("a publish to %s was answered with %v", topic, p)
 						}
@@ -238,7 +238,8 @@ func TestRow10DollarTopics(t *testing.T) {
 				}
 				c.Unsubscribe(h.topic("end"))
 			}
-			// $share is for subscribing; nobody gets what is published to it.
+			// The $share prefix is only for subscriptions. Messages published to it are not
+			// delivered.
 			m := h.join(v, "m")
 			m.Subscribe("$share/g/"+h.topic("x"), 1)
 			p := h.join(v, "p")
@@ -263,12 +264,13 @@ func TestRow11ThousandsOfUserProperties(t *testing.T) {
 			for range 20 {
 				c := h.dial(wire.V5, "connect")
 				c.TryWrite(wire.Connect{Version: wire.V5, ClientID: h.id("c"), Clean: true, Props: props}.Bytes())
-				c.Answer() // accepted or not, and at once
+				c.Answer() // the server may accept or refuse, but must respond promptly
 				c.Close()
 				p := h.join(wire.V5, "p")
 				p.TryWrite(wire.Publish{Topic: h.topic("a"), Payload: "x", Props: props}.Bytes(wire.V5), wire.Pingreq())
 				got, err := p.Answer()
-				if err == nil && got.Type == wire.PINGRESP { // taken: then it is delivered whole
+				// if accepted, it must be delivered intact.
+				if err == nil && got.Type == wire.PINGRESP {
 					if m := s.Deliver(h.topic("a"), "x"); len(m.Props.All(wire.UserProperty)) != len(props) {
 						h.Errorf("%d of %d user properties came", len(m.Props), len(props))
 					}
@@ -281,8 +283,8 @@ func TestRow11ThousandsOfUserProperties(t *testing.T) {
 	})
 }
 
-// A topic or a filter of very many levels is refused or served. Where they are
-// allowed, 1,000 levels work.
+// A topic or filter with very many levels is either rejected or handled correctly. If the limit
+// allows it, 1,000 levels work.
 func TestRow12TopicDepth(t *testing.T) {
 	onOwn(t, []string{"limits.max_topic_levels=65535"}, func(h *hub) {
 		depth(h)
@@ -318,7 +320,7 @@ func (h *hub) deep(v byte, topic, filter string) {
 	p := h.join(v, "p")
 	p.Write(wire.Publish{Topic: topic, Payload: "deep", QoS: 1, ID: 1}.Bytes(v))
 	for _, c := range []*wire.Conn{s, p} {
-		c.Answer() // granted, taken, refused or closed, but not nothing
+		c.Answer() // any response or a close is fine, but not silence
 		c.Close()
 	}
 }

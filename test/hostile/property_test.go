@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// sample is one good value of each property.
+// sample holds a valid value for each property.
 var sample = map[byte]wire.Prop{}
 
 func init() {
@@ -23,8 +23,8 @@ func init() {
 	}
 }
 
-// allowed is table 2-4 of 5.0 for what a client sends; user properties go
-// everywhere.
+// allowed is table 2-4 of MQTT 5.0 for the packets that a client sends. User properties are allowed
+// in all of them.
 var allowed = map[string]string{
 	"CONNECT":     "\x11\x15\x16\x17\x19\x21\x22\x27",
 	"will":        "\x01\x02\x03\x08\x09\x18",
@@ -35,12 +35,12 @@ var allowed = map[string]string{
 	"PUBREC":      "\x1f",
 	"PUBREL":      "\x1f",
 	"PUBCOMP":     "\x1f",
-	// the server reference is of no use from a client, but not forbidden
+	// Server Reference is meaningless from a client, but not forbidden.
 	"DISCONNECT": "\x11\x1c\x1f",
 	"AUTH":       "\x15\x16\x1f",
 }
 
-// with makes a packet with these properties.
+// with builds a packet with these properties.
 func with(h *hub, kind string, props ...wire.Prop) []byte {
 	switch kind {
 	case "CONNECT":
@@ -92,13 +92,14 @@ func TestRow18Properties(t *testing.T) {
 				fits[id] = true
 			}
 			for id, prop := range sample {
-				if !fits[id] { // of another packet
+				if !fits[id] { // a property of another packet type
 					h.refusedWith(kind, with(h, kind, prop))
-				} else if kind != "SUBSCRIBE" || id != wire.SubscriptionID { // twice
+					// A duplicated property.
+				} else if kind != "SUBSCRIBE" || id != wire.SubscriptionID {
 					h.refusedWith(kind, with(h, kind, prop, prop))
 				}
 			}
-			for _, id := range []byte{0x00, 0x04, 0x7f} { // of none
+			for _, id := range []byte{0x00, 0x04, 0x7f} { // undefined property identifiers
 				good := with(h, kind, wire.Num(wire.PayloadFormat, 1))
 				for i, b := range good {
 					if b == wire.PayloadFormat && i > 0 && good[i-1] == 2 && i+1 < len(good) && good[i+1] == 1 {
@@ -114,7 +115,7 @@ func TestRow18Properties(t *testing.T) {
 	})
 }
 
-// A will property that is not valid, after valid ones that had to be kept.
+// An invalid will property follows valid ones that the server has already had to store.
 func TestRow15WillProperties(t *testing.T) {
 	on(t, func(h *hub) {
 		bad := [][]wire.Prop{
@@ -135,9 +136,8 @@ func TestRow15WillProperties(t *testing.T) {
 	})
 }
 
-// Many CONNECT packets with all that 5.0 can put into one, accepted and
-// refused, leave nothing behind.
-func TestRow14ConnectLeavesNothing(t *testing.T) {
+// Many accepted and refused CONNECT packets with every MQTT 5.0 field leak no memory.
+func TestRow14ConnectDoesNotLeak(t *testing.T) {
 	on(t, func(h *hub) {
 		user, password := "user", "password"
 		big := make([]byte, 4000)

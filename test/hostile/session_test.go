@@ -12,9 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// readAll reads until the end and gives how much came; the rest is dropped.
+// readAll reads until the connection closes and returns how many bytes it stored in buf. It
+// discards the rest.
 func readAll(nc net.Conn, buf []byte) int {
-	nc.SetReadDeadline(time.Now().Add(wire.Patience))
+	nc.SetReadDeadline(time.Now().Add(wire.Timeout))
 	n := 0
 	for n < len(buf) {
 		m, err := nc.Read(buf[n:])
@@ -26,8 +27,8 @@ func readAll(nc net.Conn, buf []byte) int {
 	return n
 }
 
-// Connections that never finish their CONNECT are closed when the time for it
-// is over, however they spend it: silent, in the middle, or a byte at a time.
+// A connection that never completes its CONNECT is closed at the timeout, whether it sends nothing,
+// stops partway, or sends one byte at a time.
 func TestRow03PartialConnect(t *testing.T) {
 	onOwn(t, []string{"limits.connect_timeout=1s"}, func(h *hub) {
 		packet := wire.Connect{Version: wire.V5, ClientID: h.id("c"), Clean: true, KeepAlive: 60}.Bytes()
@@ -35,7 +36,7 @@ func TestRow03PartialConnect(t *testing.T) {
 		var all []net.Conn
 		for _, addr := range []string{h.node.TCP, h.node.WS} {
 			for i := range 60 {
-				nc, err := net.DialTimeout("tcp", addr, wire.Patience)
+				nc, err := net.DialTimeout("tcp", addr, wire.Timeout)
 				if err != nil {
 					h.Fatal(err)
 				}
@@ -48,7 +49,7 @@ func TestRow03PartialConnect(t *testing.T) {
 				all = append(all, nc)
 			}
 		}
-		slow, err := net.DialTimeout("tcp", h.node.TCP, wire.Patience)
+		slow, err := net.DialTimeout("tcp", h.node.TCP, wire.Timeout)
 		if err != nil {
 			h.Fatal(err)
 		}
@@ -76,8 +77,8 @@ func TestRow03PartialConnect(t *testing.T) {
 	})
 }
 
-// What a client can make the server keep has a limit: subscriptions, retained
-// messages, packets that are never finished.
+// The memory that a client can make the server hold is limited, for subscriptions, retained
+// messages and incomplete packets.
 func TestRow13PacketsThatMakeMemoryGrow(t *testing.T) {
 	onOwn(t, []string{"limits.max_subscriptions=100", "limits.max_retained_messages=100", "limits.max_retained_bytes=1MiB", "sys.enabled=false"}, func(h *hub) {
 		c := h.join(wire.V5, "subs")
@@ -117,7 +118,7 @@ func TestRow13PacketsThatMakeMemoryGrow(t *testing.T) {
 		if kept != 100 || refused != 200 {
 			h.Errorf("%d retained messages are kept and %d were refused with 0x97, the limit is 100", kept, refused)
 		}
-		// each promises nearly all that a packet may have, and sends little
+		// Each client announces a packet of nearly the maximum size but sends only a few bytes.
 		h.bounded(64*mib, func() {
 			for range 300 {
 				c := h.join(wire.V311, fmt.Sprint("unfinished", h.number, time.Now().UnixNano()))
@@ -145,8 +146,8 @@ func TestRow16SameIdentifierNeverReleased(t *testing.T) {
 			p.Write(wire.Ack(wire.PUBREL, 9))
 			p.Expect(wire.PUBCOMP)
 			s.Deliver(h.topic("a"), payload)
-			s.Quiet() // one of the 5,000
-			// Ever new identifiers end at the receive maximum.
+			s.Quiet() // only one of the 5,000 copies is delivered
+			// Receive Maximum limits the number of open packet identifiers.
 			for id := uint16(1); id < 60000; id++ {
 				if p.TryWrite(wire.Publish{Topic: h.topic("b"), QoS: 2, ID: id}.Bytes(v)) != nil {
 					break
@@ -174,7 +175,7 @@ func TestRow17WillDelayBeyondSession(t *testing.T) {
 					Will: &wire.Will{Topic: h.topic("w"), Payload: "will", QoS: 1, Props: []wire.Prop{wire.Num(wire.WillDelay, 0xffffffff)}}})
 				c.Close()
 			}
-			for range 50 { // at the end of the session, since that is first
+			for range 50 { // wills are sent at session expiry, which precedes the will delay
 				s.Deliver(h.topic("w"), "will")
 			}
 		})
@@ -207,10 +208,10 @@ func TestRow21ExpiredSessionsKeepNothing(t *testing.T) {
 				}
 			}
 			p.Publish(wire.Publish{Topic: h.topic("all"), Payload: payload, QoS: 2})
-			// Their subscriptions end with them. Before that there is nothing to measure, however
-			// long a busy machine takes.
+			// Wait until the sessions have ended and their subscriptions are removed, however long
+			// that takes on a busy machine. Measuring earlier would be meaningless.
 			p.Write(wire.Publish{Topic: h.topic("all"), Payload: "x", QoS: 1, ID: 1}.Bytes(wire.V5))
-			for deadline := time.Now().Add(wire.Patience); p.Expect(wire.PUBACK).Code != 0x10; {
+			for deadline := time.Now().Add(wire.Timeout); p.Expect(wire.PUBACK).Code != 0x10; {
 				if time.Now().After(deadline) {
 					h.Fatal("there are still subscribers")
 				}
@@ -237,7 +238,7 @@ func TestRow22TimersSetToZero(t *testing.T) {
 			for string(s.Message().Payload) != "will" {
 			}
 		}
-		// A message that expires at once is not kept for those who are away.
+		// A message that expires immediately is not queued for offline clients.
 		away := h.dial(wire.V5, "away")
 		away.Join(wire.Connect{ClientID: h.id("away"), Props: []wire.Prop{wire.Num(wire.SessionExpiry, 100)}})
 		away.Subscribe(h.topic("e"), 1)
@@ -252,10 +253,10 @@ func TestRow22TimersSetToZero(t *testing.T) {
 	})
 }
 
-// Many connections fight for one identifier while they publish and are
-// published to. In the end one client is there, with one session.
+// Many connections compete for one client ID while they publish and receive. In the end, one client
+// with one session remains.
 func TestRow23ChurnOnOneIdentifier(t *testing.T) {
-	onOwn(t, []string{"limits.refusal_delay=0s"}, func(h *hub) { // else it is slowed down
+	onOwn(t, []string{"limits.refusal_delay=0s"}, func(h *hub) { // do not throttle the reconnects
 		topic := h.topic("churn")
 		var all sync.WaitGroup
 		for i := range 8 {
@@ -283,13 +284,13 @@ func TestRow23ChurnOnOneIdentifier(t *testing.T) {
 	})
 }
 
-// settleChurn waits until no CONNECT of churn is on its way any more: one that the broker reads
-// only now takes the identifier from whoever has it.
+// settleChurn waits until the broker has read every CONNECT sent by churn. A late one would take
+// over the client ID.
 func (h *hub) settleChurn() {
 	for range 480 {
 		c := h.dial(wire.V5, "settling")
 		c.Join(wire.Connect{ClientID: h.id("churn"), Clean: true})
-		_, err := c.Take(time.Second)
+		_, err := c.ReadWithin(time.Second)
 		if ne, ok := errors.AsType[net.Error](err); ok && ne.Timeout() {
 			c.Close()
 			return
@@ -298,9 +299,9 @@ func (h *hub) settleChurn() {
 	h.Fatal("the identifier is never left alone")
 }
 
-// churn is one connection of many; whatever fails on it is not the test's.
+// churn runs one of the competing connections. Its errors do not fail the test.
 func (h *hub) churn(topic string, kind byte, j int) {
-	nc, err := net.DialTimeout("tcp", h.node.TCP, wire.Patience)
+	nc, err := net.DialTimeout("tcp", h.node.TCP, wire.Timeout)
 	if err != nil {
 		h.Error(err)
 		return
@@ -312,7 +313,7 @@ func (h *hub) churn(topic string, kind byte, j int) {
 	if v == wire.V5 {
 		connect.Props = []wire.Prop{wire.Num(wire.SessionExpiry, 60), wire.Num(wire.ReceiveMaximum, 3)}
 	}
-	nc.SetDeadline(time.Now().Add(wire.Patience))
+	nc.SetDeadline(time.Now().Add(wire.Timeout))
 	nc.Write(connect.Bytes())
 	nc.Write(wire.Subscribe(v, 1, []wire.Sub{{Filter: topic, Options: 2}}))
 	for k := range 5 {
@@ -326,8 +327,8 @@ func (h *hub) churn(topic string, kind byte, j int) {
 	}
 }
 
-// Bytes that are not a whole packet do not count as a sign of life, and very
-// short and very long keep alives cost nothing.
+// An incomplete packet does not reset the keep alive timer, and very short or very long keep alive
+// values cause no extra load.
 func TestRow25KeepAliveAbuse(t *testing.T) {
 	on(t, func(h *hub) {
 		var idle []*wire.Conn
@@ -363,7 +364,7 @@ func TestRow25KeepAliveAbuse(t *testing.T) {
 				c.Ping()
 			}
 		}
-		busy := h.dial(wire.V5, "busy") // a flood of pings is answered one by one
+		busy := h.dial(wire.V5, "busy") // every PINGREQ in a flood gets a response
 		busy.Join(wire.Connect{ClientID: h.id("busy"), Clean: true, KeepAlive: 1})
 		var pings []byte
 		for range 5000 {

@@ -19,14 +19,14 @@ func (h *hub) joinWS(version byte, name string) (*wire.Conn, *wire.WebSocket) {
 	return c, ws
 }
 
-// refusedFrames sends frames that must end the connection. A DISCONNECT may
-// come before the end.
+// refusedFrames sends frames that must make the server close the connection, optionally after a
+// DISCONNECT.
 func (h *hub) refusedFrames(what string, frames ...[]byte) {
 	h.Helper()
 	c, ws := h.joinWS(wire.V5, what)
 	for _, f := range frames {
 		if ws.WriteRaw(f) != nil {
-			break // closed already
+			break // the server has closed the connection
 		}
 	}
 	for _, p := range ends(c) {
@@ -36,7 +36,7 @@ func (h *hub) refusedFrames(what string, frames ...[]byte) {
 	}
 }
 
-// head is the head of a masked binary frame that claims a length in 8 bytes.
+// head returns the header of a masked binary frame with an 8-byte length of n.
 func head(n uint64) []byte {
 	b := binary.BigEndian.AppendUint64([]byte{0x80 | wire.OpBinary, 0x80 | 127}, n)
 	return append(b, 0, 0, 0, 0)
@@ -48,16 +48,16 @@ func TestRow05LengthBeyondPayload(t *testing.T) {
 			h.refusedFrames("length with the highest bit", head(1<<63))
 			h.refusedFrames("length of all ones", head(1<<64-1))
 			h.refusedFrames("packet beyond the limit", head(1<<40), []byte{wire.PUBLISH << 4}, huge)
-			for range 50 { // a frame that promises more than comes, then the end
+			for range 50 { // send a truncated frame, then close
 				_, ws := h.joinWS(wire.V5, "short")
 				ws.WriteRaw(append(head(1<<30), wire.PUBLISH<<4, 100, 0, 1))
 				ws.Conn.Close()
 			}
-			// Before CONNECT, nothing may wait for such a frame.
+			// Before CONNECT, the server must not wait for the rest of an oversized frame.
 			c, ws := h.dialWS(wire.V5, "first")
 			ws.WriteRaw(append(head(1<<40), append([]byte{wire.CONNECT << 4}, huge...)...))
 			ends(c)
-			// A packet that promises more than its frame holds goes on in the next one.
+			// A packet that is longer than its frame continues in the next frame.
 			c, ws = h.joinWS(wire.V5, "two")
 			ping := wire.Publish{Topic: h.topic("a"), Payload: "x", QoS: 1, ID: 1}.Bytes(wire.V5)
 			ws.WriteRaw(ws.Frame(0x80|wire.OpBinary, true, ping[:5]))
@@ -67,8 +67,8 @@ func TestRow05LengthBeyondPayload(t *testing.T) {
 	})
 }
 
-// Compression is either not agreed on, and then a compressed frame is an error,
-// or what it inflates to is bounded.
+// Either compression is not negotiated and a compressed frame is an error, or the decompressed size
+// is limited.
 func TestRow19CompressionBomb(t *testing.T) {
 	on(t, func(h *hub) {
 		if h.node.WS == "" {
@@ -82,7 +82,7 @@ func TestRow19CompressionBomb(t *testing.T) {
 		}
 		w.Flush()
 		h.bounded(48*mib, func() {
-			nc, err := net.DialTimeout("tcp", h.node.WS, wire.Patience)
+			nc, err := net.DialTimeout("tcp", h.node.WS, wire.Timeout)
 			if err != nil {
 				h.Fatal(err)
 			}
@@ -98,8 +98,8 @@ func TestRow19CompressionBomb(t *testing.T) {
 			ws.WriteRaw(ws.Frame(0xc0|wire.OpBinary, true, bomb.Bytes()))
 			ends(c)
 			h.refusedFrames("compressed without agreement", ws.Frame(0xc0|wire.OpBinary, true, bomb.Bytes()))
-			// Nor is the request itself inflated.
-			nc, err = net.DialTimeout("tcp", h.node.WS, wire.Patience)
+			// The server does not decompress the HTTP upgrade request either.
+			nc, err = net.DialTimeout("tcp", h.node.WS, wire.Timeout)
 			if err != nil {
 				h.Fatal(err)
 			}
@@ -113,7 +113,7 @@ func TestRow19CompressionBomb(t *testing.T) {
 
 func TestRow20ControlFrames(t *testing.T) {
 	on(t, func(h *hub) {
-		var ws *wire.WebSocket // for its Frame only
+		var ws *wire.WebSocket // used only to call Frame
 		long := bytes.Repeat([]byte("x"), 126)
 		ping := wire.Pingreq()
 		for what, frames := range map[string][][]byte{
@@ -138,7 +138,7 @@ func TestRow20ControlFrames(t *testing.T) {
 		} {
 			h.refusedFrames(what, frames...)
 		}
-		// Floods of good ones are answered or not, and cost nothing.
+		// A flood of valid control frames may go unanswered, but must not use much memory.
 		c, flood := h.joinWS(wire.V5, "flood")
 		h.bounded(32*mib, func() {
 			for range 20 {
@@ -158,7 +158,7 @@ func TestRow20ControlFrames(t *testing.T) {
 	})
 }
 
-// What is not a WebSocket handshake is refused before MQTT begins.
+// An invalid WebSocket handshake is refused before MQTT starts.
 func TestHandshake(t *testing.T) {
 	on(t, func(h *hub) {
 		if h.node.WS == "" {
@@ -178,7 +178,7 @@ func TestHandshake(t *testing.T) {
 			"one line":     strings.Repeat("a", 1<<20),
 			"early frames": "GET /other HTTP/1.1\r\nHost: x\r\n" + good + "\r\n\x82\x80\x00\x00\x00\x00",
 		} {
-			nc, err := net.DialTimeout("tcp", h.node.WS, wire.Patience)
+			nc, err := net.DialTimeout("tcp", h.node.WS, wire.Timeout)
 			if err != nil {
 				h.Fatal(err)
 			}

@@ -1,3 +1,3 @@
-// Package kubernetes installs the Helm chart in a real Kubernetes of three nodes on this machine,
-// and does with it what operators do, under load: see machine, which brings that up.
+// Package kubernetes installs the Helm chart in a local three-node Kubernetes cluster and performs
+// common operator tasks under load. The script named machine in this directory starts the cluster.
 package kubernetes

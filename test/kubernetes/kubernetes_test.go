@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	whole = flag.Bool("kubernetes", false, "bring up a Kubernetes and try the chart in it: as root, some minutes")
+	whole = flag.Bool("kubernetes", false, "start a Kubernetes cluster and test the chart in it; needs root and takes several minutes")
 	pause = flag.Duration("pause", 500*time.Millisecond, "how long a message may wait for its acknowledgement while all nodes are upgraded")
 )
 
@@ -24,11 +24,11 @@ const (
 	names = "jsonpath={.items[*].metadata.uid}"
 )
 
-// machine is a Kubernetes with the chart in it.
+// machine is a Kubernetes cluster with the chart installed.
 type machine struct{ t *testing.T }
 
-// TestKubernetes does with the chart what operators do, in a namespace with the strictest rules for
-// pods. Clients publish all the while, and nothing that was acknowledged may be lost.
+// TestKubernetes performs common operator tasks on the chart, in a namespace with the strictest pod
+// security rules. Clients publish throughout, and no acknowledged message may be lost.
 func TestKubernetes(t *testing.T) {
 	if !*whole {
 		t.Skip("make kubernetes runs it")
@@ -65,7 +65,7 @@ func TestKubernetes(t *testing.T) {
 	t.Logf("restored in %.0f s, with the backup", time.Since(began).Seconds())
 }
 
-// step does something under load, and gives the longest time that a publisher waited.
+// step runs do under load and returns the longest time that a publisher waited.
 func (m *machine) step(name string, do func()) time.Duration {
 	m.t.Helper()
 	began := time.Now()
@@ -80,7 +80,7 @@ func (m *machine) step(name string, do func()) time.Duration {
 	return o.Longest
 }
 
-// restore installs the chart again with a backup alone, as docs/deployment.md has it.
+// restore reinstalls the chart from only a backup, as described in docs/kubernetes.md.
 func (m *machine) restore() {
 	m.t.Helper()
 	binary, _ := process.Binary()
@@ -104,7 +104,7 @@ func (m *machine) restore() {
 	m.millrace("queue", "show", "load", token)
 }
 
-// up brings up the Kubernetes, with images of this program.
+// up starts the Kubernetes cluster with images built from this source tree.
 func (m *machine) up() {
 	m.t.Helper()
 	binary, err := process.Binary()
@@ -129,7 +129,7 @@ func (m *machine) up() {
 	}
 }
 
-// helm installs or upgrades, and waits until all is ready.
+// helm installs or upgrades the chart and waits until it is ready.
 func (m *machine) helm(what string, args ...string) {
 	m.t.Helper()
 	m.run(append([]string{"in", "helm", what, "broker", chart, "--wait", "--timeout", "180s"}, args...)...)
@@ -146,13 +146,13 @@ func (m *machine) kubectl(args ...string) string {
 	return m.run(append([]string{"in", "kubectl"}, args...)...)
 }
 
-// millrace runs the program in the first node.
+// millrace runs the millrace command in the first node.
 func (m *machine) millrace(args ...string) string {
 	m.t.Helper()
 	return m.kubectl(append([]string{"exec", "broker-millrace-0", "--", "/millrace"}, args...)...)
 }
 
-// url is where clients connect.
+// url returns the URL that clients connect to.
 func (m *machine) url() string {
 	m.t.Helper()
 	return process.URL(m.kubectl("get", "service", "broker-millrace", "-o", "jsonpath={.spec.clusterIP}") + ":1883")

@@ -11,18 +11,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// outcome is what clients saw.
+// outcome is the result that the clients observed.
 type outcome struct {
 	Acknowledged, Lost int
-	Longest            time.Duration // from the first attempt to the acknowledgement of a message
+	Longest            time.Duration // longest time from first attempt to acknowledgement
 }
 
-// underLoad does something while clients publish and consume through the Service, from the network
-// of a node, and tells what they saw.
+// underLoad runs do while clients in a node's network publish and consume through the Service, and
+// returns their results.
 func (m *machine) underLoad(do func()) (o outcome) {
 	m.t.Helper()
 	c := m.command("node", "1", os.Args[0], "-test.run=^TestLoad$")
@@ -41,7 +41,7 @@ func (m *machine) underLoad(do func()) (o outcome) {
 	defer func() { _ = c.Wait() }()
 	defer in.Close()
 	d := json.NewDecoder(said)
-	if err := d.Decode(&o); err != nil { // they are at it
+	if err := d.Decode(&o); err != nil { // the first report shows that the clients are running
 		m.t.Fatal("the clients: ", err)
 	}
 	do()
@@ -52,7 +52,7 @@ func (m *machine) underLoad(do func()) (o outcome) {
 	return o
 }
 
-// load is the clients of one process.
+// load is the set of clients in one process.
 type load struct {
 	url     string
 	mu      sync.Mutex
@@ -61,7 +61,7 @@ type load struct {
 	longest time.Duration
 }
 
-// TestLoad is the other process of underLoad: it publishes until its input ends.
+// TestLoad is the child process of underLoad. It publishes until its standard input is closed.
 func TestLoad(t *testing.T) {
 	l := &load{url: os.Getenv("LOAD_URL"), came: map[string]bool{}}
 	if l.url == "" {
@@ -91,7 +91,7 @@ func TestLoad(t *testing.T) {
 	consuming.Wait()
 }
 
-// dial connects, again and again.
+// dial retries until it connects.
 func (l *load) dial(ctx context.Context, o client.Options) *client.Client {
 	o.URL, o.KeepAlive, o.Timeout = l.url, 5*time.Second, 2*time.Second
 	for ctx.Err() == nil {
@@ -129,7 +129,7 @@ func (l *load) publish(ctx context.Context, name, topic string) {
 	_ = c.Close()
 }
 
-// consume takes messages in a session that is kept, over all its connections.
+// consume receives messages in a persistent session, across reconnects.
 func (l *load) consume(ctx context.Context, name, filter string, ready func()) {
 	o := client.Options{ClientID: name, Properties: mqtt.Properties{SessionExpiry: 600}}
 	o.Properties.Has = o.Properties.Has.With(mqtt.PropSessionExpiry)
@@ -161,5 +161,5 @@ func (l *load) lost() (n int) {
 	return n
 }
 
-// command runs the machine's script.
+// command returns a command that runs the script named machine.
 func (m *machine) command(args ...string) *exec.Cmd { return exec.Command("./machine", args...) }

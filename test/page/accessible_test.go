@@ -7,7 +7,7 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// axe-core finds nothing serious on any view, be it light or dark.
+// axe-core reports no serious accessibility problem in any view, in the light or dark theme.
 func TestAccessible(t *testing.T) {
 	packages(t)
 	axe, err := os.ReadFile("js/node_modules/axe-core/axe.min.js")
@@ -15,10 +15,10 @@ func TestAccessible(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := start(t, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
-	s.has("orders", 3)
+	s.createQueue("orders", 3)
 	s.connects("lamp")
-	then := s.says("plant/tank", `{"level": 40}`)
-	s.says("plant/tank", `{"level": 41}`)
+	then := s.publishAndWait("plant/tank", `{"level": 40}`)
+	s.publishAndWait("plant/tank", `{"level": 41}`)
 	p := open(t, s.url, "/")
 	evaluate[chromedp.Void](p, "%s", axe)
 	for _, route := range []string{
@@ -28,7 +28,7 @@ func TestAccessible(t *testing.T) {
 		if !p.until(`document.querySelector('h1') && !document.querySelector('.waiting')`) {
 			t.Fatalf("%s is never there: %s", route, p.text())
 		}
-		// the others do not see colours
+		// In the dark scheme, run only the rules that depend on color.
 		for scheme, rules := range map[string]string{"light": "undefined", "dark": "['color-contrast', 'link-in-text-block']"} {
 			for _, found := range evaluate[[]string](p, `(document.documentElement.style.colorScheme = %q, axe.run({ resultTypes: ['violations'], runOnly: %s })).then((r) =>
 				r.violations.filter((v) => /serious|critical/.test(v.impact)).map((v) => v.id + ': ' + v.help + ': ' + v.nodes.map((n) => n.html).slice(0, 3).join(' ')))`, scheme, rules) {

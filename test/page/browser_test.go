@@ -1,10 +1,10 @@
 package page
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"strings"
 	"sync"
 	"testing"
@@ -14,12 +14,13 @@ import (
 	"github.com/chromedp/cdproto/network"
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-// patience bounds what is waited for.
+// patience is the timeout for expected events.
 const patience = 30 * time.Second
 
-var browser struct { // one for all tests, in which each has a tab
+var browser struct { // shared by all tests; each test opens its own tab
 	sync.Once
 	ctx   context.Context
 	close func()
@@ -34,53 +35,41 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func program() string {
-	for _, name := range []string{os.Getenv("CHROMIUM"), "chromium", "chromium-browser", "google-chrome"} {
-		if path, err := exec.LookPath(name); err == nil {
-			return path
-		}
-	}
-	return ""
-}
-
-func launch() {
+func launch(program string) {
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.ExecPath(program()), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.StartTimeout(patience))
-	if os.Geteuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // it does not start as root otherwise
-	}
+		chromedp.ExecPath(program), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.StartTimeout(patience))
+	// The sandbox does not start as root or without user namespaces. The browser loads only the
+	// dashboard under test.
+	options = append(options, chromedp.NoSandbox)
 	allocator, end := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, quit := chromedp.NewContext(allocator)
 	browser.ctx, browser.close = ctx, func() { quit(); end() }
 	browser.err = chromedp.Do(ctx)
 }
 
-// A tab is a view of a node. Each of its methods ends the test if what it is for does not happen.
+// A tab is a browser tab that shows a node's dashboard. Its methods fail the test if they do not
+// succeed.
 type tab struct {
 	t    *testing.T
 	ctx  context.Context
 	base string
 
 	mu     sync.Mutex
-	faults []string // what the browser found wrong: scripts that failed, what the policy forbade
+	faults []string // script errors and Content Security Policy violations
 }
 
-// open opens the page of a node at an address such as /queues.
+// open opens a node's dashboard at a route such as /queues.
 func open(t *testing.T, base, route string) *tab {
 	t.Helper()
-	switch {
-	case testing.Short():
+	if testing.Short() {
 		t.Skip("a browser takes seconds to start")
-	case program() == "" && os.Getenv("CI") == "true":
-		t.Fatal("no Chromium: scripts/deps installs it")
-	case program() == "":
-		t.Skip("no Chromium here, nor where CHROMIUM says (make deps installs it)")
 	}
-	if browser.Do(launch); browser.err != nil {
+	program := need.Program(t, cmp.Or(os.Getenv("CHROMIUM"), "chromium"), "chromium-browser", "google-chrome")
+	if browser.Do(func() { launch(program) }); browser.err != nil {
 		t.Fatal(browser.err)
 	}
 	ctx, closeTab := chromedp.NewContext(browser.ctx)
-	// the tab lives as long as the context that it was opened with
+	// Open the tab with ctx, because the tab closes when the context of its first action ends.
 	if err := chromedp.Do(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -103,8 +92,8 @@ func open(t *testing.T, base, route string) *tab {
 	return p
 }
 
-// shoot keeps a picture of a test that failed.
-func (p *tab) shoot(ctx context.Context) {
+// shoot saves a screenshot of a failed test.
+func (t *tab) shoot(ctx context.Context) {
 	shot, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
 	if err != nil {
 		return
@@ -112,12 +101,12 @@ func (p *tab) shoot(ctx context.Context) {
 	if file, err := os.CreateTemp("", "page-*.png"); err == nil {
 		_, _ = file.Write(shot)
 		_ = file.Close()
-		p.t.Log("what the page showed:", file.Name())
+		t.t.Log("what the page showed:", file.Name())
 	}
 }
 
-// watch notes what must not happen on any page.
-func (p *tab) watch(event any) {
+// watch records browser events that must not occur on any page.
+func (t *tab) watch(event any) {
 	fault := ""
 	switch e := event.(type) {
 	case *runtime.EventExceptionThrown:
@@ -130,33 +119,34 @@ func (p *tab) watch(event any) {
 			fault = "the browser says: " + e.Entry.Text
 		}
 	case *network.EventRequestWillBeSent:
-		if !strings.HasPrefix(e.Request.URL, p.base+"/") { // a WebSocket has events of its own
+		// WebSocket connections have separate events.
+		if !strings.HasPrefix(e.Request.URL, t.base+"/") {
 			fault = "something is loaded from outside: " + e.Request.URL
 		}
 	}
 	if fault != "" {
-		p.mu.Lock()
-		p.faults = append(p.faults, fault)
-		p.mu.Unlock()
+		t.mu.Lock()
+		t.faults = append(t.faults, fault)
+		t.mu.Unlock()
 	}
 }
 
-// step bounds one thing that the browser is asked. A whole test has no bound: on a busy machine
-// one of many steps takes minutes.
-func (p *tab) step() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(p.ctx, 4*patience)
+// step returns a context that limits one browser action. The test as a whole has no timeout,
+// because a test with many steps takes minutes on a busy machine.
+func (t *tab) step() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(t.ctx, 4*patience)
 }
 
-func (p *tab) do(steps ...chromedp.Action[chromedp.Void]) {
-	p.t.Helper()
-	ctx, cancel := p.step()
+func (t *tab) do(steps ...chromedp.Action[chromedp.Void]) {
+	t.t.Helper()
+	ctx, cancel := t.step()
 	defer cancel()
 	if err := chromedp.Do(ctx, steps...); err != nil {
-		p.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 }
 
-// evaluate gives what an expression is, once a promise is kept.
+// evaluate returns the value of a JavaScript expression, awaiting it if it is a promise.
 func evaluate[T any](p *tab, expression string, args ...any) T {
 	p.t.Helper()
 	ctx, cancel := p.step()
@@ -168,11 +158,11 @@ func evaluate[T any](p *tab, expression string, args ...any) T {
 	return v
 }
 
-// until waits for an expression to be true, as the page changes. (Poll of chromedp builds a
-// function from text, which the page's policy forbids.)
-func (p *tab) until(expression string, args ...any) bool {
-	p.t.Helper()
-	return evaluate[bool](p, `new Promise((resolve) => {
+// until waits for an expression to become true. It avoids chromedp.Poll, which builds a function
+// from a string and so violates the dashboard's content security policy.
+func (t *tab) until(expression string, args ...any) bool {
+	t.t.Helper()
+	return evaluate[bool](t, `new Promise((resolve) => {
 		const look = () => {
 			if (!(%s)) return
 			observer.disconnect()
@@ -188,66 +178,67 @@ func (p *tab) until(expression string, args ...any) bool {
 
 const shown = `document.body.innerText.replace(/\s+/g, ' ').includes(%q)`
 
-// sees waits until the page shows each text, however it is broken into lines.
-func (p *tab) sees(texts ...string) {
-	p.t.Helper()
+// sees waits until the page shows each text, ignoring line breaks.
+func (t *tab) sees(texts ...string) {
+	t.t.Helper()
 	for _, text := range texts {
-		if !p.until(shown, text) {
-			p.t.Fatalf("the page does not show %q, but:\n%s", text, p.text())
+		if !t.until(shown, text) {
+			t.t.Fatalf("the page does not show %q, but:\n%s", text, t.text())
 		}
 	}
 }
 
 // misses waits until the page shows none of the texts.
-func (p *tab) misses(texts ...string) {
-	p.t.Helper()
+func (t *tab) misses(texts ...string) {
+	t.t.Helper()
 	for _, text := range texts {
-		if !p.until("!"+shown, text) {
-			p.t.Fatalf("the page still shows %q:\n%s", text, p.text())
+		if !t.until("!"+shown, text) {
+			t.t.Fatalf("the page still shows %q:\n%s", text, t.text())
 		}
 	}
 }
 
-func (p *tab) text() string { return evaluate[string](p, `document.body.innerText`) }
+func (t *tab) text() string { return evaluate[string](t, `document.body.innerText`) }
 
-// within is what the user can reach: the dialog, if one is open.
+// within selects the part of the page that the user can interact with: the open dialog, or else the
+// document.
 const within = `(document.querySelector('dialog[open]') ?? document)`
 
-// acts waits until an expression finds an element, and runs statements on it as e. Both happen in
-// one turn of the page, which may draw itself anew between any two.
-func (p *tab) acts(finds, statements string) bool {
-	p.t.Helper()
-	return p.until(`((e) => { if (e) { %s } return e })(%s)`, statements, finds)
+// acts waits until an expression finds an element, and runs statements with the element bound to e.
+// Both happen in one JavaScript task, because the page may re-render between tasks.
+func (t *tab) acts(finds, statements string) bool {
+	t.t.Helper()
+	return t.until(`((e) => { if (e) { %s } return e })(%s)`, statements, finds)
 }
 
-// presses presses the button, or follows the link, with a text.
-func (p *tab) presses(name string) {
-	p.t.Helper()
+// presses clicks the button or link with the given text.
+func (t *tab) presses(name string) {
+	t.t.Helper()
 	const named = `[...` + within + `.querySelectorAll('button, a')].find((e) => e.innerText.trim() === %q && !e.disabled)`
-	if !p.acts(fmt.Sprintf(named, name), `e.click()`) {
-		p.t.Fatalf("nothing to press is named %q:\n%s", name, p.text())
+	if !t.acts(fmt.Sprintf(named, name), `e.click()`) {
+		t.t.Fatalf("nothing to press is named %q:\n%s", name, t.text())
 	}
 }
 
-// clicks clicks what a selector finds.
-func (p *tab) clicks(selector string) {
-	p.t.Helper()
-	if !p.acts(fmt.Sprintf(`document.querySelector(%q)`, selector), `e.click()`) {
-		p.t.Fatalf("nothing to click is %q:\n%s", selector, p.text())
+// clicks clicks the element that matches a selector.
+func (t *tab) clicks(selector string) {
+	t.t.Helper()
+	if !t.acts(fmt.Sprintf(`document.querySelector(%q)`, selector), `e.click()`) {
+		t.t.Fatalf("nothing to click is %q:\n%s", selector, t.text())
 	}
 }
 
-// types types a text into the field with a name.
-func (p *tab) types(field, text string) {
-	p.t.Helper()
-	if !p.acts(within+`.querySelector('[name=`+field+`]')`, `e.focus(); e.select()`) {
-		p.t.Fatalf("no field is named %q:\n%s", field, p.text())
+// types enters text into the named field.
+func (t *tab) types(field, text string) {
+	t.t.Helper()
+	if !t.acts(within+`.querySelector('[name=`+field+`]')`, `e.focus(); e.select()`) {
+		t.t.Fatalf("no field is named %q:\n%s", field, t.text())
 	}
-	p.do(chromedp.KeyEvent(text))
+	t.do(chromedp.KeyEvent(text))
 }
 
-// goes goes to an address of the page.
-func (p *tab) goes(route string) {
-	p.t.Helper()
-	evaluate[chromedp.Void](p, `location.hash = %q`, "#"+route)
+// goes navigates to a route of the dashboard.
+func (t *tab) goes(route string) {
+	t.t.Helper()
+	evaluate[chromedp.Void](t, `location.hash = %q`, "#"+route)
 }

@@ -1,3 +1,2 @@
-// Package page tests the page of the admin listener as an operator uses it: in a headless Chromium,
-// against a real node.
+// Package page tests the dashboard end to end, in a headless Chromium against a real node.
 package page

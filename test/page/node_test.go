@@ -12,22 +12,22 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
-// A server is a node whose page is looked at.
+// A server is a node whose dashboard is under test.
 type server struct {
 	t        *testing.T
 	settings []string
 	node     *millrace.Node
-	url      string // of its admin listener
+	url      string // URL of the admin listener
 }
 
-// start starts a node with settings KEY=VALUE, until the test ends.
+// start starts a node with KEY=VALUE settings and stops it when the test ends.
 func start(t *testing.T, settings ...string) *server {
 	t.Helper()
-	t.Parallel() // they wait for most of the time
+	t.Parallel() // the tests mostly wait and use little CPU
 	s := &server{t: t, settings: append([]string{
 		"node.data_dir=" + t.TempDir(), "listeners.mqtt.address=127.0.0.1:0", "listeners.ws.type=ws", "listeners.ws.address=127.0.0.1:0", "admin.address=127.0.0.1:0",
 	}, settings...)}
@@ -65,7 +65,7 @@ func (s *server) stop() {
 	s.node = nil
 }
 
-// restart stops the node, calls while it is away, and starts it at the same address.
+// restart stops the node, calls away, and starts the node at the same address.
 func (s *server) restart(away func()) {
 	s.t.Helper()
 	address := s.node.AdminAddr().String()
@@ -75,8 +75,8 @@ func (s *server) restart(away func()) {
 	s.start()
 }
 
-// asks asks the admin API, and wants it to be done.
-func (s *server) asks(method, path, body string) map[string]any {
+// callAPI sends an admin API request that must succeed.
+func (s *server) callAPI(method, path, body string) map[string]any {
 	s.t.Helper()
 	r, err := http.NewRequest(method, s.url+"/api/v1/"+path, bytes.NewReader([]byte(body)))
 	if err != nil {
@@ -98,16 +98,16 @@ func (s *server) asks(method, path, body string) map[string]any {
 	return v
 }
 
-// has makes a queue with messages.
-func (s *server) has(queue string, messages int) {
+// createQueue creates a queue that contains the given number of messages.
+func (s *server) createQueue(queue string, messages int) {
 	s.t.Helper()
-	s.asks("POST", "queues", fmt.Sprintf(`{"name": %q}`, queue))
+	s.callAPI("POST", "queues", fmt.Sprintf(`{"name": %q}`, queue))
 	for i := range messages {
-		s.asks("POST", "queues/"+queue+"/messages", fmt.Sprintf(`{"payload": "message %d"}`, i))
+		s.callAPI("POST", "queues/"+queue+"/messages", fmt.Sprintf(`{"payload": "message %d"}`, i))
 	}
 }
 
-// connects connects a client, for as long as the test runs.
+// connects connects a client that stays connected until the test ends.
 func (s *server) connects(id string, with ...func(*client.Options)) *client.Client {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)

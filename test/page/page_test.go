@@ -9,22 +9,22 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// What is done to a queue on the page is done to the queue, and what loses data wants its name to
-// be typed.
+// Queue actions in the dashboard take effect, and destructive actions require typing the queue's
+// name.
 func TestQueue(t *testing.T) {
 	s := start(t)
-	s.has("orders", 3)
+	s.createQueue("orders", 3)
 	p := open(t, s.url, "/queues")
 	p.presses("orders")
-	p.sees("Nobody consumes yet", "the oldest for")
+	p.sees("No consumer groups", "B, oldest")
 	p.presses("Pause")
-	p.sees("orders is paused", "messages wait")
-	if q := s.asks("GET", "queues/orders", ""); q["paused"] != true {
+	p.sees("Queue orders paused", "messages stay queued")
+	if q := s.callAPI("GET", "queues/orders", ""); q["paused"] != true {
 		t.Errorf("the queue is not paused: %v", q)
 	}
 	p.presses("Messages")
@@ -35,28 +35,28 @@ func TestQueue(t *testing.T) {
 		t.Error("a purge does not want the whole name")
 	}
 	p.types("typed", "orders")
-	p.presses("Drop all messages")
-	p.sees("3 messages dropped", "No messages here")
-	if q := s.asks("GET", "queues/orders", ""); q["messages"] != 0.0 {
+	p.presses("Purge queue")
+	p.sees("3 messages purged", "No messages found")
+	if q := s.callAPI("GET", "queues/orders", ""); q["messages"] != 0.0 {
 		t.Errorf("the queue has messages: %v", q)
 	}
 }
 
-// An error of the API is shown with what to do.
+// An API error is shown together with its fix.
 func TestError(t *testing.T) {
 	s := start(t)
-	s.has("orders", 0)
+	s.createQueue("orders", 0)
 	p := open(t, s.url, "/queues")
 	p.presses("New queue")
 	p.types("name", "orders")
 	p.presses("Create")
-	p.sees("There is a queue of that name")
+	p.sees("A queue with this name already exists")
 	p.presses("Cancel")
 	p.goes("/queues/nothing")
 	p.sees("No such queue")
 }
 
-// A connector whose other side is away says why, and what waits.
+// A connector with an unreachable remote broker shows the reason and its backlog.
 func TestConnector(t *testing.T) {
 	s := start(t, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
 	c, err := client.Dial(t.Context(), client.Options{URL: process.URL(s.node.Addr("mqtt").String())})
@@ -72,27 +72,27 @@ func TestConnector(t *testing.T) {
 	p := open(t, s.url, "/connectors")
 	p.sees("mqtt://127.0.0.1:1", "waiting")
 	p.presses("cloud")
-	p.sees("connection refused", "Room at this rate")
-	if !p.until(`[...document.querySelectorAll('.figures div')].some((f) => f.textContent.startsWith('Waiting3'))`) {
+	p.sees("connection refused", "Time until full")
+	if !p.until(`[...document.querySelectorAll('.figures div')].some((f) => f.textContent.startsWith('Backlog3'))`) {
 		t.Errorf("not 3 wait: %s", p.text())
 	}
 	p.presses("Pause")
-	p.sees("cloud is paused", "Resume")
+	p.sees("Connector cloud paused", "Resume")
 }
 
-// While the node is away the page says so, and goes on by itself.
-func TestNodeGoneAndBack(t *testing.T) {
+// The dashboard shows that the node is down, and recovers automatically when it is back.
+func TestDashboardRecoversAfterNodeRestart(t *testing.T) {
 	s := start(t)
-	s.has("orders", 2)
+	s.createQueue("orders", 2)
 	p := open(t, s.url, "/queues")
 	p.sees("orders")
-	s.restart(func() { p.sees("The node has not answered since", "orders") })
-	p.misses("The node has not answered since")
-	s.has("invoices", 0)
+	s.restart(func() { p.sees("The node has been unreachable since", "orders") })
+	p.misses("The node has been unreachable since")
+	s.createQueue("invoices", 0)
 	p.sees("invoices")
 }
 
-// A client is found by what it subscribes to, whatever its name, and can be disconnected.
+// A client can be found by its subscriptions, whatever its ID, and can be disconnected.
 func TestClient(t *testing.T) {
 	s := start(t)
 	const id = "hall 2/lamp?é"
@@ -107,9 +107,9 @@ func TestClient(t *testing.T) {
 	p.presses("Search")
 	p.misses("door")
 	p.presses(id)
-	p.sees("lamps/+", "None in the last hour")
+	p.sees("lamps/+", "No errors in the last hour")
 	p.presses("Disconnect")
-	p.sees("was disconnected", "There is no client of that name now")
+	p.sees("was disconnected", "No connected client or persistent session has this client ID")
 	select {
 	case <-lamp.Done():
 	case <-time.After(patience):
@@ -117,27 +117,27 @@ func TestClient(t *testing.T) {
 	}
 }
 
-// A trace shows what becomes of a message while it happens.
-func TestExplain(t *testing.T) {
+// A trace shows the processing of a message in real time.
+func TestTraceShowsMessageLive(t *testing.T) {
 	s := start(t)
 	lamp := s.connects("lamp")
 	p := open(t, s.url, "/explain?topic=lamps/%23")
-	p.sees("None. Begin one")
-	p.presses("Begin")
-	p.sees("Trace of topic lamps/#", "Nothing yet")
+	p.sees("No traces. Start a trace")
+	p.presses("Start trace")
+	p.sees("Trace of topic lamps/#", "No events yet")
 	if err := lamp.SubscribeTo(context.Background(), 1, "lamps/+"); err != nil {
 		t.Fatal(err)
 	}
 	if err := lamp.Publish(context.Background(), &mqtt.Publish{QoS: 1, Topic: []byte("lamps/2"), Payload: []byte("on")}); err != nil {
 		t.Fatal(err)
 	}
-	p.sees("subscribed", "published", "lamps/2", "answered to the publisher")
-	p.presses("End")
-	p.sees("None. Begin one")
+	p.sees("subscribed", "publish received", "lamps/2", "response sent to the publisher")
+	p.presses("Delete trace")
+	p.sees("No traces. Start a trace")
 }
 
-// Who was not let in is on the page, with the reason.
-func TestRefused(t *testing.T) {
+// Refused connections are listed with the reason.
+func TestRefusedConnectionsAreListed(t *testing.T) {
 	s := start(t, "access.anonymous=false", "limits.refusal_delay=0")
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -147,13 +147,13 @@ func TestRefused(t *testing.T) {
 	open(t, s.url, "/explain").sees("stranger", "connect refused", "0x87")
 }
 
-// The overview has what the node does, and what somebody should look at, with a way there.
+// The overview shows the node's activity, and links to the problems that need attention.
 func TestOverview(t *testing.T) {
 	s := start(t)
-	s.has("orders", 3)
+	s.createQueue("orders", 3)
 	s.connects("lamp")
 	p := open(t, s.url, "/")
-	p.sees("Messages in", "Latency", "Clients 1", "In queues 3", "Messages per second", "127.0.0.1:")
+	p.sees("Messages in", "Broker latency", "Clients 1", "Queue depth 3", "Messages per second", "127.0.0.1:")
 	const whole = `[...document.querySelectorAll('.chart')].every(c =>
 		c.querySelector('.u-over').getBoundingClientRect().bottom + 5 < c.querySelector('.u-wrap').getBoundingClientRect().bottom)`
 	if !p.until(`document.querySelectorAll('canvas').length === 6`) || !evaluate[bool](p, whole) {
@@ -165,7 +165,8 @@ func TestOverview(t *testing.T) {
 	}
 }
 
-// Both versions of MQTT are spoken from the page, to the listener for WebSocket and back.
+// The dashboard's MQTT client sends and receives with both protocol versions through the WebSocket
+// listener.
 func TestTryIt(t *testing.T) {
 	s := start(t)
 	p := open(t, s.url, "/try")
@@ -183,16 +184,16 @@ func TestTryIt(t *testing.T) {
 			p.sees("greetings/page version " + version + " qos " + qos + " " + qos)
 		}
 		p.presses("Disconnect")
-		p.sees("You ended the connection.")
-		p.goes("/queues") // and back, to a page that has nothing of this one
+		p.sees("Disconnected by user.")
+		p.goes("/queues") // go back to a page that shares no text with this one
 		p.sees("New queue")
 		p.goes("/try")
-		p.misses("You ended the connection.")
+		p.misses("Disconnected by user.")
 	}
 }
 
-// Retained messages are found level by level, also below one without a name, and go when a filter
-// is cleared.
+// Retained messages can be browsed level by level, including under an empty level, and are removed
+// when a filter is cleared.
 func TestTopics(t *testing.T) {
 	s := start(t)
 	lamp := s.connects("lamp")
@@ -210,19 +211,19 @@ func TestTopics(t *testing.T) {
 	p.presses("Clear…")
 	p.types("typed", "clear")
 	p.presses("Clear")
-	p.sees("1 retained messages cleared", "Nothing below this level any more")
+	p.sees("1 retained messages cleared", "No retained messages under this topic level")
 	p.presses("all")
 	p.misses("(empty) /")
 	p.sees("garden /")
 }
 
-// Who the node does not know says who they are, and what their role may not do is not shown.
+// An unauthenticated user must log in, and actions that the user's role does not allow are hidden.
 func TestViewer(t *testing.T) {
 	s := start(t, "admin.viewer_token=look")
-	s.has("orders", 1)
-	s.asks("PUT", "users/anna", `{"password": "sesame", "groups": ["millrace-operator"]}`)
+	s.createQueue("orders", 1)
+	s.callAPI("PUT", "users/anna", `{"password": "sesame", "groups": ["millrace-operator"]}`)
 	s.stop()
-	// from now on nobody is known by the machine that they are on
+	// With a token set, local requests must authenticate too.
 	s.settings = append(s.settings, "admin.token=all")
 	s.start()
 	p := open(t, s.url, "/queues/orders")
@@ -234,18 +235,19 @@ func TestViewer(t *testing.T) {
 	p.presses("Sign in")
 	p.sees("anna, operator", "Pause", "Purge…")
 	p.misses("Delete…")
-	// The page is loaded anew, so that nothing of anna is left. The old one may show a login too.
+	// Signing out reloads the page to clear anna's data. Mark the old document, because it may also
+	// show a login form.
 	evaluate[chromedp.Void](p, `document.body.dataset.old = ''`)
 	p.presses("Sign out")
 	p.do(chromedp.WaitVisible(chromedp.CSS("body:not([data-old]) [name=password]")))
-	p.presses("With a token")
+	p.presses("Use a token")
 	p.types("token", "look")
 	p.presses("Sign in")
-	p.sees("viewer", "Nobody consumes yet")
+	p.sees("viewer", "No consumer groups")
 	p.misses("Pause", "Purge…", "Publish…")
 }
 
-// The page says whether a client may do something, and which rule decides.
+// The dashboard shows whether a client is authorized for an action, and which ACL rule decides.
 func TestAccess(t *testing.T) {
 	rules := filepath.Join(t.TempDir(), "rules.yaml")
 	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n"), 0o600); err != nil {
@@ -254,9 +256,9 @@ func TestAccess(t *testing.T) {
 	s := start(t, "access.rules="+rules)
 	p := open(t, s.url, "/access")
 	p.types("topic", "plant/config")
-	p.presses("Ask the rules")
-	p.sees("No.", "rules.yaml:2")
-	p.presses("Rules")
+	p.presses("Run test")
+	p.sees("Denied.", "rules.yaml:2")
+	p.presses("ACL rules")
 	p.sees("topics: plant/config")
 	p.presses("Users")
 	p.sees("No users")

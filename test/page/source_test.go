@@ -5,32 +5,23 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sync"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/npm"
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-const sources = "../../internal/admin/web"
+const sources = "../../internal/node/admin/web"
 
-// modules installs what js/package-lock.json lists.
-var modules = sync.OnceValue(func() error { return npm.Install("js") })
-
-// packages are there, or the test ends.
+// packages installs the npm packages, and ends the test if it cannot.
 func packages(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("installs packages of npm")
 	}
-	switch err := modules(); {
-	case err != nil && os.Getenv("CI") == "true":
-		t.Fatal(err)
-	case err != nil:
-		t.Skipf("%v (make deps installs npm)", err)
-	}
+	need.NodeModules(t, "js")
 }
 
-// The sources use each other, and what the libraries have, as declared.
+// The dashboard's sources pass type checking, including their use of libraries.
 func TestTypes(t *testing.T) {
 	packages(t)
 	if out, err := exec.Command("node", "js/node_modules/typescript/bin/tsc", "-p", sources+"/src").CombinedOutput(); err != nil {
@@ -38,7 +29,7 @@ func TestTypes(t *testing.T) {
 	}
 }
 
-// The libraries in lib are what their makers publish.
+// The vendored libraries in lib are identical to the published versions.
 func TestLibraries(t *testing.T) {
 	packages(t)
 	for name, origin := range map[string]string{

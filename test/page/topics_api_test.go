@@ -14,14 +14,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/admin"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
-// read asks the admin API for an answer of a type.
+// read sends an admin API request and decodes the response as a T.
 func read[T any](s *server, path string) (answer T) {
 	s.t.Helper()
-	text, err := json.Marshal(s.asks("GET", path, ""))
+	text, err := json.Marshal(s.callAPI("GET", path, ""))
 	if err == nil {
 		err = json.Unmarshal(text, &answer)
 	}
@@ -31,11 +31,11 @@ func read[T any](s *server, path string) (answer T) {
 	return answer
 }
 
-// says publishes, and gives the time of the message once the history has it and the node's clock
-// has gone on: what is published next is later.
-func (s *server) says(topic, payload string) string {
+// publishAndWait publishes a message and returns its timestamp. It waits until the history has the
+// message and the node's clock has advanced, so the next message gets a later timestamp.
+func (s *server) publishAndWait(topic, payload string) string {
 	s.t.Helper()
-	s.asks("POST", "messages", fmt.Sprintf(`{"topic": %q, "payload_base64": %q}`, topic, base64.StdEncoding.EncodeToString([]byte(payload))))
+	s.callAPI("POST", "messages", fmt.Sprintf(`{"topic": %q, "payload_base64": %q}`, topic, base64.StdEncoding.EncodeToString([]byte(payload))))
 	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		list := read[admin.Page[admin.PastMessage]](s, "history/messages?order=newest&limit=1&filter="+url.QueryEscape(topic)).Items
 		if len(list) == 0 || read[admin.Overview](s, "overview").Now <= list[0].Time {
@@ -49,12 +49,14 @@ func (s *server) says(topic, payload string) string {
 	return ""
 }
 
-// sparkplugBirth declares the alias 7 as an Int16 with a name of four letters, and the value -4.
+// sparkplugBirth returns a birth certificate that declares alias 7 as an Int16 with a four-letter
+// name and the value -4.
 func sparkplugBirth(name string) string {
 	return "\x12\x22\x0a\x04" + name + unhex("100720024a100a07656e67556e69741205080c42014350fcffffff0f")
 }
 
-// sparkplugData has the alias 7 and the bits of a negative number, from -128 on, and no more.
+// sparkplugData returns a payload with only alias 7 and the bits of n, a negative number of at
+// least -128.
 func sparkplugData(n int8) string {
 	return "\x12\x08\x10\x07\x50" + string([]byte{byte(n)}) + "\xff\xff\xff\x0f"
 }
@@ -64,15 +66,16 @@ func unhex(text string) string {
 	return string(b)
 }
 
-// An alias means what the birth certificate before it says, also when the device is born anew.
-func TestAliasesHaveTheirNames(t *testing.T) {
+// An alias is resolved through the preceding birth certificate, including after a rebirth of the
+// device.
+func TestSparkplugAliasesAreResolved(t *testing.T) {
 	s := start(t)
 	const birth, data = "spBv1.0/hall/DBIRTH/gate/boiler", "spBv1.0/hall/DDATA/gate/boiler"
-	s.says(data, sparkplugData(-1))
-	s.says(birth, sparkplugBirth("Heat"))
-	then := s.says(data, sparkplugData(-2))
-	s.says(birth, sparkplugBirth("Flow"))
-	s.says(data, sparkplugData(-3))
+	s.publishAndWait(data, sparkplugData(-1))
+	s.publishAndWait(birth, sparkplugBirth("Heat"))
+	then := s.publishAndWait(data, sparkplugData(-2))
+	s.publishAndWait(birth, sparkplugBirth("Flow"))
+	s.publishAndWait(data, sparkplugData(-3))
 	var got []string
 	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter="+data).Items {
 		got = append(got, m.Sparkplug.String())
@@ -85,7 +88,8 @@ func TestAliasesHaveTheirNames(t *testing.T) {
 	}
 }
 
-// The role decides who publishes by the API, whatever the rules say of clients.
+// The admin role determines who can publish through the API, regardless of the ACL rules for
+// clients.
 func TestPublishByTheAPI(t *testing.T) {
 	rules := filepath.Join(t.TempDir(), "rules.yaml")
 	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n"), 0o600); err != nil {
@@ -122,7 +126,7 @@ func TestPublishByTheAPI(t *testing.T) {
 	}
 }
 
-// received gives the next message of a client in words.
+// received returns a client's next message as text.
 func (s *server) received(c *client.Client) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)

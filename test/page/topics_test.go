@@ -13,33 +13,34 @@ import (
 )
 
 // holds waits for an expression to be true.
-func (p *tab) holds(expression string, args ...any) {
-	p.t.Helper()
-	if !p.until(expression, args...) {
-		p.t.Fatalf("it is not so that %s:\n%s", fmt.Sprintf(expression, args...), p.text())
+func (t *tab) holds(expression string, args ...any) {
+	t.t.Helper()
+	if !t.until(expression, args...) {
+		t.t.Fatalf("it is not so that %s:\n%s", fmt.Sprintf(expression, args...), t.text())
 	}
 }
 
-// copies presses a button, and gives what it puts on the clipboard, which all tabs would share.
-func (p *tab) copies(button string) string {
-	p.t.Helper()
-	evaluate[chromedp.Void](p, `delete document.body.dataset.copied; navigator.clipboard.writeText = async (text) => { document.body.dataset.copied = text }`)
-	p.presses(button)
-	p.holds(`document.body.dataset.copied`)
-	return evaluate[string](p, `document.body.dataset.copied`)
+// copies clicks a button and returns the text that it copies. The real clipboard is not used,
+// because all tabs would share it.
+func (t *tab) copies(button string) string {
+	t.t.Helper()
+	evaluate[chromedp.Void](t, `delete document.body.dataset.copied; navigator.clipboard.writeText = async (text) => { document.body.dataset.copied = text }`)
+	t.presses(button)
+	t.holds(`document.body.dataset.copied`)
+	return evaluate[string](t, `document.body.dataset.copied`)
 }
 
-// What a topic said five minutes ago is two clicks from the first page, and the keyboard goes
-// through time as well.
-func TestFiveMinutesAgo(t *testing.T) {
+// A topic's value from five minutes ago is two clicks from the overview, and the keyboard can also
+// navigate through time.
+func TestPastValuesAreEasyToReach(t *testing.T) {
 	s := start(t)
-	then := s.says("plant/boiler/heat", "61.5")
-	s.says("plant/boiler/heat", "62.5")
-	s.says("plant/door", "open")
+	then := s.publishAndWait("plant/boiler/heat", "61.5")
+	s.publishAndWait("plant/boiler/heat", "62.5")
+	s.publishAndWait("plant/door", "open")
 	p := open(t, s.url, "/")
 	p.presses("Topics")
 	p.sees("plant /", "boiler/heat 62.5", "door open")
-	// Nobody waits five minutes: for one click the page's clock says that they have passed.
+	// Instead of waiting five minutes, advance the dashboard's clock for one click.
 	evaluate[chromedp.Void](p, `{
 		const fetched = fetch, now = Date.now, then = Date.parse(%q) + 300_000
 		window.fetch = async (...request) => new Response(JSON.stringify({ ...await (await fetched(...request)).json(), now: new Date(then) }))
@@ -48,24 +49,25 @@ func TestFiveMinutesAgo(t *testing.T) {
 	}`, then)
 	p.holds(`/[45] min/.test(document.querySelector('.tree').innerText)`)
 	p.presses("5 min ago")
-	p.sees("boiler/heat 61.5", "door nothing yet")
+	p.sees("boiler/heat 61.5", "door no data")
 	p.holds(`location.hash.includes(%q)`, "at="+url.QueryEscape(then))
 	evaluate[chromedp.Void](p, `undo(); document.querySelector('[name=at]').focus()`)
 	p.do(chromedp.KeyEvent(kb.End))
-	p.sees("Last said", "boiler/heat 62.5")
+	p.sees("Latest value", "boiler/heat 62.5")
 	p.do(chromedp.KeyEvent(kb.Home))
 	p.sees("boiler/heat 61.5")
 	p.types("moment", "2h"+kb.Enter)
-	p.sees("That is before the history begins", "boiler/heat nothing yet")
+	p.sees("The selected time is before the start of the history", "boiler/heat no data")
 }
 
-// Numbers are picked by their paths, of several topics, and the plot says them as of the moment.
+// Numeric fields of several topics can be selected by path, and the plot shows their values at the
+// selected time.
 func TestPlot(t *testing.T) {
 	s := start(t)
-	s.says("spBv1.0/hall/NBIRTH/gate", sparkplugBirth("Heat"))
-	s.says("spBv1.0/hall/NDATA/gate", sparkplugData(-9))
-	then := s.says("tank", `{"ts": 1, "level": 40, "pump": {"on": false}}`)
-	s.says("tank", `{"ts": 2, "level": 45.5, "pump": {"on": true}}`)
+	s.publishAndWait("spBv1.0/hall/NBIRTH/gate", sparkplugBirth("Heat"))
+	s.publishAndWait("spBv1.0/hall/NDATA/gate", sparkplugData(-9))
+	then := s.publishAndWait("tank", `{"ts": 1, "level": 40, "pump": {"on": false}}`)
+	s.publishAndWait("tank", `{"ts": 2, "level": 45.5, "pump": {"on": true}}`)
 	p := open(t, s.url, "/topics")
 	p.sees("NDATA/gate Heat=-9 C")
 	p.presses("tank")
@@ -74,7 +76,7 @@ func TestPlot(t *testing.T) {
 	p.sees("tank pump.on 1")
 	p.clicks(`[aria-label="Plot spBv1.0/hall/NDATA/gate"]`)
 	p.sees("tank level 45.5", "NDATA/gate Heat -9")
-	s.says("tank", `{"level": 47}`)
+	s.publishAndWait("tank", `{"level": 47}`)
 	p.sees("tank level 47", "tank pump.on 1")
 	p.clicks(fmt.Sprintf(`button:has([datetime="%s"])`, then))
 	p.sees("tank level 40", "tank pump.on 0")
@@ -82,7 +84,8 @@ func TestPlot(t *testing.T) {
 	if !strings.HasPrefix(got, "time,topic,client,payload,ts,level,pump.on\n"+then+",tank,admin/") || !strings.HasSuffix(got, `,"{""level"": 47}",,47,`+"\n") {
 		t.Errorf("copied:\n%s", got)
 	}
-	// the second colour, which is orange in light and dark, is on the canvas
+	// Check that the canvas contains the second series color, which is orange in both color
+	// schemes.
 	const drawn = `{ const c = document.querySelector('.plot canvas'), d = c.getContext('2d').getImageData(0, 0, c.width, c.height).data
 		d.some((red, i) => i %% 4 === 0 && red > d[i + 1] + 60 && d[i + 1] > d[i + 2] + 50) }`
 	if !evaluate[bool](p, drawn) {
@@ -90,16 +93,17 @@ func TestPlot(t *testing.T) {
 	}
 }
 
-// Two moments stand side by side, and what is copied of them cannot run in a spreadsheet.
+// Two points in time are shown side by side, and the copied data cannot run as a spreadsheet
+// formula.
 func TestCompare(t *testing.T) {
 	s := start(t)
-	s.says("door", "open")
-	then := s.says("tank", `{"level": 40.1, "rate": 3}`)
-	s.says("tank", `{"level": 40.3, "rate": 3}`)
-	s.says("door", "open")
-	last := s.says("note", "=1+1")
+	s.publishAndWait("door", "open")
+	then := s.publishAndWait("tank", `{"level": 40.1, "rate": 3}`)
+	s.publishAndWait("tank", `{"level": 40.3, "rate": 3}`)
+	s.publishAndWait("door", "open")
+	last := s.publishAndWait("note", "=1+1")
 	p := open(t, s.url, "/topics?versus="+then+"&at="+last)
-	p.sees("door open open", "note nothing yet =1+1 new", "level +0.2")
+	p.sees("door open open", "note no data =1+1 new", "level +0.2")
 	p.clicks("[name=differing]")
 	p.misses("door")
 	if got := strings.Split(p.copies("Copy as CSV"), "\n"); len(got) != 4 || got[1] != "note,,,"+last+",'=1+1" {
@@ -110,19 +114,19 @@ func TestCompare(t *testing.T) {
 	p.sees("door open")
 }
 
-// An operator publishes a message again, byte for byte; a viewer is not offered to.
+// An operator can republish a message byte for byte. A viewer is not offered the action.
 func TestPublishAgain(t *testing.T) {
 	s := start(t, "admin.viewer_token=look")
-	s.says("valve", "\xffshut")
+	s.publishAndWait("valve", "\xffshut")
 	lamp := s.connects("lamp")
 	if err := lamp.SubscribeTo(t.Context(), 2, "test/#"); err != nil {
 		t.Fatal(err)
 	}
 	p := open(t, s.url, "/topics?topic=valve")
-	p.presses("again…")
+	p.presses("Republish…")
 	p.types("topic", "test/+")
 	p.presses("Publish")
-	p.sees("Topic:")
+	p.sees("wildcards are not allowed in a topic name")
 	p.types("topic", "test/valve")
 	p.presses("Publish")
 	p.sees("Published to test/valve")
@@ -132,10 +136,11 @@ func TestPublishAgain(t *testing.T) {
 	evaluate[chromedp.Void](p, `sessionStorage.setItem('millrace-token', 'look')`)
 	p.do(chromedp.Reload())
 	p.sees("viewer", "ff 73 68 75 74")
-	p.misses("again…")
+	p.misses("Republish…")
 }
 
-// More topics than a page has are folded into their levels, and found by a part of their names.
+// If there are more topics than fit on a page, they are collapsed by level and can be found by a
+// substring.
 func TestManyTopics(t *testing.T) {
 	s := start(t)
 	c := s.connects("fleet")
@@ -156,18 +161,18 @@ func TestManyTopics(t *testing.T) {
 
 func TestWithoutHistory(t *testing.T) {
 	s := start(t, "history.enabled=false")
-	s.asks("POST", "messages", `{"topic": "lamp", "payload": "is on", "retain": true}`)
+	s.callAPI("POST", "messages", `{"topic": "lamp", "payload": "is on", "retain": true}`)
 	p := open(t, s.url, "/topics")
 	p.sees("--set history.enabled=true")
 	p.presses("Show")
 	p.sees("is on")
 }
 
-// Who looks at a topic is told that some of its messages are not there.
+// The topic view shows a notice if messages are missing from the history.
 func TestGapsAreShown(t *testing.T) {
 	s := start(t, "history.topics.small.filters=[cam/#]", "history.topics.small.max_bytes=800")
-	s.says("cam/door", "a picture")
-	s.asks("POST", "messages", `{"topic": "cam/door", "payload": "`+strings.Repeat("large", 100)+`"}`)
-	s.says("lamp", "on")
-	open(t, s.url, "/topics?topic=cam/door").sees("a picture", "may be missing: a client published more than")
+	s.publishAndWait("cam/door", "a picture")
+	s.callAPI("POST", "messages", `{"topic": "cam/door", "payload": "`+strings.Repeat("large", 100)+`"}`)
+	s.publishAndWait("lamp", "on")
+	open(t, s.url, "/topics?topic=cam/door").sees("a picture", "may be missing: messages were not recorded because they exceeded the per-client rate limit")
 }

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// Pause has the process stand still with all its connections open, until Resume. When it returns
-// no thread runs any more: the first that hears of SIGSTOP tells the others, which may take its
-// time on a busy machine, and until then the node answers.
+// Pause suspends the process until Resume, leaving its connections open. It waits until every
+// thread has stopped: SIGSTOP can take a while to reach all threads on a busy machine, and the node
+// keeps responding until then.
 func (n *Node) Pause() {
 	n.tb.Helper()
 	n.signal(syscall.SIGSTOP)
-	for began := time.Now(); time.Since(began) < patience; time.Sleep(time.Millisecond) {
+	for began := time.Now(); time.Since(began) < timeout; time.Sleep(time.Millisecond) {
 		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", n.PID()))
 		if err != nil {
 			n.tb.Fatal(err)
@@ -31,10 +31,10 @@ func (n *Node) Pause() {
 			return
 		}
 	}
-	n.tb.Fatal("the node does not stand still")
+	n.tb.Fatal("the node is still running after SIGSTOP")
 }
 
-// Resume lets the process go on.
+// Resume continues a process that Pause suspended.
 func (n *Node) Resume() {
 	n.tb.Helper()
 	n.signal(syscall.SIGCONT)

@@ -1,9 +1,9 @@
-// Package process runs `millrace serve` as a process of its own, for tests that kill it, fill its
-// disk, or want to see how it ends. The program is built from the tree, once for each test binary,
-// with the race detector where the test has it.
+// Package process runs `millrace serve` as a separate process, for tests that kill it, fill its
+// disk or check how it exits. The binary is built from the source tree once per test binary, with
+// the race detector if the test uses it.
 //
-// What a node says on standard error is kept. It is shown when the test fails, and a node that ends
-// without having been asked to fails the test that asks it for anything.
+// A node's standard error is captured and printed if the test fails. If a node exits unexpectedly,
+// the next call to Alive, Kill or Stop fails the test.
 package process
 
 import (
@@ -20,8 +20,8 @@ import (
 	"time"
 )
 
-// patience is how long a node may take to start or to stop. It bounds failing tests alone.
-const patience = 2 * time.Minute
+// timeout is how long a node may take to start or stop. Only a failing test waits this long.
+const timeout = 2 * time.Minute
 
 var binary struct {
 	once sync.Once
@@ -29,7 +29,7 @@ var binary struct {
 	err  error
 }
 
-// Binary is the path of the program, which is built when it is asked for first.
+// Binary returns the path of the millrace binary, which it builds on the first call.
 func Binary() (string, error) {
 	b := &binary
 	b.once.Do(func() {
@@ -38,7 +38,8 @@ func Binary() (string, error) {
 		}
 		args := []string{"build", "-o", filepath.Join(b.dir, "millrace")}
 		if race {
-			args = append(args, "-race")
+			// With the tag of `make race`, the dependencies are already compiled.
+			args = append(args, "-race", "-tags", "pebblegozstd")
 		}
 		out, err := exec.Command("go", append(args, "github.com/millrace-mq/millrace/cmd/millrace")...).CombinedOutput()
 		if err != nil {
@@ -48,37 +49,39 @@ func Binary() (string, error) {
 	return filepath.Join(b.dir, "millrace"), b.err
 }
 
-// Main runs the tests of a package and removes the program that was built for them. Call it from
-// TestMain.
+// Main runs the tests of a package and then removes the binary that was built for them. Call it
+// from TestMain.
 func Main(m *testing.M) {
 	code := m.Run()
 	if binary.dir != "" {
-		_ = os.RemoveAll(binary.dir) // a temporary folder that stays harms nobody
+		_ = os.RemoveAll(binary.dir) // a leftover temporary directory is harmless
 	}
 	os.Exit(code)
 }
 
-// Node is a node in a process of its own, on one data directory. One goroutine uses it, but Gone
-// may be waited for by any.
+// Node is a node that runs in its own process, always on the same data directory. It is not safe
+// for concurrent use, except that any goroutine may wait on Gone.
 type Node struct {
-	Dir  string        // node.data_dir
-	Addr string        // of the MQTT listener, another one after each start
-	Took time.Duration // from the start of the process until it was ready
+	Dir  string        // value of node.data_dir
+	Addr string        // address of the MQTT listener; changes with each start
+	Took time.Duration // time from process start until the node was ready
 
-	// Spawn starts the process, if it is not simply started: on a host that a test has made.
+	// Spawn, if not nil, replaces exec.Cmd.Start, for example to start the process in a network
+	// namespace.
 	Spawn func(*exec.Cmd) error
 
 	tb       testing.TB
 	settings []string
 	log      *tail
-	cmd      *exec.Cmd // nil: no process
+	cmd      *exec.Cmd // nil if no process is running
 	gone     chan struct{}
-	ended    error // of Wait, once gone is closed
+	ended    error // result of cmd.Wait; valid once gone is closed
 	starts   int
 }
 
-// New makes a node with settings ("section.key=value") on top of those that tests need, and does
-// not start it. dir is its data directory, "" for one that goes with the test.
+// New returns a node without starting it. The settings have the form "section.key=value" and
+// override the test defaults. dir is the data directory; "" selects a temporary directory that is
+// removed after the test.
 func New(tb testing.TB, dir string, settings ...string) *Node {
 	tb.Helper()
 	if dir == "" {
@@ -90,25 +93,25 @@ func New(tb testing.TB, dir string, settings ...string) *Node {
 	}, settings...)
 	tb.Cleanup(func() {
 		if n.cmd != nil {
-			n.end(syscall.SIGKILL)
+			n.signalAndWait(syscall.SIGKILL)
 		}
 		if tb.Failed() {
-			tb.Logf("the node in %s said, in %d starts:\n%s", dir, n.starts, n.log)
+			tb.Logf("log of the node in %s (%d starts):\n%s", dir, n.starts, n.log)
 		}
 	})
 	return n
 }
 
-// URL is where clients connect to a node at an address. Without one it panics: "mqtt://" alone is
-// whatever broker this machine has on port 1883, which would answer for the node.
+// URL returns the client URL for a node's address. It panics if the address is empty, because a
+// bare "mqtt://" would connect to any local broker on port 1883 instead of the node.
 func URL(address string) string {
 	if address == "" {
-		panic("a client is to connect to a node that is not up")
+		panic("cannot connect a client: the node has no address because it is not running")
 	}
 	return "mqtt://" + address
 }
 
-// Set changes a setting ("section.key=value") from the next start on.
+// Set adds a setting of the form "section.key=value". It takes effect at the next start.
 func (n *Node) Set(setting string) { n.settings = append(n.settings, setting) }
 
 // Start starts the process and waits until it accepts connections.
@@ -119,8 +122,8 @@ func (n *Node) Start() {
 	}
 }
 
-// TryStart is Start for a node that may refuse: the error says how the process ended. What it said
-// is in Log.
+// TryStart is like Start, but returns an error with the exit status if the node fails to start. Log
+// returns the node's output.
 func (n *Node) TryStart() error {
 	began := time.Now()
 	ready, err := n.launch()
@@ -133,14 +136,15 @@ func (n *Node) TryStart() error {
 		return nil
 	case <-n.gone:
 		n.cmd = nil
-		return fmt.Errorf("the node did not start: %w\n%s", n.exit(), n.log)
-	case <-time.After(patience):
-		n.end(syscall.SIGQUIT) // its goroutines are in the log then
-		return fmt.Errorf("the node was not ready within %v\n%s", patience, n.log)
+		return fmt.Errorf("the node did not start: %w\n%s", n.exitError(), n.log)
+	case <-time.After(timeout):
+		n.signalAndWait(syscall.SIGQUIT) // SIGQUIT writes the goroutine stacks to the log
+		return fmt.Errorf("the node was not ready within %v\n%s", timeout, n.log)
 	}
 }
 
-// Launch starts the process and does not wait: for a node that will not be ready.
+// Launch starts the process without waiting. Use it for a node that is not expected to become
+// ready.
 func (n *Node) Launch() {
 	n.tb.Helper()
 	if _, err := n.launch(); err != nil {
@@ -148,7 +152,8 @@ func (n *Node) Launch() {
 	}
 }
 
-// launch starts the process. ready gives the address when it accepts connections.
+// launch starts the process. The returned channel receives the MQTT address once the node accepts
+// connections.
 func (n *Node) launch() (ready chan string, err error) {
 	program, err := Binary()
 	if err != nil {
@@ -164,7 +169,7 @@ func (n *Node) launch() (ready chan string, err error) {
 		return nil, err
 	}
 	n.starts++
-	n.log.note(fmt.Sprintf("--- start %d", n.starts))
+	n.log.addLine(fmt.Sprintf("--- start %d", n.starts))
 	spawn := n.Spawn
 	if spawn == nil {
 		spawn = (*exec.Cmd).Start
@@ -175,18 +180,18 @@ func (n *Node) launch() (ready chan string, err error) {
 	}
 	ready = make(chan string, 1)
 	n.gone = make(chan struct{})
-	go n.follow(n.cmd, out, ready, n.gone) // ends when the process has
+	go n.readLog(n.cmd, out, ready, n.gone) // exits when the process does
 	return ready, nil
 }
 
-// follow reads what the process says until it ends.
-func (n *Node) follow(cmd *exec.Cmd, out interface{ Read([]byte) (int, error) }, ready chan string, gone chan struct{}) {
+// readLog captures the output of the process until the process exits.
+func (n *Node) readLog(cmd *exec.Cmd, out interface{ Read([]byte) (int, error) }, ready chan string, gone chan struct{}) {
 	lines := bufio.NewScanner(out)
 	lines.Buffer(nil, 1<<20)
 	addr := ""
 	for lines.Scan() {
 		line := lines.Text()
-		n.log.note(line)
+		n.log.addLine(line)
 		if words := strings.Fields(line); len(words) >= 4 && words[0] == "listener" && words[1] == "mqtt" {
 			addr = words[3]
 		}
@@ -199,64 +204,67 @@ func (n *Node) follow(cmd *exec.Cmd, out interface{ Read([]byte) (int, error) },
 	close(gone)
 }
 
-// exit is how the process ended, never nil. gone is closed.
-func (n *Node) exit() error {
+// exitError returns the exit status of the process as a non-nil error. It must be called after gone
+// is closed.
+func (n *Node) exitError() error {
 	if n.ended == nil {
 		return errors.New("exit status 0")
 	}
 	return n.ended
 }
 
-// Gone is closed when the process has ended, for whatever reason.
+// Gone returns a channel that is closed when the process has exited for any reason.
 func (n *Node) Gone() <-chan struct{} { return n.gone }
 
-// Alive fails the test if the process ended by itself.
+// Alive fails the test if the process has exited unexpectedly.
 func (n *Node) Alive() {
 	n.tb.Helper()
 	select {
 	case <-n.gone:
-		n.tb.Fatalf("the node is gone, and nobody asked it to: %v", n.exit())
+		n.tb.Fatalf("the node exited unexpectedly: %v", n.exitError())
 	default:
 	}
 }
 
-// Kill ends the process with SIGKILL: as a power switch would, but for the disk. It fails the test
-// if it ended before.
+// Kill terminates the process with SIGKILL. Unlike a power loss, this preserves unsynced writes. It
+// fails the test if the process has already exited.
 func (n *Node) Kill() {
 	n.tb.Helper()
 	n.Alive()
-	n.end(syscall.SIGKILL)
+	n.signalAndWait(syscall.SIGKILL)
 }
 
-// Stop ends the process in order.
+// Stop shuts the node down gracefully with SIGTERM and waits for it to exit.
 func (n *Node) Stop() {
 	n.tb.Helper()
 	n.Alive()
-	if err := n.end(syscall.SIGTERM); err != nil {
+	if err := n.signalAndWait(syscall.SIGTERM); err != nil {
 		n.tb.Fatalf("stop: %v", err)
 	}
 }
 
-// Exit waits for the process to end by itself, and gives its exit code, -1 for a signal.
+// Exit waits for the process to exit on its own. It returns the exit code, or -1 if a signal
+// terminated the process.
 func (n *Node) Exit() int {
 	n.tb.Helper()
 	select {
 	case <-n.gone:
-	case <-time.After(patience):
-		n.end(syscall.SIGQUIT)
-		n.tb.Fatalf("the node did not end within %v", patience)
+	case <-time.After(timeout):
+		n.signalAndWait(syscall.SIGQUIT)
+		n.tb.Fatalf("the node did not exit within %v", timeout)
 	}
 	code := n.cmd.ProcessState.ExitCode()
 	n.cmd = nil
 	return code
 }
 
-// end sends a signal and waits.
-func (n *Node) end(s syscall.Signal) error {
-	_ = n.cmd.Process.Signal(s) // it may be gone already
+// signalAndWait sends a signal and waits for the process to exit. It kills the process after the
+// timeout.
+func (n *Node) signalAndWait(s syscall.Signal) error {
+	_ = n.cmd.Process.Signal(s) // the process may have exited already
 	select {
 	case <-n.gone:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		_ = n.cmd.Process.Kill()
 		<-n.gone
 	}
@@ -264,8 +272,8 @@ func (n *Node) end(s syscall.Signal) error {
 	return n.ended
 }
 
-// PID is the process's number.
+// PID returns the process ID.
 func (n *Node) PID() int { return n.cmd.Process.Pid }
 
-// Log is what the node has said lately.
+// Log returns the most recent lines of the node's output.
 func (n *Node) Log() string { return n.log.String() }

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// tail keeps the last lines of a text: the end of a long run is what tells.
+// tail keeps the last lines of a log, which are the most useful ones after a failure.
 type tail struct {
 	mu    sync.Mutex
 	lines []string
@@ -16,7 +16,7 @@ const tailLines = 400
 
 func newTail() *tail { return &tail{} }
 
-func (t *tail) note(line string) {
+func (t *tail) addLine(line string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.lines) == 2*tailLines {
@@ -26,7 +26,7 @@ func (t *tail) note(line string) {
 	t.lines = append(t.lines, line)
 }
 
-// String gives the lines.
+// String returns the stored lines, indented.
 func (t *tail) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -3,25 +3,23 @@ package proxies
 import (
 	"bufio"
 	"flag"
+	"fmt"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/test/npm"
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-var idle = flag.Duration("idle", 0, "how long pages are idle behind nginx with its own timeouts; 0: some seconds, with shorter ones")
+var idle = flag.Duration("idle", 0, "how long dashboard pages stay idle behind nginx; 0 uses a few seconds and shortened nginx timeouts")
 
-// TestIdlePages: eight pages that say nothing stay connected behind nginx, which closes what is
-// silent for a minute. They would not without pings.
+// Eight idle dashboard pages stay connected behind nginx, which closes connections that are idle
+// for a minute. Without pings they would be disconnected.
 func TestIdlePages(t *testing.T) {
-	if _, err := exec.LookPath("npm"); err != nil {
-		t.Skip("no npm here (make deps installs it)")
-	}
-	if err := npm.Install("../clients/js"); err != nil {
-		t.Fatal(err)
-	}
+	need.NodeModules(t, "../clients/js")
 	if *idle > 0 {
 		p := nginx(t, strings.NewReplacer(), nil)
 		if p.loses(t, *idle) {
@@ -49,15 +47,34 @@ func nginx(t *testing.T, change *strings.Replacer, settings []string) *front {
 	return start(t, change, settings, "nginx", nginxArgs()...)
 }
 
+// relocateNginx adapts an nginx configuration so that it needs no files of an installed nginx and
+// writes only to dir.
+func relocateNginx(t *testing.T, program, config, dir string) string {
+	t.Helper()
+	build, err := exec.Command(program, "-V").CombinedOutput()
+	if err != nil {
+		t.Fatalf("nginx -V: %v: %s", err, build)
+	}
+	modules := ""
+	if !slices.Contains(strings.Fields(string(build)), "--with-stream") { // not linked statically
+		modules = fmt.Sprintf("load_module %q;", need.File(t, "/usr/lib*/nginx/modules/ngx_stream_module.so"))
+	}
+	http := "\nhttp {\n  access_log off;"
+	for _, kind := range []string{"client_body", "proxy", "fastcgi", "scgi", "uwsgi"} {
+		http += fmt.Sprintf("\n  %s_temp_path %q;", kind, filepath.Join(dir, kind))
+	}
+	return strings.NewReplacer("include /etc/nginx/modules-enabled/*.conf;", modules, "\nhttp {", http).Replace(config)
+}
+
 func nginxArgs() []string {
 	return []string{"-c", "DIR/nginx/nginx.conf", "-e", "stderr", "-g", "daemon off; pid DIR/pid; error_log stderr;"}
 }
 
-// loses tells whether one of eight pages loses its connection within a time.
-func (p *front) loses(t *testing.T, within time.Duration) bool {
+// loses reports whether any of eight dashboard pages loses its connection within the given time.
+func (f *front) loses(t *testing.T, within time.Duration) bool {
 	t.Helper()
-	_ = connect(t, "first", "ws://"+p.web+"/mqtt").Close() // nginx is up
-	c := exec.Command("node", "../clients/js/pages.mjs", "ws://"+p.web+"/mqtt", "8")
+	_ = connect(t, "first", "ws://"+f.web+"/mqtt").Close() // nginx is up
+	c := exec.Command("node", "../clients/js/pages.mjs", "ws://"+f.web+"/mqtt", "8")
 	in, err := c.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -85,7 +102,7 @@ func (p *front) loses(t *testing.T, within time.Duration) bool {
 	select {
 	case first := <-said:
 		if first != "up" {
-			return true // before all were up
+			return true // a connection was lost before all were established
 		}
 	case <-time.After(patience):
 		t.Fatal("the pages do not connect")

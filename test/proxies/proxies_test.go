@@ -15,51 +15,52 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/test/process"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// patience bounds failing tests.
+// patience is the timeout for expected events.
 const patience = time.Minute
 
-// here is where the clients are: another address than that of the proxies.
+// here is the source address of the clients, which differs from that of the proxies.
 const here = "127.0.0.9"
 
-// front is a proxy before a node.
+// front is a proxy in front of a node.
 type front struct {
 	tcp, tls, web string // HOST:PORT where clients connect
-	admin         string // of the node
+	admin         string // admin address of the node
 }
 
-// files are those of the page, by the path in their first line.
+// files returns the configuration files in docs/load-balancers.md, keyed by the path in their first
+// line.
 func files(t *testing.T) map[string]string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/proxies.md")
+	page, err := os.ReadFile("../../docs/load-balancers.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	all := map[string]string{}
-	for _, block := range regexp.MustCompile(`(?m)^    # (/etc/\S+)\n((    .*)?\n)+`).FindAllString(string(page), -1) {
-		head, text, _ := strings.Cut(block, "\n")
-		all[strings.TrimPrefix(head, "    # ")] = strings.ReplaceAll("\n"+text, "\n    ", "\n")
+	for _, block := range regexp.MustCompile("(?ms)^```\\w+\n# (/etc/\\S+)\n(.*?)^```$").FindAllStringSubmatch(string(page), -1) {
+		all[block[1]] = block[2]
 	}
 	return all
 }
 
-// start runs a proxy with the files of the page below dir, in which FILE of the command stands for
-// the first one; change is applied to them.
+// start runs a proxy with the documented configuration files, after applying change to them. FILE
+// in the command stands for the first file.
 func start(t *testing.T, change *strings.Replacer, settings []string, command string, args ...string) *front {
 	t.Helper()
-	program, err := exec.LookPath(command)
-	if err != nil {
-		if program, err = exec.LookPath("/usr/sbin/" + command); err != nil {
-			t.Skipf("no %s here (make deps installs what there is)", command)
-		}
+	var program string
+	if command == "envoy" { // scripts/deps does not provide it
+		program = need.OptionalProgram(t, command)
+	} else {
+		program = need.Program(t, command)
 	}
 	dir := t.TempDir()
 	p := &front{tcp: wire.FreeAddress(t), tls: wire.FreeAddress(t), web: wire.FreeAddress(t), admin: wire.FreeAddress(t)}
@@ -67,11 +68,11 @@ func start(t *testing.T, change *strings.Replacer, settings []string, command st
 	process.New(t, "", append(settings, "admin.address="+p.admin, "access.anonymous=true",
 		"listeners.proxied.type=mqtt", "listeners.proxied.address="+node, "listeners.proxied.proxy_protocol=true",
 		"listeners.web.type=ws", "listeners.web.address="+pages, "listeners.web.forwarded_by=127.0.0.1")...).Start()
-	if err := cluster.MakeCertificates(dir, time.Now()); err != nil {
+	if err := mesh.MakeCertificates(dir, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	cert, _ := os.ReadFile(filepath.Join(dir, cluster.FileCert))
-	key, _ := os.ReadFile(filepath.Join(dir, cluster.FileKey))
+	cert, _ := os.ReadFile(filepath.Join(dir, mesh.FileCert))
+	key, _ := os.ReadFile(filepath.Join(dir, mesh.FileKey))
 	write(t, filepath.Join(dir, "ssl/mqtt.pem"), string(cert)+string(key))
 	port := func(address string) string { return address[strings.LastIndex(address, ":")+1:] }
 	for name, text := range files(t) {
@@ -82,6 +83,9 @@ func start(t *testing.T, change *strings.Replacer, settings []string, command st
 			`port 18083`: "port " + port(p.admin), `/etc/(ssl|traefik)/`: dir + "/$1/",
 		} {
 			text = regexp.MustCompile(from).ReplaceAllString(text, to)
+		}
+		if command == "nginx" && name == "/etc/nginx/nginx.conf" {
+			text = relocateNginx(t, program, text, dir)
 		}
 		write(t, filepath.Join(dir, strings.TrimPrefix(name, "/etc/")), change.Replace(text))
 	}
@@ -118,7 +122,7 @@ func write(t *testing.T, file, text string) {
 	}
 }
 
-// TestProxies: clients come through each proxy of the page, and the node knows where they are.
+// Clients can connect through each documented proxy, and the node sees their real addresses.
 func TestProxies(t *testing.T) {
 	for name, args := range map[string][]string{
 		"haproxy": {"-db", "-f", "DIR/haproxy/haproxy.cfg"},
@@ -140,7 +144,7 @@ func TestProxies(t *testing.T) {
 	}
 }
 
-// connect dials until the proxy is up. By TLS it offers what devices do that are made for AWS.
+// connect dials until the proxy is up. Over TLS, it makes the same offer as a device built for AWS.
 func connect(t *testing.T, id, url string) *client.Client {
 	t.Helper()
 	from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(here)}}
@@ -159,10 +163,10 @@ func connect(t *testing.T, id, url string) *client.Client {
 	}
 }
 
-// where is the address that the node has of a client.
-func (p *front) where(t *testing.T, id string) string {
+// where returns the address that the node reports for a client.
+func (f *front) where(t *testing.T, id string) string {
 	t.Helper()
-	answer, err := http.Get("http://" + p.admin + "/api/v1/clients/" + id)
+	answer, err := http.Get("http://" + f.admin + "/api/v1/clients/" + id)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,2 +1,2 @@
-// Package release makes releases as `make release` does, and installs them on bare systems.
+// Package release builds releases with `make release` and installs them on minimal systems.
 package release

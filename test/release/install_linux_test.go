@@ -8,39 +8,52 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-// inside runs a script in a root folder that has the machine for itself: processes, network and the
-// releases at http://127.0.0.1.
+// inside runs a script in a root directory with its own process and network namespaces, in which
+// the releases are served at http://127.0.0.1.
 const inside = `set -e
 ip link set lo up
 mount --rbind /dev "$1/dev"
 mount -t proc proc "$1/proc"
-/bin/busybox httpd -p 127.0.0.1:80 -h "$2"
+"$4" httpd -p 127.0.0.1:80 -h "$2"
 cd /
 exec /usr/bin/env -i HOME=/root PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin "$(command -v chroot)" "$1" /bin/sh -c "$3"
 `
 
-// in gives what a script says in a root folder, and whether it ended well.
+// busybox returns the path of a statically linked BusyBox. It ends the test if the machine cannot
+// run scripts in a root directory with their own namespaces.
+func busybox(t *testing.T) string {
+	t.Helper()
+	need.Root(t, "create namespaces and change the root directory")
+	need.Program(t, "unshare")
+	need.Program(t, "chroot")
+	need.Program(t, "ip")
+	if out, err := exec.Command("unshare", "--mount", "--net", "--pid", "--fork", "true").CombinedOutput(); err != nil {
+		t.Skipf("cannot create namespaces: %v: %s", err, out)
+	}
+	return need.File(t, "/bin/busybox", "/usr/bin/busybox")
+}
+
+// in runs a script in a root directory and returns its output and error.
 func in(t *testing.T, root, web, script string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", inside, "sh", root, web, script)
+	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", inside, "sh", root, web, script, busybox(t))
 	said, err := c.CombinedOutput()
 	return string(said), err
 }
 
-// small makes a root folder as that of a bare Alpine: BusyBox, and nothing else. A folder of Alpine
-// itself would come from a server that tests do not ask.
+// small creates a root directory with only BusyBox, like a minimal Alpine system. A real Alpine
+// image would have to be downloaded, which the tests avoid.
 func small(t *testing.T) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("only root can make a system")
-	}
-	busybox, err := os.ReadFile("/bin/busybox")
+	program, err := os.ReadFile(busybox(t))
 	if err != nil {
-		t.Skip("this test needs busybox-static: make deps")
+		t.Fatal(err)
 	}
 	root := t.TempDir()
 	for _, dir := range []string{"bin", "dev", "proc", "root", "tmp"} {
@@ -48,7 +61,7 @@ func small(t *testing.T) string {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(root, "bin/busybox"), busybox, 0o755); err != nil {
+	if err := os.WriteFile(filepath.Join(root, "bin/busybox"), program, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	if said, err := exec.Command("chroot", root, "/bin/busybox", "--install", "-s", "/bin").CombinedOutput(); err != nil {
@@ -57,7 +70,7 @@ func small(t *testing.T) string {
 	return root
 }
 
-// node is what all do who try Millrace: start it, use it, stop it.
+// node is a script with the first steps of a new user: start Millrace, use it and stop it.
 const node = `set -e
 node() { # starts the program that is installed, runs a command, and stops it
   millrace serve "$@" >> log 2>&1 &
@@ -69,7 +82,7 @@ node() { # starts the program that is installed, runs a command, and stops it
 cd /root
 `
 
-// From install.sh to the first message, on a system that has next to nothing.
+// On a minimal system, install.sh installs a binary that can deliver a first message.
 func TestInstall(t *testing.T) {
 	web, _ := releases(t)
 	said, err := in(t, small(t), web, node+`work() {
@@ -83,13 +96,11 @@ node`)
 	}
 }
 
-// Where there is openssl the signature counts, and what the script knows does not.
+// If openssl is available, install.sh relies on the signature instead of its built-in checksums.
 func TestSignature(t *testing.T) {
 	web, _ := releases(t)
-	small(t) // or this test cannot be
-	if _, err := exec.LookPath("openssl"); err != nil {
-		t.Skip("this test needs openssl")
-	}
+	small(t) // called only to check the prerequisites
+	need.Program(t, "openssl")
 	dir, to := t.TempDir(), t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS(web)); err != nil {
 		t.Fatal(err)
@@ -105,17 +116,18 @@ func TestSignature(t *testing.T) {
 	}
 }
 
-// What is not as it was published is not installed, and the error says what it is.
-func TestRefused(t *testing.T) {
+// A download that differs from the published file is not installed, and the error describes the
+// problem.
+func TestAlteredDownloadIsRefused(t *testing.T) {
 	web, _ := releases(t)
 	system := small(t)
 	for name, c := range map[string]struct{ break_, args, want string }{
-		"archive":         {`for a in v0.9.0/*.tar.gz; do echo >> $a; done`, "", "was damaged"},
-		"checksums":       {`sed -i s/^./0/ v0.9.0/SHA256SUMS`, "", "is not what this script knows"},
-		"another version": {`cp -r v0.9.0 v0.9.1; echo >> v0.9.1/SHA256SUMS`, "--version 0.9.1", "needs openssl"},
-		"no version":      {"", "--version 9.9.9", "is there a version 9.9.9"},
+		"archive":         {`for a in v0.9.0/*.tar.gz; do echo >> $a; done`, "", "checksum mismatch for"},
+		"checksums":       {`sed -i s/^./0/ v0.9.0/SHA256SUMS`, "", "does not match the checksum in this script"},
+		"another version": {`cp -r v0.9.0 v0.9.1; echo >> v0.9.1/SHA256SUMS`, "--version 0.9.1", "install openssl"},
+		"no version":      {"", "--version 9.9.9", "check that version 9.9.9 exists"},
 		"no folder":       {"", "--dir /proc", "cannot write to /proc"},
-		"option":          {"", "--dri /tmp", "--dri is unknown"},
+		"option":          {"", "--dri /tmp", "unknown option --dri"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -135,14 +147,13 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// apt takes the package from the folder of a release by the key that lies there, and by no other.
+// apt installs the package from a release directory with the key in that directory, and with no
+// other key.
 func TestRepository(t *testing.T) {
 	web, _ := releases(t)
-	small(t) // or this test cannot be
-	const others = "/usr/share/keyrings/debian-archive-keyring.gpg"
-	if _, err := os.Stat(others); err != nil {
-		t.Skip("this test needs the apt of a Debian")
-	}
+	small(t) // called only to check the prerequisites
+	others := need.File(t, "/usr/share/keyrings/debian-archive-keyring.gpg")
+	need.Program(t, "apt-get")
 	const script = `set -e; cd "$DIR"; mkdir -p lists/partial archives/partial parts; touch status
 echo "deb [signed-by=$KEY] http://127.0.0.1/latest ./" > sources.list
 own="-o APT::Sandbox::User=root -o Dir::Etc::SourceList=$DIR/sources.list -o Dir::Etc::SourceParts=$DIR/parts -o Dir::State=$DIR -o Dir::State::Status=$DIR/status -o Dir::Cache=$DIR"

@@ -18,13 +18,13 @@ import (
 
 const tree = "../.."
 
-// old is the commit that an upgrade begins from. With it all tests run, which take some minutes.
-var old = flag.String("old", "", "commit of a build that is upgraded, and gone back to")
+// old is the commit to upgrade from. Setting it also enables the tests that take several minutes.
+var old = flag.String("old", "", "commit to upgrade from and roll back to")
 
-// made is a release of this tree, built for the first test that wants it.
+// made caches a release of this tree, which the first test that needs it builds.
 var made struct {
 	once sync.Once
-	dir  string // has v0.9.0
+	dir  string // directory that contains release v0.9.0
 	key  string
 	err  error
 }
@@ -32,13 +32,13 @@ var made struct {
 func TestMain(m *testing.M) {
 	code := m.Run()
 	if made.dir != "" {
-		_ = os.RemoveAll(made.dir) // a temporary folder that stays harms nobody
+		_ = os.RemoveAll(made.dir) // a leftover temporary directory is harmless
 	}
 	os.Exit(code)
 }
 
-// releases gives a folder with release 0.9.0 of this tree, which bare systems have at
-// http://127.0.0.1, and the key that signed it.
+// releases returns a directory with release 0.9.0 of this tree, and the key that signed it. The
+// test systems see the directory at http://127.0.0.1.
 func releases(t *testing.T) (dir, key string) {
 	t.Helper()
 	if testing.Short() {
@@ -61,10 +61,10 @@ func releases(t *testing.T) (dir, key string) {
 	return made.dir, made.key
 }
 
-// build has make make a release of the sources in a folder.
+// build runs make to build a release from a source directory.
 func build(sources, to, version, key string, more ...string) error {
 	args := append([]string{"release", "VERSION=" + version, "PLATFORMS=linux/" + runtime.GOARCH, "URL=http://127.0.0.1", "RELEASES=" + to}, more...)
-	if *old == "" { // the short form, in which the libraries are not compiled once more
+	if *old == "" { // quick mode: PGO would recompile all dependencies
 		args = append(args, "PGO=off")
 	}
 	c := exec.Command("make", args...)
@@ -75,7 +75,7 @@ func build(sources, to, version, key string, more ...string) error {
 	return nil
 }
 
-// failure is a command that failed, with what it said.
+// failure is the error of a failed command, with its output.
 type failure struct {
 	error
 	said string
@@ -83,8 +83,8 @@ type failure struct {
 
 func (f *failure) Error() string { return f.error.Error() + "\n" + f.said }
 
-// The same sources give the same release in another folder and without git.
-func TestSameBytes(t *testing.T) {
+// The same sources produce an identical release in another directory and without git.
+func TestReleaseIsReproducible(t *testing.T) {
 	if *old == "" {
 		t.Skip("make release-test runs this test")
 	}
@@ -126,7 +126,7 @@ func TestSameBytes(t *testing.T) {
 	}
 }
 
-// Everything that a release page has is there, is listed in SHA256SUMS, and is what its name says.
+// Every release artifact exists, is listed in SHA256SUMS, and has contents that match its name.
 func TestContents(t *testing.T) {
 	web, _ := releases(t)
 	dir := filepath.Join(web, "v0.9.0")
@@ -157,5 +157,21 @@ func TestContents(t *testing.T) {
 		if !strings.Contains(string(sums), "  "+filepath.Base(files[0])+"\n") {
 			t.Errorf("SHA256SUMS has no %s", files[0])
 		}
+	}
+}
+
+// A reachable template engine makes the linker keep every exported method, about 6 MB in total.
+func TestBinaryHasNoTemplateEngine(t *testing.T) {
+	web, _ := releases(t)
+	archives, _ := filepath.Glob(filepath.Join(web, "v0.9.0", "millrace_0.9.0_linux_*.tar.gz"))
+	if len(archives) != 1 {
+		t.Fatalf("archives: %q", archives)
+	}
+	binary, err := exec.Command("tar", "-xOf", archives[0], "millrace").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if strings.Contains(string(binary), "text/template.(*state).evalField") {
+		t.Error("the binary contains text/template; find its user with go build -ldflags=-dumpdep")
 	}
 }

@@ -7,9 +7,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-// before builds the program of an earlier commit into a folder.
+// before builds the binary of an earlier commit into a directory.
 func before(t *testing.T, commit, to string) {
 	t.Helper()
 	sources := t.TempDir()
@@ -22,9 +24,9 @@ func before(t *testing.T, commit, to string) {
 	}
 }
 
-// Somebody upgrades from a build of before to this release and to the next one, and goes back all
-// the way. Each finds the messages of those before; a build that cannot read a newer folder says
-// so, and goes on with the backup that it made.
+// A node is upgraded from an earlier build to this release and the next, and then rolled back
+// through both. Each version finds the messages of the previous ones. A build that cannot read a
+// newer data directory reports that, and continues from its own backup.
 func TestUpgrade(t *testing.T) {
 	if *old == "" {
 		t.Skip("make release-test runs this test")
@@ -39,7 +41,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	before(t, *old, dir)
 	system := small(t)
-	// without this file builds of before do not know what localhost is
+	// Older builds need /etc/hosts to resolve localhost.
 	if err := os.Mkdir(filepath.Join(system, "etc"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +70,7 @@ n=4; release v0.9.0; node
 before
 work() { look; }
 if (node) > said 2>&1; then cat said; else
-  grep -o 'use the millrace that wrote it' said
+  grep -oE 'use the (millrace|version) that wrote it' said
   rm -f log
   millrace restore saved --data restored > /dev/null
   node --data restored
@@ -80,15 +82,14 @@ echo the end`)
 	}
 }
 
-// A bare Debian has neither curl nor openssl. It installs the program by install.sh, and then the
-// package by apt.
+// A minimal Debian system, without curl or openssl, installs the binary with install.sh and then
+// the package with apt.
 func TestDebian(t *testing.T) {
 	if *old == "" {
 		t.Skip("make release-test runs this test")
 	}
-	if _, err := exec.LookPath("debootstrap"); err != nil || os.Geteuid() != 0 {
-		t.Skip("this test needs root, and debootstrap")
-	}
+	need.Root(t, "create a Debian system")
+	need.OptionalProgram(t, "debootstrap")
 	web, _ := releases(t)
 	root := filepath.Join(t.TempDir(), "debian")
 	if said, err := exec.Command("debootstrap", "--variant=minbase", "bookworm", root).CombinedOutput(); err != nil {

@@ -10,22 +10,21 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// patience bounds what must happen.
+// patience is the timeout for expected events.
 const patience = 2 * time.Minute
 
-// partitions of the queue that is used.
+// partitions is the number of partitions of the test queue.
 const partitions = 3
 
-// hosts are the nodes of a cluster, each on a host of its own, with clients beside each that keep
-// publishing and consuming.
+// hosts is a cluster with one node per host. Clients on each host publish and consume continuously.
 type hosts struct {
 	t       testing.TB
 	network *Network
@@ -33,7 +32,7 @@ type hosts struct {
 	load    *chaos.Load
 }
 
-// start forms a cluster of n nodes and begins to use it.
+// start forms a cluster of n nodes and starts the load.
 func start(t testing.TB, n int, settings ...string) *hosts {
 	t.Helper()
 	h := prepare(t, n, settings...)
@@ -41,12 +40,12 @@ func start(t testing.TB, n int, settings ...string) *hosts {
 	return h
 }
 
-// prepare makes the nodes, and does not start them.
+// prepare creates the nodes without starting them.
 func prepare(t testing.TB, n int, settings ...string) *hosts {
 	t.Helper()
 	h := &hosts{t: t, network: network(t, n)}
 	certs := filepath.Join(t.TempDir(), "certs")
-	if err := cluster.MakeCertificates(certs, time.Now()); err != nil {
+	if err := mesh.MakeCertificates(certs, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	var join []string
@@ -57,8 +56,8 @@ func prepare(t testing.TB, n int, settings ...string) *hosts {
 		node := process.New(t, "", append([]string{
 			"listeners.mqtt.address=" + mqttAddress, "admin.address=127.0.0.1:18083", fmt.Sprint("node.name=n", i+1),
 			"cluster.address=" + h.address(i), "cluster.join=" + strings.Join(join, ","),
-			"cluster.tls.cert=" + filepath.Join(certs, cluster.FileCert), "cluster.tls.key=" + filepath.Join(certs, cluster.FileKey),
-			"cluster.tls.ca=" + filepath.Join(certs, cluster.FileCA), fmt.Sprint("queues.defaults.partitions=", partitions),
+			"cluster.tls.cert=" + filepath.Join(certs, mesh.FileCert), "cluster.tls.key=" + filepath.Join(certs, mesh.FileKey),
+			"cluster.tls.ca=" + filepath.Join(certs, mesh.FileCA), fmt.Sprint("queues.defaults.partitions=", partitions),
 		}, settings...)...)
 		node.Spawn = func(c *exec.Cmd) error { return h.network.Host(i).Do(c.Start) }
 		h.nodes = append(h.nodes, node)
@@ -66,7 +65,7 @@ func prepare(t testing.TB, n int, settings ...string) *hosts {
 	return h
 }
 
-// begin starts all nodes, and clients on each host.
+// begin starts all nodes and the clients on each host.
 func (h *hosts) begin() {
 	h.t.Helper()
 	h.up(h.all()...)
@@ -100,7 +99,7 @@ func (h *hosts) all() []int {
 	return list
 }
 
-// up starts nodes, all at once.
+// up starts nodes concurrently.
 func (h *hosts) up(which ...int) {
 	h.t.Helper()
 	errs := make([]error, len(which))
@@ -116,7 +115,7 @@ func (h *hosts) up(which ...int) {
 	}
 }
 
-// kill ends nodes as a power switch would.
+// kill terminates nodes with SIGKILL.
 func (h *hosts) kill(which ...int) *chaos.Outage {
 	h.t.Helper()
 	o := h.load.Outage(fmt.Sprint("kill ", which))
@@ -126,7 +125,7 @@ func (h *hosts) kill(which ...int) *chaos.Outage {
 	return o
 }
 
-// split cuts the network into parts until each partition takes messages again, and a moment longer.
+// split partitions the network until shortly after every queue partition accepts messages again.
 func (h *hosts) split(cause string, parts ...[]int) {
 	h.t.Helper()
 	o := h.load.Outage(cause)
@@ -137,30 +136,30 @@ func (h *hosts) split(cause string, parts ...[]int) {
 	h.more(1000)
 }
 
-// recovered waits until each partition takes messages again.
+// recovered waits until every partition accepts messages again.
 func (h *hosts) recovered(o *chaos.Outage) {
 	h.t.Helper()
 	select {
 	case <-o.Over():
 	case <-time.After(patience):
-		h.t.Fatalf("%s: not all partitions took messages again: %+v", o.Cause, h.load.Judge().Failovers)
+		h.t.Fatalf("%s: not all partitions took messages again: %+v", o.Cause, h.load.Check().Failovers)
 	}
 }
 
-// more waits until so many more messages were acknowledged, and those before them delivered.
+// more waits until n more messages are acknowledged and the earlier ones are delivered.
 func (h *hosts) more(n int) {
 	h.t.Helper()
 	c := h.load.Counts()
 	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
 	defer cancel()
-	if err := h.load.Until(ctx, func(now chaos.MessageCounts) bool {
+	if err := h.load.WaitUntil(ctx, func(now chaos.MessageCounts) bool {
 		return now.Acknowledged >= c.Acknowledged+n && now.Delivered >= c.Acknowledged
 	}); err != nil {
 		h.t.Fatalf("%d more messages: %v", n, err)
 	}
 }
 
-// end judges what came of it.
+// end stops the load and checks the result.
 func (h *hosts) end() *chaos.Result {
 	h.t.Helper()
 	ctx, cancel := context.WithTimeout(h.t.Context(), patience)

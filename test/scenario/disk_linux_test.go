@@ -10,30 +10,34 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"golang.org/x/sys/unix"
 )
 
-// disk is a small one, with a file system that can be filled, and stopped in the middle of whatever
-// it does. Only processes started by do see it.
+// disk is a small file system that can be filled, or frozen in the middle of an operation. It is
+// only visible to processes started through do.
 type disk struct {
 	dir  string
-	call chan func() // for the thread that sees it
+	call chan func() // functions to run on the thread that has the disk mounted
 	root *os.File
 }
 
-// newDisk makes one, or skips the test where there can be none.
+// newDisk creates a disk, or skips the test if the system does not allow it.
 func newDisk(t testing.TB, megabytes int64) *disk {
 	t.Helper()
+	need.Root(t, "mount a disk image")
+	need.Program(t, "mkfs.ext4")
+	need.Program(t, "mount")
 	d := &disk{dir: t.TempDir(), call: make(chan func())}
 	image := filepath.Join(t.TempDir(), "image")
 	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, megabytes<<20)); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command("mkfs.ext4", "-q", "-F", image).CombinedOutput(); err != nil {
-		t.Skipf("this test needs mkfs.ext4: %v %s", err, out)
+		t.Skipf("cannot create an ext4 image: %v %s", err, out)
 	}
 	ended := make(chan struct{})
-	go func() { // ends with the test, and its thread and mounts with it
+	go func() { // exits with the test, which releases its thread and mounts
 		defer close(ended)
 		runtime.LockOSThread()
 		for f := range d.call {
@@ -56,7 +60,7 @@ func newDisk(t testing.TB, megabytes int64) *disk {
 		return err
 	})
 	if err != nil {
-		t.Skipf("this test needs a disk of its own, which root can mount: %v", err)
+		t.Skipf("cannot mount a disk image: %v", err)
 	}
 	t.Cleanup(func() {
 		_ = d.root.Close()
@@ -67,27 +71,27 @@ func newDisk(t testing.TB, megabytes int64) *disk {
 	return d
 }
 
-// do calls f where the disk is seen.
+// do calls f in the mount namespace of the disk.
 func (d *disk) do(f func() error) error {
 	done := make(chan error)
 	d.call <- func() { done <- f() }
 	return <-done
 }
 
-// Of linux/fs.h.
+// These ioctl numbers are from linux/fs.h.
 const fiFreeze, fiThaw = 0xC0045877, 0xC0045878
 
-// stop has whoever writes wait, until the disk is let go.
+// stop freezes the file system, which blocks all writes until the returned function is called.
 func (d *disk) stop(t testing.TB) (letGo func()) {
 	t.Helper()
 	if err := unix.IoctlSetInt(int(d.root.Fd()), fiFreeze, 0); err != nil {
 		t.Fatal(err)
 	}
-	// it may have been let go already
+	// Ignore the error, because the file system may already be thawed.
 	return func() { _ = unix.IoctlSetInt(int(d.root.Fd()), fiThaw, 0) }
 }
 
-// fill takes all the room that is left, until the disk has it back.
+// fill uses up the remaining free space until the returned function is called.
 func (d *disk) fill(t testing.TB) (giveBack func()) {
 	t.Helper()
 	name := filepath.Join(d.dir, "of somebody else")
@@ -108,6 +112,6 @@ func (d *disk) fill(t testing.TB) (giveBack func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// its end is seen by what the node does then
+	// Ignore the error, because a failure shows in the node's behavior afterwards.
 	return func() { _ = d.do(func() error { return os.Remove(name) }) }
 }

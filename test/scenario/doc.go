@@ -1,4 +1,3 @@
-// Package scenario puts clusters through the failures that docs/clustering.md speaks of: real
-// nodes, each a process on a host of its own in a network that can be cut, slowed and made to lose
-// packets.
+// Package scenario tests the failures described in docs/failover.md. Each node is a real process
+// in its own network namespace, on a network that can be partitioned and can delay or drop packets.
 package scenario

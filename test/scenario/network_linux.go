@@ -14,76 +14,77 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Network joins hosts, each a network namespace of its own that is gone with this process. Every
-// packet between two of them passes through here, and may be delayed or dropped: so it takes no
-// other tool, only the right to make namespaces.
+// Network connects hosts, each of which is a network namespace that disappears with this process.
+// The process forwards every packet between two hosts and can delay or drop it. This requires no
+// external tool, only permission to create namespaces.
 type Network struct {
 	hosts []*Host
-	wires [][]*wire // by sender and receiver
+	wires [][]*wire // indexed by sender, then by receiver
 	done  sync.WaitGroup
 }
 
-// Link is what happens to packets in one direction.
+// Link describes the faults that apply to packets in one direction.
 type Link struct {
-	Loss  float64       // share of the packets that are dropped: 1 for a cut
-	Delay time.Duration // of the others, which stay in their order
-	Short int           // longer packets are dropped too, in bytes; 0: none are
+	Loss  float64       // fraction of packets to drop; 1 cuts the link
+	Delay time.Duration // delay of forwarded packets; their order is preserved
+	Short int           // packets above this size in bytes are dropped; 0 means no limit
 }
 
-// Host is a machine, as far as its processes can tell from the network. They have its loopback
-// interface to themselves too.
+// Host is a network namespace, which appears to its processes as a separate machine with its own
+// loopback interface.
 type Host struct {
 	Addr netip.Addr
 	ns   *os.File
-	tun  *os.File // gives the packets that the host sends, and takes those for it
+	tun  *os.File // reads return the host's outgoing packets; writes deliver packets to it
 }
 
-// wire leads from one host to another.
+// wire carries packets from one host to another.
 type wire struct {
-	link atomic.Pointer[Link]
-	to   *Host
-	late chan late
+	link    atomic.Pointer[Link]
+	to      *Host
+	delayed chan delayedPacket
 }
 
-type late struct {
+type delayedPacket struct {
 	due    time.Time
 	packet []byte
 }
 
-// mtu is large, since each packet costs two system calls here.
+// mtu is large because forwarding costs two system calls per packet.
 const mtu = 16 << 10
 
-// NewNetwork makes n hosts with the addresses 10.77.0.1 and on. The error says why this machine
-// gives none.
+// NewNetwork creates n hosts with addresses starting at 10.77.0.1. It returns an error if the
+// system does not allow network namespaces or TUN devices.
 func NewNetwork(n int) (*Network, error) {
 	w := &Network{}
 	for i := range n {
 		h := &Host{Addr: netip.AddrFrom4([4]byte{10, 77, 0, byte(i + 1)})}
 		made := make(chan error)
-		go func() { // its thread is in the new namespace, and ends with it
+		go func() { // exits after setup, which also ends its thread in the new namespace
 			runtime.LockOSThread()
-			made <- h.make()
+			made <- h.createNamespace()
 		}()
 		if err := <-made; err != nil {
-			return nil, errors.Join(fmt.Errorf("no network namespace: %w", err), w.Close())
+			return nil, errors.Join(fmt.Errorf("failed to create a network namespace: %w", err), w.Close())
 		}
 		w.hosts = append(w.hosts, h)
 	}
 	for i, from := range w.hosts {
 		w.wires = append(w.wires, nil)
 		for _, to := range w.hosts {
-			x := &wire{to: to, late: make(chan late, 16<<10)}
+			x := &wire{to: to, delayed: make(chan delayedPacket, 16<<10)}
 			x.link.Store(&Link{})
 			w.wires[i] = append(w.wires[i], x)
-			w.done.Go(x.delay)
+			w.done.Go(x.forwardDelayed)
 		}
-		w.done.Go(func() { from.carry(w.wires[i]) })
+		w.done.Go(func() { from.forwardPackets(w.wires[i]) })
 	}
 	return w, nil
 }
 
-// make gives the host a namespace, that of this thread from now on, and its interfaces.
-func (h *Host) make() error {
+// createNamespace moves the calling thread into a new network namespace and creates the host's
+// interfaces there.
+func (h *Host) createNamespace() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return err
 	}
@@ -101,14 +102,14 @@ func (h *Host) make() error {
 	}
 	card.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, card); err != nil {
-		return errors.Join(fmt.Errorf("a TUN device: %w", err), unix.Close(fd))
+		return errors.Join(fmt.Errorf("failed to create a TUN device: %w", err), unix.Close(fd))
 	}
-	// after TUNSETIFF, or the runtime's poller does not take it
+	// The runtime's poller only accepts the descriptor after TUNSETIFF.
 	h.tun = os.NewFile(uintptr(fd), "tun")
 	return h.configure()
 }
 
-// configure sets up the interfaces of this thread's namespace.
+// configure sets up the interfaces in the calling thread's namespace.
 func (h *Host) configure() error {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -137,7 +138,7 @@ func (h *Host) configure() error {
 	return err
 }
 
-// Move gives the host another address, while its processes run. Packets for the one before are
+// Move changes the host's address while its processes keep running. Packets to the old address are
 // lost.
 func (h *Host) Move() error {
 	a := h.Addr.As4()
@@ -146,8 +147,8 @@ func (h *Host) Move() error {
 	return h.Do(h.configure)
 }
 
-// Do calls f on a thread that is on the host: processes that it starts and sockets that it makes
-// are there.
+// Do calls f on a thread in the host's namespace. Processes and sockets that f creates belong to
+// the host.
 func (h *Host) Do(f func() error) error {
 	runtime.LockOSThread()
 	home, err := os.Open("/proc/thread-self/ns/net")
@@ -161,44 +162,44 @@ func (h *Host) Do(f func() error) error {
 	}
 	err = f()
 	if back := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); back != nil {
-		return errors.Join(err, back) // still locked: the thread ends with the goroutine
+		return errors.Join(err, back) // the thread stays locked, so it exits with the goroutine
 	}
 	runtime.UnlockOSThread()
 	return err
 }
 
-// Host gives one, counted from 0.
-func (w *Network) Host(i int) *Host { return w.hosts[i] }
+// Host returns the host with the zero-based index i.
+func (n *Network) Host(i int) *Host { return n.hosts[i] }
 
-// Close ends the network. What still runs on its hosts has no other host any more.
-func (w *Network) Close() error {
+// Close shuts down the network. Processes that still run on a host can no longer reach other hosts.
+func (n *Network) Close() error {
 	var errs []error
-	for _, h := range w.hosts {
+	for _, h := range n.hosts {
 		errs = append(errs, h.tun.Close(), h.ns.Close())
 	}
-	w.done.Wait()
+	n.done.Wait()
 	return errors.Join(errs...)
 }
 
-// Set changes the way from one host to another, in that direction alone.
-func (w *Network) Set(from, to int, l Link) { w.wires[from][to].link.Store(&l) }
+// Set configures the link from one host to another, in that direction only.
+func (n *Network) Set(from, to int, l Link) { n.wires[from][to].link.Store(&l) }
 
-// All changes the ways from and to one host.
-func (w *Network) All(host int, l Link) {
-	for other := range w.hosts {
-		w.Set(host, other, l)
-		w.Set(other, host, l)
+// All configures all links from and to a host.
+func (n *Network) All(host int, l Link) {
+	for other := range n.hosts {
+		n.Set(host, other, l)
+		n.Set(other, host, l)
 	}
 }
 
-// Split cuts the network into parts. Each host belongs to one.
-func (w *Network) Split(parts ...[]int) {
+// Split partitions the network. Each host must belong to exactly one part.
+func (n *Network) Split(parts ...[]int) {
 	for i, part := range parts {
 		for j, other := range parts {
 			for _, a := range part {
 				for _, b := range other {
 					if i != j {
-						w.Set(a, b, Link{Loss: 1})
+						n.Set(a, b, Link{Loss: 1})
 					}
 				}
 			}
@@ -206,18 +207,18 @@ func (w *Network) Split(parts ...[]int) {
 	}
 }
 
-// Heal makes all ways perfect.
-func (w *Network) Heal() {
-	for i := range w.hosts {
-		w.All(i, Link{})
+// Heal removes the faults from all links.
+func (n *Network) Heal() {
+	for i := range n.hosts {
+		n.All(i, Link{})
 	}
 }
 
-// carry takes the host's packets to its wires, until the network is closed.
-func (h *Host) carry(wires []*wire) {
+// forwardPackets passes the host's outgoing packets to its wires until the network is closed.
+func (h *Host) forwardPackets(wires []*wire) {
 	defer func() {
 		for _, x := range wires {
-			close(x.late)
+			close(x.delayed)
 		}
 	}()
 	b := make([]byte, mtu+64)
@@ -228,31 +229,31 @@ func (h *Host) carry(wires []*wire) {
 		}
 		const header, version4 = 20, 4
 		if n < header || b[0]>>4 != version4 {
-			continue // the kernel looks for neighbours by IPv6
+			continue // ignore the kernel's IPv6 neighbor discovery
 		}
 		if to := int(b[header-1]) - 1; to >= 0 && to < len(wires) {
-			wires[to].take(b[:n])
+			wires[to].forward(b[:n])
 		}
 	}
 }
 
-func (x *wire) take(packet []byte) {
-	l := x.link.Load()
+func (w *wire) forward(packet []byte) {
+	l := w.link.Load()
 	switch {
 	case l.Loss > 0 && rand.Float64() < l.Loss, l.Short > 0 && len(packet) > l.Short:
 	case l.Delay > 0:
 		select {
-		case x.late <- late{time.Now().Add(l.Delay), append([]byte(nil), packet...)}:
-		default: // lost, as where a router's buffer is full
+		case w.delayed <- delayedPacket{time.Now().Add(l.Delay), append([]byte(nil), packet...)}:
+		default: // drop the packet, like a router with a full buffer
 		}
 	default:
-		_, _ = x.to.tun.Write(packet) // the same
+		_, _ = w.to.tun.Write(packet) // a failed write is a lost packet
 	}
 }
 
-func (x *wire) delay() {
-	for p := range x.late {
+func (w *wire) forwardDelayed() {
+	for p := range w.delayed {
 		time.Sleep(time.Until(p.due))
-		_, _ = x.to.tun.Write(p.packet) // as in take
+		_, _ = w.to.tun.Write(p.packet) // a failed write is a lost packet
 	}
 }

@@ -7,12 +7,13 @@ import (
 	"time"
 )
 
-// network gives one for the time of a test, or skips it where there can be none.
+// network creates a Network for the duration of a test, or skips the test if the system does not
+// allow it.
 func network(t testing.TB, hosts int) *Network {
 	t.Helper()
 	w, err := NewNetwork(hosts)
 	if err != nil {
-		t.Skipf("this test needs hosts of its own, which root can make: %v", err)
+		t.Skipf("cannot create network namespaces (needs root): %v", err)
 	}
 	t.Cleanup(func() {
 		if err := w.Close(); err != nil {
@@ -22,7 +23,7 @@ func network(t testing.TB, hosts int) *Network {
 	return w
 }
 
-// A cut, a delay and their end are what two hosts see of each other.
+// Two hosts observe a cut link, a delay, and the removal of each.
 func TestNetwork(t *testing.T) {
 	w := network(t, 2)
 	var l net.Listener
@@ -69,6 +70,6 @@ func TestNetwork(t *testing.T) {
 	}
 	must(c.SetReadDeadline(time.Time{}))
 	w.Heal()
-	_, err = io.ReadFull(c, make([]byte, 1)) // sent again by the kernel
+	_, err = io.ReadFull(c, make([]byte, 1)) // the kernel retransmits the data
 	must(err)
 }

@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// long passes over a scenario unless all are asked for: together they take minutes.
+// long skips a scenario unless all scenarios were requested, because together they take minutes.
 func long(t *testing.T) {
 	t.Helper()
 	if os.Getenv("MILLRACE_SCENARIOS") != "all" {
@@ -21,10 +21,10 @@ func long(t *testing.T) {
 	}
 }
 
-// Each scenario states what it claims. In all of them nothing that was acknowledged is lost, stored
-// twice or out of order: see hosts.end.
+// Each scenario's comment states its claim. Every scenario also checks that no acknowledged message
+// is lost, duplicated or reordered; see hosts.end.
 
-// Whichever node is killed, its partitions take messages again within 300 ms.
+// When any node is killed, its partitions accept messages again within 300 ms.
 func TestKill(t *testing.T) {
 	h := start(t, 3)
 	for i := range 3 {
@@ -35,8 +35,8 @@ func TestKill(t *testing.T) {
 	h.end()
 }
 
-// A node stands still for a while, with its connections open: others lead within 300 ms, and when
-// it goes on it hands out nothing that they have.
+// When a node is paused with its connections open, other nodes take over within 300 ms. After it
+// resumes, it delivers no messages from the partitions that they took over.
 func TestPause(t *testing.T) {
 	long(t)
 	h := start(t, 3)
@@ -52,14 +52,15 @@ func TestPause(t *testing.T) {
 	for _, n := range h.nodes {
 		silences += strings.Count(n.Log(), "reason=silence")
 	}
-	// with more a leader has changed by itself, for want of a processor
+	// More silences than expected mean that CPU starvation caused an extra leader change, which can
+	// explain duplicates.
 	if r.Unexplained > 0 && silences <= 2*3 {
 		t.Errorf("%d messages were handed out by two leaders", r.Unexplained)
 	}
 }
 
-// One node of three is cut off: the others go on within 300 ms.
-func TestCutOff(t *testing.T) {
+// When one of three nodes is isolated, the others recover within 300 ms.
+func TestMajorityContinuesWithoutIsolatedNode(t *testing.T) {
 	h := start(t, 3)
 	for i := range 3 {
 		h.split("2|1", []int{i}, []int{(i + 1) % 3, (i + 2) % 3})
@@ -67,8 +68,8 @@ func TestCutOff(t *testing.T) {
 	h.end()
 }
 
-// Of five nodes with five replicas the larger part goes on.
-func TestSplitOfFive(t *testing.T) {
+// When five nodes with five replicas are partitioned, the majority stays available.
+func TestMajorityOfFiveStaysAvailable(t *testing.T) {
 	long(t)
 	h := start(t, 5, "queues.defaults.replication_factor=5")
 	h.split("3|2", []int{0, 1}, []int{2, 3, 4})
@@ -76,9 +77,9 @@ func TestSplitOfFive(t *testing.T) {
 	h.end()
 }
 
-// Four nodes with three replicas of each partition fall into halves: each partition goes on where
-// two of its replicas are.
-func TestHalves(t *testing.T) {
+// Four nodes with three replicas per partition are split into halves. Each partition stays
+// available in the half that has two of its replicas.
+func TestEvenSplitKeepsPartitionsAvailable(t *testing.T) {
 	long(t)
 	h := start(t, 4)
 	h.split("2|2", []int{0, 1}, []int{2, 3})
@@ -86,8 +87,8 @@ func TestHalves(t *testing.T) {
 	h.end()
 }
 
-// What one node sends to another is lost, in one direction alone. Publishes through all nodes go
-// on.
+// Packets from one node to another are dropped in one direction only. Publishing continues through
+// all nodes.
 func TestOneWayLoss(t *testing.T) {
 	long(t)
 	h := start(t, 3)
@@ -102,8 +103,8 @@ func TestOneWayLoss(t *testing.T) {
 	h.end()
 }
 
-// Two nodes do not reach each other: in both directions, in one, or with short packets alone. They
-// talk over the third one for as long as that lasts, so that each takes messages for all
+// Two nodes cannot reach each other: in both directions, in one direction, or except with small
+// packets. They communicate through the third node meanwhile, so each accepts messages for all
 // partitions.
 func TestOneLinkLost(t *testing.T) {
 	h := start(t, 3, "queues.auto_create=true")
@@ -120,16 +121,16 @@ func TestOneLinkLost(t *testing.T) {
 		h.network.Set(i, j, fault.there)
 		h.network.Set(j, i, fault.back)
 		h.recovered(o)
-		h.takes(i)
-		h.takes(j)
+		h.awaitAccepts(i)
+		h.awaitAccepts(j)
 		h.network.Heal()
 		h.more(300)
 	}
 	h.end()
 }
 
-// The machines of running nodes get other addresses, one after the other.
-func TestMachinesMove(t *testing.T) {
+// The hosts of running nodes change their addresses, one at a time.
+func TestHostsChangeAddresses(t *testing.T) {
 	h := start(t, 3, "queues.auto_create=true", "cluster.address=:7946")
 	for i := range 3 {
 		o := h.load.Outage("another address")
@@ -137,15 +138,16 @@ func TestMachinesMove(t *testing.T) {
 			t.Fatal(err)
 		}
 		h.recovered(o)
-		for node := range 3 { // one that moves before it has found the others again cannot be found
-			h.takes(node)
+		// Wait for each node: one that changes address before rejoining is unreachable.
+		for node := range 3 {
+			h.awaitAccepts(node)
 		}
 	}
 	h.end()
 }
 
-// takes waits until a node has taken many messages of a client, one after the other.
-func (h *hosts) takes(node int) {
+// awaitAccepts waits until a node has accepted many consecutive messages from a client.
+func (h *hosts) awaitAccepts(node int) {
 	h.t.Helper()
 	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
 	defer cancel()
@@ -170,8 +172,8 @@ func (h *hosts) takes(node int) {
 	}
 }
 
-// A third of all packets of a node is lost.
-func TestLoss(t *testing.T) {
+// One node loses a third of its packets.
+func TestPacketLoss(t *testing.T) {
 	long(t)
 	h := start(t, 3)
 	o := h.load.Outage("30 % loss")
@@ -183,7 +185,7 @@ func TestLoss(t *testing.T) {
 	h.end()
 }
 
-// A node is far away: the others do not wait for it.
+// A node with high latency does not slow the others down.
 func TestSlowReplica(t *testing.T) {
 	long(t)
 	h := start(t, 3)
@@ -197,8 +199,8 @@ func TestSlowReplica(t *testing.T) {
 	h.end()
 }
 
-// Of five nodes with five replicas any two may die, one after the other. Without a third one
-// publishes wait until it is back.
+// Five nodes with five replicas tolerate two successive failures. After a third, publishes block
+// until that node is back.
 func TestCascade(t *testing.T) {
 	long(t)
 	h := start(t, 5, "queues.defaults.replication_factor=5")
@@ -216,7 +218,7 @@ func TestCascade(t *testing.T) {
 	h.end()
 }
 
-// All nodes are killed at once, and come back.
+// All nodes are killed at once and restarted.
 func TestKillAll(t *testing.T) {
 	h := start(t, 3)
 	o := h.kill(h.all()...)
@@ -226,8 +228,8 @@ func TestKillAll(t *testing.T) {
 	h.end()
 }
 
-// The disk of a node stops in the middle of a write, while the node lives on: others lead in its
-// place.
+// When a node's disk hangs in the middle of a write while the process keeps running, other nodes
+// take over its leaderships.
 func TestStuckDisk(t *testing.T) {
 	long(t)
 	h, d := startOn(t)
@@ -241,7 +243,8 @@ func TestStuckDisk(t *testing.T) {
 	h.end()
 }
 
-// The disk of a node is full: publishes go on, and the node takes part again when there is room.
+// When a node's disk is full, publishing continues, and the node participates again once space is
+// free.
 func TestFullDisk(t *testing.T) {
 	long(t)
 	h, d := startOn(t)
@@ -251,12 +254,12 @@ func TestFullDisk(t *testing.T) {
 	h.more(1000)
 	giveBack()
 	h.more(1000)
-	h.recovered(h.kill(1)) // the others are the one with the small disk, and one more
+	h.recovered(h.kill(1)) // the quorum now needs the node with the small disk
 	h.more(1000)
 	h.end()
 }
 
-// startOn starts three nodes, the first of them on a disk of its own.
+// startOn starts three nodes, the first of them on a dedicated disk.
 func startOn(t *testing.T) (*hosts, *disk) {
 	d := newDisk(t, 400)
 	h := prepare(t, 3, "storage.min_free=64MiB")

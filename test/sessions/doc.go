@@ -1,3 +1,3 @@
-// Package sessions proves that sessions and retained messages outlive the process: a real node is
-// killed at random moments under load, again and again, while clients go on as the protocol says.
+// Package sessions tests that durable sessions and retained messages survive when a real node is
+// restarted, killed or paused, while its clients resume as the protocol requires.
 package sessions

@@ -11,11 +11,11 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// A process that was stopped for longer than anybody's patience, as by a suspended machine, hears
-// what was said meanwhile before it judges: clients that pinged stay, a session goes on whose
-// client came back in time, its delayed will is off, and what was settled does not come again. Only
-// messages have grown older.
-func TestPause(t *testing.T) {
+// A process that was paused beyond all timeouts, as on a suspended machine, reads its pending input
+// before it applies them. Clients that sent pings stay connected. A session whose client
+// reconnected in time continues, and its delayed will is canceled. Settled messages are not
+// redelivered. Only the age of messages advances.
+func TestPausedNodeReadsInputBeforeTimeouts(t *testing.T) {
 	n := process.New(t, "", "queues.defaults.lease=3s")
 	n.Start()
 	dial := func(name string) *wire.Conn { return wire.Dial(t, wire.TCP, n.Addr, wire.V5, name) }
@@ -32,10 +32,11 @@ func TestPause(t *testing.T) {
 	watcher.Publish(wire.Publish{Topic: "$queue/jobs", Payload: "one", QoS: 1})
 
 	var clients []*wire.Conn
-	for i := range 600 { // more than the loops are told of at once
+	for i := range 600 { // more than an event loop receives from one poll
 		clients = append(clients, dial(fmt.Sprint("client ", i)))
 	}
-	// None waits for another's answer: the keep alive of the first would be over meanwhile.
+	// Send every CONNECT before reading any response. Otherwise the first client's keep alive would
+	// expire.
 	for i, c := range clients {
 		c.Write(wire.Connect{Version: wire.V5, ClientID: fmt.Sprint(i), Clean: true, KeepAlive: 2, Will: end(fmt.Sprint(i), 0)}.Bytes())
 	}
@@ -45,7 +46,7 @@ func TestPause(t *testing.T) {
 	traveller := wire.Connect{Version: wire.V5, ClientID: "traveller", Will: end("traveller", 3), Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3)}}
 	away := dial("traveller")
 	away.Join(traveller)
-	away.Write(wire.Disconnect(wire.V5, 0x04)) // with its will
+	away.Write(wire.Disconnect(wire.V5, 0x04)) // Disconnect with Will Message
 	away.Closed()
 	job := worker.Expect(wire.PUBLISH)
 
@@ -72,5 +73,5 @@ func TestPause(t *testing.T) {
 	watcher.Publish(wire.Publish{Topic: "$queue/jobs", Payload: "two", QoS: 1})
 	worker.Deliver("$queue/jobs", "two")
 	watcher.Subscribe("command", 0)
-	watcher.Quiet() // neither a will nor a command that is too old
+	watcher.Quiet() // no will message and no expired command arrives
 }

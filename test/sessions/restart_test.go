@@ -8,11 +8,14 @@ import (
 	"testing"
 	"time"
 
+	// The tests run the binary. Without this import, go test would reuse their cached results after
+	// a change to the broker.
+	_ "github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/test/device"
 )
 
-// Messages wait on the disk for a session that is away, subscriptions are there again, and what was
-// taken back stays away.
+// After a restart, an offline session still has its queued messages and its subscriptions, and
+// removals are not undone.
 func TestSessionsOutliveTheProcess(t *testing.T) {
 	for _, how := range []string{"killed", "stopped"} {
 		t.Run(how, func(t *testing.T) {
@@ -31,7 +34,7 @@ func TestSessionsOutliveTheProcess(t *testing.T) {
 			for i := range 10 {
 				pub.Post("t/x", fmt.Sprint(i), byte(2-i/5), false, nil)
 				if i == 4 {
-					pub.MustSettle() // order is promised within a quality of service
+					pub.MustAwaitAcks() // order is guaranteed only within one QoS level
 				}
 			}
 			pub.Post("s/x", "shared", 1, false, nil)
@@ -39,7 +42,7 @@ func TestSessionsOutliveTheProcess(t *testing.T) {
 			pub.Post("keep/1", "new", 1, true, nil)
 			pub.Post("keep/2", "gone", 1, true, nil)
 			pub.Post("keep/2", "", 1, true, nil)
-			pub.MustSettle()
+			pub.MustAwaitAcks()
 			if how == "killed" {
 				n.Kill()
 			} else {
@@ -55,7 +58,7 @@ func TestSessionsOutliveTheProcess(t *testing.T) {
 			pub.Post("t/x", "end", 2, false, nil)
 			pub.Post("s/x", "end", 1, false, nil)
 			a.MustGet("t/x end")
-			pub.MustSettle()
+			pub.MustAwaitAcks()
 			if got, want := texts(a, "t/x"), "0 1 2 3 4 5 6 7 8 9 end"; got != want {
 				t.Errorf("a got %s, want %s", got, want)
 			}
@@ -71,7 +74,7 @@ func TestSessionsOutliveTheProcess(t *testing.T) {
 	}
 }
 
-// texts are the payloads that came on a topic.
+// texts returns the payloads received on a topic.
 func texts(p *device.Witness, topic string) string {
 	p.Lock()
 	defer p.Unlock()
@@ -84,9 +87,9 @@ func texts(p *device.Witness, topic string) string {
 	return strings.Join(list, " ")
 }
 
-// A session ends at its time although the node was away, and one that is begun anew is not the old
-// one after a restart.
-func TestExpiryGoesOnAcrossARestart(t *testing.T) {
+// A session expires on time even if the node was down. A session that was reset does not revert to
+// the old one after a restart.
+func TestSessionExpiryContinuesAcrossRestart(t *testing.T) {
 	n := newNode(t)
 	short, long, anew := device.NewWitness(t, "short"), device.NewWitness(t, "long"), device.NewWitness(t, "anew")
 	short.Expiry = 1
@@ -102,7 +105,7 @@ func TestExpiryGoesOnAcrossARestart(t *testing.T) {
 	pub := device.NewWitness(t, "pub")
 	pub.MustConnect(n.Addr, true, false)
 	pub.Post("t", "x", 1, false, nil)
-	pub.MustSettle()
+	pub.MustAwaitAcks()
 	n.Kill()
 	time.Sleep(1100 * time.Millisecond)
 	n.Start()
@@ -115,9 +118,9 @@ func TestExpiryGoesOnAcrossARestart(t *testing.T) {
 	}
 }
 
-// What a client has not acknowledged is sent again under its identifier, and marked; what it has is
-// not.
-func TestFlightGoesOnAfterAKill(t *testing.T) {
+// Unacknowledged messages are resent with their packet identifiers and the DUP flag. Acknowledged
+// messages are not resent.
+func TestInFlightMessagesAreResentAfterKill(t *testing.T) {
 	n := newNode(t)
 	sub, pub := device.NewWitness(t, "sub"), device.NewWitness(t, "pub")
 	sub.MustConnect(n.Addr, true, false)
@@ -129,7 +132,7 @@ func TestFlightGoesOnAfterAKill(t *testing.T) {
 	pub.Post("t", "one", 1, false, nil)
 	pub.Post("t", "two", 2, false, nil)
 	sub.MustGet("t two")
-	pub.MustSettle()
+	pub.MustAwaitAcks()
 	n.Kill()
 	sub.Drop()
 	sub.Mute = false
@@ -147,17 +150,17 @@ func TestFlightGoesOnAfterAKill(t *testing.T) {
 	}
 }
 
-// A new subscription gets all of its retained messages, although the node is killed while they are
-// sent.
-func TestOwedRetainedMessagesAfterAKill(t *testing.T) {
-	const many = 600 // more than a window
+// A new subscription receives all of its retained messages, even if the node is killed while
+// sending them.
+func TestRetainedDeliveryResumesAfterKill(t *testing.T) {
+	const many = 600 // more than one receive window
 	n := newNode(t)
 	sub, pub := device.NewWitness(t, "sub"), device.NewWitness(t, "pub")
 	pub.MustConnect(n.Addr, true, false)
 	for i := range many {
 		pub.Post(fmt.Sprint("keep/", i), "x", 1, true, nil)
 	}
-	pub.MustSettle()
+	pub.MustAwaitAcks()
 	sub.MustConnect(n.Addr, true, false)
 	sub.Lock()
 	sub.Mute = true
@@ -173,7 +176,7 @@ func TestOwedRetainedMessagesAfterAKill(t *testing.T) {
 	}
 }
 
-// A will waits for its time across a restart.
+// The delay of a will message is honored across a restart.
 func TestWillOfAKilledConnection(t *testing.T) {
 	n := newNode(t)
 	sub := device.NewWitness(t, "sub")
@@ -182,7 +185,7 @@ func TestWillOfAKilledConnection(t *testing.T) {
 	ill := device.NewWitness(t, "ill")
 	ill.Will = "farewell"
 	ill.MustConnect(n.Addr, true, false)
-	ill.MustSubscribe("x", 1) // is on disk, and so is what was stored before
+	ill.MustSubscribe("x", 1) // the SUBACK shows that this and all earlier changes are on disk
 	n.Kill()
 	sub.Drop()
 	n.Start()
@@ -190,14 +193,14 @@ func TestWillOfAKilledConnection(t *testing.T) {
 	sub.MustGet("w farewell")
 }
 
-// Nobody but the owner can read what is on disk.
-func TestFilesAreTheOwners(t *testing.T) {
+// Only the owner can read the data files.
+func TestFilesAreReadableOnlyByOwner(t *testing.T) {
 	n := newNode(t)
 	p := device.NewWitness(t, "p")
 	p.MustConnect(n.Addr, true, false)
 	p.MustSubscribe("t", 1)
 	p.Post("t", "x", 1, true, nil)
-	p.MustSettle()
+	p.MustAwaitAcks()
 	n.Stop()
 	files := 0
 	err := filepath.Walk(n.Dir, func(path string, info os.FileInfo, err error) error {

@@ -8,19 +8,19 @@ import (
 
 // Sections 3.4 to 3.7: PUBACK, PUBREC, PUBREL, PUBCOMP.
 var ackStatements = []statement{
-	{v5: "3.4.2-1", says: "The reason code of PUBACK is one of its list.", test: ackCodes},
-	{v5: "3.4.2-2", says: "No reason string makes PUBACK larger than the receiver's maximum packet size.", test: smallAcks},
-	{v5: "3.4.2-3", says: "No user property makes PUBACK larger than the receiver's maximum packet size.", test: smallAcks},
-	{v5: "3.5.2-1", says: "The reason code of PUBREC is one of its list.", test: ackCodes},
-	{v5: "3.5.2-2", says: "No reason string makes PUBREC larger than the receiver's maximum packet size.", test: smallAcks},
-	{v5: "3.5.2-3", says: "No user property makes PUBREC larger than the receiver's maximum packet size.", test: smallAcks},
-	{v3: "3.6.1-1", v5: "3.6.1-1", says: "The flags of PUBREL are 0010; others close the connection.", test: pubrelFlags},
-	{v5: "3.6.2-1", says: "The reason code of PUBREL is one of its list.", test: ackCodes},
-	{v5: "3.6.2-2", says: "No reason string makes PUBREL larger than the receiver's maximum packet size.", test: smallAcks},
-	{v5: "3.6.2-3", says: "No user property makes PUBREL larger than the receiver's maximum packet size.", test: smallAcks},
-	{v5: "3.7.2-1", says: "The reason code of PUBCOMP is one of its list.", test: ackCodes},
-	{v5: "3.7.2-2", says: "No reason string makes PUBCOMP larger than the receiver's maximum packet size.", test: smallAcks},
-	{v5: "3.7.2-3", says: "No user property makes PUBCOMP larger than the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.4.2-1", says: "PUBACK uses one of the specified reason codes.", test: ackCodes},
+	{v5: "3.4.2-2", says: "PUBACK omits the reason string if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.4.2-3", says: "PUBACK omits user properties if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.5.2-1", says: "PUBREC uses one of the specified reason codes.", test: ackCodes},
+	{v5: "3.5.2-2", says: "PUBREC omits the reason string if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.5.2-3", says: "PUBREC omits user properties if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v3: "3.6.1-1", v5: "3.6.1-1", says: "The flags of PUBREL are 0010; any other value closes the connection.", test: pubrelFlags},
+	{v5: "3.6.2-1", says: "PUBREL uses one of the specified reason codes.", test: ackCodes},
+	{v5: "3.6.2-2", says: "PUBREL omits the reason string if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.6.2-3", says: "PUBREL omits user properties if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.7.2-1", says: "PUBCOMP uses one of the specified reason codes.", test: ackCodes},
+	{v5: "3.7.2-2", says: "PUBCOMP omits the reason string if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
+	{v5: "3.7.2-3", says: "PUBCOMP omits user properties if the packet would exceed the receiver's maximum packet size.", test: smallAcks},
 }
 
 // ackReasons are the tables of sections 3.4.2.1, 3.5.2.1, 3.6.2.1, 3.7.2.1.
@@ -31,8 +31,8 @@ var ackReasons = map[byte]string{
 	wire.PUBCOMP: "\x00\x92",
 }
 
-// everyAck makes the server send each kind of acknowledgement, in the usual
-// case and in each that calls for another code.
+// everyAck makes the server send each kind of acknowledgement, both for success and for each case
+// that needs another reason code.
 func everyAck(e *env, c *wire.Conn, see func(p wire.Packet)) {
 	next := func(kind byte, send ...[]byte) {
 		e.Helper()
@@ -66,7 +66,7 @@ func ackCodes(e *env) {
 	if string(unknown) != "\x92\x92" {
 		e.Errorf("for identifiers that are not in use the codes are %#02x, want 0x92", unknown)
 	}
-	// A message that a subscriber acknowledges is released with success.
+	// A successful PUBREC from a subscriber gets a PUBREL with reason code Success.
 	s := e.watch("s2", e.topic("a"))
 	c.Publish(wire.Publish{Topic: e.topic("a"), Payload: "x", QoS: 2})
 	m := s.Expect(wire.PUBLISH)

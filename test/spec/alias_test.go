@@ -9,17 +9,17 @@ import (
 // Topic aliases of 5.0: sections 3.1.2.11.5, 3.2.2.3.8 and 3.3.2.3.4.
 var aliasStatements = []statement{
 	{v5: "3.1.2-26", says: "The server sends no topic alias above the client's maximum.", test: aliasesOut},
-	{v5: "3.1.2-27", says: "A client that gave no maximum, or 0, is sent no topic alias.", test: noAliasesOut},
-	{v5: "3.3.2-7", says: "Topic aliases end with the connection.", test: aliasesEnd},
-	{v5: "3.3.2-8", says: "No topic alias is 0.", test: aliasZero},
+	{v5: "3.1.2-27", says: "The server sends no topic alias if the client's Topic Alias Maximum is absent or 0.", test: noAliasesOut},
+	{v5: "3.3.2-7", says: "Topic aliases do not carry over to a new connection.", test: aliasesEnd},
+	{v5: "3.3.2-8", says: "A topic alias is never 0.", test: aliasZero},
 	{v5: "3.3.2-9", says: "A client sends no topic alias above the server's maximum.", test: aliasAbove},
 	{v5: "3.3.2-10", says: "A client accepts topic aliases up to its maximum.", why: client},
 	{v5: "3.3.2-11", says: "The server sends no topic alias above the client's maximum.", test: aliasesOut},
 	{v5: "3.3.2-12", says: "The server accepts every topic alias from 1 to its maximum.", test: aliasesIn},
 }
 
-// A client that follows the aliases the server sets must end up with the topic
-// that was published, whatever the server does with them.
+// A client that resolves the server's topic aliases must obtain the published topic, however the
+// server assigns them.
 func aliasesOut(e *env) {
 	for _, limit := range []uint32{1, 3, 100} {
 		s := e.join("s", wire.Num(wire.TopicAliasMaximum, limit))
@@ -44,7 +44,7 @@ func aliasesOut(e *env) {
 				e.Fatalf("published to %q, came %v", topic, m)
 			}
 		}
-		// On the next connection the old aliases mean nothing.
+		// Aliases do not carry over to the next connection.
 		s.Leave()
 	}
 }
@@ -81,9 +81,10 @@ func aliasesEnd(e *env) {
 	c.Write(aliased("", "3", 1).Bytes(e.version))
 	c.Refused(0x82, 0x94)
 	p := e.join("p")
-	p.Publish(aliased(e.topic("other"), "x", 1)) // nor does another client share them
+	p.Publish(aliased(e.topic("other"), "x", 1)) // aliases are per connection
 	e.absent(p, s)
-	// The other way: with a resumed session the first message has its topic.
+	// From server to client: after a session is resumed, the first message carries the full topic
+	// name.
 	sub, _ := e.resume("sub", wire.Num(wire.TopicAliasMaximum, 5))
 	sub.Subscribe(topic, 1)
 	for range 4 {
@@ -91,7 +92,7 @@ func aliasesEnd(e *env) {
 			p.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1})
 			sub.Message()
 		}
-		sub.Ping() // the acknowledgements have arrived
+		sub.Ping() // ensures that the server has read the acknowledgements
 		sub.Close()
 		sub, _ = e.resume("sub", wire.Num(wire.TopicAliasMaximum, 5))
 		p.Publish(wire.Publish{Topic: topic, Payload: "y", QoS: 1})
@@ -105,7 +106,7 @@ func aliasZero(e *env) {
 	c.Refused(0x94, 0x82)
 }
 
-// aliasMaximum connects a client and gives the server's maximum.
+// aliasMaximum connects a client and returns the server's Topic Alias Maximum.
 func (e *env) aliasMaximum(name string) (*wire.Conn, uint32) {
 	e.Helper()
 	c := e.dial(name)

@@ -8,25 +8,25 @@ import (
 // Sections 3.15 and 4.12 of 5.0: enhanced authentication. The nodes under test
 // offer the method target.Echo.
 var authStatements = []statement{
-	{v5: "3.15.1-1", says: "The flags of AUTH are 0; others close the connection.", test: authFlags},
-	{v5: "3.15.2-1", says: "The reason code of AUTH is one of its list.", test: authExchange},
-	{v5: "3.15.2-2", says: "No reason string makes AUTH larger than the receiver's maximum packet size.", test: smallAuth},
-	{v5: "3.15.2-3", says: "No user property makes AUTH larger than the receiver's maximum packet size.", test: smallAuth},
+	{v5: "3.15.1-1", says: "The flags of AUTH are 0; any other value closes the connection.", test: authFlags},
+	{v5: "3.15.2-1", says: "AUTH uses one of the specified reason codes.", test: authExchange},
+	{v5: "3.15.2-2", says: "AUTH omits the reason string if the packet would exceed the receiver's maximum packet size.", test: smallAuth},
+	{v5: "3.15.2-3", says: "AUTH omits user properties if the packet would exceed the receiver's maximum packet size.", test: smallAuth},
 	{v5: "4.12.0-1", says: "An authentication method that is not supported closes the connection.", test: furtherChecks},
-	{v5: "4.12.0-2", says: "The server asks for more with an AUTH of reason code 0x18.", test: authExchange},
-	{v5: "4.12.0-3", says: "The client answers with an AUTH of reason code 0x18.", test: authWrongCode},
+	{v5: "4.12.0-2", says: "The server requests more authentication data with AUTH reason code Continue authentication (0x18).", test: authExchange},
+	{v5: "4.12.0-3", says: "The client responds with AUTH reason code Continue authentication (0x18).", test: authWrongCode},
 	{v5: "4.12.0-4", says: "A rejected authentication closes the connection.", test: authRejected},
-	{v5: "4.12.0-5", says: "Every AUTH and the CONNACK name the method of CONNECT.", test: authExchange},
+	{v5: "4.12.0-5", says: "Every AUTH and the CONNACK contain the authentication method from CONNECT.", test: authExchange},
 	{v5: "4.12.0-6", says: "Without a method in CONNECT the server sends no AUTH, and no method in CONNACK.", test: noMethod},
 	{v5: "4.12.0-7", says: "Without a method in CONNECT the client sends no AUTH.", test: authUninvited},
-	{v5: "4.12.1-1", says: "A client authenticates again with the method of CONNECT.", test: authAgain},
+	{v5: "4.12.1-1", says: "Re-authentication uses the authentication method from CONNECT.", test: authAgain},
 	{v5: "4.12.1-2", says: "A failed re-authentication closes the connection.", test: authAgainFails},
 }
 
 func method(name string) wire.Prop { return wire.Text(wire.AuthMethod, name) }
 func data(s string) wire.Prop      { return wire.Text(wire.AuthData, s) }
 
-// begin sends a CONNECT that names the method.
+// begin sends a CONNECT with the authentication method.
 func (e *env) begin(name, with string, props ...wire.Prop) *wire.Conn {
 	e.Helper()
 	c := e.dial(name)
@@ -34,7 +34,7 @@ func (e *env) begin(name, with string, props ...wire.Prop) *wire.Conn {
 	return c
 }
 
-// asked expects that the server asks for more.
+// asked expects an AUTH that continues the authentication.
 func asked(e *env, c *wire.Conn) {
 	e.Helper()
 	p := c.Await(wire.AUTH)
@@ -43,7 +43,7 @@ func asked(e *env, c *wire.Conn) {
 	}
 }
 
-// welcome expects that the connection is accepted by the method.
+// welcome expects the authentication method to accept the connection.
 func welcome(e *env, c *wire.Conn) {
 	e.Helper()
 	if p := c.Expect(wire.CONNACK); p.Code != 0 || p.Props.Text(wire.AuthMethod) != target.Echo {
@@ -52,10 +52,10 @@ func welcome(e *env, c *wire.Conn) {
 }
 
 func authExchange(e *env) {
-	c := e.begin("one", target.Right) // in one step
+	c := e.begin("one", target.Right) // single-step authentication
 	welcome(e, c)
 	c.Quiet()
-	c = e.begin("two", target.Ask) // in two
+	c = e.begin("two", target.Ask) // two-step authentication
 	asked(e, c)
 	c.Write(wire.Auth(0x18, method(target.Echo), data(target.Right)))
 	welcome(e, c)
@@ -77,7 +77,7 @@ func authRejected(e *env) {
 	e.refusedConnect(c, 0x82, 0x8C, 0x87)
 }
 
-// Whatever is not the answer ends the exchange.
+// Any packet other than the expected response ends the exchange.
 func authWrongCode(e *env) {
 	for _, packet := range [][]byte{
 		wire.Auth(0x19, method(target.Echo), data(target.Right)), wire.Auth(0x00, method(target.Echo), data(target.Right)),
@@ -89,7 +89,7 @@ func authWrongCode(e *env) {
 		c.Write(packet)
 		e.refusedConnect(c, 0x82, 0x81, 0x8C, 0x87)
 	}
-	c := e.begin("leaves", target.Ask) // but a client may give up
+	c := e.begin("leaves", target.Ask) // a client may abandon the exchange
 	asked(e, c)
 	c.Leave()
 }
@@ -102,7 +102,8 @@ func authAgain(e *env) {
 	for range 3 {
 		c.Write(wire.Auth(0x19, method(target.Echo), data(target.Ask)))
 		asked(e, c)
-		c.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1}) // all else goes on meanwhile
+		// Other traffic continues during re-authentication.
+		c.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1})
 		c.Deliver(topic, "x")
 		c.Write(wire.Auth(0x18, method(target.Echo), data(target.Right)))
 		if p := c.Expect(wire.AUTH); p.Code != 0 || p.Props.Text(wire.AuthMethod) != target.Echo {

@@ -11,34 +11,34 @@ import (
 // Section 3.2: CONNACK.
 var connackStatements = []statement{
 	{v3: "3.2.0-1", v5: "3.2.0-1", says: "The first packet from the server is the CONNACK (5.0: or AUTH).", test: connackFirst},
-	{v5: "3.2.0-2", says: "The server sends one CONNACK in a connection.", test: connackFirst},
+	{v5: "3.2.0-2", says: "The server sends only one CONNACK per connection.", test: connackFirst},
 	{v5: "3.2.2-1", says: "Bits 7 to 1 of the acknowledge flags are 0.", test: sessionPresent},
-	{v3: "3.2.2-1", v5: "3.2.2-2", says: "Clean start: session present is 0.", test: sessionPresent},
-	{v3: "3.2.2-2 3.2.2-3", v5: "3.2.2-3", says: "Without clean start, session present tells whether there was a session.", test: sessionPresent},
+	{v3: "3.2.2-1", v5: "3.2.2-2", says: "With Clean Start, Session Present is 0.", test: sessionPresent},
+	{v3: "3.2.2-2 3.2.2-3", v5: "3.2.2-3", says: "Without Clean Start, Session Present indicates whether a session existed.", test: sessionPresent},
 	{v3: "3.2.2-4", v5: "3.2.2-6", says: "CONNACK with an error has session present 0.", test: connackError},
-	{v3: "3.2.2-5", v5: "3.2.2-7", says: "CONNACK with an error is followed by the end of the connection.", test: connackError},
-	{v3: "3.2.2-6", says: "When no return code fits, the connection is closed without CONNACK.", test: malformedConnect},
+	{v3: "3.2.2-5", v5: "3.2.2-7", says: "The server closes the connection after a CONNACK with an error.", test: connackError},
+	{v3: "3.2.2-6", says: "If no return code applies, the server closes the connection without a CONNACK.", test: malformedConnect},
 	{v5: "3.2.2-4", says: "A client without session state closes the connection on session present 1.", why: client},
 	{v5: "3.2.2-5", says: "A client discards its session state on session present 0.", why: client},
-	{v5: "3.2.2-8", says: "The reason code of CONNACK is one of the list.", test: connackCodes},
-	{v5: "3.2.2-9", says: "A server without QoS 1 or 2 says so in CONNACK.", test: maximumQoS},
+	{v5: "3.2.2-8", says: "CONNACK uses one of the specified reason codes.", test: connackCodes},
+	{v5: "3.2.2-9", says: "A server that does not support QoS 1 or 2 sends Maximum QoS in CONNACK.", test: maximumQoS},
 	{v5: "3.2.2-10", says: "A server without QoS 1 or 2 still accepts subscriptions at QoS 1 and 2.", test: maximumQoS},
 	{v5: "3.2.2-11", says: "A client does not publish above the maximum QoS.", test: maximumQoS},
 	{v5: "3.2.2-12", says: "A will above the maximum QoS is rejected.", test: maximumQoS},
-	{v5: "3.2.2-13", says: "A retained will is rejected where retained messages are not available.", test: retainUnavailable},
-	{v5: "3.2.2-14", says: "A client does not publish retained messages where they are not available.", test: retainUnavailable},
+	{v5: "3.2.2-13", says: "A retained will message is rejected if the server does not support retained messages.", test: retainUnavailable},
+	{v5: "3.2.2-14", says: "A client does not publish retained messages if the server does not support them.", test: retainUnavailable},
 	{v5: "3.2.2-15", says: "A client does not send packets above the server's maximum packet size.", test: serverPacketSize},
-	{v5: "3.2.2-16", says: "The assigned client identifier is in no other use.", test: assignedAnew},
+	{v5: "3.2.2-16", says: "An assigned client identifier is not used by any other session.", test: assignedAnew},
 	{v5: "3.2.2-17", says: "A client uses no topic alias above the server's maximum.", test: aliasAbove},
-	{v5: "3.2.2-18", says: "A client uses no topic alias when the server gave no maximum.", test: aliasAbove},
-	{v5: "3.2.2-19", says: "No reason string makes CONNACK larger than the client's maximum packet size.", test: smallConnack},
-	{v5: "3.2.2-20", says: "No user property makes CONNACK larger than the client's maximum packet size.", test: smallConnack},
+	{v5: "3.2.2-18", says: "A client uses no topic alias if the server sent no Topic Alias Maximum.", test: aliasAbove},
+	{v5: "3.2.2-19", says: "CONNACK omits the reason string if the packet would exceed the client's maximum packet size.", test: smallConnack},
+	{v5: "3.2.2-20", says: "CONNACK omits user properties if the packet would exceed the client's maximum packet size.", test: smallConnack},
 	{v5: "3.2.2-21", says: "A client uses the keep alive that the server returns; the server enforces it.", test: serverKeepAlive},
-	{v5: "3.2.2-22", says: "Without a server keep alive the client's own is enforced.", test: clientKeepAlive},
+	{v5: "3.2.2-22", says: "If the server sends no Server Keep Alive, it uses the client's value.", test: clientKeepAlive},
 }
 
-// Everything is sent in one write, and a session with waiting messages is
-// resumed: CONNACK still comes first, and once.
+// The client sends all of its packets in one write and resumes a session with queued messages.
+// CONNACK must still be the first packet, and is sent once.
 func connackFirst(e *env) {
 	topic := e.topic("a")
 	c, _ := e.resume("c")
@@ -85,7 +85,7 @@ func sessionPresent(e *env) {
 		got = append(got, join(clean))
 	}
 	want := "\x00\x01\x00\x00\x01\x00"
-	if e.v5() { // clean start does not end the new session with its connection
+	if e.v5() { // in 5.0, a session created with Clean Start outlives its connection
 		want = "\x00\x01\x00\x01\x01\x00"
 	}
 	if string(got) != want {
@@ -94,7 +94,7 @@ func sessionPresent(e *env) {
 }
 
 func connackError(e *env) {
-	c, _ := e.resume("c") // there is a session, and the error still says there is none
+	c, _ := e.resume("c") // a refusal reports Session Present 0 even if a session exists
 	c.Leave()
 	bad := e.stay("c")
 	bad.Version = e.version
@@ -166,8 +166,8 @@ func retainUnavailable(e *env) {
 	c.Rejected(0x9A)
 }
 
-// A packet above the maximum that CONNACK gave is refused when its length is
-// read; nobody waits for its bytes.
+// A packet above the Maximum Packet Size in CONNACK is rejected as soon as its length is read,
+// without waiting for its body.
 func serverPacketSize(e *env) {
 	c := e.dial("c")
 	limit := c.Join(wire.Connect{ClientID: e.id("c"), Clean: true}).Props.Int(wire.MaximumPacketSize, 0)
@@ -193,7 +193,7 @@ func assignedAnew(e *env) {
 			e.Fatalf("assigned client identifier %q is empty or was given before", id)
 		}
 		seen[id] = true
-		c.Close() // the session stays, and its identifier with it
+		c.Close() // the session persists and keeps its client ID in use
 	}
 }
 
@@ -222,8 +222,8 @@ func serverKeepAlive(e *env) {
 	}
 }
 
-// silentUntilClosed waits for the end of a client that is silent from start on,
-// with a keep alive of 1 s.
+// silentUntilClosed waits for the server to disconnect a client that has a keep alive of 1 s and
+// has sent nothing since start.
 func silentUntilClosed(e *env, c *wire.Conn, start time.Time) {
 	e.Helper()
 	if before := c.Closed(); len(before) > 1 || len(before) == 1 && before[0].Code != 0x8D {

@@ -8,42 +8,42 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Section 3.1: CONNECT, beside wills and sessions.
+// Section 3.1: CONNECT, except for will messages and sessions.
 var connectStatements = []statement{
 	{v3: "3.1.0-1", v5: "3.1.0-1", says: "The first packet of a connection is a CONNECT.", test: firstPacket},
 	{v3: "3.1.0-2", v5: "3.1.0-2", says: "A second CONNECT closes the connection.", test: secondConnect},
-	{v3: "3.1.2-1", v5: "3.1.2-1", says: "The protocol name is MQTT; another one is not processed and the connection is closed.", test: protocolName},
-	{v3: "3.1.2-2", v5: "3.1.2-2", says: "An unsupported protocol level is answered so and closes the connection.", test: protocolLevel},
-	{v3: "3.1.2-3", v5: "3.1.2-3", says: "The reserved flag of CONNECT is zero, else the connection is closed.", test: reservedConnectFlag},
+	{v3: "3.1.2-1", v5: "3.1.2-1", says: "The protocol name is MQTT; with any other name, the server closes the connection.", test: protocolName},
+	{v3: "3.1.2-2", v5: "3.1.2-2", says: "The server reports an unsupported protocol level in CONNACK and closes the connection.", test: protocolLevel},
+	{v3: "3.1.2-3", v5: "3.1.2-3", says: "The reserved flag of CONNECT is 0; otherwise the server closes the connection.", test: reservedConnectFlag},
 	{v3: "3.1.2-18", v5: "3.1.2-16", says: "User name flag 0: the payload has no user name.", test: extraUserName},
 	{v3: "3.1.2-19", v5: "3.1.2-17", says: "User name flag 1: the payload has a user name.", test: missingUserName},
 	{v3: "3.1.2-20", v5: "3.1.2-18", says: "Password flag 0: the payload has no password.", test: extraPassword},
 	{v3: "3.1.2-21", v5: "3.1.2-19", says: "Password flag 1: the payload has a password.", test: missingPassword},
 	{v3: "3.1.2-22", says: "Without a user name there is no password.", test: passwordAlone},
-	{v3: "3.1.2-23", v5: "3.1.2-20", says: "A client with a keep alive sends something within it.", why: client},
+	{v3: "3.1.2-23", v5: "3.1.2-20", says: "A client sends at least one packet per keep alive interval.", why: client},
 	{v5: "3.1.2-21", says: "A client uses the keep alive that the server returns.", why: client + "; 3.2.2-21 shows that the server enforces its own value"},
-	{v3: "3.1.2-24", v5: "3.1.2-22", says: "A client that is silent for one and a half times its keep alive is disconnected.", test: keepAlive},
+	{v3: "3.1.2-24", v5: "3.1.2-22", says: "A client that sends no packet for 1.5 times its keep alive is disconnected.", test: keepAlive},
 	{v5: "3.1.2-24", says: "The server sends no packet that is larger than the client's maximum packet size.", test: maximumPacketSize},
 	{v5: "3.1.2-25", says: "A message that is too large for a client is dropped as if it had been delivered.", test: tooLargeIsDone},
 	{v5: "3.1.2-28", says: "With request response information 0 the server returns no response information.", test: responseInformation},
 	{v5: "3.1.2-29", says: "With request problem information 0 only PUBLISH, CONNACK and DISCONNECT carry a reason string or user properties.", test: problemInformation},
-	{v5: "3.1.2-30", says: "A client that named an authentication method sends AUTH and DISCONNECT only, until CONNACK.", test: authWrongCode},
-	{v3: "3.1.3-1", v5: "3.1.3-1", says: "The payload of CONNECT has its fields in order.", test: payloadOrder},
-	{v3: "3.1.3-3", v5: "3.1.3-3", says: "The client identifier is there, first in the payload.", test: identifierMissing},
+	{v5: "3.1.2-30", says: "A client that set an authentication method sends only AUTH or DISCONNECT until it receives CONNACK.", test: authWrongCode},
+	{v3: "3.1.3-1", v5: "3.1.3-1", says: "The fields of the CONNECT payload appear in the specified order.", test: payloadOrder},
+	{v3: "3.1.3-3", v5: "3.1.3-3", says: "The client identifier is present and is the first field of the payload.", test: identifierMissing},
 	{v3: "3.1.3-4", v5: "3.1.3-4", says: "The client identifier is a UTF-8 string.", test: illFormedIn("client-id")},
-	{v3: "3.1.3-5", v5: "3.1.3-5", says: "Identifiers of 1 to 23 letters and digits are allowed.", test: plainIdentifiers},
-	{v3: "3.1.3-6", v5: "3.1.3-6", says: "A client with an empty identifier is given one of its own.", test: emptyIdentifiers},
-	{v3: "3.1.3-7", says: "An empty identifier goes with clean session 1.", test: emptyNotClean},
-	{v5: "3.1.3-7", says: "The assigned identifier is returned and is the client's from then on.", test: assignedIdentifier},
-	{v3: "3.1.3-8", says: "An empty identifier with clean session 0 is rejected with code 2.", test: emptyNotClean},
-	{v3: "3.1.3-9", says: "A rejected identifier is answered with code 2 and the connection is closed.", test: emptyNotClean},
-	{v5: "3.1.3-8", says: "A rejected identifier is answered with 0x85 and the connection is closed.", test: longIdentifier},
+	{v3: "3.1.3-5", v5: "3.1.3-5", says: "Client identifiers of 1 to 23 letters and digits are allowed.", test: plainIdentifiers},
+	{v3: "3.1.3-6", v5: "3.1.3-6", says: "The server assigns a unique identifier to a client that sends an empty one.", test: emptyIdentifiers},
+	{v3: "3.1.3-7", says: "An empty client identifier requires Clean Session 1.", test: emptyNotClean},
+	{v5: "3.1.3-7", says: "The server returns the assigned client identifier and treats it as if the client had sent it.", test: assignedIdentifier},
+	{v3: "3.1.3-8", says: "An empty client identifier with Clean Session 0 is refused with Identifier rejected (0x02).", test: emptyNotClean},
+	{v3: "3.1.3-9", says: "If the server rejects a client identifier, it sends Identifier rejected (0x02) and closes the connection.", test: emptyNotClean},
+	{v5: "3.1.3-8", says: "If the server rejects a client identifier, it sends Client Identifier not valid (0x85) and closes the connection.", test: longIdentifier},
 	{v3: "3.1.3-10", v5: "3.1.3-11", says: "The will topic is a UTF-8 string.", test: illFormedIn("will-topic")},
 	{v3: "3.1.3-11", v5: "3.1.3-12", says: "The user name is a UTF-8 string.", test: illFormedIn("user-name")},
 	{v3: "3.1.4-1", v5: "3.1.4-1", says: "A CONNECT that does not conform closes the connection (3.1.1: without CONNACK).", test: malformedConnect},
-	{v5: "3.1.4-2", says: "A CONNECT that fails a further check closes the connection.", test: furtherChecks},
-	{v3: "3.1.4-4", v5: "3.1.4-5", says: "A valid CONNECT is acknowledged with CONNACK 0.", test: accepted},
-	{v3: "3.1.4-5", v5: "3.1.4-6", says: "Nothing that follows a rejected CONNECT is processed.", test: nothingAfterReject},
+	{v5: "3.1.4-2", says: "The server closes the connection if CONNECT fails an additional check, such as authentication.", test: furtherChecks},
+	{v3: "3.1.4-4", v5: "3.1.4-5", says: "A valid CONNECT is acknowledged with CONNACK code Success (0x00).", test: accepted},
+	{v3: "3.1.4-5", v5: "3.1.4-6", says: "The server processes no packets after a rejected CONNECT.", test: nothingAfterReject},
 }
 
 func firstPacket(e *env) {
@@ -69,7 +69,7 @@ func secondConnect(e *env) {
 	c := e.join("c")
 	c.Write(wire.Connect{Version: e.version, ClientID: e.id("c"), Clean: true}.Bytes())
 	c.Refused(0x82)
-	// In one write with the first one.
+	// Send the second CONNECT in the same write as the first.
 	c = e.dial("d")
 	one := wire.Connect{Version: e.version, ClientID: e.id("d"), Clean: true}.Bytes()
 	c.Write(one, one)
@@ -87,8 +87,8 @@ func protocolName(e *env) {
 	}
 }
 
-// A server cannot know how the sender of an unknown level reads CONNACK, so
-// both forms are right, except below 3.1.1, where only its own form existed.
+// The CONNACK format of an unknown protocol level is undefined, so both formats are accepted.
+// Levels below 3.1.1 must get the old format.
 func protocolLevel(e *env) {
 	for _, level := range []byte{0, 1, 3, 6, 7, 0x7f, 0x83, 0x86, 0xff} {
 		c := e.dial("level")
@@ -99,13 +99,13 @@ func protocolLevel(e *env) {
 	}
 }
 
-// rejectedLevel reads the raw answer: nothing, CONNACK 0x01 of 3.1.1 or CONNACK
-// 0x84 of 5.0, and then the end.
+// rejectedLevel reads the raw response: nothing, an MQTT 3.1.1 CONNACK 0x01 or an MQTT 5.0 CONNACK
+// 0x84. The connection must then close.
 func rejectedLevel(e *env, c *wire.Conn, must bool) {
 	e.Helper()
 	var got []byte
 	buf := make([]byte, 64)
-	c.Net().SetReadDeadline(time.Now().Add(wire.Patience))
+	c.Net().SetReadDeadline(time.Now().Add(wire.Timeout))
 	for {
 		n, err := c.Net().Read(buf)
 		got = append(got, buf[:n]...)
@@ -128,7 +128,7 @@ func reservedConnectFlag(e *env) {
 	e.refusedConnect(c, 0x81)
 }
 
-// A flag that does not fit the payload leaves bytes over, or lacks some.
+// A flag that does not match the payload causes extra or missing bytes.
 func extraUserName(e *env) {
 	c := wire.Connect{Version: e.version, ClientID: e.id("c"), Clean: true}.Bytes()
 	sendBad(e, "extra", true, resize(append(c, "\x00\x04user"...)))
@@ -154,13 +154,13 @@ func passwordAlone(e *env) {
 	sendBad(e, "alone", true, wire.Connect{Version: e.version, ClientID: e.id("c"), Clean: true, Password: &password}.Bytes())
 }
 
-// resize writes the remaining length of a short packet again.
+// resize recomputes the Remaining Length of a short packet.
 func resize(packet []byte) []byte {
 	return wire.Frame(packet[0], packet[2:])
 }
 
-// Any packet counts, not only PINGREQ; without one the end comes after one and
-// a half times the keep alive and not before.
+// Any packet resets the keep alive timer, not only PINGREQ. An idle connection closes after one and
+// a half times the keep alive, and no earlier.
 func keepAlive(e *env) {
 	c := e.dial("c")
 	c.Join(wire.Connect{ClientID: e.id("c"), Clean: true, KeepAlive: 2})
@@ -182,7 +182,7 @@ func keepAlive(e *env) {
 	if silent := time.Since(last); silent < 3*time.Second {
 		e.Errorf("disconnected after %v of silence, with a keep alive of 2 s", silent)
 	}
-	forever := e.join("zero") // keep alive 0: never
+	forever := e.join("zero") // keep alive 0 disables the timeout
 	sleep(2)
 	forever.Ping()
 }
@@ -217,10 +217,10 @@ func tooLargeIsDone(e *env) {
 		p.Publish(wire.Publish{Topic: topic, Payload: large, QoS: 1})
 		p.Publish(wire.Publish{Topic: topic, Payload: large, QoS: 2})
 		p.Publish(wire.Publish{Topic: topic, Payload: "small", QoS: 2})
-		s.Deliver(topic, "small") // the window of one is not taken by what was dropped
+		s.Deliver(topic, "small") // the dropped message does not use the only window slot
 	}
 	e.absent(p, s)
-	// The same for a session that is resumed: what waited is dropped too.
+	// Oversized messages that were queued for a resumed session are dropped too.
 	c, _ := e.resume("r")
 	c.Subscribe(topic, 1)
 	c.Leave()
@@ -240,8 +240,8 @@ func responseInformation(e *env) {
 	}
 }
 
-// Each answer that could explain itself is asked for, by a client that wants no
-// explanations.
+// A client with Request Problem Information 0 provokes every response that could carry a reason
+// string.
 func problemInformation(e *env) {
 	c := e.join("c", wire.Num(wire.RequestProblemInfo, 0))
 	bare := func(p wire.Packet) {
@@ -281,7 +281,7 @@ func payloadOrder(e *env) {
 	c.Join(wire.Connect{ClientID: e.id("c"), Clean: true, Username: &user, Password: &password, Will: &wire.Will{Topic: topic, Payload: "last words"}})
 	c.Close()
 	s.Deliver(topic, "last words")
-	// The identifier came first: its session is the one that was named.
+	// The first payload field was read as the client ID, so the session is stored under that ID.
 	d, _ := e.resume("d")
 	d.Leave()
 	if _, p := e.resume("d"); p.Present != 1 {
@@ -296,7 +296,7 @@ func identifierMissing(e *env) {
 	sendBad(e, "short", true, resize(append(c[:len(c)-2:len(c)-2], "\x00\x05abc"...)))
 }
 
-// illFormedIn sends ill-formed UTF-8 at one place.
+// illFormedIn returns a test that sends ill-formed UTF-8 in the named field.
 func illFormedIn(name string) func(e *env) {
 	return func(e *env) {
 		for _, spot := range textSpots {
@@ -315,7 +315,7 @@ func plainIdentifiers(e *env) {
 	for _, id := range []string{"0", "z", all[:23], all[23:46], all[39:]} {
 		c := e.dial(id)
 		c.Join(wire.Connect{ClientID: id, Clean: true})
-		c.TryWrite(wire.Pingreq()) // another run may take the identifier over
+		c.TryWrite(wire.Pingreq()) // another test run may take over the client ID
 	}
 }
 
@@ -328,7 +328,7 @@ func emptyIdentifiers(e *env) {
 		all = append(all, c)
 	}
 	all[0].Publish(wire.Publish{Topic: e.topic("a"), Payload: "x"})
-	for _, c := range all { // each is alive, with a subscription of its own
+	for _, c := range all { // every client is still connected and has its own subscription
 		c.Deliver(e.topic("a"), "x")
 	}
 }
@@ -356,8 +356,8 @@ func assignedIdentifier(e *env) {
 	c.Deliver(e.topic("a"), "x")
 }
 
-// Whether the longest identifier is accepted is the server's choice; how it
-// says no is not.
+// The server may accept or refuse the longest client identifier, but a refusal must use the
+// specified code.
 func longIdentifier(e *env) {
 	id := e.id(strings.Repeat("x", 65000))
 	c := e.dial("c")
@@ -375,7 +375,7 @@ func longIdentifier(e *env) {
 
 func malformedConnect(e *env) {
 	good := wire.Connect{Version: e.version, ClientID: e.id("c"), Clean: true, Will: &wire.Will{Topic: e.topic("w"), Payload: "x"}}.Bytes()
-	for cut := 2; cut < len(good); cut++ { // cut short, with a remaining length that says so
+	for cut := 2; cut < len(good); cut++ { // truncate, with a matching Remaining Length
 		c := e.dial("cut")
 		c.Write(wire.Frame(good[0], good[2:cut]))
 		e.refusedConnect(c, 0x81, 0x82, 0x84, 0x85, 0x90)

@@ -9,21 +9,21 @@ import (
 // Section 1.5: how data is represented.
 var dataStatements = []statement{
 	{v3: "1.5.3-1", v5: "1.5.4-1", says: "Strings are well-formed UTF-8; a packet with an ill-formed one closes the connection.", test: illFormedText},
-	{v3: "1.5.3-2", v5: "1.5.4-2", says: "Strings do not hold U+0000; a packet with one closes the connection.", test: nulText},
-	{v3: "1.5.3-3", v5: "1.5.4-3", says: "U+FEFF is a character like others, and is neither skipped nor stripped.", test: byteOrderMark},
-	{v5: "1.5.5-1", says: "A variable byte integer has as few bytes as its value needs.", test: shortVarints},
+	{v3: "1.5.3-2", v5: "1.5.4-2", says: "Strings do not contain U+0000; a packet that does closes the connection.", test: nulText},
+	{v3: "1.5.3-3", v5: "1.5.4-3", says: "U+FEFF is an ordinary character and is neither skipped nor stripped.", test: byteOrderMark},
+	{v5: "1.5.5-1", says: "A variable byte integer uses the minimum number of bytes.", test: shortVarints},
 	{v5: "1.5.7-1", says: "Both strings of a string pair obey the rules for strings.", test: pairText},
 }
 
 // illFormed are byte sequences that no UTF-8 decoder may accept.
 var illFormed = []string{"\xff", "a\x80b", "\xc0\x80", "\xc1\xbf", "\xe0\x80\xaf", "\xed\xa0\x80", "\xed\xbf\xbf", "\xf4\x90\x80\x80", "\xe2\x82", "\xf0\x9f\x98"}
 
-// textSpots are the places of packets where a string stands. Each sends one
-// packet that holds s there.
+// textSpots lists the string fields of all packets. Each entry builds a packet with s in that
+// field.
 var textSpots = []struct {
 	name    string
 	connect bool // the packet is a CONNECT
-	v5      bool // 5.0 has it only
+	v5      bool // the field exists only in MQTT 5.0
 	packet  func(e *env, s string) []byte
 }{
 	{"client-id", true, false, func(e *env, s string) []byte {
@@ -62,7 +62,7 @@ var textSpots = []struct {
 	}},
 }
 
-// badText sends every string at every place where a string stands.
+// badText sends each invalid string in every string field.
 func badText(e *env, bad []string) {
 	for _, spot := range textSpots {
 		if spot.v5 && !e.v5() {
@@ -104,8 +104,8 @@ func byteOrderMark(e *env) {
 	}
 }
 
-// The client reads strictly: an integer that is longer than it need be fails
-// the test. Here packets pass every border of one, two and three bytes.
+// The test client fails on a variable byte integer that is longer than necessary. This test uses
+// packet sizes around each boundary between one, two and three bytes.
 func shortVarints(e *env) {
 	s := e.watch("s", e.topic("#"))
 	p := e.join("p")

@@ -9,17 +9,17 @@ import (
 // Section 3.14: DISCONNECT.
 var disconnectStatements = []statement{
 	{v5: "3.14.0-1", says: "The server sends no DISCONNECT before a CONNACK with a code below 0x80.", test: noDisconnectFirst},
-	{v3: "3.14.1-1", v5: "3.14.1-1", says: "Reserved bits of DISCONNECT are 0; others are malformed.", test: disconnectFlags},
-	{v5: "3.14.2-1", says: "The reason code of DISCONNECT is one of its list.", test: disconnectCodes, secure: true},
+	{v3: "3.14.1-1", v5: "3.14.1-1", says: "The reserved bits of DISCONNECT are 0; otherwise the packet is malformed.", test: disconnectFlags},
+	{v5: "3.14.2-1", says: "DISCONNECT uses one of the specified reason codes.", test: disconnectCodes, secure: true},
 	{v5: "3.14.2-2", says: "The server sends no session expiry in DISCONNECT.", test: disconnectCodes, secure: true},
-	{v5: "3.14.2-3", says: "No reason string makes DISCONNECT larger than the receiver's maximum packet size.", test: smallDisconnect, secure: true},
-	{v5: "3.14.2-4", says: "No user property makes DISCONNECT larger than the receiver's maximum packet size.", test: smallDisconnect, secure: true},
-	{v3: "3.14.4-2", v5: "3.14.4-1", says: "Nothing is sent after DISCONNECT.", test: nothingAfterDisconnect, secure: true},
+	{v5: "3.14.2-3", says: "DISCONNECT omits the reason string if the packet would exceed the receiver's maximum packet size.", test: smallDisconnect, secure: true},
+	{v5: "3.14.2-4", says: "DISCONNECT omits user properties if the packet would exceed the receiver's maximum packet size.", test: smallDisconnect, secure: true},
+	{v3: "3.14.4-2", v5: "3.14.4-1", says: "No packet is sent after DISCONNECT.", test: nothingAfterDisconnect, secure: true},
 	{v3: "3.14.4-1", says: "A client closes the connection after DISCONNECT.", why: client},
 	{v5: "3.14.4-2", says: "The sender of DISCONNECT closes the connection.", test: nothingAfterDisconnect, secure: true},
 }
 
-// Whatever is wrong before CONNACK, a DISCONNECT is not the answer.
+// The server never responds with DISCONNECT to an error before CONNACK.
 func noDisconnectFirst(e *env) {
 	good := wire.Connect{Version: e.version, ClientID: e.id("c"), Clean: true}
 	bad, method := good, good
@@ -49,14 +49,14 @@ func disconnectFlags(e *env) {
 		c := e.withWill("c", wire.Will{Topic: topic, Payload: "x"}, 0)
 		c.Write([]byte{wire.DISCONNECT<<4 | flags, 0})
 		c.Refused(0x81)
-		s.Deliver(topic, "x") // it was no DISCONNECT, so the will stands
+		s.Deliver(topic, "x") // the DISCONNECT was invalid, so the will is published
 	}
 	c := e.join("body")
 	if e.v5() {
-		// a property length with nothing behind it
+		// Send a property length with no properties after it.
 		c.Write([]byte{wire.DISCONNECT << 4, 2, 0x04, 0x01})
 	} else {
-		c.Write([]byte{wire.DISCONNECT << 4, 1, 0}) // 3.1.1 has nothing behind the fixed header
+		c.Write([]byte{wire.DISCONNECT << 4, 1, 0}) // 3.1.1 allows no body
 	}
 	c.Refused(0x81)
 }
@@ -64,7 +64,7 @@ func disconnectFlags(e *env) {
 // disconnectReasons is table 3-10 of 5.0, the codes that a server may send.
 const disconnectReasons = "\x00\x80\x81\x82\x83\x87\x89\x8B\x8D\x8E\x8F\x90\x93\x94\x95\x96\x97\x98\x99\x9A\x9B\x9C\x9D\x9E\x9F\xA0\xA1\xA2"
 
-// provoke gives connections that the server ends, each for another reason.
+// provoke returns connections that the server closes, each for a different reason.
 func provoke(e *env, props ...wire.Prop) []*wire.Conn {
 	var all []*wire.Conn
 	for name, packet := range map[string][]byte{
@@ -120,7 +120,7 @@ func smallDisconnect(e *env) {
 	}
 }
 
-// Messages flow to a client while it says DISCONNECT or the server does.
+// Messages are flowing to a client when the client or the server sends DISCONNECT.
 func nothingAfterDisconnect(e *env) {
 	topic := e.topic("a")
 	p := e.join("p")
@@ -149,7 +149,7 @@ func nothingAfterDisconnect(e *env) {
 			e.Errorf("the server closed without DISCONNECT")
 		}
 	}
-	// What a client sends behind its DISCONNECT is not processed.
+	// Packets that a client sends after its DISCONNECT are not processed.
 	p.Ping()
 	w := e.watch("w", topic)
 	c := e.join("c")

@@ -10,8 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// env is what one run of one test has: the version, the transport and the node
-// that it is about, and names that no other run uses.
+// env is one run of one test: its protocol version, transport, node and unique names.
 type env struct {
 	*testing.T
 	version   byte
@@ -21,18 +20,18 @@ type env struct {
 	number    int64
 }
 
-// counter numbers the runs. It begins anywhere, so that a server that outlives
-// this process holds nothing under our names.
+// counter numbers the runs. It starts at an arbitrary value, so that names do not collide with
+// state left on an external server.
 var counter atomic.Int64
 
 func init() { counter.Store(time.Now().UnixMilli() % 1e9 * 1e4) }
 
 func (e *env) v5() bool { return e.version == wire.V5 }
 
-// topic makes a topic of this run's own.
+// topic returns a topic that is unique to this run.
 func (e *env) topic(name string) string { return fmt.Sprintf("run%d/%s", e.number, name) }
 
-// id makes a client identifier of this run's own.
+// id returns a client identifier that is unique to this run.
 func (e *env) id(name string) string { return fmt.Sprintf("c%d%s", e.number, name) }
 
 // dial opens a connection and sends nothing.
@@ -50,7 +49,7 @@ func (e *env) dialTo(n *target.Node, name string) *wire.Conn {
 	return wire.Dial(e, e.transport, addr, e.version, name)
 }
 
-// address is where a node offers a transport; empty: nowhere.
+// address returns a node's address for a transport, or "" if the node does not offer it.
 func address(n *target.Node, transport string) string {
 	switch transport {
 	case wire.WS:
@@ -63,7 +62,7 @@ func address(n *target.Node, transport string) string {
 	return n.TCP
 }
 
-// join connects a client with a session of its own that ends with it.
+// join connects a client with a clean session.
 func (e *env) join(name string, props ...wire.Prop) *wire.Conn {
 	e.Helper()
 	c := e.dial(name)
@@ -71,7 +70,7 @@ func (e *env) join(name string, props ...wire.Prop) *wire.Conn {
 	return c
 }
 
-// stay is the CONNECT of a client whose session outlives the connection.
+// stay returns the CONNECT of a client with a persistent session.
 func (e *env) stay(name string, props ...wire.Prop) wire.Connect {
 	c := wire.Connect{ClientID: e.id(name)}
 	if e.v5() {
@@ -80,15 +79,15 @@ func (e *env) stay(name string, props ...wire.Prop) wire.Connect {
 	return c
 }
 
-// resume connects a client with a session that outlives the connection.
+// resume connects a client with a persistent session.
 func (e *env) resume(name string, props ...wire.Prop) (*wire.Conn, wire.Packet) {
 	e.Helper()
 	c := e.dial(name)
 	return c, c.Join(e.stay(name, props...))
 }
 
-// absent proves that from has nothing on its way to to: it sends a marker along
-// the same way, and the marker must be the next message that arrives.
+// absent checks that no message is in flight between two clients. It sends a marker along the same
+// route, which must be the next message to arrive.
 func (e *env) absent(from, to *wire.Conn) {
 	e.Helper()
 	marker := fmt.Sprintf("marker/%d/%d", e.number, counter.Add(1))
@@ -112,8 +111,8 @@ func (e *env) watch(name string, filters ...string) *wire.Conn {
 	return c
 }
 
-// refusedConnect expects that a CONNECT that is not valid ends the connection.
-// 3.1.1 forbids a CONNACK then; 5.0 allows one, with a code of the list.
+// refusedConnect expects an invalid CONNECT to close the connection. MQTT 3.1.1 forbids a CONNACK
+// in that case; MQTT 5.0 allows one with one of the codes.
 func (e *env) refusedConnect(c *wire.Conn, codes ...byte) {
 	e.Helper()
 	before := c.Closed()
@@ -131,7 +130,7 @@ func (e *env) refusedConnect(c *wire.Conn, codes ...byte) {
 	e.Fatalf("%s: want the end or CONNACK with a code of %#02x, got %v", c.Name, codes, before[0])
 }
 
-// payloads gives n payloads that tell their order.
+// payloads returns n numbered payloads.
 func payloads(n int) []string {
 	all := make([]string, n)
 	for i := range all {
@@ -140,5 +139,5 @@ func payloads(n int) []string {
 	return all
 }
 
-// sleep waits for a time that the specification counts in whole seconds.
+// sleep sleeps for a number of seconds, the unit that the specification uses.
 func sleep(seconds float64) { time.Sleep(time.Duration(seconds * float64(time.Second))) }

@@ -9,7 +9,7 @@ import (
 var errorStatements = []statement{
 	{v3: "4.8.0-1", v5: "4.13.1-1", says: "A malformed packet or a protocol error closes the connection.", test: protocolErrors, secure: true},
 	{v3: "4.8.0-2", says: "A transient error while a packet is processed closes the connection.", test: transientError},
-	{v5: "4.13.2-1", says: "CONNACK and DISCONNECT of 0x80 and above are followed by the end of the connection.", test: errorsEnd, secure: true},
+	{v5: "4.13.2-1", says: "The connection is closed after a CONNACK or DISCONNECT with a reason code of 0x80 or above.", test: errorsEnd, secure: true},
 }
 
 func protocolErrors(e *env) {
@@ -30,22 +30,22 @@ func protocolErrors(e *env) {
 		c.Refused(0x81, 0x82)
 	}
 	if !e.v5() {
-		c := e.join("auth") // 3.1.1 has no type 15
+		c := e.join("auth") // packet type 15 is reserved in 3.1.1
 		c.Write([]byte{0xf0, 0})
 		c.Refused()
-		c = e.join("qos") // nor a QoS above 2 or other bits in a subscription
+		c = e.join("qos") // subscription options above 2 are invalid in 3.1.1
 		c.Write(wire.Subscribe(e.version, 1, []wire.Sub{{Filter: "a", Options: 3}}))
 		c.Refused()
 		c = e.join("bits")
 		c.Write(wire.Subscribe(e.version, 1, []wire.Sub{{Filter: "a", Options: 4}}))
 		c.Refused()
-		c = e.join("ack") // acknowledgements have an identifier and nothing else
+		c = e.join("ack") // a 3.1.1 acknowledgement has only a packet identifier
 		c.Write([]byte{wire.PUBACK << 4, 3, 0, 1, 0})
 		c.Refused()
 		return
 	}
 	for _, props := range [][]wire.Prop{
-		{wire.Num(wire.ReceiveMaximum, 1)}, // of another packet
+		{wire.Num(wire.ReceiveMaximum, 1)}, // a property of another packet type
 		{wire.Num(wire.PayloadFormat, 1), wire.Num(wire.PayloadFormat, 1)},
 	} {
 		c := e.join("props")
@@ -59,7 +59,7 @@ func protocolErrors(e *env) {
 
 func errorsEnd(e *env) {
 	for _, c := range provoke(e) {
-		before := c.Closed() // waits for the end
+		before := c.Closed() // waits for the connection to close
 		for _, p := range before {
 			if p.Code < 0x80 {
 				e.Errorf("%s: before the end came %v", c.Name, p)
@@ -79,8 +79,8 @@ func errorsEnd(e *env) {
 	}
 }
 
-// A durable queue that is full is an error that passes: the message cannot be stored now, and 3.1.1
-// has no way to say so. Once there is room the same packet is taken.
+// A full durable queue is a transient error: the message cannot be stored now, and MQTT 3.1.1
+// cannot report that. The same packet is accepted once the queue has space.
 func transientError(e *env) {
 	n := target.Start(e, e.backend, "queues.defaults.max_depth=1")
 	c := e.dialTo(n, "c")
@@ -94,7 +94,7 @@ func transientError(e *env) {
 	s.Join(wire.Connect{ClientID: "s", Clean: true})
 	s.Subscribe(topic, 1)
 	s.Deliver(topic, "first")
-	for { // the settling has no answer
+	for { // poll, because the server does not confirm an acknowledgement
 		c = e.dialTo(n, "c")
 		c.Join(wire.Connect{ClientID: "c", Clean: true})
 		c.Write(second)

@@ -11,10 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Connections break at random in the middle of handshakes, on both sides of the
-// server, and clients come back at once, often before the server has seen them
-// go. Every message at QoS 2 arrives exactly once and in the order of its
-// publisher; every one at QoS 1 at least once.
+// Publisher and subscriber connections break at random points in their handshakes. The clients
+// reconnect immediately, often before the server has detected the loss. Every QoS 2 message arrives
+// exactly once and in publish order, and every QoS 1 message at least once.
 func TestExactlyOnce(t *testing.T) {
 	for _, backend := range backends {
 		for _, transport := range []string{wire.TCP, wire.WS, wire.TLS, wire.WSS} {
@@ -33,21 +32,20 @@ func TestExactlyOnce(t *testing.T) {
 	}
 }
 
-// brittle is a client whose connection breaks now and then, with the state that
-// a client keeps.
+// brittle is a client with session state whose connection breaks at random.
 type brittle struct {
 	e    *env
 	name string
 	c    *wire.Conn
 	dice *rand.Rand
 
-	// as a publisher
+	// Publisher state.
 	todo []wire.Publish
-	open []flight // in the order of sending
+	open []flight // in-flight messages, in the order sent
 
-	// as a subscriber
+	// Subscriber state.
 	filter   string
-	received map[uint16]bool // QoS 2, until PUBREL
+	received map[uint16]bool // QoS 2 packet identifiers awaiting PUBREL
 	got      []string
 }
 
@@ -56,7 +54,7 @@ type flight struct {
 	released bool
 }
 
-// connect comes back, and sends again what was not acknowledged.
+// connect reconnects and resends unacknowledged packets.
 func (b *brittle) connect() {
 	c, p := b.e.resume(b.name)
 	b.c = c
@@ -77,7 +75,7 @@ func (b *brittle) send(f *flight, again bool) {
 	b.c.TryWrite(packet)
 }
 
-// breaks may end the connection, as a network would.
+// breaks closes the connection abruptly with probability 1/oneIn.
 func (b *brittle) breaks(oneIn int) bool {
 	if b.dice.IntN(oneIn) > 0 {
 		return false
@@ -87,7 +85,7 @@ func (b *brittle) breaks(oneIn int) bool {
 	return true
 }
 
-// publish sends everything, with a few messages under way at a time.
+// publish sends all messages, with a few in flight at a time.
 func (b *brittle) publish() {
 	b.connect()
 	for id := uint16(0); len(b.todo)+len(b.open) > 0; {
@@ -100,7 +98,7 @@ func (b *brittle) publish() {
 			b.breaks(15)
 			continue
 		}
-		p, err := b.c.Take(wire.Patience)
+		p, err := b.c.ReadWithin(wire.Timeout)
 		if err != nil {
 			b.e.Errorf("%s: %v", b.name, err)
 			return
@@ -130,10 +128,10 @@ func (b *brittle) acknowledged(p wire.Packet) {
 	}
 }
 
-// receive reads until stop messages have come.
+// receive reads messages until stop returns true.
 func (b *brittle) receive(stop func(got []string) bool) {
 	for !stop(b.got) {
-		p, err := b.c.Take(wire.Patience)
+		p, err := b.c.ReadWithin(wire.Timeout)
 		if err != nil {
 			b.e.Errorf("%s: after %d messages: %v", b.name, len(b.got), err)
 			return
@@ -179,7 +177,7 @@ func (e *env) exactlyOnce(dice *rand.Rand) {
 		all.Go(p.publish)
 	}
 	all.Wait()
-	// What would come twice comes before this one.
+	// Any duplicates would arrive before this final message.
 	end := e.join("end")
 	end.Publish(wire.Publish{Topic: e.topic("end"), Payload: "q2p9", QoS: 2})
 	for _, s := range subs {

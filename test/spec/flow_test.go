@@ -7,15 +7,15 @@ import (
 // Sections 3.3.4 and 4.9 of 5.0: flow control.
 var flowStatements = []statement{
 	{v5: "3.3.4-7", says: "A client sends no more than receive maximum unacknowledged PUBLISH packets.", test: receiveMaximumIn},
-	{v5: "3.3.4-8", says: "A client does not delay other packets for that.", why: client},
+	{v5: "3.3.4-8", says: "A client does not delay other packet types when it reaches the Receive Maximum.", why: client},
 	{v5: "3.3.4-9", says: "The server sends no more than receive maximum unacknowledged PUBLISH packets.", test: receiveMaximumOut},
-	{v5: "3.3.4-10", says: "The server does not delay other packets for that.", test: othersFlow},
-	{v5: "4.9.0-1", says: "The send quota begins above zero and not above receive maximum.", test: receiveMaximumOut},
+	{v5: "3.3.4-10", says: "The server does not delay other packet types when it reaches the Receive Maximum.", test: othersFlow},
+	{v5: "4.9.0-1", says: "The initial send quota is above zero and at most the Receive Maximum.", test: receiveMaximumOut},
 	{v5: "4.9.0-2", says: "At a quota of zero no PUBLISH at QoS 1 or 2 is sent.", test: receiveMaximumOut},
 	{v5: "4.9.0-3", says: "At a quota of zero all other packets are processed and answered.", test: othersFlow},
 }
 
-// PUBREL is held back, so that every PUBLISH at QoS 2 stays open.
+// The client withholds PUBREL, so that every QoS 2 PUBLISH stays in flight.
 func receiveMaximumIn(e *env) {
 	c := e.dial("c")
 	limit := c.Join(wire.Connect{ClientID: e.id("c"), Clean: true}).Props.Int(wire.ReceiveMaximum, 65535)
@@ -26,12 +26,12 @@ func receiveMaximumIn(e *env) {
 		c.Write(wire.Publish{Topic: e.topic("a"), QoS: 2, ID: i + 1}.Bytes(e.version))
 		c.Expect(wire.PUBREC)
 	}
-	// the same again is no other
+	// A retransmission does not count as another message.
 	c.Write(wire.Publish{Topic: e.topic("a"), QoS: 2, ID: 1, Dup: true}.Bytes(e.version))
 	c.Expect(wire.PUBREC)
 	c.Write(wire.Publish{Topic: e.topic("a"), QoS: 0}.Bytes(e.version)) // QoS 0 does not count
 	c.Quiet()
-	c.Write(wire.Ack(wire.PUBREL, 1)) // makes room for one
+	c.Write(wire.Ack(wire.PUBREL, 1)) // frees one window slot
 	c.Expect(wire.PUBCOMP)
 	c.Write(wire.Publish{Topic: e.topic("a"), QoS: 2, ID: 60001}.Bytes(e.version))
 	c.Expect(wire.PUBREC)
@@ -63,11 +63,11 @@ func receiveMaximumOut(e *env) {
 				open = open[1:]
 				switch {
 				case qos == 2 && done%3 == 2:
-					s.Write(wire.AckCode(wire.PUBREC, m.ID, 0x83)) // an error makes room too
+					s.Write(wire.AckCode(wire.PUBREC, m.ID, 0x83)) // an error frees a slot too
 				case qos == 2:
 					s.Write(wire.Ack(wire.PUBREC, m.ID))
 					s.Expect(wire.PUBREL)
-					s.Quiet() // PUBREC alone makes no room
+					s.Quiet() // a successful PUBREC does not free a slot
 					s.Write(wire.Ack(wire.PUBCOMP, m.ID))
 				default:
 					s.Write(wire.Ack(wire.PUBACK, m.ID))

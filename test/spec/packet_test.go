@@ -11,18 +11,18 @@ var packetStatements = []statement{
 	{v3: "2.2.2-1", v5: "2.1.3-1", says: "Reserved flag bits have the value that the specification lists.", test: reservedFlags},
 	{v3: "2.2.2-2", says: "Invalid flags close the connection.", test: invalidFlags},
 	{v3: "2.3.1-1", says: "SUBSCRIBE, UNSUBSCRIBE and PUBLISH at QoS 1 and 2 have a packet identifier that is not zero.", test: zeroID},
-	{v5: "2.2.1-3", says: "A client gives new SUBSCRIBE, UNSUBSCRIBE and PUBLISH packets an unused identifier that is not zero.", test: zeroID},
-	{v3: "2.3.1-2", says: "A client gives each new packet an unused identifier.", why: client},
-	{v3: "2.3.1-3", says: "A client that sends a packet again uses the same identifier.", why: client},
-	{v3: "2.3.1-4", v5: "2.2.1-4", says: "The server gives each new PUBLISH at QoS 1 and 2 an unused identifier that is not zero.", test: freshIDs},
+	{v5: "2.2.1-3", says: "A client assigns an unused, non-zero identifier to each new SUBSCRIBE, UNSUBSCRIBE and PUBLISH at QoS 1 or 2.", test: zeroID},
+	{v3: "2.3.1-2", says: "A client assigns an unused identifier to each new packet.", why: client},
+	{v3: "2.3.1-3", says: "A client that resends a packet uses the same identifier.", why: client},
+	{v3: "2.3.1-4", v5: "2.2.1-4", says: "The server assigns an unused, non-zero identifier to each new PUBLISH at QoS 1 or 2.", test: freshIDs},
 	{v3: "2.3.1-5", v5: "2.2.1-2", says: "A PUBLISH at QoS 0 has no packet identifier.", test: noIDAtQoS0},
 	{v3: "2.3.1-6", v5: "2.2.1-5", says: "PUBACK, PUBREC, PUBREL and PUBCOMP have the identifier of their PUBLISH.", test: ackIDs},
 	{v3: "2.3.1-7", v5: "2.2.1-6", says: "SUBACK and UNSUBACK have the identifier of the packet they answer.", test: subackIDs},
-	{v5: "2.2.2-1", says: "A packet without properties says so with a property length of zero.", test: noProperties},
+	{v5: "2.2.2-1", says: "A packet without properties has a property length of zero.", test: noProperties},
 }
 
-// The client checks the flags of every packet it reads; here it reads one of
-// each type that a server sends, and sends each type with wrong ones.
+// The test client checks the flags of every packet that it reads. This test reads each type that a
+// server sends, and sends each type with invalid flags.
 func reservedFlags(e *env) {
 	topic := e.topic("a")
 	s, p := e.watch("s", topic), e.join("p")
@@ -81,8 +81,8 @@ func zeroID(e *env) {
 	}
 }
 
-// Messages stay unacknowledged, some are acknowledged out of order, more come:
-// no identifier is used while it is in use.
+// Some messages stay unacknowledged and others are acknowledged out of order while more arrive. The
+// server must not reuse an identifier that is in flight.
 func freshIDs(e *env) {
 	topic := e.topic("a")
 	s, p := e.watch("s", topic), e.join("p")

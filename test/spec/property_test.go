@@ -6,23 +6,23 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Section 3.3.2.3 of 5.0: the properties of PUBLISH, beside topic aliases.
+// Section 3.3.2.3 of 5.0: the properties of PUBLISH, except for topic aliases.
 var propertyStatements = []statement{
-	{v5: "3.3.2-4", says: "The payload format indicator reaches all subscribers as it was.", test: unaltered(wire.Num(wire.PayloadFormat, 1), wire.Num(wire.PayloadFormat, 0))},
-	{v5: "3.3.2-5", says: "A message whose expiry has passed before its delivery began is dropped.", test: messageExpired},
-	{v5: "3.3.2-6", says: "The message expiry that is sent is the one received less the time in the server.", test: messageExpiryLeft},
+	{v5: "3.3.2-4", says: "The payload format indicator is forwarded to all subscribers unchanged.", test: unaltered(wire.Num(wire.PayloadFormat, 1), wire.Num(wire.PayloadFormat, 0))},
+	{v5: "3.3.2-5", says: "A message that expires before its delivery starts is dropped.", test: messageExpired},
+	{v5: "3.3.2-6", says: "The forwarded Message Expiry Interval is the received value minus the time spent in the server.", test: messageExpiryLeft},
 	{v5: "3.3.2-13", says: "The response topic is a UTF-8 string.", test: badProperty(wire.ResponseTopic, illFormed...)},
 	{v5: "3.3.2-14", says: "The response topic has no wildcards.", test: badProperty(wire.ResponseTopic, "#", "a/+", "+/b", "")},
-	{v5: "3.3.2-15", says: "The response topic reaches all subscribers as it was.", test: unaltered(wire.Text(wire.ResponseTopic, "re/ply"), wire.Text(wire.ResponseTopic, strings.Repeat("t", 65535)))},
-	{v5: "3.3.2-16", says: "The correlation data reaches all subscribers as it was.", test: unaltered(wire.Text(wire.CorrelationData, "\x00\xff\xfe"), wire.Text(wire.CorrelationData, ""))},
-	{v5: "3.3.2-17", says: "All user properties reach the subscribers as they were.", test: userProperties},
+	{v5: "3.3.2-15", says: "The response topic is forwarded to all subscribers unchanged.", test: unaltered(wire.Text(wire.ResponseTopic, "re/ply"), wire.Text(wire.ResponseTopic, strings.Repeat("t", 65535)))},
+	{v5: "3.3.2-16", says: "The correlation data is forwarded to all subscribers unchanged.", test: unaltered(wire.Text(wire.CorrelationData, "\x00\xff\xfe"), wire.Text(wire.CorrelationData, ""))},
+	{v5: "3.3.2-17", says: "All user properties are forwarded to subscribers unchanged.", test: userProperties},
 	{v5: "3.3.2-18", says: "User properties keep their order.", test: userProperties},
 	{v5: "3.3.2-19", says: "The content type is a UTF-8 string.", test: badProperty(wire.ContentType, illFormed...)},
-	{v5: "3.3.2-20", says: "The content type reaches all subscribers as it was.", test: unaltered(wire.Text(wire.ContentType, "text/plain"), wire.Text(wire.ContentType, ""))},
+	{v5: "3.3.2-20", says: "The content type is forwarded to all subscribers unchanged.", test: unaltered(wire.Text(wire.ContentType, "text/plain"), wire.Text(wire.ContentType, ""))},
 }
 
-// unaltered publishes a message with a property in every way that a message
-// can reach a subscriber: at once, retained, after a time offline.
+// unaltered returns a test that checks properties on every delivery path: live, retained, and
+// queued for an offline session.
 func unaltered(props ...wire.Prop) func(e *env) {
 	return func(e *env) {
 		p := e.join("p")
@@ -76,7 +76,7 @@ func userProperties(e *env) {
 	topic := e.topic("a")
 	s, p := e.watch("s", topic), e.join("p")
 	props := wire.Props{wire.User("z", "1"), wire.User("a", "2"), wire.User("z", "1"), wire.User("", ""), wire.User("k", strings.Repeat("v", 3000)), wire.User("a", "1")}
-	// With other properties between, they are no longer one run of bytes.
+	// Interleave other properties so that the user properties are not contiguous.
 	between := []wire.Prop{props[0], wire.Text(wire.ContentType, "c"), props[1], props[2], wire.Num(wire.MessageExpiry, 900), props[3], wire.Text(wire.ResponseTopic, "r"), props[4], wire.Num(wire.TopicAlias, 1), props[5]}
 	for _, sent := range [][]wire.Prop{props, between} {
 		for qos := range byte(3) {
@@ -94,7 +94,7 @@ func messageExpired(e *env) {
 	offline.Subscribe(topic, 2)
 	offline.Subscribe(e.topic("b"), 2)
 	offline.Leave()
-	// A subscriber whose window is full: its second message has to wait too.
+	// This subscriber's window is full, so its second message is queued too.
 	busy := e.join("busy", wire.Num(wire.ReceiveMaximum, 1))
 	busy.Subscribe(topic, 1)
 	p.Publish(wire.Publish{Topic: topic, Payload: "first", QoS: 1})

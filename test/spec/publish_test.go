@@ -6,21 +6,21 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Section 3.3: PUBLISH, beside retained messages, properties and aliases.
+// Section 3.3: PUBLISH, except for retained messages, properties and aliases.
 var publishStatements = []statement{
-	{v3: "3.3.1-1", v5: "3.3.1-1", says: "DUP is 1 when a PUBLISH is sent again.", test: dupOnResend, secure: true},
+	{v3: "3.3.1-1", v5: "3.3.1-1", says: "DUP is 1 when a PUBLISH is resent.", test: dupOnResend, secure: true},
 	{v3: "3.3.1-2", v5: "3.3.1-2", says: "DUP is 0 at QoS 0.", test: dupAtQoS0},
 	{v3: "3.3.1-3", v5: "3.3.1-3", says: "DUP of the outgoing PUBLISH does not depend on the incoming one.", test: dupIndependent},
-	{v3: "3.3.1-4", v5: "3.3.1-4", says: "A PUBLISH does not have both QoS bits set; the connection is closed.", test: qosThree},
-	{v3: "3.3.2-1", v5: "3.3.2-1", says: "The topic name is first in the PUBLISH, a UTF-8 string.", test: topicNameFirst},
+	{v3: "3.3.1-4", v5: "3.3.1-4", says: "A PUBLISH with both QoS bits set closes the connection.", test: qosThree},
+	{v3: "3.3.2-1", v5: "3.3.2-1", says: "The topic name is the first field of PUBLISH and is a UTF-8 string.", test: topicNameFirst},
 	{v3: "3.3.2-2", v5: "3.3.2-2", says: "The topic name has no wildcards.", test: wildcardTopic},
 	{v3: "3.3.2-3", v5: "3.3.2-3", says: "The topic name of a PUBLISH from the server matches the subscription.", test: topicMatches},
-	{v3: "3.3.4-1", v5: "3.3.4-1", says: "A PUBLISH is answered as its QoS asks: nothing, PUBACK, PUBREC.", test: answers},
+	{v3: "3.3.4-1", v5: "3.3.4-1", says: "The response to a PUBLISH depends on its QoS: none at QoS 0, PUBACK at QoS 1, PUBREC at QoS 2.", test: answers},
 	{v3: "3.3.5-1", v5: "3.3.4-2", says: "A message for overlapping subscriptions is delivered at the highest of their QoS.", test: overlap},
 	{v3: "3.3.5-2", says: "A PUBLISH that is not authorized is acknowledged or the connection is closed.", test: notAuthorized},
 	{v5: "3.3.4-3", says: "The subscription identifiers of overlapping subscriptions are sent.", test: overlapIDs},
-	{v5: "3.3.4-4", says: "A single copy has the identifiers of all matching subscriptions.", test: overlapIDs},
-	{v5: "3.3.4-5", says: "Each of several copies has the identifier of its subscription.", test: overlapIDs},
+	{v5: "3.3.4-4", says: "If the server sends a single copy, it contains the identifiers of all matching subscriptions.", test: overlapIDs},
+	{v5: "3.3.4-5", says: "If the server sends several copies, each contains the identifier of its subscription.", test: overlapIDs},
 	{v5: "3.3.4-6", says: "A PUBLISH from a client has no subscription identifier.", test: clientSubscriptionID},
 }
 
@@ -61,7 +61,7 @@ func dupAtQoS0(e *env) {
 	if got := zero.Deliver(topic, "y"); got.Dup() || got.QoS() != 0 {
 		e.Errorf("DUP is set, or the QoS is not 0: %v", got)
 	}
-	// from a client it is malformed
+	// A QoS 0 PUBLISH with DUP set is malformed.
 	p.Write(wire.Publish{Topic: topic, Payload: "z", Dup: true}.Bytes(e.version))
 	p.Refused(0x81, 0x82)
 }
@@ -134,7 +134,7 @@ func topicMatches(e *env) {
 	}
 }
 
-// matches is section 4.7 in the shortest form.
+// matches is a minimal implementation of topic matching (section 4.7).
 func matches(filter, topic string) bool {
 	fs, ts := strings.Split(filter, "/"), strings.Split(topic, "/")
 	for i, f := range fs {
@@ -173,8 +173,8 @@ func answers(e *env) {
 	}
 }
 
-// The server may send one copy or one for each subscription; either way a copy
-// at the highest QoS is there, and none is above it.
+// The server may send a single copy or one copy per subscription. Either way, one copy must have
+// the highest granted QoS, and none may exceed it.
 func overlap(e *env) {
 	topic := e.topic("a/b")
 	p := e.join("p")
@@ -196,7 +196,7 @@ func overlap(e *env) {
 	}
 }
 
-// copies reads the copies of one message and gives their QoS.
+// copies reads the copies of one message and returns their QoS levels.
 func copies(e *env, from, to *wire.Conn) []byte {
 	e.Helper()
 	var all []byte
@@ -206,12 +206,12 @@ func copies(e *env, from, to *wire.Conn) []byte {
 	return all
 }
 
-// drain reads what from had on its way to to.
+// drain reads the messages in flight between two clients.
 func drain(e *env, from, to *wire.Conn) []wire.Packet {
 	e.Helper()
 	marker := e.topic("drained")
 	to.Subscribe("marker/"+marker, 1)
-	// queues behind what is queued
+	// The marker is delivered after all messages that are already queued.
 	from.Publish(wire.Publish{Topic: "marker/" + marker, Payload: "end", QoS: 1})
 	var all []wire.Packet
 	for {
@@ -235,7 +235,7 @@ func max3(b []byte) byte {
 	return top
 }
 
-// $SYS belongs to the server, so that publishing to it is not authorized.
+// $SYS is reserved for the server, so publishing to it is not authorized.
 func notAuthorized(e *env) {
 	s := e.watch("s", "$SYS/spec/#")
 	for qos := range byte(3) {
@@ -254,14 +254,14 @@ func notAuthorized(e *env) {
 	e.absent(e.join("p"), s)
 }
 
-// overlapIDs accepts what the statements allow, and then wants what clients need that look up their
-// handler by the identifier: never two of them in a packet.
+// overlapIDs first checks the behavior that the specification allows. It then requires at most one
+// subscription identifier per packet, which clients that select a handler by identifier depend on.
 func overlapIDs(e *env) {
 	topic := e.topic("a/b")
 	s, p := e.join("s"), e.join("p")
 	s.Subscribe(topic, 0, wire.Num(wire.SubscriptionID, 1))
 	s.Subscribe(e.topic("a/+"), 1, wire.Num(wire.SubscriptionID, 268435455))
-	s.Subscribe(e.topic("#"), 2) // none
+	s.Subscribe(e.topic("#"), 2) // no subscription identifier
 	s.Subscribe(e.topic("+/b"), 2, wire.Num(wire.SubscriptionID, 1))
 	s.Subscribe(e.topic("x"), 2, wire.Num(wire.SubscriptionID, 9))
 	for range 3 {

@@ -10,21 +10,21 @@ import (
 // Sections 4.3 to 4.6: delivery at QoS 0, 1 and 2, resending, order.
 var qosStatements = []statement{
 	{v3: "4.3.1-1", v5: "4.3.1-1", says: "QoS 0: the sender sends PUBLISH with QoS 0 and DUP 0.", test: dupAtQoS0},
-	{v3: "4.3.2-1", v5: "4.3.2-1 4.3.2-2 4.3.2-3", says: "QoS 1, sender: an unused identifier, DUP 0, unacknowledged until PUBACK.", test: senderQoS1},
-	{v3: "4.3.2-2", v5: "4.3.2-4 4.3.2-5", says: "QoS 1, receiver: PUBACK with the identifier; after it the identifier is new.", test: receiverQoS1},
-	{v3: "4.3.3-1", v5: "4.3.3-1 4.3.3-2 4.3.3-3 4.3.3-4 4.3.3-5 4.3.3-6", says: "QoS 2, sender: PUBLISH until PUBREC, then PUBREL until PUBCOMP, never PUBLISH again.", test: senderQoS2},
-	{v5: "4.3.3-7", says: "QoS 2, sender: a message that was sent does not expire.", test: sentNotExpired},
-	{v3: "4.3.3-2", v5: "4.3.3-8 4.3.3-10 4.3.3-11 4.3.3-12", says: "QoS 2, receiver: PUBREC, no duplicates until PUBREL, PUBCOMP; then the identifier is new.", test: receiverQoS2},
-	{v5: "4.3.3-9", says: "QoS 2, receiver: after PUBREC with an error the identifier is new.", test: refusedQoS2},
-	{v5: "4.3.3-13", says: "QoS 2, receiver: the exchange goes on when the message expired.", test: expiredGoesOn},
-	{v3: "4.4.0-1", v5: "4.4.0-1", says: "On reconnect, unacknowledged PUBLISH and PUBREL are sent again with their identifiers (5.0: and never else).", test: resent},
-	{v5: "4.4.0-2", says: "A PUBLISH that was refused with PUBACK or PUBREC 0x80 or above is not sent again.", test: refusedNotResent},
-	{v3: "4.6.0-1", v5: "4.6.0-1", says: "PUBLISH packets are sent again in their order.", test: resentInOrder},
+	{v3: "4.3.2-1", v5: "4.3.2-1 4.3.2-2 4.3.2-3", says: "QoS 1: the sender uses an unused identifier and DUP 0, and treats the message as unacknowledged until PUBACK.", test: senderQoS1},
+	{v3: "4.3.2-2", v5: "4.3.2-4 4.3.2-5", says: "QoS 1: the receiver sends PUBACK with the same identifier, and then treats a PUBLISH with that identifier as a new message.", test: receiverQoS1},
+	{v3: "4.3.3-1", v5: "4.3.3-1 4.3.3-2 4.3.3-3 4.3.3-4 4.3.3-5 4.3.3-6", says: "QoS 2: the sender keeps the PUBLISH until PUBREC and the PUBREL until PUBCOMP, and never resends the PUBLISH after PUBREL.", test: senderQoS2},
+	{v5: "4.3.3-7", says: "QoS 2: the sender does not expire a message after sending its PUBLISH.", test: sentNotExpired},
+	{v3: "4.3.3-2", v5: "4.3.3-8 4.3.3-10 4.3.3-11 4.3.3-12", says: "QoS 2: the receiver sends PUBREC, delivers no duplicates until PUBREL, and sends PUBCOMP; the identifier can then be reused.", test: receiverQoS2},
+	{v5: "4.3.3-9", says: "QoS 2: after a PUBREC with an error, the receiver treats a PUBLISH with that identifier as a new message.", test: refusedQoS2},
+	{v5: "4.3.3-13", says: "QoS 2: the receiver completes the exchange even if the message has expired.", test: expiredGoesOn},
+	{v3: "4.4.0-1", v5: "4.4.0-1", says: "On reconnect, unacknowledged PUBLISH and PUBREL packets are resent with their original identifiers (5.0: and at no other time).", test: resent},
+	{v5: "4.4.0-2", says: "A PUBLISH that was rejected with a PUBACK or PUBREC code of 0x80 or above is not resent.", test: refusedNotResent},
+	{v3: "4.6.0-1", v5: "4.6.0-1", says: "PUBLISH packets are resent in their original order.", test: resentInOrder},
 	{v3: "4.6.0-2", v5: "4.6.0-2", says: "PUBACK packets are sent in the order of the PUBLISH packets.", test: ackOrder},
 	{v3: "4.6.0-3", v5: "4.6.0-3", says: "PUBREC packets are sent in the order of the PUBLISH packets.", test: ackOrder},
 	{v3: "4.6.0-4", v5: "4.6.0-4", says: "PUBREL packets are sent in the order of the PUBREC packets.", test: pubrelOrder},
 	{v3: "4.6.0-5", v5: "4.6.0-6", says: "Every topic is an ordered topic (5.0: on subscriptions that are not shared).", test: messageOrder},
-	{v3: "4.6.0-6", v5: "4.6.0-5", says: "Messages of one client on one topic and QoS are delivered in their order.", test: messageOrder},
+	{v3: "4.6.0-6", v5: "4.6.0-5", says: "Messages from one client with the same topic and QoS are delivered in order.", test: messageOrder},
 }
 
 func senderQoS1(e *env) {
@@ -55,7 +55,7 @@ func senderQoS1(e *env) {
 func receiverQoS1(e *env) {
 	topic := e.topic("a")
 	s, p := e.watch("s", topic), e.join("p")
-	// the same identifier: a new message each time
+	// After PUBACK, a PUBLISH with the same packet identifier is a new message.
 	for _, dup := range []bool{false, true, true, false} {
 		p.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1, ID: 7, Dup: dup})
 		s.Deliver(topic, "x")
@@ -84,7 +84,7 @@ func senderQoS2(e *env) {
 	release(one.ID)
 	s.Quiet()
 	s.Close()
-	s, _ = e.resume("s") // one is released already, two is not
+	s, _ = e.resume("s") // the first message is already released, the second is not
 	var got []byte
 	for range 2 {
 		m := s.Read()
@@ -98,7 +98,7 @@ func senderQoS2(e *env) {
 	}
 	s.Write(wire.Ack(wire.PUBREC, two.ID))
 	release(two.ID)
-	s.Write(wire.Ack(wire.PUBREC, two.ID)) // again: PUBREL again, nothing else
+	s.Write(wire.Ack(wire.PUBREC, two.ID)) // a repeated PUBREC only repeats the PUBREL
 	release(two.ID)
 	s.Close()
 	s, _ = e.resume("s")
@@ -149,9 +149,9 @@ func receiverQoS2(e *env) {
 	for range 3 {
 		send("x", false)
 		send("x", true)
-		send("y", false) // the identifier decides, not DUP and not the payload
+		send("y", false) // duplicates are detected by packet identifier, not DUP or payload
 		p.Close()
-		p, _ = e.resume("p") // nor the connection
+		p, _ = e.resume("p") // duplicates are also detected across connections
 		send("x", true)
 		p.Write(wire.Ack(wire.PUBREL, 5))
 		if comp := p.Expect(wire.PUBCOMP); comp.ID != 5 || comp.Code != 0 {
@@ -159,15 +159,15 @@ func receiverQoS2(e *env) {
 		}
 		s.Deliver(topic, "x")
 		e.absent(p, s)
-		p.Write(wire.Ack(wire.PUBREL, 5)) // again, as after a lost PUBCOMP
+		p.Write(wire.Ack(wire.PUBREL, 5)) // retransmit, as after a lost PUBCOMP
 		if comp := p.Expect(wire.PUBCOMP); comp.ID != 5 || comp.Code != 0 && comp.Code != 0x92 {
 			e.Errorf("the second PUBREL was answered with %v", comp)
 		}
 	}
 }
 
-// A topic that may not be published to makes the server refuse; the identifier
-// is free after that, for a message that may.
+// The server rejects a publish to an unauthorized topic. The packet identifier can then be reused
+// for an authorized message.
 func refusedQoS2(e *env) {
 	topic := e.topic("a")
 	s, c := e.watch("s", topic), e.join("c")
@@ -222,7 +222,7 @@ func resent(e *env) {
 			s.Expect(wire.PUBREL)
 		}
 	}
-	sleep(1) // no timer may send anything again
+	sleep(1) // no timer may trigger a retransmission
 	s.Quiet()
 	s.Close()
 	s, _ = e.resume("s")
@@ -276,7 +276,8 @@ func resentInOrder(e *env) {
 		p.Publish(wire.Publish{Topic: topic, Payload: "new", QoS: qos})
 		s, _ = e.resume("s")
 		for _, payload := range append(want[:len(want):len(want)], "new") {
-			// The last one may have gone to the old connection, whose end takes its time.
+			// The last message may also have DUP set, because it can be sent on the old connection
+			// before the server notices the close.
 			if m := s.Message(); string(m.Payload) != payload || !m.Dup() && payload != "new" {
 				e.Fatalf("want %s again, got %v", payload, m)
 			}
@@ -288,8 +289,8 @@ func resentInOrder(e *env) {
 	}
 }
 
-// resentThroughSmallWindow comes back with a receive maximum that is smaller
-// than what is in flight: still in order, and a new message comes last.
+// resentThroughSmallWindow reconnects with a Receive Maximum below the number of messages in
+// flight. They must still be resent in order, before a new message.
 func resentThroughSmallWindow(e *env, p *wire.Conn) {
 	topic := e.topic("small")
 	s, _ := e.resume("small")
@@ -318,7 +319,8 @@ func resentThroughSmallWindow(e *env, p *wire.Conn) {
 	s.Quiet()
 }
 
-// All are sent at once, with other packets between, and their answers read.
+// All messages are sent at once, mixed with other packets, and then their acknowledgements are
+// read.
 func ackOrder(e *env) {
 	p := e.join("p")
 	for kind, qos := range map[byte]byte{wire.PUBACK: 1, wire.PUBREC: 2} {
@@ -365,8 +367,8 @@ func pubrelOrder(e *env) {
 	}
 }
 
-// Two clients publish to several topics at all QoS; each stream arrives in its
-// own order, at subscribers that are there, slow, and offline for a while.
+// Two clients publish to several topics at every QoS. Each stream must arrive in order at
+// subscribers that are online, slow, or temporarily offline.
 func messageOrder(e *env) {
 	a, b := e.join("a"), e.join("b")
 	s := e.watch("s", e.topic("#"))
@@ -385,12 +387,12 @@ func messageOrder(e *env) {
 	}
 	away, _ = e.resume("away")
 	inOrder(e, s, 2*n, 0)
-	inOrder(e, away, 2*(n-zero), 1) // those at QoS 0 may be gone
+	inOrder(e, away, 2*(n-zero), 1) // QoS 0 messages may have been dropped
 	wideOrder(e)
 }
 
-// wideOrder does the same with so many subscribers that a server shares out the
-// work: first one filter each, then some with two that overlap.
+// wideOrder checks the order with enough subscribers that a server parallelizes delivery: first
+// with one filter each, then with some that have two overlapping filters.
 func wideOrder(e *env) {
 	const subscribers, n = 160, 30
 	for _, two := range []bool{false, true} {
@@ -415,7 +417,8 @@ func wideOrder(e *env) {
 	}
 }
 
-// inOrder reads until count messages at the least QoS came, each stream in order.
+// inOrder reads until count messages with a QoS of at least least have arrived, and checks the
+// order of each stream.
 func inOrder(e *env, c *wire.Conn, count int, least byte) {
 	e.Helper()
 	last := map[string]string{}

@@ -8,11 +8,11 @@ import (
 
 // Section 3.3.1.3: retained messages.
 var retainStatements = []statement{
-	{v3: "3.3.1-5", v5: "3.3.1-5", says: "A message with RETAIN 1 is stored with its QoS in place of the one before.", test: retainStored},
+	{v3: "3.3.1-5", v5: "3.3.1-5", says: "A message with RETAIN 1 is stored with its QoS and replaces the previous retained message.", test: retainStored},
 	{v3: "3.3.1-6", says: "A new subscription is sent the last retained message of each matching topic.", test: retainStored},
-	{v3: "3.3.1-7", says: "RETAIN 1 at QoS 0 discards what was retained before.", test: retainAtQoS0},
+	{v3: "3.3.1-7", says: "A QoS 0 message with RETAIN 1 discards the previous retained message.", test: retainAtQoS0},
 	{v3: "3.3.1-8", says: "RETAIN is 1 on messages sent for a new subscription.", test: retainFlag},
-	{v3: "3.3.1-9", says: "RETAIN is 0 on messages sent for a subscription that was there.", test: retainFlag},
+	{v3: "3.3.1-9", says: "RETAIN is 0 on messages sent for an existing subscription.", test: retainFlag},
 	{v3: "3.3.1-10", v5: "3.3.1-6", says: "An empty message with RETAIN 1 is delivered as usual and removes the retained message.", test: retainRemoved},
 	{v3: "3.3.1-11", v5: "3.3.1-7", says: "An empty message is not stored as a retained message.", test: retainRemoved},
 	{v3: "3.3.1-12", v5: "3.3.1-8", says: "A message with RETAIN 0 neither stores, removes nor replaces a retained one.", test: retainUntouched},
@@ -20,7 +20,7 @@ var retainStatements = []statement{
 	{v5: "3.3.1-10", says: "Retain handling 1: retained messages are sent when the subscription is new.", test: retainHandling1},
 	{v5: "3.3.1-11", says: "Retain handling 2: no retained messages are sent.", test: retainHandling2},
 	{v5: "3.3.1-12", says: "Retain as published 0: RETAIN is 0 on forwarded messages.", test: retainAsPublished},
-	{v5: "3.3.1-13", says: "Retain as published 1: RETAIN is as it was published.", test: retainAsPublished},
+	{v5: "3.3.1-13", says: "Retain as published 1: forwarded messages keep their RETAIN flag.", test: retainAsPublished},
 }
 
 // retain stores a message.
@@ -64,7 +64,8 @@ func retainAtQoS0(e *env) {
 	e.retain(p, topic, "new", 0)
 	s := e.join("s")
 	s.Subscribe(topic, 1)
-	// The server should keep the new one, and may drop it; the old one is gone.
+	// The server should retain the new QoS 0 message but may discard it. It must discard the old
+	// one.
 	for _, m := range drain(e, p, s) {
 		if string(m.Payload) != "new" || m.QoS() != 0 {
 			e.Errorf("after QoS 0 replaced it, the retained message is %v", m)
@@ -97,7 +98,7 @@ func retainRemoved(e *env) {
 			e.Errorf("RETAIN is 1 on the empty message: %v", m)
 		}
 		e.absent(p, e.watch("late", topic))
-		e.retain(p, topic, "", qos) // again, where there is none
+		e.retain(p, topic, "", qos) // clear again, with no retained message present
 		e.absent(p, e.watch("later", topic))
 	}
 }
@@ -162,7 +163,7 @@ func retainHandling2(e *env) {
 	s.Subscribe(topic, 1|wire.RetainNever)
 	s.Subscribe(e.topic("#"), 1|wire.RetainNever)
 	e.absent(p, s)
-	e.retain(p, topic, "y", 1) // a new one comes as any message does
+	e.retain(p, topic, "y", 1) // a new retained message is still delivered live
 	s.Deliver(topic, "y")
 }
 

@@ -6,16 +6,16 @@ import (
 
 // Sessions: sections 3.1.2.4, 3.1.2.11.2, 3.1.4 and 4.1.
 var sessionStatements = []statement{
-	{v3: "3.1.2-4", v5: "3.1.2-5 3.1.2-6", says: "Without clean start the session is resumed, or made when there is none.", test: sessionResumed},
+	{v3: "3.1.2-4", v5: "3.1.2-5 3.1.2-6", says: "Without Clean Start, the server resumes the existing session or creates a new one.", test: sessionResumed},
 	{v3: "3.1.2-5", v5: "4.5.0-1", says: "Messages at QoS 1 and 2 for the subscriptions of a disconnected session are stored.", test: offlineMessages, secure: true},
 	{v3: "4.5.0-1", says: "A message is added to the session of every client with a matching subscription.", test: offlineMessages, secure: true},
 	{v3: "4.5.0-2", v5: "4.5.0-2", says: "A client acknowledges every PUBLISH that it receives.", why: client},
-	{v3: "3.1.2-6", v5: "3.1.2-4", says: "Clean start discards the session that was there.", test: cleanStart},
-	{v3: "3.1.2-7", says: "Retained messages stay when the session ends.", test: retainedOutlives},
+	{v3: "3.1.2-6", v5: "3.1.2-4", says: "Clean Start discards any existing session.", test: cleanStart},
+	{v3: "3.1.2-7", says: "Retained messages are not deleted when a session ends.", test: retainedOutlives},
 	{v5: "3.1.2-23", says: "The session is stored after the connection is closed when its expiry is above 0.", test: sessionStored},
-	{v3: "3.1.3-2", v5: "3.1.3-2", says: "The client identifier is what identifies the session.", test: sessionByIdentifier},
-	{v3: "3.1.4-2", v5: "3.1.4-3", says: "A client that connects again takes over: the old connection is closed (5.0: with DISCONNECT 0x8E).", test: takeover, secure: true},
-	{v3: "3.1.4-3", v5: "3.1.4-4", says: "Clean start is processed.", test: cleanStart},
+	{v3: "3.1.3-2", v5: "3.1.3-2", says: "The client identifier identifies the session.", test: sessionByIdentifier},
+	{v3: "3.1.4-2", v5: "3.1.4-3", says: "A new connection with the same client identifier closes the old one; 5.0 sends DISCONNECT with Session taken over (0x8E).", test: takeover, secure: true},
+	{v3: "3.1.4-3", v5: "3.1.4-4", says: "The server processes the Clean Start flag.", test: cleanStart},
 	{v3: "4.1.0-1", v5: "4.1.0-1", says: "The session is kept while the connection is open.", test: sessionWhileOpen, secure: true},
 	{v3: "4.1.0-2", says: "A session lasts at least as long as its connection.", test: sessionWhileOpen, secure: true},
 	{v5: "4.1.0-2", says: "The session is discarded when its expiry has passed after the connection was closed.", test: sessionExpiry},
@@ -36,7 +36,7 @@ func sessionResumed(e *env) {
 		}
 		c.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1})
 		c.Deliver(topic, "x")
-		c.Ping() // the acknowledgement has arrived
+		c.Ping() // ensures that the server has read the acknowledgement
 		if i == 1 {
 			c.Close()
 		} else {
@@ -77,7 +77,7 @@ func offlineMessages(e *env) {
 		}
 		c.Quiet()
 	}
-	for _, payload := range want { // the one that stayed
+	for _, payload := range want { // the client that stayed connected
 		gone[2].Deliver(topic, payload)
 	}
 }
@@ -102,7 +102,7 @@ func cleanStart(e *env) {
 	e.absent(p, c)
 	c.Leave()
 	c, a := e.resume("c")
-	// 3.1.1: a clean session ends with its connection
+	// In MQTT 3.1.1, a clean session ends with its connection.
 	if want := e.version - wire.V311; a.Present != want {
 		e.Errorf("after clean start and another connection, session present is %d, want %d", a.Present, want)
 	}
@@ -123,7 +123,7 @@ func retainedOutlives(e *env) {
 func sessionStored(e *env) {
 	topic := e.topic("a")
 	c := e.dial("zero")
-	c.Join(wire.Connect{ClientID: e.id("zero")}) // absent: 0
+	c.Join(wire.Connect{ClientID: e.id("zero")}) // session expiry defaults to 0
 	c.Subscribe(topic, 1)
 	c.Leave()
 	if _, p := e.resume("zero"); p.Present != 0 {
@@ -184,8 +184,8 @@ func takeover(e *env) {
 	pub := e.join("p")
 	pub.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1})
 	second.Deliver(topic, "x")
-	second.Ping()  // the acknowledgement has arrived
-	for range 20 { // many times, one is left
+	second.Ping()  // ensures that the server has read the acknowledgement
+	for range 20 { // after repeated takeovers, one connection remains
 		next, _ := e.resume("c")
 		second.Refused(0x8E)
 		second = next
@@ -197,13 +197,13 @@ func takeover(e *env) {
 
 func sessionWhileOpen(e *env) {
 	topic := e.topic("a")
-	c := e.join("c") // clean; 5.0: expiry 0
+	c := e.join("c") // a clean session; in 5.0, with expiry 0
 	c.Subscribe(topic, 2)
 	p := e.join("p")
 	p.Publish(wire.Publish{Topic: topic, Payload: "first", QoS: 2})
 	first := c.Expect(wire.PUBLISH)
 	sleep(2)
-	c.Write(wire.Ack(wire.PUBREC, first.ID)) // the delivery goes on
+	c.Write(wire.Ack(wire.PUBREC, first.ID)) // the QoS 2 exchange continues
 	if rel := c.Expect(wire.PUBREL); rel.ID != first.ID || rel.Code != 0 {
 		e.Errorf("PUBREC was answered with %v", rel)
 	}
@@ -219,7 +219,7 @@ func sessionExpiry(e *env) {
 	c := e.dial("c")
 	c.Join(wire.Connect{ClientID: e.id("c"), Props: []wire.Prop{short}})
 	c.Subscribe(topic, 1)
-	sleep(3.5) // the time counts from the end of the connection only
+	sleep(3.5) // the expiry interval starts only when the connection closes
 	c.Quiet()
 	c.Close()
 	c = e.dial("c")
@@ -229,7 +229,7 @@ func sessionExpiry(e *env) {
 	c.Leave()
 	d := e.dial("d")
 	d.Join(wire.Connect{ClientID: e.id("d"), Props: []wire.Prop{wire.Num(wire.SessionExpiry, 1000)}})
-	d.Leave(short) // DISCONNECT shortens it
+	d.Leave(short) // DISCONNECT shortens the expiry interval
 	sleep(5)
 	for _, name := range []string{"c", "d"} {
 		if _, p := e.resume(name); p.Present != 0 {

@@ -9,11 +9,11 @@ import (
 // Section 4.8.2 of 5.0: shared subscriptions.
 var sharedStatements = []statement{
 	{v5: "4.8.2-1", says: "A shared filter begins with $share/ and a name of at least one character.", test: shareNames},
-	{v5: "4.8.2-2", says: "The name has no /, + or #, and is followed by / and a filter.", test: shareNames},
+	{v5: "4.8.2-2", says: "The share name contains no /, + or #, and is followed by / and a topic filter.", test: shareNames},
 	{v5: "4.8.2-3", says: "The granted QoS of each client is respected.", test: sharedQoS},
-	{v5: "4.8.2-4", says: "A message at QoS 2 whose delivery began is completed when that client is back.", test: sharedReturn},
-	{v5: "4.8.2-5", says: "If the client's session ends instead, a message at QoS 2 goes to nobody else.", test: sharedEnds},
-	{v5: "4.8.2-6", says: "A message that a client refuses with PUBACK or PUBREC 0x80 or above goes to nobody else.", test: sharedRefused},
+	{v5: "4.8.2-4", says: "An interrupted QoS 2 delivery is completed when the same client reconnects.", test: sharedReturn},
+	{v5: "4.8.2-5", says: "If the client's session ends during a QoS 2 delivery, the message is not sent to another member.", test: sharedEnds},
+	{v5: "4.8.2-6", says: "A message that a client rejects with a PUBACK or PUBREC code of 0x80 or above is not sent to another member.", test: sharedRefused},
 }
 
 func shareNames(e *env) {
@@ -22,7 +22,8 @@ func shareNames(e *env) {
 		c.Write(wire.Subscribe(e.version, 1, []wire.Sub{{Filter: filter, Options: 1}}))
 		c.Refused(0x81, 0x82)
 	}
-	// Good ones share: every message goes to one member, and to the others once.
+	// With a valid shared filter, each message goes to one group member, and once to each ordinary
+	// subscriber.
 	topic := e.topic("a/b")
 	p := e.join("p")
 	plain := e.watch("plain", topic)
@@ -70,8 +71,7 @@ func sharedQoS(e *env) {
 	}
 }
 
-// sharedOne gives two members of a group, of which the first has an open
-// delivery at this QoS.
+// sharedOne returns two members of a group. The first has an unacknowledged delivery at this QoS.
 func sharedOne(e *env, qos byte) (holder, other *wire.Conn, name string, m wire.Packet) {
 	e.Helper()
 	topic := e.topic("a")
@@ -134,7 +134,7 @@ func sharedReturn(e *env) {
 func sharedEnds(e *env) {
 	for _, clean := range []bool{false, true} {
 		holder, other, name, _ := sharedOne(e, 2)
-		if clean { // ended by a clean start
+		if clean { // end the session with a clean start
 			holder.Close()
 			again := e.dial(name)
 			again.Join(wire.Connect{ClientID: e.id(name), Clean: true})

@@ -10,25 +10,25 @@ import (
 
 // Sections 3.8 and 3.9: SUBSCRIBE and SUBACK.
 var subscribeStatements = []statement{
-	{v3: "3.8.1-1", v5: "3.8.1-1", says: "The flags of SUBSCRIBE are 0010; others close the connection.", test: subscribeFlags},
+	{v3: "3.8.1-1", v5: "3.8.1-1", says: "The flags of SUBSCRIBE are 0010; any other value closes the connection.", test: subscribeFlags},
 	{v3: "3.8.3-1", v5: "3.8.3-1", says: "Topic filters are UTF-8 strings.", test: illFormedIn("filter")},
-	{v3: "3.8.3-2", says: "A server without wildcards rejects filters that have them.", test: wildcardsUnavailable},
+	{v3: "3.8.3-2", says: "A server that does not support wildcards rejects filters that contain them.", test: wildcardsUnavailable},
 	{v3: "3.8.3-3", v5: "3.8.3-2", says: "SUBSCRIBE has at least one filter.", test: subscribeEmpty},
-	{v5: "3.8.3-3", says: "No local: a client is not sent what it published itself.", test: noLocal},
+	{v5: "3.8.3-3", says: "With No Local, a client does not receive its own messages.", test: noLocal},
 	{v5: "3.8.3-4", says: "No local on a shared subscription is a protocol error.", test: noLocalShared},
 	{v5: "3.8.3-5", says: "Reserved bits in the subscription options make the packet malformed.", test: subscribeReserved},
 	{v3: "3.8.4-1", v5: "3.8.4-1", says: "SUBSCRIBE is answered with SUBACK.", test: suback},
 	{v3: "3.8.4-2", v5: "3.8.4-2", says: "SUBACK has the identifier of its SUBSCRIBE.", test: subackIDs},
-	{v3: "3.8.4-3", v5: "3.8.4-3", says: "A subscription to the same filter replaces the one before.", test: resubscribe},
-	{v5: "3.8.4-4", says: "Replacing sends retained messages again (retain handling 0) and loses no message.", test: resubscribe},
-	{v3: "3.8.4-4", v5: "3.8.4-5", says: "Several filters in one packet are like several packets, with one SUBACK.", test: severalFilters},
+	{v3: "3.8.4-3", v5: "3.8.4-3", says: "A subscription with the same filter replaces the existing one.", test: resubscribe},
+	{v5: "3.8.4-4", says: "Replacing a subscription resends retained messages (Retain Handling 0) and loses no messages.", test: resubscribe},
+	{v3: "3.8.4-4", v5: "3.8.4-5", says: "A SUBSCRIBE with several filters is handled like separate packets, but gets one SUBACK.", test: severalFilters},
 	{v3: "3.8.4-5", v5: "3.8.4-6", says: "SUBACK has a code for each filter.", test: severalFilters},
-	{v5: "3.8.4-7", says: "The code is the granted QoS or tells that the subscription failed.", test: severalFilters},
-	{v3: "3.8.4-6", v5: "3.8.4-8", says: "Messages come at the lower of the published and the granted QoS.", test: lowerQoS},
-	{v5: "3.9.2-1", says: "No reason string makes SUBACK larger than the client's maximum packet size.", test: smallAcks},
-	{v5: "3.9.2-2", says: "No user property makes SUBACK larger than the client's maximum packet size.", test: smallAcks},
+	{v5: "3.8.4-7", says: "Each SUBACK code is the granted QoS or indicates that the subscription failed.", test: severalFilters},
+	{v3: "3.8.4-6", v5: "3.8.4-8", says: "Messages are delivered at the lower of the published QoS and the granted QoS.", test: lowerQoS},
+	{v5: "3.9.2-1", says: "SUBACK omits the reason string if the packet would exceed the client's maximum packet size.", test: smallAcks},
+	{v5: "3.9.2-2", says: "SUBACK omits user properties if the packet would exceed the client's maximum packet size.", test: smallAcks},
 	{v3: "3.9.3-1", v5: "3.9.3-1", says: "The codes in SUBACK are in the order of the filters.", test: severalFilters},
-	{v3: "3.9.3-2", v5: "3.9.3-2", says: "The codes in SUBACK are those that the specification lists.", test: subackCodes},
+	{v3: "3.9.3-2", v5: "3.9.3-2", says: "SUBACK uses only the specified codes.", test: subackCodes},
 }
 
 func subscribeFlags(e *env) {
@@ -80,7 +80,7 @@ func noLocal(e *env) {
 		c.Publish(wire.Publish{Topic: e.topic("local"), Payload: "own", QoS: qos})
 		c.Deliver(e.topic("local"), "own")
 	}
-	// It is the client identifier that counts, not the connection.
+	// No Local applies to the client ID, not to the connection.
 	d, _ := e.resume("d")
 	d.Subscribe(topic, 1|wire.NoLocal)
 	d.Close()
@@ -96,7 +96,7 @@ func noLocalShared(e *env) {
 }
 
 func subscribeReserved(e *env) {
-	// the last two: QoS 3, retain handling 3
+	// The last two values are QoS 3 and Retain Handling 3.
 	for _, options := range []byte{0x40, 0x80, 0xc0, 0x03, 0x30} {
 		c := e.join("c")
 		c.Write(wire.Subscribe(e.version, 1, []wire.Sub{{Filter: "a"}, {Filter: "b", Options: options}}))
@@ -114,8 +114,8 @@ func suback(e *env) {
 	}
 }
 
-// Messages flow all the time while the subscription is replaced: none is lost,
-// none comes twice, and the new QoS holds afterwards.
+// Messages keep flowing while the subscription is replaced. None is lost or duplicated, and the new
+// QoS applies afterwards.
 func resubscribe(e *env) {
 	topic := e.topic("a")
 	s, p := e.watch("s", topic), e.join("p")
@@ -213,7 +213,7 @@ func subackCodes(e *env) {
 			c.Write(wire.Subscribe(e.version, 1, []wire.Sub{{Filter: filter, Options: options}}))
 			p, err := c.Answer()
 			if err != nil || p.Type == wire.DISCONNECT {
-				continue // refused as malformed, which other tests are about
+				continue // rejected as malformed, which other tests cover
 			}
 			for p.Type == wire.PUBLISH {
 				p = c.Read()

@@ -9,18 +9,18 @@ import (
 
 // Section 4.7: topic names and filters.
 var topicStatements = []statement{
-	{v3: "4.7.1-1", v5: "4.7.0-1", says: "Wildcards stand in filters, never in topic names.", test: wildcardTopic},
-	{v3: "4.7.1-2", v5: "4.7.1-1", says: "# stands alone or behind a separator, and last.", test: multiLevel},
-	{v3: "4.7.1-3", v5: "4.7.1-2", says: "+ takes a whole level.", test: singleLevel},
+	{v3: "4.7.1-1", v5: "4.7.0-1", says: "Wildcards are allowed in topic filters, but not in topic names.", test: wildcardTopic},
+	{v3: "4.7.1-2", v5: "4.7.1-1", says: "The # wildcard is the last character of a filter, and appears alone or after a separator.", test: multiLevel},
+	{v3: "4.7.1-3", v5: "4.7.1-2", says: "The + wildcard occupies an entire topic level.", test: singleLevel},
 	{v3: "4.7.2-1", v5: "4.7.2-1", says: "Filters that begin with a wildcard do not match topics that begin with $.", test: dollarTopics},
-	{v3: "4.7.3-1", v5: "4.7.3-1", says: "Names and filters have at least one character.", test: emptyTopics},
-	{v3: "4.7.3-2", v5: "4.7.3-2", says: "Names and filters do not have U+0000.", test: nulTopics},
-	{v3: "4.7.3-3", v5: "4.7.3-3", says: "Names and filters have at most 65,535 bytes.", test: longTopics},
-	{v3: "4.7.3-4", v5: "4.7.3-4", says: "Matching does not normalize or substitute anything.", test: noNormalizing},
+	{v3: "4.7.3-1", v5: "4.7.3-1", says: "Topic names and filters have at least one character.", test: emptyTopics},
+	{v3: "4.7.3-2", v5: "4.7.3-2", says: "Topic names and filters do not contain U+0000.", test: nulTopics},
+	{v3: "4.7.3-3", v5: "4.7.3-3", says: "Topic names and filters are at most 65,535 bytes long.", test: longTopics},
+	{v3: "4.7.3-4", v5: "4.7.3-4", says: "Topic matching does not normalize or substitute characters.", test: noNormalizing},
 }
 
-// refusedFilter expects that what is no filter ends the connection, also behind a good one, which
-// has no effect then.
+// refusedFilter expects an invalid filter to close the connection. A valid filter earlier in the
+// same packet must have no effect.
 func refusedFilter(e *env, filter string) {
 	e.Helper()
 	good := e.topic("good")
@@ -70,8 +70,8 @@ func singleLevel(e *env) {
 	matching(e, "+/+", []string{"/finance", "a/b"}, []string{"finance", "a/b/c"})
 }
 
-// On a node of its own, where $SYS is retained and published again all the time. What clients
-// publish below another name with a $ comes to those who subscribe to it.
+// This test uses a dedicated node, which keeps republishing its retained $SYS topics. Messages that
+// clients publish under other names that begin with $ reach their subscribers.
 func dollarTopics(e *env) {
 	n := target.Start(e, e.backend)
 	join := func(name string, filters ...string) *wire.Conn {
@@ -92,7 +92,7 @@ func dollarTopics(e *env) {
 			e.Errorf("$SYS/# is sent %v", m)
 		}
 		seen[m.Topic]++
-		again = seen[m.Topic] > 1 // a whole round, and a part of the next one
+		again = seen[m.Topic] > 1 // a repeated topic shows that a full round has arrived
 	}
 	p, cloud := join("p"), join("cloud", "$aws/things/+/shadow")
 	for qos := range byte(3) {
@@ -101,7 +101,7 @@ func dollarTopics(e *env) {
 	}
 	join("later", "$aws/#").Deliver("$aws/things/a/shadow", "x")
 	e.absentPrefix(p, wild, "$")
-	e.absentPrefix(p, join("late", filters...), "$") // nor are retained messages sent
+	e.absentPrefix(p, join("late", filters...), "$") // the same holds for retained messages
 }
 
 // absentPrefix publishes a marker and reads up to it: no topic may begin with
@@ -125,7 +125,7 @@ func emptyTopics(e *env) {
 }
 
 func nulTopics(e *env) {
-	illFormedIn("topic-name")(e) // U+0000 is the first of its values
+	illFormedIn("topic-name")(e) // its first test value is U+0000
 	illFormedIn("filter")(e)
 }
 
@@ -144,7 +144,8 @@ func longTopics(e *env) {
 
 func noNormalizing(e *env) {
 	p := e.join("p")
-	// Each pair looks the same, or folds to the same; none is.
+	// The topics in each pair look alike or normalize to the same string, but must not match each
+	// other.
 	for _, pair := range [][2]string{
 		{"ACCOUNTS", "Accounts"}, {"e\u0301", "\u00e9"}, {"\u212b", "\u00c5"}, {"a/b", "/a/b"}, {"a/b", "a/b/"}, {"a//b", "a/b"}, {"a b", "a  b"}, {"a%2Fb", "a/b"},
 		{"a/./b", "a/b"}, {"a/../b", "b"}, {"\ufb01", "fi"}, {"\u200bx", "x"}, {"ß", "ss"}, {"a\\b", "a/b"},

@@ -7,20 +7,20 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Sections 4.2, 6 and 7: what is below and around the protocol.
+// Sections 4.2, 6 and 7: network transports, WebSocket and conformance.
 var transportStatements = []statement{
 	{v5: "4.2-1", says: "The server supports a transport that is an ordered, lossless stream of bytes.", test: streamOfBytes, secure: true},
 	{v3: "7.1.1-1", says: "The server supports a transport that is an ordered, lossless stream of bytes.", test: streamOfBytes, secure: true},
 	{v3: "7.1.2-1", says: "A client supports a transport that is an ordered, lossless stream of bytes.", why: client},
-	{v3: "7.0.0-1", says: "A server that connects to other servers conforms as a client too.", why: "the server opens no MQTT connections to other servers"},
+	{v3: "7.0.0-1", says: "A server that connects to other servers conforms as a client too.", why: "applies to the client role only; see test/connectors for outgoing connections"},
 	{v3: "7.0.0-2", says: "No extension is required in order to interoperate.", test: plainClient},
-	{v3: "6.0.0-1", v5: "6.0.0-1", says: "MQTT travels in binary frames; another data frame closes the connection.", test: binaryFrames, only: wire.WS, secure: true},
-	{v3: "6.0.0-2", v5: "6.0.0-2", says: "Packets need not be aligned on frames.", test: unaligned, only: wire.WS, secure: true},
+	{v3: "6.0.0-1", v5: "6.0.0-1", says: "MQTT packets are sent in binary WebSocket frames; any other data frame closes the connection.", test: binaryFrames, only: wire.WS, secure: true},
+	{v3: "6.0.0-2", v5: "6.0.0-2", says: "Packets do not have to be aligned on WebSocket frame boundaries.", test: unaligned, only: wire.WS, secure: true},
 	{v3: "6.0.0-3", v5: "6.0.0-3", says: "A client offers the subprotocol mqtt.", test: subprotocol, only: wire.WS},
 	{v3: "6.0.0-4", v5: "6.0.0-4", says: "The server selects the subprotocol mqtt.", test: subprotocol, only: wire.WS},
 }
 
-// A session byte by byte, and a large message in both directions.
+// The client sends a session one byte at a time, and a large message travels in both directions.
 func streamOfBytes(e *env) {
 	topic := e.topic("a")
 	s := e.watch("s", topic)
@@ -60,7 +60,7 @@ func plainClient(e *env) {
 	c.Leave()
 }
 
-// socket is the WebSocket below a connection.
+// socket returns the WebSocket that underlies a connection.
 func socket(c *wire.Conn) *wire.WebSocket { return c.Net().(*wire.WebSocket) }
 
 func binaryFrames(e *env) {
@@ -80,14 +80,14 @@ func binaryFrames(e *env) {
 	if before := c.Closed(); len(before) > 0 {
 		e.Errorf("CONNECT in a text frame was answered with %v", before)
 	}
-	c = e.join("own") // the client reads binary frames only
+	c = e.join("own") // the test client accepts only binary frames
 	c.Subscribe(e.topic("a"), 0)
 	c.Publish(wire.Publish{Topic: e.topic("a"), Payload: "x"})
 	c.Deliver(e.topic("a"), "x")
 }
 
-// Packets are cut in every way: many in a frame, one over many frames and over
-// continuation frames, with control frames and empty frames between.
+// Packets are framed in every way: many in one frame, and one across many frames and continuation
+// frames, mixed with control frames and empty frames.
 func unaligned(e *env) {
 	topic := e.topic("a")
 	s := e.watch("s", topic)
@@ -127,7 +127,7 @@ func unaligned(e *env) {
 
 func subprotocol(e *env) {
 	dial := func(offer ...string) (*wire.WebSocket, error) {
-		c, err := net.DialTimeout("tcp", e.node.WS, wire.Patience)
+		c, err := net.DialTimeout("tcp", e.node.WS, wire.Timeout)
 		if err != nil {
 			e.Fatal(err)
 		}
@@ -144,7 +144,7 @@ func subprotocol(e *env) {
 			e.Errorf("offer %q: the server selected %q", offer, got)
 		}
 	}
-	// without mqtt, mqtt is never selected
+	// The server never selects the mqtt subprotocol unless the client offers it.
 	for _, offer := range [][]string{nil, {"chat"}, {"mqttx"}} {
 		ws, err := dial(offer...)
 		if ws == nil || ws.Response == nil {

@@ -9,19 +9,19 @@ import (
 
 // Sections 3.10 to 3.12: UNSUBSCRIBE, UNSUBACK, PINGREQ.
 var unsubscribeStatements = []statement{
-	{v3: "3.10.1-1", v5: "3.10.1-1", says: "The flags of UNSUBSCRIBE are 0010; others close the connection.", test: unsubscribeFlags},
+	{v3: "3.10.1-1", v5: "3.10.1-1", says: "The flags of UNSUBSCRIBE are 0010; any other value closes the connection.", test: unsubscribeFlags},
 	{v3: "3.10.3-1", v5: "3.10.3-1", says: "Topic filters are UTF-8 strings.", test: illFormedIn("unsubscribe-filter")},
 	{v3: "3.10.3-2", v5: "3.10.3-2", says: "UNSUBSCRIBE has at least one filter.", test: unsubscribeEmpty},
-	{v3: "3.10.4-1", v5: "3.10.4-1", says: "Filters are compared character by character; a subscription that is equal is deleted.", test: unsubscribeExact},
+	{v3: "3.10.4-1", v5: "3.10.4-1", says: "UNSUBSCRIBE compares filters character by character and deletes an exactly matching subscription.", test: unsubscribeExact},
 	{v3: "3.10.4-2", v5: "3.10.4-2", says: "No new messages are added for the deleted subscription.", test: unsubscribeExact},
 	{v3: "3.10.4-3", v5: "3.10.4-3", says: "Deliveries at QoS 1 and 2 that have begun are completed.", test: unsubscribeInflight},
 	{v3: "3.10.4-4", v5: "3.10.4-4 3.10.4-5", says: "UNSUBSCRIBE is answered with an UNSUBACK of the same identifier.", test: subackIDs},
-	{v3: "3.10.4-5", says: "UNSUBACK comes even when no subscription was deleted.", test: unsubscribeNothing},
-	{v3: "3.10.4-6", v5: "3.10.4-6", says: "Several filters in one packet are like several packets, with one UNSUBACK.", test: unsubscribeSeveral},
-	{v5: "3.11.2-1", says: "No reason string makes UNSUBACK larger than the client's maximum packet size.", test: smallAcks},
-	{v5: "3.11.2-2", says: "No user property makes UNSUBACK larger than the client's maximum packet size.", test: smallAcks},
+	{v3: "3.10.4-5", says: "The server sends UNSUBACK even if no subscription was deleted.", test: unsubscribeNothing},
+	{v3: "3.10.4-6", v5: "3.10.4-6", says: "An UNSUBSCRIBE with several filters is handled like separate packets, but gets one UNSUBACK.", test: unsubscribeSeveral},
+	{v5: "3.11.2-1", says: "UNSUBACK omits the reason string if the packet would exceed the client's maximum packet size.", test: smallAcks},
+	{v5: "3.11.2-2", says: "UNSUBACK omits user properties if the packet would exceed the client's maximum packet size.", test: smallAcks},
 	{v5: "3.11.3-1", says: "The codes in UNSUBACK are in the order of the filters.", test: unsubscribeSeveral},
-	{v5: "3.11.3-2", says: "The codes in UNSUBACK are those that the specification lists.", test: unsubackCodes},
+	{v5: "3.11.3-2", says: "UNSUBACK uses only the specified reason codes.", test: unsubackCodes},
 	{v3: "3.12.4-1", v5: "3.12.4-1", says: "PINGREQ is answered with PINGRESP.", test: ping},
 }
 
@@ -56,7 +56,7 @@ func unsubscribeExact(e *env) {
 	s.Subscribe(e.topic("a/#"), 1)
 	s.Unsubscribe(filter)
 	p.Publish(wire.Publish{Topic: topic, Payload: "y", QoS: 1})
-	s.Deliver(topic, "y") // through the other one, once
+	s.Deliver(topic, "y") // delivered once, through the remaining subscription
 	e.absent(p, s)
 	s.Unsubscribe(e.topic("a/#"))
 	p.Publish(wire.Publish{Topic: topic, Payload: "z", QoS: 1})
@@ -77,7 +77,7 @@ func unsubscribeInflight(e *env) {
 		e.Errorf("PUBREC was answered with %v", rel)
 	}
 	s.Close()
-	s, _ = e.resume("s") // what was not acknowledged comes again
+	s, _ = e.resume("s") // unacknowledged messages are redelivered
 	seen := map[byte]uint16{}
 	for range 2 {
 		m := s.Read()

@@ -12,7 +12,7 @@ var willStatements = []statement{
 	{v3: "3.1.2-8", v5: "3.1.2-8", says: "The will is published when the connection is closed (5.0: after its delay or when the session ends), unless it was deleted.", test: willPublished, secure: true},
 	{v5: "3.1.2-7", says: "The will is stored with the session.", test: willPublished, secure: true},
 	{v3: "3.1.2-9", v5: "3.1.2-9", says: "With the will flag, will QoS and will retain are used, and topic and message are present.", test: willFields},
-	{v3: "3.1.2-10", v5: "3.1.2-10", says: "The will is gone once it is published or a normal DISCONNECT came.", test: willOnce, secure: true},
+	{v3: "3.1.2-10", v5: "3.1.2-10", says: "The will message is removed after it is published or after a normal DISCONNECT.", test: willOnce, secure: true},
 	{v3: "3.1.2-11", says: "Without the will flag, will QoS and will retain are 0, and topic and message are absent.", test: willFlagsAlone},
 	{v3: "3.1.2-12", says: "Without the will flag no will is published.", test: noWill},
 	{v3: "3.1.2-13", v5: "3.1.2-11", says: "Without the will flag, will QoS is 0.", test: willFlagsAlone},
@@ -20,8 +20,8 @@ var willStatements = []statement{
 	{v3: "3.1.2-15", v5: "3.1.2-13", says: "Without the will flag, will retain is 0.", test: willFlagsAlone},
 	{v3: "3.1.2-16", v5: "3.1.2-14", says: "Will retain 0: the will is published as a message that is not retained.", test: willRetain(false)},
 	{v3: "3.1.2-17", v5: "3.1.2-15", says: "Will retain 1: the will is published as a retained message.", test: willRetain(true)},
-	{v5: "3.1.3-9", says: "A new connection to the session within the will delay prevents the will.", test: willDelay},
-	{v5: "3.1.3-10", says: "The order of the will's user properties is kept.", test: willProperties},
+	{v5: "3.1.3-9", says: "The will message is not published if the client reconnects within the Will Delay Interval.", test: willDelay},
+	{v5: "3.1.3-10", says: "The user properties of a will message keep their order.", test: willProperties},
 	{v3: "3.14.4-3", v5: "3.14.4-3", says: "A normal DISCONNECT discards the will.", test: willDiscarded, secure: true},
 }
 
@@ -55,7 +55,7 @@ func willPublished(e *env) {
 		c := e.withWill(name, wire.Will{Topic: topic, Payload: name, QoS: 1}, keepAlive)
 		if keepAlive == 0 {
 			c.Quiet()
-			s.Quiet() // not before the end
+			s.Quiet() // no will is published while the client is connected
 		}
 		end(c)
 		if got := s.Deliver(topic, name); got.QoS() != 1 || got.Retain() {
@@ -65,7 +65,7 @@ func willPublished(e *env) {
 	if !e.v5() {
 		return
 	}
-	// After its delay, or when the session ends, whichever is first.
+	// The will is published after its delay or when the session ends, whichever comes first.
 	start := time.Now()
 	e.withWill("delay", wire.Will{Topic: topic, Payload: "delayed", Props: []wire.Prop{wire.Num(wire.WillDelay, 1)}}, 0, wire.Num(wire.SessionExpiry, 100)).Close()
 	s.Deliver(topic, "delayed")
@@ -87,13 +87,13 @@ func willFields(e *env) {
 			e.Errorf("the will at QoS %d came as %v", qos, got)
 		}
 	}
-	// An empty message is a message; a missing one is not.
+	// An empty will payload is valid, but a missing one is not.
 	e.withWill("c", wire.Will{Topic: topic}, 0).Close()
 	s.Deliver(topic, "")
 	none := wire.Connect{Version: e.version, ClientID: e.id("x"), Clean: true, Flags: 0x04}.Bytes()
 	sendBad(e, "no topic", true, none)
 	if e.v5() {
-		none = append(none, 0) // will properties
+		none = append(none, 0) // empty will properties
 	}
 	sendBad(e, "no message", true, resize(append(none, "\x00\x04will"...)))
 }
@@ -101,7 +101,7 @@ func willFields(e *env) {
 func willOnce(e *env) {
 	topic := e.topic("will")
 	s := e.watch("s", topic)
-	// Published, and not again when the same session is closed again.
+	// The will is published once, and not again when the same session disconnects later.
 	stay := e.stay("c")
 	stay.Will = &wire.Will{Topic: topic, Payload: "x", QoS: 1}
 	c := e.dial("c")
@@ -116,7 +116,7 @@ func willOnce(e *env) {
 	c, _ = e.resume("c")
 	e.absent(c, s)
 	c.Leave()
-	// Deleted by DISCONNECT, and not published by a later end either.
+	// DISCONNECT deletes the will, so a later disconnection does not publish it either.
 	c = e.dial("c")
 	c.Join(stay)
 	c.Leave()
@@ -134,7 +134,7 @@ func willFlagsAlone(e *env) {
 	sendBad(e, "fields", true, resize(append(c, "\x00\x01w\x00\x01m"...)))
 }
 
-// On a node of its own, since nothing tells on which topic it would be.
+// This test uses a dedicated node, because an erroneous will message could appear on any topic.
 func noWill(e *env) {
 	n := target.Start(e, e.backend)
 	s := e.dialTo(n, "s")
@@ -193,7 +193,7 @@ func willDelay(e *env) {
 	}
 	sleep(5) // longer than the delay
 	e.absent(c, s)
-	// A delayed will goes out when a new session ends the old one.
+	// A delayed will is published when a new session replaces the old one.
 	stay.Will.Payload = "ended"
 	stay.Will.Props = []wire.Prop{wire.Num(wire.WillDelay, 1000)}
 	c.Leave()
@@ -252,7 +252,7 @@ func willDiscarded(e *env) {
 	c = e.join("c")
 	e.absent(c, s)
 	e.absent(c, e.watch("late", topic))
-	if e.v5() { // the long form says the same
+	if e.v5() { // an explicit reason code 0 has the same effect
 		c = e.withWill("d", wire.Will{Topic: topic, Payload: "x"}, 0)
 		c.Write([]byte{wire.DISCONNECT << 4, 2, 0, 0})
 		c.Closed()

@@ -3,14 +3,14 @@ package target
 import (
 	"path/filepath"
 
-	"github.com/millrace-mq/millrace/tools/brokers"
+	"github.com/millrace-mq/millrace/test/testcert"
 )
 
-// secure writes a certificate for this machine into dir, and gives the settings
-// of two listeners with it: MQTT over TLS, and over WebSocket over TLS.
-func secure(dir string) ([]string, error) {
+// setUpTLS writes a certificate for the local machine to dir. It returns the settings for two
+// listeners that use it: MQTT over TLS, and MQTT over secure WebSocket.
+func setUpTLS(dir string) ([]string, error) {
 	cert, private := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
-	if err := brokers.Certificate(cert, private); err != nil {
+	if err := testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), cert, private); err != nil {
 		return nil, err
 	}
 	var settings []string

@@ -20,8 +20,8 @@ func backends() []string {
 	return []string{Epoll, Portable}
 }
 
-// base are the settings of every node that the tests start: ports that the
-// system chooses, and limits low enough to be met.
+// base holds the settings of every test node: ephemeral ports, and limits that are low enough for
+// tests to reach.
 var base = []string{
 	"listeners.mqtt.address=127.0.0.1:0",
 	"listeners.ws.type=ws",
@@ -29,13 +29,12 @@ var base = []string{
 	"admin.address=",
 	"sys.interval=1s",
 	"limits.receive_maximum=64",
-	"limits.refusal_delay=0", // the tests are refused all the time
+	"limits.refusal_delay=0", // many tests provoke refused connections
 	"limits.max_packet_size=512KiB",
 }
 
-// launch starts a node in this process, with listeners for TLS if withTLS is
-// set. Its log goes to standard error when MILLRACE_TEST_LOG is a level, debug
-// for one.
+// launch starts a node in this process, with TLS listeners if withTLS is set. The node logs to
+// standard error if MILLRACE_TEST_LOG is set to a log level such as debug.
 func launch(backend string, withTLS bool, settings ...string) (*Node, error) {
 	dir, err := os.MkdirTemp("", "millrace-test")
 	if err != nil {
@@ -48,7 +47,7 @@ func launch(backend string, withTLS bool, settings ...string) (*Node, error) {
 	defer os.RemoveAll(certs)
 	all := append([]string{"network.backend=" + backend, "node.data_dir=" + dir}, base...)
 	if withTLS {
-		more, err := secure(certs)
+		more, err := setUpTLS(certs)
 		if err != nil {
 			return nil, err
 		}
@@ -78,7 +77,7 @@ func launch(backend string, withTLS bool, settings ...string) (*Node, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		if err := node.Stop(ctx); err != nil {
-			fmt.Fprintln(os.Stderr, "stop of the node under test:", err)
+			fmt.Fprintln(os.Stderr, "failed to stop the node under test:", err)
 		}
 		os.RemoveAll(dir)
 	}

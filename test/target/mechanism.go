@@ -6,9 +6,9 @@ import (
 	"github.com/millrace-mq/millrace"
 )
 
-// Echo is the authentication method that every node of the tests offers. The
-// client's data is Right for success at once; Ask makes the server ask once
-// more, with Question, for which Right is the answer; anything else fails.
+// Echo is the enhanced authentication method that every test node offers. If the client sends Right
+// as its authentication data, it is accepted. If it sends Ask, the server responds once with the
+// challenge Question, which the client must answer with Right. Any other data fails.
 const (
 	Echo     = "ECHO"
 	Right    = "right"

@@ -15,11 +15,11 @@ const (
 // Node is a running server.
 type Node struct {
 	TCP string // host:port of the MQTT listener
-	WS  string // host:port of the WebSocket listener; empty: there is none
-	// The same over TLS, of nodes that tests share. The certificate is nobody's:
-	// it is not to be checked.
+	WS  string // host:port of the WebSocket listener; empty if there is none
+	// TLS and WSS are the addresses of the TLS listeners, which only shared nodes have. Their
+	// certificate is not trusted, so clients must skip verification.
 	TLS, WSS string
-	// Stop ends it and waits until it has; nil for a server that is not ours.
+	// Stop stops the node and waits for it. It is nil for an external server.
 	Stop func()
 }
 
@@ -30,7 +30,7 @@ func external() *Node {
 	return nil
 }
 
-// Backends lists the back ends that this machine has.
+// Backends returns the network back ends that are available on this system.
 func Backends() []string {
 	if external() != nil {
 		return []string{"external"}
@@ -43,8 +43,8 @@ var shared struct {
 	nodes map[string]*Node
 }
 
-// Shared gives the node of a back end that all tests of a process share. It is
-// started when the first test asks, and stopped by StopAll.
+// Shared returns the node for a back end that all tests in the process share. The first call starts
+// the node, and StopAll stops it.
 func Shared(tb testing.TB, backend string) *Node {
 	tb.Helper()
 	if n := external(); n != nil {
@@ -57,7 +57,7 @@ func Shared(tb testing.TB, backend string) *Node {
 	}
 	n, err := launch(backend, true)
 	if err != nil {
-		tb.Fatalf("start a node on the %s back end: %v", backend, err)
+		tb.Fatalf("failed to start a node on the %s back end: %v", backend, err)
 	}
 	if shared.nodes == nil {
 		shared.nodes = map[string]*Node{}
@@ -66,7 +66,7 @@ func Shared(tb testing.TB, backend string) *Node {
 	return n
 }
 
-// StopAll stops the shared nodes, at the end of TestMain.
+// StopAll stops the shared nodes. Call it at the end of TestMain.
 func StopAll() {
 	shared.Lock()
 	defer shared.Unlock()
@@ -76,8 +76,8 @@ func StopAll() {
 	shared.nodes = nil
 }
 
-// Start starts a node of its own for one test, with settings ("section.key=value")
-// on top of those of the shared one, and stops it when the test ends.
+// Start starts a dedicated node for one test and stops it when the test ends. The settings have the
+// form "section.key=value" and override those of the shared node.
 func Start(tb testing.TB, backend string, settings ...string) *Node {
 	tb.Helper()
 	if external() != nil {
@@ -85,7 +85,7 @@ func Start(tb testing.TB, backend string, settings ...string) *Node {
 	}
 	n, err := launch(backend, false, settings...)
 	if err != nil {
-		tb.Fatalf("start a node on the %s back end with %q: %v", backend, settings, err)
+		tb.Fatalf("failed to start a node on the %s back end with %q: %v", backend, settings, err)
 	}
 	tb.Cleanup(n.Stop)
 	return n

@@ -1,3 +1,3 @@
-// Package tutorial runs the commands of README.md, docs/queues.md and docs/history.md as they stand
-// there, from top to bottom, and looks at what they print.
+// Package tutorial runs the commands and example programs in README.md and in the guides in docs
+// verbatim and in order, and checks their output.
 package tutorial

@@ -12,24 +12,25 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/scenario"
 )
 
-// reader goes through README.md as people do: on a machine of its own, in one go, with three
-// terminals, and each section finds what those before have left running.
+// reader follows README.md and docs/quickstart.md as a user would: on an isolated machine, in one
+// pass, with three terminals. Each section builds on the processes that earlier ones left running.
 type reader struct {
 	*testing.T
 	host *scenario.Host
 	dir  string
 	env  []string
 
-	rest             *shell    // the terminal for what ends by itself
-	broker, listener *terminal // those in which something runs until the next takes its place
+	rest             *shell    // runs commands that exit on their own
+	broker, listener *terminal // long-running commands; each runs until it is replaced
 	heard            strings.Builder
 }
 
-// terminal is one in which a program runs.
+// terminal is a terminal in which a program is running.
 type terminal struct {
 	cmd  *exec.Cmd
 	gone chan struct{} // closed when the program has ended
@@ -37,19 +38,19 @@ type terminal struct {
 	out  bytes.Buffer // guarded by mu
 }
 
-func (w *terminal) Write(b []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.out.Write(b)
+func (t *terminal) Write(b []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.out.Write(b)
 }
 
-func (w *terminal) text() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.out.String()
+func (t *terminal) text() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.out.String()
 }
 
-// begin runs a program until it is ended, and waits until it says something.
+// begin starts a long-running command and waits until its output contains until.
 func (r *reader) begin(command, until string) *terminal {
 	r.Helper()
 	w := &terminal{gone: make(chan struct{})}
@@ -59,7 +60,7 @@ func (r *reader) begin(command, until string) *terminal {
 		r.Fatal(err)
 	}
 	go func() { // ends with the program
-		_ = w.cmd.Wait() // some end with a status of their own
+		_ = w.cmd.Wait() // some commands exit with a nonzero status
 		close(w.gone)
 	}()
 	for late := time.After(patience); !regexp.MustCompile(until).MatchString(w.text()); {
@@ -74,31 +75,30 @@ func (r *reader) begin(command, until string) *terminal {
 	return w
 }
 
-// end is Ctrl-C, and gives what the program has printed.
-func (w *terminal) end() string {
-	if w == nil {
+// end interrupts the program like Ctrl-C and returns its output.
+func (t *terminal) end() string {
+	if t == nil {
 		return ""
 	}
-	_ = w.cmd.Process.Signal(os.Interrupt)
-	<-w.gone
-	return packets.ReplaceAllString(w.text(), "")
+	_ = t.cmd.Process.Signal(os.Interrupt)
+	<-t.gone
+	return packets.ReplaceAllString(t.text(), "")
 }
 
 var (
-	codeBlock = regexp.MustCompile(`(?m)^\n(?:    .*\n)+`)
-	settings  = regexp.MustCompile(`^ *(?:[a-z]+:|- ).*`)
+	codeBlock = regexp.MustCompile("(?ms)^```(sh|yaml)\\n(.*?)^```$")
 	namedFile = regexp.MustCompile("`([a-z]+\\.yaml)`")
 	comment   = regexp.MustCompile(` +# .*`)
 	packets   = regexp.MustCompile(`(?m)^\d\d:\d\d:.*\n|^\$SYS.*\n`)
-	// what belongs to a command that began on a line before
+	// unfinished matches a line that is continued with a backslash.
 	unfinished = regexp.MustCompile(`\\\n$`)
 )
 
-// commands takes a block apart into commands, each with all of its lines.
+// commands splits a code block into commands, each with its continuation lines.
 func commands(block string) (all []string) {
 	whole := ""
 	for line := range strings.Lines(block) {
-		whole += strings.TrimPrefix(line, "    ")
+		whole += line
 		if unfinished.MatchString(whole) || strings.HasPrefix(whole, "for ") && !strings.HasSuffix(whole, "done\n") {
 			continue
 		}
@@ -108,7 +108,7 @@ func commands(block string) (all []string) {
 	return all
 }
 
-// do runs one command in the terminal that it is for.
+// do runs one command in the appropriate terminal.
 func (r *reader) do(command string) {
 	r.Helper()
 	command = strings.ReplaceAll(command, "bin/millrace ", "millrace ")
@@ -135,7 +135,7 @@ func (r *reader) do(command string) {
 		}
 		return
 	}
-	// what a person types when asked
+	// Supply the password that a user would type at the prompt.
 	plain = regexp.MustCompile(`^millrace user add`).ReplaceAllString(plain, "echo sesame | millrace user add --stdin")
 	plain = regexp.MustCompile(`\$\(pgrep[^)]*\)`).ReplaceAllString(plain, fmt.Sprint(r.broker.cmd.Process.Pid))
 	plain = regexp.MustCompile(`^millrace bench fanout`).ReplaceAllString(plain, "millrace bench fanout --duration 1s --warm-up 0s")
@@ -152,12 +152,19 @@ func TestReadme(t *testing.T) {
 	}
 	network, err := scenario.NewNetwork(1)
 	if err != nil {
-		t.Skipf("this test needs a host of its own, which root can make: %v", err)
+		t.Skipf("cannot create a network namespace (needs root): %v", err)
 	}
 	defer network.Close()
-	page, err := os.ReadFile("../../README.md")
-	if err != nil {
-		t.Fatal(err)
+	need.Program(t, "mosquitto_pub")
+	need.Program(t, "curl")
+	need.Program(t, "openssl")
+	text := ""
+	for _, path := range []string{"../../README.md", "../../docs/quickstart.md"} {
+		page, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text += string(page)
 	}
 	program, err := process.Binary()
 	if err != nil {
@@ -165,16 +172,16 @@ func TestReadme(t *testing.T) {
 	}
 	r := &reader{T: t, host: network.Host(0), dir: t.TempDir(), env: []string{"PATH=" + filepath.Dir(program) + ":" + os.Getenv("PATH")}}
 	r.rest = newShell(t, r.dir, r.env, func(c *exec.Cmd) error { return r.host.Do(c.Start) })
-	ran, text := 0, string(page)
-	for _, at := range codeBlock.FindAllStringIndex(text, -1) {
-		block := strings.TrimPrefix(text[at[0]:at[1]], "\n")
-		if settings.MatchString(block) {
+	ran := 0
+	for _, at := range codeBlock.FindAllStringSubmatchIndex(text, -1) {
+		language, block := text[at[2]:at[3]], text[at[4]:at[5]]
+		if language == "yaml" { // append it to the file that the page named last
 			names := namedFile.FindAllStringSubmatch(text[:at[0]], -1)
 			f, err := os.OpenFile(filepath.Join(r.dir, names[len(names)-1][1]), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 			if err != nil {
 				t.Fatal(err)
 			}
-			fmt.Fprintln(f, regexp.MustCompile(`(?m)^    `).ReplaceAllString(block, ""))
+			fmt.Fprintln(f, block)
 			f.Close()
 			continue
 		}
@@ -192,7 +199,7 @@ func TestReadme(t *testing.T) {
 			t.Errorf("nobody has seen %q", want)
 		}
 	}
-	if t.Logf("%d commands", ran); ran < 35 || t.Failed() {
+	if t.Logf("%d commands", ran); ran < 45 || t.Failed() {
 		t.Errorf("%d commands, and all that was said:\n%s", ran, r.heard.String())
 	}
 }

@@ -17,33 +17,33 @@ import (
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// step is a command of the page.
+// step is a command from a documentation page.
 type step struct {
 	line    int
 	command string
-	want    []string // the lines that it prints
+	want    []string // expected output lines
 }
 
-// steps takes the commands out of a page: "    $ command", then what it prints.
+// steps extracts the commands from the console blocks of a page: each "$ command" line, followed by
+// its expected output.
 func steps(page string) (all []step) {
+	inConsole := false
 	for i, line := range strings.Split(page, "\n") {
-		text, indented := strings.CutPrefix(line, "    ")
-		command, begins := strings.CutPrefix(text, "$ ")
+		command, isCommand := strings.CutPrefix(line, "$ ")
 		switch {
-		case !indented:
-			if n := len(all); n > 0 && all[n-1].line > 0 && line != "" {
-				all = append(all, step{}) // prose: what follows is no output of the command before
-			}
-		case begins:
+		case strings.HasPrefix(line, "```"):
+			inConsole = line == "```console"
+		case !inConsole:
+		case isCommand:
 			all = append(all, step{line: i + 1, command: command})
-		case len(all) > 0 && all[len(all)-1].line > 0:
-			all[len(all)-1].want = append(all[len(all)-1].want, text)
+		case len(all) > 0:
+			all[len(all)-1].want = append(all[len(all)-1].want, line)
 		}
 	}
 	return all
 }
 
-// shell is one bash for the whole page.
+// shell is one bash process that runs all commands of a page.
 type shell struct {
 	in  io.Writer
 	out *bufio.Scanner
@@ -68,7 +68,7 @@ func newShell(t *testing.T, dir string, env []string, start func(*exec.Cmd) erro
 	if err := start(c); err != nil {
 		t.Fatal(err)
 	}
-	_ = w.Close() // the shell has its own
+	_ = w.Close() // the shell has its own copy of the descriptor
 	limit := time.AfterFunc(patience, func() { _ = c.Process.Kill() })
 	t.Cleanup(func() {
 		limit.Stop()
@@ -79,13 +79,13 @@ func newShell(t *testing.T, dir string, env []string, start func(*exec.Cmd) erro
 	return &shell{in, bufio.NewScanner(r)}
 }
 
-// patience bounds a page, which takes a few seconds.
+// patience is the timeout for a page, which normally takes a few seconds.
 const patience = 3 * time.Minute
 
-// run gives what a command prints, both streams together.
+// run returns the combined standard output and standard error of a command.
 func (s *shell) run(t *testing.T, command string) (lines []string) {
 	t.Helper()
-	// Without its own input, or a command would read those that follow.
+	// Redirect stdin so that the command cannot consume the commands that follow it.
 	fmt.Fprintf(s.in, "{ %s\n} </dev/null\necho '%s'\n", command, end)
 	for s.out.Scan() {
 		if s.out.Text() == end {
@@ -99,11 +99,12 @@ func (s *shell) run(t *testing.T, command string) (lines []string) {
 
 var (
 	moment = regexp.MustCompile(`\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d\.\d{3}Z?`)
-	// looks are commands that show what may be a moment late, such as what was settled.
+	// looks matches read-only commands whose output can lag briefly, for example after an
+	// acknowledgement.
 	looks = regexp.MustCompile(`^millrace queue (list|show|groups|peek) `)
 )
 
-// same tells whether lines are what the page shows, times and the width of columns aside.
+// same reports whether lines match the documented output, ignoring times and column widths.
 func same(lines, want []string) bool {
 	plain := func(line string) string {
 		return strings.Join(strings.Fields(moment.ReplaceAllString(line, "moment")), " ")
@@ -123,7 +124,15 @@ func same(lines, want []string) bool {
 func TestCommandsOfTheQueuesPage(t *testing.T)  { runPage(t, "queues.md", 20) }
 func TestCommandsOfTheHistoryPage(t *testing.T) { runPage(t, "history.md", 6) }
 
-// runPage runs the commands of a page, of which there are so many at least.
+func TestCommandsOfTheMessagingPages(t *testing.T) {
+	for name, least := range map[string]int{
+		"messaging.md": 4, "persistent-sessions.md": 3, "retained-and-wills.md": 7, "shared-subscriptions.md": 5, "reason-codes.md": 2,
+	} {
+		t.Run(name, func(t *testing.T) { runPage(t, name, least) })
+	}
+}
+
+// runPage runs the commands of a page, which must have at least the given number of them.
 func runPage(t *testing.T, name string, least int, settings ...string) {
 	if testing.Short() {
 		t.Skip("runs a node in a process of its own")
@@ -147,9 +156,6 @@ func runPage(t *testing.T, name string, least int, settings ...string) {
 	}, (*exec.Cmd).Start)
 	ran := 0
 	for _, st := range steps(string(page)) {
-		if st.line == 0 {
-			continue
-		}
 		ran++
 		lines := s.run(t, st.command)
 		for try := 0; try < 100 && looks.MatchString(st.command+" ") && !same(lines, st.want); try++ {

@@ -11,10 +11,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// The workers of the page do their work, survive an order that cannot be read, and end in order.
+// The example workers in docs/queues.md process their messages, survive an unreadable order, and
+// exit cleanly.
 func TestWorkersOfTheQueuesPage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs a node in a process of its own")
@@ -27,24 +29,18 @@ func TestWorkersOfTheQueuesPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// where the tests of clients install MQTT.js
+	// The client tests install MQTT.js in this directory.
 	modules, err := filepath.Abs("../clients/js/node_modules")
 	if err != nil {
 		t.Fatal(err)
 	}
-	python := "/usr/bin/python3" // Debian's, which has Debian's packages
-	if _, err := os.Stat(python); err != nil {
-		python = "python3"
-	}
-	for _, w := range []struct{ language, name, probe, run string }{
-		{"python", "worker.py", "import paho.mqtt.client", python}, {"js", "worker.cjs", "require('mqtt')", "node"},
-	} {
+	for _, w := range []struct{ language, name string }{{"python", "worker.py"}, {"js", "worker.cjs"}} {
 		t.Run(w.language, func(t *testing.T) {
-			flag := map[string]string{"python": "-c", "js": "-e"}[w.language]
-			probe := exec.Command(w.run, flag, w.probe)
-			probe.Env = append(os.Environ(), "NODE_PATH="+modules)
-			if out, err := probe.CombinedOutput(); err != nil {
-				t.Skipf("%s cannot run the worker here: %v: %.200s", w.run, err, out)
+			interpreter := "node"
+			if w.language == "python" {
+				interpreter = need.PahoPython(t)
+			} else {
+				need.NodeModules(t, "../clients/js")
 			}
 			code := regexp.MustCompile("(?s)```" + w.language + "\n(.*?)```").FindSubmatch(page)
 			if code == nil {
@@ -68,7 +64,7 @@ func TestWorkersOfTheQueuesPage(t *testing.T) {
 			for _, order := range []string{`{"id":1}`, "no order", `{"id":2}`} {
 				millrace("pub", "$queue/orders", order)
 			}
-			worker := exec.Command(w.run, file)
+			worker := exec.Command(interpreter, file)
 			worker.Env = append(os.Environ(), "NODE_PATH="+modules)
 			worker.Stderr = os.Stderr
 			out, err := worker.StdoutPipe()

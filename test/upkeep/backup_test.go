@@ -15,13 +15,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/backup"
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/store/backup"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// stream is messages with numbers from 1 on, of which the acknowledgements are counted.
+// stream is a sequence of messages numbered from 1, with a count of their acknowledgements.
 type stream struct {
 	topic       string
 	qos         byte
@@ -29,12 +29,12 @@ type stream struct {
 	sent, acked atomic.Int64
 }
 
-// run publishes until stop is closed, several at a time.
+// run publishes with several messages in flight until stop is closed.
 func (s *stream) run(t *testing.T, c *client.Client, stop <-chan struct{}) {
 	pad := strings.Repeat(".", 4000)
 	window := make(chan *client.Token, 16)
 	done := make(chan struct{})
-	go func() { // ends with window
+	go func() { // exits when window is closed
 		defer close(done)
 		for token := range window {
 			if err := token.Wait(t.Context()); err != nil {
@@ -77,8 +77,8 @@ func number(t *testing.T, m *mqtt.Publish) int64 {
 	return n
 }
 
-// prove reads the messages of a stream until nothing comes: 1 to some number, in order, each once,
-// at least up to least.
+// prove reads a stream's messages until no more arrive. They must be consecutive, without
+// duplicates, and reach at least the number least.
 func prove(t *testing.T, c *client.Client, what string, first, least, most int64) {
 	t.Helper()
 	next := first
@@ -101,15 +101,16 @@ func prove(t *testing.T, c *client.Client, what string, first, least, most int64
 	}
 }
 
-// load is a node with queues, sessions and retained messages that change all the time.
+// load is a node whose queues, sessions and retained messages change continuously.
 type load struct {
 	node *millrace.Node
-	// orders goes to a queue, once and twice to a session that is away, lamp is retained.
+	// The stream orders goes to a queue, once and twice go to an offline session, and lamp is
+	// retained.
 	orders, once, twice, lamp *stream
-	settled                   int64 // orders that the group "worker" settled before everything else
+	settled                   int64 // number of orders that the group "worker" settled during setup
 }
 
-// begin starts the load; end ends it.
+// begin starts the load and returns a function that stops it.
 func begin(t *testing.T, dir string) (l *load, end func()) {
 	t.Helper()
 	node, _ := start(t, config(dir))
@@ -137,20 +138,20 @@ func begin(t *testing.T, dir string) (l *load, end func()) {
 		l.settled = number(t, receive(t, worker))
 	}
 	worker.Close()
-	time.Sleep(300 * time.Millisecond) // nothing tells when what was settled is on the disk
+	time.Sleep(300 * time.Millisecond) // there is no signal for when settlements reach the disk
 	return l, sync.OnceFunc(func() {
 		close(stop)
 		running.Wait()
 	})
 }
 
-// acked is what was acknowledged so far of the streams, in their order.
+// acked returns the number of acknowledged messages of each stream.
 func (l *load) acked() [4]int64 {
 	return [4]int64{l.orders.acked.Load(), l.once.acked.Load(), l.twice.acked.Load(), l.lamp.acked.Load()}
 }
 
-// A backup of a node under load has everything that was acknowledged before it began, in order and
-// once, and what was settled is not there again.
+// A backup taken under load contains every message acknowledged before it began, once and in order.
+// Settled messages do not reappear.
 func TestBackupUnderLoad(t *testing.T) {
 	l, end := begin(t, t.TempDir())
 	defer end()
@@ -202,7 +203,8 @@ func proveRestored(t *testing.T, dir string, settled int64, before, after [4]int
 	worker := connect(t, node, "worker", false)
 	fresh := connect(t, node, "fresh", true)
 	subscribe(t, fresh, 1, "$share/fresh/$queue/orders")
-	prove(t, fresh, "a new group", settled+1, before[0], after[0]) // what was settled is gone
+	// Settled messages are not delivered.
+	prove(t, fresh, "a new group", settled+1, before[0], after[0])
 	subscribe(t, worker, 1, "$share/worker/$queue/orders")
 	if n := number(t, receive(t, worker)); n <= settled {
 		t.Errorf("%d came again; up to %d were settled before", n, settled)
@@ -214,12 +216,12 @@ func proveRestored(t *testing.T, dir string, settled int64, before, after [4]int
 	if n := number(t, receive(t, lamps)); n < before[3] || n > after[3] {
 		t.Errorf("retained is %d; %d was acknowledged before, %d sent", n, before[3], after[3])
 	}
-	// The node goes on as any other.
+	// The restored node accepts new messages as usual.
 	publish(t, lamps, "$queue/orders", "0 more", 1, false)
 	publish(t, lamps, "lamp", "0 off", 1, true)
 }
 
-// owned proves that everything in a folder is its owner's alone.
+// owned checks that only the owner can access the files in a directory.
 func owned(t *testing.T, dir string) {
 	t.Helper()
 	files := 0
@@ -243,8 +245,8 @@ func owned(t *testing.T, dir string) {
 	}
 }
 
-// One backup is made at a time, and one that nobody reads to its end leaves nothing.
-func TestBackupThatBreaksOff(t *testing.T) {
+// Only one backup runs at a time, and a backup that is not read to its end leaves no files behind.
+func TestAbortedBackupLeavesNoFiles(t *testing.T) {
 	dir := t.TempDir()
 	node, stop := start(t, config(dir))
 	c := connect(t, node, "c", true)
@@ -259,8 +261,8 @@ func TestBackupThatBreaksOff(t *testing.T) {
 	if err := node.Backup(t.Context(), io.Discard, false); !errors.Is(err, millrace.ErrBackupRuns) {
 		t.Errorf("beside another: %v", err)
 	}
-	publish(t, c, "lamp", "off", 1, true) // nobody waits for the reader
-	owned(t, dir)                         // what it is made of, too
+	publish(t, c, "lamp", "off", 1, true) // a stalled backup does not block publishing
+	owned(t, dir)                         // also checks the modes of the checkpoint files
 	broken := errors.New("the reader is gone")
 	r.CloseWithError(broken)
 	if err := <-ended; !errors.Is(err, broken) {
@@ -284,7 +286,7 @@ func TestBackupThatBreaksOff(t *testing.T) {
 	stop()
 }
 
-// Sessions that are not kept any more are in the backup, as they are on the disk.
+// Sessions that are still on disk after durable sessions were disabled are included in the backup.
 func TestBackupWithoutSessions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
@@ -307,7 +309,7 @@ func TestBackupWithoutSessions(t *testing.T) {
 	}
 }
 
-// A damaged backup is refused, whatever is damaged, and leaves an empty folder.
+// Restoring a corrupt backup fails, wherever the corruption is, and leaves an empty directory.
 func TestDamagedBackup(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
@@ -325,7 +327,7 @@ func TestDamagedBackup(t *testing.T) {
 			t.Errorf("%s: was found sound", what)
 		}
 	}
-	// internal/backup tries more of a small one
+	// The tests in internal/store/backup try more truncation points on a small backup.
 	for _, n := range []int{0, 1, len(whole) / 2, len(whole) - 1} {
 		try(fmt.Sprint("cut at ", n), whole[:n])
 	}
@@ -349,19 +351,19 @@ func TestDamagedBackup(t *testing.T) {
 	}
 }
 
-// A node stops in the middle of a backup, which ends as one that is cut short.
+// If a node stops during a backup, the backup is detected as truncated.
 func TestStopDuringABackup(t *testing.T) {
 	dir := t.TempDir()
 	node, stop := start(t, config(dir))
 	c := connect(t, node, "c", true)
-	for range 4 { // more than is read before anything is written
+	for range 4 { // more than the backup reads before its first write
 		publish(t, c, "$queue/q", strings.Repeat("x", 200<<10), 1, false)
 	}
 	r, w := io.Pipe()
 	ended := make(chan error, 1)
 	go func() { // ends when the node has stopped and everything is read
 		err := node.Backup(t.Context(), w, false)
-		w.CloseWithError(io.EOF) // as a connection that breaks
+		w.CloseWithError(io.EOF) // simulates a broken connection
 		ended <- err
 	}()
 	var b bytes.Buffer

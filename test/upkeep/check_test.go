@@ -11,12 +11,11 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// used gives the folder of a node that has stopped, with sessions, retained messages and queues in
-// it.
+// used returns the data directory of a stopped node, with sessions, retained messages and queues.
 func used(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -43,7 +42,7 @@ func check(t *testing.T, dir string) *millrace.DataReport {
 	return rep
 }
 
-func TestCheckOfASoundFolder(t *testing.T) {
+func TestCheckAcceptsHealthyDirectory(t *testing.T) {
 	dir := used(t)
 	rep := check(t, dir)
 	if len(rep.Problems) > 0 || rep.Format != datadir.Format || rep.Log.Interrupted || rep.Log.Records < 60 || rep.State == nil {
@@ -70,13 +69,13 @@ func TestCheckOfASoundFolder(t *testing.T) {
 	}
 }
 
-// Whatever is damaged, the check says what and where, and leaves it as it is.
+// The check reports the kind and location of any corruption, and modifies nothing.
 func TestCheckNamesTheDamage(t *testing.T) {
 	dir := used(t)
 	for _, c := range []struct {
 		name  string
 		spoil func(t *testing.T, dir string) (repair func())
-		want  string // part of a problem
+		want  string // substring of the expected problem report
 	}{
 		{"a message in the log", flip("log/*.seg", "order-7"), "log/00000001.seg at "},
 		{"a table", flip("state/*.sst", "lamp/"), ".sst at 0: "},
@@ -85,7 +84,7 @@ func TestCheckNamesTheDamage(t *testing.T) {
 		{"a segment that was cut short", cut("log/00000001.seg", "order-15"), "log/00000001.seg at "},
 		{"a segment that ends early", blank("log/00000001.seg", "order-15"), "log/00000001.seg at "},
 		{"no log", remove("log"), "log: wal: corrupt"},
-		{"no state", remove("state"), "state: is missing"},
+		{"no state", remove("state"), "state: the directory is missing"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			repair := c.spoil(t, dir)
@@ -118,8 +117,8 @@ func TestCheckNamesTheDamage(t *testing.T) {
 	}
 }
 
-// refused tests that no node starts on a folder with a damaged log, and that the error says what to
-// do.
+// refused checks that a node does not start on a directory with a corrupt log, and that the error
+// includes the fix.
 func refused(t *testing.T, dir string) {
 	t.Helper()
 	node, err := millrace.Start(t.Context(), config(dir), slog.New(slog.DiscardHandler))
@@ -134,12 +133,12 @@ func refused(t *testing.T, dir string) {
 	}
 }
 
-// cut has a file end where text stands in it, as a copy that broke off.
+// cut truncates a file at the position of text, like an interrupted copy.
 func cut(name, text string) func(t *testing.T, dir string) func() {
 	return func(t *testing.T, dir string) func() { return rewrite(t, filepath.Join(dir, name), text, false) }
 }
 
-// blank has a file as long as before, with nothing from where text stands in it.
+// blank zeroes a file from the position of text onward, keeping its length.
 func blank(name, text string) func(t *testing.T, dir string) func() {
 	return func(t *testing.T, dir string) func() { return rewrite(t, filepath.Join(dir, name), text, true) }
 }
@@ -167,7 +166,7 @@ func rewrite(t *testing.T, name, text string, fill bool) (repair func()) {
 	}
 }
 
-// flip turns over a bit where text stands in a file.
+// flip flips a bit in a file at the position of text.
 func flip(pattern, text string) func(t *testing.T, dir string) func() {
 	return func(t *testing.T, dir string) func() {
 		names, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -199,7 +198,7 @@ func flip(pattern, text string) func(t *testing.T, dir string) func() {
 	}
 }
 
-// remove takes a file or folder away.
+// remove deletes a file or directory.
 func remove(pattern string) func(t *testing.T, dir string) func() {
 	return func(t *testing.T, dir string) func() {
 		names, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -214,13 +213,13 @@ func remove(pattern string) func(t *testing.T, dir string) func() {
 		}
 		move(names[0], away)
 		return func() {
-			_ = os.RemoveAll(names[0]) // an empty folder, which a start has made before it refused
+			_ = os.RemoveAll(names[0]) // the failed start created an empty directory
 			move(away, names[0])
 		}
 	}
 }
 
-// contents lists every file but locks, with its length and time.
+// contents lists every file except lock files, with its size and modification time.
 func contents(t *testing.T, dir string) string {
 	t.Helper()
 	var all strings.Builder

@@ -1,4 +1,4 @@
-// Package upkeep proves what keeps a node's data well: that damage is found and named, that a
-// folder has one user at a time and one owner, and that a backup of a node under load is restored
-// as what a power cut at one moment would have left.
+// Package upkeep tests data directory maintenance. It checks that corruption is detected and
+// located, that only one process uses a directory and only its owner can read it, and that a backup
+// taken under load restores to a crash-consistent state.
 package upkeep

@@ -14,32 +14,33 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
 var (
-	program = flag.String("program", "", "the `millrace` whose folders TestMakeFolders packs")
-	build   = flag.String("build", "", "its `commit`")
+	program = flag.String("program", "", "the `millrace` binary whose data directories TestMakeFolders packs")
+	build   = flag.String("build", "", "the `commit` that -program was built from")
 )
 
-// kinds are the folders that testdata has of each build, with what their nodes are told besides.
+// kinds lists the kinds of data directory that testdata has for each build, with the extra settings
+// of their nodes.
 var kinds = map[string][]string{"alone": nil, "cluster": {"cluster.address=127.0.0.1:0"}}
 
-// lives is how often a node ran on such a folder: it stopped after the first, and has its state in
-// tables and snapshots; it was killed in the second, of which there is a log.
+// lives is the number of times that a node ran on each directory. The first run stopped gracefully,
+// so its state is in tables and snapshots. The second was killed, so its state is in the log.
 const lives = 2
 
-// orders is how many messages went to a queue in each life, in a log long enough for a snapshot.
-// Settled are those that a group had.
+// orders is the number of messages published to a queue in each run, enough to trigger a snapshot.
+// settled is how many of them a group consumed.
 const orders, settled = 90, 5
 
-// rules has limits for anna, so that what she publishes says who she is.
+// rules restricts the user anna, so that her messages record their publisher.
 const rules = `rules: [{users: anna, allow: all, topics: ["#"]}, {users: anna, allow: all, queues: "*"}]`
 
-// visitor is a client of a node, and of an older one: what it does is plain MQTT.
+// visitor is a client that uses only standard MQTT, so it also works with older versions.
 type visitor struct {
 	*client.Client
 	t *testing.T
@@ -57,7 +58,7 @@ func visit(t *testing.T, address, id string, o client.Options) visitor {
 	return visitor{c, t}
 }
 
-func (v visitor) say(topic, payload string, qos byte, retain bool) {
+func (v visitor) publishMessage(topic, payload string, qos byte, retain bool) {
 	v.t.Helper()
 	m := &mqtt.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: qos, Retain: retain}
 	m.Properties.ContentType, m.Properties.MessageExpiry = []byte("text"), session.Never
@@ -67,8 +68,9 @@ func (v visitor) say(topic, payload string, qos byte, retain bool) {
 	}
 }
 
-// hears proves that these messages come, in any order, and says of each how it came.
-func (v visitor) hears(what string, want ...string) {
+// expectMessages checks that these messages arrive, in any order, each with a description of how it
+// was delivered.
+func (v visitor) expectMessages(what string, want ...string) {
 	v.t.Helper()
 	ctx, cancel := context.WithTimeout(v.t.Context(), patience)
 	defer cancel()
@@ -87,7 +89,7 @@ func (v visitor) hears(what string, want ...string) {
 	}
 }
 
-// live has a bit of everything that a node keeps come to its folder.
+// live makes a node store a sample of every kind of persistent data.
 func live(t *testing.T, address string, life int) {
 	name := func(s string) string { return fmt.Sprint(s, life) }
 	testator := &mqtt.Will{Topic: []byte(name("will/")), Payload: []byte("gone"), QoS: 1}
@@ -111,13 +113,14 @@ func live(t *testing.T, address string, life int) {
 	elder.Close()
 
 	p := visit(t, address, name("publisher"), client.Options{})
-	p.say(name("t/")+"/one", "1", 1, false)
-	p.say(name("t/")+"/two", "2", 2, true)
-	p.say(name("t/")+"/long", strings.Repeat("long ", 20_000), 1, false) // stored once for both
-	p.say(name("r/")+"/cleared", "old", 1, true)
-	p.say(name("r/")+"/cleared", "", 1, true)
+	p.publishMessage(name("t/")+"/one", "1", 1, false)
+	p.publishMessage(name("t/")+"/two", "2", 2, true)
+	// This large message is stored once and shared by both sessions.
+	p.publishMessage(name("t/")+"/long", strings.Repeat("long ", 20_000), 1, false)
+	p.publishMessage(name("r/")+"/cleared", "old", 1, true)
+	p.publishMessage(name("r/")+"/cleared", "", 1, true)
 	for i := range orders {
-		p.say("$queue/"+name("orders"), fmt.Sprint(i, strings.Repeat(" ", 100_000)), 1, false)
+		p.publishMessage("$queue/"+name("orders"), fmt.Sprint(i, strings.Repeat(" ", 100_000)), 1, false)
 	}
 	for range settled {
 		if _, err := worker.Receive(t.Context()); err != nil {
@@ -129,7 +132,27 @@ func live(t *testing.T, address string, life int) {
 	}
 }
 
-// relive finds what live has left.
+// captureQueue declares a bounded queue that captures one topic in each run. From feature level 1,
+// its log has batches that are exempt from its limits, and the command to count pending bytes.
+var captureQueue = []string{"queues.declared.captured.capture=t/+/one", "queues.declared.captured.max_bytes=1MiB"}
+
+// withoutCapture lists the builds whose directories were packed without captureQueue.
+var withoutCapture = []string{"1dc2509", "3fedef8"}
+
+// checkCaptured checks that the queue of captureQueue has one message from each run.
+func checkCaptured(t *testing.T, address string) {
+	consumer := visit(t, address, "captured", client.Options{CleanStart: true})
+	if err := consumer.SubscribeTo(t.Context(), 1, "$queue/captured/#"); err != nil {
+		t.Fatal(err)
+	}
+	var want []string
+	for life := range lives {
+		want = append(want, fmt.Sprintf("$queue/captured/t/%d/one 1 1 false text []", life))
+	}
+	consumer.expectMessages("captured messages", want...)
+}
+
+// relive checks the data that the function live stored.
 func relive(t *testing.T, address string, life int) {
 	name := func(s string) string { return fmt.Sprint(s, life) }
 	fresh := visit(t, address, "fresh", client.Options{CleanStart: true})
@@ -140,27 +163,28 @@ func relive(t *testing.T, address string, life int) {
 	for i := range lives {
 		retained = append(retained, fmt.Sprintf("t/%d/two 2 2 true text []", i))
 	}
-	fresh.hears("retained", retained...)
-	visit(t, address, name("testator"), client.Options{CleanStart: true}) // its will is due
-	fresh.hears("the will", name("will/")+" gone 1 false  []")
+	fresh.expectMessages("retained", retained...)
+	// Ending the old session publishes its will.
+	visit(t, address, name("testator"), client.Options{CleanStart: true})
+	fresh.expectMessages("the will", name("will/")+" gone 1 false  []")
 	fresh.Disconnect(nil)
 
 	sleeper, elder := visit(t, address, name("sleeper"), client.Options{}), visit(t, address, name("elder"), client.Options{Version: mqtt.V311})
-	sleeper.hears("a session", name("t/")+"/one 1 1 false text [7]", name("t/")+"/two 2 2 true text [7]", name("t/")+"/long long long 1 false text [7]")
-	elder.hears("one of 3.1.1", name("t/")+"/one 1 1 false  []", name("t/")+"/two 2 1 false  []", name("t/")+"/long long long 1 false  []")
-	sleeper.say(name("t/")+"/new", "3", 1, false)
-	elder.hears("a subscription", name("t/")+"/new 3 1 false  []")
+	sleeper.expectMessages("a session", name("t/")+"/one 1 1 false text [7]", name("t/")+"/two 2 2 true text [7]", name("t/")+"/long long long 1 false text [7]")
+	elder.expectMessages("one of 3.1.1", name("t/")+"/one 1 1 false  []", name("t/")+"/two 2 1 false  []", name("t/")+"/long long long 1 false  []")
+	sleeper.publishMessage(name("t/")+"/new", "3", 1, false)
+	elder.expectMessages("a subscription", name("t/")+"/new 3 1 false  []")
 
 	worker := visit(t, address, name("worker"), client.Options{})
 	var left []string
 	for i := settled; i < orders; i++ {
 		left = append(left, fmt.Sprintf("$queue/%s %-9d 1 false text []", name("orders"), i))
 	}
-	worker.hears("a queue", left...)
+	worker.expectMessages("a queue", left...)
 }
 
-// A node goes on with all that earlier builds have left in its folder. When this fails after a
-// change of what is stored, that change needs a way to read what was stored before.
+// A node can use all data that earlier builds left in its data directory. If this test fails after
+// a format change, that change needs code to read the old format.
 func TestFoldersOfEarlierBuilds(t *testing.T) {
 	archives, err := filepath.Glob(filepath.Join("testdata", "*-*.tar.gz"))
 	if err != nil || len(archives) < len(kinds) {
@@ -179,6 +203,9 @@ func TestFoldersOfEarlierBuilds(t *testing.T) {
 			for life := range lives {
 				relive(t, node.Addr("tcp").String(), life)
 			}
+			if !slices.Contains(withoutCapture, strings.Split(name, "-")[0]) {
+				checkCaptured(t, node.Addr("tcp").String())
+			}
 		})
 	}
 }
@@ -192,7 +219,7 @@ func writeRules(t *testing.T) string {
 	return file
 }
 
-// TestMakeFolders makes those of a build, before a format changes:
+// TestMakeFolders creates the data directories of a build. Run it before a format changes:
 //
 //	go test ./test/upkeep -run TestMakeFolders -program bin/millrace -build COMMIT
 func TestMakeFolders(t *testing.T) {
@@ -200,7 +227,7 @@ func TestMakeFolders(t *testing.T) {
 		t.Skip("it is for a build whose folders are to be kept: -program and -build")
 	}
 	for kind, settings := range kinds {
-		node := process.New(t, "", append(settings, "access.rules="+writeRules(t), "sys.enabled=false")...)
+		node := process.New(t, "", slices.Concat(settings, captureQueue, []string{"access.rules=" + writeRules(t), "sys.enabled=false"})...)
 		node.Spawn = func(c *exec.Cmd) error {
 			c.Path = *program
 			return c.Start()
@@ -217,7 +244,7 @@ func TestMakeFolders(t *testing.T) {
 				node.Stop()
 			}
 		}
-		time.Sleep(time.Second) // nothing tells when what was settled is on the disk
+		time.Sleep(time.Second) // there is no signal for when settlements reach the disk
 		node.Kill()
 		pack(t, node.Dir, filepath.Join("testdata", *build+"-"+kind+".tar.gz"))
 	}

@@ -19,32 +19,32 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
 var (
-	floodTime  = flag.Duration("flood", 0, "how long each flood of TestHistoryStays... lasts at least")
-	floodBound = flag.Int64("bound", 16, "its history.max_bytes, in MiB")
+	floodTime  = flag.Duration("flood", 0, "minimum duration of each flood in the TestHistoryStays tests")
+	floodBound = flag.Int64("bound", 16, "history.max_bytes for those tests, in MiB")
 )
 
-// logFiles gives the bytes of the files of a node's log.
+// logFiles returns the total size of a node's log files in bytes.
 func logFiles(dir string) (bytes int64) {
 	list, _ := os.ReadDir(filepath.Join(dir, datadir.Log))
 	for _, f := range list {
-		if info, err := f.Info(); err == nil { // else it is gone
+		if info, err := f.Info(); err == nil { // the file may have been deleted
 			bytes += info.Size()
 		}
 	}
 	return bytes
 }
 
-// flood publishes a message that cannot be compressed at each interval, until the connection ends.
-// Now and then one is retained, of which the log has to keep something among the history.
+// flood publishes an incompressible message at each interval until the connection closes. Some
+// messages are retained, so the log has live data interleaved with the history.
 func flood(c net.Conn, client int, interval time.Duration, sent *atomic.Int64) {
-	// CONNECT; an error of it ends the flood too
+	// Send CONNECT. If this write fails, the next one fails too and ends the flood.
 	_, _ = fmt.Fprint(c, "\x10\x0d\x00\x04MQTT\x04\x02\x00\x00\x00\x01", client)
 	payload := make([]byte, 256)
 	var b []byte
@@ -63,14 +63,15 @@ func flood(c net.Conn, client int, interval time.Duration, sent *atomic.Int64) {
 	}
 }
 
-// boundedNode has a history of -bound, in which all that comes is wanted.
+// boundedNode returns a node that records all messages in a history whose size is set by the -bound
+// flag.
 func boundedNode(t *testing.T, settings ...string) *process.Node {
 	return process.New(t, "", append(settings, "history.enabled=true", fmt.Sprint("history.max_bytes=", *floodBound<<20),
 		"history.max_rate=0", "admin.address=127.0.0.1:0")...)
 }
 
-// floodWithinBound sends 100,000 messages a second to nodes, until they have stored so many times
-// the bound, and watches their files meanwhile.
+// floodWithinBound sends 100,000 messages per second until the nodes have stored the given multiple
+// of the limit, and checks their file sizes meanwhile.
 func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 	t.Helper()
 	var sent atomic.Int64
@@ -84,10 +85,11 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 		go flood(c, i, interval, &sent) // ends with the connection
 	}
 	bound, began, most := *floodBound<<20, time.Now(), make([]int64, len(nodes))
-	// A replica that is kept from running may learn late what the others have given up, so among
-	// several nodes each moment is judged only in a long run, which is for a machine that has time.
+	// A replica that is starved of CPU may learn late that the other replicas have trimmed the log.
+	// In a cluster, the bound is therefore checked continuously only in a long run, which is meant
+	// for an idle machine.
 	always := len(nodes) == 1 || *floodTime > 0
-	before, _ := remembered(t, nodes...)
+	before, _ := historyCounts(t, nodes...)
 	stored, dropped := before, int64(0)
 	for i := 0; (stored-before)*256 < int64(times*float64(bound)) || time.Since(began) < *floodTime; i++ {
 		for n, node := range nodes {
@@ -96,7 +98,7 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 			}
 		}
 		if time.Sleep(2 * time.Millisecond); i%100 == 0 {
-			stored, dropped = remembered(t, nodes...)
+			stored, dropped = historyCounts(t, nodes...)
 		}
 	}
 	t.Logf("%d sent, %d stored in %v; %d dropped since the start", sent.Load(), stored-before, time.Since(began).Round(time.Second), dropped)
@@ -106,7 +108,8 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 				t.Fatalf("the log in %s stays at %d bytes", node.Dir, logFiles(node.Dir))
 			}
 		}
-		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.PID())) // Linux has it
+		// Available only on Linux.
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.PID()))
 		t.Logf("files of %.1f MiB at most; %s", float64(most[n])/(1<<20), regexp.MustCompile(`VmHWM:.*`).Find(status))
 	}
 	if slices.Max(most) < bound/2 {
@@ -114,8 +117,8 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 	}
 }
 
-// The files of the log are never more than history.max_bytes, while several times that is stored,
-// also after a kill.
+// The log files never exceed history.max_bytes while several times that amount is stored, even
+// after a kill.
 func TestHistoryStaysWithinItsBound(t *testing.T) {
 	node := boundedNode(t)
 	for range 2 {
@@ -125,8 +128,8 @@ func TestHistoryStaysWithinItsBound(t *testing.T) {
 	}
 }
 
-// So it is on each of three nodes, which store what the others take too: while one is dead, for
-// which nothing is kept, and while it catches up.
+// The limit holds on each of three nodes, which also store each other's messages. It holds while
+// one node is dead, since no data is kept back for it, and while that node catches up.
 func TestHistoryStaysWithinItsBoundOnThreeNodes(t *testing.T) {
 	addresses := []string{wire.FreeAddress(t), wire.FreeAddress(t), wire.FreeAddress(t)}
 	nodes, errs := make([]*process.Node, 3), make([]error, 3)
@@ -140,7 +143,7 @@ func TestHistoryStaysWithinItsBoundOnThreeNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	floodWithinBound(t, 1, nodes...)
-	for _, node := range nodes { // then all have their copies, and one may die
+	for _, node := range nodes { // wait for all replicas, so that one node can be killed
 		for !strings.Contains(node.Log(), "the node is ready") {
 			time.Sleep(20 * time.Millisecond)
 		}
@@ -149,12 +152,13 @@ func TestHistoryStaysWithinItsBoundOnThreeNodes(t *testing.T) {
 	floodWithinBound(t, 1, nodes[1:]...)
 	nodes[0].Start()
 	floodWithinBound(t, 1, nodes...)
-	nodes[1].Kill() // nothing is stored now unless the first has caught up
+	nodes[1].Kill() // the quorum now needs the first node to have caught up
 	floodWithinBound(t, 0.25, nodes[0], nodes[2])
 }
 
-// remembered gives how many messages nodes have stored in the history, and how many dropped.
-func remembered(t *testing.T, nodes ...*process.Node) (stored, dropped int64) {
+// historyCounts returns how many messages the nodes have stored in the history and how many they
+// dropped.
+func historyCounts(t *testing.T, nodes ...*process.Node) (stored, dropped int64) {
 	t.Helper()
 	for _, node := range nodes {
 		s, d := rememberedBy(t, node)
@@ -166,12 +170,13 @@ func remembered(t *testing.T, nodes ...*process.Node) (stored, dropped int64) {
 func rememberedBy(t *testing.T, node *process.Node) (stored, dropped int64) {
 	t.Helper()
 	admin := regexp.MustCompile(`admin +http +(\S+)`).FindAllStringSubmatch(node.Log(), -1)
-	answer, err := http.Get("http://" + admin[len(admin)-1][1] + "/metrics") // the last start
+	// Address from the latest start.
+	answer, err := http.Get("http://" + admin[len(admin)-1][1] + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer answer.Body.Close()
-	text, _ := io.ReadAll(answer.Body) // what is missing fails below
+	text, _ := io.ReadAll(answer.Body) // a short read fails the checks below
 	count := func(result string) int64 {
 		found := regexp.MustCompile(`history_messages_total.*"` + result + `".* (\S+)`).FindSubmatch(text)
 		if found == nil {

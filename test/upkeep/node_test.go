@@ -7,15 +7,15 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// patience is how long a test waits for what must come.
+// patience is the timeout for expected events.
 const patience = 30 * time.Second
 
-// config is that of a node on free ports, on a folder.
+// config returns the settings of a node with ephemeral ports and the data directory dir.
 func config(dir string) *millrace.Config {
 	cfg := millrace.Defaults()
 	cfg.Node.DataDir = dir
@@ -25,7 +25,7 @@ func config(dir string) *millrace.Config {
 	return cfg
 }
 
-// start runs a node on a folder until stop, or the end of the test.
+// start runs a node until stop is called or the test ends.
 func start(t *testing.T, cfg *millrace.Config) (node *millrace.Node, stop func()) {
 	t.Helper()
 	node, err := millrace.Start(t.Context(), cfg, slog.New(slog.DiscardHandler))
@@ -48,7 +48,7 @@ func start(t *testing.T, cfg *millrace.Config) (node *millrace.Node, stop func()
 	return node, stop
 }
 
-// connect gives a client with a session that stays.
+// connect returns a client with a persistent session.
 func connect(t *testing.T, node *millrace.Node, id string, clean bool) *client.Client {
 	t.Helper()
 	o := client.Options{URL: process.URL(node.Addr("tcp").String()), ClientID: id, CleanStart: clean, Buffer: 1 << 16}
@@ -63,7 +63,7 @@ func connect(t *testing.T, node *millrace.Node, id string, clean bool) *client.C
 	return c
 }
 
-// publish waits for the acknowledgement.
+// publish publishes a message and waits for the acknowledgement.
 func publish(t *testing.T, c *client.Client, topic, payload string, qos byte, retain bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -83,7 +83,7 @@ func subscribe(t *testing.T, c *client.Client, qos byte, filters ...string) {
 	}
 }
 
-// receive gives the next message and acknowledges it.
+// receive returns the next message and acknowledges it.
 func receive(t *testing.T, c *client.Client) *mqtt.Publish {
 	t.Helper()
 	m := within(t, c, patience)
@@ -93,7 +93,7 @@ func receive(t *testing.T, c *client.Client) *mqtt.Publish {
 	return m
 }
 
-// within gives the next message, or nil if none comes in time.
+// within returns the next message, or nil if none arrives within d.
 func within(t *testing.T, c *client.Client, d time.Duration) *mqtt.Publish {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)

@@ -11,13 +11,13 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// unpack gives a copy of a data folder that an older build has left: testdata has one for each
-// change of a format, by the commit.
+// unpack returns a copy of a data directory from an older build. testdata has one for each format
+// change, named by commit.
 func unpack(t *testing.T, commit string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -53,8 +53,8 @@ func unpack(t *testing.T, commit string) (dir string) {
 	}
 }
 
-// versions is a sessionstore.LoadVisitor: what is retained for each topic, and whether that has a
-// version.
+// versions is a sessionstore.LoadVisitor that records each topic's retained message and whether it
+// has a version.
 type versions map[string]string
 
 func (versions) Session(uint64, *session.Snapshot) error { return nil }
@@ -66,9 +66,10 @@ func (v versions) Retained(m *message.Message, version uint64) error {
 	return nil
 }
 
-// The folder of a node of 1dc2509 was killed after some of it had come to tables: old/a is 1, old/b
-// was changed to 2, old/c cleared, old/d is new, and keeper has a session with a will, both for 136
-// years. What it retains has no version. It is all there, and what is published now has one.
+// The fixture is from a node that was killed after part of its state was flushed to tables: old/a
+// is 1, old/b was changed to 2, old/c was cleared, and old/d is new. The client keeper has a
+// session and a will, both for 136 years. The retained messages have no versions. All of this data
+// must load, and newly published messages must get a version.
 func TestRetainedMessagesWithoutVersions(t *testing.T) {
 	cfg := config(unpack(t, "1dc2509"))
 	cfg.Cluster.Address, cfg.Sys.Enabled = "127.0.0.1:0", false

@@ -5,17 +5,17 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/vfs"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// written is told that an update is on the disk.
+// written receives the result of writing an update to disk.
 type written chan error
 
 func (w written) Durable(err error) { w <- err }
 
-// appendTo adds an entry to the log of a group, as the node of a later version might have.
+// appendTo adds an entry to the log of a group, as a later version might.
 func appendTo(t *testing.T, dir string, group func(id uint64) bool, data []byte) {
 	t.Helper()
 	log, err := wal.Open(wal.Options{FS: vfs.OS{}, Dir: filepath.Join(dir, datadir.Log)})
@@ -48,19 +48,19 @@ func appendTo(t *testing.T, dir string, group func(id uint64) bool, data []byte)
 	}
 }
 
-// What is whole and cannot be understood is found before a node starts on it.
+// The check detects an intact log entry that cannot be decoded, before a node starts on it.
 func TestCheckReplaysTheLog(t *testing.T) {
 	isQueue := func(id uint64) bool { return id >= 1<<32 }
 	for _, c := range []struct {
 		name  string
 		group func(id uint64) bool
-		data  []byte // of the entry: a version, then commands behind their lengths
+		data  []byte // log entry: a version, then length-prefixed commands
 		want  string
 	}{
-		{"no frame", isQueue, []byte{99}, "replog: entry is no frame of commands"},
-		{"a queue's command of a later version", isQueue, []byte{1, 2, 99, 1}, "queue: command of a newer version"},
-		{"a catalog's", func(id uint64) bool { return id == 0 }, []byte{1, 2, 99, 1}, "queue: command of a newer version"},
-		{"a session's", func(id uint64) bool { return id > 0 && !isQueue(id) }, []byte{1, 2, 99, 1}, "state: "},
+		{"no frame", isQueue, []byte{99}, "replog: entry is not a valid command frame"},
+		{"a queue's command of a later version", isQueue, []byte{1, 2, 99, 1}, "queue: command is from a newer version of Millrace"},
+		{"a catalog's", func(id uint64) bool { return id == 0 }, []byte{1, 2, 99, 1}, "queue: the catalog command is malformed or from a newer version"},
+		{"a session's", func(id uint64) bool { return id > 0 && !isQueue(id) }, []byte{1, 2, 99, 1}, "session store: "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := used(t)

@@ -1,4 +1,4 @@
-// Package watch proves that what deploy/grafana has for Prometheus and Grafana fits a node: each
-// query of the dashboard is one that a real Prometheus answers with what it scraped, and the alert
-// rules say what they should.
+// Package watch tests the Prometheus and Grafana files in deploy/grafana against a node. A real
+// Prometheus server must answer every dashboard query from scraped data, and the alert rules must
+// fire as expected.
 package watch

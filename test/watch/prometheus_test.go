@@ -17,27 +17,20 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/need"
 )
 
 const patience = 30 * time.Second
 
-// program gives the path of one that the tests need.
+// program returns the path of an executable that the tests need.
 func program(t *testing.T, name string) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts Prometheus")
 	}
-	path, err := exec.LookPath(name)
-	switch {
-	case err == nil:
-		return path
-	case os.Getenv("CI") == "true":
-		t.Fatalf("no %s: scripts/deps installs it", name)
-	}
-	t.Skipf("no %s here (make deps installs it)", name)
-	return ""
+	return need.Program(t, name)
 }
 
 func TestAlertRules(t *testing.T) {
@@ -51,7 +44,7 @@ func TestAlertRules(t *testing.T) {
 	}
 }
 
-// start starts a node with a queue that a group consumes from, and gives the address of its admin
+// start starts a node with a queue and a consumer group, and returns the address of its admin
 // listener.
 func start(t *testing.T) string {
 	t.Helper()
@@ -86,7 +79,7 @@ func start(t *testing.T) string {
 	return node.AdminAddr().String()
 }
 
-// prometheus scrapes a node, and gives its own address.
+// prometheus starts a Prometheus server that scrapes a node, and returns the server's address.
 func prometheus(t *testing.T, node string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -98,7 +91,7 @@ func prometheus(t *testing.T, node string) string {
 	if err := os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// a free port; Prometheus does not tell which one it took
+	// Pick a free port here, because Prometheus does not report which port it binds.
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -121,7 +114,7 @@ func prometheus(t *testing.T, node string) string {
 	return address
 }
 
-// queries gives the PromQL of all panels, with the variables of the dashboard set.
+// queries returns the PromQL queries of all panels, with the dashboard variables substituted.
 func queries(t *testing.T) []string {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/grafana/dashboard.json")
@@ -149,13 +142,13 @@ func queries(t *testing.T) []string {
 	return all
 }
 
-// Each query of the dashboard has an answer once Prometheus has seen a node twice.
+// Each dashboard query returns data once Prometheus has scraped a node twice.
 func TestDashboard(t *testing.T) {
 	address := prometheus(t, start(t))
 	deadline := time.Now().Add(patience)
 	for _, q := range queries(t) {
 		for {
-			n, err := ask(address, q)
+			n, err := countSeries(address, q)
 			if err == nil && n > 0 {
 				break
 			}
@@ -163,13 +156,13 @@ func TestDashboard(t *testing.T) {
 				t.Errorf("%s: %d series, %v", q, n, err)
 				break
 			}
-			time.Sleep(100 * time.Millisecond) // Prometheus tells nobody when it has scraped
+			time.Sleep(100 * time.Millisecond) // poll, because Prometheus does not signal a scrape
 		}
 	}
 }
 
-// ask gives how many series a query has.
-func ask(prometheus, query string) (int, error) {
+// countSeries returns the number of series that a query matches.
+func countSeries(prometheus, query string) (int, error) {
 	r, err := http.Get("http://" + prometheus + "/api/v1/query?query=" + url.QueryEscape(query))
 	if err != nil {
 		return 0, err

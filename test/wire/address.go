@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// FreeAddress gives a loopback address that nobody listens at, and that the system gives to nobody
-// else until the test ends: a program may listen there much later, and again after a restart. A
-// connection that was accepted there holds the port; it keeps out no listener with SO_REUSEADDR.
+// FreeAddress returns an unused loopback address and reserves its port until the test ends, so a
+// process can listen on it later, and again after a restart. An accepted connection holds the port;
+// this does not block a listener that sets SO_REUSEADDR.
 func FreeAddress(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -9,12 +9,12 @@ func AppendVarint(b []byte, n int) []byte {
 	return append(b, byte(n))
 }
 
-// AppendText appends a string, or binary data, with its two bytes of length.
+// AppendText appends a string or binary data with its two-byte length prefix.
 func AppendText(b []byte, s string) []byte { return append(appendUint16(b, uint16(len(s))), s...) }
 
 func appendUint16(b []byte, n uint16) []byte { return append(b, byte(n>>8), byte(n)) }
 
-// Frame makes a packet of a first byte and a body, whatever they are.
+// Frame builds a packet from a first byte and a body, without validating either.
 func Frame(first byte, body ...[]byte) []byte {
 	var all []byte
 	for _, b := range body {
@@ -38,7 +38,7 @@ type Connect struct {
 	Flags    byte   // bits added to the connect flags, for malformed packets
 }
 
-// Will is the will of a CONNECT.
+// Will is the will message of a CONNECT.
 type Will struct {
 	Topic   string
 	Payload string
@@ -47,7 +47,7 @@ type Will struct {
 	Props   []Prop
 }
 
-// Bytes is the whole packet.
+// Bytes returns the encoded packet.
 func (c Connect) Bytes() []byte {
 	name, level := c.Protocol, c.Version
 	if name == "" {
@@ -94,10 +94,10 @@ type Publish struct {
 	Dup     bool
 	Retain  bool
 	ID      uint16 // sent when QoS > 0
-	Props   []Prop // 5.0
+	Props   []Prop // MQTT 5.0 only
 }
 
-// Bytes is the whole packet.
+// Bytes returns the packet encoded for a protocol version.
 func (p Publish) Bytes(version byte) []byte {
 	first := byte(PUBLISH<<4) | p.QoS<<1
 	if p.Dup {
@@ -130,7 +130,7 @@ const (
 	RetainNever       = 0x20
 )
 
-// Subscribe makes a SUBSCRIBE.
+// Subscribe returns an encoded SUBSCRIBE.
 func Subscribe(version byte, id uint16, subs []Sub, props ...Prop) []byte {
 	b := appendUint16(nil, id)
 	if version == V5 {
@@ -142,7 +142,7 @@ func Subscribe(version byte, id uint16, subs []Sub, props ...Prop) []byte {
 	return Frame(SUBSCRIBE<<4|2, b)
 }
 
-// Unsubscribe makes an UNSUBSCRIBE.
+// Unsubscribe returns an encoded UNSUBSCRIBE.
 func Unsubscribe(version byte, id uint16, filters []string, props ...Prop) []byte {
 	b := appendUint16(nil, id)
 	if version == V5 {
@@ -154,8 +154,8 @@ func Unsubscribe(version byte, id uint16, filters []string, props ...Prop) []byt
 	return Frame(UNSUBSCRIBE<<4|2, b)
 }
 
-// Ack makes a PUBACK, PUBREC, PUBREL or PUBCOMP in its short form, which is the
-// same in both versions.
+// Ack returns an encoded PUBACK, PUBREC, PUBREL or PUBCOMP in the short form, which is the same in
+// both versions.
 func Ack(kind byte, id uint16) []byte {
 	first := kind << 4
 	if kind == PUBREL {
@@ -164,17 +164,17 @@ func Ack(kind byte, id uint16) []byte {
 	return []byte{first, 2, byte(id >> 8), byte(id)}
 }
 
-// AckCode makes an acknowledgement of 5.0 with a reason code and properties.
+// AckCode returns an encoded MQTT 5.0 acknowledgement with a reason code and properties.
 func AckCode(kind byte, id uint16, code byte, props ...Prop) []byte {
 	body := append(appendUint16(nil, id), code)
 	return Frame(Ack(kind, id)[0], AppendProps(body, props))
 }
 
-// Pingreq is a PINGREQ.
+// Pingreq returns an encoded PINGREQ.
 func Pingreq() []byte { return []byte{PINGREQ << 4, 0} }
 
-// Disconnect makes a DISCONNECT. A 3.1.1 one has no code; a 5.0 one with
-// code 0 and no properties is sent in its short form.
+// Disconnect returns an encoded DISCONNECT. It uses the short form for MQTT 3.1.1, and for MQTT 5.0
+// if the code is 0 and there are no properties.
 func Disconnect(version, code byte, props ...Prop) []byte {
 	if version != V5 || code == 0 && len(props) == 0 {
 		return []byte{DISCONNECT << 4, 0}
@@ -182,7 +182,7 @@ func Disconnect(version, code byte, props ...Prop) []byte {
 	return Frame(DISCONNECT<<4, AppendProps([]byte{code}, props))
 }
 
-// Auth makes an AUTH of 5.0.
+// Auth returns an encoded MQTT 5.0 AUTH.
 func Auth(code byte, props ...Prop) []byte {
 	return Frame(AUTH<<4, AppendProps([]byte{code}, props))
 }

@@ -2,7 +2,7 @@ package wire
 
 import "testing"
 
-// Join sends a CONNECT that must be accepted, and gives the CONNACK.
+// Join sends a CONNECT and returns the CONNACK. It fails the test if the connection is refused.
 func (c *Conn) Join(connect Connect) Packet {
 	c.tb.Helper()
 	connect.Version = c.Version
@@ -14,8 +14,8 @@ func (c *Conn) Join(connect Connect) Packet {
 	return p
 }
 
-// Subscribe subscribes to one filter, which must be granted, and gives the
-// granted QoS. Retained messages are left for later reads.
+// Subscribe subscribes to one filter and returns the granted QoS. It fails the test if the
+// subscription is rejected. Retained messages are left for later reads.
 func (c *Conn) Subscribe(filter string, options byte, props ...Prop) byte {
 	c.tb.Helper()
 	id := c.ID()
@@ -27,7 +27,7 @@ func (c *Conn) Subscribe(filter string, options byte, props ...Prop) byte {
 	return p.Codes[0]
 }
 
-// Unsubscribe takes one filter away.
+// Unsubscribe removes one subscription and waits for the UNSUBACK.
 func (c *Conn) Unsubscribe(filter string) {
 	c.tb.Helper()
 	id := c.ID()
@@ -37,8 +37,8 @@ func (c *Conn) Unsubscribe(filter string) {
 	}
 }
 
-// Publish sends a message and goes through the handshake of its QoS. A missing
-// packet identifier is filled in. It gives the PUBACK or PUBREC.
+// Publish sends a message, completes the handshake for its QoS, and returns the PUBACK or PUBREC.
+// It assigns a packet identifier if the message has none.
 func (c *Conn) Publish(p Publish) Packet {
 	c.tb.Helper()
 	if p.QoS > 0 && p.ID == 0 {
@@ -66,7 +66,7 @@ func (c *Conn) acked(kind byte, id uint16) Packet {
 	return p
 }
 
-// Message reads the next PUBLISH and acknowledges it as its QoS asks.
+// Message reads the next PUBLISH and acknowledges it according to its QoS.
 func (c *Conn) Message() Packet {
 	c.tb.Helper()
 	p := c.Expect(PUBLISH)
@@ -74,7 +74,7 @@ func (c *Conn) Message() Packet {
 	return p
 }
 
-// Acknowledge goes through the receiver's side of a delivery.
+// Acknowledge performs the receiver's side of the QoS handshake for p.
 func (c *Conn) Acknowledge(p Packet) {
 	c.tb.Helper()
 	switch p.QoS() {
@@ -89,7 +89,7 @@ func (c *Conn) Acknowledge(p Packet) {
 	}
 }
 
-// Deliver reads the next message, which must be this one.
+// Deliver reads and acknowledges the next message, which must have this topic and payload.
 func (c *Conn) Deliver(topic, payload string) Packet {
 	c.tb.Helper()
 	p := c.Message()
@@ -99,7 +99,7 @@ func (c *Conn) Deliver(topic, payload string) Packet {
 	return p
 }
 
-// Leave disconnects normally and waits for the end.
+// Leave sends DISCONNECT and waits for the server to close the connection.
 func (c *Conn) Leave(props ...Prop) {
 	c.tb.Helper()
 	c.Write(Disconnect(c.Version, 0, props...))
@@ -108,5 +108,5 @@ func (c *Conn) Leave(props ...Prop) {
 	}
 }
 
-// TB is the test that this connection belongs to.
+// TB returns the test that this connection belongs to.
 func (c *Conn) TB() testing.TB { return c.tb }

@@ -12,24 +12,25 @@ import (
 	"time"
 )
 
-// Patience is how long a read waits before the test fails. It is long because
-// it only bounds failing tests, and a machine may be busy; a test that must wait says so itself.
-const Patience = 60 * time.Second
+// Timeout is how long a read waits before it fails the test. It is generous because the machine may
+// be busy, and only a failing test waits this long. Tests that depend on timing pass their own
+// duration.
+const Timeout = 60 * time.Second
 
-// Conn is one network connection to a server, used by one goroutine. Every
-// method fails the test, with the transcript, when something goes wrong.
+// Conn is a network connection to a server. It is not safe for concurrent use. On an error, its
+// methods fail the test and print a transcript of the connection.
 type Conn struct {
 	tb      testing.TB
 	net     net.Conn
 	in      *bufio.Reader
-	Version byte // how packets are read: V311 or V5
-	Limit   int  // more bytes in a packet than this fail the test; 0: no limit
+	Version byte // protocol version for parsing packets: V311 or V5
+	Limit   int  // maximum size in bytes of a received packet; 0 means no limit
 	Name    string
 
-	held   []Packet // came while another packet was expected
+	held   []Packet // packets that arrived while waiting for another packet type
 	nextID uint16
 
-	mu  sync.Mutex // the log is printed by the test's cleanup
+	mu  sync.Mutex // guards log, which the test's cleanup function prints
 	log []string
 }
 
@@ -45,10 +46,10 @@ func New(tb testing.TB, c net.Conn, version byte, name string) *Conn {
 	return w
 }
 
-// Net gives the connection below, for tests that leave MQTT.
+// Net returns the underlying connection, for tests that bypass MQTT.
 func (c *Conn) Net() net.Conn { return c.net }
 
-func (c *Conn) note(format string, args ...any) {
+func (c *Conn) addToTranscript(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.log) < 400 {
@@ -67,7 +68,7 @@ func (c *Conn) fatal(format string, args ...any) {
 	c.tb.Fatalf("%s: %s", c.Name, fmt.Sprintf(format, args...))
 }
 
-// Write sends bytes as they are.
+// Write sends raw bytes.
 func (c *Conn) Write(b ...[]byte) {
 	c.tb.Helper()
 	if err := c.TryWrite(b...); err != nil {
@@ -75,31 +76,32 @@ func (c *Conn) Write(b ...[]byte) {
 	}
 }
 
-// TryWrite sends bytes to a server that may have closed already.
+// TryWrite is like Write, but returns the error. Use it if the server may already have closed the
+// connection.
 func (c *Conn) TryWrite(bs ...[]byte) error {
 	var all []byte
 	for _, b := range bs {
 		all = append(all, b...)
 	}
-	c.note("-> %s %.120x", TypeName(all[0]>>4), all)
-	c.net.SetWriteDeadline(time.Now().Add(Patience))
+	c.addToTranscript("-> %s %.120x", TypeName(all[0]>>4), all)
+	c.net.SetWriteDeadline(time.Now().Add(Timeout))
 	_, err := c.net.Write(all)
 	return err
 }
 
-// Take gives the next packet, or io.EOF when the server closed the connection
-// (in whichever way), or a timeout when nothing came within d.
-func (c *Conn) Take(d time.Duration) (Packet, error) {
+// ReadWithin returns the next packet. It returns io.EOF if the server closed or reset the
+// connection, and a timeout error if no packet arrived within d.
+func (c *Conn) ReadWithin(d time.Duration) (Packet, error) {
 	c.tb.Helper()
 	if len(c.held) > 0 {
 		p := c.held[0]
 		c.held = c.held[1:]
 		return p, nil
 	}
-	return c.fresh(d)
+	return c.readFromNetwork(d)
 }
 
-func (c *Conn) fresh(d time.Duration) (Packet, error) {
+func (c *Conn) readFromNetwork(d time.Duration) (Packet, error) {
 	c.tb.Helper()
 	if c.in == nil {
 		return Packet{}, io.EOF
@@ -109,23 +111,23 @@ func (c *Conn) fresh(d time.Duration) (Packet, error) {
 	if err != nil {
 		var ne net.Error
 		if !errors.As(err, &ne) || !ne.Timeout() {
-			c.note("<- closed (%v)", err)
+			c.addToTranscript("<- closed (%v)", err)
 			err = io.EOF
 		}
 		return Packet{}, err
 	}
 	p, err := Parse(c.Version, raw)
-	c.note("<- %v", p)
+	c.addToTranscript("<- %v", p)
 	if c.Limit > 0 && len(raw) > c.Limit {
-		c.fatal("a packet of %d bytes came, the limit is %d: %v", len(raw), c.Limit, p)
+		c.fatal("received a packet of %d bytes, but the limit is %d: %v", len(raw), c.Limit, p)
 	}
 	if err != nil {
-		c.fatal("the server sent a packet that is not valid: %v", err)
+		c.fatal("the server sent an invalid packet: %v", err)
 	}
 	return p, nil
 }
 
-// raw reads one packet by its remaining length.
+// raw reads the bytes of one packet, using its Remaining Length field.
 func (c *Conn) raw() ([]byte, error) {
 	var head []byte
 	n, shift := 0, 0
@@ -152,10 +154,10 @@ func (c *Conn) raw() ([]byte, error) {
 	return raw, err
 }
 
-// Read gives the next packet.
+// Read returns the next packet.
 func (c *Conn) Read() Packet {
 	c.tb.Helper()
-	p, err := c.Take(Patience)
+	p, err := c.ReadWithin(Timeout)
 	if err != nil {
 		c.fatal("waiting for a packet: %v", err)
 	}
@@ -165,7 +167,7 @@ func (c *Conn) Read() Packet {
 // Expect reads the next packet, which must be of this type.
 func (c *Conn) Expect(kind byte) Packet {
 	c.tb.Helper()
-	p, err := c.Take(Patience)
+	p, err := c.ReadWithin(Timeout)
 	if err != nil {
 		c.fatal("waiting for %s: %v", TypeName(kind), err)
 	}
@@ -175,12 +177,12 @@ func (c *Conn) Expect(kind byte) Packet {
 	return p
 }
 
-// Await reads until a packet of this type comes and keeps the PUBLISH packets
-// that came before it for later reads. Any other packet fails the test.
+// Await reads until a packet of this type arrives. PUBLISH packets that arrive first are buffered
+// for later reads. Any other packet fails the test.
 func (c *Conn) Await(kind byte) Packet {
 	c.tb.Helper()
 	for {
-		p, err := c.fresh(Patience)
+		p, err := c.readFromNetwork(Timeout)
 		if err != nil {
 			c.fatal("waiting for %s: %v", TypeName(kind), err)
 		}
@@ -194,13 +196,12 @@ func (c *Conn) Await(kind byte) Packet {
 	}
 }
 
-// Closed reads until the server has closed the connection and gives what came
-// before that.
+// Closed reads until the server closes the connection, and returns the packets that it read.
 func (c *Conn) Closed() []Packet {
 	c.tb.Helper()
 	var before []Packet
-	for deadline := time.Now().Add(Patience); ; {
-		p, err := c.Take(time.Until(deadline))
+	for deadline := time.Now().Add(Timeout); ; {
+		p, err := c.ReadWithin(time.Until(deadline))
 		if err == io.EOF {
 			c.net.Close()
 			c.in = nil
@@ -213,9 +214,9 @@ func (c *Conn) Closed() []Packet {
 	}
 }
 
-// Refused expects that the server ends the connection because of what was
-// sent. With 5.0 a DISCONNECT with one of the codes must come just before, and
-// nothing else; with 3.1.1 nothing may come.
+// Refused expects the server to close the connection because of an invalid packet. With MQTT 5.0,
+// the server must first send only a DISCONNECT with one of the codes. With MQTT 3.1.1, it must send
+// nothing.
 func (c *Conn) Refused(codes ...byte) {
 	c.tb.Helper()
 	before := c.Closed()
@@ -226,18 +227,18 @@ func (c *Conn) Refused(codes ...byte) {
 		return
 	}
 	if len(before) != 1 || before[0].Type != DISCONNECT {
-		c.fatal("want DISCONNECT with a code of %#02x and then the end, got %v", codes, before)
+		c.fatal("want DISCONNECT with a code in %#02x and then a closed connection, got %v", codes, before)
 	}
 	c.oneOf(before[0], codes)
 }
 
-// Rejected expects that a CONNECT is answered with a CONNACK that has one of
-// the codes, session present 0, and the end of the connection.
+// Rejected expects a CONNACK with one of the codes and Session Present 0, after which the server
+// must close the connection.
 func (c *Conn) Rejected(codes ...byte) Packet {
 	c.tb.Helper()
 	before := c.Closed()
 	if len(before) != 1 || before[0].Type != CONNACK {
-		c.fatal("want CONNACK with a code of %#02x and then the end, got %v", codes, before)
+		c.fatal("want CONNACK with a code in %#02x and then a closed connection, got %v", codes, before)
 	}
 	if before[0].Present != 0 {
 		c.fatal("CONNACK with an error has acknowledge flags %#02x", before[0].Present)
@@ -253,25 +254,25 @@ func (c *Conn) oneOf(p Packet, codes []byte) {
 			return
 		}
 	}
-	c.fatal("want a code of %#02x, got %v", codes, p)
+	c.fatal("want a code in %#02x, got %v", codes, p)
 }
 
-// Close ends the connection without a word, as a broken network would.
+// Close closes the connection without sending DISCONNECT, like a network failure.
 func (c *Conn) Close() {
-	c.note("-> closed")
+	c.addToTranscript("-> closed")
 	c.net.Close()
-	c.in, c.held = nil, nil // a test may leave thousands behind
+	c.in, c.held = nil, nil // free the buffers; a test may hold thousands of closed connections
 }
 
-// Ping makes a round trip: what the server had sent to this connection before
-// it answered is now held for later reads.
+// Ping sends PINGREQ and waits for PINGRESP. Messages that the server sent before the response are
+// buffered for later reads.
 func (c *Conn) Ping() {
 	c.tb.Helper()
 	c.Write(Pingreq())
 	c.Await(PINGRESP)
 }
 
-// Quiet makes a round trip in which nothing may come but PINGRESP.
+// Quiet sends PINGREQ and fails the test unless the next packet is PINGRESP.
 func (c *Conn) Quiet() {
 	c.tb.Helper()
 	c.Write(Pingreq())
@@ -280,19 +281,19 @@ func (c *Conn) Quiet() {
 	}
 }
 
-// ID gives the next packet identifier of this client.
+// ID returns the next packet identifier of this client.
 func (c *Conn) ID() uint16 {
 	c.nextID++
 	return c.nextID
 }
 
-// Answer gives the next packet, or io.EOF when the server closed the connection
-// instead. That neither comes fails the test.
+// Answer returns the next packet, or io.EOF if the server closed the connection. A timeout fails
+// the test.
 func (c *Conn) Answer() (Packet, error) {
 	c.tb.Helper()
-	p, err := c.Take(Patience)
+	p, err := c.ReadWithin(Timeout)
 	if err != nil && err != io.EOF {
-		c.fatal("neither an answer nor the end: %v", err)
+		c.fatal("the server neither responded nor closed the connection: %v", err)
 	}
 	return p, err
 }

@@ -7,23 +7,22 @@ import (
 	"time"
 )
 
-// The transports that a test can ask for.
+// The transports that Dial supports.
 const (
 	TCP = "tcp"
 	WS  = "ws"
-	TLS = "tls" // ends with the close of TLS
-	WSS = "wss" // ends as a broken connection does
+	TLS = "tls" // closes with a TLS close_notify alert
+	WSS = "wss" // closes without close_notify, like a broken connection
 )
 
-// Path is where servers offer MQTT over WebSocket.
+// Path is the URL path of MQTT over WebSocket.
 const Path = "/mqtt"
 
-// Dial opens a connection to addr over TCP, or over TLS, WebSocket or both on
-// TCP. The server's certificate is not checked. What TLS writes arrives in
-// pieces.
+// Dial connects to addr over the given transport. It does not verify the server's certificate. Each
+// TLS write is split in two, to test the handling of partial records.
 func Dial(tb testing.TB, transport, addr string, version byte, name string) *Conn {
 	tb.Helper()
-	c, err := net.DialTimeout("tcp", addr, Patience)
+	c, err := net.DialTimeout("tcp", addr, Timeout)
 	if err != nil {
 		tb.Fatalf("%s: %v", name, err)
 	}
@@ -44,35 +43,35 @@ func Dial(tb testing.TB, transport, addr string, version byte, name string) *Con
 }
 
 func handshake(c net.Conn, abrupt bool) (net.Conn, error) {
-	t := tls.Client(torn{c}, &tls.Config{InsecureSkipVerify: true})
-	c.SetDeadline(time.Now().Add(Patience))
+	t := tls.Client(splitConn{c}, &tls.Config{InsecureSkipVerify: true})
+	c.SetDeadline(time.Now().Add(Timeout))
 	if err := t.Handshake(); err != nil {
 		c.Close()
 		return nil, err
 	}
 	c.SetDeadline(time.Time{})
 	if abrupt {
-		return broken{t, c}, nil
+		return abruptConn{t, c}, nil
 	}
 	return t, nil
 }
 
-// torn writes in two pieces, so that the other side often gets records in parts.
-type torn struct{ net.Conn }
+// splitConn splits each write in two, so that the server often reads partial TLS records.
+type splitConn struct{ net.Conn }
 
-func (t torn) Write(b []byte) (int, error) {
-	n, err := t.Conn.Write(b[:min(len(b), 3)])
+func (c splitConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b[:min(len(b), 3)])
 	if err != nil || n == len(b) {
 		return n, err
 	}
-	more, err := t.Conn.Write(b[n:])
+	more, err := c.Conn.Write(b[n:])
 	return n + more, err
 }
 
-// broken closes what is below TLS, without a word of TLS.
-type broken struct {
+// abruptConn closes the underlying connection without sending a TLS close_notify alert.
+type abruptConn struct {
 	*tls.Conn
 	below net.Conn
 }
 
-func (b broken) Close() error { return b.below.Close() }
+func (c abruptConn) Close() error { return c.below.Close() }

@@ -1,9 +1,8 @@
-// Package wire is the tests' own MQTT client: it writes exact bytes and reads
-// whole packets, over TCP and over WebSocket.
+// Package wire is a low-level MQTT client for tests. It writes exact bytes and reads whole packets,
+// over TCP and WebSocket.
 //
-// It shares nothing with package mqtt or with the server: it is a second
-// reading of the two specifications, so that a mistake in the codec shows as a
-// disagreement instead of cancelling itself out. It is made for tests only:
-// nothing is fast, every read has a deadline, and every failure ends the test
-// with a transcript of what was sent and received on that connection.
+// It shares no code with package mqtt or the server. As an independent implementation of both
+// specifications, it exposes codec bugs that would cancel out if both sides used the same codec. It
+// is not optimized. Every read has a deadline, and every failure ends the test with a transcript of
+// the packets sent and received on the connection.
 package wire

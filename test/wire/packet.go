@@ -36,36 +36,36 @@ var typeNames = [16]string{
 	"SUBSCRIBE", "SUBACK", "UNSUBSCRIBE", "UNSUBACK", "PINGREQ", "PINGRESP", "DISCONNECT", "AUTH",
 }
 
-// TypeName gives the name of a packet type, as the specifications write it.
+// TypeName returns the name of a packet type as written in the specifications.
 func TypeName(t byte) string { return typeNames[t&0x0f] }
 
-// Packet is a packet that came from the server. Fields that its type does not
-// have are zero. Raw is the whole packet as it came.
+// Packet is a packet received from the server. Fields that do not apply to its type are zero. Raw
+// holds the complete encoded packet.
 type Packet struct {
 	Type    byte
 	Flags   byte // the low four bits of the first byte
 	Raw     []byte
 	ID      uint16 // packet identifier
-	Code    byte   // return or reason code; 0 when a 5.0 packet leaves it out
-	HasCode bool   // the reason code is on the wire
+	Code    byte   // return or reason code; 0 if an MQTT 5.0 packet omits it
+	HasCode bool   // the packet contains a reason code
 	Present byte   // CONNACK: the acknowledge flags byte
 	Topic   string
 	Payload []byte
-	Codes   []byte // SUBACK, UNSUBACK
+	Codes   []byte // reason codes of a SUBACK or UNSUBACK
 	Props   Props
-	HasProp bool // a property length is on the wire
+	HasProp bool // the packet contains a property length
 }
 
-// QoS of a PUBLISH.
+// QoS returns the QoS of a PUBLISH.
 func (p Packet) QoS() byte { return p.Flags >> 1 & 3 }
 
-// Dup tells the DUP flag of a PUBLISH.
+// Dup returns the DUP flag of a PUBLISH.
 func (p Packet) Dup() bool { return p.Flags&8 != 0 }
 
-// Retain tells the RETAIN flag of a PUBLISH.
+// Retain returns the RETAIN flag of a PUBLISH.
 func (p Packet) Retain() bool { return p.Flags&1 != 0 }
 
-// String is one line of a transcript.
+// String formats the packet as one line of a transcript.
 func (p Packet) String() string {
 	var b strings.Builder
 	b.WriteString(TypeName(p.Type))
@@ -87,8 +87,8 @@ func (p Packet) String() string {
 	return b.String()
 }
 
-// Parse reads one whole packet that a server may send. It is strict: a packet
-// whose parts do not fill it exactly is an error.
+// Parse decodes one complete packet of a type that a server may send. It is strict: missing or
+// trailing bytes are an error.
 func Parse(version byte, raw []byte) (p Packet, err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -105,7 +105,7 @@ func Parse(version byte, raw []byte) (p Packet, err error) {
 	}
 	p.body(&r, version)
 	if len(r.b) != 0 {
-		return p, fmt.Errorf("%d bytes behind the end of %s: %s", len(r.b), TypeName(p.Type), hex.EncodeToString(raw))
+		return p, fmt.Errorf("%d trailing bytes in %s: %s", len(r.b), TypeName(p.Type), hex.EncodeToString(raw))
 	}
 	return p, nil
 }
@@ -145,15 +145,15 @@ func (p *Packet) body(r *reader, version byte) {
 	case PINGRESP:
 	case DISCONNECT, AUTH:
 		if !v5 {
-			panic("a 3.1.1 server does not send it")
+			panic("an MQTT 3.1.1 server must not send this packet type")
 		}
 		p.tail(r, v5)
 	default:
-		panic("a server does not send it")
+		panic("a server must not send this packet type")
 	}
 }
 
-// tail reads what 5.0 lets a sender leave out: the reason code, the properties.
+// tail reads the fields that MQTT 5.0 allows a sender to omit: the reason code and the properties.
 func (p *Packet) tail(r *reader, v5 bool) {
 	if v5 && len(r.b) > 0 {
 		p.Code, p.HasCode = r.byte(), true
@@ -172,7 +172,7 @@ func (p *Packet) props(r *reader) {
 	}
 }
 
-// reader takes values off the front of b and panics when b is too short.
+// reader consumes values from the front of b and panics if b is too short.
 type reader struct{ b []byte }
 
 func (r *reader) bytes(n int) []byte {
@@ -197,5 +197,5 @@ func (r *reader) varint() int {
 			return n
 		}
 	}
-	panic("variable byte integer of five bytes")
+	panic("variable byte integer is longer than four bytes")
 }

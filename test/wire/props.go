@@ -36,8 +36,8 @@ const (
 	SharedAvailable      = 0x2A
 )
 
-// kind of a property's value: b byte, w two bytes, d four bytes, v variable
-// byte integer, s string or binary data, p string pair.
+// kind maps each property identifier to its encoding: b is a byte, w two bytes, d four bytes, v a
+// variable byte integer, s a string or binary data, and p a string pair.
 var kind = map[byte]byte{
 	PayloadFormat: 'b', MessageExpiry: 'd', ContentType: 's', ResponseTopic: 's', CorrelationData: 's',
 	SubscriptionID: 'v', SessionExpiry: 'd', AssignedClientID: 's', ServerKeepAlive: 'w', AuthMethod: 's',
@@ -47,8 +47,8 @@ var kind = map[byte]byte{
 	SubscriptionIDsAvail: 'b', SharedAvailable: 'b',
 }
 
-// Prop is one property. Int holds numbers, Text strings and binary data, Key
-// the first half of a user property.
+// Prop is one property. Int holds a numeric value, Text holds a string or binary data, and Key
+// holds the name of a user property.
 type Prop struct {
 	ID   byte
 	Int  uint32
@@ -56,13 +56,13 @@ type Prop struct {
 	Key  string
 }
 
-// Num makes a property whose value is a number of any width.
+// Num returns a property whose value is a number of any width.
 func Num(id byte, n uint32) Prop { return Prop{ID: id, Int: n} }
 
-// Text makes a property whose value is a string or binary data.
+// Text returns a property whose value is a string or binary data.
 func Text(id byte, s string) Prop { return Prop{ID: id, Text: s} }
 
-// User makes a user property.
+// User returns a user property.
 func User(key, value string) Prop { return Prop{ID: UserProperty, Key: key, Text: value} }
 
 func (p Prop) String() string {
@@ -75,32 +75,33 @@ func (p Prop) String() string {
 	return fmt.Sprintf("%#02x:", p.ID) + strconv.FormatUint(uint64(p.Int), 10)
 }
 
-// Props are properties in the order of the wire.
+// Props is a list of properties in wire order.
 type Props []Prop
 
-// Has tells whether a property is there.
-func (ps Props) Has(id byte) bool { return len(ps.All(id)) > 0 }
+// Has reports whether the property is present.
+func (props Props) Has(id byte) bool { return len(props.All(id)) > 0 }
 
-// Int gives a number, or none when the property is missing.
-func (ps Props) Int(id byte, none uint32) uint32 {
-	for _, p := range ps.All(id) {
+// Int returns the value of a numeric property. If the property is missing, it returns the second
+// argument.
+func (props Props) Int(id byte, none uint32) uint32 {
+	for _, p := range props.All(id) {
 		return p.Int
 	}
 	return none
 }
 
-// Text gives a string or binary data, empty when the property is missing.
-func (ps Props) Text(id byte) string {
-	for _, p := range ps.All(id) {
+// Text returns the value of a string or binary property, or "" if it is missing.
+func (props Props) Text(id byte) string {
+	for _, p := range props.All(id) {
 		return p.Text
 	}
 	return ""
 }
 
-// All gives every property with this identifier, in order.
-func (ps Props) All(id byte) Props {
+// All returns every property with this identifier, in order.
+func (props Props) All(id byte) Props {
 	var all Props
-	for _, p := range ps {
+	for _, p := range props {
 		if p.ID == id {
 			all = append(all, p)
 		}
@@ -124,7 +125,7 @@ func (r *reader) prop() Prop {
 	case 'p':
 		p.Key, p.Text = r.text(), r.text()
 	default:
-		panic(fmt.Sprintf("no property has identifier %#02x", p.ID))
+		panic(fmt.Sprintf("unknown property identifier %#02x", p.ID))
 	}
 	return p
 }

@@ -24,21 +24,21 @@ const (
 	OpPong     = 0xA
 )
 
-// WebSocket is the client's side of a WebSocket. As a net.Conn it writes one
-// masked binary frame per Write and reads the bytes of binary frames.
+// WebSocket is the client side of a WebSocket connection. As a net.Conn, it writes one masked
+// binary frame per Write and reads the payloads of binary frames.
 type WebSocket struct {
 	net.Conn
 	in       *bufio.Reader
 	rest     []byte
-	Response *http.Response // the answer to the handshake
+	Response *http.Response // response to the handshake
 
-	// OnControl, when set, is told of control frames before they are handled.
+	// OnControl, if set, is called for each control frame before it is handled.
 	OnControl func(op byte, payload []byte)
 }
 
-// Upgrade opens a WebSocket on a fresh connection. offer holds the values of
-// the Sec-WebSocket-Protocol header, one header line each; extra holds further
-// header lines. An answer other than 101 is an error, with Response set.
+// Upgrade performs the WebSocket handshake on a new connection. offer holds the values of the
+// Sec-WebSocket-Protocol header, one per header line; extra holds additional header lines. If the
+// status is not 101, Upgrade returns an error and a WebSocket with Response set.
 func Upgrade(c net.Conn, host, path string, offer, extra []string) (*WebSocket, error) {
 	var nonce [16]byte
 	rand.Read(nonce[:])
@@ -53,7 +53,7 @@ func Upgrade(c net.Conn, host, path string, offer, extra []string) (*WebSocket, 
 		b.WriteString(e + "\r\n")
 	}
 	b.WriteString("\r\n")
-	c.SetDeadline(time.Now().Add(Patience))
+	c.SetDeadline(time.Now().Add(Timeout))
 	defer c.SetDeadline(time.Time{})
 	if _, err := io.WriteString(c, b.String()); err != nil {
 		return nil, err
@@ -73,8 +73,8 @@ func Upgrade(c net.Conn, host, path string, offer, extra []string) (*WebSocket, 
 	return ws, nil
 }
 
-// Frame makes a frame by hand. first is the whole first byte: 0x80 for FIN,
-// 0x70 for the reserved bits, and the opcode.
+// Frame builds a raw frame. first is the complete first byte: FIN (0x80), the reserved bits (0x70)
+// and the opcode.
 func (ws *WebSocket) Frame(first byte, masked bool, payload []byte) []byte {
 	b := []byte{first, 0}
 	switch n := len(payload); {
@@ -108,14 +108,15 @@ func (ws *WebSocket) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// WriteRaw sends bytes below the framing.
+// WriteRaw sends bytes without WebSocket framing.
 func (ws *WebSocket) WriteRaw(p []byte) error {
-	ws.Conn.SetWriteDeadline(time.Now().Add(Patience))
+	ws.Conn.SetWriteDeadline(time.Now().Add(Timeout))
 	_, err := ws.Conn.Write(p)
 	return err
 }
 
-// Read gives bytes of binary frames, answers pings and ends at a close frame.
+// Read reads the payload of binary frames. It responds to pings, and returns io.EOF at a close
+// frame.
 func (ws *WebSocket) Read(p []byte) (int, error) {
 	for len(ws.rest) == 0 {
 		op, payload, err := ws.ReadFrame()
@@ -153,7 +154,7 @@ func (ws *WebSocket) ReadFrame() (op byte, payload []byte, err error) {
 		return 0, nil, err
 	}
 	if head[0]&0x70 != 0 || head[1]&0x80 != 0 {
-		return 0, nil, fmt.Errorf("frame head %x: reserved bits or a mask from the server", head[:2])
+		return 0, nil, fmt.Errorf("frame header %x from the server has reserved bits or the mask bit set", head[:2])
 	}
 	op, n := head[0]&0x0f, uint64(head[1])
 	switch n {
@@ -169,7 +170,7 @@ func (ws *WebSocket) ReadFrame() (op byte, payload []byte, err error) {
 		n = binary.BigEndian.Uint64(head[:8])
 	}
 	if n > 512<<20 {
-		return 0, nil, fmt.Errorf("frame of %d bytes", n)
+		return 0, nil, fmt.Errorf("frame of %d bytes is too large", n)
 	}
 	payload = make([]byte, n)
 	_, err = io.ReadFull(ws.in, payload)

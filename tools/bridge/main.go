@@ -1,6 +1,6 @@
-// Command bridge measures what it costs to send messages on to another broker: by a connector of
-// Millrace, and by Mosquitto's bridge, each to a Mosquitto. It gives the processor time of the
-// sending broker for a message, and by how much later messages are at the other one.
+// Command bridge measures the cost of forwarding messages to a remote Mosquitto broker, comparing a
+// Millrace connector with a Mosquitto bridge. It reports the CPU time that the forwarding broker
+// uses per message and the latency that forwarding adds.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
@@ -25,12 +25,12 @@ import (
 // payload is the size of a message, in bytes.
 const payload = 100
 
-// names are the two that are compared.
+// names lists the two brokers to compare.
 var names = []string{"millrace", "mosquitto"}
 
 func main() {
-	messages := flag.Int("messages", 200_000, "messages of a run")
-	rounds := flag.Int("rounds", 3, "runs of each kind, of which the median counts")
+	messages := flag.Int("messages", 200_000, "number of messages per run")
+	rounds := flag.Int("rounds", 3, "number of runs per measurement; the median is reported")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -40,12 +40,12 @@ func main() {
 }
 
 func run(ctx context.Context, messages, rounds int) error {
-	house, err := brokers.NewHouse()
+	house, err := brokers.NewBuilder()
 	if err != nil {
 		return err
 	}
 	defer house.Close()
-	figures := map[string][]float64{} // by name and column
+	figures := map[string][]float64{} // results, keyed by broker name plus column title
 	for range rounds {
 		for _, name := range names {
 			if err := house.Build(ctx, name); err != nil {
@@ -53,7 +53,7 @@ func run(ctx context.Context, messages, rounds int) error {
 			}
 			for column, measure := range columns {
 				b := &bridge{house: house, name: name, messages: messages}
-				figure, err := b.with(ctx, measure)
+				figure, err := b.runMeasurement(ctx, measure)
 				if err != nil {
 					return fmt.Errorf("%s, %s: %w", name, column, err)
 				}
@@ -62,9 +62,9 @@ func run(ctx context.Context, messages, rounds int) error {
 			}
 		}
 	}
-	fmt.Printf("%s on %s, %d processors; medians of %d runs with %d messages of %d bytes, QoS 1, to %s\n\n",
+	fmt.Printf("%s on %s, %d CPUs; medians of %d runs with %d messages of %d bytes at QoS 1, forwarded to %s\n\n",
 		house.Version("millrace"), runtime.GOARCH, runtime.NumCPU(), rounds, messages, payload, house.Version("mosquitto"))
-	fmt.Printf("| | %s | ratio |\n| --- | ---: | ---: | ---: |\n", strings.Join(names, " | "))
+	fmt.Printf("| measurement | %s | ratio |\n| --- | ---: | ---: | ---: |\n", strings.Join(names, " | "))
 	for _, column := range []string{sending, both, delay} {
 		var at []float64
 		for _, name := range names {
@@ -77,27 +77,27 @@ func run(ctx context.Context, messages, rounds int) error {
 	return nil
 }
 
-// What is measured.
+// Titles of the measurements in the output table.
 const (
-	sending = "sending what has waited, µs of processor for a message"
-	both    = "taking and sending while they come, µs more than without a bridge"
-	delay   = "delay added at 1,000 messages/s, median in ms"
+	sending = "CPU time to forward a backlog, µs per message"
+	both    = "extra CPU time to forward live traffic, compared with no bridge, µs per message"
+	delay   = "median added latency at 1,000 messages/s, ms"
 )
 
 var columns = map[string]func(*bridge, context.Context) (float64, error){
-	sending: (*bridge).drain, both: (*bridge).live, delay: (*bridge).late,
+	sending: (*bridge).measureBacklog, both: (*bridge).measureLive, delay: (*bridge).measureLatency,
 }
 
-// bridge is a broker that sends all to another.
+// bridge is a test setup in which a source broker forwards every message to a destination broker.
 type bridge struct {
 	house      *brokers.Builder
 	name       string
 	messages   int
 	from, to   *brokers.Process
-	subscriber *client.Client // of to
+	subscriber *client.Client // connected to the destination broker
 }
 
-func (b *bridge) with(ctx context.Context, measure func(*bridge, context.Context) (float64, error)) (figure float64, err error) {
+func (b *bridge) runMeasurement(ctx context.Context, measure func(*bridge, context.Context) (float64, error)) (figure float64, err error) {
 	if b.to, err = b.house.Start(ctx, "mosquitto"); err != nil {
 		return 0, err
 	}
@@ -113,7 +113,7 @@ func (b *bridge) with(ctx context.Context, measure func(*bridge, context.Context
 	if err := b.subscriber.SubscribeTo(ctx, 0, "#"); err != nil {
 		return 0, err
 	}
-	if err := b.first(ctx); err != nil {
+	if err := b.waitConnected(ctx); err != nil {
 		return 0, err
 	}
 	return measure(b, ctx)
@@ -123,16 +123,16 @@ func connect(ctx context.Context, p *brokers.Process) (*client.Client, error) {
 	return client.Dial(ctx, client.Options{URL: "mqtt://" + p.Addr, CleanStart: true})
 }
 
-// first waits until the bridge stands.
-func (b *bridge) first(ctx context.Context) error {
+// waitConnected publishes one message and waits until it has crossed the bridge.
+func (b *bridge) waitConnected(ctx context.Context) error {
 	if err := publish(ctx, b.from, 1); err != nil {
 		return err
 	}
-	return b.arrive(ctx, 1)
+	return b.waitForMessages(ctx, 1)
 }
 
-// arrive waits for messages at the other broker.
-func (b *bridge) arrive(ctx context.Context, n int) error {
+// waitForMessages waits until the subscriber on the destination broker has received n messages.
+func (b *bridge) waitForMessages(ctx context.Context, n int) error {
 	for range n {
 		if _, err := b.subscriber.Receive(ctx); err != nil {
 			return err
@@ -141,7 +141,8 @@ func (b *bridge) arrive(ctx context.Context, n int) error {
 	return nil
 }
 
-// publish has a broker take messages, 1,000 at a time.
+// publish sends n QoS 1 messages to a broker, with up to 1,000 in flight, and waits until all are
+// acknowledged.
 func publish(ctx context.Context, to *brokers.Process, n int) error {
 	c, err := connect(ctx, to)
 	if err != nil {
@@ -171,29 +172,32 @@ func publish(ctx context.Context, to *brokers.Process, n int) error {
 	return nil
 }
 
-// drain has all wait, since the other broker stands still, and then go.
-func (b *bridge) drain(ctx context.Context) (float64, error) {
+// measureBacklog returns the CPU microseconds per message needed to forward a backlog. It builds
+// the backlog by suspending the destination broker while it publishes.
+func (b *bridge) measureBacklog(ctx context.Context) (float64, error) {
 	if err := syscall.Kill(b.to.PID, syscall.SIGSTOP); err != nil {
 		return 0, err
 	}
 	if err := publish(ctx, b.from, b.messages); err != nil {
 		return 0, err
 	}
-	before := brokers.Processor(b.from.PID)
+	before := brokers.CPUTime(b.from.PID)
 	if err := syscall.Kill(b.to.PID, syscall.SIGCONT); err != nil {
 		return 0, err
 	}
-	err := b.arrive(ctx, b.messages)
-	return b.each(brokers.Processor(b.from.PID) - before), err
+	err := b.waitForMessages(ctx, b.messages)
+	return b.microsPerMessage(brokers.CPUTime(b.from.PID) - before), err
 }
 
-// each gives the microseconds for a message.
-func (b *bridge) each(d time.Duration) float64 {
+// microsPerMessage divides d by the number of messages in a run and returns the result in
+// microseconds.
+func (b *bridge) microsPerMessage(d time.Duration) float64 {
 	return float64(d.Microseconds()) / float64(b.messages)
 }
 
-// live compares a broker that sends while it takes messages with one that only takes them.
-func (b *bridge) live(ctx context.Context) (float64, error) {
+// measureLive returns the extra CPU microseconds per message that a broker uses to forward messages
+// as they arrive, compared with a broker that has no bridge.
+func (b *bridge) measureLive(ctx context.Context) (float64, error) {
 	alone, err := b.house.Start(ctx, b.name)
 	if err != nil {
 		return 0, err
@@ -202,22 +206,22 @@ func (b *bridge) live(ctx context.Context) (float64, error) {
 	if err := publish(ctx, alone, 1); err != nil {
 		return 0, err
 	}
-	before := brokers.Processor(alone.PID)
+	before := brokers.CPUTime(alone.PID)
 	if err := publish(ctx, alone, b.messages); err != nil {
 		return 0, err
 	}
-	plain := brokers.Processor(alone.PID) - before
-	before = brokers.Processor(b.from.PID)
+	plain := brokers.CPUTime(alone.PID) - before
+	before = brokers.CPUTime(b.from.PID)
 	if err := publish(ctx, b.from, b.messages); err != nil {
 		return 0, err
 	}
-	err = b.arrive(ctx, b.messages)
-	return b.each(brokers.Processor(b.from.PID) - before - plain), err
+	err = b.waitForMessages(ctx, b.messages)
+	return b.microsPerMessage(brokers.CPUTime(b.from.PID) - before - plain), err
 }
 
-// late gives by how much later messages come to a subscriber of the other broker than to one of
-// this.
-func (b *bridge) late(ctx context.Context) (float64, error) {
+// measureLatency returns the latency that the bridge adds, in milliseconds: the median latency of a
+// subscriber on the destination broker minus that of a subscriber on the source broker.
+func (b *bridge) measureLatency(ctx context.Context) (float64, error) {
 	near, err := connect(ctx, b.from)
 	if err != nil {
 		return 0, err
@@ -233,7 +237,7 @@ func (b *bridge) late(ctx context.Context) (float64, error) {
 	defer c.Close()
 	const n = 5000
 	began := time.Now()
-	go func() { // ends after five seconds
+	go func() { // exits after publishing for five seconds
 		for i := range n {
 			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Millisecond)))
 			text := make([]byte, payload)
@@ -259,8 +263,9 @@ func (b *bridge) late(ctx context.Context) (float64, error) {
 	}
 	var here, there float64
 	done := make(chan error, 2)
-	go median(near, &here, done) // both end with their clients
-	go median(b.subscriber, &there, done)
+	// Both goroutines exit after n messages, or when their client is closed.
+	go median(near, &here, done)
+	go median(b.subscriber, &there, done) // exits like the first
 	for range 2 {
 		if err := <-done; err != nil {
 			return 0, err

@@ -1,9 +1,10 @@
-// Package brokers starts Millrace, the floor and the brokers that Millrace is measured against,
-// each at the settings that serve it best: small packets sent at once, queues and windows without
-// bounds, logs off. One function per broker says what these are.
+// Package brokers builds and starts the brokers used in benchmarks: Millrace, the baseline
+// (tools/floor), and the other brokers that Millrace is compared with. Each runs with its fastest
+// settings: TCP_NODELAY on, unlimited queues and in-flight windows, and logging off. settings.go
+// has one function per broker with these settings.
 //
-// Mosquitto and RabbitMQ are packages (the script deps installs them); NATS server and mochi
-// are Go modules, built from the folders beside this file, which are modules of their own.
+// Mosquitto and RabbitMQ are installed from packages by the deps script. NATS server and mochi are
+// built from the subdirectories of this package, which are separate Go modules.
 package brokers
 
 import (
@@ -17,30 +18,32 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
 )
 
-// Builder builds brokers and starts them from a temporary folder.
+// Builder builds brokers into a temporary directory and starts them from there.
 type Builder struct {
-	root string // of the repository
+	root string // repository root
 	dir  string
-	// Binary, when set, is used for Millrace instead of one built from the tree.
+	// Binary, if set, is the Millrace binary to run instead of one built from the working tree.
 	Binary string
-	// Before is the binary of an earlier build of Millrace: see Earlier.
+	// Before is the path of an older Millrace binary to compare against. See Earlier.
 	Before string
-	// Args are more arguments for millrace serve, and lines more of mosquitto.conf.
+	// Args holds extra arguments for millrace serve, and lines holds extra lines for
+	// mosquitto.conf.
 	Args  []string
 	lines string
 }
 
-// Process is a broker's process.
+// Process is a running broker.
 type Process struct {
 	Addr string
-	// addresses of other transports, where the broker was started with them: tls, ws
+	// Other maps "tls" and "ws" to listener addresses. Only StartSecure sets it.
 	Other map[string]string
-	PID   int // of the process that does the work
+	PID   int // ID of the broker process itself, not of a wrapper script
 	cmd   *exec.Cmd
 	ended chan struct{}
 	name  string
@@ -50,29 +53,30 @@ type Process struct {
 	builder *Builder
 }
 
-// brokerSpec says how to build and start one broker.
+// brokerSpec describes how to build and start one broker.
 type brokerSpec struct {
-	build   string // package to build, relative to the root; "" for none
-	client  string // package of the client for its queues; "" where millrace bench is that
+	build   string // package to build, relative to the repository root; empty if there is none
+	client  string // package of the queue benchmark client; empty if millrace bench is the client
 	command func(h *Builder, dir string, port int) (*exec.Cmd, error)
 	version func(h *Builder) string
-	pid     func(r *Process) (int, error) // where it is not the started process itself
-	after   func(h *Builder)
+	// pid finds the broker's process ID if the command is a wrapper script.
+	pid   func(r *Process) (int, error)
+	after func(h *Builder)
 }
 
 var all = map[string]brokerSpec{
-	"floor":     {build: "./tools/floor", command: floor, version: tree},
-	"millrace":  {build: "./cmd/millrace", command: millrace, version: built},
-	"before":    {version: func(h *Builder) string { return built(h.Earlier()) }},
-	"mosquitto": {command: mosquitto, version: debian("mosquitto")},
-	"nats":      {build: "./tools/brokers/nats", command: nats, version: module("github.com/nats-io/nats-server/v2")},
-	"mochi":     {build: "./tools/brokers/mochi", command: mochi, version: module("github.com/mochi-mqtt/server/v2")},
-	"jetstream": {build: "./tools/brokers/nats", client: "./tools/brokers/nats/jetstream", command: jetstream, version: module("github.com/nats-io/nats-server/v2")},
+	"floor":     {build: "./tools/floor", command: floor, version: treeVersion},
+	"millrace":  {build: "./cmd/millrace", command: millrace, version: millraceVersion},
+	"before":    {version: func(h *Builder) string { return millraceVersion(h.Earlier()) }},
+	"mosquitto": {command: mosquitto, version: mosquittoVersion},
+	"nats":      {build: "./tools/brokers/nats", command: nats, version: moduleVersion("github.com/nats-io/nats-server/v2")},
+	"mochi":     {build: "./tools/brokers/mochi", command: mochi, version: moduleVersion("github.com/mochi-mqtt/server/v2")},
+	"jetstream": {build: "./tools/brokers/nats", client: "./tools/brokers/nats/jetstream", command: jetstream, version: moduleVersion("github.com/nats-io/nats-server/v2")},
 	"quorum":    {client: "./tools/brokers/rabbitmq", command: quorum, version: rabbitmqVersion, pid: rabbitmqPID, after: stopEpmd},
 	"rabbitmq":  {command: rabbitmq, version: rabbitmqVersion, pid: rabbitmqPID, after: stopEpmd},
 }
 
-// Root finds the repository from the working directory.
+// Root returns the root of the repository that contains the working directory.
 func Root() (string, error) {
 	out, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {
@@ -80,13 +84,13 @@ func Root() (string, error) {
 	}
 	root := filepath.Dir(strings.TrimSpace(string(out)))
 	if _, err := os.Stat(filepath.Join(root, "tools", "floor")); err != nil {
-		return "", errors.New("run this within the repository")
+		return "", errors.New("this command must be run inside the Millrace repository")
 	}
 	return root, nil
 }
 
-// NewHouse makes the temporary folder; Close removes it.
-func NewHouse() (*Builder, error) {
+// NewBuilder returns a Builder with a new temporary directory. Call Close to remove the directory.
+func NewBuilder() (*Builder, error) {
 	root, err := Root()
 	if err != nil {
 		return nil, err
@@ -98,28 +102,29 @@ func NewHouse() (*Builder, error) {
 	return &Builder{root: root, dir: dir}, nil
 }
 
-// Close removes what the house built. Brokers must have been stopped.
-func (h *Builder) Close() { _ = os.RemoveAll(h.dir) }
+// Close removes the temporary directory. All brokers must be stopped first.
+func (b *Builder) Close() { _ = os.RemoveAll(b.dir) }
 
-// Build builds what Start(name) needs.
-func (h *Builder) Build(ctx context.Context, name string) error {
+// Build compiles the named broker and its benchmark client, if they are built from source. Call it
+// before Start.
+func (b *Builder) Build(ctx context.Context, name string) error {
 	p, ok := all[name]
 	if !ok {
 		return fmt.Errorf("unknown broker %q", name)
 	}
-	if name == "before" && h.Before == "" {
-		return errors.New(`"before" takes part, but no binary is named for it`)
+	if name == "before" && b.Before == "" {
+		return errors.New(`broker "before" is selected but has no binary; pass one with -before`)
 	}
 	for exe, source := range map[string]string{name: p.build, clientOf(name): p.client} {
-		if source == "" || name == "millrace" && h.Binary != "" {
+		if source == "" || name == "millrace" && b.Binary != "" {
 			continue
 		}
 		profile := "off"
-		if name == "millrace" { // as a release is built
+		if name == "millrace" { // Use profile-guided optimization, as release builds do.
 			profile = "release.pgo"
 		}
-		cmd := exec.CommandContext(ctx, "go", "build", "-pgo", profile, "-o", filepath.Join(h.dir, exe), ".")
-		cmd.Dir = filepath.Join(h.root, source)
+		cmd := exec.CommandContext(ctx, "go", "build", "-pgo", profile, "-o", filepath.Join(b.dir, exe), ".")
+		cmd.Dir = filepath.Join(b.root, source)
 		cmd.Stderr = os.Stderr
 		if err := cmd.Run(); err != nil {
 			return fmt.Errorf("building %s: %w", exe, err)
@@ -130,69 +135,70 @@ func (h *Builder) Build(ctx context.Context, name string) error {
 
 func clientOf(name string) string { return name + "-client" }
 
-// Client is the program that takes a broker through queue scenarios in its own protocol; "" for
-// those that millrace bench takes.
-func (h *Builder) Client(name string) string {
+// Client returns the path of the program that runs queue scenarios against the named broker in its
+// native protocol. It returns "" if millrace bench drives the broker over MQTT.
+func (b *Builder) Client(name string) string {
 	if all[name].client == "" {
 		return ""
 	}
-	return filepath.Join(h.dir, clientOf(name))
+	return filepath.Join(b.dir, clientOf(name))
 }
 
-// With is the same house with more arguments for millrace serve.
-func (h *Builder) With(args ...string) *Builder {
-	other := *h
-	other.Args = append(slices.Clone(h.Args), args...)
+// With returns a copy of the Builder that passes additional arguments to millrace serve.
+func (b *Builder) With(args ...string) *Builder {
+	other := *b
+	other.Args = append(slices.Clone(b.Args), args...)
 	return &other
 }
 
-// Earlier is the same house whose Millrace is Before.
-func (h *Builder) Earlier() *Builder {
-	other := *h
-	other.Binary = h.Before
+// Earlier returns a copy of the Builder that runs the Before binary as Millrace.
+func (b *Builder) Earlier() *Builder {
+	other := *b
+	other.Binary = b.Before
 	return &other
 }
 
-// Bridge is the same house whose Millrace and Mosquitto send all messages to another broker.
-func (h *Builder) Bridge(to string) *Builder {
-	other := h.With("--set", "connectors.far.url=mqtt://"+to, "--set", "connectors.far.out=#", "--set", "connectors.far.timeout=5m")
+// Bridge returns a copy of the Builder that configures Millrace and Mosquitto to forward all
+// messages to the broker at the given address.
+func (b *Builder) Bridge(to string) *Builder {
+	other := b.With("--set", "connectors.far.url=mqtt://"+to, "--set", "connectors.far.out=#", "--set", "connectors.far.timeout=5m")
 	other.lines = "connection far\naddress " + to + "\ntopic # out 1\n"
 	return other
 }
 
-// Dir is where the brokers store what they store, each in a folder below.
-func (h *Builder) Dir() string { return h.dir }
+// Dir returns the temporary directory. Each broker stores its data in a subdirectory of it.
+func (b *Builder) Dir() string { return b.dir }
 
-// Root of the repository.
-func (h *Builder) Root() string { return h.root }
+// Root returns the repository root.
+func (b *Builder) Root() string { return b.root }
 
-// Version of a broker, for the records.
-func (h *Builder) Version(name string) string { return all[name].version(h) }
+// Version returns the version of the named broker, for use in reports.
+func (b *Builder) Version(name string) string { return all[name].version(b) }
 
-// startTimeout is for the slowest of them, which boots an Erlang machine: ten seconds, and a minute
-// and more where much else runs.
+// startTimeout limits how long a broker may take to start. The slowest is RabbitMQ, whose Erlang VM
+// needs about ten seconds, or over a minute on a busy machine.
 const startTimeout = 3 * time.Minute
 
-// StartSecure starts Millrace with listeners for TLS and WebSocket as well.
-func (h *Builder) StartSecure(ctx context.Context) (*Process, error) {
+// StartSecure starts Millrace with additional TLS and WebSocket listeners.
+func (b *Builder) StartSecure(ctx context.Context) (*Process, error) {
 	others := map[string]string{}
 	p := all["millrace"]
 	p.command = func(h *Builder, dir string, port int) (*exec.Cmd, error) { return secureMillrace(h, dir, port, others) }
-	r, err := h.start(ctx, "millrace", p)
+	r, err := b.start(ctx, "millrace", p)
 	if err == nil {
 		r.Other = others
 	}
 	return r, err
 }
 
-// Start starts a broker on a free port of loopback, with empty stores, and waits until it accepts
-// connections.
-func (h *Builder) Start(ctx context.Context, name string) (*Process, error) {
-	return h.start(ctx, name, all[name])
+// Start starts the named broker on a free loopback port with an empty data directory, and waits
+// until it accepts connections.
+func (b *Builder) Start(ctx context.Context, name string) (*Process, error) {
+	return b.start(ctx, name, all[name])
 }
 
-func (h *Builder) start(ctx context.Context, name string, p brokerSpec) (*Process, error) {
-	dir, err := os.MkdirTemp(h.dir, name)
+func (b *Builder) start(ctx context.Context, name string, p brokerSpec) (*Process, error) {
+	dir, err := os.MkdirTemp(b.dir, name)
 	if err != nil {
 		return nil, err
 	}
@@ -200,21 +206,27 @@ func (h *Builder) start(ctx context.Context, name string, p brokerSpec) (*Proces
 	if err != nil {
 		return nil, err
 	}
-	return h.launch(ctx, name, p, dir, port)
+	return b.launch(ctx, name, p, dir, port)
 }
 
-// Restart kills a broker without a warning and starts it again on what it stored. It returns as
+// Restart kills a broker abruptly and starts it again with the same data directory. It returns as
 // soon as the broker accepts a connection.
-func (h *Builder) Restart(ctx context.Context, r *Process) (*Process, error) {
-	r.kill()
-	_ = os.Remove(filepath.Join(r.dir, pidFile)) // of the one that ended
-	return h.launch(ctx, r.name, all[r.name], r.dir, r.port)
+func (b *Builder) Restart(ctx context.Context, r *Process) (*Process, error) {
+	r.Kill()
+	return b.Relaunch(ctx, r)
 }
 
-func (h *Builder) launch(ctx context.Context, name string, p brokerSpec, dir string, port int) (*Process, error) {
-	r := &Process{Addr: fmt.Sprintf("127.0.0.1:%d", port), name: name, port: port, dir: dir, ended: make(chan struct{}), builder: h}
+// Relaunch starts a broker that has exited, with the same data directory and port. It returns as
+// soon as the broker accepts a connection.
+func (b *Builder) Relaunch(ctx context.Context, r *Process) (*Process, error) {
+	_ = os.Remove(filepath.Join(r.dir, pidFile)) // left by a killed process
+	return b.launch(ctx, r.name, all[r.name], r.dir, r.port)
+}
+
+func (b *Builder) launch(ctx context.Context, name string, p brokerSpec, dir string, port int) (*Process, error) {
+	r := &Process{Addr: fmt.Sprintf("127.0.0.1:%d", port), name: name, port: port, dir: dir, ended: make(chan struct{}), builder: b}
 	var err error
-	if r.cmd, err = p.command(h, dir, port); err != nil {
+	if r.cmd, err = p.command(b, dir, port); err != nil {
 		return nil, err
 	}
 	log, err := os.Create(filepath.Join(dir, "log"))
@@ -227,11 +239,11 @@ func (h *Builder) launch(ctx context.Context, name string, p brokerSpec, dir str
 	if err := r.cmd.Start(); err != nil {
 		return nil, err
 	}
-	go func() { // ends with the process
+	go func() { // exits when the process exits
 		_ = r.cmd.Wait()
 		close(r.ended)
 	}()
-	if err := r.ready(ctx, p); err != nil {
+	if err := r.waitReady(ctx, p); err != nil {
 		text, _ := os.ReadFile(log.Name())
 		r.Stop()
 		return nil, fmt.Errorf("%s: %w\n%s", name, err, text)
@@ -239,61 +251,81 @@ func (h *Builder) launch(ctx context.Context, name string, p brokerSpec, dir str
 	return r, nil
 }
 
-// ready waits until the broker listens and its process is known.
-func (r *Process) ready(ctx context.Context, p brokerSpec) error {
+// waitReady waits until the broker accepts connections, then sets the PID field.
+func (process *Process) waitReady(ctx context.Context, p brokerSpec) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for {
-		c, err := net.Dial("tcp", r.Addr)
+		c, err := net.Dial("tcp", process.Addr)
 		if err == nil {
 			_ = c.Close()
-			// nobody listens, and the kernel chose this very port: connected to itself
-			if c.LocalAddr().String() == r.Addr {
+			// If the broker is not listening yet, the kernel can pick its port as the source port,
+			// and the socket connects to itself. Retry in that case.
+			if c.LocalAddr().String() == process.Addr {
 				continue
 			}
-			r.PID = r.cmd.Process.Pid
+			process.PID = process.cmd.Process.Pid
 			if p.pid != nil {
-				r.PID, err = p.pid(r)
+				process.PID, err = p.pid(process)
 			}
 			return err
 		}
 		select {
-		case <-r.ended:
-			return errors.New("ended at once")
+		case <-process.ended:
+			return errors.New("broker exited during startup")
 		case <-ctx.Done():
-			return fmt.Errorf("does not listen: %w", err)
+			return fmt.Errorf("broker is not accepting connections: %w", err)
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }
 
-// Stop kills the broker and removes what it stored.
-func (r *Process) Stop() {
-	r.kill()
-	_ = os.RemoveAll(r.dir)
+// Stop kills the broker and removes its data directory.
+func (process *Process) Stop() {
+	process.Kill()
+	_ = os.RemoveAll(process.dir)
 }
 
-// kill ends the broker at once.
-func (r *Process) kill() {
-	if r.PID != 0 && r.PID != r.cmd.Process.Pid {
-		if p, err := os.FindProcess(r.PID); err == nil {
+// Shutdown sends SIGTERM to the broker and waits for it to exit. It keeps the data directory, and
+// returns an error unless the exit status is 0.
+func (process *Process) Shutdown(ctx context.Context) error {
+	if err := process.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		return fmt.Errorf("stopping %s: %w", process.name, err)
+	}
+	select {
+	case <-process.ended:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if state := process.cmd.ProcessState; !state.Success() {
+		text, _ := os.ReadFile(filepath.Join(process.dir, "log"))
+		return fmt.Errorf("%s did not shut down cleanly: %s\n%s", process.name, state, text)
+	}
+	return nil
+}
+
+// Kill kills the broker's process group and waits for the broker to exit. It keeps the data
+// directory.
+func (process *Process) Kill() {
+	if process.PID != 0 && process.PID != process.cmd.Process.Pid {
+		if p, err := os.FindProcess(process.PID); err == nil {
 			_ = p.Kill()
 		}
 	}
-	killGroup(r.cmd)
-	<-r.ended
-	if after := all[r.name].after; after != nil {
-		after(r.builder)
+	killGroup(process.cmd)
+	<-process.ended
+	if after := all[process.name].after; after != nil {
+		after(process.builder)
 	}
 }
 
-// PIDs are the processes of the broker: the one that does the work and those that it started.
-func (r *Process) PIDs() []int {
-	all := []int{r.PID}
+// PIDs returns the process IDs of the broker and all its descendants.
+func (process *Process) PIDs() []int {
+	all := []int{process.PID}
 	for i := 0; i < len(all); i++ {
 		tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", all[i]))
 		for _, t := range tasks {
-			b, _ := os.ReadFile(t) // a task may have ended
+			b, _ := os.ReadFile(t) // the thread may have exited
 			for f := range strings.FieldsSeq(string(b)) {
 				if pid, err := strconv.Atoi(f); err == nil {
 					all = append(all, pid)
@@ -304,8 +336,9 @@ func (r *Process) PIDs() []int {
 	return all
 }
 
-// Processor is the time that a process has used of it, on Linux; 0 for one that is gone.
-func Processor(pid int) time.Duration {
+// CPUTime returns the user and system CPU time that a process has used. It works only on Linux, and
+// returns 0 if the process does not exist.
+func CPUTime(pid int) time.Duration {
 	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	_, rest, _ := strings.Cut(string(text), ") ")
 	f := strings.Fields(rest)
@@ -313,10 +346,21 @@ func Processor(pid int) time.Duration {
 	if len(f) > 12 {
 		_, _ = fmt.Sscan(f[11]+" "+f[12], (*int64)(&user), (*int64)(&system))
 	}
-	return (user + system) * 10 * time.Millisecond // the unit of /proc is a hundredth of a second
+	return (user + system) * 10 * time.Millisecond // /proc counts in ticks of 10 ms
 }
 
-// freePort returns one that nobody listens on, and that no connection takes during a restart.
+// PeakMemory returns the highest resident memory of a process so far, in bytes. It works only on
+// Linux, and returns 0 if the process does not exist.
+func PeakMemory(pid int) int64 {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, rest, _ := strings.Cut(string(text), "\nVmHWM:")
+	var kib int64
+	_, _ = fmt.Sscan(rest, &kib)
+	return kib << 10
+}
+
+// freePort returns an unused port that the kernel will not assign to an outgoing connection while a
+// broker restarts.
 func freePort() (int, error) {
 	ports, err := chaos.FreePorts(1)
 	if err != nil {

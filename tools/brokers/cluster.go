@@ -13,51 +13,51 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
 )
 
-// clusterSize is how many nodes a cluster has, and how many keep each message.
+// clusterSize is the number of nodes in a cluster, and also the number of replicas of each message.
 const clusterSize = 3
 
-// Cluster is nodes of a broker, each a process of its own on this machine, that keep what is stored
-// together.
+// Cluster is a replicated broker cluster whose nodes run as separate processes on this machine.
 type Cluster struct {
-	Nodes []*Process
-	house *Builder
-	name  string
-	at    clusterPlace
-	admin string // of a node of Millrace
+	Nodes   []*Process
+	builder *Builder
+	name    string
+	at      clusterLayout
+	admin   string // admin API address of the first node (Millrace only)
 }
 
-// clusterPlace is what a node knows of its cluster.
-type clusterPlace struct {
-	n      int   // which node it is, from 0
-	ports  []int // where clients connect
-	links  []int // where nodes connect
+// clusterLayout holds the ports of all nodes in a cluster and the index of one node.
+type clusterLayout struct {
+	n      int   // index of this node, from 0
+	ports  []int // client port of each node
+	links  []int // inter-node port of each node
 	admins []int
 }
 
-// clustered are the brokers that can be a cluster, and the command of a node.
-var clustered = map[string]func(h *Builder, dir string, p *clusterPlace) (*exec.Cmd, error){
+// clustered maps each broker that supports clustering to the function that builds the command for
+// one node.
+var clustered = map[string]func(h *Builder, dir string, p *clusterLayout) (*exec.Cmd, error){
 	"millrace": millraceNode, "jetstream": jetstreamNode, "quorum": quorumNode,
 }
 
-// StartCluster starts the nodes of a cluster, with empty stores, and waits until clients can
-// connect to all.
-func (h *Builder) StartCluster(ctx context.Context, name string) (*Cluster, error) {
+// StartCluster starts a cluster of the named broker with empty data directories, and waits until
+// every node accepts client connections.
+func (b *Builder) StartCluster(ctx context.Context, name string) (*Cluster, error) {
 	if clustered[name] == nil {
-		return nil, fmt.Errorf("no cluster of %q is known here", name)
+		return nil, fmt.Errorf("running broker %q as a cluster is not supported", name)
 	}
 	ports, err := chaos.FreePorts(3 * clusterSize)
 	if err != nil {
 		return nil, err
 	}
-	at := clusterPlace{ports: ports[:clusterSize], links: ports[clusterSize : 2*clusterSize], admins: ports[2*clusterSize:]}
-	c := &Cluster{Nodes: make([]*Process, clusterSize), house: h, name: name, at: at, admin: loopback(at.admins[0])}
+	at := clusterLayout{ports: ports[:clusterSize], links: ports[clusterSize : 2*clusterSize], admins: ports[2*clusterSize:]}
+	c := &Cluster{Nodes: make([]*Process, clusterSize), builder: b, name: name, at: at, admin: loopback(at.admins[0])}
 	err = c.Start(ctx)
 	if err == nil && name == "millrace" {
-		if err = c.ready(ctx); err == nil {
-			err = c.Ask(ctx, "cluster", "rebalance") // it returns when all is where it is to be
+		if err = c.waitReady(ctx); err == nil {
+			err = c.RunCLI(ctx, "cluster", "rebalance") // blocks until the cluster is balanced
 		}
 	}
 	if err != nil {
@@ -67,18 +67,19 @@ func (h *Builder) StartCluster(ctx context.Context, name string) (*Cluster, erro
 	return c, nil
 }
 
-// Start starts all nodes, after Kill on what they stored, and waits until they accept connections.
+// Start starts all nodes and waits until they accept connections. After Kill, the nodes restart
+// with their existing data.
 func (c *Cluster) Start(ctx context.Context) error {
 	errs := make([]error, clusterSize)
 	var starting sync.WaitGroup
-	for n := range clusterSize { // side by side, since they wait for each other
+	for n := range clusterSize { // Start the nodes concurrently, because they wait for each other.
 		starting.Go(func() {
 			mine, p := c.at, all[c.name]
 			mine.n = n
 			p.command = func(h *Builder, dir string, _ int) (*exec.Cmd, error) { return clustered[c.name](h, dir, &mine) }
-			dir := filepath.Join(c.house.dir, c.name+strconv.Itoa(mine.ports[n]))
+			dir := filepath.Join(c.builder.dir, c.name+strconv.Itoa(mine.ports[n]))
 			if errs[n] = os.MkdirAll(dir, 0o700); errs[n] == nil {
-				c.Nodes[n], errs[n] = c.house.launch(ctx, c.name, p, dir, mine.ports[n])
+				c.Nodes[n], errs[n] = c.builder.launch(ctx, c.name, p, dir, mine.ports[n])
 			}
 		})
 	}
@@ -86,18 +87,18 @@ func (c *Cluster) Start(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// Kill ends all nodes at the same moment, without a warning, and keeps what they stored.
+// Kill kills all nodes at the same time and keeps their data directories.
 func (c *Cluster) Kill() {
 	var killing sync.WaitGroup
 	for _, n := range c.Nodes {
-		killing.Go(n.kill)
+		killing.Go(n.Kill)
 	}
 	killing.Wait()
 }
 
-// ready waits until the node of Millrace that Ask asks answers operators, which it may do a moment
-// later than clients.
-func (c *Cluster) ready(ctx context.Context) error {
+// waitReady waits until the admin API that RunCLI uses reports that its node is ready. This can
+// happen shortly after the node starts to accept clients.
+func (c *Cluster) waitReady(ctx context.Context) error {
 	for ctx.Err() == nil {
 		r, err := http.Get("http://" + c.admin + "/readyz")
 		if err == nil {
@@ -111,9 +112,9 @@ func (c *Cluster) ready(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// Ask has Millrace's command do something with its cluster.
-func (c *Cluster) Ask(ctx context.Context, words ...string) error {
-	cmd := exec.CommandContext(ctx, c.house.program(), words...)
+// RunCLI runs the millrace command with the given arguments against the cluster's admin API.
+func (c *Cluster) RunCLI(ctx context.Context, words ...string) error {
+	cmd := exec.CommandContext(ctx, c.builder.program(), words...)
 	cmd.Env = append(os.Environ(), "MILLRACE_ADMIN_URL="+c.admin)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("millrace %s: %w\n%s", strings.Join(words, " "), err, out)
@@ -121,7 +122,7 @@ func (c *Cluster) Ask(ctx context.Context, words ...string) error {
 	return nil
 }
 
-// Addr names all nodes, with commas between.
+// Addr returns the client addresses of all nodes, separated by commas.
 func (c *Cluster) Addr() string {
 	var list []string
 	for _, n := range c.Nodes {
@@ -130,7 +131,7 @@ func (c *Cluster) Addr() string {
 	return strings.Join(list, ",")
 }
 
-// PIDs are the processes of all nodes.
+// PIDs returns the process IDs of all nodes.
 func (c *Cluster) PIDs() (all []int) {
 	for _, n := range c.Nodes {
 		all = append(all, n.PIDs()...)
@@ -138,7 +139,7 @@ func (c *Cluster) PIDs() (all []int) {
 	return all
 }
 
-// Stop kills all nodes and removes what they stored.
+// Stop kills all nodes and removes their data directories.
 func (c *Cluster) Stop() {
 	for _, n := range c.Nodes {
 		if n != nil {
@@ -149,8 +150,9 @@ func (c *Cluster) Stop() {
 
 func loopback(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }
 
-// list names ports of loopback.
-func list(before string, ports []int) string {
+// joinAddrs returns a comma-separated list of loopback addresses, one per port, each with the given
+// prefix.
+func joinAddrs(before string, ports []int) string {
 	var all []string
 	for _, p := range ports {
 		all = append(all, before+loopback(p))
@@ -158,24 +160,25 @@ func list(before string, ports []int) string {
 	return strings.Join(all, ",")
 }
 
-func millraceNode(h *Builder, dir string, p *clusterPlace) (*exec.Cmd, error) {
+func millraceNode(h *Builder, dir string, p *clusterLayout) (*exec.Cmd, error) {
 	c, err := millrace(h, dir, p.ports[p.n])
 	if err == nil {
-		c.Args = append(c.Args, "--admin", loopback(p.admins[p.n]), "--cluster", loopback(p.links[p.n]), "--join", list("", p.links))
+		c.Args = append(c.Args, "--admin", loopback(p.admins[p.n]), "--cluster", loopback(p.links[p.n]), "--join", joinAddrs("", p.links))
 	}
 	return c, err
 }
 
-func jetstreamNode(h *Builder, dir string, p *clusterPlace) (*exec.Cmd, error) {
+func jetstreamNode(h *Builder, dir string, p *clusterLayout) (*exec.Cmd, error) {
 	c, err := jetstream(h, dir, p.ports[p.n])
 	if err == nil {
-		c.Args = append(c.Args, "-name", "peer"+strconv.Itoa(p.n), "-cluster", strconv.Itoa(p.links[p.n]), "-routes", list("nats://", p.links))
+		c.Args = append(c.Args, "-name", "peer"+strconv.Itoa(p.n), "-cluster", strconv.Itoa(p.links[p.n]), "-routes", joinAddrs("nats://", p.links))
 	}
 	return c, err
 }
 
-// quorumNode is a node that looks for the others by their names.
-func quorumNode(h *Builder, dir string, p *clusterPlace) (*exec.Cmd, error) {
+// quorumNode returns the command for a RabbitMQ cluster node that discovers its peers from a static
+// list of node names.
+func quorumNode(h *Builder, dir string, p *clusterLayout) (*exec.Cmd, error) {
 	c, err := quorum(h, dir, p.ports[p.n])
 	if err != nil {
 		return nil, err

@@ -7,7 +7,8 @@ import (
 	"syscall"
 )
 
-// ownGroup gives the process a group of its own, so that what it starts ends with it.
+// ownGroup makes the command start in a new process group, so that killGroup also kills its
+// children.
 func ownGroup(c *exec.Cmd) { c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
 func killGroup(c *exec.Cmd) { _ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/testcert"
 )
 
 func floor(h *Builder, _ string, port int) (*exec.Cmd, error) {
@@ -21,17 +23,18 @@ func millrace(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	return c, nil
 }
 
-// program is Millrace's binary.
-func (h *Builder) program() string {
-	if h.Binary != "" {
-		return h.Binary
+// program returns the path of the Millrace binary.
+func (b *Builder) program() string {
+	if b.Binary != "" {
+		return b.Binary
 	}
-	return filepath.Join(h.dir, "millrace")
+	return filepath.Join(b.dir, "millrace")
 }
 
-// secureMillrace also listens for TLS and WebSocket; others is told where.
+// secureMillrace returns the command for Millrace with additional TLS and WebSocket listeners. It
+// stores their addresses in the map under "tls" and "ws".
 func secureMillrace(h *Builder, dir string, port int, others map[string]string) (*exec.Cmd, error) {
-	if err := Certificate(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")); err != nil {
+	if err := testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")); err != nil {
 		return nil, err
 	}
 	for _, kind := range []string{"tls", "ws"} {
@@ -65,7 +68,8 @@ func secureMillrace(h *Builder, dir string, port int, others map[string]string) 
 	return c, err
 }
 
-// mosquitto runs in memory, which is faster for it than its store.
+// mosquitto returns the command for Mosquitto. Persistence is off, because Mosquitto is faster
+// without it. "user root" applies only if root starts it: another user could not read its files.
 func mosquitto(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	conf := fmt.Sprintf(`listener %d 127.0.0.1
 allow_anonymous true
@@ -75,6 +79,7 @@ max_inflight_messages 0
 persistence false
 sys_interval 0
 log_type none
+user root
 %s`, port, h.lines)
 	file := filepath.Join(dir, "mosquitto.conf")
 	if err := os.WriteFile(file, []byte(conf), 0o644); err != nil {
@@ -87,7 +92,8 @@ func nats(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	return exec.Command(filepath.Join(h.dir, "nats"), "-port", strconv.Itoa(port), "-data", filepath.Join(dir, "data")), nil
 }
 
-// jetstream syncs before it acknowledges, and serves its own clients alone.
+// jetstream returns the command for a NATS server that syncs each message before acknowledging it.
+// MQTT is disabled.
 func jetstream(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	return exec.Command(filepath.Join(h.dir, "jetstream"), "-port", "0", "-client", strconv.Itoa(port), "-sync", "-data", filepath.Join(dir, "data")), nil
 }
@@ -96,7 +102,7 @@ func mochi(h *Builder, _ string, port int) (*exec.Cmd, error) {
 	return exec.Command(filepath.Join(h.dir, "mochi"), "-listen", fmt.Sprintf("127.0.0.1:%d", port)), nil
 }
 
-// rabbitmq speaks MQTT alone.
+// rabbitmq returns the command for RabbitMQ with only an MQTT listener.
 func rabbitmq(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	return erlang(h, dir, port, "[rabbitmq_mqtt].", fmt.Sprintf(`listeners.tcp = none
 mqtt.listeners.tcp.1 = 127.0.0.1:%d
@@ -107,7 +113,8 @@ mqtt.tcp_listen_options.backlog = 4096
 `, port))
 }
 
-// quorum is RabbitMQ with AMQP alone, for its quorum queues, which sync before they confirm.
+// quorum returns the command for RabbitMQ with only an AMQP listener. It is used to benchmark
+// quorum queues, which sync messages before confirming them.
 func quorum(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	return erlang(h, dir, port, "[].", fmt.Sprintf(`listeners.tcp.1 = 127.0.0.1:%d
 tcp_listen_options.nodelay = true
@@ -115,8 +122,8 @@ tcp_listen_options.backlog = 4096
 `, port))
 }
 
-// erlang starts RabbitMQ, which keeps everything in the folder that it is given. Its node listens
-// for its own kind on a free port of loopback.
+// erlang returns the command for a RabbitMQ node that stores all its files in dir. The node listens
+// for other Erlang nodes on a free loopback port.
 func erlang(h *Builder, dir string, port int, plugins, listeners string) (*exec.Cmd, error) {
 	dist, err := freePort()
 	if err != nil {
@@ -145,10 +152,10 @@ log.console = false
 	return c, nil
 }
 
-// rabbitmqProgram finds a program of RabbitMQ or its Erlang. That of conda-forge comes first:
-// Debian 12 has 3.10, and only since 3.12 MQTT does not go through AMQP there.
-func (h *Builder) rabbitmqProgram(name string) string {
-	for _, dir := range []string{filepath.Join(h.root, "bin/conda/bin"), "/usr/lib/rabbitmq/bin"} {
+// rabbitmqProgram returns the path of a RabbitMQ or Erlang executable. It prefers the conda-forge
+// build, because Debian 12 ships RabbitMQ 3.10, and versions before 3.12 proxy MQTT through AMQP.
+func (b *Builder) rabbitmqProgram(name string) string {
+	for _, dir := range []string{filepath.Join(b.root, "bin/conda/bin"), "/usr/lib/rabbitmq/bin"} {
 		if exe, err := exec.LookPath(filepath.Join(dir, name)); err == nil {
 			return exe
 		}
@@ -156,22 +163,23 @@ func (h *Builder) rabbitmqProgram(name string) string {
 	return name
 }
 
-// rabbitmqVersion is that of the package that rabbitmqProgram finds.
+// rabbitmqVersion returns the version of the RabbitMQ installation that rabbitmqProgram selects.
 func rabbitmqVersion(h *Builder) string {
 	records, _ := filepath.Glob(filepath.Join(h.root, "bin/conda/conda-meta/rabbitmq-server-*.json"))
 	if len(records) == 0 {
-		return debian("rabbitmq-server")(h)
+		return debianVersion("rabbitmq-server")(h)
 	}
 	return strings.Split(filepath.Base(records[0]), "-")[2] // rabbitmq-server-VERSION-BUILD
 }
 
-// erlangName is what a node of RabbitMQ is called whose clients connect to a port.
+// erlangName returns the Erlang node name of the RabbitMQ node with the given client port.
 func erlangName(port int) string { return "peer" + strconv.Itoa(port) + "@localhost" }
 
-// pidFile is where RabbitMQ says who it is.
+// pidFile is the name of the file to which RabbitMQ writes its process ID.
 const pidFile = "pid"
 
-// rabbitmqPID reads the number of the Erlang machine, which its shell scripts started.
+// rabbitmqPID returns the process ID of the Erlang VM that RabbitMQ's wrapper scripts started. It
+// waits up to five seconds for the PID file.
 func rabbitmqPID(r *Process) (int, error) {
 	var err error
 	for range 100 {
@@ -184,13 +192,14 @@ func rabbitmqPID(r *Process) (int, error) {
 	return 0, err
 }
 
-// stopEpmd ends the name service that the first Erlang machine starts. It refuses as long as
-// another machine is registered.
+// stopEpmd stops epmd, the name server that the first Erlang VM starts. epmd ignores the request
+// while another VM is still registered.
 func stopEpmd(h *Builder) {
 	_ = exec.Command(h.rabbitmqProgram("epmd"), "-kill").Run()
 }
 
-// sbin finds a program that Debian keeps out of a user's path.
+// sbin looks up an executable in PATH and falls back to /usr/sbin, which is not in a regular user's
+// PATH on Debian.
 func sbin(name string) string {
 	if exe, err := exec.LookPath(name); err == nil {
 		return exe
@@ -198,8 +207,8 @@ func sbin(name string) string {
 	return "/usr/sbin/" + name
 }
 
-// tree is the version of what is built from this repository.
-func tree(h *Builder) string {
+// treeVersion returns the version of the working tree, from git describe.
+func treeVersion(h *Builder) string {
 	c := exec.Command("git", "describe", "--always", "--dirty", "--tags")
 	c.Dir = h.root
 	out, err := c.Output()
@@ -209,20 +218,31 @@ func tree(h *Builder) string {
 	return strings.TrimSpace(string(out))
 }
 
-// built is the version of the Millrace that runs, which need not be the tree's.
-func built(h *Builder) string {
+// millraceVersion returns the version of the Millrace binary under test, which may differ from that
+// of the working tree.
+func millraceVersion(h *Builder) string {
 	if h.Binary == "" {
-		return tree(h)
+		return treeVersion(h)
 	}
-	out, _ := exec.Command(h.Binary, "version").Output() // millrace VERSION ...
+	out, _ := exec.Command(h.Binary, "version").Output() // prints "millrace VERSION ..."
 	if words := strings.Fields(string(out)); len(words) > 1 {
 		return words[1]
 	}
 	return "unknown"
 }
 
-// debian asks for the version of a package.
-func debian(name string) func(*Builder) string {
+// mosquittoVersion returns the version of the Mosquitto in PATH, which may be unpacked under bin
+// instead of installed.
+func mosquittoVersion(*Builder) string {
+	out, _ := exec.Command(sbin("mosquitto"), "-h").Output() // "mosquitto version X ..."
+	if words := strings.Fields(string(out)); len(words) > 2 {
+		return words[2]
+	}
+	return "not installed"
+}
+
+// debianVersion returns a function that looks up the installed version of a Debian package.
+func debianVersion(name string) func(*Builder) string {
 	return func(*Builder) string {
 		out, err := exec.Command("dpkg-query", "-W", "-f", "${Version}", name).Output()
 		if err != nil {
@@ -232,8 +252,9 @@ func debian(name string) func(*Builder) string {
 	}
 }
 
-// module reads the version of a module from the go.mod of the folder that builds it.
-func module(path string) func(*Builder) string {
+// moduleVersion returns a function that looks up a dependency's version in the go.mod files of the
+// nats and mochi directories.
+func moduleVersion(path string) func(*Builder) string {
 	return func(h *Builder) string {
 		for _, dir := range []string{"nats", "mochi"} {
 			b, err := os.ReadFile(filepath.Join(h.root, "tools", "brokers", dir, "go.mod"))

@@ -1,13 +1,14 @@
 //go:build linux
 
-// Command floor is the yardstick that docs/benchmarks divide by: the least that any broker has to
-// do for the same traffic. One thread, one epoll instance, no state beyond who subscribed to which
-// very topic. A PUBLISH is copied byte for byte into the output buffer of each subscriber and every
-// connection is written once per turn of the loop; acknowledgements are answered, never remembered.
-// It has no wildcards, no retained messages, no sessions, no limits, and it believes what it is
-// sent.
+// Command floor is a minimal MQTT server that serves as the baseline for docs/benchmarks. It does
+// only the work that every broker must do for the same traffic.
 //
-// It is not an optimum: a broker that gathers more into one write can be cheaper than this.
+// It uses one thread and one epoll instance. Its only state is the list of subscribers of each
+// exact topic. It copies each PUBLISH unchanged into the output buffer of every subscriber, and
+// writes each connection once per event loop turn. It sends acknowledgements but does not track
+// them. It has no wildcards, retained messages, sessions, limits or input validation.
+//
+// It is not a lower bound: a broker that batches more data into each write can use less CPU.
 package main
 
 import (
@@ -23,14 +24,14 @@ import (
 func main() {
 	addr := flag.String("listen", "127.0.0.1:1899", "IPv4 address and port to listen on")
 	flag.Parse()
-	quiet()
+	disablePreemption()
 	runtime.LockOSThread()
 	s, err := newServer(*addr)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "floor:", err)
 		os.Exit(1)
 	}
-	debug.SetGCPercent(-1) // buffers only grow, and nothing else allocates
+	debug.SetGCPercent(-1) // buffers only grow, and no other code allocates
 	fmt.Println("floor: listening on", *addr)
 	if err := s.run(); err != nil {
 		fmt.Fprintln(os.Stderr, "floor:", err)
@@ -38,9 +39,9 @@ func main() {
 	}
 }
 
-// quiet starts the program again without preemption signals, which would interrupt epoll_wait for
-// nothing: there is one goroutine.
-func quiet() {
+// disablePreemption re-executes the program with asynchronous preemption turned off. Preemption
+// signals would interrupt epoll_wait needlessly, because there is only one goroutine.
+func disablePreemption() {
 	const setting = "GODEBUG=asyncpreemptoff=1"
 	if os.Getenv("GODEBUG") == "asyncpreemptoff=1" {
 		return
@@ -50,27 +51,29 @@ func quiet() {
 	}
 }
 
-// server is the loop and everything it knows.
+// server holds the state of the event loop.
 type server struct {
 	epoll    int
 	listener int
-	conns    []*conn // by descriptor
+	conns    []*conn // indexed by file descriptor
 	topics   map[string]*subscribers
 	dirty    []*conn
 	read     []byte
 }
 
-// conn is one client. in holds an incomplete packet, out what is not written yet.
+// conn is a client connection. Its in buffer holds an incomplete packet, and its out buffer holds
+// unwritten bytes.
 type conn struct {
 	fd      int
 	v5      bool
 	dirty   bool
-	blocked bool // the socket was full: wait for EPOLLOUT
+	blocked bool // the socket buffer is full; waiting for EPOLLOUT
 	in, out []byte
 	topics  []string
 }
 
-// subscribers of one topic: everyone, and one member in turn of each group.
+// subscribers holds the subscriptions to one topic. A message goes to every regular subscriber and
+// to one member of each shared subscription group, in round-robin order.
 type subscribers struct {
 	all    []*conn
 	groups map[string]*group
@@ -117,7 +120,7 @@ func (s *server) run() error {
 	}
 }
 
-// receive reads once and handles every whole packet.
+// receive reads from c once and handles every complete packet.
 func (s *server) receive(c *conn) {
 	n, err := read(c.fd, s.read)
 	if err == unix.EAGAIN || err == unix.EINTR {
@@ -133,7 +136,7 @@ func (s *server) receive(c *conn) {
 		b = c.in
 	}
 	for len(b) >= 2 {
-		head, body := packet(b)
+		head, body := parseHeader(b)
 		if head == 0 || head+body > len(b) {
 			break
 		}
@@ -143,9 +146,9 @@ func (s *server) receive(c *conn) {
 	c.in = append(c.in[:0], b...)
 }
 
-// packet gives the sizes of the fixed header and of what follows it; head is 0 when the length is
-// incomplete.
-func packet(b []byte) (head, body int) {
+// parseHeader returns the size of the fixed header and the Remaining Length of the packet at the
+// start of b. head is 0 if the header is incomplete.
+func parseHeader(b []byte) (head, body int) {
 	for i, shift := 1, 0; i < len(b) && i < 5; i, shift = i+1, shift+7 {
 		body |= int(b[i]&0x7f) << shift
 		if b[i] < 0x80 {
@@ -210,7 +213,8 @@ func (s *server) publish(c *conn, p, body []byte) {
 	}
 }
 
-// send copies p into the buffer of c; the end of the turn writes it.
+// send appends p to the output buffer of c. The buffer is written at the end of the current event
+// loop iteration.
 func (s *server) send(c *conn, p ...byte) {
 	c.out = append(c.out, p...)
 	if !c.dirty {

@@ -35,7 +35,7 @@ func newServer(addr string) (*server, error) {
 	return s, unix.EpollCtl(ep, unix.EPOLL_CTL_ADD, l, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(l)})
 }
 
-// accept takes all that waits.
+// accept accepts all pending connections.
 func (s *server) accept() {
 	for {
 		fd, _, errno := unix.RawSyscall6(unix.SYS_ACCEPT4, uintptr(s.listener), 0, 0, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0, 0)
@@ -52,7 +52,7 @@ func (s *server) accept() {
 	}
 }
 
-// flush writes what c has waiting, in one system call.
+// flush writes the output buffer of c with one system call, and waits for EPOLLOUT if bytes remain.
 func (s *server) flush(c *conn) {
 	n, err := write(c.fd, c.out)
 	switch {
@@ -84,7 +84,7 @@ func (s *server) close(c *conn) {
 	s.conns[c.fd] = nil
 	_ = unix.Close(c.fd)
 	c.fd = -1
-	s.forget(c)
+	s.unsubscribeAll(c)
 }
 
 func (s *server) control(op int, c *conn, events uint32) {
@@ -92,8 +92,8 @@ func (s *server) control(op int, c *conn, events uint32) {
 	_, _, _ = unix.RawSyscall6(unix.SYS_EPOLL_CTL, uintptr(s.epoll), uintptr(op), uintptr(c.fd), uintptr(unsafe.Pointer(&e)), 0, 0)
 }
 
-// epollWait blocks without telling the scheduler, as a C program would: there is nothing else to
-// run.
+// epollWait blocks in a raw system call. It does not notify the Go scheduler, because there is no
+// other goroutine to run.
 func epollWait(ep int, events []unix.EpollEvent) (int, error) {
 	n, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(ep), uintptr(unsafe.Pointer(&events[0])), uintptr(len(events)), ^uintptr(0), 0, 0)
 	if errno != 0 {

@@ -8,7 +8,7 @@ func (s *server) subscribe(c *conn, body []byte) {
 	id, b := body[:2], body[2:]
 	ack := []byte{0x90, 2, id[0], id[1]}
 	if c.v5 {
-		b = b[1+int(b[0]):] // properties shorter than 128 bytes
+		b = b[1+int(b[0]):] // skip the properties, assumed to be shorter than 128 bytes
 		ack = append(ack, 0)
 		ack[1]++
 	}
@@ -22,7 +22,8 @@ func (s *server) subscribe(c *conn, body []byte) {
 	s.send(c, ack...)
 }
 
-// add subscribes c to a topic, or, for $share/group/topic, to its part of one.
+// add subscribes c to a topic. For a filter of the form $share/group/topic, it adds c to the shared
+// subscription group.
 func (s *server) add(c *conn, filter string) {
 	name, topic, shared := "", filter, false
 	if rest, ok := strings.CutPrefix(filter, "$share/"); ok {
@@ -46,8 +47,8 @@ func (s *server) add(c *conn, filter string) {
 	g.members = append(g.members, c)
 }
 
-// forget removes c from every topic it subscribed to.
-func (s *server) forget(c *conn) {
+// unsubscribeAll removes all subscriptions of c.
+func (s *server) unsubscribeAll(c *conn) {
 	for _, topic := range c.topics {
 		subs := s.topics[topic]
 		if subs == nil {
@@ -65,7 +66,7 @@ func (s *server) forget(c *conn) {
 	}
 }
 
-// without takes c out of list; the last member takes its place.
+// without removes c from list by moving the last element into its position.
 func without(list []*conn, c *conn) []*conn {
 	for i := len(list) - 1; i >= 0; i-- {
 		if list[i] == c {

@@ -17,7 +17,8 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
-// packIndex packs an image of each binary, of which an engine takes that for its machine.
+// packIndex writes a multi-platform OCI image archive with one image for each of the
+// comma-separated binaries.
 func packIndex(binaries, tag, out string) error {
 	ref, err := name.NewTag(tag)
 	if err != nil {
@@ -39,7 +40,7 @@ func packIndex(binaries, tag, out string) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(dir) }() // a temporary folder that stays harms nobody
+	defer func() { _ = os.RemoveAll(dir) }() // a leftover temporary directory is harmless
 	all, err := layout.Write(dir, empty.Index)
 	if err != nil {
 		return err
@@ -51,7 +52,7 @@ func packIndex(binaries, tag, out string) error {
 	return archive(dir, out)
 }
 
-// archive packs a folder, the same way each time.
+// archive writes the files in dir to a reproducible tar archive.
 func archive(dir, out string) error {
 	f, err := os.Create(out)
 	if err != nil {

@@ -1,14 +1,14 @@
-// Command image packs a static binary of Millrace into a container image, without a daemon and
-// without a base image. `make image` runs it as
+// Command image packs a static Millrace binary into a container image. It needs no container daemon
+// and no base image. `make image` runs it as
 //
 //	go run ./tools/image -binary bin/millrace -tag millrace:dev -o bin/millrace-image.tar
 //
-// `docker load -i`, `podman load -i` and `skopeo copy docker-archive:` take the file. The image
-// holds the binary, the authorities of certificates that the machine trusts which built it, and an
-// empty folder /data; it runs as user 65532.
+// Load the file with `docker load -i`, `podman load -i` or `skopeo copy docker-archive:`. The image
+// contains the binary, the CA certificates of the build machine, and an empty /data directory. It
+// runs as user 65532.
 //
-// With -index the file has an image for each of several binaries, in the layout of the Open
-// Container Initiative: `skopeo copy --all oci-archive:` takes it, and so do podman and docker.
+// With -index, the file is a multi-platform OCI archive with one image per binary. Load it with
+// `skopeo copy --all oci-archive:`, podman or docker.
 package main
 
 import (
@@ -30,10 +30,10 @@ import (
 )
 
 func main() {
-	binary := flag.String("binary", "bin/millrace", "static binary for Linux")
-	tag := flag.String("tag", "millrace:dev", "name of the image")
-	out := flag.String("o", "bin/millrace-image.tar", "file to write")
-	index := flag.Bool("index", false, "an image for each of several binaries, separated by commas")
+	binary := flag.String("binary", "bin/millrace", "path of a statically linked Linux binary")
+	tag := flag.String("tag", "millrace:dev", "image name and tag")
+	out := flag.String("o", "bin/millrace-image.tar", "output file")
+	index := flag.Bool("index", false, "build a multi-platform image from a comma-separated list in -binary")
 	flag.Parse()
 	write := pack
 	if *index {
@@ -43,7 +43,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "image:", err)
 		os.Exit(1)
 	}
-	fmt.Printf("%s is in %s: docker load -i %s\n", *tag, *out, *out)
+	fmt.Printf("wrote image %s to %s; load it with: docker load -i %s\n", *tag, *out, *out)
 }
 
 func pack(binary, tag, out string) error {
@@ -58,7 +58,7 @@ func pack(binary, tag, out string) error {
 	return tarball.WriteToFile(out, ref, img)
 }
 
-// image makes that of one binary.
+// image builds the container image for one binary.
 func image(binary string) (v1.Image, error) {
 	platform, err := platformOf(binary)
 	if err != nil {
@@ -92,36 +92,38 @@ func image(binary string) (v1.Image, error) {
 	return mutate.ConfigFile(img, conf)
 }
 
-// owner is the user and group that the node runs as.
+// owner is the user ID and group ID that the node runs as.
 const owner = 65532
 
-// platformOf says what a binary is for. Error: it needs libraries, which the image does not have.
+// platformOf returns the platform of an ELF binary. It returns an error if the binary needs shared
+// libraries, because the image contains none.
 func platformOf(binary string) (*v1.Platform, error) {
 	f, err := elf.Open(binary)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w; `make build` makes one for Linux with GOOS=linux", binary, err)
+		return nil, fmt.Errorf("%s: %w; build a Linux binary with `GOOS=linux make build`", binary, err)
 	}
 	defer func() { _ = f.Close() }()
 	if libs, err := f.ImportedLibraries(); err == nil && len(libs) > 0 {
-		return nil, fmt.Errorf("%s needs %v: build it with CGO_ENABLED=0", binary, libs)
+		return nil, fmt.Errorf("%s requires the shared libraries %v; build it with CGO_ENABLED=0", binary, libs)
 	}
 	switch f.Machine {
 	case elf.EM_X86_64:
 		return &v1.Platform{OS: "linux", Architecture: "amd64"}, nil
 	case elf.EM_AARCH64:
 		return &v1.Platform{OS: "linux", Architecture: "arm64"}, nil
-	case elf.EM_ARM: // releases are built for the oldest that Go knows with a floating-point unit
+	// Releases target ARMv6, the oldest version with hardware floating point that Go supports.
+	case elf.EM_ARM:
 		return &v1.Platform{OS: "linux", Architecture: "arm", Variant: "v6"}, nil
 	case elf.EM_RISCV:
 		return &v1.Platform{OS: "linux", Architecture: "riscv64"}, nil
 	}
-	return nil, fmt.Errorf("%s is for %s: images are made for x86-64, ARM and RISC-V", binary, f.Machine)
+	return nil, fmt.Errorf("%s has unsupported architecture %s; images support x86-64, ARM and RISC-V", binary, f.Machine)
 }
 
-// authorities are the places where systems keep the certificates that they trust.
-var authorities = []string{"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"}
+// caBundlePaths lists the usual locations of the system's CA certificate bundle.
+var caBundlePaths = []string{"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"}
 
-// layer is an archive of all files.
+// layer returns the image's only layer as a tar archive.
 func layer(binary string) ([]byte, error) {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -142,7 +144,7 @@ func layer(binary string) ([]byte, error) {
 		add(tar.Header{Name: "tmp/", Typeflag: tar.TypeDir, Mode: 0o1777}, nil),
 		add(tar.Header{Name: "data/", Typeflag: tar.TypeDir, Mode: 0o700, Uid: owner, Gid: owner}, nil),
 	)
-	for _, place := range authorities {
+	for _, place := range caBundlePaths {
 		if certs, read := os.ReadFile(place); read == nil {
 			err = errors.Join(err, add(tar.Header{Name: "etc/ssl/certs/ca-certificates.crt", Mode: 0o644}, certs))
 			break

@@ -13,9 +13,9 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// TestImage: the file is an image, and what its entrypoint names runs without anything of the
-// machine that built it.
-func TestImage(t *testing.T) {
+// The output is a valid image, and its entrypoint runs with only the environment that the image
+// defines.
+func TestImageEntrypointRuns(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the program")
 	}
@@ -64,15 +64,16 @@ func TestImage(t *testing.T) {
 	if owners["/data"] != owner {
 		t.Errorf("/data belongs to %d", owners["/data"])
 	}
-	run := exec.Command(program, "config", "check")
+	// The image's data directory does not exist on the host.
+	run := exec.Command(program, "config", "check", "--data", t.TempDir())
 	run.Env = conf.Config.Env
 	if text, err := run.CombinedOutput(); err != nil {
 		t.Errorf("%v: %s", err, text)
 	}
 }
 
-// TestNotStatic: a program that needs libraries is refused, as the image has none.
-func TestNotStatic(t *testing.T) {
+// A dynamically linked binary is rejected, because the image has no shared libraries.
+func TestDynamicBinaryIsRejected(t *testing.T) {
 	err := pack("/bin/sh", "millrace:test", filepath.Join(t.TempDir(), "image.tar"))
 	if err == nil || !strings.Contains(err.Error(), "CGO_ENABLED=0") {
 		t.Errorf("%v", err)

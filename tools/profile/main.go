@@ -1,12 +1,11 @@
-// Command profile takes profiles of a running broker under a scenario of millrace bench: processor,
-// heap (allocations), mutex and block, and a summary in words. Run it as `make profile
-// SCENARIO=fanout`, or
+// Command profile collects CPU, heap, allocation, mutex and block profiles from a broker running a
+// millrace bench scenario, and summarizes them. Run it as `make profile SCENARIO=fanout`, or
 //
 //	go run ./tools/profile -scenario pairs -seconds 20 -o profiles/pairs
 //
-// The folder then holds cpu.prof, allocs.prof, heap.prof, mutex.prof and block.prof for `go tool
-// pprof`, the result of the load (result.txt), and summary.txt: functions above 5 % of the
-// processor, allocation sites per unit of work, contended locks.
+// The output directory contains cpu.prof, allocs.prof, heap.prof, mutex.prof and block.prof for `go
+// tool pprof`, the benchmark result in result.txt, and summary.txt. The summary lists the functions
+// that use at least 5% of the CPU time, the top allocation sites, and contended locks.
 package main
 
 import (
@@ -21,8 +20,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
-	"github.com/millrace-mq/millrace/internal/chaos"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
@@ -34,9 +33,9 @@ func main() {
 		}
 		return
 	}
-	name := flag.String("scenario", "fanout", "scenario of millrace bench, or a YAML file")
-	seconds := flag.Int("seconds", 10, "how long to profile")
-	dir := flag.String("o", "", "folder for the profiles; default: profiles/SCENARIO")
+	name := flag.String("scenario", "fanout", "name of a millrace bench scenario, or path of a YAML scenario file")
+	seconds := flag.Int("seconds", 10, "duration of the CPU profile in seconds")
+	dir := flag.String("o", "", "output directory (default: profiles/SCENARIO)")
 	flag.Parse()
 	if *dir == "" {
 		*dir = filepath.Join("profiles", *name)
@@ -49,7 +48,7 @@ func main() {
 	}
 }
 
-// warmUp passes before the profile begins.
+// warmUp is how long the load runs before profiling starts.
 const warmUp = 2 * time.Second
 
 func run(ctx context.Context, name string, seconds int, dir string) error {
@@ -65,7 +64,7 @@ func run(ctx context.Context, name string, seconds int, dir string) error {
 		return err
 	}
 	admin := fmt.Sprint("127.0.0.1:", ports[0])
-	h, err := brokers.NewHouse()
+	h, err := brokers.NewBuilder()
 	if err != nil {
 		return err
 	}
@@ -83,14 +82,14 @@ func run(ctx context.Context, name string, seconds int, dir string) error {
 		return err
 	}
 	t := &profileFetcher{url: "http://" + admin + "/debug/pprof/", dir: dir}
-	if err := t.take(ctx, "allocs", "allocs-before.prof"); err != nil {
+	if err := t.download(ctx, "allocs", "allocs-before.prof"); err != nil {
 		return err
 	}
 	cpu := make(chan error, 1)
 	started := make(chan struct{})
-	go func() { // ends when the profile's seconds are over
+	go func() { // exits when the CPU profile is complete
 		<-started
-		cpu <- t.take(ctx, fmt.Sprintf("profile?seconds=%d", seconds), "cpu.prof")
+		cpu <- t.download(ctx, fmt.Sprintf("profile?seconds=%d", seconds), "cpu.prof")
 	}()
 	r, err := load(ctx, s, b, started)
 	if err != nil {
@@ -100,14 +99,14 @@ func run(ctx context.Context, name string, seconds int, dir string) error {
 		return err
 	}
 	for _, p := range []string{"allocs", "heap", "mutex", "block"} {
-		if err := t.take(ctx, p, p+".prof"); err != nil {
+		if err := t.download(ctx, p, p+".prof"); err != nil {
 			return err
 		}
 	}
 	return t.summarize(s, r)
 }
 
-// load drives the scenario, and closes started when what is measured begins.
+// load runs the scenario against the broker. It closes started when the measured phase begins.
 func load(ctx context.Context, s bench.Scenario, b *brokers.Process, started chan struct{}) (*bench.Result, error) {
 	target, err := bench.ParseTarget(b.Addr)
 	if err != nil {
@@ -125,7 +124,7 @@ func load(ctx context.Context, s bench.Scenario, b *brokers.Process, started cha
 		}
 	}
 	if s.Messages > 0 || s.WarmUp == 0 {
-		begin() // stages of unknown length: profile all of them
+		begin() // The length of the stages is unknown, so profile from the start.
 	}
 	o := bench.Options{
 		Scenario: s, Target: target, PIDs: []int{b.PID}, Label: "millrace", Command: []string{self, "worker"},
@@ -136,15 +135,15 @@ func load(ctx context.Context, s bench.Scenario, b *brokers.Process, started cha
 		},
 	}
 	r, err := bench.Run(ctx, o)
-	begin() // whatever happened: nobody may wait for it
+	begin() // unblock the profiling goroutine even if the run failed
 	return r, err
 }
 
-// profileFetcher fetches profiles from the admin listener.
+// profileFetcher downloads profiles from the admin API into a directory.
 type profileFetcher struct{ url, dir string }
 
-func (t *profileFetcher) take(ctx context.Context, profile, file string) error {
-	q, err := http.NewRequestWithContext(ctx, http.MethodGet, t.url+profile, nil)
+func (pf *profileFetcher) download(ctx context.Context, profile, file string) error {
+	q, err := http.NewRequestWithContext(ctx, http.MethodGet, pf.url+profile, nil)
 	if err != nil {
 		return err
 	}
@@ -156,7 +155,7 @@ func (t *profileFetcher) take(ctx context.Context, profile, file string) error {
 	if r.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s: %s", profile, r.Status)
 	}
-	f, err := os.Create(filepath.Join(t.dir, file))
+	f, err := os.Create(filepath.Join(pf.dir, file))
 	if err != nil {
 		return err
 	}
@@ -166,8 +165,8 @@ func (t *profileFetcher) take(ctx context.Context, profile, file string) error {
 	return f.Close()
 }
 
-// top asks pprof for its list.
-func (t *profileFetcher) top(args ...string) (string, error) {
+// top returns the output of `go tool pprof -top` with the given arguments.
+func (pf *profileFetcher) top(args ...string) (string, error) {
 	out, err := exec.Command("go", append([]string{"tool", "pprof", "-top"}, args...)...).Output()
 	return string(out), err
 }

@@ -11,15 +11,15 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
 const (
-	atLeast = 5.0 // percent, of a function that is worth a line
-	most    = 12  // lines of the other lists
+	minPercent = 5.0 // minimum share, in percent, for a function to be listed
+	maxLines   = 12  // maximum number of lines per list
 )
 
-// entry is a line of pprof's list.
+// entry is one line of `pprof -top` output.
 type entry struct {
 	flat        string
 	flatPercent float64
@@ -27,7 +27,8 @@ type entry struct {
 	name        string
 }
 
-// entries parses what `pprof -top` prints: flat flat% sum% cum cum% name.
+// entries parses the output of `pprof -top`, whose columns are flat, flat%, sum%, cum, cum% and
+// name.
 func entries(text string) []entry {
 	var all []entry
 	for line := range strings.Lines(text) {
@@ -44,16 +45,16 @@ func entries(text string) []entry {
 	return all
 }
 
-// summarize writes summary.txt and result.txt and prints the first.
-func (t *profileFetcher) summarize(s bench.Scenario, r *bench.Result) error {
+// summarize writes summary.txt and result.txt, and prints the summary.
+func (pf *profileFetcher) summarize(s bench.Scenario, r *bench.Result) error {
 	var table, b bytes.Buffer
 	if err := bench.WriteTable(&table, r); err != nil {
 		return err
 	}
-	if err := os.WriteFile(filepath.Join(t.dir, "result.txt"), table.Bytes(), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(pf.dir, "result.txt"), table.Bytes(), 0o644); err != nil {
 		return err
 	}
-	fmt.Fprintf(&b, "millrace under %s: %s\n", s.Name, s.About)
+	fmt.Fprintf(&b, "millrace profile for scenario %s: %s\n", s.Name, s.About)
 	for i := range r.Stages {
 		st := &r.Stages[i]
 		fmt.Fprintf(&b, "%s: %d %s, %.3g CPU-s per million\n", st.Name, st.Units, st.Unit, st.BrokerPerM)
@@ -61,7 +62,7 @@ func (t *profileFetcher) summarize(s bench.Scenario, r *bench.Result) error {
 	for _, p := range r.Problems {
 		fmt.Fprintf(&b, "PROBLEM: %s\n", p)
 	}
-	if err := t.packages(&b); err != nil {
+	if err := pf.writePackageShares(&b); err != nil {
 		return err
 	}
 	for _, part := range []struct {
@@ -71,44 +72,44 @@ func (t *profileFetcher) summarize(s bench.Scenario, r *bench.Result) error {
 		show  func(entry) string
 	}{
 		{
-			"processor: functions with 5 % or more of their own", []string{"cpu.prof"},
-			func(e entry) bool { return e.flatPercent >= atLeast },
+			"CPU: functions with at least 5 % self time", []string{"cpu.prof"},
+			func(e entry) bool { return e.flatPercent >= minPercent },
 			func(e entry) string {
 				return fmt.Sprintf("%5.1f %%  (with callees %5.1f %%)  %s", e.flatPercent, e.cumPercent, e.name)
 			},
 		},
 		{
-			"processor: functions with 5 % or more with what they call", []string{"-cum", "cpu.prof"},
-			func(e entry) bool { return e.cumPercent >= atLeast },
+			"CPU: functions with at least 5 % cumulative time", []string{"-cum", "cpu.prof"},
+			func(e entry) bool { return e.cumPercent >= minPercent },
 			func(e entry) string { return fmt.Sprintf("%5.1f %%  %s", e.cumPercent, e.name) },
 		},
 		{
-			"allocated objects during the load, by site", []string{"-sample_index=alloc_objects", "-base=allocs-before.prof", "allocs.prof"},
+			"objects allocated during the run, by allocation site", []string{"-sample_index=alloc_objects", "-base=allocs-before.prof", "allocs.prof"},
 			func(e entry) bool { return e.flatPercent >= 1 },
 			func(e entry) string { return fmt.Sprintf("%12s  %5.1f %%  %s", e.flat, e.flatPercent, e.name) },
 		},
 		{
-			"memory in use at the end, by site", []string{"-sample_index=inuse_space", "heap.prof"},
-			func(e entry) bool { return e.flatPercent >= atLeast },
+			"memory in use at the end of the run, by allocation site", []string{"-sample_index=inuse_space", "heap.prof"},
+			func(e entry) bool { return e.flatPercent >= minPercent },
 			func(e entry) string { return fmt.Sprintf("%12s  %5.1f %%  %s", e.flat, e.flatPercent, e.name) },
 		},
 		{
-			"contended locks: time that others waited", []string{"mutex.prof"}, func(e entry) bool { return e.flatPercent >= 1 },
+			"lock contention: time spent waiting for mutexes", []string{"mutex.prof"}, func(e entry) bool { return e.flatPercent >= 1 },
 			func(e entry) string { return fmt.Sprintf("%12s  %5.1f %%  %s", e.flat, e.flatPercent, e.name) },
 		},
 		{
-			"blocked: time that goroutines waited", []string{"block.prof"}, func(e entry) bool { return e.flatPercent >= 1 },
+			"blocking: time that goroutines spent blocked", []string{"block.prof"}, func(e entry) bool { return e.flatPercent >= 1 },
 			func(e entry) string { return fmt.Sprintf("%12s  %5.1f %%  %s", e.flat, e.flatPercent, e.name) },
 		},
 	} {
-		text, err := t.top(t.inDir(part.args)...)
+		text, err := pf.top(pf.inDir(part.args)...)
 		if err != nil {
 			return fmt.Errorf("%s: %w", part.title, err)
 		}
 		fmt.Fprintf(&b, "\n%s\n", part.title)
 		n := 0
 		for _, e := range entries(text) {
-			if part.keep(e) && n < most {
+			if part.keep(e) && n < maxLines {
 				fmt.Fprintf(&b, "  %s\n", part.show(e))
 				n++
 			}
@@ -117,14 +118,14 @@ func (t *profileFetcher) summarize(s bench.Scenario, r *bench.Result) error {
 			fmt.Fprintln(&b, "  none")
 		}
 	}
-	fmt.Printf("%s\nprofiles: %s\n", b.String(), t.dir)
-	return os.WriteFile(filepath.Join(t.dir, "summary.txt"), b.Bytes(), 0o644)
+	fmt.Printf("%s\nprofiles: %s\n", b.String(), pf.dir)
+	return os.WriteFile(filepath.Join(pf.dir, "summary.txt"), b.Bytes(), 0o644)
 }
 
-// packages writes which package the processor's time was spent in; what the kernel did is named by
-// the call.
-func (t *profileFetcher) packages(b *bytes.Buffer) error {
-	text, err := t.top(t.inDir([]string{"-nodecount=100000", "-nodefraction=0", "cpu.prof"})...)
+// writePackageShares writes each package's share of the CPU time to b. Kernel time is listed by
+// system call.
+func (pf *profileFetcher) writePackageShares(b *bytes.Buffer) error {
+	text, err := pf.top(pf.inDir([]string{"-nodecount=100000", "-nodefraction=0", "cpu.prof"})...)
 	if err != nil {
 		return err
 	}
@@ -137,11 +138,13 @@ func (t *profileFetcher) packages(b *bytes.Buffer) error {
 			kernel += e.cumPercent
 		}
 	}
-	const raw = "internal/runtime/syscall/linux" // counted by the call above
-	share["kernel: other calls"] = max(0, share[raw]-kernel)
+	// The time in this package includes the system calls that were listed separately above, so
+	// subtract them.
+	const raw = "internal/runtime/syscall/linux"
+	share["kernel: other system calls"] = max(0, share[raw]-kernel)
 	delete(share, raw)
 	names := slices.SortedFunc(maps.Keys(share), func(x, y string) int { return cmp.Compare(share[y], share[x]) })
-	fmt.Fprintln(b, "\nprocessor, by package")
+	fmt.Fprintln(b, "\nCPU time by package")
 	for _, n := range names {
 		if share[n] >= 0.5 {
 			fmt.Fprintf(b, "  %5.1f %%  %s\n", share[n], n)
@@ -150,16 +153,17 @@ func (t *profileFetcher) packages(b *bytes.Buffer) error {
 	return nil
 }
 
-// systemCalls are the functions of netpoll that do nothing but enter the kernel.
+// systemCalls maps functions that only wrap a system call to their label in the summary.
 var systemCalls = map[string]string{
 	"netpoll.sysWrite": "kernel: write", "netpoll.sysWritev": "kernel: writev", "netpoll.sysRead": "kernel: read",
 	"netpoll.(*epoll).poll": "kernel: epoll_wait", "netpoll.(*epoll).control": "kernel: epoll_ctl",
-	"linux.EpollWait": "kernel: epoll_wait of a parked loop", "netpoll.sysAccept": "kernel: accept", "netpoll.sysClose": "kernel: close",
+	"linux.EpollWait": "kernel: epoll_wait of a parked event loop", "netpoll.sysAccept": "kernel: accept", "netpoll.sysClose": "kernel: close",
 }
 
-// packageOf cuts a function's name after its package.
+// packageOf returns the package path of a qualified function name, without Millrace's module
+// prefix.
 func packageOf(name string) string {
-	name, _, _ = strings.Cut(name, "[") // type arguments name packages too
+	name, _, _ = strings.Cut(name, "[") // drop type arguments, which also contain package paths
 	slash := strings.LastIndexByte(name, '/') + 1
 	if dot := strings.IndexByte(name[slash:], '.'); dot >= 0 {
 		name = name[:slash+dot]
@@ -167,15 +171,15 @@ func packageOf(name string) string {
 	return strings.TrimPrefix(name, "github.com/millrace-mq/millrace/")
 }
 
-// inDir puts the folder before file names.
-func (t *profileFetcher) inDir(args []string) []string {
+// inDir returns args with the profile directory prepended to each file name.
+func (pf *profileFetcher) inDir(args []string) []string {
 	var all []string
 	for _, a := range args {
 		switch base, isBase := strings.CutPrefix(a, "-base="); {
 		case isBase:
-			a = "-base=" + filepath.Join(t.dir, base)
+			a = "-base=" + filepath.Join(pf.dir, base)
 		case !strings.HasPrefix(a, "-"):
-			a = filepath.Join(t.dir, a)
+			a = filepath.Join(pf.dir, a)
 		}
 		all = append(all, a)
 	}

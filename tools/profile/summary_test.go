@@ -23,7 +23,7 @@ Showing nodes accounting for 9s, 94.7% of 9.5s total
 
 func TestPackageOf(t *testing.T) {
 	for in, want := range map[string]string{
-		"github.com/millrace-mq/millrace/internal/netpoll.(*Loop).run": "internal/netpoll",
+		"github.com/millrace-mq/millrace/internal/transport/netpoll.(*Loop).run": "internal/transport/netpoll",
 		"runtime.memmove":     "runtime",
 		"github.com/x/y.v2.F": "github.com/x/y",
 		"github.com/x/y.find[go.shape.struct { a/b.C }]": "github.com/x/y",

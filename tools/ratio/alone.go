@@ -10,11 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
-// logAlone has the Go benchmarks of the log say what it can do without a broker.
+// logAlone returns a workload that measures the write-ahead log without a broker, by running its Go
+// benchmarks.
 func logAlone() workload {
 	amplification := figure{name: "log alone, disk", unit: "x payload", target: 1.05, of: func(r *bench.Result) float64 {
 		s := stage(r, "callback")
@@ -27,11 +28,11 @@ func logAlone() workload {
 		cost("log alone", "callback", false, 3), rate("log alone rate", "callback", 400_000),
 		cost("log goroutines", "waiting", false, 3), rate("log goroutines rate", "waiting", 400_000), amplification,
 	}}
-	w.scenario.About = "4,000 records on their way to the log, no broker"
+	w.scenario.About = "write-ahead log without a broker, 4,000 records in flight"
 	w.measure = func(ctx context.Context, h *brokers.Builder, _ string, o options) (*bench.Result, error) {
 		r := &bench.Result{}
 		for name, bench := range map[string]string{"callback": "AppendCallback$", "waiting": "Append$/waiters=4000"} {
-			s, err := goBench(ctx, h.Root(), "./internal/wal", bench, o.seconds)
+			s, err := goBench(ctx, h.Root(), "./internal/store/wal", bench, o.seconds)
 			if err != nil {
 				return nil, err
 			}
@@ -43,7 +44,7 @@ func logAlone() workload {
 	return w
 }
 
-// goBench runs one benchmark of the log and reads what it reports.
+// goBench runs one Go benchmark of the write-ahead log and parses the metrics that it reports.
 func goBench(ctx context.Context, root, pkg, name string, seconds float64) (bench.StageResult, error) {
 	s := bench.StageResult{Unit: "records"}
 	cmd := exec.CommandContext(ctx, "go", "test", "-run", "-", "-bench", name, "-benchtime", time.Duration(seconds*float64(time.Second)).String(), pkg)
@@ -74,7 +75,7 @@ func goBench(ctx context.Context, root, pkg, name string, seconds float64) (benc
 		}
 	}
 	if s.Units == 0 || s.BrokerPerM == 0 || s.Seconds == 0 {
-		return s, fmt.Errorf("go test -bench %s %s reported no figures:\n%s", name, pkg, out)
+		return s, fmt.Errorf("go test -bench %s %s reported no metrics:\n%s", name, pkg, out)
 	}
 	return s, nil
 }

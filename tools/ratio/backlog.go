@@ -7,12 +7,13 @@ import (
 	"net"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
-// backlog fills a queue that nobody consumes, kills the broker and starts it again.
+// backlog returns a workload that fills a queue without consumers, kills the broker, and measures
+// the restart.
 func backlog() workload {
 	w := workload{name: "backlog", only: []string{"millrace", "jetstream", "quorum"}, figures: []figure{
 		{name: "backlog memory", unit: "B each", of: func(r *bench.Result) float64 {
@@ -29,8 +30,8 @@ func backlog() workload {
 			return nil, err
 		}
 		defer func() { b.Stop() }()
-		empty := bench.UseOf(b.PIDs()).RSS
-		s := queued{}.scenario(o, broker)
+		empty := bench.UsageOf(b.PIDs()).RSS
+		s := queueVariant{}.scenario(o, broker)
 		s.Subscribers, s.Members = 0, 0
 		s.Messages = min(o.backlog/queuePublishers, 4*s.Messages)
 		if broker == "millrace" {
@@ -47,21 +48,21 @@ func backlog() workload {
 		}
 		b = again
 		if broker == "millrace" {
-			if err := greet(b.Addr); err != nil {
+			if err := connectOnce(b.Addr); err != nil {
 				return nil, err
 			}
 		}
 		r.Stages = append(r.Stages, bench.StageResult{
 			Name: "recovery", Unit: "messages", Seconds: time.Since(began).Seconds(), Units: stage(r, "enqueue").Units,
-			RSSBefore: empty, RSSAfter: bench.UseOf(b.PIDs()).RSS,
+			RSSBefore: empty, RSSAfter: bench.UsageOf(b.PIDs()).RSS,
 		})
 		return r, nil
 	}
 	return w
 }
 
-// greet connects as an MQTT client and waits for the answer.
-func greet(addr string) error {
+// connectOnce sends an MQTT CONNECT to addr and waits for the CONNACK.
+func connectOnce(addr string) error {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		return err
@@ -74,7 +75,7 @@ func greet(addr string) error {
 	}
 	h, _, err := mqtt.ReadPacket(bufio.NewReader(c), 1<<16)
 	if err == nil && h.Type != mqtt.CONNACK {
-		err = fmt.Errorf("answer to CONNECT: %s", h.Type)
+		err = fmt.Errorf("expected CONNACK in response to CONNECT, got %s", h.Type)
 	}
 	return err
 }

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// Places in the chart, in pixels.
+// Dimensions of the bar chart, in pixels.
 const (
 	barsWidth = 860.0
 	barsLeft  = 150.0
@@ -25,8 +25,8 @@ var barColours = map[string]string{
 	"quorum": "#bf3989", "before": "#80b4f0",
 }
 
-// bars draws the rows of one unit, one bar per broker, on a logarithmic axis. It is readable on
-// light and dark pages.
+// bars returns an SVG chart of the rows with the given unit, with one bar per broker on a
+// logarithmic axis. The colors work on light and dark backgrounds.
 func (r *report) bars(title, unit string) string {
 	var rows []*row
 	low, high := math.Inf(1), math.Inf(-1)
@@ -36,7 +36,7 @@ func (r *report) bars(title, unit string) string {
 		}
 		rows = append(rows, x)
 		for _, p := range r.brokers {
-			if v := x.shown(p); v > 0 {
+			if v := x.displayValue(p); v > 0 {
 				low, high = min(low, v), max(high, v)
 			}
 		}
@@ -66,10 +66,10 @@ func (r *report) bars(title, unit string) string {
 		y := barsTop + group*float64(i)
 		fmt.Fprintf(&b, `<text x="%g" y="%.1f" text-anchor="end">%s</text>`, barsLeft-8, y+group/2, html.EscapeString(row.Name))
 		for j, p := range r.brokers {
-			if v := row.shown(p); v > 0 {
+			if v := row.displayValue(p); v > 0 {
 				top := y + barHeight*float64(j)
 				fmt.Fprintf(&b, `<rect x="%g" y="%.1f" width="%.1f" height="%g" fill="%s"/><text x="%.1f" y="%.1f" font-size="9">%s</text>`,
-					barsLeft, top, max(1, at(v)-barsLeft), barHeight-2, barColours[p], max(barsLeft+1, at(v))+4, top+8, number(v))
+					barsLeft, top, max(1, at(v)-barsLeft), barHeight-2, barColours[p], max(barsLeft+1, at(v))+4, top+8, formatNumber(v))
 			}
 		}
 	}
@@ -77,14 +77,14 @@ func (r *report) bars(title, unit string) string {
 	return b.String()
 }
 
-// shown is the number that a cell shows; 0 for none.
-func (x *row) shown(broker string) float64 {
-	v := slices.Clone(x.Values[broker])
+// displayValue returns the value to plot for a broker, or 0 if the broker has no result.
+func (r *row) displayValue(broker string) float64 {
+	v := slices.Clone(r.Values[broker])
 	if len(v) == 0 {
 		return 0
 	}
-	if x.ratio && broker == "floor" {
+	if r.ratio && broker == "floor" {
 		return 1
 	}
-	return bench.Median(v) / x.by(broker)
+	return bench.Median(v) / r.divisor(broker)
 }

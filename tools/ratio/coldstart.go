@@ -8,15 +8,15 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
-	"github.com/millrace-mq/millrace/internal/client"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
-// coldStart fills a queue that nobody consumes, kills all three nodes at once, and waits until each
-// partition has acknowledged a message again.
+// coldStart returns a workload that fills a queue without consumers, kills all three nodes at once,
+// restarts them, and measures the time until every partition has acknowledged a new message.
 func coldStart(partitions int) workload {
 	name := fmt.Sprintf("cold start of %d", partitions)
 	w := workload{name: name, only: []string{"millrace"}, figures: []figure{
@@ -29,7 +29,7 @@ func coldStart(partitions int) workload {
 			return nil, err
 		}
 		defer c.Stop()
-		s := queued{partitions: partitions}.scenario(o, broker)
+		s := queueVariant{partitions: partitions}.scenario(o, broker)
 		s.Subscribers, s.Members = 0, 0
 		if s.Queue, err = createQueue(ctx, c, partitions); err != nil {
 			return nil, err
@@ -54,9 +54,10 @@ func coldStart(partitions int) workload {
 	return w
 }
 
-// fill has a queue acknowledge so many messages, in portions. With gigabytes a disk may stall, so
-// that another replica leads and publishers lose their connections: the next portion makes up for
-// that, and it is only said. The result has problems if a portion got nowhere, or a node has ended.
+// fill publishes in batches until the queue has acknowledged the given number of messages. With
+// gigabytes of data a disk can stall, which causes a leader change and disconnects publishers. fill
+// only logs such problems, and the next batch makes up the shortfall. The result lists problems
+// only if a batch made no progress or a node exited.
 func fill(ctx context.Context, h *brokers.Builder, broker string, c *brokers.Cluster, s bench.Scenario, messages int) (*bench.Result, error) {
 	const portion = 500_000
 	for {
@@ -66,7 +67,7 @@ func fill(ctx context.Context, h *brokers.Builder, broker string, c *brokers.Clu
 			return r, err
 		}
 		for _, p := range r.Problems {
-			fmt.Fprintln(os.Stderr, "while the queue is filled:", p)
+			fmt.Fprintln(os.Stderr, "problem while filling the queue:", p)
 		}
 		if messages -= int(stage(r, "enqueue").Units); messages < queuePublishers {
 			r.Problems = nil
@@ -75,8 +76,8 @@ func fill(ctx context.Context, h *brokers.Builder, broker string, c *brokers.Clu
 	}
 }
 
-// publishToEach returns when each partition of a queue has acknowledged a message. What is refused
-// is sent again, until ctx ends.
+// publishToEach returns once every partition of a queue has acknowledged a message. It retries
+// rejected messages until ctx is done.
 func publishToEach(ctx context.Context, addr, queue string, partitions int) error {
 	keys := map[int]string{}
 	for n := 0; len(keys) < partitions; n++ {
@@ -89,14 +90,14 @@ func publishToEach(ctx context.Context, addr, queue string, partitions int) erro
 			return nil
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%d partitions take no message: %w", len(keys), err)
+			return fmt.Errorf("%d partitions did not accept a message: %w", len(keys), err)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
-// publishKeys sends a message with each key, and deletes the keys of the partitions that say they
-// have stored one.
+// publishKeys publishes one message per partition key, and deletes from keys each partition that
+// acknowledges a message.
 func publishKeys(ctx context.Context, addr, queue string, keys map[int]string) error {
 	c, err := client.Dial(ctx, client.Options{URL: addr, CleanStart: true})
 	if err != nil {

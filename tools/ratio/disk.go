@@ -6,16 +6,17 @@ import (
 
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// floorFile is how much of the disk the floor writes again and again, as a log does that uses its
-// segments anew.
+// floorFile is the size in bytes of the file that diskFloor overwrites repeatedly, like a log that
+// recycles its segments.
 const floorFile = 64 << 20
 
-// diskFloor appends records of 1 KiB to a file of dir, each on disk before the next, for so long:
-// what no durable queue goes below. Where many are in flight a write takes 64 KiB.
-func diskFloor(dir string, q queued, span time.Duration) (*bench.Result, error) {
+// diskFloor measures the baseline for durable queues. For the given duration it writes 1 KiB
+// records to a file in dir and syncs after each write. Each write is one record if the workload has
+// a single message in flight, and 64 KiB otherwise.
+func diskFloor(dir string, q queueVariant, span time.Duration) (*bench.Result, error) {
 	f, err := os.CreateTemp(dir, "disk")
 	if err != nil {
 		return nil, err
@@ -36,7 +37,7 @@ func diskFloor(dir string, q queued, span time.Duration) (*bench.Result, error) 
 	data := make([]byte, size)
 	took := hdr.New(1000, int64(time.Minute), 3)
 	self := []int{os.Getpid()}
-	before, began, at, n := bench.UseOf(self), time.Now(), int64(0), 0
+	before, began, at, n := bench.UsageOf(self), time.Now(), int64(0), 0
 	for time.Since(began) < span {
 		start := time.Now()
 		data[0]++
@@ -46,13 +47,13 @@ func diskFloor(dir string, q queued, span time.Duration) (*bench.Result, error) 
 		if err := datasync(f); err != nil {
 			return nil, err
 		}
-		// fails above a minute, which the mean would show
+		// RecordValue fails only above a minute, and such a stall would show in the average rate.
 		_ = took.RecordValue(int64(time.Since(start)))
 		n++
 		at = (at + int64(size)) % floorFile
 	}
 	s := bench.StageResult{Name: name, Unit: "records", Seconds: time.Since(began).Seconds(), Units: uint64(n * size / queuePayload)}
-	s.BrokerCPU = (bench.UseOf(self).CPU - before.CPU).Seconds()
+	s.BrokerCPU = (bench.UsageOf(self).CPU - before.CPU).Seconds()
 	s.BrokerPerM = s.BrokerCPU / float64(s.Units) * 1e6
 	s.AckLatency = bench.LatencySummary{Count: took.TotalCount(), P50: took.ValueAtQuantile(50), P99: took.ValueAtQuantile(99), Max: took.Max()}
 	return &bench.Result{Stages: []bench.StageResult{s}, Seconds: s.Seconds}, nil

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
@@ -22,28 +22,29 @@ const (
 	queuePayload    = 1024
 )
 
-// nominal is about how many durable messages a second each broker takes: it says how many make a
-// run of so many seconds.
-var nominal = map[string]float64{"millrace": 160_000, "quorum": 24_000, "jetstream": 4_000}
+// nominalRate is the approximate throughput of each broker, in durable messages per second. It
+// determines how many messages a run of a given duration needs.
+var nominalRate = map[string]float64{"millrace": 160_000, "quorum": 24_000, "jetstream": 4_000}
 
-// messages of each publisher for a run of so long.
+// messages returns how many messages each publisher must send for a run to last about the
+// configured duration. share scales the broker's nominal rate.
 func (o options) messages(broker string, share float64) int {
-	return max(20, int(nominal[broker]*o.seconds*share/queuePublishers))
+	return max(20, int(nominalRate[broker]*o.seconds*share/queuePublishers))
 }
 
-// onThree is about how the rate of three nodes compares with that of one. (JetStream's followers
-// sync many messages at once, as its lone nodes do not.)
-var onThree = map[string]float64{"millrace": 0.5, "quorum": 0.6, "jetstream": 6}
+// clusterRateFactor is the approximate throughput of three nodes relative to one node. JetStream is
+// faster in a cluster, because its followers sync messages in batches and a single node does not.
+var clusterRateFactor = map[string]float64{"millrace": 0.5, "quorum": 0.6, "jetstream": 6}
 
-// durable are the workloads of one node that keeps messages.
+// durable returns the workloads for durable queues on a single node.
 func durable() []workload {
 	all := []workload{
-		logAlone(), queueRow("queue", "fill a queue, empty it with 4 consumers of one group", queued{}, nil,
+		logAlone(), queueRow("queue", "fill a queue, empty it with 4 consumers of one group", queueVariant{}, nil,
 			cost("enqueue", "enqueue", false, 8), rate("enqueue rate", "enqueue", 100_000),
 			cost("dequeue", "dequeue", false, 8), rate("dequeue rate", "dequeue", 100_000)),
-		queueRow("latency", "one publisher with one message in flight", queued{single: true}, nil,
-			acknowledged("latency p50", "us", false, 300, 50), acknowledged("latency p99", "us", false, 0, 99), acknowledged("latency, p50", "us", true, 2, 50)),
-		queueRow("both", "16 publishers and 4 consumers at the same time", queued{both: true}, nil,
+		queueRow("latency", "one publisher with one message in flight", queueVariant{single: true}, nil,
+			ackLatency("latency p50", "us", false, 300, 50), ackLatency("latency p99", "us", false, 0, 99), ackLatency("latency, p50", "us", true, 2, 50)),
+		queueRow("both", "16 publishers and 4 consumers at the same time", queueVariant{both: true}, nil,
 			cost("both", "both", false, 0), rate("both rate", "both", 60_000), figure{name: "disk", unit: "x payload", of: func(r *bench.Result) float64 {
 				s := stage(r, "both")
 				return float64(s.BrokerWritten) / float64(max(1, s.Units)) / queuePayload
@@ -55,8 +56,8 @@ func durable() []workload {
 			only = append(only, "jetstream", "quorum")
 		}
 		name := fmt.Sprintf("%d partitions", n)
-		all = append(all, queueRow(name, name, queued{partitions: n}, only,
-			toOne(name+", enqueue", "enqueue", 1.5), toOne(name+", dequeue", "dequeue", 1.5)))
+		all = append(all, queueRow(name, name, queueVariant{partitions: n}, only,
+			relativeToOnePartition(name+", enqueue", "enqueue", 1.5), relativeToOnePartition(name+", dequeue", "dequeue", 1.5)))
 	}
 	for _, n := range []int{10, 100} {
 		only := []string{"millrace"}
@@ -64,19 +65,20 @@ func durable() []workload {
 			only = append(only, "jetstream")
 		}
 		name := fmt.Sprintf("%d groups", n)
-		all = append(all, queueRow(name, name+" of one consumer", queued{groups: n}, only, toOne(name+", dequeue", "dequeue", 1.5)))
+		all = append(all, queueRow(name, name+" with one consumer each", queueVariant{groups: n}, only, relativeToOnePartition(name+", dequeue", "dequeue", 1.5)))
 	}
 	return append(all, backlog())
 }
 
-// toOne is the cost of a stage as a multiple of what it is with one partition and group.
-func toOne(name, of string, target float64) figure {
+// relativeToOnePartition returns a metric for the CPU cost of a stage as a multiple of its cost
+// with one partition and one consumer group.
+func relativeToOnePartition(name, of string, target float64) figure {
 	f := cost(name, of, false, target)
 	f.unit, f.against = "x one", of
 	return f
 }
 
-func acknowledged(name, unit string, ratio bool, target float64, percent int) figure {
+func ackLatency(name, unit string, ratio bool, target float64, percent int) figure {
 	return figure{name: name, unit: unit, ratio: ratio, target: target, of: func(r *bench.Result) float64 {
 		if len(r.Stages) == 0 { // the broker did not start
 			return math.NaN()
@@ -89,15 +91,16 @@ func acknowledged(name, unit string, ratio bool, target float64, percent int) fi
 	}}
 }
 
-// queued says how a row differs from: fill a queue of one partition, then empty it with one group.
-type queued struct {
+// queueVariant describes how a workload differs from the default, which fills a queue with one
+// partition and then drains it with one consumer group.
+type queueVariant struct {
 	single, both       bool
-	cluster            bool // three nodes
+	cluster            bool // run on three nodes
 	partitions, groups int
 }
 
-// scenario for one broker.
-func (q queued) scenario(o options, broker string) bench.Scenario {
+// scenario returns the benchmark scenario for this variant, sized for the given broker.
+func (q queueVariant) scenario(o options, broker string) bench.Scenario {
 	s := bench.Scenario{
 		Name: "queue", Kind: bench.KindQueue, Version: "5", Publishers: queuePublishers, Subscribers: 4, Members: 4, Window: queueWindow,
 		Payload: queuePayload, QoS: 1, Drain: 10 * time.Second,
@@ -109,14 +112,14 @@ func (q queued) scenario(o options, broker string) bench.Scenario {
 	}
 	span, share := time.Duration(o.seconds*float64(time.Second)), 1.0
 	if q.cluster {
-		share = onThree[broker]
+		share = clusterRateFactor[broker]
 	}
 	switch {
 	case q.single:
 		s.Publishers, s.Subscribers, s.Members, s.Window, s.WarmUp, s.Duration = 1, 0, 0, 1, span/4, span
 	case q.both && broker == "jetstream" && !q.cluster:
-		// It syncs each message alone: with more in flight it delivers nothing until all of them
-		// are stored.
+		// A single JetStream node syncs each message separately. With a larger window, it delivers
+		// no messages until all of them are stored.
 		s.Window, s.WarmUp, s.Duration = queueWindow/16, span/2, span
 	case q.both:
 		s.WarmUp, s.Duration = span/4, span
@@ -126,12 +129,12 @@ func (q queued) scenario(o options, broker string) bench.Scenario {
 		s.Messages = o.messages(broker, share)
 	}
 	if s.Keys = q.partitions; broker == "millrace" {
-		s.Keys *= 4 // so that chance leaves few partitions without a key
+		s.Keys *= 4 // keys are hashed, so use enough of them to reach nearly every partition
 	}
 	return s
 }
 
-func queueRow(name, about string, q queued, only []string, figures ...figure) workload {
+func queueRow(name, about string, q queueVariant, only []string, figures ...figure) workload {
 	w := workload{name: name, figures: figures, only: only}
 	w.scenario.About = about
 	w.measure = func(ctx context.Context, h *brokers.Builder, broker string, o options) (*bench.Result, error) {
@@ -154,8 +157,8 @@ func queueRow(name, about string, q queued, only []string, figures ...figure) wo
 	return w
 }
 
-// drive takes a running broker, or a cluster, through a scenario, over MQTT or in its own protocol.
-// addr names all nodes, with commas between.
+// drive runs a scenario against a running broker or cluster, over MQTT or the broker's native
+// protocol. addr is a comma-separated list of node addresses.
 func drive(ctx context.Context, h *brokers.Builder, broker, addr string, pids []int, s bench.Scenario) (*bench.Result, error) {
 	client := h.Client(broker)
 	if client == "" {
@@ -177,7 +180,7 @@ func drive(ctx context.Context, h *brokers.Builder, broker, addr string, pids []
 	cmd.Stdin, cmd.Stderr = bytes.NewReader(data), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("%s's client: %w", broker, err)
+		return nil, fmt.Errorf("benchmark client for %s failed: %w", broker, err)
 	}
 	r := new(bench.Result)
 	return r, json.Unmarshal(out, r)

@@ -4,29 +4,29 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// turn is one workload of one broker, once a round.
+// turn is one workload on one broker. Each turn runs once per round.
 type turn struct {
 	workload *workload
 	broker   string
 }
 
-// eta knows what turns take, for whoever waits for the end.
+// eta records how long each turn takes, to estimate the remaining time.
 type eta struct {
 	began  time.Time
 	rounds int
 	turns  []turn
 	took   map[turn]time.Duration
-	lost   map[turn]bool // who lost much of the work is not asked for it again
+	lost   map[turn]bool // turns that lost over 10% of their messages; later rounds skip them
 }
 
-func newPace(chosen []workload, o options) *eta {
+func newETA(chosen []workload, o options) *eta {
 	p := &eta{began: time.Now(), rounds: o.rounds, took: map[turn]time.Duration{}, lost: map[turn]bool{}}
 	for i := range chosen {
 		for _, b := range o.brokers {
-			if chosen[i].takes(b) {
+			if chosen[i].appliesTo(b) {
 				p.turns = append(p.turns, turn{&chosen[i], b})
 			}
 		}
@@ -34,25 +34,26 @@ func newPace(chosen []workload, o options) *eta {
 	return p
 }
 
-// note takes down a run that began at the given time.
-func (p *eta) note(t turn, began time.Time, r *bench.Result) {
-	p.took[t] = time.Since(began)
-	p.lost[t] = r.Check.Lost*10 > r.Check.Expected
+// record stores the duration of a finished turn, and whether it lost too many messages to be
+// repeated.
+func (e *eta) record(t turn, began time.Time, r *bench.Result) {
+	e.took[t] = time.Since(began)
+	e.lost[t] = r.Check.Lost*10 > r.Check.Expected
 }
 
-// left estimates the time from turn next of a round to the end of the given one (both from 0). What
-// has not run yet takes as long as an average turn.
-func (p *eta) left(round, next, last int) time.Duration {
+// remaining estimates the time from turn next of the given round to the end of round last. Turns
+// and rounds count from 0. A turn that has not run yet is assumed to take the average time.
+func (e *eta) remaining(round, next, last int) time.Duration {
 	var known, all time.Duration
-	for _, d := range p.took {
+	for _, d := range e.took {
 		known += d
 	}
-	average := known / time.Duration(max(1, len(p.took)))
+	average := known / time.Duration(max(1, len(e.took)))
 	for r := round; r <= last; r++ {
-		for i, t := range p.turns {
-			d, ok := p.took[t]
+		for i, t := range e.turns {
+			d, ok := e.took[t]
 			switch {
-			case r == round && i < next, p.lost[t]:
+			case r == round && i < next, e.lost[t]:
 			case ok:
 				all += d
 			default:
@@ -63,10 +64,10 @@ func (p *eta) left(round, next, last int) time.Duration {
 	return all
 }
 
-// progress is how far turn i of a round, which has ended, has brought it.
-func (p *eta) progress(round, i int) string {
-	return fmt.Sprintf("%6s, %6s left  round %d of %d, %d of %d", clockTime(time.Since(p.began)), clockTime(p.left(round, i+1, p.rounds-1)),
-		round+1, p.rounds, i+1, len(p.turns))
+// progress returns the progress line to print after turn i of a round has finished.
+func (e *eta) progress(round, i int) string {
+	return fmt.Sprintf("%6s, %6s left  round %d of %d, %d of %d", clockTime(time.Since(e.began)), clockTime(e.remaining(round, i+1, e.rounds-1)),
+		round+1, e.rounds, i+1, len(e.turns))
 }
 
 func clockTime(d time.Duration) string {

@@ -5,14 +5,16 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
-// historyCost is what a message may cost with the history, as a multiple of its cost without.
+// historyCost is the target for the CPU cost per message with message history enabled, as a
+// multiple of the cost with it disabled.
 const historyCost = 1.05
 
-// histories are the flows of pubsub at QoS 0 and 1, on nodes with the history and without.
+// histories returns the QoS 0 and QoS 1 flow workloads of the pubsub suite, each run with and
+// without message history.
 func histories() (all []workload) {
 	for _, w := range pubsub() {
 		if w.scenario.Kind != bench.KindFlow || w.scenario.QoS == 2 {
@@ -22,26 +24,28 @@ func histories() (all []workload) {
 			name: w.name, scenario: w.scenario, only: []string{"millrace"},
 			figures: []figure{
 				cost(w.name+" off", "off", false, 0),
-				onByOff(w.name, historyCost, func(s *bench.StageResult) float64 { return s.BrokerPerM }),
-				onByOff(w.name+" p99", 0, func(s *bench.StageResult) float64 { return float64(s.Latency.P99) }),
+				historyOverhead(w.name, historyCost, func(s *bench.StageResult) float64 { return s.BrokerPerM }),
+				historyOverhead(w.name+" p99", 0, func(s *bench.StageResult) float64 { return float64(s.Latency.P99) }),
 			},
 			measure: func(ctx context.Context, h *brokers.Builder, broker string, o options) (*bench.Result, error) {
 				w.scenario.Duration = o.duration()
-				return onAndOff(ctx, h, broker, w)
+				return measureWithAndWithoutHistory(ctx, h, broker, w)
 			},
 		})
 	}
 	return all
 }
 
-// onByOff divides a figure of the node with the history by that of the other one in the same run.
-func onByOff(name string, target float64, of func(*bench.StageResult) float64) figure {
+// historyOverhead returns a metric that divides a value measured with history enabled by the value
+// measured without it in the same run.
+func historyOverhead(name string, target float64, of func(*bench.StageResult) float64) figure {
 	return figure{name: name, unit: "x off", target: target, of: func(r *bench.Result) float64 { return of(stage(r, "on")) / of(stage(r, "off")) }}
 }
 
-// onAndOff runs a flow on both nodes at the same time, and gives the stages "on" and "off". One
-// after the other they would differ by what else the machine does, far more than by the history.
-func onAndOff(ctx context.Context, h *brokers.Builder, broker string, w workload) (*bench.Result, error) {
+// measureWithAndWithoutHistory runs a workload on two nodes at the same time and returns the
+// results as the stages "on" and "off". Sequential runs would differ more because of background
+// load than because of the history.
+func measureWithAndWithoutHistory(ctx context.Context, h *brokers.Builder, broker string, w workload) (*bench.Result, error) {
 	var on, off *bench.Result
 	var errOn, errOff error
 	var both sync.WaitGroup

@@ -1,19 +1,21 @@
-// Command ratio measures brokers against the floor: CPU seconds of the broker's process per million
-// units, as a multiple of what a bare epoll loop (tools/floor) needs for the same traffic in the
-// same run. Run it from anywhere in the repository:
+// Command ratio compares the CPU cost of brokers. It measures the CPU seconds that a broker uses
+// per million operations, and reports them as a multiple of the floor: the cost of a minimal epoll
+// server (tools/floor) for the same traffic in the same run. Run it from anywhere in the
+// repository:
 //
-//	go run ./tools/ratio                        all, three rounds: floor, Millrace, Mosquitto
+//	go run ./tools/ratio                        floor, Millrace and Mosquitto, 3 rounds
 //	go run ./tools/ratio -only fanout,pairs -rounds 5
 //	go run ./tools/ratio -brokers floor,millrace -only pairs-qos1 -seconds 10 -o json
-//	go run ./tools/ratio -before old/millrace   an earlier build takes turns with the others
-//	go run ./tools/ratio -suite durable         durable queues beside JetStream and RabbitMQ
-//	go run ./tools/ratio -suite cluster         the same on three nodes each
-//	go run ./tools/ratio -suite history         Millrace with its history against Millrace without
-//	go run ./tools/ratio -suite rankings        the workloads of public comparisons
+//	go run ./tools/ratio -before old/millrace   also measure an older build
+//	go run ./tools/ratio -suite durable         durable queues vs. JetStream and RabbitMQ
+//	go run ./tools/ratio -suite cluster         durable queues on three nodes
+//	go run ./tools/ratio -suite history         Millrace with and without message history
+//	go run ./tools/ratio -suite rankings        workloads from public benchmarks
+//	go run ./tools/ratio -suite restart         startup time and memory with many small messages
 //
-// Brokers take turns within each round, each in a fresh process on loopback. A run that lost,
-// repeated or reordered messages has no figure; who lost more than a tenth is not asked again in
-// later rounds.
+// In each round the brokers run one at a time, each in a new process on the loopback interface. A
+// run that loses, duplicates or reorders messages has no result. If a broker loses more than 10% of
+// the messages in a workload, later rounds skip that workload for it.
 package main
 
 import (
@@ -28,7 +30,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
@@ -41,21 +43,22 @@ func main() {
 		return
 	}
 	var o options
-	name := flag.String("suite", "pubsub", "workloads: pubsub, durable, cluster, history or rankings")
-	flag.StringVar(&o.only, "only", "", "workloads whose names contain one of these, comma separated")
-	brokers := flag.String("brokers", "", "who takes part, in this order (default: those of the suite)")
-	flag.IntVar(&o.rounds, "rounds", 3, "times that every broker runs every workload")
-	flag.DurationVar(&o.within, "within", 0, "begin no further round that would not end within this time; 0: no limit")
-	flag.Float64Var(&o.seconds, "seconds", 0, "measured time of one run (default: the suite's)")
-	flag.StringVar(&o.format, "o", "table", "output: table, markdown or json")
-	flag.Func("millrace", "this `binary` instead of one built from the tree", program(&o.millrace))
-	flag.Func("before", "the `binary` of an earlier build, which takes part as \"before\"", program(&o.before))
-	flag.StringVar(&o.args, "args", "", "more arguments for millrace serve, separated by spaces")
-	flag.StringVar(&o.report, "report", "", "folder for README.md, results.json and charts")
-	flag.BoolVar(&o.add, "add", false, "add to the results that the folder of -report holds")
-	flag.IntVar(&o.backlog, "backlog", 1_000_000, "messages of 1 KiB that Millrace is restarted with, suites durable and cluster")
-	flag.BoolVar(&o.list, "list", false, "name the workloads and end")
-	flag.BoolVar(&o.quiet, "q", false, "no line per run")
+	name := flag.String("suite", "pubsub", "benchmark suite: pubsub, durable, cluster, history, rankings or restart")
+	flag.StringVar(&o.only, "only", "", "run only workloads whose names contain one of these comma-separated strings")
+	brokers := flag.String("brokers", "", "comma-separated brokers to run, in order (default: depends on the suite)")
+	flag.IntVar(&o.rounds, "rounds", 3, "number of times that each broker runs each workload")
+	flag.DurationVar(&o.within, "within", 0, "skip rounds that would not finish within this total time; 0 means no limit")
+	flag.Float64Var(&o.seconds, "seconds", 0, "measured duration of each run in seconds (default: depends on the suite)")
+	flag.StringVar(&o.format, "o", "table", "output format: table, markdown or json")
+	flag.Func("millrace", "use this Millrace `binary` instead of building one from the working tree", binaryFlag(&o.millrace))
+	flag.Func("before", "also measure this older Millrace `binary`, under the name \"before\"", binaryFlag(&o.before))
+	flag.StringVar(&o.args, "args", "", "extra space-separated arguments for millrace serve")
+	flag.StringVar(&o.report, "report", "", "write README.md, results.json and charts to this directory")
+	flag.BoolVar(&o.add, "add", false, "add to the existing results in the -report directory")
+	flag.IntVar(&o.backlog, "backlog", 1_000_000, "number of 1 KiB messages queued before Millrace is restarted (durable and cluster suites)")
+	flag.BoolVar(&o.list, "list", false, "list the workloads and exit")
+	flag.BoolVar(&o.quiet, "q", false, "do not print a progress line for each run")
+	o.restart.addFlags(flag.CommandLine)
 	flag.Parse()
 	var err error
 	if o.suite, err = findSuite(*name); err != nil {
@@ -80,9 +83,9 @@ func main() {
 	}
 }
 
-// program takes a flag that names one. Its path is made absolute, as brokers start in folders of
-// their own.
-func program(path *string) func(string) error {
+// binaryFlag returns a flag handler that looks up an executable and stores its absolute path. The
+// path must be absolute because each broker starts in its own directory.
+func binaryFlag(path *string) func(string) error {
 	return func(name string) error {
 		found, err := exec.LookPath(name)
 		if err == nil {
@@ -101,9 +104,10 @@ type options struct {
 	seconds                              float64
 	within                               time.Duration
 	list, quiet, add                     bool
+	restart                              restartOptions
 }
 
-// duration is the measured time of one run.
+// duration returns the measured duration of one run.
 func (o *options) duration() time.Duration { return time.Duration(o.seconds * float64(time.Second)) }
 
 func run(ctx context.Context, o options) error {
@@ -115,9 +119,9 @@ func run(ctx context.Context, o options) error {
 		return nil
 	}
 	if len(chosen) == 0 {
-		return fmt.Errorf("no workload is called like %q", o.only)
+		return fmt.Errorf("no workload name matches %q; use -list to see the names", o.only)
 	}
-	h, err := brokers.NewHouse()
+	h, err := brokers.NewBuilder()
 	if err != nil {
 		return err
 	}
@@ -129,9 +133,9 @@ func run(ctx context.Context, o options) error {
 		}
 	}
 	t := &table{suite: o.suite, brokers: slices.Clone(o.brokers)}
-	var before stored
+	var before resultsFile
 	if o.add {
-		if before, err = earlier(o.report); err != nil {
+		if before, err = loadResults(o.report); err != nil {
 			return err
 		}
 		t.add(before)
@@ -146,7 +150,8 @@ func run(ctx context.Context, o options) error {
 	finish := func() error {
 		if o.report != "" {
 			r := &report{table: t, dir: o.report, runs: before.Runs}
-			if len(t.rows) > len(before.Rows) || this.Rounds > 0 { // else: only written again
+			// Without new results, the existing report is only regenerated.
+			if len(t.rows) > len(before.Rows) || this.Rounds > 0 {
 				r.runs = append(r.runs, this)
 			}
 			if err := r.write(); err != nil {
@@ -155,10 +160,10 @@ func run(ctx context.Context, o options) error {
 		}
 		return print(t, o)
 	}
-	p := newPace(chosen, o)
+	p := newETA(chosen, o)
 	for round := range o.rounds {
-		if o.within > 0 && round > 0 && time.Since(p.began)+p.left(round, 0, round) > o.within {
-			fmt.Fprintf(os.Stderr, "no time for round %d within %v\n", round+1, o.within)
+		if o.within > 0 && round > 0 && time.Since(p.began)+p.remaining(round, 0, round) > o.within {
+			fmt.Fprintf(os.Stderr, "skipping round %d: it would not finish within %v\n", round+1, o.within)
 			break
 		}
 		for i, next := range p.turns {
@@ -170,13 +175,14 @@ func run(ctx context.Context, o options) error {
 			}
 			began := time.Now()
 			r, err := next.workload.run(ctx, h, next.broker, o)
-			if err != nil { // one that does not start must not take with it what the others did
+			// Record the failure and continue, to keep the results of the other brokers.
+			if err != nil {
 				r = &bench.Result{Problems: []string{err.Error()}}
 			}
 			t.record(*next.workload, next.broker, r)
-			p.note(next, began, r)
+			p.record(next, began, r)
 			if !o.quiet {
-				fmt.Fprintf(os.Stderr, "%s  %-13s %-10s %s\n", p.progress(round, i), next.workload.name, next.broker, line(*next.workload, r))
+				fmt.Fprintf(os.Stderr, "%s  %-13s %-10s %s\n", p.progress(round, i), next.workload.name, next.broker, formatRun(*next.workload, r))
 			}
 		}
 		this.Rounds++
@@ -184,11 +190,12 @@ func run(ctx context.Context, o options) error {
 	return finish()
 }
 
-// takes says whether a broker takes part.
-func (w *workload) takes(broker string) bool {
+// appliesTo reports whether the workload runs on the given broker.
+func (w *workload) appliesTo(broker string) bool {
 	switch {
 	case broker == "before":
-		return w.name != logAlone().name && w.takes("millrace") // the log alone is the tree's
+		// The log benchmark always uses the working tree.
+		return w.name != logAlone().name && w.appliesTo("millrace")
 	case w.only != nil:
 		return slices.Contains(w.only, broker)
 	case w.over != "":
@@ -198,7 +205,7 @@ func (w *workload) takes(broker string) bool {
 	}
 }
 
-// run runs one workload against a fresh process of one broker.
+// run runs the workload against a new process of the named broker.
 func (w *workload) run(ctx context.Context, h *brokers.Builder, name string, o options) (*bench.Result, error) {
 	if name == "before" {
 		h, name = h.Earlier(), "millrace"
@@ -209,7 +216,8 @@ func (w *workload) run(ctx context.Context, h *brokers.Builder, name string, o o
 	return measure(ctx, h, name, *w)
 }
 
-// measure has millrace bench drive the workload.
+// measure starts the named broker and runs the workload's scenario against it with the millrace
+// bench engine.
 func measure(ctx context.Context, h *brokers.Builder, name string, w workload) (*bench.Result, error) {
 	start, at := func() (*brokers.Process, error) { return h.Start(ctx, name) }, func(b *brokers.Process) string { return b.Addr }
 	if w.over != "" {
@@ -225,7 +233,7 @@ func measure(ctx context.Context, h *brokers.Builder, name string, w workload) (
 	if err != nil {
 		return nil, err
 	}
-	target.Insecure = true // the certificate signs itself
+	target.Insecure = true // the certificate is self-signed
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err

@@ -4,48 +4,49 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// rankings are the workloads of the public comparisons that people cite, made smaller for a machine
-// of two cores. millrace bench has them at their own size.
+// rankings returns the workloads of widely cited public benchmarks, scaled down for a two-core
+// machine. millrace bench includes the full-size versions.
 func rankings() []workload {
 	all := []string{"millrace", "mosquitto", "nats", "rabbitmq"}
 	return []workload{
 		enterprise("p2p-50K-50K-50K-50K", "5,000 pairs", 10, all),
 		enterprise("fanout-5-1000-5-250K", "5 topics to 100", 10, all),
-		// the others have no shared subscriptions
+		// NATS and RabbitMQ do not support shared subscriptions.
 		enterprise("sharedsub-50K-500-50K-50K", "5,000 to a group of 50", 10, all[:2]),
-		// so that those who cannot keep up with a tenth have a figure too
+		// These 1/100 scale runs produce a result for brokers that are overloaded at 1/10 scale.
 		enterprise("p2p-50K-50K-50K-50K", "500 pairs", 100, all),
 		enterprise("fanout-5-1000-5-250K", "5 topics to ten", 100, all),
 		mqperf(),
 	}
 }
 
-// smaller gives a built-in scenario with so many times fewer subscribers, and publishers where
-// there are many.
-func smaller(name string, by int) bench.Scenario {
+// scaledScenario returns a built-in scenario with its subscriber count divided by the given factor.
+// The publisher count is also divided if it exceeds the factor.
+func scaledScenario(name string, by int) bench.Scenario {
 	s, err := bench.FindScenario(name)
 	if err != nil {
-		panic(err) // it is built in
+		panic(err) // the names of built-in scenarios are constants
 	}
 	s.Subscribers, s.Members = s.Subscribers/by, s.Members/by
 	if s.Publishers > by {
 		s.Publishers /= by
 	}
-	s.About, s.WarmUp = fmt.Sprintf("%s, 1/%d of it", name, by), 2*time.Second
+	s.About, s.WarmUp = fmt.Sprintf("%s at 1/%d scale", name, by), 2*time.Second
 	return s
 }
 
-// enterprise is a workload of the Open MQTT Benchmark Suite, with so many times fewer deliveries.
+// enterprise returns a workload from the Open MQTT Benchmark Suite, with its deliveries reduced by
+// the given factor.
 func enterprise(scenario, name string, by int, only []string) workload {
-	return workload{name: name, scenario: smaller(scenario, by), only: only, figures: rankingFigures(name, "flow")}
+	return workload{name: name, scenario: scaledScenario(scenario, by), only: only, figures: rankingFigures(name, "flow")}
 }
 
-// mqperf is one of that comparison's eight senders, and one of its receivers.
+// mqperf returns the mqperf workload at 1/8 scale: one sender and one receiver.
 func mqperf() workload {
-	s := smaller("mqperf", 8)
+	s := scaledScenario("mqperf", 8)
 	return clusterRow("mqperf", s.About, func(o options, _ string) bench.Scenario {
 		s.Duration = o.duration()
 		return s

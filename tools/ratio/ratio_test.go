@@ -10,11 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// Every workload is one that the engine accepts, and its figures name stages that the scenario has.
-func TestWorkloads(t *testing.T) {
+// Every workload has a valid scenario and unique metric names, and each metric appears in a section
+// of the report.
+func TestWorkloadsAreValid(t *testing.T) {
 	for _, suite := range suites {
 		o := options{suite: suite, seconds: 1}
 		seen := map[string]bool{}
@@ -23,7 +24,7 @@ func TestWorkloads(t *testing.T) {
 			if w.measure != nil {
 				scenarios = nil
 				for _, b := range []string{"millrace", "jetstream"} {
-					for _, q := range []queued{{}, {single: true}, {both: true}, {partitions: 10}, {groups: 10}} {
+					for _, q := range []queueVariant{{}, {single: true}, {both: true}, {partitions: 10}, {groups: 10}} {
 						scenarios = append(scenarios, q.scenario(o, b))
 					}
 				}
@@ -33,29 +34,29 @@ func TestWorkloads(t *testing.T) {
 					t.Errorf("%s: %v", w.name, err)
 				}
 			}
-			// no figure needs a stage that is not there
-			_ = line(w, &bench.Result{Problems: []string{"it did not start"}})
+			// Metrics must not panic on a result without stages.
+			_ = formatRun(w, &bench.Result{Problems: []string{"it did not start"}})
 			for _, f := range w.figures {
 				if seen[f.name] {
-					t.Errorf("two figures are called %s", f.name)
+					t.Errorf("duplicate metric name %s", f.name)
 				}
 				if seen[f.name] = true; f.against != "" && !seen[f.against] {
 					t.Errorf("%s is a multiple of %s, which no earlier workload has", f.name, f.against)
 				}
 				shown := (&row{figure: f, Unit: f.unit}).unitOf()
 				if !slices.ContainsFunc(suite.parts, func(p part) bool { return slices.Contains(p.units, shown) }) {
-					t.Errorf("%s is in %q, which no part of the page shows", f.name, shown)
+					t.Errorf("%s is in %q, which no section of the report shows", f.name, shown)
 				}
 			}
 		}
 	}
 	if n := len(choose(options{suite: suites[0], only: "pairs-qos"})); n != 2 {
-		t.Errorf("%d workloads are called like pairs-qos, want 2", n)
+		t.Errorf("%d workloads match pairs-qos, want 2", n)
 	}
 }
 
-// sampleTable has two rows: Millrace misses a target of one, a peer is better in the other, and one
-// peer did not do the work.
+// sampleTable returns a table with two rows. In the first, Millrace misses its target and one
+// broker fails. In the second, another broker beats Millrace.
 func sampleTable() *table {
 	t := &table{suite: suites[0], brokers: []string{"floor", "millrace", "nats", "mochi"}}
 	add := func(name, unit string, ratio bool, target float64, values map[string]float64) {
@@ -81,8 +82,8 @@ func TestTable(t *testing.T) {
 	sampleTable().write(&b, "%s\n", "|", false)
 	for _, want := range []string{
 		"0.55 (0.50-0.60)", // the floor in its own unit
-		"2.00 (1.82-2.18)", // Millrace: medians divided, the range by the floor's median
-		"no figure", "<= 1.50", "440 (400-480)",
+		"2.00 (1.82-2.18)", // Millrace's median and range, divided by the floor's median
+		"no result", "<= 1.50", "440 (400-480)",
 	} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("the table lacks %q:\n%s", want, b.String())
@@ -114,14 +115,14 @@ func TestReport(t *testing.T) {
 			t.Errorf("%s: %v", file, err)
 		}
 	}
-	// a legend of four, three bars
+	// four legend entries and three bars
 	if svg := r.bars("x", "x floor"); strings.Count(svg, "<rect") != 4+3 {
 		t.Errorf("%d rectangles in %s", strings.Count(svg, "<rect"), svg)
 	}
 }
 
-// What -add finds in the folder is there again, and new rounds come to it.
-func TestAdd(t *testing.T) {
+// With -add, saved results are loaded and merged with the new rounds.
+func TestAddMergesSavedResults(t *testing.T) {
 	first := &table{suite: suites[0], brokers: []string{"floor", "rabbitmq"}}
 	w := choose(options{suite: suites[0], only: "pairs-64", seconds: 1})[0]
 	result := func(cost float64) *bench.Result {
@@ -133,7 +134,7 @@ func TestAdd(t *testing.T) {
 	if err := (&report{table: first, dir: dir, runs: []invocation{{Brokers: first.brokers, Rounds: 1}}}).write(); err != nil {
 		t.Fatal(err)
 	}
-	before, err := earlier(dir)
+	before, err := loadResults(dir)
 	if err != nil || len(before.Runs) != 1 {
 		t.Fatalf("%+v, %v", before, err)
 	}
@@ -148,13 +149,14 @@ func TestAdd(t *testing.T) {
 			t.Errorf("the table lacks %q:\n%s", want, b.String())
 		}
 	}
-	if none, err := earlier(t.TempDir()); err != nil || len(none.Rows) != 0 {
-		t.Errorf("an empty folder gives %+v, %v", none, err)
+	if none, err := loadResults(t.TempDir()); err != nil || len(none.Rows) != 0 {
+		t.Errorf("an empty directory returned %+v, %v", none, err)
 	}
 }
 
-// A row may be a multiple of another one of the same broker, and more may be better.
-func TestAgainst(t *testing.T) {
+// A row can be shown as a multiple of another row of the same broker, and for rates a higher value
+// is better.
+func TestRelativeRowsAndRateTargets(t *testing.T) {
 	tab := &table{suite: suites[1], brokers: []string{"millrace", "quorum"}}
 	record := func(f figure, v map[string]float64) {
 		f.of = func(r *bench.Result) float64 { return r.Seconds }
@@ -180,7 +182,7 @@ func TestAgainst(t *testing.T) {
 
 func TestNumbers(t *testing.T) {
 	for v, want := range map[float64]string{0.123: "0.12", 1.5: "1.50", 12.34: "12.3", 999.4: "999", 54321: "54321", 123456: "123K", 2.5e6: "2.50M"} {
-		if got := number(v); got != want {
+		if got := formatNumber(v); got != want {
 			t.Errorf("%v: %s, want %s", v, got, want)
 		}
 	}
@@ -188,21 +190,21 @@ func TestNumbers(t *testing.T) {
 		t.Errorf("median %v", m)
 	}
 	if !math.IsNaN(bench.Median(nil)) {
-		t.Error("the median of nothing is a number")
+		t.Error("the median of an empty list is not NaN")
 	}
 }
 
-// A binary is found from any folder, and one that is missing is told before anything runs.
-func TestProgram(t *testing.T) {
+// A binary flag resolves to an absolute path, and a missing binary is reported during flag parsing.
+func TestBinaryFlagResolvesAbsolutePath(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.WriteFile("old", nil, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	var path string
-	if program(&path)("./older") == nil {
-		t.Error("a binary that is not there was taken")
+	if binaryFlag(&path)("./older") == nil {
+		t.Error("a missing binary was accepted")
 	}
-	if err := program(&path)("./old"); err != nil {
+	if err := binaryFlag(&path)("./old"); err != nil {
 		t.Fatal(err)
 	}
 	t.Chdir(t.TempDir())

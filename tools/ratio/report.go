@@ -12,10 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// report is what -report writes: README.md with tables, results.json with every figure of every
+// report is the output of -report: README.md with tables, results.json with the values from every
 // round, and bar charts.
 type report struct {
 	*table
@@ -23,26 +23,27 @@ type report struct {
 	runs []invocation
 }
 
-// invocation is one run of this program that the report is made of; -add makes several.
+// invocation describes one execution of this command. A report extended with -add has several.
 type invocation struct {
 	Began    time.Time         `json:"began"`
 	Command  string            `json:"command"`
-	Rounds   int               `json:"rounds"` // whole ones
+	Rounds   int               `json:"rounds"` // completed rounds only
 	Seconds  float64           `json:"seconds"`
 	Machine  bench.MachineInfo `json:"machine"`
 	Brokers  []string          `json:"brokers"`
 	Versions map[string]string `json:"versions"`
 }
 
-// stored is the content of results.json.
-type stored struct {
+// resultsFile is the content of results.json.
+type resultsFile struct {
 	Runs []invocation `json:"runs"`
 	Rows []*row       `json:"rows"`
 }
 
-// earlier reads what the folder holds, for -add. It is nothing when there is no folder.
-func earlier(dir string) (stored, error) {
-	var s stored
+// loadResults reads results.json from dir, for -add. It returns empty results if the file does not
+// exist.
+func loadResults(dir string) (resultsFile, error) {
+	var s resultsFile
 	b, err := os.ReadFile(filepath.Join(dir, "results.json"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return s, nil
@@ -53,8 +54,8 @@ func earlier(dir string) (stored, error) {
 	return s, err
 }
 
-// add takes over the rows of an earlier run.
-func (t *table) add(s stored) {
+// add merges previously saved results into the table.
+func (t *table) add(s resultsFile) {
 	for _, run := range s.Runs {
 		for _, b := range run.Brokers {
 			if !slices.Contains(t.brokers, b) {
@@ -79,8 +80,8 @@ func (t *table) add(s stored) {
 	}
 }
 
-// order sorts the rows as the workloads stand.
-func (t *table) order() {
+// sortRows sorts the rows in the order in which the suite defines its workloads.
+func (t *table) sortRows() {
 	place := map[string]int{}
 	for _, w := range t.suite.workloads() {
 		for _, f := range w.figures {
@@ -94,14 +95,14 @@ func (r *report) write() error {
 	if err := os.MkdirAll(r.dir, 0o755); err != nil {
 		return err
 	}
-	r.order()
+	r.sortRows()
 	files := map[string]string{"README.md": r.page()}
 	for _, p := range r.suite.parts {
 		if p.file != "" {
 			files[p.file] = r.bars(p.chart, p.units[0])
 		}
 	}
-	data, err := json.MarshalIndent(stored{r.runs, r.rows}, "", " ")
+	data, err := json.MarshalIndent(resultsFile{r.runs, r.rows}, "", " ")
 	if err != nil {
 		return err
 	}
@@ -119,23 +120,28 @@ func (r *report) page() string {
 	m := r.runs[0].Machine
 	fmt.Fprintf(&b, "# %s\n\n%s\nMachine: %s, %d cores, %.0f GiB, Linux %s.\n", r.suite.title, r.suite.about, m.CPU, m.Cores, math.Round(float64(m.Memory)/(1<<30)), m.Kernel)
 	for _, run := range r.runs {
-		fmt.Fprintf(&b, "\nBegan %s, load averages %s, %d rounds of %g s each after a warm-up:\n\n    %s\n\n| broker | version |\n| --- | --- |\n",
-			run.Began.UTC().Format("2006-01-02 15:04 MST"), run.Machine.Load, run.Rounds, run.Seconds, run.Command)
+		length := ""
+		if r.suite.seconds > 0 { // otherwise the suite's runs have no fixed duration
+			length = fmt.Sprintf(" of %g s each, after a warm-up", run.Seconds)
+		}
+		fmt.Fprintf(&b, "\nStarted %s with load averages %s; %d rounds%s:\n\n```sh\n%s\n```\n\n| broker | version |\n| --- | --- |\n",
+			run.Began.UTC().Format("2006-01-02 15:04 MST"), run.Machine.Load, run.Rounds, length, run.Command)
 		for _, name := range run.Brokers {
 			fmt.Fprintf(&b, "| %s | %s |\n", name, run.Versions[name])
 		}
 	}
-	b.WriteString("\nSettings of each: tools/brokers/settings.go.\n")
+	b.WriteString("\nThe settings of each broker are in tools/brokers/settings.go.\n")
 	for _, p := range r.suite.parts {
-		r.part(&b, p)
+		r.writeSection(&b, p)
 	}
-	r.behind(&b)
-	r.failures(&b)
+	r.writeShortfalls(&b)
+	r.writeFailures(&b)
 	return b.String()
 }
 
-// part is the table of the rows with its units.
-func (r *report) part(b *strings.Builder, p part) {
+// writeSection writes one section of the report, with a table of the rows that have one of the
+// section's units.
+func (r *report) writeSection(b *strings.Builder, p part) {
 	fmt.Fprintf(b, "\n## %s\n\n", p.title)
 	if p.text != "" {
 		b.WriteString(p.text + "\n\n")
@@ -152,57 +158,59 @@ func (r *report) part(b *strings.Builder, p part) {
 	some.write(b, "| %s |\n", " | ", true)
 }
 
-// behind lists where Millrace misses its target or a peer does better.
-func (r *report) behind(b *strings.Builder) {
+// writeShortfalls lists the rows in which Millrace misses its target or another broker is more than
+// 3% better.
+func (r *report) writeShortfalls(b *strings.Builder) {
 	b.WriteString("\n## Where Millrace is behind\n\n")
 	var lines []string
 	for _, x := range r.rows {
 		mine := bench.Median(x.Values["millrace"])
 		if math.IsNaN(mine) {
 			if len(x.Failed["millrace"]) > 0 {
-				lines = append(lines, fmt.Sprintf("| %s | no figure: %s | |\n", x.Name, x.Failed["millrace"][0]))
+				lines = append(lines, fmt.Sprintf("| %s | no result: %s | |\n", x.Name, x.Failed["millrace"][0]))
 			}
 			continue
 		}
-		mine /= x.by("millrace")
+		mine /= x.divisor("millrace")
 		var better []string
 		for _, p := range r.brokers {
-			v := bench.Median(x.Values[p]) / x.by(p)
+			v := bench.Median(x.Values[p]) / x.divisor(p)
 			if p == "floor" || p == "millrace" || math.IsNaN(v) || x.against != "" {
 				continue
 			}
-			if x.higher() && v > mine*1.03 || !x.higher() && v < mine/1.03 {
-				better = append(better, fmt.Sprintf("%s %s", p, number(v)))
+			if x.higherIsBetter() && v > mine*1.03 || !x.higherIsBetter() && v < mine/1.03 {
+				better = append(better, fmt.Sprintf("%s %s", p, formatNumber(v)))
 			}
 		}
 		target := ""
-		if x.misses(mine) {
-			target = "misses " + x.aim()
+		if x.missesTarget(mine) {
+			target = "misses " + x.formatTarget()
 		}
 		if target != "" || len(better) > 0 {
-			lines = append(lines, fmt.Sprintf("| %s | %s %s %s | %s |\n", x.Name, number(mine), x.unitOf(), target, strings.Join(better, ", ")))
+			lines = append(lines, fmt.Sprintf("| %s | %s %s %s | %s |\n", x.Name, formatNumber(mine), x.unitOf(), target, strings.Join(better, ", ")))
 		}
 	}
 	if len(lines) == 0 {
-		b.WriteString("Nowhere in these runs.\n")
+		b.WriteString("In these runs, Millrace met every target and no other broker was more than 3 % better.\n")
 		return
 	}
-	b.WriteString("By more than 3 %, or of a target:\n\n| row | Millrace | better |\n| --- | --- | --- |\n" + strings.Join(lines, ""))
+	b.WriteString("In these workloads, Millrace misses its target or another broker is more than 3 % better:\n\n| workload | Millrace | better brokers |\n| --- | --- | --- |\n" + strings.Join(lines, ""))
 }
 
-// failures lists who did not do the work.
-func (r *report) failures(b *strings.Builder) {
-	b.WriteString("\n## No figure\n\n")
+// writeFailures writes the section that lists failed runs.
+func (r *report) writeFailures(b *strings.Builder) {
+	b.WriteString("\n## Failed runs\n\n")
 	lines := failures(r.table)
 	if len(lines) == 0 {
-		b.WriteString("Everybody did all of the work.\n")
+		b.WriteString("Every broker completed every workload.\n")
 	}
 	for _, l := range lines {
 		fmt.Fprintf(b, "- %s\n", l)
 	}
 }
 
-// failures says once per broker and workload why there is no figure.
+// failures returns one line for each broker and workload with a failed run, stating the first
+// error.
 func failures(t *table) []string {
 	var all []string
 	for _, x := range t.rows {

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// table collects results: one row per figure, one cell per broker.
+// table collects results, with one row per metric and one column per broker.
 type table struct {
 	suite   *suite
 	brokers []string
@@ -20,13 +20,13 @@ type table struct {
 
 type row struct {
 	figure
-	base   *row                 // the row that against names
+	base   *row                 // reference row, named by figure.against
 	Name   string               `json:"name"`
 	About  string               `json:"about"`
 	Unit   string               `json:"unit"`
 	Target float64              `json:"target,omitempty"`
-	Values map[string][]float64 `json:"values"` // by broker; runs that did the work
-	Failed map[string][]string  `json:"failed"` // why the others did not
+	Values map[string][]float64 `json:"values"` // values from successful runs, by broker
+	Failed map[string][]string  `json:"failed"` // errors from failed runs, by broker
 }
 
 func (t *table) record(w workload, broker string, r *bench.Result) {
@@ -48,7 +48,7 @@ func (t *table) record(w workload, broker string, r *bench.Result) {
 	}
 }
 
-// find returns a row by its name; nil: none.
+// find returns the row with the given name, or nil if there is none.
 func (t *table) find(name string) *row {
 	if i := slices.IndexFunc(t.rows, func(x *row) bool { return x.Name == name }); i >= 0 {
 		return t.rows[i]
@@ -56,48 +56,51 @@ func (t *table) find(name string) *row {
 	return nil
 }
 
-// by is what a broker's values are divided by to be shown.
-func (x *row) by(broker string) float64 {
+// divisor returns the number by which a broker's values are divided for display: the median of the
+// reference row, the median of the floor, or 1. It returns NaN if the reference row has no values.
+func (r *row) divisor(broker string) float64 {
 	by := 1.0
 	switch {
-	case x.against != "" && x.base == nil:
+	case r.against != "" && r.base == nil:
 		return math.NaN()
-	case x.against != "":
-		by = bench.Median(x.base.Values[broker])
-	case x.ratio && broker != "floor":
-		by = bench.Median(x.Values["floor"])
+	case r.against != "":
+		by = bench.Median(r.base.Values[broker])
+	case r.ratio && broker != "floor":
+		by = bench.Median(r.Values["floor"])
 	}
-	if math.IsNaN(by) && x.against == "" {
+	if math.IsNaN(by) && r.against == "" {
 		return 1
 	}
 	return by
 }
 
-// line is one run in one line.
-func line(w workload, r *bench.Result) string {
+// formatRun returns a one-line summary of a run.
+func formatRun(w workload, r *bench.Result) string {
 	var b strings.Builder
 	for _, f := range w.figures {
 		unit := f.unit
 		if f.against != "" {
-			unit = "(not divided)"
+			unit = "(absolute value)"
 		}
 		name := strings.TrimSpace(strings.TrimPrefix(f.name, w.name))
 		if name != "" {
 			name += " "
 		}
-		fmt.Fprintf(&b, "%s%s %s, ", name, number(f.of(r)), strings.TrimSuffix(unit, " p99"))
+		fmt.Fprintf(&b, "%s%s %s, ", name, formatNumber(f.of(r)), strings.TrimSuffix(unit, " p99"))
 	}
-	if n := len(r.Stages); n > 0 {
-		fmt.Fprintf(&b, "tool %s CPU-s/M", number(r.Stages[n-1].ToolPerM))
+	if n := len(r.Stages); n > 0 && r.Stages[n-1].ToolPerM > 0 {
+		fmt.Fprintf(&b, "load generator %s CPU-s/M", formatNumber(r.Stages[n-1].ToolPerM))
 	}
+	line := strings.TrimSuffix(b.String(), ", ")
 	if len(r.Problems) > 0 {
-		fmt.Fprintf(&b, "  NO FIGURE: %s", strings.Join(r.Problems, "; "))
+		line += "  NO RESULT: " + strings.Join(r.Problems, "; ")
 	}
-	return b.String()
+	return line
 }
 
-// number with three digits.
-func number(v float64) string {
+// formatNumber formats v with about three significant digits, using the suffixes K and M for large
+// values.
+func formatNumber(v float64) string {
 	switch a := math.Abs(v); {
 	case math.IsNaN(v):
 		return "-"
@@ -114,53 +117,54 @@ func number(v float64) string {
 	}
 }
 
-// cell shows a broker's median with its range, as a multiple of the floor where the row is one.
-func (x *row) cell(broker string) string {
-	v := x.Values[broker]
+// cell formats a broker's median and range, scaled by the row's divisor.
+func (r *row) cell(broker string) string {
+	v := r.Values[broker]
 	if len(v) == 0 {
-		if n := len(x.Failed[broker]); n > 0 {
-			return "no figure"
+		if n := len(r.Failed[broker]); n > 0 {
+			return "no result"
 		}
 		return "-"
 	}
-	by := x.by(broker)
-	s := number(bench.Median(v) / by)
+	by := r.divisor(broker)
+	s := formatNumber(bench.Median(v) / by)
 	if len(v) > 1 {
-		s += fmt.Sprintf(" (%s-%s)", number(slices.Min(v)/by), number(slices.Max(v)/by))
+		s += fmt.Sprintf(" (%s-%s)", formatNumber(slices.Min(v)/by), formatNumber(slices.Max(v)/by))
 	}
-	if n := len(x.Failed[broker]); n > 0 {
+	if n := len(r.Failed[broker]); n > 0 {
 		s += fmt.Sprintf(" %d failed", n)
 	}
 	return s
 }
 
-// higher says whether more is better.
-func (x *row) higher() bool { return x.Unit == "/s" || x.Unit == "GB/s" }
+// higherIsBetter reports whether larger values are better in this row.
+func (r *row) higherIsBetter() bool { return r.Unit == "/s" || r.Unit == "GB/s" }
 
-// misses says whether v is worse than the row's target.
-func (x *row) misses(v float64) bool {
-	return x.target > 0 && (x.higher() && v < x.target || !x.higher() && v > x.target)
+// missesTarget reports whether v is worse than the row's target.
+func (r *row) missesTarget(v float64) bool {
+	return r.target > 0 && (r.higherIsBetter() && v < r.target || !r.higherIsBetter() && v > r.target)
 }
 
-// undivided tells whether the row has figures, and no floor to divide them by.
-func (x *row) undivided() bool { return x.ratio && len(x.Values) > 0 && len(x.Values["floor"]) == 0 }
+// lacksFloor reports whether the row should be shown relative to the floor, but has values only for
+// other brokers.
+func (r *row) lacksFloor() bool { return r.ratio && len(r.Values) > 0 && len(r.Values["floor"]) == 0 }
 
-// aim is the target in words.
-func (x *row) aim() string {
+// formatTarget returns the row's target as text, such as "<= 1.50", or "-" if no target applies.
+func (r *row) formatTarget() string {
 	switch {
-	case x.target == 0 || x.undivided():
+	case r.target == 0 || r.lacksFloor():
 		return "-"
-	case x.higher():
-		return ">= " + number(x.target)
+	case r.higherIsBetter():
+		return ">= " + formatNumber(r.target)
 	}
-	return "<= " + number(x.target)
+	return "<= " + formatNumber(r.target)
 }
 
-func (x *row) unitOf() string {
-	if x.ratio && !x.undivided() {
+func (r *row) unitOf() string {
+	if r.ratio && !r.lacksFloor() {
 		return "x floor"
 	}
-	return x.Unit
+	return r.Unit
 }
 
 func print(t *table, o options) error {
@@ -176,24 +180,25 @@ func print(t *table, o options) error {
 		t.write(&b, "%s\n", "  ", false)
 	}
 	for _, l := range failures(t) {
-		fmt.Fprintln(&b, "no figure:", l)
+		fmt.Fprintln(&b, "no result:", l)
 	}
 	_, err := os.Stdout.WriteString(b.String())
 	return err
 }
 
-// write makes one line per row.
+// write formats the table with aligned columns. If rule is true, a Markdown separator follows the
+// header.
 func (t *table) write(b *strings.Builder, format, between string, rule bool) {
 	head := []string{"workload", "unit", "target"}
 	for _, b := range t.brokers {
 		if b == "floor" {
-			b = "floor (itself)"
+			b = "floor (absolute)"
 		}
 		head = append(head, b)
 	}
 	lines := [][]string{head}
 	for _, x := range t.rows {
-		cells := []string{x.Name, x.unitOf(), x.aim()}
+		cells := []string{x.Name, x.unitOf(), x.formatTarget()}
 		for _, b := range t.brokers {
 			cells = append(cells, x.cell(b))
 		}

@@ -6,31 +6,33 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
-// workload is a scenario and the figures that are taken from it.
+// workload is a benchmark scenario and the metrics computed from its result.
 type workload struct {
 	name     string
 	scenario bench.Scenario
 	figures  []figure
-	stores   bool   // needs what the floor does not have
-	over     string // tls, ws: of Millrace alone; empty: TCP
-	// only are the brokers that take part; nil: all.
+	stores   bool   // needs message storage, which the floor lacks
+	over     string // "tls" or "ws" (Millrace only); empty for plain TCP
+	// only lists the brokers that run this workload. If it is nil, all brokers do.
 	only []string
-	// measure does it; nil: millrace bench with scenario, over MQTT, against a fresh process.
+	// measure runs the workload. If it is nil, the scenario runs over MQTT against a new broker
+	// process.
 	measure func(ctx context.Context, h *brokers.Builder, broker string, o options) (*bench.Result, error)
 }
 
-// figure is one number of a result.
+// figure defines a metric that is computed from a benchmark result.
 type figure struct {
 	name   string
 	unit   string
 	ratio  bool    // shown as a multiple of the floor
-	target float64 // the figure to reach; 0: none
+	target float64 // value that Millrace should reach; 0 means no target
 	of     func(*bench.Result) float64
-	// against names a row of which this one is shown as a multiple, broker by broker. Empty: none.
+	// against names a reference row. If it is set, each broker's value is shown as a multiple of
+	// that broker's value in the reference row.
 	against string
 }
 
@@ -43,7 +45,7 @@ func stage(r *bench.Result, name string) *bench.StageResult {
 	return &bench.StageResult{}
 }
 
-// cost is CPU seconds of the broker per million units of a stage.
+// cost returns a metric for the broker's CPU seconds per million operations in a stage.
 func cost(name, of string, ratio bool, target float64) figure {
 	return figure{name: name, unit: "CPU-s/M", ratio: ratio, target: target, of: func(r *bench.Result) float64 { return stage(r, of).BrokerPerM }}
 }
@@ -77,7 +79,7 @@ func pairs(name, about string, target float64, payload int, qos byte, rate float
 	return flow(name, about, target, s)
 }
 
-// pubsub are the workloads of one node that passes messages on.
+// pubsub returns the publish/subscribe workloads for a single node.
 func pubsub() []workload {
 	return []workload{
 		fanout("fanout-64", "1 to 1000, 64 B, 16 in flight", 1.5, 64, 16, 0),
@@ -88,7 +90,7 @@ func pubsub() []workload {
 		pairs("pairs-1k", "50 pairs, QoS 0, 1 KiB", 1.8, 1024, 0, 0),
 		pairs("pairs-qos1", "50 pairs, QoS 1, 64 B", 1.3, 64, 1, 0),
 		pairs("pairs-qos2", "50 pairs, QoS 2, 64 B", 1.3, 64, 2, 0),
-		pairs("pairs-5000", "50 pairs, QoS 0, 5,000 per second in all", 0.9, 64, 0, 100),
+		pairs("pairs-5000", "50 pairs, QoS 0, 5,000 per second in total", 0.9, 64, 0, 100),
 		flow("shared", "50 publishers to one shared group of 4", 1.7,
 			bench.Scenario{Publishers: 50, Topics: 1, Subscribers: 4, Members: 4, Window: 16}),
 		connects(), idle("idle", "19,000 idle clients", false, 330), idle("idle-sub", "19,000 idle clients with a subscription each", true, 500),
@@ -125,7 +127,8 @@ func idle(name, about string, subscribed bool, target float64) workload {
 	}
 }
 
-// idleOver is about transports that not every peer has.
+// idleOver returns an idle-connection workload over TLS or WebSocket. It runs only on Millrace,
+// because not all other brokers support these transports.
 func idleOver(transport string, clients int, target float64) workload {
 	w := idle("idle-"+transport, fmt.Sprintf("%d idle clients over %s", clients, transport), false, target)
 	w.scenario.Clients, w.over = clients, transport
@@ -155,14 +158,14 @@ func offline() workload {
 	return workload{
 		name: "offline", stores: true,
 		scenario: bench.Scenario{
-			Name: "offline", About: "100,000 messages of QoS 1 for 100 absent sessions: store, drain", Kind: bench.KindOffline,
+			Name: "offline", About: "100,000 QoS 1 messages for 100 offline sessions: store, drain", Kind: bench.KindOffline,
 			Publishers: 100, Subscribers: 100, Messages: storedMessages / 100, QoS: 1, Window: 16,
 		},
 		figures: []figure{cost("offline store", "store", false, 5), cost("offline drain", "drain", false, 2)},
 	}
 }
 
-// choose returns the workloads that the options ask for.
+// choose returns the suite's workloads that match the -only flag, with their durations set.
 func choose(o options) []workload {
 	var all []workload
 	for _, w := range o.suite.workloads() {

@@ -21,7 +21,8 @@ type entry struct {
 	text []byte
 }
 
-// archives packs the program for each platform, with what goes with it.
+// archives writes one archive per platform with the binary, license, man pages and shell
+// completions.
 func (r *release) archives(context.Context) error {
 	beside, err := r.manualFiles()
 	if err != nil {
@@ -46,7 +47,7 @@ func (r *release) archives(context.Context) error {
 	return nil
 }
 
-// manualFiles are the license, man pages and completions.
+// manualFiles returns the license, man pages and shell completions as archive entries.
 func (r *release) manualFiles() ([]entry, error) {
 	license, err := os.ReadFile("LICENSE")
 	files := []entry{{"LICENSE", 0o644, license}}
@@ -61,7 +62,7 @@ func (r *release) manualFiles() ([]entry, error) {
 	}))
 }
 
-// pack writes an archive of the release.
+// pack writes files to an archive in the release directory, using the given format function.
 func (r *release) pack(name string, pack func(io.Writer, time.Time, []entry) error, files []entry) error {
 	f, err := os.Create(filepath.Join(r.out, name))
 	if err != nil {

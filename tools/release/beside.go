@@ -14,11 +14,11 @@ import (
 
 const (
 	cyclonedx = "github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0"
-	// images is where the workflow publishes the container image.
+	// images is the container repository to which the release workflow pushes the image.
 	images = "ghcr.io/millrace-mq/millrace"
 )
 
-// image packs one container image for all Linux platforms.
+// image builds one multi-platform container image for all Linux platforms.
 func (r *release) image(ctx context.Context) error {
 	var binaries []string
 	for _, p := range r.platforms {
@@ -33,7 +33,7 @@ func (r *release) image(ctx context.Context) error {
 		"-o", filepath.Join(r.out, "millrace_"+r.version+"_image.tar"))
 }
 
-// chart packs the Helm chart, which takes the image of this release.
+// chart packages the Helm chart, with its version and image tag set to this release.
 func (r *release) chart(context.Context) error {
 	const dir = "deploy/helm/millrace"
 	var files []entry
@@ -49,7 +49,7 @@ func (r *release) chart(context.Context) error {
 			key, _, _ := strings.Cut(line, ":")
 			old := regexp.MustCompile("(?m)^" + key + ":.*$")
 			if !old.Match(text) {
-				return fmt.Errorf("%s has no line %q", name, key)
+				return fmt.Errorf("%s does not contain the key %q", name, key)
 			}
 			text = old.ReplaceAll(text, []byte(line))
 		}
@@ -59,13 +59,14 @@ func (r *release) chart(context.Context) error {
 	return errors.Join(err, r.pack("millrace-"+r.version+".tgz", writeTar, files))
 }
 
-// parts lists the modules that the program is made of, in the form of CycloneDX.
-func (r *release) parts(ctx context.Context) error {
+// writeSBOM writes a CycloneDX software bill of materials that lists the modules in the binary.
+func (r *release) writeSBOM(ctx context.Context) error {
 	return run(ctx, nil, "go", "run", "-trimpath", cyclonedx, "bin", "-json", "-std", "-noserial", "-notimestamp", "-version", "v"+r.version,
 		"-output", filepath.Join(r.out, "millrace_"+r.version+".cdx.json"), r.binary(r.platforms[0]))
 }
 
-// notes are what the changelog says of the version, or of what is unreleased.
+// notes writes NOTES.md from this version's section of the changelog, or from the Unreleased
+// section if there is none.
 func (r *release) notes(context.Context) error {
 	text, err := os.ReadFile("CHANGELOG.md")
 	if err != nil {
@@ -73,14 +74,15 @@ func (r *release) notes(context.Context) error {
 	}
 	for _, name := range []string{regexp.QuoteMeta(r.version), "Unreleased"} {
 		if m := regexp.MustCompile(`(?s)\n## ` + name + `\b[^\n]*\n(.*?)(?:\n## |$)`).FindSubmatch(text); m != nil {
-			return r.write("NOTES.md", r.absolute(strings.TrimSpace(string(m[1])))+"\n")
+			return r.write("NOTES.md", r.absoluteLinks(strings.TrimSpace(string(m[1])))+"\n")
 		}
 	}
 	return fmt.Errorf("CHANGELOG.md has no heading %q", "## "+r.version)
 }
 
-// absolute has links lead to the files of the release, wherever the text stands.
-func (r *release) absolute(text string) string {
+// absoluteLinks rewrites relative Markdown links as GitHub URLs at the release tag, so that they
+// work on any page.
+func (r *release) absoluteLinks(text string) string {
 	page := "](https://github.com/millrace-mq/millrace/blob/v" + r.version + "/"
 	text = strings.ReplaceAll(text, "](#", page+"CHANGELOG.md#")
 	return regexp.MustCompile(`\]\(([^):]+\))`).ReplaceAllString(text, page+"$1")

@@ -1,9 +1,8 @@
-// Command release makes everything that a release page has, into a folder that any web server can
-// serve:
+// Command release builds all release artifacts into a directory that any web server can serve:
 //
 //	RELEASE_KEY="$(cat key.pem)" go run ./tools/release -version 0.9.0 -o bin/release
 //
-// The same commit gives the same bytes, wherever and whenever it is built by the same Go.
+// Builds are reproducible: the same commit and Go version always produce identical files.
 package main
 
 import (
@@ -24,20 +23,20 @@ import (
 	"time"
 )
 
-// release is one that is being made.
+// release holds the settings of the release being built.
 type release struct {
 	version   string
-	url       string // where releases are: each in a folder v<version>
+	url       string // base download URL; each release is under v<version>
 	ldflags   string
 	pgo       string
 	platforms []platform
-	date      time.Time // of the commit: the time of everything in it
-	key       *signer   // nil: nothing is signed
-	out       string    // folder of what is published
-	work      string    // folder of what is made on the way
+	date      time.Time // commit time, used for all timestamps in the release
+	key       *signer   // nil if the release is unsigned
+	out       string    // directory for the published files
+	work      string    // temporary directory for intermediate files
 }
 
-// step makes a part of a release.
+// step is one named stage of the release build.
 type step struct {
 	name string
 	run  func(context.Context) error
@@ -47,13 +46,13 @@ func main() {
 	log.SetFlags(0)
 	log.SetPrefix("release: ")
 	r := &release{}
-	flag.StringVar(&r.version, "version", "", "version, as 0.9.0 or 1.0.0-rc1")
-	flag.StringVar(&r.url, "url", "https://github.com/millrace-mq/millrace/releases/download", "where releases are to be had: each in a folder v<version>")
-	flag.StringVar(&r.pgo, "pgo", "off", "profile that the compiler optimizes by, as in the Makefile")
-	flag.StringVar(&r.ldflags, "ldflags", "-s -w", "for the linker, as in the Makefile")
-	platforms := flag.String("platforms", strings.Join(all, ","), "what to build for")
-	deb := flag.Bool("deb", false, "only a Debian package, of any version")
-	flag.StringVar(&r.out, "o", "bin/release", "folder that gets a folder v<version>, or the package")
+	flag.StringVar(&r.version, "version", "", "release version, such as 0.9.0 or 1.0.0-rc1")
+	flag.StringVar(&r.url, "url", "https://github.com/millrace-mq/millrace/releases/download", "base download URL; each release is served under v<version>")
+	flag.StringVar(&r.pgo, "pgo", "off", "CPU profile for profile-guided optimization, as in the Makefile")
+	flag.StringVar(&r.ldflags, "ldflags", "-s -w", "linker flags, as in the Makefile")
+	platforms := flag.String("platforms", strings.Join(allPlatforms, ","), "comma-separated OS/ARCH platforms to build")
+	deb := flag.Bool("deb", false, "build only a Debian package; accepts any version string")
+	flag.StringVar(&r.out, "o", "bin/release", "output directory for the v<version> directory or the Debian package")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -61,7 +60,7 @@ func main() {
 	switch {
 	case err != nil:
 	case *deb:
-		err = r.do(ctx, []step{{"programs", r.programs}, {"manual", r.manual}, {"package", r.debian}})
+		err = r.runSteps(ctx, []step{{"programs", r.buildBinaries}, {"manual", r.manual}, {"package", r.debian}})
 	default:
 		err = r.publish(ctx)
 	}
@@ -70,7 +69,7 @@ func main() {
 	}
 }
 
-// prepare checks what is asked for, before anything takes time.
+// prepare validates the platforms, source date and signing key before the slow build steps start.
 func (r *release) prepare(platforms string) error {
 	var err error
 	if r.platforms, err = parsePlatforms(platforms); err != nil {
@@ -79,7 +78,7 @@ func (r *release) prepare(platforms string) error {
 	if r.date, err = sourceDate(); err != nil {
 		return err
 	}
-	// the tools that make parts of it go by that too
+	// The packaging tools also read this variable, to produce reproducible timestamps.
 	if err = os.Setenv("SOURCE_DATE_EPOCH", strconv.FormatInt(r.date.Unix(), 10)); err != nil {
 		return err
 	}
@@ -87,13 +86,14 @@ func (r *release) prepare(platforms string) error {
 	return err
 }
 
-// sourceDate is when the sources were last changed, by what Debian and others agreed on.
+// sourceDate returns the time in SOURCE_DATE_EPOCH (the reproducible builds convention), or else
+// the time of the last commit.
 func sourceDate() (time.Time, error) {
 	text := os.Getenv("SOURCE_DATE_EPOCH")
 	if text == "" {
 		said, err := exec.Command("git", "log", "-1", "--format=%ct").Output()
 		if err != nil {
-			return time.Time{}, errors.New("there is no git to ask for the date of the sources: set SOURCE_DATE_EPOCH to it, in seconds")
+			return time.Time{}, errors.New("cannot read the commit date from git; set SOURCE_DATE_EPOCH to a Unix time in seconds")
 		}
 		text = strings.TrimSpace(string(said))
 	}
@@ -104,13 +104,13 @@ func sourceDate() (time.Time, error) {
 	return time.Unix(seconds, 0).UTC(), nil
 }
 
-// do takes steps, with a folder for what they hand on.
-func (r *release) do(ctx context.Context, steps []step) error {
+// runSteps runs steps in order, with a temporary directory for their intermediate files.
+func (r *release) runSteps(ctx context.Context, steps []step) error {
 	var err error
 	if r.work, err = os.MkdirTemp("", "millrace-release-"); err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(r.work) }() // a temporary folder that stays harms nobody
+	defer func() { _ = os.RemoveAll(r.work) }() // a leftover temporary directory is harmless
 	for _, s := range steps {
 		began := time.Now()
 		if err := s.run(ctx); err != nil {
@@ -123,26 +123,27 @@ func (r *release) do(ctx context.Context, steps []step) error {
 
 var (
 	versions = regexp.MustCompile(`^\d+\.\d+\.\d+(-[0-9A-Za-z.]+)?$`)
-	// addresses may stand in a script as they are.
+	// addresses matches URLs that are safe to embed in a shell script without escaping.
 	addresses = regexp.MustCompile(`^https?://[0-9A-Za-z._~:/%\[\]@-]+$`)
 )
 
-// publish makes the whole release. Its folder gets its name when it is complete.
+// publish builds the complete release in a staging directory, and renames the directory once every
+// step has succeeded.
 func (r *release) publish(ctx context.Context) error {
 	if r.version = strings.TrimPrefix(r.version, "v"); !versions.MatchString(r.version) {
-		return fmt.Errorf("%q is no version: make release VERSION=0.9.0", r.version)
+		return fmt.Errorf("invalid version %q; use a version such as: make release VERSION=0.9.0", r.version)
 	}
 	if r.url = strings.TrimSuffix(r.url, "/"); !addresses.MatchString(r.url) {
-		return fmt.Errorf("%q is no address of a web server: http://10.0.0.7:8000", r.url)
+		return fmt.Errorf("invalid download URL %q; use an HTTP or HTTPS URL such as http://10.0.0.7:8000", r.url)
 	}
 	whole := filepath.Join(r.out, "v"+r.version)
 	latest := filepath.Join(r.out, "latest")
 	r.out = whole + ".new"
 	err := errors.Join(os.RemoveAll(r.out), os.MkdirAll(r.out, 0o755))
 	if err == nil {
-		err = r.do(ctx, []step{
-			{"programs", r.programs}, {"manual", r.manual}, {"archives", r.archives}, {"packages", r.packages}, {"apt repository", r.repository},
-			{"image", r.image}, {"chart", r.chart}, {"parts list", r.parts}, {"notes", r.notes}, {"checksums", r.checksums}, {"install.sh", r.installer},
+		err = r.runSteps(ctx, []step{
+			{"programs", r.buildBinaries}, {"manual", r.manual}, {"archives", r.archives}, {"packages", r.packages}, {"apt repository", r.repository},
+			{"image", r.image}, {"chart", r.chart}, {"SBOM", r.writeSBOM}, {"notes", r.notes}, {"checksums", r.checksums}, {"install.sh", r.installer},
 		})
 	}
 	if err == nil {
@@ -155,18 +156,19 @@ func (r *release) publish(ctx context.Context) error {
 		return err
 	}
 	if r.key == nil {
-		log.Print("nothing is signed, as RELEASE_KEY is not set: docs/deployment.md says how to make one")
+		log.Print("the release is unsigned because RELEASE_KEY is not set; see docs/install.md to create a key")
 	}
-	log.Printf("%s has release %s: serve the folder that it is in, or upload its files", whole, r.version)
+	log.Printf("%s contains release %s; serve its parent directory or upload its files", whole, r.version)
 	return nil
 }
 
-// write writes a file of the release.
+// write writes a file to the release directory.
 func (r *release) write(name, text string) error {
 	return os.WriteFile(filepath.Join(r.out, name), []byte(text), 0o644)
 }
 
-// run runs a command with more environment, and shows what it says if it fails.
+// run runs a command with additional environment variables. If the command fails, the error
+// includes its output.
 func run(ctx context.Context, env []string, name string, args ...string) error {
 	c := exec.CommandContext(ctx, name, args...)
 	c.Env = append(os.Environ(), env...)

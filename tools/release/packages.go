@@ -18,21 +18,21 @@ import (
 
 const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3"
 
-// packages makes those for Debian and for RPM's systems.
+// packages builds the Debian and RPM packages.
 func (r *release) packages(ctx context.Context) error {
-	return errors.Join(r.packaged(ctx, "deb"), r.packaged(ctx, "rpm"))
+	return errors.Join(r.buildPackages(ctx, "deb"), r.buildPackages(ctx, "rpm"))
 }
 
-func (r *release) debian(ctx context.Context) error { return r.packaged(ctx, "deb") }
+func (r *release) debian(ctx context.Context) error { return r.buildPackages(ctx, "deb") }
 
-func (r *release) packaged(ctx context.Context, kind string) error {
+func (r *release) buildPackages(ctx context.Context, kind string) error {
 	for _, p := range r.platforms {
 		if p.os != "linux" {
 			continue
 		}
 		arch := p.arch
 		if arch == "arm" {
-			arch = "arm6" // packagers tell its versions apart
+			arch = "arm6" // package formats distinguish ARM versions
 		}
 		env := []string{"VERSION=" + r.version, "ARCH=" + arch, "BINARY=" + r.binary(p), "MANUAL=" + r.manualDir()}
 		if err := run(ctx, env, "go", "run", "-trimpath", nfpm, "package", "-f", "deploy/debian/nfpm.yaml", "-p", kind, "-t", r.out); err != nil {
@@ -42,8 +42,8 @@ func (r *release) packaged(ctx context.Context, kind string) error {
 	return nil
 }
 
-// repository makes the folder one that apt takes packages from, without any folders in it: so it is
-// one on a release page, too.
+// repository adds the index files that make the release directory a flat APT repository. A flat
+// repository has no subdirectories, so it also works on a GitHub release page.
 func (r *release) repository(context.Context) error {
 	files, err := filepath.Glob(filepath.Join(r.out, "*.deb"))
 	if err != nil || len(files) == 0 {
@@ -56,7 +56,7 @@ func (r *release) repository(context.Context) error {
 		if err != nil {
 			return err
 		}
-		control, err := controlOf(text)
+		control, err := readControlFile(text)
 		if err != nil {
 			return fmt.Errorf("%s: %w", file, err)
 		}
@@ -83,9 +83,9 @@ func (r *release) repository(context.Context) error {
 	return errors.Join(err, r.write("InRelease", signed), r.write("millrace.asc", public))
 }
 
-// controlOf reads what a Debian package says of itself: an archive of ar, of whose members the
-// second one is an archive of tar.
-func controlOf(deb []byte) (string, error) {
+// readControlFile returns the control file of a Debian package. The package is an ar archive whose
+// control.tar.gz member contains that file.
+func readControlFile(deb []byte) (string, error) {
 	const magic, header = "!<arch>\n", 60
 	for rest := bytes.TrimPrefix(deb, []byte(magic)); len(rest) >= header; {
 		name, length := strings.TrimRight(string(rest[:16]), " /"), strings.TrimSpace(string(rest[48:58]))
@@ -113,5 +113,5 @@ func controlOf(deb []byte) (string, error) {
 			}
 		}
 	}
-	return "", errors.New("this is no Debian package")
+	return "", errors.New("invalid Debian package: control.tar.gz not found")
 }

@@ -12,11 +12,11 @@ import (
 	"strings"
 )
 
-// platform is a system with a processor, by Go's names.
+// platform is a GOOS and GOARCH pair.
 type platform struct{ os, arch string }
 
-// all are the platforms of a release.
-var all = []string{
+// allPlatforms lists the platforms that a release supports.
+var allPlatforms = []string{
 	"linux/amd64", "linux/arm64", "linux/arm", "linux/riscv64",
 	"darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64", "freebsd/amd64", "freebsd/arm64",
 }
@@ -24,8 +24,8 @@ var all = []string{
 func parsePlatforms(text string) ([]platform, error) {
 	var found []platform
 	for _, name := range strings.Split(text, ",") {
-		if !slices.Contains(all, name) {
-			return nil, fmt.Errorf("platform %q: there are %s", name, strings.Join(all, ","))
+		if !slices.Contains(allPlatforms, name) {
+			return nil, fmt.Errorf("unsupported platform %q; valid platforms are %s", name, strings.Join(allPlatforms, ","))
 		}
 		system, arch, _ := strings.Cut(name, "/")
 		found = append(found, platform{system, arch})
@@ -33,7 +33,7 @@ func parsePlatforms(text string) ([]platform, error) {
 	return found, nil
 }
 
-// binary is where the program for a platform is built.
+// binary returns the path of the built binary for a platform.
 func (r *release) binary(p platform) string {
 	name := "millrace"
 	if p.os == "windows" {
@@ -42,12 +42,13 @@ func (r *release) binary(p platform) string {
 	return filepath.Join(r.work, p.os+"_"+p.arch, name)
 }
 
-// programs builds for each platform.
-func (r *release) programs(ctx context.Context) error {
+// buildBinaries compiles Millrace for each platform.
+func (r *release) buildBinaries(ctx context.Context) error {
 	for _, p := range r.platforms {
-		// 32 bits are for the first Raspberry Pi too, which has version 6 of ARM.
+		// grpcnotrace keeps text/template out of the binary; see TAGS in the Makefile.
+		// GOARM=6 lets the 32-bit ARM build run on the first Raspberry Pi.
 		env := []string{"GOOS=" + p.os, "GOARCH=" + p.arch, "GOARM=6", "CGO_ENABLED=0"}
-		flags := []string{"build", "-trimpath", "-buildvcs=false", "-pgo", r.pgo, "-ldflags", r.ldflags, "-o", r.binary(p), "./cmd/millrace"}
+		flags := []string{"build", "-trimpath", "-tags", "grpcnotrace", "-buildvcs=false", "-pgo", r.pgo, "-ldflags", r.ldflags, "-o", r.binary(p), "./cmd/millrace"}
 		if err := run(ctx, env, "go", flags...); err != nil {
 			return err
 		}
@@ -55,7 +56,8 @@ func (r *release) programs(ctx context.Context) error {
 	return nil
 }
 
-// manual has a build of the program write man pages and completions.
+// manual generates the man pages and shell completions by running Millrace with the "manual" build
+// tag.
 func (r *release) manual(ctx context.Context) error {
 	dir := r.manualDir()
 	if err := run(ctx, nil, "go", "run", "-trimpath", "-buildvcs=false", "-tags", "manual", "./cmd/millrace", dir); err != nil {
@@ -70,7 +72,7 @@ func (r *release) manual(ctx context.Context) error {
 
 func (r *release) manualDir() string { return filepath.Join(r.work, "manual") }
 
-// compress compresses a file, the same way each time.
+// compress writes a reproducible gzip copy of a file.
 func compress(from, to string) error {
 	text, err := os.ReadFile(from)
 	if err != nil {

@@ -22,18 +22,18 @@ import (
 	"github.com/ProtonMail/go-crypto/openpgp/packet"
 )
 
-// signer signs releases. Its key is RSA's, since every openssl can check that, and since it gives
-// the same signature again.
+// signer signs releases. It uses RSA because every OpenSSL version can verify it and its signatures
+// are deterministic.
 type signer struct{ key *rsa.PrivateKey }
 
-// newSigner reads a key in PEM. Of an empty text it makes nil.
+// newSigner parses a PEM-encoded RSA private key. It returns a nil signer if text is empty.
 func newSigner(text string) (*signer, error) {
 	if text == "" {
 		return nil, nil
 	}
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
-		return nil, errors.New("RELEASE_KEY is to be the key itself, in PEM: openssl genrsa 4096")
+		return nil, errors.New("RELEASE_KEY must contain a PEM private key, not a file name; generate one with: openssl genrsa 4096")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
@@ -45,10 +45,10 @@ func newSigner(text string) (*signer, error) {
 	if key, ok := key.(*rsa.PrivateKey); ok {
 		return &signer{key}, nil
 	}
-	return nil, errors.New("RELEASE_KEY is to be a key of RSA: openssl genrsa 4096")
+	return nil, errors.New("RELEASE_KEY must be an RSA key; generate one with: openssl genrsa 4096")
 }
 
-// public gives the public key in PEM.
+// public returns the PEM-encoded public key, or "" for a nil signer.
 func (s *signer) public() (string, error) {
 	if s == nil {
 		return "", nil
@@ -57,34 +57,35 @@ func (s *signer) public() (string, error) {
 	return strings.TrimSpace(string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}))), err
 }
 
-// born is when OpenPGP believes the key to be made. Its fingerprint depends on that.
-var born = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+// keyCreationTime is the creation time recorded in the OpenPGP key. It must not change, because the
+// key's fingerprint depends on it.
+var keyCreationTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// settings of OpenPGP that give the same signature again.
-func settings(now time.Time) *packet.Config {
+// pgpConfig returns an OpenPGP configuration that produces deterministic signatures.
+func pgpConfig(now time.Time) *packet.Config {
 	random := false
 	return &packet.Config{Time: func() time.Time { return now }, DefaultHash: crypto.SHA256, NonDeterministicSignaturesViaNotation: &random}
 }
 
-// entity is the key as OpenPGP has it.
+// entity returns the key as an OpenPGP entity.
 func (s *signer) entity() (*openpgp.Entity, error) {
-	key := packet.NewRSAPrivateKey(born, s.key)
+	key := packet.NewRSAPrivateKey(keyCreationTime, s.key)
 	e := &openpgp.Entity{PrimaryKey: &key.PublicKey, PrivateKey: key, Identities: map[string]*openpgp.Identity{}}
-	return e, e.AddUserId("Millrace releases", "", "", settings(born))
+	return e, e.AddUserId("Millrace releases", "", "", pgpConfig(keyCreationTime))
 }
 
-// clearsign puts a text, no line of which begins with a dash or ends with a space, into a signature
-// for apt. Package clearsign leaves out the checksum at its end, without which older ones of gpgv
-// take it for damaged.
+// clearsign returns text as an OpenPGP cleartext signed message for APT. No line of text may begin
+// with a dash or end with a space. The library's clearsign package is not used because it omits the
+// armor checksum, and older gpgv versions reject signatures without it.
 func (s *signer) clearsign(text string, now time.Time) (string, error) {
 	text = strings.TrimSuffix(text, "\n")
 	signature, err := s.armored("PGP SIGNATURE", func(w io.Writer, e *openpgp.Entity) error {
-		return openpgp.DetachSignText(w, e, strings.NewReader(text), settings(now))
+		return openpgp.DetachSignText(w, e, strings.NewReader(text), pgpConfig(now))
 	})
 	return "-----BEGIN PGP SIGNED MESSAGE-----\nHash: SHA256\n\n" + text + "\n" + signature, err
 }
 
-// openPGP gives the public key for apt.
+// openPGP returns the ASCII-armored OpenPGP public key for APT.
 func (s *signer) openPGP() (string, error) {
 	return s.armored(openpgp.PublicKeyType, func(w io.Writer, e *openpgp.Entity) error { return e.Serialize(w) })
 }
@@ -105,7 +106,7 @@ func (s *signer) armored(kind string, write func(io.Writer, *openpgp.Entity) err
 
 const checksums = "SHA256SUMS"
 
-// checksums writes those of all files that are there, and signs them.
+// checksums writes SHA256SUMS for all files in the release directory, and signs it if a key is set.
 func (r *release) checksums(context.Context) error {
 	files, err := os.ReadDir(r.out)
 	if err != nil {
@@ -133,7 +134,8 @@ func (r *release) checksums(context.Context) error {
 //go:embed install.sh
 var installer string
 
-// installer writes install.sh, which knows this release and the key of all.
+// installer writes install.sh, with this release's version, download URL and checksum and the
+// public signing key filled in.
 func (r *release) installer(context.Context) error {
 	sums, err := os.ReadFile(filepath.Join(r.out, checksums))
 	if err != nil {

@@ -13,13 +13,12 @@ import (
 	"time"
 
 	"github.com/ProtonMail/go-crypto/openpgp/armor"
+	"github.com/millrace-mq/millrace/test/need"
 )
 
-// What apt checks with gpgv is right to the last byte, and the same each time.
+// The signed APT index is deterministic and passes gpgv, and a modified index fails.
 func TestClearsign(t *testing.T) {
-	if _, err := exec.LookPath("gpgv"); err != nil {
-		t.Skip("this test needs gpgv, which Debian has for apt")
-	}
+	need.Program(t, "gpgv")
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +51,7 @@ func TestClearsign(t *testing.T) {
 		}
 		said, err := exec.Command("gpgv", "--keyring", ring, file).CombinedOutput()
 		if t.Logf("%s", said); err == nil && strings.Contains(string(said), "invalid") {
-			t.Error("gpgv is not content")
+			t.Error("gpgv reported invalid input")
 		}
 		return err
 	}
@@ -63,12 +62,12 @@ func TestClearsign(t *testing.T) {
 		t.Error(err)
 	}
 	if err := check(strings.Replace(signed, " 00 1 ", " 01 1 ", 1)); err == nil {
-		t.Error("another text passes")
+		t.Error("a modified text passed verification")
 	}
 }
 
-// A key that cannot sign says so before anything is built.
-func TestKeys(t *testing.T) {
+// An invalid signing key is rejected with an error that names RELEASE_KEY.
+func TestInvalidSigningKeyIsRejected(t *testing.T) {
 	for _, text := range []string{"key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte("?")}))} {
 		if _, err := newSigner(text); err == nil || !strings.Contains(err.Error(), "RELEASE_KEY") {
 			t.Errorf("%q: %v", text, err)

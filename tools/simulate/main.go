@@ -1,6 +1,8 @@
-// Command simulate runs package internal/sim for so many simulated minutes, a process for each
-// processor, and says which promises were broken, how often, and with which seeds. With -planted it
-// breaks the code instead, in one place at a time, and says how soon that is found.
+// Command simulate runs the simulation in test/sim for a given number of simulated minutes, with
+// one process per CPU. It reports which invariants were violated, how often, and by which seeds.
+//
+// With -planted, it instead injects known bugs into the code, one at a time, and reports how many
+// seeds it takes to detect each.
 package main
 
 import (
@@ -19,25 +21,25 @@ import (
 	"time"
 )
 
-// batch is how many seeds a process runs.
+// batch is the number of seeds that one process runs.
 const batch = 25
 
-// tally is what came of all seeds so far.
+// tally accumulates the results of all seeds run so far.
 type tally struct {
 	mu      sync.Mutex
 	minutes float64
 	seeds   int
-	broken  map[string][]uint64 // seeds by promise
+	broken  map[string][]uint64 // failing seeds, by violated invariant
 	shown   map[string]bool
 	began   time.Time
 }
 
 func main() {
-	minutes := flag.Float64("minutes", 100, "simulated minutes")
-	first := flag.Uint64("seed", 30_000_000, "the first seed")
-	workers := flag.Int("workers", runtime.NumCPU(), "processes")
-	shrink := flag.Duration("shrink", 10*time.Second, "how long a plan that breaks a promise is made smaller")
-	planted := flag.Bool("planted", false, "plant faults in the code, and count the seeds until each is found")
+	minutes := flag.Float64("minutes", 100, "number of simulated minutes to run")
+	first := flag.Uint64("seed", 60_000_000, "first seed to run")
+	workers := flag.Int("workers", runtime.NumCPU(), "number of parallel processes")
+	shrink := flag.Duration("shrink", 10*time.Second, "maximum time to spend shrinking a plan that violates an invariant")
+	planted := flag.Bool("planted", false, "inject known bugs and report how many seeds it takes to detect each")
 	flag.Parse()
 	dir, err := os.MkdirTemp("", "simulate")
 	if err == nil {
@@ -54,22 +56,23 @@ func main() {
 	}
 }
 
-// build makes the program that runs seeds, in dir. flags are for go test.
+// build compiles the simulation test binary into dir and returns its path. flags are passed to go
+// test.
 func build(dir string, flags ...string) (program string, err error) {
 	program = filepath.Join(dir, "sim.test")
-	args := slices.Concat([]string{"test", "-c", "-o", program}, flags, []string{"./internal/sim"})
+	args := slices.Concat([]string{"test", "-c", "-o", program}, flags, []string{"./test/sim"})
 	if out, err := exec.Command("go", args...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w\n%s", err, out)
 	}
 	return program, nil
 }
 
-// runSeeds has one process run n seeds, and gives what it said.
+// runSeeds runs n consecutive seeds in one process and returns its combined output.
 func runSeeds(program string, first, n uint64, shrink time.Duration, flags ...string) ([]byte, error) {
-	// One processor: what happens at the same moment happens in the same order more often.
+	// Use one CPU, so that simultaneous events are more likely to run in a repeatable order.
 	c := exec.Command(program, append(flags, "-test.run", "TestSeeds", "-test.cpu", "1", "-test.timeout", "0",
 		"-seeds", fmt.Sprintf("%d-%d", first, first+n-1), "-shrink", shrink.String())...)
-	c.Env = append(os.Environ(), "GOGC=400") // a run leaves little behind
+	c.Env = append(os.Environ(), "GOGC=400") // the live heap is small, so collect less often
 	return c.CombinedOutput()
 }
 
@@ -86,7 +89,7 @@ func simulate(dir string, minutes float64, first uint64, workers int, shrink tim
 		running.Go(func() {
 			for t.total() < minutes {
 				from := next.Add(batch) - batch
-				t.take(from, program, shrink)
+				t.runBatch(from, program, shrink)
 			}
 		})
 	}
@@ -100,38 +103,40 @@ func (t *tally) total() float64 {
 	return t.minutes
 }
 
-// take runs a batch of seeds, and the rest of it again where one ends the process.
-func (t *tally) take(from uint64, program string, shrink time.Duration) {
+// runBatch runs one batch of seeds. If a seed crashes the process, runBatch records the crash and
+// runs the remaining seeds in a new process.
+func (t *tally) runBatch(from uint64, program string, shrink time.Duration) {
 	for end := from + batch; from < end; {
 		out, err := runSeeds(program, from, end-from, shrink)
-		ran := outcomes(out)
+		ran := parseOutcomes(out)
 		for _, o := range ran {
-			t.note(o.seed, o.took, o.rules, o.story)
+			t.record(o.seed, o.took, o.rules, o.trace)
 		}
 		if from += uint64(len(ran)); from < end {
-			t.note(from, 0, []string{"crash"}, fmt.Sprintf("seed %d: %v\n%s", from, err, lastWords(out)))
+			t.record(from, 0, []string{"crash"}, fmt.Sprintf("seed %d: %v\n%s", from, err, crashOutput(out)))
 			from++
 		}
 	}
 }
 
-// lastWords gives what a process said behind the last seed that came to its end. Why it has crashed
-// stands first, and the stacks of thousands of goroutines are cut.
-func lastWords(out []byte) []byte {
+// crashOutput returns a process's output from the last completed seed onward. It keeps only the
+// first 20,000 bytes, which contain the cause of the crash, and drops the remaining goroutine
+// stacks.
+func crashOutput(out []byte) []byte {
 	out = out[max(0, bytes.LastIndex(out, []byte("\nseed "))):]
 	return out[:min(len(out), 20_000)]
 }
 
-// outcome is what came of a seed.
+// outcome is the result of one seed.
 type outcome struct {
 	seed  uint64
 	took  float64  // simulated seconds
-	rules []string // the promises that were broken
-	story string
+	rules []string // names of the violated invariants
+	trace string
 }
 
-// outcomes reads what a process said of the seeds that came to their end.
-func outcomes(out []byte) (all []outcome) {
+// parseOutcomes extracts the results of the completed seeds from a process's output.
+func parseOutcomes(out []byte) (all []outcome) {
 	stories := map[uint64]string{}
 	var story *strings.Builder
 	var of uint64
@@ -159,13 +164,13 @@ func outcomes(out []byte) (all []outcome) {
 		}
 	}
 	for i := range all {
-		all[i].story = stories[all[i].seed]
+		all[i].trace = stories[all[i].seed]
 	}
 	return all
 }
 
-// note counts a seed. The first story of each promise is shown.
-func (t *tally) note(seed uint64, took float64, rules []string, story string) {
+// record adds the result of one seed. It prints the trace of the first failure of each invariant.
+func (t *tally) record(seed uint64, took float64, rules []string, story string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.minutes += took / 60
@@ -182,7 +187,7 @@ func (t *tally) note(seed uint64, took float64, rules []string, story string) {
 	}
 }
 
-// counts says how many seeds broke which promise. The caller holds mu.
+// counts formats the number of failing seeds for each invariant. The caller must hold mu.
 func (t *tally) counts() string {
 	if len(t.broken) == 0 {
 		return "0 violations"
@@ -199,10 +204,10 @@ func (t *tally) summary() error {
 	fmt.Printf("\n%.0f simulated minutes in %v, %d seeds: %s\n", t.minutes, time.Since(t.began).Round(time.Second), t.seeds, t.counts())
 	for r, seeds := range t.broken {
 		slices.Sort(seeds)
-		fmt.Printf("  %s: found first with seed %d; seeds %v\n", r, seeds[0], seeds[:min(len(seeds), 20)])
+		fmt.Printf("  %s: first violated by seed %d; failing seeds: %v\n", r, seeds[0], seeds[:min(len(seeds), 20)])
 	}
 	if len(t.broken) > 0 {
-		return fmt.Errorf("%d promises were broken; a seed again: go test ./internal/sim -run TestSeeds -seeds N-N", len(t.broken))
+		return fmt.Errorf("%d invariants were violated; to rerun seed N: go test ./test/sim -run TestSeeds -seeds N-N", len(t.broken))
 	}
 	return nil
 }

@@ -9,45 +9,49 @@ import (
 	"strings"
 )
 
-// plantedFault is one mistake in the real code: in a file, wrong stands for right.
+// plantedFault is a deliberate bug. In one source file, it replaces the code in the field right
+// with the code in the field wrong.
 type plantedFault struct{ name, file, right, wrong string }
 
-const routing, cluster = "internal/broker/routing/", "internal/cluster/"
+const routing, cluster = "internal/broker/routing/", "internal/cluster/mesh/"
 
-// Each takes away one thing that a promise of docs/clustering.md rests on.
+// plantedFaults lists the bugs to inject. Each disables one mechanism that a guarantee in
+// docs/guarantees.md depends on.
 var plantedFaults = []plantedFault{
-	{"a message that has waited is never answered", routing + "waitingmessages.go",
-		"l.to.Done(0, err)", ""},
-	{"a node that was away is not sent what is retained", routing + "retained.go",
-		"go n.complete(s, differ)", "go n.complete(s, differ[:0])"},
-	{"a node that has moved is not looked for", cluster + "rediscover.go",
-		"range m.unreachable(round)", "range m.unreachable(round)[:0]"},
-	{"a group whose members have no owner counts as empty", routing + "sharedsubscription.go",
-		"for _, g := range w.kept.Groups {\n\t\tif with", "for _, g := range w.kept.Groups[:0] {\n\t\tif with"},
-	{"nothing is held for a node while its link is away", routing + "resendbuffer.go",
+	{"a delayed message is never acknowledged", routing + "waitingmessages.go",
+		"m.to.Done(0, err)", ""},
+	{"retained messages are not sent to a node that was down", routing + "retained.go",
+		"go n.sendRetainedBuckets(s, differ)", "go n.sendRetainedBuckets(s, differ[:0])"},
+	{"a node that changed its address is not rediscovered", cluster + "rediscover.go",
+		"range m.probeTargets(round)", "range m.probeTargets(round)[:0]"},
+	{"a shared subscription group whose members have no shard owner is treated as empty", routing + "sharedsubscription.go",
+		"for _, g := range w.shardMatches.Groups {\n\t\tif with", "for _, g := range w.shardMatches.Groups[:0] {\n\t\tif with"},
+	{"messages are not buffered for a peer while its link is down", routing + "resendbuffer.go",
 		"add(one outgoingMessage) {", "add(one outgoingMessage) { one.end(nil); return"},
-	{"a node that was taken for dead keeps its clients", routing + "nodefailure.go",
-		"n.b.Part(last)", ""},
-	{"there are no detours", cluster + "relayvianode.go",
-		"range p.others() {", "range p.others()[:0] {"},
+	{"a node that was declared dead does not disconnect its clients", routing + "nodefailure.go",
+		"n.b.DisconnectNonDurable(last)", ""},
+	{"traffic is not relayed through other nodes", cluster + "relayvianode.go",
+		"range p.relayCandidates() {", "range p.relayCandidates()[:0] {"},
 }
 
-// plantedSeeds is how many seeds may pass before a planted fault counts as missed.
+// plantedSeeds is the number of seeds to run before a planted fault counts as undetected.
 const plantedSeeds = 1000
 
-// source gives the file with the fault in it. root is that of the repository.
+// source returns the content of the fault's file with the fault applied. root is the repository
+// root.
 func (f plantedFault) source(root string) (string, error) {
 	text, err := os.ReadFile(filepath.Join(root, f.file))
 	if err != nil {
 		return "", err
 	}
 	if n := strings.Count(string(text), f.right); n != 1 {
-		return "", fmt.Errorf("%s has %q %d times, not once: find %q another place in tools/simulate/planted.go", f.file, f.right, n, f.name)
+		return "", fmt.Errorf("%s contains %q %d times, expected once; update the fault %q in tools/simulate/planted.go", f.file, f.right, n, f.name)
 	}
 	return strings.Replace(string(text), f.right, f.wrong, 1), nil
 }
 
-// overlay writes what go build's -overlay needs into dir, so that the repository stays as it is.
+// overlay writes the modified source and a file for go build -overlay to dir, and returns the path
+// of the overlay file. The repository is not modified.
 func (f plantedFault) overlay(dir string) (string, error) {
 	text, err := f.source(".")
 	if err != nil {
@@ -58,10 +62,10 @@ func (f plantedFault) overlay(dir string) (string, error) {
 	return list, errors.Join(err, os.WriteFile(source, []byte(text), 0o644), os.WriteFile(list, replace, 0o644))
 }
 
-// findPlanted plants one fault at a time, and prints a table of how soon each is found. It fails if
-// one is missed.
+// findPlanted injects one fault at a time and prints a table of how many seeds it took to detect
+// each. It returns an error if any fault goes undetected.
 func findPlanted(dir string, first uint64) (missed error) {
-	fmt.Println("| planted | found by seed number | as |\n| --- | --- | --- |")
+	fmt.Println("| planted fault | seeds until detected | violated invariants |\n| --- | --- | --- |")
 	for _, f := range plantedFaults {
 		overlay, err := f.overlay(dir)
 		if err != nil {
@@ -72,9 +76,9 @@ func findPlanted(dir string, first uint64) (missed error) {
 			return err
 		}
 		out, err := runSeeds(program, first, plantedSeeds, 0, "-test.failfast")
-		ran := outcomes(out)
+		ran := parseOutcomes(out)
 		if len(ran) == 0 || len(ran[len(ran)-1].rules) == 0 {
-			missed = errors.Join(missed, fmt.Errorf("%q broke no promise in %d seeds: %v\n%s", f.name, len(ran), err, lastWords(out)))
+			missed = errors.Join(missed, fmt.Errorf("planted fault %q violated no invariant in %d seeds: %v\n%s", f.name, len(ran), err, crashOutput(out)))
 			continue
 		}
 		fmt.Printf("| %s | %d | `%s` |\n", f.name, len(ran), strings.Join(ran[len(ran)-1].rules, "`, `"))

@@ -2,7 +2,8 @@ package main
 
 import "testing"
 
-// Code changes more often than anybody plants the faults.
+// The source text that each planted fault replaces must occur exactly once. The faults are rarely
+// run, so a code change could otherwise break them unnoticed.
 func TestPlantedFaultsHaveTheirPlaces(t *testing.T) {
 	for _, f := range plantedFaults {
 		if _, err := f.source("../.."); err != nil {

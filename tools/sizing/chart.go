@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// chart is lines over one another, from zero on both axes.
+// chart is a line chart whose axes both start at zero.
 type chart struct {
 	title, x string
 	lines    []line
@@ -20,8 +20,8 @@ type line struct {
 
 type point struct{ x, y float64 }
 
-// svg draws it. The names stand at the ends of the lines, moved apart where they would cover each
-// other.
+// svg renders the chart. Each line is labeled at its end, and labels are moved apart if they would
+// overlap.
 func (c *chart) svg() string {
 	const width, height, left, right, top, bottom = 720.0, 340.0, 56.0, 150.0, 40.0, 56.0
 	var most point
@@ -49,7 +49,7 @@ func (c *chart) svg() string {
 	ends := slices.Clone(c.lines)
 	slices.SortFunc(ends, func(a, b line) int { return int(math.Copysign(1, last(b).y-last(a).y)) })
 	colours := []string{"#2563eb", "#15803d", "#b45309", "#be185d", "#6d28d9", "#0e7490"}
-	at := 0.0 // of the name above
+	at := 0.0 // y position of the previous label
 	for i, l := range ends {
 		colour := colours[i%len(colours)]
 		var points []string
@@ -67,7 +67,7 @@ func (c *chart) svg() string {
 
 func last(l line) point { return l.points[len(l.points)-1] }
 
-// round gives a number near v that people count by: 1, 2 or 5 with zeros.
+// round returns an axis step close to v: 1, 2 or 5 times a power of ten.
 func round(v float64) float64 {
 	unit := math.Pow(10, math.Floor(math.Log10(v)))
 	for _, by := range []float64{1, 2, 5} {

@@ -6,26 +6,27 @@ import (
 	"log"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// compare prints what messages cost three nodes with an earlier build and with this one. The builds
-// take turns, with a new cluster for each round, so that a busy minute falls on both.
+// compare prints the CPU cost per message on three nodes for an older build and the current build.
+// The builds alternate, with a new cluster in each round, so that background load affects both
+// equally.
 func compare(ctx context.Context, o options, before string) error {
-	rows := []string{"to a client of the same node", "to another node", "to a kept session at its owner", "to a kept session elsewhere"}
+	rows := []string{"subscriber on the same node", "subscriber on another node", "persistent session, client on the shard owner", "persistent session, client on another node"}
 	builds := []string{before, o.binary}
-	var found [4][2][]float64 // by row and build
+	var found [4][2][]float64 // measurements, indexed by row and build
 	for round := range o.rounds {
 		for build, binary := range builds {
 			log.Printf("round %d of %d: %s", round+1, o.rounds, binary)
 			o.binary = binary
-			err := with(ctx, &o, 3, "100", func(r *testCluster) error {
-				kept, err := r.kept(ctx)
+			err := withCluster(ctx, &o, 3, "100", func(r *testCluster) error {
+				kept, err := r.createDurableSessions(ctx)
 				if err != nil {
 					return err
 				}
-				for row, to := range [][]receiver{receivers(0), receivers(100), at(kept, 0), at(kept, 1)} {
-					us, err := r.messages(ctx, to)
+				for row, to := range [][]receiver{receivers(0), receivers(100), receiversOnNode(kept, 0), receiversOnNode(kept, 1)} {
+					us, err := r.measureMessageCost(ctx, to)
 					if err != nil {
 						return err
 					}
@@ -38,7 +39,7 @@ func compare(ctx context.Context, o options, before string) error {
 			}
 		}
 	}
-	fmt.Println("| microseconds, median and range | before | now | change |\n| --- | ---: | ---: | ---: |")
+	fmt.Println("| CPU µs per message, median (range) | before | now | change |\n| --- | ---: | ---: | ---: |")
 	for row, name := range rows {
 		was, is := found[row][0], found[row][1]
 		fmt.Printf("| %s | %s | %s | %+.0f %% |\n", name, spread(was), spread(is), 100*(bench.Median(is)/bench.Median(was)-1))
@@ -46,7 +47,7 @@ func compare(ctx context.Context, o options, before string) error {
 	return nil
 }
 
-// spread gives the median and the range.
+// spread formats the median and range of a list of values.
 func spread(of []float64) string {
 	return fmt.Sprintf("%.1f (%.1f-%.1f)", bench.Median(of), slices.Min(of), slices.Max(of))
 }

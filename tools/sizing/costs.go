@@ -5,43 +5,45 @@ import (
 	"os"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
-	"github.com/millrace-mq/millrace/internal/chaos"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
 )
 
-// costs are what one of each takes in a cluster of so many nodes.
+// costs holds the memory and CPU cost per client, subscription and message in a cluster of a given
+// size.
 type costs struct {
 	nodes int
 
-	// Memory, in bytes:
-	base      float64 // of a node that serves nobody
-	client    float64 // on its node, with a subscription
-	here      float64 // of another subscription, on its node
-	elsewhere float64 // and on each other node
-	retained  float64 // on each node
-	replica   float64 // on each node that has one
+	// The next six fields are memory costs in bytes.
+	base               float64 // idle node
+	client             float64 // client with one subscription, on its node
+	localSubscription  float64 // additional subscription, on the client's node
+	remoteSubscription float64 // subscription, on each other node
+	retained           float64 // retained message, on each node
+	replica            float64 // partition replica, on the node that hosts it
 
-	// Microseconds of processor for a message, on all nodes together:
+	// message is the CPU time per message in microseconds, summed over all nodes.
 	message map[load]float64
-	// to a durable session, whose client is connected to the node that has it, or to another one
-	home, away float64
+	// These are the CPU microseconds per message to a durable session. They differ in whether the
+	// client is connected to the node that owns the session's shard.
+	onShardOwner, onOtherNode float64
 }
 
-// load is what the cost of a message is known for: how many subscriptions there are to other
-// topics, and how many of 100 messages go to another node.
-type load struct{ subscriptions, share int }
+// load describes the conditions under which a message's cost is measured: the number of
+// subscriptions to unrelated topics, and the percentage of messages that go to another node.
+type load struct{ subscriptions, remotePercent int }
 
-// measure finds them out. Memory is that of nodes which collect garbage at once, and would take
-// more processor for it: so there are two clusters.
+// measure measures the costs for a cluster of the given size. It uses two clusters, because memory
+// is measured with aggressive garbage collection, which would inflate the CPU cost.
 func measure(ctx context.Context, o *options, nodes int) (*costs, error) {
 	c := &costs{nodes: nodes, message: map[load]float64{}}
-	if err := with(ctx, o, nodes, "10", func(r *testCluster) error { return c.memory(ctx, r) }); err != nil {
+	if err := withCluster(ctx, o, nodes, "10", func(r *testCluster) error { return c.measureMemory(ctx, r) }); err != nil {
 		return nil, err
 	}
-	return c, with(ctx, o, nodes, "100", func(r *testCluster) error { return c.processor(ctx, r) })
+	return c, withCluster(ctx, o, nodes, "100", func(r *testCluster) error { return c.measureCPU(ctx, r) })
 }
 
-func (c *costs) memory(ctx context.Context, r *testCluster) error {
+func (c *costs) measureMemory(ctx context.Context, r *testCluster) error {
 	before, err := r.memory(ctx)
 	if err != nil {
 		return err
@@ -50,11 +52,11 @@ func (c *costs) memory(ctx context.Context, r *testCluster) error {
 	last := c.nodes - 1
 	for _, step := range []struct {
 		n           int
-		here, there *float64 // on the first node and on the last
+		here, there *float64 // where to store the cost on the first and the last node
 		do          func() error
 	}{
-		{r.o.clients, &c.client, nil, func() error { return r.join(0, r.o.clients) }},
-		{r.o.subscriptions, &c.here, &c.elsewhere, func() error { return r.subscribe(ctx, 0, 0, r.o.subscriptions) }},
+		{r.o.clients, &c.client, nil, func() error { return r.connectClients(0, r.o.clients) }},
+		{r.o.subscriptions, &c.localSubscription, &c.remoteSubscription, func() error { return r.subscribe(ctx, 0, 0, r.o.subscriptions) }},
 		{r.o.retained, &c.retained, nil, func() error { return r.retain(ctx, r.o.retained) }},
 		{r.o.partitions * min(c.nodes, 3) / c.nodes, &c.replica, nil, func() error { return r.queue(r.o.partitions) }},
 	} {
@@ -74,12 +76,12 @@ func (c *costs) memory(ctx context.Context, r *testCluster) error {
 	return nil
 }
 
-func (c *costs) processor(ctx context.Context, r *testCluster) error {
-	kept, err := r.kept(ctx)
+func (c *costs) measureCPU(ctx context.Context, r *testCluster) error {
+	kept, err := r.createDurableSessions(ctx)
 	if err != nil {
 		return err
 	}
-	others := 0 // subscriptions
+	others := 0 // unrelated subscriptions created so far
 	for i, subscriptions := range r.o.steps() {
 		if err := r.subscribe(ctx, 0, others, subscriptions); err != nil {
 			return err
@@ -92,9 +94,9 @@ func (c *costs) processor(ctx context.Context, r *testCluster) error {
 			}
 		}
 		if i == 0 {
-			all = append(all, sample{to: at(kept, 0), result: func(us float64) { c.home = us }})
+			all = append(all, sample{to: receiversOnNode(kept, 0), result: func(us float64) { c.onShardOwner = us }})
 			if c.nodes > 1 {
-				all = append(all, sample{to: at(kept, 1), result: func(us float64) { c.away = us }})
+				all = append(all, sample{to: receiversOnNode(kept, 1), result: func(us float64) { c.onOtherNode = us }})
 			}
 		}
 		if err := r.sample(ctx, all); err != nil {
@@ -104,22 +106,22 @@ func (c *costs) processor(ctx context.Context, r *testCluster) error {
 	return nil
 }
 
-// steps are the numbers of subscriptions that messages are measured beside.
+// steps returns the numbers of unrelated subscriptions at which the message cost is measured.
 func (o *options) steps() []int { return []int{0, o.subscriptions / 10, o.subscriptions} }
 
-// sample is one kind of message that is measured in turn with others.
+// sample is one kind of message traffic and its measurements.
 type sample struct {
 	to     []receiver
 	result func(us float64)
 	found  []float64
 }
 
-// sample measures messages of several kinds in turn, so that a busy moment of the machine falls on
-// all of them, and gives the median of each.
-func (r *testCluster) sample(ctx context.Context, all []sample) error {
-	for range r.o.rounds {
+// sample measures several kinds of traffic in alternation, so that background load affects all of
+// them equally. It passes the median of each to its result callback.
+func (tc *testCluster) sample(ctx context.Context, all []sample) error {
+	for range tc.o.rounds {
 		for i := range all {
-			us, err := r.messages(ctx, all[i].to)
+			us, err := tc.measureMessageCost(ctx, all[i].to)
 			if err != nil {
 				return err
 			}
@@ -132,21 +134,21 @@ func (r *testCluster) sample(ctx context.Context, all []sample) error {
 	return nil
 }
 
-// mixture is what a node of a cluster served that was measured by itself, so that others can be
-// predicted.
+// mixture is a mixed workload and its measured costs. It is used to validate the model's
+// predictions.
 type mixture struct {
-	// clients and subscriptions on the first node, and as many on the last
+	// The clients and subscriptions counts are per node. Only the first and the last node have any.
 	nodes, clients, subscriptions, retained int
-	share                                   int // of 100 messages that went to another node
+	remotePercent                           int // percentage of messages that go to another node
 	memory, message                         float64
 }
 
-// try measures a cluster of a size of which the costs are not known.
-func try(ctx context.Context, o *options, nodes int) (*mixture, error) {
-	m := &mixture{nodes: nodes, clients: o.clients / 2, subscriptions: o.subscriptions / 4, retained: o.retained / 2, share: 25}
+// measureMixture measures a mixed workload on a cluster size that the model was not built from.
+func measureMixture(ctx context.Context, o *options, nodes int) (*mixture, error) {
+	m := &mixture{nodes: nodes, clients: o.clients / 2, subscriptions: o.subscriptions / 4, retained: o.retained / 2, remotePercent: 25}
 	fill := func(r *testCluster) error {
 		for _, node := range []int{0, nodes - 1} {
-			if err := r.join(node, m.clients); err != nil {
+			if err := r.connectClients(node, m.clients); err != nil {
 				return err
 			}
 			if err := r.subscribe(ctx, node, 0, m.subscriptions); err != nil {
@@ -155,7 +157,7 @@ func try(ctx context.Context, o *options, nodes int) (*mixture, error) {
 		}
 		return r.retain(ctx, m.retained)
 	}
-	err := with(ctx, o, nodes, "10", func(r *testCluster) error {
+	err := withCluster(ctx, o, nodes, "10", func(r *testCluster) error {
 		if err := fill(r); err != nil {
 			return err
 		}
@@ -168,18 +170,18 @@ func try(ctx context.Context, o *options, nodes int) (*mixture, error) {
 	if err != nil {
 		return nil, err
 	}
-	return m, with(ctx, o, nodes, "100", func(r *testCluster) error {
+	return m, withCluster(ctx, o, nodes, "100", func(r *testCluster) error {
 		if err := fill(r); err != nil {
 			return err
 		}
-		return r.sample(ctx, []sample{{to: receivers(m.share), result: func(us float64) { m.message = us }}})
+		return r.sample(ctx, []sample{{to: receivers(m.remotePercent), result: func(us float64) { m.message = us }}})
 	})
 }
 
-// with has a cluster for as long as it is used. gogc is by how many of 100 the heap of its nodes
-// may grow before garbage is collected.
-func with(ctx context.Context, o *options, nodes int, gogc string, use func(*testCluster) error) error {
-	if err := os.Setenv("GOGC", gogc); err != nil { // nodes inherit it
+// withCluster starts a cluster, calls use, and stops the cluster. gogc is the GOGC value for its
+// nodes.
+func withCluster(ctx context.Context, o *options, nodes int, gogc string, use func(*testCluster) error) error {
+	if err := os.Setenv("GOGC", gogc); err != nil { // inherited by the node processes
 		return err
 	}
 	cluster, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: o.binary, Nodes: nodes})
@@ -188,7 +190,7 @@ func with(ctx context.Context, o *options, nodes int, gogc string, use func(*tes
 	}
 	defer cluster.Close()
 	r := &testCluster{Cluster: cluster, o: o}
-	defer r.leave()
-	time.Sleep(2 * time.Second) // what nodes do as they start
+	defer r.closeClients()
+	time.Sleep(2 * time.Second) // let the nodes finish their startup work
 	return use(r)
 }

@@ -1,10 +1,10 @@
-// Command sizing measures what nodes take for each thing that they serve, alone and in clusters,
-// predicts by that what another cluster takes that it was not told of, and writes tables into
-// docs/sizing.md and plots beside it:
+// Command sizing measures the memory and CPU cost of clients, subscriptions and messages, on single
+// nodes and in clusters. It validates the resulting model against a cluster of a different size,
+// then writes tables to docs/sizing.md and charts to docs/images:
 //
 //	go run ./tools/sizing -binary bin/millrace -doc docs/sizing.md
 //
-// With -before it measures only what messages cost three nodes, for two builds in turn.
+// With -before, it only compares the CPU cost per message of two builds on three nodes.
 package main
 
 import (
@@ -27,15 +27,15 @@ type options struct {
 
 func main() {
 	o := options{}
-	flag.StringVar(&o.binary, "binary", "bin/millrace", "the build to measure")
-	flag.IntVar(&o.clients, "clients", 8000, "clients with a subscription each")
-	flag.IntVar(&o.subscriptions, "subscriptions", 200_000, "subscriptions that come beside them")
-	flag.IntVar(&o.retained, "retained", 100_000, "retained messages")
-	flag.IntVar(&o.partitions, "partitions", 300, "partitions of a queue")
-	flag.IntVar(&o.messages, "messages", 60_000, "messages of each kind in a round")
-	flag.IntVar(&o.rounds, "rounds", 3, "rounds, of which the median counts")
-	doc := flag.String("doc", "", "the page that gets the tables; default: standard output")
-	before := flag.String("before", "", "another build: only compare what messages cost three nodes")
+	flag.StringVar(&o.binary, "binary", "bin/millrace", "Millrace binary to measure")
+	flag.IntVar(&o.clients, "clients", 8000, "number of clients, each with one subscription")
+	flag.IntVar(&o.subscriptions, "subscriptions", 200_000, "number of additional subscriptions")
+	flag.IntVar(&o.retained, "retained", 100_000, "number of retained messages")
+	flag.IntVar(&o.partitions, "partitions", 300, "number of queue partitions")
+	flag.IntVar(&o.messages, "messages", 60_000, "number of messages per measurement and round")
+	flag.IntVar(&o.rounds, "rounds", 3, "number of rounds; the median is reported")
+	doc := flag.String("doc", "", "Markdown file whose tables to update (default: print to standard output)")
+	before := flag.String("before", "", "older binary to compare with; measures only the CPU cost per message on three nodes")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -62,8 +62,8 @@ func run(ctx context.Context, o *options, doc string) error {
 		r.all = append(r.all, c)
 	}
 	var err error
-	if r.trial, err = try(ctx, o, 4); err != nil {
-		return fmt.Errorf("the mixture: %w", err)
+	if r.trial, err = measureMixture(ctx, o, 4); err != nil {
+		return fmt.Errorf("measuring the mixed workload: %w", err)
 	}
 	log.Printf("%+v, in %s", *r.trial, time.Since(began).Round(time.Second))
 	if doc == "" {
@@ -77,7 +77,7 @@ func run(ctx context.Context, o *options, doc string) error {
 	before, rest, ok := strings.Cut(string(page), begin)
 	_, after, ok2 := strings.Cut(rest, end)
 	if !ok || !ok2 {
-		return fmt.Errorf("%s has no place for the tables, between %q and %q", doc, begin, end)
+		return fmt.Errorf("%s must contain the markers %q and %q around the generated tables", doc, begin, end)
 	}
 	if err := os.WriteFile(doc, []byte(before+begin+"\n"+r.text()+end+after), 0o644); err != nil {
 		return err
@@ -90,5 +90,5 @@ func run(ctx context.Context, o *options, doc string) error {
 	return nil
 }
 
-// What stands around the tables.
+// Markers that enclose the generated tables in the Markdown file.
 const begin, end = "<!-- measured: begin -->", "<!-- measured: end -->"

@@ -7,17 +7,17 @@ import (
 	"runtime"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// model is what one of each takes, whatever the number of nodes.
+// model holds unit costs that are independent of the cluster size.
 type model struct {
 	costs
-	subscriptions int // of the message that costs the most
+	subscriptions int // largest number of subscriptions at which messages were measured
 }
 
-// model takes the median of what was measured with several numbers of nodes, and of what only
-// clusters have the mean.
+// model builds the model from the median of each cost across the measured cluster sizes. Costs that
+// depend on clustering exclude the single-node measurement.
 func (r *report) model() *model {
 	m := &model{costs: costs{message: map[load]float64{}}, subscriptions: r.o.subscriptions}
 	mid := func(of func(*costs) float64, from int) float64 {
@@ -29,8 +29,8 @@ func (r *report) model() *model {
 	}
 	m.base = mid(func(c *costs) float64 { return c.base }, 1)
 	m.client = mid(func(c *costs) float64 { return c.client }, 0)
-	m.here = mid(func(c *costs) float64 { return c.here }, 0)
-	m.elsewhere = mid(func(c *costs) float64 { return c.elsewhere }, 1)
+	m.localSubscription = mid(func(c *costs) float64 { return c.localSubscription }, 0)
+	m.remoteSubscription = mid(func(c *costs) float64 { return c.remoteSubscription }, 1)
 	m.retained = mid(func(c *costs) float64 { return c.retained }, 0)
 	for _, subscriptions := range r.o.steps() {
 		for _, share := range []int{0, 100} {
@@ -41,50 +41,54 @@ func (r *report) model() *model {
 	return m
 }
 
-// predict gives the bytes of the first node of a mixture, and the microseconds of a message.
+// predict returns the expected memory of the first node in bytes, and the CPU microseconds per
+// message, for a mixed workload.
 func (m *model) predict(t *mixture) (memory, message float64) {
 	clients, subscriptions := float64(t.clients), float64(t.subscriptions)
-	memory = m.base + clients*m.client + subscriptions*m.here + (clients+subscriptions)*m.elsewhere + float64(t.retained)*m.retained
+	memory = m.base + clients*m.client + subscriptions*m.localSubscription + (clients+subscriptions)*m.remoteSubscription + float64(t.retained)*m.retained
 	crowd := 2 * subscriptions / float64(m.subscriptions)
 	at := func(share int) float64 {
 		return m.message[load{0, share}]*(1-crowd) + m.message[load{m.subscriptions, share}]*crowd
 	}
-	return memory, at(0) + (at(100)-at(0))*float64(t.share)/100
+	return memory, at(0) + (at(100)-at(0))*float64(t.remotePercent)/100
 }
 
-// socket is what the kernel takes for an idle connection on one end: docs/performance.md, "Half a
-// million clients".
+// socket is the kernel memory in bytes for one end of an idle connection. See the measurement with
+// half a million clients in docs/benchmarks/README.md.
 const socket = 4 << 10
 
-// with gives the memory that is in use on each node for so many clients, when one node is away.
-func (m *model) with(clients float64, nodes int) float64 {
+// memoryInUse returns the estimated memory use of each node in bytes, for a total number of
+// clients. It assumes that one node is down.
+func (m *model) memoryInUse(clients float64, nodes int) float64 {
 	own := clients / float64(nodes-1)
-	return m.base + own*(m.client+socket) + (clients-own)*m.elsewhere
+	return m.base + own*(m.client+socket) + (clients-own)*m.remoteSubscription
 }
 
-// give is what to give each: the heap may grow to double before garbage is collected, and the
-// kernel's part does not.
-func (m *model) give(clients float64, nodes int) float64 {
+// recommendedMemory returns the bytes to provision on each node. It doubles the heap size, because
+// the heap can grow that much between garbage collections. The kernel's socket memory is counted
+// once.
+func (m *model) recommendedMemory(clients float64, nodes int) float64 {
 	own := clients / float64(nodes-1)
-	return 2*(m.with(clients, nodes)-own*socket) + own*socket
+	return 2*(m.memoryInUse(clients, nodes)-own*socket) + own*socket
 }
 
-// machine says where it was measured, and which build.
+// machine returns a description of the CPU and the Millrace version used for the measurements.
 func machine(binary string) string {
-	name := "a processor without a name"
-	text, _ := os.ReadFile("/proc/cpuinfo") // elsewhere there is none
+	name := "an unknown CPU model"
+	text, _ := os.ReadFile("/proc/cpuinfo") // exists only on Linux
 	for line := range strings.Lines(string(text)) {
 		if key, value, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(key) == "model name" {
 			name = strings.TrimSpace(value)
 			break
 		}
 	}
-	said, _ := exec.Command(binary, "version").Output() // it has served just now
+	// The binary has just run, so an error is unlikely.
+	said, _ := exec.Command(binary, "version").Output()
 	version, _, _ := strings.Cut(string(said), "\n")
 	return fmt.Sprintf("%d cores of %s, `%s`", runtime.NumCPU(), name, version)
 }
 
-func bytes(n float64) string {
+func formatBytes(n float64) string {
 	switch {
 	case n >= 1<<30:
 		return fmt.Sprintf("%.1f GiB", n/(1<<30))
@@ -96,8 +100,8 @@ func bytes(n float64) string {
 	return fmt.Sprintf("%.0f B", n)
 }
 
-// count writes a number as people read it.
-func count(n int) string {
+// formatCount formats n with thousands separators.
+func formatCount(n int) string {
 	s := fmt.Sprint(n)
 	for i := len(s) - 3; i > 0; i -= 3 {
 		s = s[:i] + "," + s[i:]

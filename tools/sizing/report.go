@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// report is what was found out, for operators.
+// report holds the measurements and renders them for the sizing guide.
 type report struct {
 	o     *options
 	all   []*costs
@@ -17,14 +17,14 @@ func (r *report) text() string {
 	var b strings.Builder
 	b.WriteString("\n**Memory**\n\n")
 	r.head(&b)
-	r.row(&b, "a node that serves nobody", func(c *costs) string { return bytes(c.base) })
-	r.row(&b, "a client with a subscription, on its node", func(c *costs) string { return bytes(c.client) })
-	r.row(&b, "a subscription more, on its node", func(c *costs) string { return bytes(c.here) })
-	r.row(&b, "each subscription, on each other node", func(c *costs) string { return clustered(c, bytes(c.elsewhere)) })
-	r.row(&b, "a retained message of 64 bytes, on each node", func(c *costs) string { return bytes(c.retained) })
-	r.row(&b, "a replica of an idle partition", func(c *costs) string { return bytes(c.replica) })
+	r.row(&b, "idle node", func(c *costs) string { return formatBytes(c.base) })
+	r.row(&b, "client with one subscription, on its node", func(c *costs) string { return formatBytes(c.client) })
+	r.row(&b, "additional subscription, on the client's node", func(c *costs) string { return formatBytes(c.localSubscription) })
+	r.row(&b, "subscription, on each other node", func(c *costs) string { return clustered(c, formatBytes(c.remoteSubscription)) })
+	r.row(&b, "retained message of 64 bytes, on each node", func(c *costs) string { return formatBytes(c.retained) })
+	r.row(&b, "replica of an idle partition", func(c *costs) string { return formatBytes(c.replica) })
 
-	b.WriteString("\nThe kernel takes 4 KB more for each connection.\n\n**Processor for a message** of 64 bytes at QoS 1 to one subscriber, on all nodes together, in microseconds\n\n")
+	b.WriteString("\nThe kernel uses an additional 4 KB per connection.\n\n**CPU time per message** in microseconds, summed over all nodes, for a 64-byte QoS 1 message to one subscriber\n\n")
 	r.head(&b)
 	us := func(at load) func(*costs) string {
 		return func(c *costs) string {
@@ -34,43 +34,43 @@ func (r *report) text() string {
 			return "-"
 		}
 	}
-	r.row(&b, "to a client of the same node", us(load{}))
-	r.row(&b, "half of them to another node", us(load{share: 50}))
-	r.row(&b, "all of them to another node", us(load{share: 100}))
-	r.row(&b, "**that is, times one that stays**", func(c *costs) string {
-		return clustered(c, fmt.Sprintf("**%.1f**", c.message[load{share: 100}]/c.message[load{}]))
+	r.row(&b, "subscriber on the same node", us(load{}))
+	r.row(&b, "half of the subscribers on another node", us(load{remotePercent: 50}))
+	r.row(&b, "all subscribers on another node", us(load{remotePercent: 100}))
+	r.row(&b, "**cost ratio, another node vs. same node**", func(c *costs) string {
+		return clustered(c, fmt.Sprintf("**%.1f**", c.message[load{remotePercent: 100}]/c.message[load{}]))
 	})
-	r.row(&b, fmt.Sprintf("one that stays, beside %s subscriptions", count(r.o.subscriptions)), us(load{r.o.subscriptions, 0}))
-	r.row(&b, "one that goes to another node, beside these", us(load{r.o.subscriptions, 100}))
-	r.row(&b, "to a session that is kept, its client on the node that has it", func(c *costs) string { return fmt.Sprintf("%.1f", c.home) })
-	r.row(&b, "the same, its client on another node", func(c *costs) string { return clustered(c, fmt.Sprintf("%.1f", c.away)) })
-	r.row(&b, "**that is, times one at its owner**", func(c *costs) string { return clustered(c, fmt.Sprintf("**%.1f**", c.away/c.home)) })
+	r.row(&b, fmt.Sprintf("same node, with %s unrelated subscriptions", formatCount(r.o.subscriptions)), us(load{r.o.subscriptions, 0}))
+	r.row(&b, "another node, with the same unrelated subscriptions", us(load{r.o.subscriptions, 100}))
+	r.row(&b, "persistent session, client on the shard owner", func(c *costs) string { return fmt.Sprintf("%.1f", c.onShardOwner) })
+	r.row(&b, "persistent session, client on another node", func(c *costs) string { return clustered(c, fmt.Sprintf("%.1f", c.onOtherNode)) })
+	r.row(&b, "**cost ratio, another node vs. shard owner**", func(c *costs) string { return clustered(c, fmt.Sprintf("**%.1f**", c.onOtherNode/c.onShardOwner)) })
 
-	b.WriteString("\n![Processor for a message, by how many go to another node](images/sizing.svg)\n\n![The same, by the number of subscriptions](images/sizing-subscriptions.svg)\n")
+	b.WriteString("\n![CPU time per message by share of cross-node messages](images/sizing.svg)\n\n![CPU time per message by number of subscriptions](images/sizing-subscriptions.svg)\n")
 	m, t := r.model(), r.trial
 	memory, message := m.predict(t)
 	fmt.Fprintf(&b, `
-**How far these figures can be trusted**: by them a mixture was predicted that they were not made from, and then measured. %d nodes; %s clients and %s more subscriptions on each of two of them,
-%s retained messages, %d %% of the messages to another node:
+**Accuracy.** These costs were used to predict a different, mixed workload, which was then measured. It had %d nodes, two of them with %s clients and %s additional subscriptions each,
+%s retained messages, and %d %% of the messages going to another node:
 
-| | predicted | measured | error |
+| metric | predicted | measured | error |
 | --- | ---: | ---: | ---: |
-| memory of a node | %s | %s | %+.0f %% |
-| processor for a message | %.1f us | %.1f us | %+.0f %% |
+| memory per node | %s | %s | %+.0f %% |
+| CPU time per message | %.1f us | %.1f us | %+.0f %% |
 
-`, t.nodes, count(t.clients), count(t.subscriptions), count(t.retained), t.share,
-		bytes(memory), bytes(t.memory), 100*(memory/t.memory-1), message, t.message, 100*(message/t.message-1))
-	fmt.Fprintf(&b, "**Millions of clients**, by these figures, with a subscription each. Nobody has run that: the largest run had half a million on one node. One node is away, and the others have its clients.\n\n")
-	b.WriteString("| idle clients | nodes | clients of each | memory in use on each | give each |\n| ---: | ---: | ---: | ---: | ---: |\n")
+`, t.nodes, formatCount(t.clients), formatCount(t.subscriptions), formatCount(t.retained), t.remotePercent,
+		formatBytes(memory), formatBytes(t.memory), 100*(memory/t.memory-1), message, t.message, 100*(message/t.message-1))
+	fmt.Fprintf(&b, "**Millions of clients.** This table is extrapolated and has not been tested: the largest test had a million clients on one node. It assumes one subscription per client, and that one node is down and the remaining nodes serve its clients.\n\n")
+	b.WriteString("| idle clients | nodes | clients per node | memory in use per node | recommended memory per node |\n| ---: | ---: | ---: | ---: | ---: |\n")
 	for _, f := range []struct {
 		clients float64
 		nodes   int
 	}{{1.5e6, 3}, {1.5e6, 5}, {3e6, 5}, {3e6, 7}} {
-		use := m.with(f.clients, f.nodes)
-		fmt.Fprintf(&b, "| %.1f million | %d | %s | %s | %.0f GiB |\n", f.clients/1e6, f.nodes, count(int(f.clients)/(f.nodes-1)), bytes(use), math.Ceil(m.give(f.clients, f.nodes)/(1<<30)))
+		use := m.memoryInUse(f.clients, f.nodes)
+		fmt.Fprintf(&b, "| %.1f million | %d | %s | %s | %.0f GiB |\n", f.clients/1e6, f.nodes, formatCount(int(f.clients)/(f.nodes-1)), formatBytes(use), math.Ceil(m.recommendedMemory(f.clients, f.nodes)/(1<<30)))
 	}
-	fmt.Fprintf(&b, "\n![Memory that each node needs, by the number of clients](images/sizing-clients.svg)\n")
-	fmt.Fprintf(&b, "\nBy `go run ./tools/sizing -clients %d -subscriptions %d -retained %d -partitions %d -messages %d -rounds %d`, which ran on %s.\n",
+	fmt.Fprintf(&b, "\n![Memory required per node by number of clients](images/sizing-clients.svg)\n")
+	fmt.Fprintf(&b, "\nGenerated by `go run ./tools/sizing -clients %d -subscriptions %d -retained %d -partitions %d -messages %d -rounds %d` on %s.\n",
 		r.o.clients, r.o.subscriptions, r.o.retained, r.o.partitions, r.o.messages, r.o.rounds, machine(r.o.binary))
 	return b.String()
 }
@@ -88,7 +88,7 @@ func (r *report) row(b *strings.Builder, name string, of func(*costs) string) {
 	b.WriteByte('\n')
 }
 
-// clustered is for what one node alone does not have.
+// clustered returns s, or "-" for a single node, where the value does not apply.
 func clustered(c *costs, s string) string {
 	if c.nodes == 1 {
 		return "-"
@@ -96,10 +96,10 @@ func clustered(c *costs, s string) string {
 	return s
 }
 
-// charts are the plots, by the names of their files.
+// charts returns the report's charts, keyed by file name.
 func (r *report) charts() map[string]*chart {
-	shares := &chart{title: "Microseconds of processor for a message, on all nodes together", x: "how many of 100 messages go to a subscriber on another node"}
-	crowds := &chart{title: "The same, all messages to another node where there is one", x: "subscriptions"}
+	shares := &chart{title: "CPU time per message in microseconds, summed over all nodes", x: "percentage of messages sent to a subscriber on another node"}
+	crowds := &chart{title: "CPU microseconds per message (in clusters, all messages go to another node)", x: "subscriptions"}
 	for _, c := range r.all {
 		name := fmt.Sprint(c.nodes, " nodes")
 		if c.nodes == 1 {
@@ -107,7 +107,7 @@ func (r *report) charts() map[string]*chart {
 		}
 		var points []point
 		for _, share := range []int{0, 50, 100} {
-			if us, ok := c.message[load{share: share}]; ok {
+			if us, ok := c.message[load{remotePercent: share}]; ok {
 				points = append(points, point{float64(share), us})
 			}
 		}
@@ -123,11 +123,11 @@ func (r *report) charts() map[string]*chart {
 		crowds.lines = append(crowds.lines, line{name, points})
 	}
 	m := r.model()
-	fleet := &chart{title: "GiB that each node needs, if one is away", x: "million idle clients with a subscription each"}
+	fleet := &chart{title: "Memory required per node in GiB, with one node down", x: "idle clients in millions, each with one subscription"}
 	for _, nodes := range []int{3, 5, 7} {
 		var points []point
 		for clients := 0.0; clients <= 3e6; clients += 5e5 {
-			points = append(points, point{clients / 1e6, m.give(clients, nodes) / (1 << 30)})
+			points = append(points, point{clients / 1e6, m.recommendedMemory(clients, nodes) / (1 << 30)})
 		}
 		fleet.lines = append(fleet.lines, line{fmt.Sprint(nodes, " nodes"), points})
 	}

@@ -14,12 +14,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/chaos"
-	"github.com/millrace-mq/millrace/internal/client"
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
+	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// testCluster is a cluster that is measured.
+// testCluster is a cluster under measurement and the clients connected to it.
 type testCluster struct {
 	*chaos.Cluster
 	o       *options
@@ -27,18 +27,18 @@ type testCluster struct {
 	clients []*client.Client
 }
 
-// subscribe has clients of a node subscribe to topics that nobody publishes to: the first of them
-// are there already.
-func (r *testCluster) subscribe(ctx context.Context, node, first, end int) error {
-	const packet, most = 500, 50_000 // filters of one SUBSCRIBE, and of one client
+// subscribe creates the subscriptions numbered first to end-1 on a node. Their topics receive no
+// messages.
+func (tc *testCluster) subscribe(ctx context.Context, node, first, end int) error {
+	const packet, most = 500, 50_000 // filters per SUBSCRIBE packet, and per client
 	var c *client.Client
 	for from := first; from < end; from += packet {
 		if (from-first)%most == 0 {
 			var err error
-			if c, err = r.Dial(ctx, node, client.Options{CleanStart: true}); err != nil {
+			if c, err = tc.Dial(ctx, node, client.Options{CleanStart: true}); err != nil {
 				return err
 			}
-			r.clients = append(r.clients, c)
+			tc.clients = append(tc.clients, c)
 		}
 		var filters []string
 		for i := from; i < min(from+packet, end); i++ {
@@ -51,21 +51,21 @@ func (r *testCluster) subscribe(ctx context.Context, node, first, end int) error
 	return nil
 }
 
-// join has so many clients connect to a node, each with a subscription of its own.
-func (r *testCluster) join(node, n int) error {
-	const at = 16 // at a time
+// connectClients connects n clients to a node, each with a distinct subscription.
+func (tc *testCluster) connectClients(node, n int) error {
+	const at = 16 // concurrent connection attempts
 	var joining sync.WaitGroup
 	var mu sync.Mutex
 	var first error
 	for part := range at {
 		joining.Go(func() {
 			for i := part; i < n; i += at {
-				conn, err := subscriber(r.Nodes[node].Addr, fmt.Sprintf("site-%d-%d", node, i))
+				conn, err := subscriber(tc.Nodes[node].Addr, fmt.Sprintf("site-%d-%d", node, i))
 				mu.Lock()
 				if err != nil {
 					first = err
 				} else {
-					r.conns = append(r.conns, conn)
+					tc.conns = append(tc.conns, conn)
 				}
 				mu.Unlock()
 				if err != nil {
@@ -78,7 +78,8 @@ func (r *testCluster) join(node, n int) error {
 	return first
 }
 
-// subscriber is a client that takes no memory here to speak of.
+// subscriber connects and subscribes over a raw socket, which uses almost no memory in this
+// process.
 func subscriber(addr, id string) (net.Conn, error) {
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -92,22 +93,22 @@ func subscriber(addr, id string) (net.Conn, error) {
 	return conn, err
 }
 
-func (r *testCluster) leave() {
-	for _, c := range r.conns {
+func (tc *testCluster) closeClients() {
+	for _, c := range tc.conns {
 		_ = c.Close()
 	}
-	for _, c := range r.clients {
+	for _, c := range tc.clients {
 		_ = c.Close()
 	}
 }
 
-// send publishes so many messages on connections, each with some on their way, and waits for the
-// answers.
+// send publishes n messages spread over conns, with up to 64 in flight per connection, and waits
+// for all acknowledgements.
 func send(ctx context.Context, conns []*client.Client, n int, message func(conn, i int) *mqtt.Publish) error {
 	const window = 64
 	errs := make(chan error, len(conns))
 	for at, c := range conns {
-		go func() { // ends with its last message
+		go func() { // exits after its last message is acknowledged, or on error
 			var waiting []*client.Token
 			for i := at; i < n; i += len(conns) {
 				token, err := c.Start(ctx, message(at, i))
@@ -141,8 +142,8 @@ func send(ctx context.Context, conns []*client.Client, n int, message func(conn,
 	return first
 }
 
-func (r *testCluster) retain(ctx context.Context, n int) error {
-	c, err := r.Dial(ctx, 0, client.Options{CleanStart: true})
+func (tc *testCluster) retain(ctx context.Context, n int) error {
+	c, err := tc.Dial(ctx, 0, client.Options{CleanStart: true})
 	if err != nil {
 		return err
 	}
@@ -152,24 +153,25 @@ func (r *testCluster) retain(ctx context.Context, n int) error {
 	})
 }
 
-func (r *testCluster) queue(partitions int) error {
-	out, err := exec.Command(r.o.binary, "queue", "create", "sizing", "--partitions", strconv.Itoa(partitions), "-a", r.Nodes[0].Admin).CombinedOutput()
+func (tc *testCluster) queue(partitions int) error {
+	out, err := exec.Command(tc.o.binary, "queue", "create", "sizing", "--partitions", strconv.Itoa(partitions), "-a", tc.Nodes[0].Admin).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
 	return nil
 }
 
-// pairs are so many publishers, each with a subscriber.
+// pairs is the number of publisher and subscriber pairs used to measure message costs.
 const pairs = 8
 
-// receiver is a subscriber that messages are measured with.
+// receiver describes a subscriber for a message measurement: its node and its connection options.
 type receiver struct {
 	node int
 	as   client.Options
 }
 
-// receivers are connected to the node of the publishers, but for a share of 100.
+// receivers returns clean-session subscribers. The given percentage of them connect to the second
+// node, and the rest to the publishers' node.
 func receivers(share int) (list []receiver) {
 	for i := range pairs {
 		to := 0
@@ -181,28 +183,29 @@ func receivers(share int) (list []receiver) {
 	return list
 }
 
-// at has all of some sessions connect to a node.
-func at(sessions []client.Options, node int) (list []receiver) {
+// receiversOnNode returns one subscriber per session, all connecting to the given node.
+func receiversOnNode(sessions []client.Options, node int) (list []receiver) {
 	for _, as := range sessions {
 		list = append(list, receiver{node, as})
 	}
 	return list
 }
 
-// kept gives clients whose sessions are durable, by the first node.
-func (r *testCluster) kept(ctx context.Context) (list []client.Options, err error) {
+// createDurableSessions creates durable sessions whose shard owner is the first node, and returns
+// their connection options.
+func (tc *testCluster) createDurableSessions(ctx context.Context) (list []client.Options, err error) {
 	as := client.Options{}
 	as.Properties.Has, as.Properties.SessionExpiry = as.Properties.Has.With(mqtt.PropSessionExpiry), 3600
-	before, err := metric(ctx, r.Nodes[0], "millrace_sessions")
+	before, err := metric(ctx, tc.Nodes[0], "millrace_sessions")
 	for i := 0; err == nil && len(list) < pairs; i++ {
 		as.ClientID = fmt.Sprint("kept-", i)
 		var c *client.Client
-		if c, err = r.Dial(ctx, len(r.Nodes)-1, as); err != nil {
+		if c, err = tc.Dial(ctx, len(tc.Nodes)-1, as); err != nil {
 			break
 		}
 		_ = c.Close()
 		var now float64
-		if now, err = metric(ctx, r.Nodes[0], "millrace_sessions"); now > before {
+		if now, err = metric(ctx, tc.Nodes[0], "millrace_sessions"); now > before {
 			list = append(list, as)
 		}
 		before = now
@@ -210,19 +213,21 @@ func (r *testCluster) kept(ctx context.Context) (list []client.Options, err erro
 	return list, err
 }
 
-// messages gives the microseconds of processor that one takes on all nodes together, of 64 bytes,
-// at QoS 1, from a publisher at the first node to one receiver.
-func (r *testCluster) messages(ctx context.Context, to []receiver) (micros float64, err error) {
-	// others have nothing to do with it
-	n, topic, nodes := r.o.messages, "pairs/", r.Nodes[:min(2, len(r.Nodes))]
+// measureMessageCost returns the CPU microseconds per message, summed over all nodes. Each message
+// is 64 bytes at QoS 1 and goes from a publisher on the first node to one receiver.
+func (tc *testCluster) measureMessageCost(ctx context.Context, to []receiver) (micros float64, err error) {
+	// Only the first two nodes handle messages to clean sessions.
+	n, topic, nodes := tc.o.messages, "pairs/", tc.Nodes[:min(2, len(tc.Nodes))]
 	if to[0].as.ClientID != "" {
-		// each takes more, and the disk with it. The sessions stay
-		n, topic, nodes = n/4, "kept/", r.Nodes
+		// Messages to durable sessions cost more and are written to disk on other nodes too, so
+		// send fewer and measure all nodes. These sessions outlive the measurement, so they use
+		// separate topics.
+		n, topic, nodes = n/4, "kept/", tc.Nodes
 	}
 	var from []*client.Client
 	var got atomic.Int64
 	for i, t := range to {
-		sub, err := r.Dial(ctx, t.node, t.as)
+		sub, err := tc.Dial(ctx, t.node, t.as)
 		if err != nil {
 			return 0, err
 		}
@@ -230,26 +235,26 @@ func (r *testCluster) messages(ctx context.Context, to []receiver) (micros float
 		if err := sub.SubscribeTo(ctx, 1, fmt.Sprint(topic, i)); err != nil {
 			return 0, err
 		}
-		go func() { // ends with the connection
+		go func() { // exits when the connection is closed
 			for err := error(nil); err == nil; {
 				_, err = sub.Receive(ctx)
 				got.Add(1)
 			}
 		}()
-		pub, err := r.Dial(ctx, 0, client.Options{CleanStart: true})
+		pub, err := tc.Dial(ctx, 0, client.Options{CleanStart: true})
 		if err != nil {
 			return 0, err
 		}
 		defer pub.Close()
 		from = append(from, pub)
 	}
-	idle, err := processor(ctx, nodes)
+	idle, err := cpuSeconds(ctx, nodes)
 	if err != nil {
 		return 0, err
 	}
 	const pause = time.Second
-	time.Sleep(pause) // what nodes take by themselves is not the messages'
-	before, err := processor(ctx, nodes)
+	time.Sleep(pause) // measure idle CPU use, to subtract it from the result
+	before, err := cpuSeconds(ctx, nodes)
 	if err != nil {
 		return 0, err
 	}
@@ -263,17 +268,18 @@ func (r *testCluster) messages(ctx context.Context, to []receiver) (micros float
 	for got.Load() < int64(n) && ctx.Err() == nil {
 		time.Sleep(time.Millisecond)
 	}
-	after, err := processor(ctx, nodes)
+	after, err := cpuSeconds(ctx, nodes)
 	return (after - before - idle*time.Since(began).Seconds()) / float64(n) * 1e6, err
 }
 
-// memory gives the resident bytes of each node, once they change no more.
-func (r *testCluster) memory(ctx context.Context) ([]float64, error) {
+// memory returns the resident bytes of each node, once they change by less than 1% in three
+// seconds.
+func (tc *testCluster) memory(ctx context.Context) ([]float64, error) {
 	var last []float64
 	for {
-		now := make([]float64, len(r.Nodes))
+		now := make([]float64, len(tc.Nodes))
 		calm := last != nil
-		for i, n := range r.Nodes {
+		for i, n := range tc.Nodes {
 			var err error
 			if now[i], err = metric(ctx, n, "process_resident_memory_bytes"); err != nil {
 				return nil, err
@@ -288,8 +294,8 @@ func (r *testCluster) memory(ctx context.Context) ([]float64, error) {
 	}
 }
 
-// processor gives the seconds that nodes have used.
-func processor(ctx context.Context, nodes []*chaos.Node) (sum float64, err error) {
+// cpuSeconds returns the total CPU time that the nodes have used, in seconds.
+func cpuSeconds(ctx context.Context, nodes []*chaos.Node) (sum float64, err error) {
 	for _, n := range nodes {
 		one, err := metric(ctx, n, "process_cpu_seconds_total")
 		if err != nil {

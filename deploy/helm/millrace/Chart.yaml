@@ -1,8 +1,8 @@
 apiVersion: v2
 name: millrace
-description: Millrace, an MQTT broker with durable queues, as a cluster of nodes
+description: Deploys a cluster of Millrace, an MQTT broker with durable queues
 type: application
 version: 0.2.0
 appVersion: "0.1.0"
-# A pod sleeps before it stops, which Kubernetes does by itself since then.
+# The preStop sleep action requires Kubernetes 1.30 or later.
 kubeVersion: ">=1.30.0-0"

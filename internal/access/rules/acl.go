@@ -9,27 +9,28 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// ParseACL reads a Mosquitto ACL file, and has it mean what it means there:
+// ParseACL parses a Mosquitto ACL file, with Mosquitto's semantics:
 //
-//   - topic lines are for the user above them, those above the first user line for clients without
-//     a name;
-//   - pattern lines are for everybody, and come after: %u and %c are written into them as they are,
-//     and a client whose name or identifier has a + or # gets nothing by them;
-//   - deny goes before whatever allows, wherever it stands;
-//   - everybody may subscribe to everything, and is given what read allows.
+//   - A topic line applies to the preceding user line. Topic lines before the first user line apply
+//     to anonymous clients.
+//   - Pattern lines apply to all clients and are checked after topic lines. %u and %c are
+//     substituted literally. Patterns grant nothing to a client whose username or client ID
+//     contains + or #.
+//   - Within each section, deny takes precedence over allow, regardless of line order.
+//   - Every subscription is allowed, but a client receives only topics that it may read.
 //
-// The error has all that is wrong, each with its line.
+// The error lists every invalid line with its line number.
 func ParseACL(text []byte, name string) (*Set, error) {
 	f := aclFile{name: name, users: map[string]*aclList{}}
 	n := 0
 	for line := range bytes.Lines(text) {
 		n++
-		if err := f.line(string(line), n); err != nil {
-			f.wrong = append(f.wrong, fmt.Errorf("%s:%d: %w", name, n, err))
+		if err := f.parseLine(string(line), n); err != nil {
+			f.errs = append(f.errs, fmt.Errorf("%s:%d: %w", name, n, err))
 		}
 	}
-	if len(f.wrong) > 0 {
-		return nil, errors.Join(f.wrong...)
+	if len(f.errs) > 0 {
+		return nil, errors.Join(f.errs...)
 	}
 	subscribe := &Rule{Allow: true, Actions: Subscribe, Place: name}
 	all := []*Rule{subscribe}
@@ -37,18 +38,18 @@ func ParseACL(text []byte, name string) (*Set, error) {
 		all = append(all, f.users[user].rules()...)
 	}
 	s := New(append(all, f.patterns.rules()...), nil)
-	s.literally = true
-	s.harmless.add(indexedRule{0, subscribe})
+	s.literalSubstitution = true
+	s.withoutPatterns.add(indexedRule{0, subscribe})
 	return s, nil
 }
 
 type aclFile struct {
 	name     string
-	users    map[string]*aclList // "" for clients without a name
+	users    map[string]*aclList // keyed by username; "" for anonymous clients
 	order    []string
 	patterns aclList
-	user     string // of the lines that follow
-	wrong    []error
+	user     string // the user that subsequent topic lines apply to
+	errs     []error
 }
 
 // aclList holds the rules of one section of an ACL file.
@@ -56,9 +57,9 @@ type aclList struct{ denied, allowed []*Rule }
 
 func (l *aclList) rules() []*Rule { return append(l.denied, l.allowed...) }
 
-var aclAccess = map[string]Operation{"read": Receive, "write": Publish, "readwrite": Receive | Publish, "deny": everything}
+var aclAccess = map[string]Operation{"read": Receive, "write": Publish, "readwrite": Receive | Publish, "deny": allOperations}
 
-func (f *aclFile) line(text string, n int) error {
+func (f *aclFile) parseLine(text string, n int) error {
 	text = strings.TrimRight(text, " \t\r\n\v\f")
 	if strings.HasPrefix(text, "#") || strings.Trim(text, " ") == "" {
 		return nil
@@ -68,7 +69,7 @@ func (f *aclFile) line(text string, n int) error {
 	switch word {
 	case "user":
 		if rest == "" {
-			return errors.New("user: a name is missing")
+			return errors.New("user: missing username")
 		}
 		f.user = rest
 		return nil
@@ -77,7 +78,7 @@ func (f *aclFile) line(text string, n int) error {
 		return fmt.Errorf("%q is not one of user, topic, pattern", word)
 	}
 	if rest == "" {
-		return fmt.Errorf("%s: a topic is missing", word)
+		return fmt.Errorf("%s: missing topic", word)
 	}
 	r := &Rule{Allow: true, Actions: Receive | Publish, Place: fmt.Sprintf("%s:%d", f.name, n)}
 	if access, filter, ok := strings.Cut(rest, " "); ok {
@@ -88,7 +89,7 @@ func (f *aclFile) line(text string, n int) error {
 		rest = strings.TrimSpace(filter)
 	}
 	if err := topic.ValidateFilter([]byte(rest), 0); err != nil {
-		return fmt.Errorf("%q is no topic filter: %w", rest, err)
+		return fmt.Errorf("invalid topic filter %q: %w", rest, err)
 	}
 	r.Topics = []string{rest}
 	f.add(r, word == "pattern")

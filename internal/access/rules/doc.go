@@ -1,12 +1,12 @@
-// Package rules decides what a client may do: publish, subscribe, and be given messages. Rules are
-// asked in their order, and the first that matches decides; where none does, the answer is no.
+// Package rules evaluates ACL rules, which decide whether a client may publish, subscribe and
+// receive messages. Rules are checked in order and the first match decides. If no rule matches, the
+// operation is denied.
 //
-//	Set       all rules, as a file has them: ParseYAML, ParseACL, ParseDynamicSecurity
-//	Set.For   what they are for one client: a ClientRules, which answers without allocating
+//	Set       all rules of one file: ParseYAML, ParseACL, ParseDynamicSecurity
+//	Set.For   the ClientRules of one client, which checks topics without allocating
 //
-// A filter may match more than a client may have. Then subscribing is allowed, and each message is
-// asked about (ClientRules.Receive).
+// A filter may match more topics than a client may receive. The subscription is then allowed, and
+// each message is checked with ClientRules.Receive.
 //
-// The package reads no files. A Set and a ClientRules do not change and may be used by many
-// goroutines.
+// The package does no file I/O. Set and ClientRules are immutable and safe for concurrent use.
 package rules

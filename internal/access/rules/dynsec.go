@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// ParseDynamicSecurity reads the file of Mosquitto's dynamic security plugin, as versions 2.0 and
-// 2.1 write it, and has it mean what it means there: the roles of a user by their priority, then
-// those of its groups by theirs, and in each role its rules; the default access is for the rest. A
-// user that the file does not have may do nothing.
+// ParseDynamicSecurity parses the file of Mosquitto's dynamic security plugin (versions 2.0 and
+// 2.1), with Mosquitto's semantics. A user's own roles are checked first, by priority, then the
+// roles of its groups, by group priority. The default access applies if no ACL of these roles
+// matches. A user that is not in the file is denied everything.
 func ParseDynamicSecurity(text []byte, name string) (*Set, error) {
 	var f dynsec
 	if err := json.Unmarshal(text, &f); err != nil {
@@ -22,23 +22,23 @@ func ParseDynamicSecurity(text []byte, name string) (*Set, error) {
 		f.roles[r.Name] = r
 	}
 	s := New(nil, nil)
-	s.ready = map[string]*ruleTrie{}
+	s.userTries = map[string]*ruleTrie{}
 	for i := range f.Clients {
 		c := &f.Clients[i]
-		t, err := f.tree(f.rolesOf(c))
+		t, err := f.trieFor(f.rolesOf(c))
 		if err != nil {
 			return nil, err
 		}
-		s.ready[c.Name], s.named = t, name
+		s.userTries[c.Name], s.firstUserRule = t, name
 	}
 	var roles []string
 	for _, g := range f.Groups {
 		if g.Name == f.AnonymousGroup {
-			roles = inOrder(g.Roles)
+			roles = rolesByPriority(g.Roles)
 		}
 	}
 	var err error
-	s.ready[""], err = f.tree(roles)
+	s.userTries[""], err = f.trieFor(roles)
 	return s, err
 }
 
@@ -56,7 +56,7 @@ type dynsec struct {
 
 	name  string
 	roles map[string]*dynsecRole
-	trees map[string]*ruleTrie // by the names of roles
+	trees map[string]*ruleTrie // cache, keyed by the list of role names
 }
 
 type dynsecClient struct {
@@ -82,7 +82,7 @@ type dynsecRoleRef struct {
 
 type dynsecRole struct {
 	Name     string      `json:"rolename"`
-	Wildcard *bool       `json:"allowwildcardsubs"` // of 2.1
+	Wildcard *bool       `json:"allowwildcardsubs"` // added in Mosquitto 2.1
 	ACLs     []dynsecACL `json:"acls"`
 }
 
@@ -93,7 +93,7 @@ type dynsecACL struct {
 	Allow    bool   `json:"allow"`
 }
 
-// priority of a role or a group where the file says none.
+// priority returns the priority of a role or group, or the default of -1 if the file sets none.
 func priority(p *int) int {
 	if p == nil {
 		return -1
@@ -101,7 +101,7 @@ func priority(p *int) int {
 	return *p
 }
 
-func inOrder(links []dynsecRoleRef) []string {
+func rolesByPriority(links []dynsecRoleRef) []string {
 	slices.SortStableFunc(links, func(a, b dynsecRoleRef) int {
 		return cmp.Or(priority(b.Priority)-priority(a.Priority), strings.Compare(a.Role, b.Role))
 	})
@@ -112,34 +112,34 @@ func inOrder(links []dynsecRoleRef) []string {
 	return all
 }
 
-// rolesOf gives the roles of a client in the order in which they are asked.
-func (f *dynsec) rolesOf(c *dynsecClient) []string {
+// rolesOf returns the roles of a client in evaluation order.
+func (d *dynsec) rolesOf(c *dynsecClient) []string {
 	type membership struct {
 		priority int
 		group    *dynsecGroup
 	}
 	var in []membership
-	for i := range f.Groups {
-		for _, m := range f.Groups[i].Clients {
+	for i := range d.Groups {
+		for _, m := range d.Groups[i].Clients {
 			if m.Name == c.Name {
-				in = append(in, membership{priority(m.Priority), &f.Groups[i]})
+				in = append(in, membership{priority(m.Priority), &d.Groups[i]})
 			}
 		}
 	}
 	slices.SortStableFunc(in, func(a, b membership) int {
 		return cmp.Or(b.priority-a.priority, strings.Compare(a.group.Name, b.group.Name))
 	})
-	all := inOrder(c.Roles)
+	all := rolesByPriority(c.Roles)
 	for _, m := range in {
-		all = append(all, inOrder(m.group.Roles)...)
+		all = append(all, rolesByPriority(m.group.Roles)...)
 	}
 	return all
 }
 
-// tree finds or makes the tree of some roles.
-func (f *dynsec) tree(roles []string) (*ruleTrie, error) {
+// trieFor returns the trie for a list of roles, building it on first use.
+func (d *dynsec) trieFor(roles []string) (*ruleTrie, error) {
 	key := strings.Join(roles, "\x00")
-	if t := f.trees[key]; t != nil {
+	if t := d.trees[key]; t != nil {
 		return t, nil
 	}
 	t, n := &ruleTrie{memo: make(verdictCache, sharedSlots)}, 0
@@ -148,11 +148,11 @@ func (f *dynsec) tree(roles []string) (*ruleTrie, error) {
 		n++
 	}
 	for _, name := range roles {
-		role := f.roles[name]
+		role := d.roles[name]
 		if role == nil {
-			return nil, fmt.Errorf("%s: there is no role %q, which a client or a group has", f.name, name)
+			return nil, fmt.Errorf("%s: a client or group refers to the undefined role %q", d.name, name)
 		}
-		rules, err := f.rulesOf(role)
+		rules, err := d.rulesOf(role)
 		if err != nil {
 			return nil, err
 		}
@@ -160,21 +160,20 @@ func (f *dynsec) tree(roles []string) (*ruleTrie, error) {
 			add(r)
 		}
 	}
-	place := f.name + ": defaultACLAccess"
-	add(&Rule{Actions: everything, Topics: []string{"$CONTROL/#"}, Place: place})
-	for a, allow := range map[Operation]bool{Publish: f.Default.Send, Receive: f.Default.Receive, Subscribe: f.Default.Subscribe} {
+	place := d.name + ": defaultACLAccess"
+	add(&Rule{Actions: allOperations, Topics: []string{"$CONTROL/#"}, Place: place})
+	for a, allow := range map[Operation]bool{Publish: d.Default.Send, Receive: d.Default.Receive, Subscribe: d.Default.Subscribe} {
 		if allow {
 			add(&Rule{Allow: true, Actions: a, Place: place})
 		}
 	}
-	f.trees[key] = t
+	d.trees[key] = t
 	return t, nil
 }
 
-// rulesOf translates a role: what a client subscribes to character for character goes before
-// patterns.
-func (f *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
-	place := fmt.Sprintf("%s: role %s", f.name, role.Name)
+// rulesOf converts a role to rules. Literal subscription ACLs take precedence over patterns.
+func (d *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
+	place := fmt.Sprintf("%s: role %s", d.name, role.Name)
 	var literal, all []*Rule
 	if role.Wildcard != nil && !*role.Wildcard {
 		literal = append(literal, &Rule{Actions: Subscribe, wild: true, Place: place + ", allowwildcardsubs"})
@@ -184,7 +183,7 @@ func (f *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
 	for _, a := range acls {
 		r := &Rule{Allow: a.Allow, Topics: []string{a.Topic}, Place: fmt.Sprintf("%s, %s %s", place, a.Type, a.Topic)}
 		if a.Topic == "" {
-			return nil, fmt.Errorf("%s: %s without a topic", place, a.Type)
+			return nil, fmt.Errorf("%s: %s ACL has no topic", place, a.Type)
 		}
 		switch strings.ToLower(a.Type) {
 		case "publishclientsend":
@@ -197,13 +196,17 @@ func (f *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
 			continue
 		case "subscribepattern":
 			r.Actions, r.contained = Subscribe, true
-			if a.Topic == "#" || a.Topic == "+/#" { // here they are for topics with $ too
+			// In a dynamic security file, the filters # and +/# also match topics that begin with
+			// $.
+			if a.Topic == "#" || a.Topic == "+/#" {
 				r.Topics = nil
+			} else if rest, ok := strings.CutPrefix(a.Topic, "+/"); ok { // + also matches $share
+				r.Topics = append(r.Topics, "$share/"+rest)
 			}
-		case "unsubscribeliteral", "unsubscribepattern": // whoever subscribed may take it back
+		case "unsubscribeliteral", "unsubscribepattern": // unsubscribing is always allowed
 			continue
 		default:
-			return nil, fmt.Errorf("%s: acltype %q is not known", place, a.Type)
+			return nil, fmt.Errorf("%s: unknown acltype %q", place, a.Type)
 		}
 		all = append(all, r)
 	}

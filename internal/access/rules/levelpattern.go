@@ -5,31 +5,31 @@ import (
 	"strings"
 )
 
-// levelPattern is a level of a filter that depends on the client: text and placeholders in turn. It
-// is compared with one whole level of a topic, so that no value can stand for more: no level has a
-// / in it, and no topic a + or #.
+// levelPattern is a filter level made of literal text and client-specific placeholders. It is
+// compared with exactly one topic level, so a client's value can never widen the match: a level
+// cannot contain /, and a topic cannot contain + or #.
 type levelPattern struct {
 	parts []patternPart
-	open  bool // anything may follow
+	open  bool // the pattern ends in *, which matches any suffix
 }
 
-// patternPart is text, or the value of a placeholder.
+// patternPart is either literal text or a placeholder.
 type patternPart struct {
 	text        string
-	placeholder string // u, c, or the name of an attribute in braces; "" for text
+	placeholder string // u, c, or an attribute name in braces; "" for literal text
 }
 
-// placeholderSyntax says what a level may have beside text.
+// placeholderSyntax selects which special characters are recognized in a level.
 type placeholderSyntax uint8
 
 const (
-	fixed        placeholderSyntax = iota // nothing
+	fixed        placeholderSyntax = iota // literal text only
 	placeholders                          // %u, %c, %{attribute}
-	starred                               // a * at the end
+	starred                               // a trailing * wildcard
 )
 
-// parseForm takes a level apart; ok is false if it is but text.
-func parseForm(level string, d placeholderSyntax) (f levelPattern, ok bool) {
+// parseLevelPattern parses one filter level. ok is false if the level is plain text.
+func parseLevelPattern(level string, d placeholderSyntax) (f levelPattern, ok bool) {
 	switch d {
 	case fixed:
 		return f, false
@@ -53,7 +53,8 @@ func parseForm(level string, d placeholderSyntax) (f levelPattern, ok bool) {
 	return f, ok
 }
 
-// placeholder finds the first placeholder of a text.
+// placeholder returns the name and byte range of the first placeholder in text. name is "" if there
+// is none.
 func placeholder(text string) (name string, at, end int) {
 	for i := 0; i+1 < len(text); i++ {
 		if text[i] != '%' {
@@ -71,7 +72,8 @@ func placeholder(text string) (name string, at, end int) {
 	return "", 0, 0
 }
 
-// value is what a placeholder stands for; "" for nothing, which no topic fits.
+// value returns the client's value for a placeholder. It returns "" if the client has none, in
+// which case the pattern matches no topic.
 func (c *Client) value(placeholder string) string {
 	switch placeholder {
 	case "u":
@@ -82,10 +84,10 @@ func (c *Client) value(placeholder string) string {
 	return c.Attributes[placeholder[1:len(placeholder)-1]]
 }
 
-// matches tells whether a level is of the form, for a client.
-func (f *levelPattern) matches(level []byte, c *Client) bool {
-	for i := range f.parts {
-		p := &f.parts[i]
+// matches reports whether a topic level matches the pattern for client c.
+func (l *levelPattern) matches(level []byte, c *Client) bool {
+	for i := range l.parts {
+		p := &l.parts[i]
 		text := p.text
 		if p.placeholder != "" {
 			if text = c.value(p.placeholder); text == "" {
@@ -97,11 +99,11 @@ func (f *levelPattern) matches(level []byte, c *Client) bool {
 		}
 		level = level[len(text):]
 	}
-	return len(level) == 0 || f.open
+	return len(level) == 0 || l.open
 }
 
-// expand puts a client's values in place of the placeholders of a filter; ok is false where it has
-// none.
+// expand substitutes the client's values for the placeholders in filter. ok is false if the client
+// has no value for one of them.
 func expand(filter string, c *Client) (text string, ok bool) {
 	var b strings.Builder
 	for {
@@ -120,8 +122,9 @@ func expand(filter string, c *Client) (text string, ok bool) {
 	}
 }
 
-// cut takes the first level off a topic or filter; more tells whether another follows.
-func cut(rest []byte) (level, after []byte, more bool) {
+// cutLevel splits off the first level of a topic or filter. more reports whether another level
+// follows.
+func cutLevel(rest []byte) (level, after []byte, more bool) {
 	if i := bytes.IndexByte(rest, '/'); i >= 0 {
 		return rest[:i], rest[i+1:], true
 	}

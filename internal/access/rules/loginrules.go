@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// loginRule is a rule that a login brings, in the form of EMQX.
+// loginRule is an ACL rule from a JWT or an HTTP authentication response, in the format of EMQX.
 type loginRule struct {
 	Permission string   `json:"permission"`
 	Action     string   `json:"action"`
@@ -20,11 +20,13 @@ type loginRule struct {
 	Retain     any      `json:"retain"`
 }
 
-// ParseLoginRules reads the rules that a client brings with its login, as the claim acl of a token
-// or the member acl of a login server's answer: a list of {permission, action, topic, qos, retain},
-// where "eq " before a filter means just this one, or the older {pub, sub, all} with lists of
-// filters. In a filter ${username} and ${clientid} stand for those of c. What is not understood is
-// an error: left out, it could let the client do more.
+// ParseLoginRules parses the acl claim of a JWT or the acl field of an HTTP authentication
+// response. The value is either a list of {permission, action, topic, qos, retain}, or the older
+// {pub, sub, all} object with lists of filters.
+//
+// The prefix "eq " makes a filter match literally. ${username} and ${clientid} are replaced with
+// the values of c. An invalid rule is an error, because skipping it could grant the client more
+// access.
 func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 	var list []loginRule
 	if err := json.Unmarshal(text, &list); err != nil {
@@ -35,7 +37,7 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 		for action, filters := range old {
 			name, ok := map[string]string{"pub": "publish", "sub": "subscribe", "all": "all"}[action]
 			if !ok {
-				return nil, fmt.Errorf("acl: %q is none of pub, sub and all", action)
+				return nil, fmt.Errorf("acl: unknown key %q: expected pub, sub or all", action)
 			}
 			if len(filters) > 0 {
 				list = append(list, loginRule{Permission: "allow", Action: name, Topics: filters})
@@ -48,15 +50,16 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 		if err != nil {
 			return nil, fmt.Errorf("acl: rule %d: %w", i+1, err)
 		}
-		r.Place = fmt.Sprintf("rule %d of the login", i+1)
-		all = append(all, r.exactly()...)
+		r.Place = fmt.Sprintf("login ACL rule %d", i+1)
+		all = append(all, r.splitLiteral()...)
 	}
 	return all, nil
 }
 
-// exactly gives the rules for one that may be about just some topics and filters, which are in
-// Filters; its other Topics are as ever.
-func (r *Rule) exactly() (all []*Rule) {
+// splitLiteral returns the rules that implement a JWT or HTTP authentication rule. Its literal
+// filters (those with the prefix "eq ", stored in Filters) become separate rules for subscribing
+// and publishing. Its Topics stay in the original rule.
+func (r *Rule) splitLiteral() (all []*Rule) {
 	if len(r.Filters) == 0 {
 		return []*Rule{r}
 	}
@@ -64,12 +67,12 @@ func (r *Rule) exactly() (all []*Rule) {
 	just.Topics = nil
 	if r.Actions&Subscribe != 0 {
 		just.Actions = Subscribe
-		all = append(all, just.alone()...)
+		all = append(all, just.withImpliedReceive()...)
 	}
 	if r.Actions&Publish != 0 {
 		names := just
 		names.Actions, names.Filters = Publish, nil
-		// to which nobody can publish
+		// Skip filters with wildcards, because clients cannot publish to them.
 		names.Topics = slices.DeleteFunc(slices.Clone(r.Filters), func(f string) bool { return strings.ContainsAny(f, "+#") })
 		if len(names.Topics) > 0 {
 			all = append(all, &names)
@@ -81,31 +84,31 @@ func (r *Rule) exactly() (all []*Rule) {
 	return all
 }
 
-func (g *loginRule) rule(c *Client) (*Rule, error) {
-	r := &Rule{Allow: g.Permission == "allow", fixed: true}
-	if !r.Allow && g.Permission != "deny" {
-		return nil, fmt.Errorf("permission %q is neither allow nor deny", g.Permission)
+func (l *loginRule) rule(c *Client) (*Rule, error) {
+	r := &Rule{Allow: l.Permission == "allow", fixed: true}
+	if !r.Allow && l.Permission != "deny" {
+		return nil, fmt.Errorf("invalid permission %q: expected allow or deny", l.Permission)
 	}
-	switch g.Action {
+	switch l.Action {
 	case "publish":
 		r.Actions = Publish
 	case "subscribe":
 		r.Actions = Subscribe | Receive
 	case "all", "":
-		r.Actions = everything
+		r.Actions = allOperations
 	default:
-		return nil, fmt.Errorf("action %q is none of publish, subscribe and all", g.Action)
+		return nil, fmt.Errorf("invalid action %q: expected publish, subscribe or all", l.Action)
 	}
-	filters := g.Topics
-	if g.Topic != "" {
-		filters = append(filters, g.Topic)
+	filters := l.Topics
+	if l.Topic != "" {
+		filters = append(filters, l.Topic)
 	}
 	if len(filters) == 0 {
-		return nil, errors.New("it names no topic")
+		return nil, errors.New("missing topic")
 	}
 	for _, f := range filters {
 		f, just := strings.CutPrefix(f, "eq ")
-		text, err := filled(f, c)
+		text, err := expandLoginFilter(f, c)
 		if err != nil {
 			return nil, err
 		}
@@ -115,22 +118,23 @@ func (g *loginRule) rule(c *Client) (*Rule, error) {
 			r.Topics = append(r.Topics, text)
 		}
 	}
-	return r, g.message(r)
+	return r, l.parseQoSAndRetain(r)
 }
 
-// filled puts the client's values into a filter, each within its level.
-func filled(filter string, c *Client) (string, error) {
+// expandLoginFilter substitutes the client's values for the placeholders in filter. It rejects
+// values that are empty or could match more than one level.
+func expandLoginFilter(filter string, c *Client) (string, error) {
 	for name, value := range map[string]string{"${username}": c.User, "${clientid}": c.ID, "%u": c.User, "%c": c.ID} {
 		if !strings.Contains(filter, name) {
 			continue
 		}
 		if value == "" || strings.ContainsAny(value, "+#/$%") {
-			return "", fmt.Errorf("topic %q: %q cannot stand for %s", filter, value, name)
+			return "", fmt.Errorf("topic %q: cannot substitute %q for %s: the value is empty or contains a reserved character", filter, value, name)
 		}
 		filter = strings.ReplaceAll(filter, name, value)
 	}
 	if strings.Contains(filter, "${") {
-		return "", fmt.Errorf("topic %q: only ${username} and ${clientid} are understood", filter)
+		return "", fmt.Errorf("topic %q: only the placeholders ${username} and ${clientid} are supported", filter)
 	}
 	if err := topic.ValidateFilter([]byte(filter), 0); err != nil {
 		return "", fmt.Errorf("topic %q: %w", filter, err)
@@ -138,27 +142,27 @@ func filled(filter string, c *Client) (string, error) {
 	return filter, nil
 }
 
-// message reads what a rule says about messages beside their topic.
-func (g *loginRule) message(r *Rule) error {
-	levels, ok := g.QoS.([]any)
-	if !ok && g.QoS != nil && g.QoS != "all" {
-		levels = []any{g.QoS}
+// parseQoSAndRetain copies the qos and retain conditions into r.
+func (l *loginRule) parseQoSAndRetain(r *Rule) error {
+	levels, ok := l.QoS.([]any)
+	if !ok && l.QoS != nil && l.QoS != "all" {
+		levels = []any{l.QoS}
 	}
 	for _, q := range levels {
 		n, ok := q.(float64)
 		if !ok || n != 0 && n != 1 && n != 2 {
-			return fmt.Errorf("qos %v is none of 0, 1 and 2", q)
+			return fmt.Errorf("invalid qos %v: expected 0, 1 or 2", q)
 		}
 		r.QoS = append(r.QoS, byte(n))
 	}
-	switch g.Retain {
+	switch l.Retain {
 	case nil, "all":
 	case true:
 		r.Retain = Yes
 	case false:
 		r.Retain = No
 	default:
-		return fmt.Errorf("retain %v is none of true, false and all", g.Retain)
+		return fmt.Errorf("invalid retain %v: expected true, false or all", l.Retain)
 	}
 	return nil
 }

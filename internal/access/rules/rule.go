@@ -6,49 +6,57 @@ import (
 	"strings"
 )
 
-// Operation is a set of things that a client does, such as publishing or subscribing: a bit each.
+// Operation is a bit set of client operations, such as publishing or subscribing.
 type Operation uint8
 
-// The actions.
+// The operations that a rule can allow or deny.
 const (
-	Publish   Operation = 1 << iota // a message to a topic or a queue
-	Subscribe                       // to a filter, a queue or a stream
-	Receive                         // a message, because of a subscription to a filter
-	// History is to be given messages from before one subscribed. It is no part of everything:
-	// nobody knows since when a client has had its other rights.
+	Publish   Operation = 1 << iota // publish to a topic or queue
+	Subscribe                       // subscribe to a filter, queue or stream
+	Receive                         // receive a message through a subscription
+	// History is the permission to replay messages that were published before the subscription. It
+	// is not part of allOperations, because the client may not have been allowed to receive those
+	// messages at the time.
 	History
 )
 
-const everything = Publish | Subscribe | Receive
+const allOperations = Publish | Subscribe | Receive
 
-// Rule allows or denies some clients something.
+// Rule allows or denies operations for a set of clients.
 type Rule struct {
 	ClientMatch
 	Allow   bool
 	Actions Operation
 
-	// What it is about. With none of the three it is everything.
-	Topics  []string // filters, whose levels may have placeholders: %u, %c, %{attribute}
-	Queues  []string // names; a * at the end stands for any rest
-	Filters []string // what a client subscribes to, character for character
+	// Topics, Queues and Filters select the resources that the rule applies to. If all three are
+	// empty, it applies to every topic and queue.
+	Topics  []string // topic filters; levels may contain %u, %c or %{attribute}
+	Queues  []string // queue names; a trailing * matches any suffix
+	Filters []string // subscription filters, compared literally
 
-	ConsumerGroups []string     // of subscriptions to queues; none: any
-	QoS            []byte       // of a message that is published, or a subscription; none: any
-	Retain         OptionalBool // of a message that is published
+	ConsumerGroups []string     // consumer groups of a queue subscription; empty matches any
+	QoS            []byte       // QoS levels of a publish or subscription; empty matches any
+	Retain         OptionalBool // retain flag of a publish
 
-	// Place is where people find it, FILE:LINE as a rule.
+	// Place is the rule's location for display, usually FILE:LINE.
 	Place string
 
-	// What Mosquitto's rules need beside.
+	// Flags that implement Mosquitto's semantics.
 
-	fixed     bool // a % in Topics is a %
-	contained bool // it is about a subscription if it is about all that the filter matches
-	wild      bool // it is about filters that have wildcards
+	fixed     bool // % in Topics is a literal character
+	contained bool // the rule applies only if it matches every topic of the subscription's filter
+	wild      bool // applies only to filters with wildcards
 }
 
-// alone gives the rules that stand for one that is about filters: who may subscribe to just these
-// is to have what they match, too.
-func (r *Rule) alone() []*Rule {
+// AllowsEveryPublish reports whether the rule allows every client to publish every message.
+func (r *Rule) AllowsEveryPublish() bool {
+	limits := len(r.Topics) + len(r.Queues) + len(r.Filters) + len(r.ConsumerGroups) + len(r.QoS)
+	return r.Allow && r.Actions&Publish != 0 && limits == 0 && r.Retain == Either && r.MatchesAll()
+}
+
+// withImpliedReceive returns the rule and, if it allows literal Filters, a second rule that allows
+// receiving the topics that those filters match.
+func (r *Rule) withImpliedReceive() []*Rule {
 	if len(r.Filters) == 0 || !r.Allow {
 		return []*Rule{r}
 	}
@@ -57,19 +65,20 @@ func (r *Rule) alone() []*Rule {
 	return []*Rule{r, &given}
 }
 
-// OptionalBool is yes, no, or either.
+// OptionalBool is a condition on a boolean that may be left unspecified.
 type OptionalBool uint8
 
-// The choices.
+// The values of OptionalBool. Either matches both true and false.
 const (
 	Either OptionalBool = iota
 	Yes
 	No
 )
 
-func (c OptionalBool) matches(b bool) bool { return c == Either || (c == Yes) == b }
+func (o OptionalBool) matches(b bool) bool { return o == Either || (o == Yes) == b }
 
-// applies tells whether what a client does is what the rule is about, its topic apart.
+// applies reports whether the rule's conditions match the request, not counting the topic and the
+// client.
 func (r *Rule) applies(q *accessRequest) bool {
 	switch {
 	case r.Actions&q.action == 0, r.wild && !q.wild, len(r.ConsumerGroups) > 0 && !(q.queue && matchAny(r.ConsumerGroups, q.group)):
@@ -80,52 +89,52 @@ func (r *Rule) applies(q *accessRequest) bool {
 	return (len(r.QoS) == 0 || slices.Contains(r.QoS, q.qos)) && (q.action != Publish || r.Retain.matches(q.retain))
 }
 
-// Client is who a rule is asked about.
+// Client holds the client properties that rules are matched against.
 type Client struct {
 	ID         string
-	User       string // "" for nobody
+	User       string // "" for an anonymous client
 	Groups     []string
-	Names      []string // in its certificate: the common name and the alternative ones
+	Names      []string // common name and subject alternative names of the certificate
 	Address    netip.Addr
 	Listener   string
 	Attributes map[string]string
-	Rules      []*Rule // that came with the login, and go before all others; see ParseLoginRules
+	Rules      []*Rule // from a JWT or HTTP authentication; checked first
 }
 
-// ClientMatch says which clients a rule is for: those that fit in each part that is not empty. A *
-// in a name stands for any text.
+// ClientMatch selects the clients that a rule applies to. A client must match every nonempty field.
+// A * in a name matches any sequence of characters.
 type ClientMatch struct {
 	Users        []string
 	Groups       []string
-	Clients      []string // identifiers
+	Clients      []string // client IDs
 	Certificates []string
 	Addresses    []netip.Prefix
 	Listeners    []string
 	Attributes   map[string]string
 	Anonymous    OptionalBool
 
-	exact bool // a * in Users is a *
+	exact bool // * in Users is a literal character
 }
 
-// Everybody tells whether the rule is for all clients.
-func (w *ClientMatch) Everybody() bool {
-	return len(w.Users)+len(w.Groups)+len(w.Clients)+len(w.Certificates)+len(w.Addresses)+len(w.Listeners)+len(w.Attributes) == 0 && w.Anonymous == Either
+// MatchesAll reports whether there are no conditions, so that every client matches.
+func (m *ClientMatch) MatchesAll() bool {
+	return len(m.Users)+len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 && m.Anonymous == Either
 }
 
-// Includes tells whether the rule is for a client.
-func (w *ClientMatch) Includes(c *Client) bool {
-	if !w.Anonymous.matches(c.User == "") ||
-		len(w.Users) > 0 && (c.User == "" || !w.names(c.User)) ||
-		len(w.Groups) > 0 && !slices.ContainsFunc(c.Groups, func(g string) bool { return matchAny(w.Groups, g) }) ||
-		len(w.Clients) > 0 && !matchAny(w.Clients, c.ID) ||
-		len(w.Certificates) > 0 && !slices.ContainsFunc(c.Names, func(n string) bool { return matchAny(w.Certificates, n) }) ||
-		len(w.Listeners) > 0 && !matchAny(w.Listeners, c.Listener) {
+// Includes reports whether client c matches.
+func (m *ClientMatch) Includes(c *Client) bool {
+	if !m.Anonymous.matches(c.User == "") ||
+		len(m.Users) > 0 && (c.User == "" || !m.matchesUser(c.User)) ||
+		len(m.Groups) > 0 && !slices.ContainsFunc(c.Groups, func(g string) bool { return matchAny(m.Groups, g) }) ||
+		len(m.Clients) > 0 && !matchAny(m.Clients, c.ID) ||
+		len(m.Certificates) > 0 && !slices.ContainsFunc(c.Names, func(n string) bool { return matchAny(m.Certificates, n) }) ||
+		len(m.Listeners) > 0 && !matchAny(m.Listeners, c.Listener) {
 		return false
 	}
-	if len(w.Addresses) > 0 && !slices.ContainsFunc(w.Addresses, func(p netip.Prefix) bool { return p.Contains(c.Address) }) {
+	if len(m.Addresses) > 0 && !slices.ContainsFunc(m.Addresses, func(p netip.Prefix) bool { return p.Contains(c.Address) }) {
 		return false
 	}
-	for name, want := range w.Attributes {
+	for name, want := range m.Attributes {
 		if value, ok := c.Attributes[name]; !ok || !matchAny([]string{want}, value) {
 			return false
 		}
@@ -133,19 +142,20 @@ func (w *ClientMatch) Includes(c *Client) bool {
 	return true
 }
 
-func (w *ClientMatch) names(user string) bool {
-	if w.exact {
-		return slices.Contains(w.Users, user)
+func (m *ClientMatch) matchesUser(user string) bool {
+	if m.exact {
+		return slices.Contains(m.Users, user)
 	}
-	return matchAny(w.Users, user)
+	return matchAny(m.Users, user)
 }
 
-// matchAny tells whether one of the patterns is the name.
+// matchAny reports whether name matches any of the patterns.
 func matchAny(patterns []string, name string) bool {
 	return slices.ContainsFunc(patterns, func(p string) bool { return p == name || matchStars(p, name) })
 }
 
-// matchStars tells whether a pattern is a name, each * in it standing for any text.
+// matchStars reports whether name matches pattern, in which each * matches any sequence of
+// characters.
 func matchStars(pattern, name string) bool {
 	before, rest, open := strings.Cut(pattern, "*")
 	if !open || !strings.HasPrefix(name, before) {
@@ -157,7 +167,7 @@ func matchStars(pattern, name string) bool {
 		if !more {
 			return strings.HasSuffix(name, piece)
 		}
-		// the first place leaves most for what follows
+		// The earliest occurrence leaves the most input for the rest of the pattern.
 		at := strings.Index(name, piece)
 		if at < 0 {
 			return false

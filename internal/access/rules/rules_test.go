@@ -68,7 +68,7 @@ func TestRules(t *testing.T) {
 	for _, c := range []struct {
 		who  *Client
 		do   string
-		line int // of the rule that decides; 0: none does
+		line int // line of the deciding rule; 0 if no rule matches
 		want bool
 	}{
 		{anna, "publish home/lamp", 9, true},
@@ -85,7 +85,7 @@ func TestRules(t *testing.T) {
 		{sensor, "publish sensors/sensor-7", 0, false},
 		{sensor, "publish tenants/acme/up", 17, true},
 		{sensor, "publish tenants//up", 0, false},
-		{sensor, "publish by-user/", 0, false}, // it has no name
+		{sensor, "publish by-user/", 0, false}, // the client has no username
 		{sensor, "retain sensors/sensor-7/temp", 0, false},
 		{worker, "publish $queue/orders/1", 29, true},
 		{worker, "publish $queue/orders-old", 0, false},
@@ -115,8 +115,8 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// A * stands for any text, however many there are.
-func TestStars(t *testing.T) {
+// Each * in a pattern matches any sequence of characters.
+func TestMatchStars(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		pattern, name := rapid.StringMatching(`[ab*]{0,7}`).Draw(t, "pattern"), rapid.StringMatching(`[ab]{0,9}`).Draw(t, "name")
 		want := regexp.MustCompile("^" + strings.ReplaceAll(pattern, "*", ".*") + "$").MatchString(name)
@@ -144,7 +144,7 @@ func TestSubscribe(t *testing.T) {
 		{anna, "news/today", true, true},
 		{anna, "$SYS/#", false, false},
 		{nobody, "#", false, false},
-		{nobody, "news/+", true, false}, // news/staff is not for him
+		{nobody, "news/+", true, false}, // this client may not receive news/staff
 		{bert, "#", true, true},
 		{bert, "$SYS/#", true, true},
 	} {
@@ -171,7 +171,7 @@ func TestConsume(t *testing.T) {
 		{"$queue/jobs-1", "default", false},
 		{"$stream/jobs-1", "", false},
 		{"$queue/job", "billing", false},
-		{"$queue/part", "default", false}, // some of it is denied
+		{"$queue/part", "default", false}, // some of the queue's topics are denied
 		{"$queue/part/open", "default", true},
 		{"$stream/part/open/#", "", true},
 		{"$queue/part/secret/a", "default", false},
@@ -187,8 +187,8 @@ func TestConsume(t *testing.T) {
 	}
 }
 
-// A value that a client chooses stands for one level as it is, and never for more.
-func TestValuesDoNotWiden(t *testing.T) {
+// A client-chosen value matches exactly one literal level, and never acts as a wildcard.
+func TestPlaceholderValuesDoNotWidenRules(t *testing.T) {
 	s := parse(t, "rules: [{allow: all, topics: ['d/%c/#', 'u/%u', 'x-%u/y']}]")
 	for _, bad := range []string{"+", "#", "a/b", "a/#", "a", "/", "%c", "a+"} {
 		v := s.For(&Client{ID: bad, User: bad})
@@ -208,9 +208,9 @@ func TestValuesDoNotWiden(t *testing.T) {
 	}
 }
 
-// Who may subscribe to a filter itself may have what it matches, and subscribe to nothing else of
-// it.
-func TestJustThisFilter(t *testing.T) {
+// A rule for a literal filter allows receiving the topics that it matches, but not subscribing with
+// any other filter.
+func TestLiteralFilterRule(t *testing.T) {
 	s, err := ParseYAML([]byte("rules:\n  - {deny: subscribe, topics: [a/secret]}\n  - {allow: subscribe, filters: [a/#]}"), "r.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -226,8 +226,8 @@ func TestJustThisFilter(t *testing.T) {
 	}
 }
 
-// Everything has two names, and a rule about one is about both.
-func TestEverythingByAnyName(t *testing.T) {
+// The filters # and +/# are equivalent, so a rule for one applies to both.
+func TestEquivalentCatchAllFilters(t *testing.T) {
 	for _, name := range []string{"#", "+/#"} {
 		s, err := ParseYAML([]byte("rules:\n  - {deny: subscribe, filters: '"+name+"'}\n  - {allow: all}"), "r.yaml")
 		if err != nil {
@@ -241,22 +241,22 @@ func TestEverythingByAnyName(t *testing.T) {
 	}
 }
 
-func TestYAMLSaysWhatIsWrong(t *testing.T) {
+func TestParseYAMLErrors(t *testing.T) {
 	for text, want := range map[string]string{
-		"rules:\n  - allow: publish\n    topcs: a":           `r.yaml:3: "topcs" is not known here, only addresses, allow,`,
-		"rules:\n  - topics: a":                              "r.yaml:2: a rule has either allow or deny",
-		"rules:\n  - allow: publish\n    deny: publish":      "r.yaml:2: a rule has either allow or deny",
+		"rules:\n  - allow: publish\n    topcs: a":           `r.yaml:3: unknown key "topcs": expected one of addresses, allow,`,
+		"rules:\n  - topics: a":                              "r.yaml:2: a rule must have exactly one of the keys \"allow\" and \"deny\"",
+		"rules:\n  - allow: publish\n    deny: publish":      "r.yaml:2: a rule must have exactly one of the keys \"allow\" and \"deny\"",
 		"rules:\n  - allow: write":                           `r.yaml:2: "write" is not one of publish, subscribe, receive, all`,
-		"rules:\n  - allow: all\n    topics: [a, 'b/#/c']":   `r.yaml:3: "b/#/c" is no topic filter`,
-		"rules:\n  - allow: all\n    topics: []":             "r.yaml:3: an empty list means nothing",
-		"rules:\n  - deny: all\n    topics: ['a/*']":         `r.yaml:3: "a/*": in a filter * is a character like others`,
-		"rules:\n  - allow: all\n    addresses: 10.0.0.0/33": `r.yaml:3: "10.0.0.0/33" is no address`,
-		"rules:\n  - allow: all\n    qos: 3":                 `r.yaml:3: "3" is not 0, 1 or 2`,
-		"rules:\n  - allow: all\n    filters: '#'":           "with them, allow or deny is subscribe alone",
-		"rules:\n  - allow: all\n    topics: '$share/g/a'":   "write the filter without $share",
-		"rules:\n  - allow: all\n    users: a\n    users: b": "users is there twice",
-		"rules:\n  - allow: all\n    consumer_groups: g":     "consumer_groups are those of queues",
-		"rules: x": "r.yaml:1: rules: a list is wanted",
+		"rules:\n  - allow: all\n    topics: [a, 'b/#/c']":   `r.yaml:3: invalid topic filter "b/#/c"`,
+		"rules:\n  - allow: all\n    topics: []":             "r.yaml:3: an empty list is not allowed",
+		"rules:\n  - deny: all\n    topics: ['a/*']":         `r.yaml:3: "a/*": * is not a wildcard in a topic filter`,
+		"rules:\n  - allow: all\n    addresses: 10.0.0.0/33": `r.yaml:3: invalid address "10.0.0.0/33"`,
+		"rules:\n  - allow: all\n    qos: 3":                 `r.yaml:3: invalid QoS "3": expected 0, 1 or 2`,
+		"rules:\n  - allow: all\n    filters: '#'":           "with the key \"filters\" can only allow or deny the operation \"subscribe\"",
+		"rules:\n  - allow: all\n    topics: '$share/g/a'":   "remove the $share/GROUP/ prefix",
+		"rules:\n  - allow: all\n    users: a\n    users: b": "duplicate key users",
+		"rules:\n  - allow: all\n    consumer_groups: g":     "\"consumer_groups\" must also have the key \"queues\"",
+		"rules: x": "r.yaml:1: rules: expected a list",
 		"a: [":     "r.yaml: yaml:",
 	} {
 		if _, err := ParseYAML([]byte(text), "r.yaml"); err == nil || !strings.Contains(err.Error(), want) {
@@ -268,7 +268,7 @@ func TestYAMLSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// pick gives a random topic or filter of a small world.
+// pick returns a random topic or filter built from a small vocabulary.
 func pick(r *rand.Rand, wild bool) string {
 	words := []string{"a", "b", "$x", ""}
 	var levels []string
@@ -288,9 +288,8 @@ func pick(r *rand.Rand, wild bool) string {
 	return strings.Join(levels, "/")
 }
 
-// Clients with the same rules share what was answered before, but not where the answer depends on
-// the client.
-func TestAnswersOfOthers(t *testing.T) {
+// Clients with the same rules share cached verdicts, unless the verdict depends on the client.
+func TestVerdictCacheSharing(t *testing.T) {
 	acl, err := ParseACL([]byte("user ann\ntopic read a\npattern write b\npattern write %c/#\n"), "acl")
 	if err != nil {
 		t.Fatal(err)
@@ -315,13 +314,13 @@ func TestAnswersOfOthers(t *testing.T) {
 	}
 }
 
-func TestACLSaysWhatIsWrong(t *testing.T) {
+func TestParseACLErrors(t *testing.T) {
 	text := "# fine\nuser\ntopic\ntopic write\ntopic red a\npattern deny a/#/b\nread a\nuser ann\n  topic a b\n"
 	_, err := ParseACL([]byte(text), "acl")
 	if err == nil {
 		t.Fatal("it was accepted")
 	}
-	want := []string{"acl:2: user: a name", "acl:3: topic: a topic", `acl:5: "red" is not`, `acl:6: "a/#/b" is no topic filter`, `acl:7: "read" is not`, `acl:9: "a" is not`}
+	want := []string{"acl:2: user: missing username", "acl:3: topic: missing topic", `acl:5: "red" is not`, `acl:6: invalid topic filter "a/#/b"`, `acl:7: "read" is not`, `acl:9: "a" is not`}
 	for i, line := range strings.Split(err.Error(), "\n") {
 		if i >= len(want) || !strings.HasPrefix(line, want[i]) {
 			t.Errorf("line %d: %s", i, line)
@@ -333,9 +332,9 @@ func TestACLSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// The tree answers as a walk over the list does, and Subscribe as all topics of a small world
-// together.
-func TestAgainstAList(t *testing.T) {
+// The trie returns the same verdicts as a linear scan of the rules, and Subscribe agrees with
+// checking every topic of a small vocabulary.
+func TestTrieMatchesLinearScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	var world []string
 	for range 400 {

@@ -5,22 +5,23 @@ import (
 	"strings"
 )
 
-// ruleTrie finds the rules that are about a topic, however many there are. Topics that begin with $
-// are apart, as no wildcard of a first level matches them.
+// ruleTrie indexes rules by topic level, so that a lookup does not scan all rules. Topics that
+// begin with $ have their own root, because a wildcard in the first level does not match them.
 type ruleTrie struct {
 	plain, dollar trieNode
-	exact         map[string][]indexedRule // by Rule.Filters
-	personal      bool                     // there are placeholders
-	memo          verdictCache             // of clients that have this tree, and no placeholders
+	exact         map[string][]indexedRule // keyed by the entries of Rule.Filters
+	personal      bool                     // verdicts depend on the client, as with placeholders
+	// memo caches verdicts for all clients that use this trie. It is not used if personal is set.
+	memo verdictCache
 }
 
-// trieNode stands for the filters that agree up to a level.
+// trieNode represents the filters that share a prefix of levels.
 type trieNode struct {
-	literal map[string]*trieNode
-	any     *trieNode // +
-	forms   []patternChild
-	here    []indexedRule // filters that end here, by order
-	below   []indexedRule // filters that go on with #
+	literal  map[string]*trieNode
+	any      *trieNode // child for the + wildcard
+	patterns []patternChild
+	here     []indexedRule // rules whose filter ends at this node, in rule order
+	below    []indexedRule // rules whose filter continues with #
 }
 
 // patternChild is a child of a trieNode whose level has placeholders.
@@ -29,24 +30,26 @@ type patternChild struct {
 	node *trieNode
 }
 
-// indexedRule is a rule, and its place among all.
+// indexedRule is a rule with its position in the evaluation order.
 type indexedRule struct {
 	order int
 	rule  *Rule
 }
 
-// accessRequest is an operation that a client wants to do.
+// accessRequest describes the operation that is being authorized.
 type accessRequest struct {
 	client *Client
 	action Operation
 	qos    byte
 	retain bool
 	wild   bool // the filter has wildcards
-	queue  bool // it consumes from one, as a member of group
+	queue  bool // the request is to consume from a queue, in the consumer group below
 	group  string
+
+	sharedGroup string // shared subscription group, or "" for none
 }
 
-// add puts a rule into the tree, behind all that are there.
+// add inserts a rule. Rules must be added in evaluation order.
 func (t *ruleTrie) add(e indexedRule) {
 	r := e.rule
 	if len(r.Topics)+len(r.Queues)+len(r.Filters) == 0 {
@@ -65,7 +68,7 @@ func (t *ruleTrie) add(e indexedRule) {
 		if name, _, _ := placeholder(f); name != "" && !r.fixed {
 			t.personal = true
 		}
-		if f == "+/#" { // which matches all that # does
+		if f == "+/#" { // equivalent to #
 			f = "#"
 		}
 		n.add(f, d, e)
@@ -100,13 +103,13 @@ func (n *trieNode) child(level string, d placeholderSyntax) *trieNode {
 		}
 		return n.any
 	}
-	if f, ok := parseForm(level, d); ok {
-		i := slices.IndexFunc(n.forms, func(o patternChild) bool { return o.open == f.open && slices.Equal(o.parts, f.parts) })
+	if f, ok := parseLevelPattern(level, d); ok {
+		i := slices.IndexFunc(n.patterns, func(o patternChild) bool { return o.open == f.open && slices.Equal(o.parts, f.parts) })
 		if i < 0 {
-			i = len(n.forms)
-			n.forms = append(n.forms, patternChild{f, new(trieNode)})
+			i = len(n.patterns)
+			n.patterns = append(n.patterns, patternChild{f, new(trieNode)})
 		}
-		return n.forms[i].node
+		return n.patterns[i].node
 	}
 	c := n.literal[level]
 	if c == nil {
@@ -119,31 +122,33 @@ func (n *trieNode) child(level string, d placeholderSyntax) *trieNode {
 	return c
 }
 
-// first gives the first rule about a topic, or best if that comes before it.
-func (t *ruleTrie) first(topic []byte, q *accessRequest, best indexedRule) indexedRule {
+// firstMatch returns the first rule that matches the topic and request. best is the earliest match
+// found so far, and is returned unless this trie has an earlier one.
+func (t *ruleTrie) firstMatch(topic []byte, q *accessRequest, best indexedRule) indexedRule {
 	n := &t.plain
 	if len(topic) > 0 && topic[0] == '$' {
 		n = &t.dollar
 	}
-	return n.first(topic, true, q, best)
+	return n.firstMatch(topic, true, q, best)
 }
 
-// first goes on with what is left of the topic; more tells whether there is another level.
-func (n *trieNode) first(rest []byte, more bool, q *accessRequest, best indexedRule) indexedRule {
+// firstMatch searches the subtree for the remaining topic levels in rest. more is false if no
+// levels remain.
+func (n *trieNode) firstMatch(rest []byte, more bool, q *accessRequest, best indexedRule) indexedRule {
 	best = earliest(n.below, q, best)
 	if !more {
 		return earliest(n.here, q, best)
 	}
-	level, rest, more := cut(rest)
+	level, rest, more := cutLevel(rest)
 	if c := n.literal[string(level)]; c != nil {
-		best = c.first(rest, more, q, best)
+		best = c.firstMatch(rest, more, q, best)
 	}
 	if n.any != nil {
-		best = n.any.first(rest, more, q, best)
+		best = n.any.firstMatch(rest, more, q, best)
 	}
-	for i := range n.forms {
-		if f := &n.forms[i]; f.matches(level, q.client) {
-			best = f.node.first(rest, more, q, best)
+	for i := range n.patterns {
+		if f := &n.patterns[i]; f.matches(level, q.client) {
+			best = f.node.firstMatch(rest, more, q, best)
 		}
 	}
 	return best
@@ -161,14 +166,16 @@ func earliest(list []indexedRule, q *accessRequest, best indexedRule) indexedRul
 	return best
 }
 
-// ruleMatch is a rule that is about some of what a filter matches, or covers all of it.
+// ruleMatch is a rule that overlaps a subscription filter. covers is set if the rule matches every
+// topic that the filter matches.
 type ruleMatch struct {
 	indexedRule
 	covers bool
 }
 
-// touching appends the rules that are about something that a client's filter matches, in no order.
-func (t *ruleTrie) touching(filter string, q *accessRequest, to []ruleMatch) []ruleMatch {
+// overlapping appends the rules that apply to at least one topic that filter matches, in no
+// particular order.
+func (t *ruleTrie) overlapping(filter string, q *accessRequest, to []ruleMatch) []ruleMatch {
 	for _, e := range t.exact[filter] {
 		if e.rule.applies(q) {
 			to = append(to, ruleMatch{e, true})
@@ -178,59 +185,60 @@ func (t *ruleTrie) touching(filter string, q *accessRequest, to []ruleMatch) []r
 	if filter != "" && filter[0] == '$' {
 		n = &t.dollar
 	}
-	return n.touching([]byte(filter), true, true, q, to)
+	return n.overlapping([]byte(filter), true, true, q, to)
 }
 
-// touching goes on with what is left of the filter. covers tells whether the levels so far match
-// all that the filter's do.
-func (n *trieNode) touching(rest []byte, more, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
-	to = touched(n.below, covers, q, to)
+// overlapping searches the subtree for the filter levels that remain in rest. covers is true if, in
+// the levels visited so far, the rules match every topic that the filter matches.
+func (n *trieNode) overlapping(rest []byte, more, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
+	to = appendApplicable(n.below, covers, q, to)
 	if !more {
-		return touched(n.here, covers, q, to)
+		return appendApplicable(n.here, covers, q, to)
 	}
-	level, rest, more := cut(rest)
+	level, rest, more := cutLevel(rest)
 	switch string(level) {
 	case "#":
-		return n.all(q, to)
+		return n.appendSubtree(q, to)
 	case "+":
 		for _, c := range n.literal {
-			to = c.touching(rest, more, false, q, to)
+			to = c.overlapping(rest, more, false, q, to)
 		}
 	default:
 		if c := n.literal[string(level)]; c != nil {
-			to = c.touching(rest, more, covers, q, to)
+			to = c.overlapping(rest, more, covers, q, to)
 		}
 	}
 	if n.any != nil {
-		to = n.any.touching(rest, more, covers, q, to)
+		to = n.any.overlapping(rest, more, covers, q, to)
 	}
-	for i := range n.forms {
-		if f := &n.forms[i]; string(level) == "+" {
-			to = f.node.touching(rest, more, false, q, to)
+	for i := range n.patterns {
+		if f := &n.patterns[i]; string(level) == "+" {
+			to = f.node.overlapping(rest, more, false, q, to)
 		} else if f.matches(level, q.client) {
-			to = f.node.touching(rest, more, covers, q, to)
+			to = f.node.overlapping(rest, more, covers, q, to)
 		}
 	}
 	return to
 }
 
-// all appends the rules of a node and what is below it, but for those that go on with # here.
-func (n *trieNode) all(q *accessRequest, to []ruleMatch) []ruleMatch {
-	to = touched(n.here, false, q, to)
-	each := func(c *trieNode) { to = c.all(q, touched(c.below, false, q, to)) }
+// appendSubtree appends the rules of this node and its descendants. It skips this node's own #
+// rules (the field below), which the caller has already appended.
+func (n *trieNode) appendSubtree(q *accessRequest, to []ruleMatch) []ruleMatch {
+	to = appendApplicable(n.here, false, q, to)
+	each := func(c *trieNode) { to = c.appendSubtree(q, appendApplicable(c.below, false, q, to)) }
 	for _, c := range n.literal {
 		each(c)
 	}
 	if n.any != nil {
 		each(n.any)
 	}
-	for i := range n.forms {
-		each(n.forms[i].node)
+	for i := range n.patterns {
+		each(n.patterns[i].node)
 	}
 	return to
 }
 
-func touched(list []indexedRule, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
+func appendApplicable(list []indexedRule, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
 	for _, e := range list {
 		if e.rule.applies(q) {
 			to = append(to, ruleMatch{e, covers})

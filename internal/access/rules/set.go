@@ -7,89 +7,96 @@ import (
 	"sync"
 )
 
-// Set is rules in their order.
+// Set is an ordered list of ACL rules.
 type Set struct {
-	rules  []*Rule
-	groups map[string][]string // of users, as the file has them
-	named  string              // see Named
+	rules         []*Rule
+	groups        map[string][]string // groups by username, as defined in the rules file
+	firstUserRule string              // see FirstUserRule
 
-	common ruleTrie // of the rules that are for everybody
-	// the places of rules that are for users by their whole names alone, by user
-	byUser map[string][]int
-	chosen []int // of the other rules that are not for everybody
+	common ruleTrie // rules that apply to all clients
+	// byUser maps a username to the indexes of the rules whose only client condition is that exact
+	// name.
+	byUser      map[string][]int
+	conditional []int // indexes of all other rules with client conditions
 
-	// literally: the values of placeholders may have a / in them, and count as if they were written
-	// in the filter. Mosquitto has it so, and keeps clients from patterns whose names have a + or
-	// #: harmless is what is left for them.
-	literally bool
-	harmless  ruleTrie
+	// literalSubstitution selects the semantics of Mosquitto's ACL files: placeholder values are
+	// substituted into the filter as text and may contain /. A client whose username or ID contains
+	// + or # is excluded from pattern rules, and uses withoutPatterns instead of common.
+	literalSubstitution bool
+	withoutPatterns     ruleTrie
 
-	// ready are the trees of users where the file has an order of its own for each, "" for clients
-	// without a name; nil elsewhere.
-	ready map[string]*ruleTrie
+	// userTries holds a prebuilt trie for each user ("" for anonymous clients). It is set only for
+	// dynamic security files, where each user has its own rule order.
+	userTries map[string]*ruleTrie
 
 	mu struct {
 		sync.Mutex
-		trees map[string]*ruleTrie // of rules that are not for everybody, by which they are
+		// trees caches the tries that are shared by clients with the same rules. The key encodes
+		// the indexes of those rules.
+		trees map[string]*ruleTrie
 	}
 }
 
-// maxTrees bounds the trees that clients share. Beyond, they are forgotten, and each client keeps
-// what it has.
+// maxTrees limits the cache of shared tries. A full cache is cleared; existing clients keep the
+// tries that they use.
 const maxTrees = 4096
 
-// New makes a set of rules that are asked in this order. groups has the groups of users, beside
-// those that a Client brings; it may be nil.
+// New returns a Set that checks the rules in the given order. groups maps usernames to groups in
+// addition to Client.Groups, and may be nil.
 func New(list []*Rule, groups map[string][]string) *Set {
 	s := &Set{rules: list, groups: groups, byUser: map[string][]int{}}
 	s.mu.trees = map[string]*ruleTrie{}
 	s.common.memo = make(verdictCache, sharedSlots)
 	for i, r := range list {
-		if s.named == "" && len(r.Users)+len(r.Groups) > 0 {
-			s.named = r.Place
+		if s.firstUserRule == "" && len(r.Users)+len(r.Groups) > 0 {
+			s.firstUserRule = r.Place
 		}
 		switch {
-		case r.Everybody():
+		case r.MatchesAll():
 			s.common.add(indexedRule{i, r})
-		case r.byName():
+		case r.onlyExactUsers():
 			for _, u := range r.Users {
 				s.byUser[u] = append(s.byUser[u], i)
 			}
 		default:
-			s.chosen = append(s.chosen, i)
+			s.conditional = append(s.conditional, i)
 		}
 	}
 	return s
 }
 
-// byName tells whether the users that are named are all that the rule asks for.
-func (w *ClientMatch) byName() bool {
-	return len(w.Users) > 0 && len(w.Groups)+len(w.Clients)+len(w.Certificates)+len(w.Addresses)+len(w.Listeners)+len(w.Attributes) == 0 &&
-		w.Anonymous == Either && (w.exact || !slices.ContainsFunc(w.Users, func(u string) bool { return strings.Contains(u, "*") }))
+// onlyExactUsers reports whether the only condition is a list of usernames without wildcards.
+func (m *ClientMatch) onlyExactUsers() bool {
+	return len(m.Users) > 0 && len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 &&
+		m.Anonymous == Either && (m.exact || !slices.ContainsFunc(m.Users, func(u string) bool { return strings.Contains(u, "*") }))
 }
 
-// Named gives the place of the first rule that is for users or groups, whom a node has to know for
-// it; "": there is none.
-func (s *Set) Named() string { return s.named }
+// FirstUserRule returns the location of the first rule that names users or groups, or "" if there
+// is none. Such a rule works only if the node authenticates clients.
+func (s *Set) FirstUserRule() string { return s.firstUserRule }
 
-// Lenient tells whether a client whose will it may not publish is let in without it. Mosquitto has
-// it so.
-func (s *Set) Lenient() bool { return s.literally || s.ready != nil }
+// Lenient reports whether a client with an unauthorized will message is accepted and the will
+// discarded. This is true for Mosquitto's file formats, to match its behavior.
+func (s *Set) Lenient() bool { return s.literalSubstitution || s.userTries != nil }
 
-// ClientRules is what a Set says about one client.
+// ClientRules holds the rules of a Set that apply to one client.
 type ClientRules struct {
 	client *Client
 	common *ruleTrie
-	own    *ruleTrie // nil: there are no others
+	own    *ruleTrie // rules that do not apply to all clients; may be nil
 	memo   verdictCache
+	// seesGroups is true if the common trie is matched against the full filter of a shared
+	// subscription, including its $share/<group>/ prefix.
+	seesGroups bool
 }
 
-// view makes one of the trees that are for a client; own may be nil.
-func view(c *Client, common, own *ruleTrie) *ClientRules {
+// newClientRules combines the tries that apply to a client and selects its verdict cache. own may
+// be nil.
+func newClientRules(c *Client, common, own *ruleTrie) *ClientRules {
 	v := &ClientRules{client: c, common: common, own: own, memo: common.memo}
 	switch {
 	case common.memo == nil || common.personal || own != nil && own.personal:
-		// the answers are this client's alone
+		// The verdicts depend on the client, so it needs a private cache.
 		v.memo = make(verdictCache, ownSlots)
 	case own != nil:
 		v.memo = own.memo
@@ -97,17 +104,20 @@ func view(c *Client, common, own *ruleTrie) *ClientRules {
 	return v
 }
 
-// For gives what the rules say about a client, which must not change any more.
+// For returns the rules that apply to client c. The caller must not modify c afterwards.
 func (s *Set) For(c *Client) *ClientRules {
-	if s.ready != nil {
-		t := s.ready[c.User]
+	if s.userTries != nil {
+		t := s.userTries[c.User]
 		if t == nil {
 			t = new(ruleTrie)
 		}
+		var own *ruleTrie
 		if len(c.Rules) > 0 {
-			return view(c, t, s.with(c.Rules, nil))
+			own = s.privateTrie(c.Rules, nil)
 		}
-		return view(c, t, nil)
+		v := newClientRules(c, t, own)
+		v.seesGroups = true
+		return v
 	}
 	if more := s.groups[c.User]; c.User != "" && len(more) > 0 {
 		own := *c
@@ -115,7 +125,7 @@ func (s *Set) For(c *Client) *ClientRules {
 		c = &own
 	}
 	mine := slices.Clone(s.byUser[c.User])
-	for _, i := range s.chosen {
+	for _, i := range s.conditional {
 		if s.rules[i].Includes(c) {
 			mine = append(mine, i)
 		}
@@ -123,22 +133,23 @@ func (s *Set) For(c *Client) *ClientRules {
 	slices.Sort(mine)
 	common := &s.common
 	switch {
-	case s.literally && strings.ContainsAny(c.User+c.ID, "+#"):
-		common = &s.harmless
-	case s.literally && strings.Contains(c.User+c.ID, "/"):
-		common = s.spelledOut(c)
+	case s.literalSubstitution && strings.ContainsAny(c.User+c.ID, "+#"):
+		common = &s.withoutPatterns
+	case s.literalSubstitution && strings.Contains(c.User+c.ID, "/"):
+		common = s.expandedTrie(c)
 	}
 	if len(c.Rules) > 0 {
-		return view(c, common, s.with(c.Rules, mine))
+		return newClientRules(c, common, s.privateTrie(c.Rules, mine))
 	}
 	if len(mine) > 0 {
-		return view(c, common, s.tree(mine))
+		return newClientRules(c, common, s.sharedTrie(mine))
 	}
-	return view(c, common, nil)
+	return newClientRules(c, common, nil)
 }
 
-// with makes the tree of rules that only one client has, before others of the set.
-func (s *Set) with(brought []*Rule, mine []int) *ruleTrie {
+// privateTrie builds a trie for one client. It holds the rules from the client's JWT or HTTP
+// authentication response, followed by the set's rules at the given indexes.
+func (s *Set) privateTrie(brought []*Rule, mine []int) *ruleTrie {
 	t := new(ruleTrie)
 	for i, r := range brought {
 		t.add(indexedRule{i - len(brought), r})
@@ -150,8 +161,8 @@ func (s *Set) with(brought []*Rule, mine []int) *ruleTrie {
 	return t
 }
 
-// tree finds or makes the tree of some rules.
-func (s *Set) tree(places []int) *ruleTrie {
+// sharedTrie returns the cached trie for the rules at the given indexes, building it if necessary.
+func (s *Set) sharedTrie(places []int) *ruleTrie {
 	var key []byte
 	for _, i := range places {
 		key = binary.AppendUvarint(key, uint64(i))
@@ -172,12 +183,12 @@ func (s *Set) tree(places []int) *ruleTrie {
 	return t
 }
 
-// spelledOut makes the tree of the rules for everybody, for a client whose values are written into
-// the filters.
-func (s *Set) spelledOut(c *Client) *ruleTrie {
+// expandedTrie builds a trie of the rules that apply to all clients, with the values of client c
+// substituted for the placeholders.
+func (s *Set) expandedTrie(c *Client) *ruleTrie {
 	t := new(ruleTrie)
 	for i, r := range s.rules {
-		if !r.Everybody() {
+		if !r.MatchesAll() {
 			continue
 		}
 		own := *r
@@ -194,69 +205,74 @@ func (s *Set) spelledOut(c *Client) *ruleTrie {
 	return t
 }
 
-// Verdict is an answer, and the rule that decided.
+// Verdict is the result of an ACL check.
 type Verdict struct {
 	Allowed bool
-	Rule    *Rule // nil: there is none, which is a no
+	Rule    *Rule // the deciding rule; nil if the request is denied because no rule matched
 }
 
-func decided(e indexedRule) Verdict { return Verdict{e.rule != nil && e.rule.Allow, e.rule} }
+func verdictOf(e indexedRule) Verdict { return Verdict{e.rule != nil && e.rule.Allow, e.rule} }
 
-func (v *ClientRules) first(topic []byte, q *accessRequest) Verdict {
+func (r *ClientRules) checkTopic(topic []byte, q *accessRequest) Verdict {
 	kind := q.kind()
-	slot, hash := v.memo.slot(topic, kind)
-	if known, ok := slot.recall(topic, kind); ok {
+	slot, hash := r.memo.slot(topic, kind)
+	if known, ok := slot.lookup(topic, kind); ok {
 		return known
 	}
-	q.client = v.client
-	best := v.common.first(topic, q, indexedRule{})
-	if v.own != nil {
-		best = v.own.first(topic, q, best)
+	q.client = r.client
+	best := r.common.firstMatch(topic, q, indexedRule{})
+	if r.own != nil {
+		best = r.own.firstMatch(topic, q, best)
 	}
-	answer := decided(best)
-	slot.remember(topic, kind, hash, answer)
+	answer := verdictOf(best)
+	slot.store(topic, kind, hash, answer)
 	return answer
 }
 
-// Publish tells whether the client may publish a message to a topic, that of a queue
-// ($queue/<name>/...) for one.
-func (v *ClientRules) Publish(topic []byte, qos byte, retain bool) Verdict {
-	return v.first(topic, &accessRequest{action: Publish, qos: qos, retain: retain})
+// Publish checks whether the client may publish to a topic, which may be a queue topic
+// ($queue/<name>/...).
+func (r *ClientRules) Publish(topic []byte, qos byte, retain bool) Verdict {
+	return r.checkTopic(topic, &accessRequest{action: Publish, qos: qos, retain: retain})
 }
 
-// Receive tells whether the client may be given a message of a topic.
-func (v *ClientRules) Receive(topic []byte) Verdict {
-	return v.first(topic, &accessRequest{action: Receive})
+// Receive checks whether the client may receive a message with this topic.
+func (r *ClientRules) Receive(topic []byte) Verdict {
+	return r.checkTopic(topic, &accessRequest{action: Receive})
 }
 
-// ReceivePast tells whether the client may be given a message of a topic from before it subscribed,
-// provided that it may be given those of now.
-func (v *ClientRules) ReceivePast(topic []byte) Verdict {
-	return v.first(topic, &accessRequest{action: History})
+// ReceivePast checks whether the client may replay a message with this topic from history. The
+// caller must also check Receive.
+func (r *ClientRules) ReceivePast(topic []byte) Verdict {
+	return r.checkTopic(topic, &accessRequest{action: History})
 }
 
-// Rewind tells whether the client may have the past of something that a filter matches.
-func (v *ClientRules) Rewind(filter string) Verdict {
-	for _, t := range v.touching(filter, &accessRequest{action: History}) {
+// Replay checks whether the client may replay history for at least one topic that filter matches.
+func (r *ClientRules) Replay(filter string) Verdict {
+	for _, t := range r.overlapping(filter, &accessRequest{action: History}) {
 		if t.covers || t.rule.Allow {
-			return decided(t.indexedRule)
+			return verdictOf(t.indexedRule)
 		}
 	}
 	return Verdict{}
 }
 
-// touching gives the rules about something that a filter matches, by their order.
-func (v *ClientRules) touching(filter string, q *accessRequest) []ruleMatch {
-	q.client = v.client
-	list := v.common.touching(filter, q, nil)
-	if v.own != nil {
-		list = v.own.touching(filter, q, list)
+// overlapping returns the rules that apply to any topic that filter matches, in evaluation order.
+func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
+	q.client = r.client
+	checked := filter
+	if r.seesGroups && q.sharedGroup != "" {
+		checked = "$share/" + q.sharedGroup + "/" + filter
+	}
+	list := r.common.overlapping(checked, q, nil)
+	if r.own != nil {
+		list = r.own.overlapping(filter, q, list)
 	}
 	slices.SortStableFunc(list, func(a, b ruleMatch) int {
 		if a.order != b.order {
 			return a.order - b.order
 		}
-		if a.covers && !b.covers { // of one rule, the filter that covers counts
+		// For one rule, put a filter that matches all requested topics first.
+		if a.covers && !b.covers {
 			return -1
 		}
 		return 0
@@ -264,32 +280,40 @@ func (v *ClientRules) touching(filter string, q *accessRequest) []ruleMatch {
 	return list
 }
 
-// Subscribe tells whether the client may subscribe to a filter, which it may if there is something
-// in it that it may have. whole tells that it may be given all that the filter matches, so that
-// Receive need not be asked.
-func (v *ClientRules) Subscribe(filter string, qos byte) (answer Verdict, whole bool) {
-	for _, t := range v.touching(filter, &accessRequest{action: Subscribe, qos: qos, wild: strings.ContainsAny(filter, "+#")}) {
+// Subscribe checks whether the client may subscribe to filter. A rule that allows part of the
+// filter is sufficient. whole is true if the client may receive every matching topic, so that
+// Receive need not be called for each message.
+func (r *ClientRules) Subscribe(filter string, qos byte) (answer Verdict, whole bool) {
+	return r.SubscribeShared("", filter, qos)
+}
+
+// SubscribeShared is Subscribe for $share/<group>/<filter>, or for an ordinary subscription if
+// group is empty. Dynamic security ACLs are matched against that whole text, as in Mosquitto. All
+// other rules are matched against filter alone.
+func (r *ClientRules) SubscribeShared(group, filter string, qos byte) (answer Verdict, whole bool) {
+	q := &accessRequest{action: Subscribe, qos: qos, wild: strings.ContainsAny(filter, "+#"), sharedGroup: group}
+	for _, t := range r.overlapping(filter, q) {
 		if t.covers {
 			if answer.Rule == nil {
-				answer = decided(t.indexedRule)
+				answer = verdictOf(t.indexedRule)
 			}
 			break
 		}
 		if t.rule.Allow && !t.rule.contained && answer.Rule == nil {
-			answer = decided(t.indexedRule)
+			answer = verdictOf(t.indexedRule)
 		}
 	}
 	if !answer.Allowed {
 		return answer, false
 	}
-	return answer, v.whole(filter, &accessRequest{action: Receive}).Allowed
+	return answer, r.checkWhole(filter, &accessRequest{action: Receive}).Allowed
 }
 
-// Consume tells whether the client may subscribe to a queue or a stream, by its filter
-// ($queue/<name>/..., $stream/<name>/...) and the consumer group, "" for a stream. It may if it may
-// have all that the filter matches, since what is refused to one member of a group would wait for
-// ever.
-func (v *ClientRules) Consume(filter, group string) Verdict {
+// Consume checks whether the client may subscribe to a queue ($queue/<name>/...) or a stream
+// ($stream/<name>/...). group is the consumer group, or "" for a stream. The rules must allow every
+// topic that the filter matches. Otherwise a message that the client may not receive could stay
+// queued forever.
+func (r *ClientRules) Consume(filter, group string) Verdict {
 	if rest, ok := strings.CutPrefix(filter, "$stream/"); ok {
 		filter = "$queue/" + rest
 	}
@@ -298,18 +322,19 @@ func (v *ClientRules) Consume(filter, group string) Verdict {
 		filter = "$queue/" + name + "/#"
 	}
 	q := &accessRequest{action: Subscribe, queue: true, group: group, wild: strings.ContainsAny(filter, "+#")}
-	if answer := v.whole(filter, q); !answer.Allowed {
+	if answer := r.checkWhole(filter, q); !answer.Allowed {
 		return answer
 	}
 	q.action = Receive
-	return v.whole(filter, q)
+	return r.checkWhole(filter, q)
 }
 
-// whole gives the rule that decides about all that a filter matches, or denies some of it.
-func (v *ClientRules) whole(filter string, q *accessRequest) Verdict {
-	for _, t := range v.touching(filter, q) {
+// checkWhole allows the request only if an allow rule covers the entire filter and no earlier rule
+// denies any part of it.
+func (r *ClientRules) checkWhole(filter string, q *accessRequest) Verdict {
+	for _, t := range r.overlapping(filter, q) {
 		if t.covers || !t.rule.Allow {
-			return decided(t.indexedRule)
+			return verdictOf(t.indexedRule)
 		}
 	}
 	return Verdict{}

@@ -12,8 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// ParseYAML reads rules. name is that of the file, for Rule.Place and for the error, which has all
-// that is wrong, each with its line.
+// ParseYAML parses rules in Millrace's YAML format. name is the file name, used in Rule.Place and
+// in errors. The error lists every problem with its line number.
 func ParseYAML(text []byte, name string) (*Set, error) {
 	var doc yaml.Node
 	if err := yaml.Unmarshal(text, &doc); err != nil {
@@ -22,25 +22,25 @@ func ParseYAML(text []byte, name string) (*Set, error) {
 	p := &yamlParser{name: name}
 	f := ruleFile{groups: map[string][]string{}}
 	if len(doc.Content) > 0 {
-		p.mapping(doc.Content[0], "a list of rules", map[string]func(*yaml.Node){
+		p.mapping(doc.Content[0], "rules file", map[string]func(*yaml.Node){
 			"groups": func(n *yaml.Node) { f.readGroups(p, n) },
 			"rules":  func(n *yaml.Node) { f.readRules(p, n) },
 		})
 	}
-	if len(p.wrong) > 0 {
-		return nil, errors.Join(p.wrong...)
+	if len(p.errs) > 0 {
+		return nil, errors.Join(p.errs...)
 	}
 	return New(f.rules, f.groups), nil
 }
 
 type ruleFile struct {
 	rules  []*Rule
-	groups map[string][]string // by user
+	groups map[string][]string // keyed by username
 }
 
 func (f *ruleFile) readGroups(p *yamlParser, n *yaml.Node) {
-	p.entries(n, "groups with their users", func(group string, users *yaml.Node) {
-		for _, u := range p.texts(users) {
+	p.entries(n, "groups (group name to list of users)", func(group string, users *yaml.Node) {
+		for _, u := range p.stringList(users) {
 			f.groups[u] = append(f.groups[u], group)
 		}
 	})
@@ -48,42 +48,42 @@ func (f *ruleFile) readGroups(p *yamlParser, n *yaml.Node) {
 
 func (f *ruleFile) readRules(p *yamlParser, n *yaml.Node) {
 	if n.Kind != yaml.SequenceNode {
-		p.say(n, "rules: a list is wanted, each rule behind a dash")
+		p.errorf(n, "rules: expected a list, with a dash before each rule")
 		return
 	}
 	for _, item := range n.Content {
-		f.rules = append(f.rules, p.rule(item).alone()...)
+		f.rules = append(f.rules, p.rule(item).withImpliedReceive()...)
 	}
 }
 
 // yamlParser reads a YAML file of rules and collects its errors.
 type yamlParser struct {
-	name  string
-	wrong []error
+	name string
+	errs []error
 }
 
-func (p *yamlParser) say(n *yaml.Node, format string, a ...any) {
-	p.wrong = append(p.wrong, fmt.Errorf("%s:%d: %s", p.name, n.Line, fmt.Sprintf(format, a...)))
+func (p *yamlParser) errorf(n *yaml.Node, format string, a ...any) {
+	p.errs = append(p.errs, fmt.Errorf("%s:%d: %s", p.name, n.Line, fmt.Sprintf(format, a...)))
 }
 
-// entries calls f with each key of a mapping.
+// entries calls f for each key of a mapping, and reports duplicate keys.
 func (p *yamlParser) entries(n *yaml.Node, what string, f func(key string, value *yaml.Node)) {
 	if n.Kind != yaml.MappingNode {
-		p.say(n, "%s: keys with values are wanted", what)
+		p.errorf(n, "%s: expected a mapping of keys to values", what)
 		return
 	}
 	var seen []string
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key := n.Content[i].Value
 		if slices.Contains(seen, key) {
-			p.say(n.Content[i], "%s is there twice", key)
+			p.errorf(n.Content[i], "duplicate key %s", key)
 		}
 		seen = append(seen, key)
 		f(key, n.Content[i+1])
 	}
 }
 
-// mapping reads a mapping whose keys are known.
+// mapping calls the handler in keys for each key of a mapping, and reports unknown keys.
 func (p *yamlParser) mapping(n *yaml.Node, what string, keys map[string]func(*yaml.Node)) {
 	p.entries(n, what, func(key string, value *yaml.Node) {
 		if read := keys[key]; read != nil {
@@ -95,12 +95,12 @@ func (p *yamlParser) mapping(n *yaml.Node, what string, keys map[string]func(*ya
 			known = append(known, k)
 		}
 		slices.Sort(known)
-		p.say(value, "%q is not known here, only %s", key, strings.Join(known, ", "))
+		p.errorf(value, "unknown key %q: expected one of %s", key, strings.Join(known, ", "))
 	})
 }
 
-// texts reads one text or a list of them.
-func (p *yamlParser) texts(n *yaml.Node) []string {
+// stringList parses a single string or a list of strings.
+func (p *yamlParser) stringList(n *yaml.Node) []string {
 	list := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
 		list = n.Content
@@ -108,32 +108,33 @@ func (p *yamlParser) texts(n *yaml.Node) []string {
 	var all []string
 	for _, item := range list {
 		if item.Kind != yaml.ScalarNode || item.Value == "" {
-			p.say(item, "a text or a list of texts is wanted")
+			p.errorf(item, "expected a nonempty string or a list of nonempty strings")
 			continue
 		}
 		all = append(all, item.Value)
 	}
-	if len(all) == 0 && n.Kind == yaml.SequenceNode { // as no restriction it would be for all
-		p.say(n, "an empty list means nothing: leave the key out")
+	// An empty list would mean no restriction and match everything.
+	if len(all) == 0 && n.Kind == yaml.SequenceNode {
+		p.errorf(n, "an empty list is not allowed: omit the key instead")
 	}
 	return all
 }
 
-func (p *yamlParser) choice(n *yaml.Node) OptionalBool {
+func (p *yamlParser) optionalBool(n *yaml.Node) OptionalBool {
 	switch n.Value {
 	case "true":
 		return Yes
 	case "false":
 		return No
 	}
-	p.say(n, "%q is neither true nor false", n.Value)
+	p.errorf(n, "invalid value %q: expected true or false", n.Value)
 	return Either
 }
 
-// rule reads one rule.
+// rule parses and validates one rule.
 func (p *yamlParser) rule(n *yaml.Node) *Rule {
 	r := &Rule{Place: fmt.Sprintf("%s:%d", p.name, n.Line)}
-	texts := func(to *[]string) func(*yaml.Node) { return func(n *yaml.Node) { *to = p.texts(n) } }
+	texts := func(to *[]string) func(*yaml.Node) { return func(n *yaml.Node) { *to = p.stringList(n) } }
 	decisions := 0
 	decide := func(allow bool) func(*yaml.Node) {
 		return func(n *yaml.Node) {
@@ -141,14 +142,14 @@ func (p *yamlParser) rule(n *yaml.Node) *Rule {
 			r.Allow, r.Actions = allow, p.actions(n)
 		}
 	}
-	p.mapping(n, "a rule", map[string]func(*yaml.Node){
+	p.mapping(n, "rule", map[string]func(*yaml.Node){
 		"allow": decide(true), "deny": decide(false),
 		"users": texts(&r.Users), "groups": texts(&r.Groups), "clients": texts(&r.Clients), "certificates": texts(&r.Certificates),
 		"listeners": texts(&r.Listeners), "consumer_groups": texts(&r.ConsumerGroups),
-		"anonymous":  func(n *yaml.Node) { r.Anonymous = p.choice(n) },
-		"retain":     func(n *yaml.Node) { r.Retain = p.choice(n) },
+		"anonymous":  func(n *yaml.Node) { r.Anonymous = p.optionalBool(n) },
+		"retain":     func(n *yaml.Node) { r.Retain = p.optionalBool(n) },
 		"topics":     func(n *yaml.Node) { r.Topics = p.filters(n) },
-		"filters":    func(n *yaml.Node) { r.Filters = withEqual(p.filters(n)) },
+		"filters":    func(n *yaml.Node) { r.Filters = withEquivalentFilter(p.filters(n)) },
 		"queues":     func(n *yaml.Node) { r.Queues = p.queues(n) },
 		"qos":        func(n *yaml.Node) { r.QoS = p.qos(n) },
 		"addresses":  func(n *yaml.Node) { r.Addresses = p.addresses(n) },
@@ -157,11 +158,11 @@ func (p *yamlParser) rule(n *yaml.Node) *Rule {
 	switch {
 	case n.Kind != yaml.MappingNode:
 	case decisions != 1:
-		p.say(n, "a rule has either allow or deny")
+		p.errorf(n, "a rule must have exactly one of the keys \"allow\" and \"deny\"")
 	case len(r.Filters) > 0 && r.Actions != Subscribe|Receive:
-		p.say(n, "filters are what clients subscribe to: with them, allow or deny is subscribe alone")
+		p.errorf(n, "a rule with the key \"filters\" can only allow or deny the operation \"subscribe\"")
 	case len(r.ConsumerGroups) > 0 && len(r.Queues) == 0:
-		p.say(n, "consumer_groups are those of queues, which are missing")
+		p.errorf(n, "a rule with the key \"consumer_groups\" must also have the key \"queues\"")
 	}
 	if len(r.Filters) > 0 {
 		r.Actions = Subscribe
@@ -170,7 +171,7 @@ func (p *yamlParser) rule(n *yaml.Node) *Rule {
 }
 
 func (p *yamlParser) actions(n *yaml.Node) (a Operation) {
-	for _, word := range p.texts(n) {
+	for _, word := range p.stringList(n) {
 		switch word {
 		case "publish":
 			a |= Publish
@@ -181,36 +182,36 @@ func (p *yamlParser) actions(n *yaml.Node) (a Operation) {
 		case "history":
 			a |= History
 		case "all":
-			a |= everything
+			a |= allOperations
 		default:
-			p.say(n, "%q is not one of publish, subscribe, receive, all, history", word)
+			p.errorf(n, "%q is not one of publish, subscribe, receive, all, history", word)
 		}
 	}
 	return a
 }
 
 func (p *yamlParser) filters(n *yaml.Node) []string {
-	all := p.texts(n)
+	all := p.stringList(n)
 	for _, f := range all {
 		if err := topic.ValidateFilter([]byte(f), 0); err != nil {
-			p.say(n, "%q is no topic filter: %v", f, err)
+			p.errorf(n, "invalid topic filter %q: %v", f, err)
 		}
 		if slices.Contains(strings.Split(f, "/"), "*") {
-			p.say(n, "%q: in a filter * is a character like others: write + for one level, # for all that follow", f)
+			p.errorf(n, "%q: * is not a wildcard in a topic filter: use + for one level or # for all remaining levels", f)
 		}
 		if strings.HasPrefix(f, "$share/") {
-			p.say(n, "%q: write the filter without $share and the group, whose members are asked as everybody is", f)
+			p.errorf(n, "%q: remove the $share/GROUP/ prefix: shared subscriptions are checked like ordinary ones", f)
 		}
 		if strings.HasPrefix(f, "$stream/") {
-			p.say(n, "%q: a stream reads a queue, so write queues, or $queue/ in place of $stream/", f)
+			p.errorf(n, "%q: a stream uses the ACL rules of its queue: replace $stream/ with $queue/, or use the key \"queues\"", f)
 		}
 	}
 	return all
 }
 
-// withEqual adds the other name of everything: a rule about # means +/# too, which matches the
-// same.
-func withEqual(filters []string) []string {
+// withEquivalentFilter adds +/# to a list that contains #, and vice versa, because both match the
+// same topics.
+func withEquivalentFilter(filters []string) []string {
 	for i, name := range []string{"#", "+/#"} {
 		if other := []string{"+/#", "#"}[i]; slices.Contains(filters, name) && !slices.Contains(filters, other) {
 			return append(filters, other)
@@ -220,19 +221,19 @@ func withEqual(filters []string) []string {
 }
 
 func (p *yamlParser) queues(n *yaml.Node) []string {
-	all := p.texts(n)
+	all := p.stringList(n)
 	for _, q := range all {
 		if strings.ContainsAny(q, "/+#%$") || strings.Contains(strings.TrimSuffix(q, "*"), "*") {
-			p.say(n, "%q: the name of a queue is wanted, perhaps with * at its end", q)
+			p.errorf(n, "invalid queue name %q: expected a queue name, optionally ending in *", q)
 		}
 	}
 	return all
 }
 
 func (p *yamlParser) qos(n *yaml.Node) (all []byte) {
-	for _, word := range p.texts(n) {
+	for _, word := range p.stringList(n) {
 		if len(word) != 1 || word[0] < '0' || word[0] > '2' {
-			p.say(n, "%q is not 0, 1 or 2", word)
+			p.errorf(n, "invalid QoS %q: expected 0, 1 or 2", word)
 			continue
 		}
 		all = append(all, word[0]-'0')
@@ -241,10 +242,10 @@ func (p *yamlParser) qos(n *yaml.Node) (all []byte) {
 }
 
 func (p *yamlParser) addresses(n *yaml.Node) (all []netip.Prefix) {
-	for _, word := range p.texts(n) {
+	for _, word := range p.stringList(n) {
 		prefix, err := ParseNetwork(word)
 		if err != nil {
-			p.say(n, "%v", err)
+			p.errorf(n, "%v", err)
 			continue
 		}
 		all = append(all, prefix)
@@ -252,14 +253,14 @@ func (p *yamlParser) addresses(n *yaml.Node) (all []netip.Prefix) {
 	return all
 }
 
-// ParseNetwork reads an address, or that of a network.
+// ParseNetwork parses an IP address or a network in CIDR notation.
 func ParseNetwork(text string) (netip.Prefix, error) {
 	if a, err := netip.ParseAddr(text); err == nil {
 		return a.Prefix(a.BitLen())
 	}
 	p, err := netip.ParsePrefix(text)
 	if err != nil {
-		return p, fmt.Errorf("%q is no address like 10.0.0.7 and no network like 10.0.0.0/8", text)
+		return p, fmt.Errorf("invalid address %q: expected an IP address such as 10.0.0.7 or a network such as 10.0.0.0/8", text)
 	}
 	return p.Masked(), nil
 }
@@ -268,7 +269,7 @@ func (p *yamlParser) attributes(n *yaml.Node) map[string]string {
 	all := map[string]string{}
 	p.entries(n, "attributes", func(key string, value *yaml.Node) {
 		if value.Kind != yaml.ScalarNode {
-			p.say(value, "attribute %s: a text is wanted", key)
+			p.errorf(value, "attribute %s: expected a string", key)
 		}
 		all[key] = value.Value
 	})

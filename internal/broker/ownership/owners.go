@@ -12,50 +12,54 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// Owners are the shards of sessions in a cluster. Each is served by the node that leads its log:
-// the owner of its sessions. Its methods may be called by any goroutine, once Use has returned.
+// Owners manages the session shards of one cluster node. Each shard is served by its owner, the
+// node that leads its Raft group. The methods of Owners are safe for concurrent use once Use has
+// returned.
 type Owners struct {
 	log     *slog.Logger
 	host    *replog.Host
 	node    uint64
-	connect func(node uint64) (c net.Conn, version int, err error)
+	connect func(node uint64) (c net.Conn, err error)
 	set     atomic.Pointer[sessionstore.ShardSet] // nil while the node starts
 	broker  *broker.Broker
 	shards  [catalog.SessionShards]*ownedShard
-	work    chan struct{} // has a token when keep has something to look at
+	work    chan struct{} // wakes the run goroutine; capacity 1
 
 	mu sync.Mutex
-	// guarded by mu; closed, and replaced, when a shard has another leader or is open
+	// news is closed and replaced when a shard changes leader, opens or closes. It is guarded by
+	// mu.
 	news   chan struct{}
 	ending context.Context
 	end    context.CancelFunc
-	ended  chan struct{} // closed when keep has ended; nil: it has not begun
+	ended  chan struct{} // closed when run exits; nil before Begin
 }
 
-// ownedShard is the machine of a shard: a replicas.SessionShard.
+// ownedShard is the state machine of one session shard in a cluster. It implements
+// replicas.SessionShard.
 type ownedShard struct {
 	ShardMachine
 	in *Owners
 
-	// guarded by in.mu:
-	leads  replog.Leadership
-	last   uint64 // the node that has led last; 0: none was heard of
-	yields bool   // another node is to lead
-	waits  []ownerWaiter
+	// The following fields are guarded by Owners.mu.
+	leads        replog.Leadership
+	last         uint64 // most recent leader; 0 if none is known
+	transferring bool   // leadership is being handed over to another node
+	waits        []ownerWaiter
 
-	// owned by Owners.keep:
-	open *sessionstore.Shard // nil: it is not
-	term uint64              // in which it was opened
+	// Accessed only by the Owners.run goroutine.
+	open *sessionstore.Shard // nil if the shard is not open on this node
+	term uint64              // Raft term in which the shard was opened
 }
 
-// New makes those of a node. connect opens a connection to another one for its clients.
-func New(log *slog.Logger, store *sessionstore.Store, node uint64, connect func(uint64) (net.Conn, int, error)) *Owners {
+// New returns the Owners for the given node. connect opens a connection to a peer, over which this
+// node proxies clients whose sessions the peer owns.
+func New(log *slog.Logger, store *sessionstore.Store, node uint64, connect func(uint64) (net.Conn, error)) *Owners {
 	o := &Owners{log: log, node: node, connect: connect, work: make(chan struct{}, 1), news: make(chan struct{})}
 	o.ending, o.end = context.WithCancel(context.Background())
 	for i := range o.shards {
@@ -64,17 +68,18 @@ func New(log *slog.Logger, store *sessionstore.Store, node uint64, connect func(
 	return o
 }
 
-// Use says where the logs of the shards are, before any of them is opened.
+// Use sets the host of the shards' Raft groups. It must be called before any of them is opened.
 func (o *Owners) Use(host *replog.Host) { o.host = host }
 
-// NewSet gives the shards of a store as the broker uses them. It is called once, before Begin.
+// NewSet returns the set through which the broker accesses the shards of store. It must be called
+// once, before Begin.
 func (o *Owners) NewSet(store *sessionstore.Store) *sessionstore.ShardSet {
-	set := sessionstore.NewShared(store, o.log, func(i int) sessionstore.ShardLog { return o.shards[i] }, o.lost)
+	set := sessionstore.NewShared(store, o.log, func(i int) sessionstore.ShardLog { return o.shards[i] }, o.handleShardLost)
 	o.set.Store(set)
 	return set
 }
 
-// Machines gives the shards to queues, which place their logs.
+// Machines returns the state machines of all shards, for the controller that places their replicas.
 func (o *Owners) Machines() []replicas.SessionShard {
 	list := make([]replicas.SessionShard, len(o.shards))
 	for i, s := range o.shards {
@@ -83,33 +88,36 @@ func (o *Owners) Machines() []replicas.SessionShard {
 	return list
 }
 
-// changed tells everybody that something is otherwise. The caller holds mu.
-func (o *Owners) changed() {
-	o.announce()
+// notifyChanged notifies all waiters of a change in shard state and wakes the run goroutine. The
+// caller must hold o.mu.
+func (o *Owners) notifyChanged() {
+	o.notifyWaitersLocked()
 	o.wake()
 }
 
-// announce is changed for everybody but keep. The caller holds mu.
-func (o *Owners) announce() {
+// notifyWaitersLocked is like notifyChanged, but does not wake the run goroutine. The caller must
+// hold o.mu.
+func (o *Owners) notifyWaitersLocked() {
 	close(o.news)
 	o.news = make(chan struct{})
 	for _, s := range o.shards {
 		if len(s.waits) > 0 {
-			s.waits = slices.DeleteFunc(s.waits, func(w ownerWaiter) bool { return w.told(s) })
+			s.waits = slices.DeleteFunc(s.waits, func(w ownerWaiter) bool { return w.tryResolve(s) })
 		}
 	}
 }
 
 // ownerWaiter waits to learn which node serves a shard.
 type ownerWaiter struct {
-	told  func(*ownedShard) bool // false: it is not clear yet
-	since time.Time
+	tryResolve func(*ownedShard) bool // returns false if the owner is still undetermined
+	since      time.Time
 }
 
-// waitTime is how long anybody waits at most.
+// waitTime is the age after which an unresolved ownerWaiter may be discarded.
 const waitTime = 10 * time.Second
 
-// wait calls told, which does not block, until it says true. The caller of told holds mu.
+// wait calls the callback now, and again after each state change until it returns true. The
+// callback runs with Owners.mu held and must not block.
 func (s *ownedShard) wait(told func(*ownedShard) bool) {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
@@ -142,7 +150,7 @@ func (o *Owners) Owner(shard int, then func(node uint64)) {
 func (o *Owners) Serves(shard int, then func(here bool)) {
 	o.shards[shard].wait(func(s *ownedShard) bool {
 		here := o.served(shard)
-		if !here && s.leads.Mine && !s.yields {
+		if !here && s.leads.Mine && !s.transferring {
 			return false
 		}
 		then(here)
@@ -150,18 +158,19 @@ func (o *Owners) Serves(shard int, then func(here bool)) {
 	})
 }
 
-// forMux begins a connection that carries those of many clients, see broker.ServeMux.
+// forMux is the first byte of a connection that multiplexes many client connections; see
+// broker.ServeMux.
 const forMux = 0xff
 
 // Connect implements broker.SessionOwners.
-func (o *Owners) Connect(node uint64) (c net.Conn, version int, err error) {
-	if c, version, err = o.connect(node); err != nil {
-		return nil, 0, err
+func (o *Owners) Connect(node uint64) (c net.Conn, err error) {
+	if c, err = o.connect(node); err != nil {
+		return nil, err
 	}
 	if _, err = c.Write([]byte{forMux}); err != nil {
-		return nil, 0, errors.Join(err, c.Close())
+		return nil, errors.Join(err, c.Close())
 	}
-	return c, version, nil
+	return c, nil
 }
 
 func (o *Owners) wake() {
@@ -171,13 +180,14 @@ func (o *Owners) wake() {
 	}
 }
 
-// lost hears that the log of a shard that is open has another leader, or had one.
-func (o *Owners) lost(shard int) {
+// handleShardLost is called when an open shard detects that its Raft group has, or has had, another
+// leader.
+func (o *Owners) handleShardLost(shard int) {
 	o.mu.Lock()
 	b := o.broker
 	o.mu.Unlock()
 	if b != nil {
-		b.Lost(shard)
+		b.MarkShardLost(shard)
 	}
 	o.wake()
 }
@@ -187,7 +197,7 @@ func (s *ownedShard) Lead(l replog.Leadership) {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
 	s.leads = l
-	s.in.changed()
+	s.in.notifyChanged()
 	if l.Node == 0 || l.Node == s.last {
 		return
 	}
@@ -197,9 +207,9 @@ func (s *ownedShard) Lead(l replog.Leadership) {
 	s.last = l.Node
 }
 
-// Export implements replog.DurableMachine. What was written when the node was alone may refer to
-// blobs, which others do not have: with all that was applied in the contents, nobody needs those
-// entries.
+// Export implements replog.DurableMachine. It syncs the store first, so that the export covers all
+// applied entries. Entries written while the node was standalone may refer to blobs that other
+// nodes do not have, so the receiver must not need to replay them.
 func (s *ownedShard) Export() (io.ReadCloser, error) {
 	if err := s.store.Sync(); err != nil {
 		return nil, err
@@ -207,14 +217,15 @@ func (s *ownedShard) Export() (io.ReadCloser, error) {
 	return s.ShardMachine.Export()
 }
 
-// yieldTime bounds how long a handover waits for the end of a shard's sessions here.
+// yieldTime is the maximum time that a leadership handover waits for this node to stop serving the
+// shard.
 const yieldTime = 2 * time.Second
 
 // Yield implements replicas.SessionShard.
 func (s *ownedShard) Yield() {
 	s.in.mu.Lock()
-	s.yields = true
-	s.in.changed()
+	s.transferring = true
+	s.in.notifyChanged()
 	s.in.mu.Unlock()
 	ctx, cancel := context.WithTimeout(s.in.ending, yieldTime)
 	defer cancel()
@@ -225,11 +236,12 @@ func (s *ownedShard) Yield() {
 func (s *ownedShard) Resume() {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	s.yields = false
-	s.in.changed()
+	s.transferring = false
+	s.in.notifyChanged()
 }
 
-// await waits until done, which it asks whenever something has changed.
+// await blocks until done returns true, calling it after each state change. It returns false if ctx
+// is done first.
 func (o *Owners) await(ctx context.Context, done func() bool) bool {
 	for {
 		o.mu.Lock()
@@ -246,41 +258,45 @@ func (o *Owners) await(ctx context.Context, done func() bool) bool {
 	}
 }
 
-// Propose implements sessionstore.ShardLog. Where another node leads, or will, nobody knows here
-// what becomes of anything.
+// Propose implements sessionstore.ShardLog. If another node leads the shard or is about to, the
+// outcome is unknown and the error is sessionstore.ErrLost.
 func (s *ownedShard) Propose(data []byte, essential bool, done sessionstore.ProposalWaiter) error {
 	g := s.in.host.Group(catalog.FirstShard + uint64(s.shard))
 	if g == nil {
 		return sessionstore.ErrLost
 	}
-	return lossOf(g.Propose(replog.Proposal{Data: data, Proposer: clusterProposalErrorMapper{done}, Essential: essential}))
+	return mapClusterError(g.Propose(replog.Proposal{Data: data, Proposer: clusterProposalErrorMapper{done}, Essential: essential}))
 }
 
-// clusterProposalErrorMapper does the same for a shard that other nodes may lead.
+// clusterProposalErrorMapper is like proposalErrorMapper, but for a shard whose leadership can move
+// to another node.
 type clusterProposalErrorMapper struct{ done sessionstore.ProposalWaiter }
 
 // Proposed implements replog.Proposer.
-func (p clusterProposalErrorMapper) Proposed(o replog.Outcome) { p.done.Proposed(lossOf(o.Err)) }
+func (p clusterProposalErrorMapper) Proposed(o replog.Outcome) {
+	p.done.Proposed(mapClusterError(o.Err))
+}
 
-func lossOf(err error) error {
+func mapClusterError(err error) error {
 	if errors.Is(err, replog.ErrNotLeader) || errors.Is(err, replog.ErrStopped) {
 		return errors.Join(sessionstore.ErrLost, err)
 	}
-	return refusalOf(err)
+	return mapProposalError(err)
 }
 
-// Begin has the broker serve the shards that this node leads, until Stop.
+// Begin makes b serve the shards that this node leads, until Stop is called.
 func (o *Owners) Begin(b *broker.Broker) {
 	o.mu.Lock()
 	o.broker = b
 	o.mu.Unlock()
 	o.ended = make(chan struct{})
-	go o.keep() // ends with Stop
+	go o.run() // exits when Stop is called
 	o.wake()
 }
 
-// Stop leaves the shards as they are: who is connected is told by the broker, and other nodes lead
-// when this one is gone. o may be nil.
+// Stop stops opening and closing shards. It leaves open shards as they are: the broker detaches
+// their clients, and other nodes take over leadership once this node has stopped. Stop is a no-op
+// on a nil receiver.
 func (o *Owners) Stop() {
 	if o == nil {
 		return
@@ -291,8 +307,8 @@ func (o *Owners) Stop() {
 	}
 }
 
-// keep opens and closes shards.
-func (o *Owners) keep() {
+// run opens and closes shards as their leadership changes, until Stop is called.
+func (o *Owners) run() {
 	defer close(o.ended)
 	for {
 		select {
@@ -302,40 +318,52 @@ func (o *Owners) keep() {
 		}
 		o.closeLost()
 		if err := o.openGained(); err != nil && o.ending.Err() == nil {
-			o.log.Error("sessions cannot be served", "error", err)
-			time.AfterFunc(time.Second, o.wake) // ends by itself
+			o.log.Error("failed to open session shards; retrying", "error", err)
+			time.AfterFunc(time.Second, o.wake) // fires once
 		}
 	}
 }
 
-// mine tells whether this node is to serve a shard, and the term in which it leads.
-func (s *ownedShard) mine() (term uint64, ok bool) {
+// shouldServe returns the shard's current Raft term and reports whether this node should serve the
+// shard.
+func (s *ownedShard) shouldServe() (term uint64, ok bool) {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	return s.leads.Term, s.leads.Mine && !s.yields
+	return s.leads.Term, s.leads.Mine && !s.transferring
+}
+
+// isHandingOver reports whether this node still leads the shard, but is about to hand it over.
+func (s *ownedShard) isHandingOver() bool {
+	s.in.mu.Lock()
+	defer s.in.mu.Unlock()
+	return s.leads.Mine && s.transferring
 }
 
 func (o *Owners) closeLost() {
-	var lost []*sessionstore.Shard
+	var lost, planned []*sessionstore.Shard
 	for _, s := range o.shards {
-		if term, mine := s.mine(); s.open != nil && (!mine || term != s.term || s.open.Closed()) {
+		if term, mine := s.shouldServe(); s.open != nil && (!mine || term != s.term || s.open.Closed()) {
 			lost = append(lost, s.open)
+			if s.isHandingOver() {
+				planned = append(planned, s.open)
+			}
 			s.open = nil
 		}
 	}
 	if len(lost) == 0 {
 		return
 	}
+	o.broker.PauseShards(planned)
 	if sessions := o.broker.CloseShards(lost); sessions > 0 {
-		o.log.Info("sessions have another owner now", "sessions", sessions, "shards", len(lost))
+		o.log.Info("sessions moved to a new shard owner", "sessions", sessions, "shards", len(lost))
 	}
-	o.tell()
+	o.notifyWaiters()
 }
 
 func (o *Owners) openGained() error {
 	var gained []int
 	for i, s := range o.shards {
-		if term, mine := s.mine(); mine && s.open == nil {
+		if term, mine := s.shouldServe(); mine && s.open == nil {
 			s.term = term
 			gained = append(gained, i)
 		}
@@ -343,7 +371,7 @@ func (o *Owners) openGained() error {
 	if len(gained) == 0 {
 		return nil
 	}
-	shards, err := o.broker.OpenShards(o.ending, gained, o.tell)
+	shards, err := o.broker.OpenShards(o.ending, gained, o.notifyWaiters)
 	if err != nil {
 		return err
 	}
@@ -353,28 +381,28 @@ func (o *Owners) openGained() error {
 	return nil
 }
 
-func (o *Owners) tell() {
+func (o *Owners) notifyWaiters() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.announce()
+	o.notifyWaitersLocked()
 }
 
 // Term implements broker.SessionOwners.
 func (o *Owners) Term(shard int) uint64 { return o.shards[shard].term }
 
-// Visit takes a connection that another node makes. It is a cluster.Options.Visit.
+// Visit handles an incoming connection from a peer that proxies clients to this node.
 func (o *Owners) Visit(_ uint64, c net.Conn) {
 	var head [1]byte
 	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 	if _, err := io.ReadFull(c, head[:]); err != nil {
 		return
 	}
-	if head[0] == forMux { // else it is of an earlier version
+	if head[0] == forMux {
 		o.serveMux(c)
 	}
 }
 
-// serveMux gives a mux to the broker.
+// serveMux passes a multiplexed connection to the broker.
 func (o *Owners) serveMux(c net.Conn) {
 	o.mu.Lock()
 	b := o.broker
@@ -383,13 +411,14 @@ func (o *Owners) serveMux(c net.Conn) {
 		return // this node is starting
 	}
 	var over chan struct{}
-	// goroutines drive it, and it must stay open meanwhile
+	// The broker takes over the socket of a plain TCP connection. Any other connection is served by
+	// goroutines that keep using c, so this call must not return until c is closed.
 	if _, plain := c.(*net.TCPConn); !plain {
 		over = make(chan struct{})
 		c = &closeNotifyingConn{Conn: c, over: sync.OnceFunc(func() { close(over) })}
 	}
 	if err := b.ServeMux(c); err != nil {
-		o.log.Warn("clients that another node lets in are not served", "error", err)
+		o.log.Warn("failed to serve clients proxied by another node", "error", err)
 		return
 	}
 	if over != nil {
@@ -397,13 +426,13 @@ func (o *Owners) serveMux(c net.Conn) {
 	}
 }
 
-// served tells whether this node serves a shard.
+// served reports whether this node serves the shard.
 func (o *Owners) served(shard int) bool {
 	set := o.set.Load()
 	return set != nil && set.Shard(shard) != nil
 }
 
-// closeNotifyingConn is a connection that says when it is closed.
+// closeNotifyingConn is a net.Conn that runs a callback when it is closed.
 type closeNotifyingConn struct {
 	net.Conn
 	over func()

@@ -7,14 +7,15 @@ import (
 	"io"
 	"math"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/datadir"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// ShardMachine joins a shard of the session store to a raft group: it is the group's state machine
-// and, after OpenAlone, the shard's log.
+// ShardMachine connects a shard of the session store to a Raft group. It is the group's state
+// machine and, after OpenAlone, also the shard's sessionstore.ShardLog.
 type ShardMachine struct {
 	group   *replog.Group
 	machine *sessionstore.Machine
@@ -25,13 +26,13 @@ type ShardMachine struct {
 	leads chan struct{} // closed when this replica begins to lead
 }
 
-// NewShardMachine gives the machine of a shard of a store.
+// NewShardMachine returns the state machine for the given shard of store.
 func NewShardMachine(store *sessionstore.Store, shard int) *ShardMachine {
 	return &ShardMachine{machine: store.Machine(shard), store: store, shard: shard, leads: make(chan struct{})}
 }
 
-// OpenAlone opens the shard's log with one replica, on this node. It begins with the next Begin of
-// the host.
+// OpenAlone opens the shard's Raft group with a single replica on this node. The group starts at
+// the next call to the host's Begin method.
 func (s *ShardMachine) OpenAlone(host *replog.Host, node uint64) (err error) {
 	s.group, err = host.Open(replog.GroupConfig{
 		ID: catalog.FirstShard + uint64(s.shard), Replica: 1, Members: []replog.Member{{Replica: 1, Node: node}}, Machine: s,
@@ -39,21 +40,21 @@ func (s *ShardMachine) OpenAlone(host *replog.Host, node uint64) (err error) {
 	return err
 }
 
-// Leads is closed when this replica has begun to lead.
+// Leads returns a channel that is closed when this replica first becomes the leader.
 func (s *ShardMachine) Leads() <-chan struct{} { return s.leads }
 
 // Propose implements sessionstore.ShardLog.
 func (s *ShardMachine) Propose(data []byte, essential bool, done sessionstore.ProposalWaiter) error {
-	return refusalOf(s.group.Propose(replog.Proposal{Data: data, Proposer: proposalErrorMapper{done}, Essential: essential}))
+	return mapProposalError(s.group.Propose(replog.Proposal{Data: data, Proposer: proposalErrorMapper{done}, Essential: essential}))
 }
 
 // proposalErrorMapper translates the outcome of a proposal into the errors of package sessionstore.
 type proposalErrorMapper struct{ done sessionstore.ProposalWaiter }
 
 // Proposed implements replog.Proposer.
-func (p proposalErrorMapper) Proposed(o replog.Outcome) { p.done.Proposed(refusalOf(o.Err)) }
+func (p proposalErrorMapper) Proposed(o replog.Outcome) { p.done.Proposed(mapProposalError(o.Err)) }
 
-func refusalOf(err error) error {
+func mapProposalError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -67,24 +68,27 @@ func refusalOf(err error) error {
 	return fmt.Errorf("%w: %w", sessionstore.ErrLost, err)
 }
 
-// Apply implements replog.StateMachine. An error is the store's to report, and stops the node.
-func (s *ShardMachine) Apply(entries []replog.Entry) {
+// Apply implements replog.StateMachine. It does not decode the commands; the store does so when it
+// writes them to its tables. If a command cannot be decoded, the store stops the node before it
+// records that command as durable.
+func (s *ShardMachine) Apply(entries []replog.Entry) error {
 	for i := range entries {
 		e := &entries[i]
 		for j := range e.Commands {
 			s.machine.Add(e.Index, e.Commands[j].Data)
 		}
 	}
-	_ = s.machine.Commit(entries[len(entries)-1].Index)
+	_ = s.machine.Commit(entries[len(entries)-1].Index) // a failure is reported by Store.Err
+	return nil
 }
 
-// snapshotHere begins a snapshot that says that the state is in this node's own store: up to which
-// entry follows, as a uvarint. (Those of earlier versions end there, and mean the entry of the
-// snapshot.)
+// snapshotHere is the first byte of a snapshot whose state is in this node's own store. It is
+// followed by a uvarint: the index of the last entry that the store must contain. Earlier versions
+// omit the index, which then defaults to the index of the snapshot.
 const snapshotHere = 1
 
-// Snapshot implements replog.StateMachine: the state is in the store already, and the log up to
-// there is not needed any more.
+// Snapshot implements replog.StateMachine. The state is already in the store, so the snapshot
+// records only the durable index. The log up to that index is no longer needed.
 func (s *ShardMachine) Snapshot(dst []byte) ([]byte, error) {
 	return binary.AppendUvarint(append(dst, snapshotHere), s.Durable()), nil
 }
@@ -94,7 +98,7 @@ func (s *ShardMachine) Durable() uint64 { return s.store.Durable(s.shard) }
 
 // Persist implements replog.DurableMachine.
 func (s *ShardMachine) Persist(done func()) {
-	go func() { // ends by itself
+	go func() { // exits when the sync completes
 		if s.store.Sync() == nil {
 			done()
 		}
@@ -111,13 +115,14 @@ func (s *ShardMachine) Import(from io.Reader) error { return s.store.Import(s.sh
 func (s *ShardMachine) Restore(index uint64, data []byte) error {
 	need, err := StoredUpTo(index, data)
 	if err == nil && s.Durable() < need {
-		err = fmt.Errorf("the state in %s ends at entry %d, and the log needs it up to %d: files are missing", datadir.State, s.Durable(), need)
+		err = &sessionstore.CorruptError{What: fmt.Sprintf("session state in %s ends at log entry %d but must reach entry %d: files are missing", datadir.State, s.Durable(), need)}
 	}
 	return err
 }
 
-// StoredUpTo tells up to which entry the store has the state of a shard, by its snapshot; in a new
-// group it has nothing.
+// StoredUpTo decodes a shard's snapshot and returns the log index up to which the store must
+// contain the shard's state. It returns 0 for a new group, and an error for an unknown snapshot
+// format.
 func StoredUpTo(index uint64, data []byte) (uint64, error) {
 	switch {
 	case index == 0 && len(data) == 0:
@@ -129,10 +134,10 @@ func StoredUpTo(index uint64, data []byte) (uint64, error) {
 			return v, nil
 		}
 	}
-	return 0, errors.New("a snapshot of an unknown kind")
+	return 0, feature.Unsupported(feature.Base, errors.New("unknown session snapshot format"))
 }
 
-// Floor implements replog.StateMachine: nothing is read back.
+// Floor implements replog.StateMachine. The machine never reads applied entries back from the log.
 func (s *ShardMachine) Floor() uint64 { return math.MaxUint64 }
 
 // Lead implements replog.StateMachine.

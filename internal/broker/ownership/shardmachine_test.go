@@ -13,17 +13,17 @@ import (
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/replog"
-	"github.com/millrace-mq/millrace/internal/session"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/vfs"
-	"github.com/millrace-mq/millrace/internal/wal"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// replica is one shard of one node of two.
+// replica is one node's replica of a shard in a two-node test cluster.
 type replica struct {
 	t     *testing.T
 	store *sessionstore.Store
@@ -37,7 +37,8 @@ const (
 	testGroup = catalog.FirstShard + testShard
 )
 
-// pair carries messages between two replicas, and contents beside snapshot messages.
+// pair transports Raft messages between two replicas, along with the exported state for snapshot
+// messages.
 type pair struct {
 	t         *testing.T
 	replicas  [2]*replica
@@ -50,7 +51,7 @@ type letter struct {
 	m        *raftpb.Message
 }
 
-// ends is what one of the two sends through.
+// ends is the transport through which one replica of a pair sends.
 type ends struct {
 	p    *pair
 	from uint64
@@ -60,11 +61,11 @@ type ends struct {
 func (e ends) Send(node, _ uint64, m *raftpb.Message) {
 	select {
 	case e.p.mail <- letter{e.from, node, m}:
-	default: // raft sends it again
+	default: // drop the message; Raft resends it
 	}
 }
 
-// carry delivers until mail is closed.
+// carry delivers messages until the mail channel is closed.
 func (p *pair) carry() {
 	for l := range p.mail {
 		from, to := p.replicas[l.from-1], p.replicas[l.to-1]
@@ -134,10 +135,10 @@ func (r *replica) contents() []byte {
 	return b
 }
 
-// A replica that joins a shard whose log begins late gets the state as a stream beside the
-// snapshot, goes on with the log, and has it all after a restart. No worker waits for tables to be
-// written.
-func TestReplicaJoinsByContents(t *testing.T) {
+// A replica that joins a shard with a compacted log receives the state as a stream along with the
+// snapshot, continues from the log, and has all data after a restart. No worker blocks on table
+// writes.
+func TestReplicaJoinsByStateTransfer(t *testing.T) {
 	p := &pair{t: t, mail: make(chan letter, 4096)}
 	dirs := [2]string{t.TempDir(), t.TempDir()}
 	first := p.open(1, dirs[0], []replog.Member{{Replica: 1, Node: 1}})
@@ -160,10 +161,11 @@ func TestReplicaJoinsByContents(t *testing.T) {
 	}
 	write(0, 200)
 	for first.host.Group(testGroup).Status().First < 100 {
-		write(200, 201) // until the log has been cut
+		write(200, 201) // write until the log has been truncated
 	}
 
-	// The tables are newer than the last snapshot, and older than the change of members to come.
+	// Make the store's tables newer than the last snapshot, but older than the membership change
+	// below.
 	write(201, 205)
 	if err := first.store.Sync(); err != nil {
 		t.Fatal(err)
@@ -171,7 +173,7 @@ func TestReplicaJoinsByContents(t *testing.T) {
 	write(205, 206)
 
 	second := p.open(2, dirs[1], nil)
-	go p.carry() // ends with mail
+	go p.carry() // exits when the mail channel is closed
 	if err := first.host.Group(testGroup).ChangeMembers([]replog.MemberChange{{Member: replog.Member{Replica: 2, Node: 2}}}, nil); err != nil {
 		t.Fatal(err)
 	}

@@ -6,76 +6,121 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Messages of outboxes are this node's to store, whatever happens to a partition's leader, and a
-// partition knows them when they come again. So a batch of them whose outcome is unknown is
-// proposed once more, and none may overtake it meanwhile: a loop has a line of such batches for
-// each partition, of which the first one alone is under way while the last one gathers.
+// Outbox messages must be stored even if a partition's leader fails. Partitions deduplicate them,
+// so a batch of them whose outcome is unknown is proposed again. No later batch may overtake it, so
+// each event loop keeps a FIFO list of these ordered batches per partition. Only the first batch is
+// in flight, and only the last accepts new messages.
 
-// lostPause is the time before a batch is proposed again whose outcome is unknown.
-const lostPause = 20 * time.Millisecond
+// batchRetryDelay is the delay before an ordered batch is proposed again.
+const batchRetryDelay = 20 * time.Millisecond
 
-// orderedBatch gives the batch that gathers for a partition.
-func (w *worker) orderedBatch(p *queues.Partition) *publishBatch {
-	line := w.lines[p]
-	if n := len(line); n > 0 && line[n-1].command == nil {
-		return line[n-1]
+// orderedBatch returns the partition's ordered batch that accepts new messages, creating one if
+// necessary.
+func (w *worker) orderedBatch(p *queues.Partition, admitted bool) *publishBatch {
+	line := w.orderedBatches[p]
+	if n := len(line); n > 0 && !line[n-1].closed {
+		if line[n-1].admitted == admitted {
+			return line[n-1]
+		}
+		w.closeOrdered(line[n-1])
 	}
-	t := w.newBatch(p)
-	t.ordered = true
-	if w.lines[p] = append(line, t); len(line) == 0 {
+	t := w.newBatch(p, admitted)
+	if t.ordered = true; p.FencesOrigins() {
+		t.queue.FenceOrigins()
+	}
+	if w.orderedBatches[p] = append(line, t); len(line) == 0 {
 		w.order = append(w.order, t)
 	}
 	return t
 }
 
-// closeOrdered has a batch take no more, and proposes it if it is the first.
+// closeOrdered closes an ordered batch to new messages, and proposes it if it is the first for its
+// partition.
 func (w *worker) closeOrdered(t *publishBatch) {
-	if t.command == nil {
-		if t.command = t.queue.Command(); w.lines[t.p][0] == t {
-			t.send()
+	if !t.closed {
+		if t.closed = true; w.orderedBatches[t.p][0] == t {
+			t.begin()
 		}
 	}
 }
 
-// send proposes a batch of a line. Its outcome comes by mail.
-func (t *publishBatch) send() {
-	if len(t.publishers) == 0 { // all were too large
-		t.loop.Post(t)
-	} else if err := t.p.Propose(t.command, t); err != nil {
-		t.Proposed(replog.Outcome{Err: err})
+// begin proposes an ordered batch for the first time. It leaves out the messages whose publishers
+// must resend an earlier message.
+func (b *publishBatch) begin() {
+	b.closed = true
+	if b.findDropped(); len(b.dropped) == len(b.publishers) {
+		b.loop.Post(b) // there is nothing to propose
+		return
+	}
+	b.queue.Remove(b.dropped)
+	b.command = b.queue.Command()
+	b.send()
+}
+
+// send proposes an ordered batch. The outcome is posted to the batch's event loop.
+func (b *publishBatch) send() {
+	if err := b.submit(b.command, b); err != nil {
+		b.Proposed(replog.Outcome{Err: err})
 	}
 }
 
-// again tells whether a batch of a line has to be proposed once more. It cannot be refused for the
-// moment if it may be stored already, or if nobody would send its messages again.
-func (t *publishBatch) again() bool {
-	err := t.outcome.Err
+// shouldRetry reports whether an ordered batch must be proposed again. A temporary failure is
+// retried rather than reported if the batch may already be stored, was admitted, or contains a
+// message that no publisher would resend.
+func (b *publishBatch) shouldRetry() bool {
+	if b.admitted {
+		err := b.refusal()
+		return err != nil && !errors.Is(err, replog.ErrTooLarge)
+	}
+	err := b.outcome.Err
 	if err == nil {
 		return false
 	}
-	t.doubtful = t.doubtful || errors.Is(err, replog.ErrUnknown)
+	b.doubtful = b.doubtful || errors.Is(err, replog.ErrUnknown)
 	passing := errors.Is(err, replog.ErrUnknown) || errors.Is(err, replog.ErrNotLeader) || errors.Is(err, replog.ErrBusy) || errors.Is(err, replog.ErrTooFewInSync)
-	return passing && (t.doubtful || slices.ContainsFunc(t.publishers, broker.AckTarget.Absent))
+	return passing && (b.doubtful || slices.ContainsFunc(b.publishers, broker.AckTarget.HasNoPublisher))
 }
 
-// concludeOrdered takes the outcome of the first batch of a line.
+// concludeOrdered handles the outcome of a partition's first ordered batch. It either retries the
+// batch, or completes it and proposes the next one.
 func (w *worker) concludeOrdered(t *publishBatch) {
 	p := t.p
-	if t.again() && !p.Queue().Gone() {
-		time.AfterFunc(lostPause, t.send) // ends by itself
+	if t.shouldRetry() && !p.Queue().IsDeleted() {
+		t.recordRejection()
+		time.AfterFunc(batchRetryDelay, t.send) // fires once
 		return
 	}
-	if rest := w.lines[p][1:]; len(rest) == 0 {
-		delete(w.lines, p)
-	} else if w.lines[p] = rest; rest[0].command == nil {
-		w.closeOrdered(rest[0])
+	t.markRejected()
+	if rest := w.orderedBatches[p][1:]; len(rest) == 0 {
+		delete(w.orderedBatches, p)
 	} else {
-		rest[0].send()
+		w.orderedBatches[p] = rest
+		rest[0].begin()
 	}
-	w.keepBuf(t.command)
+	if t.command != nil {
+		w.putBuf(t.command)
+	}
 	t.complete(w)
+}
+
+// markRejected marks the publishers of an ordered batch's rejected messages as failed, before the
+// next batch is proposed.
+func (b *publishBatch) markRejected() {
+	switch err := b.refusal(); {
+	case b.outcome.Err != nil:
+		b.fail(err)
+	case err != nil:
+		results := replicas.ResultOf(&b.outcome)
+		for i, to := range b.publishers {
+			if before, dropped := slices.BinarySearch(b.dropped, i); !dropped && results.Outcome(i-before).Status == partition.Full {
+				to.Failed(broker.RefusedWith(err))
+			}
+		}
+	}
 }

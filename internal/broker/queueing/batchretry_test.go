@@ -4,14 +4,14 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/partition"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// A batch of outboxes that may be stored is proposed until its outcome is known: a refusal for the
-// moment would tell its publishers that it is not stored.
+// An outbox batch that may already be stored is retried until its outcome is known. Reporting a
+// temporary failure would wrongly tell its publishers that it was not stored.
 func TestBatchInDoubtIsProposedAgain(t *testing.T) {
-	for name, outcomes := range map[string][]error{ // the last one alone ends it
+	for name, outcomes := range map[string][]error{ // only the last outcome ends the retries
 		"stored":               {nil},
 		"refused at once":      {replog.ErrBusy},
 		"without a leader":     {replog.ErrNotLeader},
@@ -20,8 +20,8 @@ func TestBatchInDoubtIsProposedAgain(t *testing.T) {
 	} {
 		b := &publishBatch{publishers: make([]broker.AckTarget, 1)}
 		for i, err := range outcomes {
-			if b.outcome.Err = err; b.again() != (i < len(outcomes)-1) {
-				t.Errorf("%s: after outcome %d, %v, again is %v", name, i, err, b.again())
+			if b.outcome.Err = err; b.shouldRetry() != (i < len(outcomes)-1) {
+				t.Errorf("%s: after outcome %d, %v, again is %v", name, i, err, b.shouldRetry())
 			}
 		}
 	}

@@ -4,68 +4,75 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// consumer is a subscription to a queue: the source (session.RareSubOptions.Source) of what is
-// delivered because of it. It is a broker.QueueLeaseSource.
+// consumer is one subscription to a queue or stream. The session records it as the source
+// (session.RareSubOptions.Source) of each message delivered for that subscription. It implements
+// broker.QueueLeaseSource.
 type consumer struct {
 	all    *Queues
 	client *broker.Client
 	member *queues.Consumer
 	queueFilter
 
-	// guarded by the client's mutex:
-	sub    *session.Subscription // in the session
-	leased int                   // messages that the client has because of it and has not settled
-	// waiting are the partitions that had something when leased was all that it may be. Whoever
-	// comes later stands behind them, and is served for share messages when it is its turn. Else
-	// those that have room would take it again until they are empty. What is there for a consumer
-	// on another node would go back meanwhile, and come after later messages; and what a client is
-	// stuck at might never be tried again.
-	waiting []*queues.Partition
-	turn    *queues.Partition
-	share   int // of turn: messages that are left to it
+	// The following fields are guarded by the client's mutex.
+	sub    *session.Subscription // the session's entry for this subscription
+	leased int                   // number of messages delivered and not yet settled
+	// waiting lists, in FIFO order, the partitions that had messages while the consumer's window
+	// was full. They are served one after another, each for a limited number of messages (see
+	// remainingQuota).
+	//
+	// Without this fairness, the same partitions would refill the window until they were empty.
+	// Meanwhile, messages fetched for a consumer on another node would be returned and redelivered
+	// out of order, and a message on which the client is stuck might never be retried.
+	waiting        []*queues.Partition
+	serving        *queues.Partition
+	remainingQuota int // number of messages that the partition being served may still deliver
 }
 
-// resize tells the queue how much the client takes at a time. The caller holds the client's mutex.
-// Nothing of a stream is waited for by others, so that the prefetch of its queue does not bound it.
-func (cs *consumer) resize() {
-	s := cs.client.Session()
-	cs.member.SetWindow(s.Window(), cs.stream || s.OwnWindow())
+// resize updates the consumer's window, the number of unsettled messages that the client accepts.
+// The queue's prefetch limit does not apply to a stream, because no other consumer competes for its
+// messages. The caller must hold the client's mutex.
+func (c *consumer) resize() {
+	s := c.client.Session()
+	c.member.SetWindow(s.Window(), c.stream || s.HasReceiveMaximum())
 }
 
-// partition finds the partition of a lease, nil when there is none.
-func (cs *consumer) partition(token uint64) (*queues.Partition, partition.LeaseToken) {
-	n, t := queues.Unpack(token)
-	if parts := cs.member.Queue.Partitions; t != 0 && n < len(parts) {
+// partition decodes a delivery token into its partition and lease token. The partition is nil if
+// the token is invalid.
+func (c *consumer) partition(token uint64) (*queues.Partition, partition.LeaseToken) {
+	n, t := queues.UnpackToken(token)
+	if parts := c.member.Queue.Partitions; t != 0 && n < len(parts) {
 		return parts[n], t
 	}
 	return nil, 0
 }
 
-// clientConsumers holds one client's consumers of queues; it is its broker.QueueConsumers. Guarded
-// by the client's mutex.
+// clientConsumers holds one client's queue consumers. It implements broker.QueueConsumers, and is
+// guarded by the client's mutex.
 type clientConsumers struct {
 	client *broker.Client
 	list   []*consumer
-	// blocked are the partitions that had something when the client had no room, in the order in
-	// which they are served when it has.
-	blocked []blockedConsumer
-	hungry  bool // some worker will look
+	// blocked lists the partitions that had messages while the client could not accept more, in the
+	// order in which they will be served.
+	blocked       []blockedConsumer
+	feedScheduled bool // a worker will call feed at the end of its turn
 
-	// when the client could begin with the oldest message that it has, in time awake; 0: when it
-	// was sent that
+	// since is when the client last settled its oldest in-flight message, in awake time (see
+	// package clock). The lease of the next message runs from then. If since is 0, the lease runs
+	// from the delivery.
 	since int64
-	// the message that it was at when a lease ran out, if it has settled nothing since
+	// stuck is the message that the client was processing when a lease expired. It is cleared when
+	// the client settles any message.
 	stuck blockedMessagePosition
-	lost  bool // the last connection broke
+	lost  bool // the last connection ended abnormally
 }
 
 type blockedMessagePosition struct {
-	p      *queues.Partition // nil: none
+	p      *queues.Partition // nil if no message is recorded
 	offset uint64
 }
 
@@ -74,27 +81,27 @@ type blockedConsumer struct {
 	p  *queues.Partition
 }
 
-// consumersOf gives what a client has, nil when it does not consume. The caller holds the client's
+// consumersOf returns the consumers of c, or nil if it has none. The caller must hold the client's
 // mutex.
 func consumersOf(c *broker.Client) *clientConsumers {
 	g, _ := c.Consumers().(*clientConsumers)
 	return g
 }
 
-// add makes a consumer one of its client's. The caller holds the client's mutex.
-func (cs *consumer) add() {
-	g := consumersOf(cs.client)
+// add adds the consumer to its client's list. The caller must hold the client's mutex.
+func (c *consumer) add() {
+	g := consumersOf(c.client)
 	if g == nil {
-		g = &clientConsumers{client: cs.client}
-		cs.client.SetConsumers(g)
+		g = &clientConsumers{client: c.client}
+		c.client.SetConsumers(g)
 	}
-	g.list = append(g.list, cs)
+	g.list = append(g.list, c)
 }
 
-// has tells whether a consumer is still one of the client's.
-func (g *clientConsumers) has(cs *consumer) bool { return g != nil && slices.Contains(g.list, cs) }
+// contains reports whether cs is still one of the client's consumers. The receiver may be nil.
+func (c *clientConsumers) contains(cs *consumer) bool { return c != nil && slices.Contains(c.list, cs) }
 
-// Restore implements broker.Queues. Messages come when the client does.
+// Restore implements broker.Queues. Delivery starts when the client reconnects.
 func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string) bool {
 	f, ok := parseFilter(s.Filter)
 	if !ok {
@@ -102,7 +109,7 @@ func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string
 	}
 	to := q.set.Find([]byte(f.name))
 	if to == nil {
-		to = queues.Absent(f.name)
+		to = queues.DeletedQueue(f.name)
 	}
 	cs := &consumer{all: q, client: c, sub: s, queueFilter: f}
 	cs.member = queues.NewConsumer(to, group, cs)
@@ -112,86 +119,88 @@ func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string
 }
 
 // Detach implements broker.QueueConsumers.
-func (g *clientConsumers) Detach(end session.DisconnectCause) { g.lost = broke(end) }
+func (c *clientConsumers) Detach(end session.DisconnectCause) { c.lost = isAbnormalDisconnect(end) }
 
-// broke tells whether a connection ended in a way that what the client was at may have to do with.
-func broke(end session.DisconnectCause) bool {
+// isAbnormalDisconnect reports whether a connection ended in a way that could have been caused by
+// the message that the client was processing.
+func isAbnormalDisconnect(end session.DisconnectCause) bool {
 	switch end {
-	case session.Goodbye, session.ShuttingDown, session.Kicked, session.Redirected, session.Removed:
+	case session.ClientDisconnected, session.ShuttingDown, session.Kicked, session.Redirected, session.Removed:
 		return false
 	}
 	return true
 }
 
 // Leave implements broker.QueueConsumers.
-func (g *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage {
+func (c *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage {
 	for i := range returned {
 		t := &returned[i]
 		if cs, ok := t.Source.(*consumer); ok && t.Token != 0 {
 			cs.leased--
-			t.Oldest = t.Oldest && g.lost
+			t.Oldest = t.Oldest && c.lost
 		}
 	}
-	for _, cs := range g.list {
+	for _, cs := range c.list {
 		cs.waiting = nil
 		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs, !ends}})
 	}
-	g.blocked = nil
+	c.blocked = nil
 	if ends {
-		g.client.SetConsumers(nil)
+		c.client.SetConsumers(nil)
 	}
 	return returned
 }
 
 // Review implements broker.QueueLeaseSource.
-func (cs *consumer) Review() []session.ReturnedMessage {
-	had := cs.sub.Reach
-	if cs.sub.Reach = session.ReachAll; cs.allowed(cs.client, cs.member.Group) != nil {
-		cs.sub.Reach = session.ReachNone
+func (c *consumer) Review() []session.ReturnedMessage {
+	had := c.sub.Reach
+	if c.sub.Reach = session.ReachAll; c.authorize(c.client, c.member.Group) != nil {
+		c.sub.Reach = session.ReachNone
 	}
 	switch {
-	case had == cs.sub.Reach || cs.client.Connection() == nil:
-	case cs.sub.Reach == session.ReachNone:
-		return []session.ReturnedMessage{{Source: &leavingConsumer{cs, true}}}
+	case had == c.sub.Reach || c.client.Connection() == nil:
+	case c.sub.Reach == session.ReachNone:
+		return []session.ReturnedMessage{{Source: &leavingConsumer{c, true}}}
 	default:
-		cs.all.joinSoon(cs)
+		c.all.joinSoon(c)
 	}
 	return nil
 }
 
 // Unsubscribe implements broker.QueueLeaseSource.
-func (cs *consumer) Unsubscribe() session.ReturnedMessage {
-	if g := consumersOf(cs.client); g != nil {
-		g.list = slices.DeleteFunc(g.list, func(o *consumer) bool { return o == cs })
-		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == cs })
+func (c *consumer) Unsubscribe() session.ReturnedMessage {
+	if g := consumersOf(c.client); g != nil {
+		g.list = slices.DeleteFunc(g.list, func(o *consumer) bool { return o == c })
+		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == c })
 		if len(g.list) == 0 {
-			cs.client.SetConsumers(nil)
+			c.client.SetConsumers(nil)
 		}
 	}
-	return session.ReturnedMessage{Source: &leavingConsumer{cs: cs}}
+	return session.ReturnedMessage{Source: &leavingConsumer{cs: c}}
 }
 
-// leavingConsumer is a consumer that has ended. Its partitions are told once its client's mutex is
-// released.
+// leavingConsumer is a consumer that is leaving its consumer group. Its partitions are notified
+// after the client's mutex is released.
 type leavingConsumer struct {
 	cs *consumer
-	// keep: the session goes on, and may settle what it has.
+	// keep is set if the session continues and may still settle the messages that it holds.
 	keep bool
 }
 
-// Return implements broker.RequeueTarget: the consumer leaves its group.
-func (d *leavingConsumer) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
-	member := d.cs.member
-	d.cs.all.absent.remove(d.cs)
-	member.Detach(d.keep)
-	if d.cs.stream && !d.keep {
-		member.Queue.DeleteGroup(member.Group, func(error) {}) // a cursor ends with its session
+// Return implements broker.RequeueTarget. It removes the consumer from its consumer group.
+func (c *leavingConsumer) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
+	member := c.cs.member
+	c.cs.all.absent.remove(c.cs)
+	member.Detach(c.keep)
+	if c.cs.stream && !c.keep {
+		// A stream cursor does not outlive its session.
+		member.Queue.DeleteGroup(member.Group, func(error) {})
 	}
 }
 
-// Return implements broker.RequeueTarget: a delivery goes back to its partition.
-func (cs *consumer) Return(w *broker.Worker, t *session.ReturnedMessage) {
-	if p, token := cs.partition(t.Token); p != nil {
+// Return implements broker.RequeueTarget. It returns an unsettled message to its partition.
+func (c *consumer) Return(w *broker.Worker, t *session.ReturnedMessage) {
+	if p, token := c.partition(t.Token); p != nil {
 		how := queues.Released
 		if t.Oldest {
 			how = queues.Failed

@@ -6,24 +6,25 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// A subscription to a queue is to the queue's name. When the queue is deleted, its consumers wait
-// until there is one of that name again, and join their group there. They do not make it: deleting
-// would be in vain while anybody consumes.
+// A subscription refers to a queue by name. When the queue is deleted, its consumers wait until a
+// queue with that name exists again, and then rejoin their group in it. They do not create the
+// queue, because a queue with consumers could then never be deleted.
 //
-//	queue: Lost, Opened ---> join ---> no such queue: absent ---> Opened ---+
-//	a client comes back ----^   |                                               |
-//	                            +---> its group is made, if need be, and joined <-+
+// Queues.join runs when a consumer loses its queue or group (Lost), when a queue is opened
+// (Opened), and when a client reconnects. If the queue does not exist, the consumer waits in
+// Queues.absent for the next Opened. Otherwise its group is created if necessary, and the consumer
+// attaches to it.
 
 // consumersAwaitingQueue holds the consumers that wait for a queue of their name to exist.
 type consumersAwaitingQueue struct {
 	mu      sync.Mutex
-	waiting map[string][]*consumer // by the queue's name
+	waiting map[string][]*consumer // keyed by queue name
 }
 
 func (a *consumersAwaitingQueue) add(cs *consumer) {
@@ -38,7 +39,7 @@ func (a *consumersAwaitingQueue) add(cs *consumer) {
 	}
 }
 
-// remove takes a consumer out that goes.
+// remove removes cs from the waiting consumers.
 func (a *consumersAwaitingQueue) remove(cs *consumer) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -51,8 +52,8 @@ func (a *consumersAwaitingQueue) remove(cs *consumer) {
 	a.waiting[name] = list
 }
 
-// take gives those who wait for a name, who wait no more.
-func (a *consumersAwaitingQueue) take(name string) []*consumer {
+// popAll removes and returns all consumers that are waiting for the named queue.
+func (a *consumersAwaitingQueue) popAll(name string) []*consumer {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	list := a.waiting[name]
@@ -60,119 +61,120 @@ func (a *consumersAwaitingQueue) take(name string) []*consumer {
 	return list
 }
 
-// Lost implements queues.PumpScheduler.
-func (q *Queues) Lost(c *queues.Consumer) { q.joinSoon(c.Owner.(*consumer)) }
+// ConsumerLost implements queues.PumpScheduler.
+func (q *Queues) ConsumerLost(c *queues.Consumer) { q.joinSoon(c.Owner.(*consumer)) }
 
-// Opened implements queues.PumpScheduler. The groups are asked for at once, before anybody hears
-// that there is a queue: a message that all groups have settled is gone, and who comes later never
-// gets it.
-func (q *Queues) Opened(made *queues.Queue) {
-	for _, cs := range q.absent.take(made.Name) {
+// QueueOpened implements queues.PumpScheduler. It starts creating the consumer groups of waiting
+// consumers immediately, before publishers can find the queue. A message is deleted once all
+// existing groups have settled it, so a group that is created later would miss it.
+func (q *Queues) QueueOpened(made *queues.Queue) {
+	for _, cs := range q.absent.popAll(made.Name) {
 		q.join(cs)
 	}
 }
 
-// joinSoon has a consumer join again, on its client's loop.
+// joinSoon posts a task to the client's event loop that rejoins the consumer to its consumer group.
 func (q *Queues) joinSoon(cs *consumer) { q.b.Post(cs.client, &rejoiningConsumer{all: q, cs: cs}) }
 
-// rejoiningConsumer is a consumer that joins its group again.
+// rejoiningConsumer is an event loop task that rejoins a consumer to its consumer group.
 type rejoiningConsumer struct {
 	all *Queues
 	cs  *consumer
-	q   *queues.Queue // where its group has been made, or could not be because of err; nil before
-	// err is why the group could not be made.
+	q   *queues.Queue // queue in which creating the consumer group was attempted; nil before that
+	// err is the error from creating the group, if any.
 	err error
 }
 
-// Mail goes on with it.
-func (j *rejoiningConsumer) Mail(*netpoll.Turn) {
+// RunTask runs the next step of the rejoin on the client's event loop.
+func (r *rejoiningConsumer) RunTask(*netpoll.Turn) {
 	switch {
-	case j.q == nil:
-		j.all.join(j.cs)
-	case j.err != nil:
-		j.all.o.Log.Warn("a consumer cannot join its group again, trying on", "client", j.cs.client.ID(), "queue", j.q.Name,
-			"group", j.cs.member.Group, "error", j.err)
-		j.again()
+	case r.q == nil:
+		r.all.join(r.cs)
+	case r.err != nil:
+		r.all.o.Log.Warn("consumer failed to rejoin its consumer group; retrying", "client", r.cs.client.ID(), "queue", r.q.Name,
+			"group", r.cs.member.Group, "error", r.err)
+		r.retryLater()
 	default:
-		j.attach()
+		r.attach()
 	}
 }
 
-// joinPause is the time before a consumer tries again to join.
-const joinPause = time.Second
+// joinRetryDelay is the delay before a consumer retries joining its group.
+const joinRetryDelay = time.Second
 
-func (j *rejoiningConsumer) again() {
-	time.AfterFunc(joinPause, func() { j.all.joinSoon(j.cs) }) // ends by itself
+func (r *rejoiningConsumer) retryLater() {
+	time.AfterFunc(joinRetryDelay, func() { r.all.joinSoon(r.cs) }) // fires once
 }
 
-// join begins to join a consumer to its group, which is made if it is not there, in the queue of
-// its name. It does nothing if the consumer or its client is gone.
+// join starts adding a consumer to its consumer group, creating the group if necessary. If the
+// consumer's queue was deleted, it uses the queue that now has the same name. It does nothing if
+// the client is offline, has unsubscribed or is not authorized.
 func (q *Queues) join(cs *consumer) {
 	c := cs.client
 	c.Lock()
-	here := c.Connection() != nil && consumersOf(c).has(cs) && cs.sub.Reach != session.ReachNone
+	here := c.Connection() != nil && consumersOf(c).contains(cs) && cs.sub.Reach != session.ReachNone
 	c.Unlock()
 	if !here {
-		return // it will be seen to when the client, or its right, comes back
+		return // join is called again when the client reconnects or regains access
 	}
 	to := cs.member.Queue
-	if to.Gone() {
-		q.absent.add(cs) // before looking: the queue may be opened meanwhile
-		if to = q.set.Find([]byte(to.Name)); to == nil || to.Gone() {
+	if to.IsDeleted() {
+		q.absent.add(cs) // register before the lookup, because the queue may be opened concurrently
+		if to = q.set.Find([]byte(to.Name)); to == nil || to.IsDeleted() {
 			return
 		}
 		q.absent.remove(cs)
 	}
 	g := partition.GroupSpec{Name: cs.member.Group, Filter: cs.levels, Stream: cs.stream}
-	to.Group(&g, func(err error) { q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to, err: err}) })
+	to.EnsureGroup(&g, func(err error) { q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to, err: err}) })
 }
 
-// attach lets messages come. In another queue of the same name the consumer is a new one, since
-// what the session has of the old one is nothing there.
-func (j *rejoiningConsumer) attach() {
-	cs := j.cs
+// attach starts delivery to the consumer. If the queue has been recreated, attach replaces the
+// consumer with a new one, because leases from the old queue are not valid in the new queue.
+func (r *rejoiningConsumer) attach() {
+	cs := r.cs
 	c := cs.client
 	c.Lock()
 	g := consumersOf(c)
-	if c.Connection() == nil || !g.has(cs) || cs.sub.Reach == session.ReachNone {
+	if c.Connection() == nil || !g.contains(cs) || cs.sub.Reach == session.ReachNone {
 		c.Unlock()
 		return
 	}
-	if j.q != cs.member.Queue {
-		cs = &consumer{all: j.all, client: c, sub: cs.sub, queueFilter: cs.queueFilter}
-		cs.member = queues.NewConsumer(j.q, j.cs.member.Group, cs)
+	if r.q != cs.member.Queue {
+		cs = &consumer{all: r.all, client: c, sub: cs.sub, queueFilter: cs.queueFilter}
+		cs.member = queues.NewConsumer(r.q, r.cs.member.Group, cs)
 		more := session.RareSubOptions{Source: cs}
 		if old := cs.sub.More; old != nil {
 			more.IDs = old.IDs
 		}
 		cs.sub.More = &more
-		g.list[slices.Index(g.list, j.cs)] = cs
-		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == j.cs })
+		g.list[slices.Index(g.list, r.cs)] = cs
+		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == r.cs })
 	}
 	cs.resize()
 	c.Unlock()
-	if cs != j.cs {
-		j.cs.member.Detach(false)
+	if cs != r.cs {
+		r.cs.member.Detach(false)
 	}
-	j.all.attach(cs)
+	r.all.attach(cs)
 }
 
-// attach lets messages come to a consumer whose group has been made.
+// attach starts delivery to a consumer whose group has been created.
 func (q *Queues) attach(cs *consumer) {
 	complete := cs.member.Attach()
 	switch j := (&rejoiningConsumer{all: q, cs: cs}); {
-	case cs.member.Queue.Gone():
+	case cs.member.Queue.IsDeleted():
 		q.joinSoon(cs)
-	case !complete: // the group was deleted just now
-		j.again()
+	case !complete: // the group was deleted concurrently
+		j.retryLater()
 	}
 }
 
 // Attach implements broker.QueueConsumers.
-func (g *clientConsumers) Attach(w *broker.Worker) {
-	g.client.Lock()
-	list := slices.Clone(g.list)
-	g.client.Unlock()
+func (c *clientConsumers) Attach(w *broker.Worker) {
+	c.client.Lock()
+	list := slices.Clone(c.list)
+	c.client.Unlock()
 	for _, cs := range list {
 		w.Queues().(*worker).all.join(cs)
 	}

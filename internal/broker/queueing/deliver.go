@@ -6,14 +6,14 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Deliver implements queues.DeliverySink: it offers a message to the session of a consumer. It is
-// called under the lock of the partition, within Pump.
+// Deliver implements queues.DeliverySink. It offers a message to a consumer's session. It is called
+// from Pump with the partition's lock held.
 func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.Delivery) partition.OfferResult {
 	cs := dc.Owner.(*consumer)
 	m := &w.leased
@@ -27,18 +27,22 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	case cs.leased >= cs.member.Window(), len(cs.waiting) > 0 && !cs.serves(p):
 		cs.waiting = append(cs.waiting, p)
 		return partition.NoRoom
-	case !cs.serves(p) && cs.isAwaited():
+	case !cs.serves(p) && cs.hasBlockedPartitions():
 		return cs.block(p)
 	}
 	m.Topic, m.Payload, m.QoS, m.Expires = cs.topicOf(w, qm), qm.Payload, qm.QoS, qm.Expires
 	m.Props = nil
 	if c.Connection().Version() == mqtt.V5 {
-		w.user = w.all.describe(w.user[:0], p, d)
+		w.user = w.all.appendDeliveryProps(w.user[:0], p, d)
 		w.user = append(w.user, qm.Props...)
 		m.Props = w.user
 	}
-	s := c.Session().Lease(w.Turn().Now(), m, &cs.sub.SubOptions, queues.Pack(p, d.Token))
-	w.Send(c, m, &s)
+	s := c.Session().Lease(w.Turn().Now(), m, &cs.sub.SubOptions, queues.PackToken(p, d.Token))
+	if cs.stream { // a stream skips an undeliverable message, so report it as dropped
+		w.Send(c, m, &s)
+	} else {
+		w.SendLeased(c, m, &s)
+	}
 	m.Return()
 	switch {
 	case s.Verdict != session.Dropped:
@@ -47,28 +51,29 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 			return partition.Done
 		}
 		cs.leased++
-		cs.share--
+		cs.remainingQuota--
 		return partition.Leased
 	case s.Reason == session.NoRoom:
 		return cs.block(p)
 	case s.Reason == session.TooLarge:
 		return partition.Unfit
 	}
-	return queues.Lapsed
+	return queues.MessageExpired
 }
 
-// topicOf is the topic that a message is delivered on: one that the consumer's filter matches.
-func (cs *consumer) topicOf(w *worker, m *partition.Message) []byte {
-	t := append(w.topic[:0], cs.topic...)
-	if len(m.Topic) > 0 && !cs.whole {
+// topicOf returns the topic on which m is delivered, which always matches the consumer's filter.
+// The result is valid until the next call with the same worker.
+func (c *consumer) topicOf(w *worker, m *partition.Message) []byte {
+	t := append(w.topic[:0], c.topic...)
+	if len(m.Topic) > 0 && !c.omitSubtopic {
 		t = append(append(t, '/'), m.Topic...)
 	}
 	w.topic = t
 	return t
 }
 
-// describe appends what a delivery says of itself, as encoded user properties.
-func (q *Queues) describe(dst []byte, p *queues.Partition, d *partition.Delivery) []byte {
+// appendDeliveryProps appends a delivery's metadata to dst as encoded user properties.
+func (q *Queues) appendDeliveryProps(dst []byte, p *queues.Partition, d *partition.Delivery) []byte {
 	dst = broker.AppendNumber(dst, "partition", uint64(p.Number))
 	dst = broker.AppendNumber(dst, "offset", d.Offset)
 	dst = broker.AppendNumber(dst, "timestamp", uint64(q.o.Clock.Date(d.Time).UnixMilli()))
@@ -79,7 +84,8 @@ func (q *Queues) describe(dst []byte, p *queues.Partition, d *partition.Delivery
 	case m.Captured:
 		dst = broker.AppendUser(dst, propSource, m.Topic)
 	case len(m.Topic) > 0 && len(queues.Prefix)+len(name)+1+len(m.Topic) <= math.MaxUint16:
-		// a dead letter's queue has a longer name than the one before
+		// A dead-letter queue has a longer name than the original queue, so the topic could exceed
+		// the size limit of a property. Hence the check above.
 		dst = broker.AppendUser(dst, propSource, nil)
 		at := len(dst)
 		dst = append(append(append(dst, queues.Prefix...), name...), '/')
@@ -92,10 +98,11 @@ func (q *Queues) describe(dst []byte, p *queues.Partition, d *partition.Delivery
 // propSource is the user property with the topic that a message was published to.
 const propSource = "source-topic"
 
-// Overdue implements queues.DeliverySink. A client takes one message after the other, as its
-// acknowledgements must ([MQTT-4.6.0-2]). So the lease of a message begins when the one before it
-// was settled, and one alone pays for a client that does not go on: the one that it was at. If the
-// client has settled nothing since, that stays the one, until it is a dead letter.
+// Overdue implements queues.DeliverySink. A client is assumed to process messages one at a time, in
+// the order in which it must acknowledge them ([MQTT-4.6.0-2]). A message's lease therefore starts
+// when the previous message is settled. If the client stalls, only the message that it was
+// processing counts as a failed delivery. Until the client settles a message, further failures
+// count against that same message, until it is dead-lettered.
 func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
 	cs := dc.Owner.(*consumer)
 	c := cs.client
@@ -103,12 +110,12 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 	defer c.Unlock()
 	g := consumersOf(c)
 	if g == nil {
-		return now, false // it goes just now
+		return now, false // the consumer is leaving
 	}
 	if until = g.since + o.Lease; until > now && c.Connection() != nil {
 		return until, false
 	}
-	oldest, known := c.Session().Lapse(cs, queues.Pack(p, o.Token))
+	oldest, known := c.Session().ExpireLease(cs, queues.PackToken(p, o.Token))
 	at := blockedMessagePosition{p, o.Offset}
 	if begun = g.stuck == at || g.stuck.p == nil && oldest && (c.Connection() != nil || g.lost); begun {
 		if g.stuck = at; o.Last {
@@ -119,127 +126,132 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 		if g.stuck == at {
 			cs.serveFirst(g, p)
 		}
-		cs.freed(g)
-		g.room(w)
+		cs.releaseSlot(g)
+		g.scheduleFeed(w)
 	}
 	return now, begun
 }
 
-// serveFirst has a partition go before all that wait: the client is stuck at one of its messages.
-// What a client that hangs is sent fills its window for good, so the other partitions would fill it
-// before that message has used up its deliveries. The caller holds the client's mutex.
-func (cs *consumer) serveFirst(g *clientConsumers, p *queues.Partition) {
-	cs.waiting = slices.DeleteFunc(cs.waiting, func(o *queues.Partition) bool { return o == p })
-	g.blocked = slices.Insert(g.blocked, 0, blockedConsumer{cs, p})
+// serveFirst moves p ahead of all waiting partitions, because the client is stuck on one of p's
+// messages. That message must be redelivered until it reaches its delivery limit. A hung client
+// never frees space in its window, so messages from other partitions would otherwise fill the
+// window first. The caller must hold the client's mutex.
+func (c *consumer) serveFirst(g *clientConsumers, p *queues.Partition) {
+	c.waiting = slices.DeleteFunc(c.waiting, func(o *queues.Partition) bool { return o == p })
+	g.blocked = slices.Insert(g.blocked, 0, blockedConsumer{c, p})
 }
 
 // Settling implements broker.QueueLeaseSource.
-func (cs *consumer) Settling(oldest bool, now int64) {
-	g := consumersOf(cs.client)
+func (c *consumer) Settling(oldest bool, now int64) {
+	g := consumersOf(c.client)
 	if g == nil {
 		return
 	}
 	if g.stuck = (blockedMessagePosition{}); oldest {
 		g.since = now
 	}
-	cs.freed(g)
+	c.releaseSlot(g)
 }
 
-// freed notes that the client has one message less. The caller holds the client's mutex.
-func (cs *consumer) freed(g *clientConsumers) {
-	cs.leased--
-	cs.goOn(g)
+// releaseSlot records that the client holds one fewer unsettled message. The caller must hold the
+// client's mutex.
+func (c *consumer) releaseSlot(g *clientConsumers) {
+	c.leased--
+	c.promoteWaiting(g)
 }
 
-// goOn lets the next partition that waits for this consumer have its room, if there are any. The
-// caller holds the client's mutex.
-func (cs *consumer) goOn(g *clientConsumers) {
-	if len(cs.waiting) > 0 && cs.leased < cs.member.Window() {
-		g.blocked = append(g.blocked, blockedConsumer{cs, cs.waiting[0]})
-		cs.waiting = cs.waiting[1:]
+// promoteWaiting moves the first waiting partition, if any, to the client's blocked list when the
+// consumer's window has space. The caller must hold the client's mutex.
+func (c *consumer) promoteWaiting(g *clientConsumers) {
+	if len(c.waiting) > 0 && c.leased < c.member.Window() {
+		g.blocked = append(g.blocked, blockedConsumer{c, c.waiting[0]})
+		c.waiting = c.waiting[1:]
 	}
 }
 
-// A partition has a turn of leastTurn messages or more, since a turn costs as much as some of them,
-// and its next one after about a round of all.
+// The partitions of a queue take turns delivering to a consumer. One round over all partitions
+// delivers about messagesPerRound messages. Each partition may deliver at least minPartitionShare,
+// because switching partitions costs as much as several deliveries.
 const (
-	leastTurn = 16
-	round     = 1 << 14
+	minPartitionShare = 16
+	messagesPerRound  = 1 << 14
 )
 
-// serves tells whether it is a partition's turn. The caller holds the client's mutex, as for
-// isAwaited.
-func (cs *consumer) serves(p *queues.Partition) bool { return cs.turn == p && cs.share > 0 }
+// serves reports whether p is the partition being served and may still deliver messages. The caller
+// must hold the client's mutex.
+func (c *consumer) serves(p *queues.Partition) bool { return c.serving == p && c.remainingQuota > 0 }
 
-// isAwaited tells whether partitions wait for the client's room.
-func (cs *consumer) isAwaited() bool {
-	g := consumersOf(cs.client)
+// hasBlockedPartitions reports whether any partition is waiting for the client to accept more
+// messages. The caller must hold the client's mutex.
+func (c *consumer) hasBlockedPartitions() bool {
+	g := consumersOf(c.client)
 	return g != nil && len(g.blocked) > 0
 }
 
-// Settled implements broker.QueueLeaseSource: it tells the partition what a client said of a
-// delivery.
-func (cs *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
+// Settled implements broker.QueueLeaseSource. It passes the client's acknowledgement or rejection
+// of a delivery to the partition.
+func (c *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 	w := bw.Queues().(*worker)
-	p, token := cs.partition(s.Token)
+	p, token := c.partition(s.Token)
 	if p == nil {
 		return
 	}
 	how := queues.Done
 	if s.Code.IsError() {
-		then := "it is delivered again"
-		if how = queues.Again; s.Code == mqtt.PayloadFormatInvalid || s.Code == mqtt.TopicNameInvalid {
-			how, then = queues.Rejected, "it is not delivered again"
+		then := "the message will be redelivered"
+		if how = queues.Retry; s.Code == mqtt.PayloadFormatInvalid || s.Code == mqtt.TopicNameInvalid {
+			how, then = queues.Rejected, "the message will not be redelivered"
 		}
-		if cs.stream {
-			then = "the next one follows"
+		if c.stream {
+			then = "the stream continues with the next message"
 		}
-		bw.Rejected(cs.client, queues.Prefix+p.Queue().Name, s.Code, then)
+		bw.RecordRejection(c.client, queues.Prefix+p.Queue().Name, s.Code, then)
 	}
 	w.Count(broker.QueueSettled, 1)
 	now := w.Turn().Now()
-	cs.member.Settled(now)
+	c.member.RecordSettlement(now)
 	p.Settle(token, how, now)
 	w.pumpLater(p)
 }
 
-// block notes that a partition had something for a consumer, whose client had no room. The caller
-// holds the client's mutex.
-func (cs *consumer) block(p *queues.Partition) partition.OfferResult {
-	if g := consumersOf(cs.client); g != nil {
-		g.blocked = append(g.blocked, blockedConsumer{cs, p})
+// block records that p has messages that the client cannot accept yet, and returns
+// partition.NoRoom. The caller must hold the client's mutex.
+func (c *consumer) block(p *queues.Partition) partition.OfferResult {
+	if g := consumersOf(c.client); g != nil {
+		g.blocked = append(g.blocked, blockedConsumer{c, p})
 	}
 	return partition.NoRoom
 }
 
-// Room implements broker.QueueConsumers: blocked partitions are served when the turn ends.
-func (g *clientConsumers) Room(w *broker.Worker) { g.room(w.Queues().(*worker)) }
+// CapacityAvailable implements broker.QueueConsumers. It schedules the blocked partitions to be
+// served at the end of the turn.
+func (c *clientConsumers) CapacityAvailable(w *broker.Worker) { c.scheduleFeed(w.Queues().(*worker)) }
 
-func (g *clientConsumers) room(w *worker) {
-	if len(g.blocked) > 0 && !g.hungry && g.client.Connection() != nil {
-		g.hungry = true
-		w.hungry = append(w.hungry, g)
+func (c *clientConsumers) scheduleFeed(w *worker) {
+	if len(c.blocked) > 0 && !c.feedScheduled && c.client.Connection() != nil {
+		c.feedScheduled = true
+		w.readyClients = append(w.readyClients, c)
 		w.MarkDirty()
 	}
 }
 
-// feed serves the partitions that wait for a client's room, one after the other, as far as the room
-// goes.
+// feed serves a client's blocked partitions in order, for as long as the client can accept
+// messages.
 func (w *worker) feed(g *clientConsumers) {
 	c := g.client
 	c.Lock()
 	defer c.Unlock()
-	g.hungry = false
-	// else the next acknowledgement goes on, or Drained
-	for len(g.blocked) > 0 && w.Ready(c) && c.Session().Room() > 0 {
+	g.feedScheduled = false
+	// If the client cannot accept more, its next acknowledgement or Drained call resumes delivery.
+	for len(g.blocked) > 0 && w.Ready(c) && c.Session().FreeWindow() > 0 {
 		b := g.blocked[0]
 		g.blocked = g.blocked[1:]
-		b.cs.turn, b.cs.share = b.p, max(leastTurn, round/len(b.p.Queue().Partitions))
+		b.cs.serving, b.cs.remainingQuota = b.p, max(minPartitionShare, messagesPerRound/len(b.p.Queue().Partitions))
 		c.Unlock()
-		b.cs.member.Room(b.p)
+		b.cs.member.NotifyRoom(b.p)
 		w.pumpNow(b.p)
 		c.Lock()
-		b.cs.turn = nil
-		b.cs.goOn(g)
+		b.cs.serving = nil
+		b.cs.promoteWaiting(g)
 	}
 }

@@ -7,10 +7,10 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -23,8 +23,8 @@ const (
 
 var queuePrefix = []byte(queues.Prefix)
 
-// capturedMessage is a message on its way into queues: into those that capture its topic, or the
-// one that this names. Its bytes are good for the turn.
+// capturedMessage is a message to be stored in the queues that capture its topic, or in the queue
+// that its topic names. Its bytes are valid only during the current turn.
 type capturedMessage struct {
 	w  *worker
 	to []*queues.Queue
@@ -34,9 +34,41 @@ type capturedMessage struct {
 // Queues implements broker.QueueCapture.
 func (c *capturedMessage) Queues() int { return len(c.to) }
 
+// Admit implements broker.QueueCapture.
+func (c *capturedMessage) Admit() error {
+	for _, q := range c.to {
+		if err := c.partitionIn(q).CheckRoom(&c.m, c.w.Turn().Now()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Reserve implements broker.QueueCapture.
+func (c *capturedMessage) Reserve() (release func()) {
+	partitions, size := make([]*queues.Partition, len(c.to)), c.m.StoredSize()
+	for i, q := range c.to {
+		partitions[i] = c.partitionIn(q)
+		partitions[i].Reserve(1, size)
+	}
+	return func() {
+		for _, p := range partitions {
+			p.Reserve(-1, -size)
+		}
+	}
+}
+
+// partitionIn returns the partition of q that stores the captured message.
+func (c *capturedMessage) partitionIn(q *queues.Queue) *queues.Partition {
+	if c.m.Key != 0 || len(q.Partitions) == 1 {
+		return q.Partition(c.m.Key)
+	}
+	return q.Partition(q.KeyOf(&c.m))
+}
+
 // Store implements broker.QueueCapture.
 func (c *capturedMessage) Store(to broker.AckTarget) {
-	to = to.Among(len(c.to))
+	to = to.WithDestinations(len(c.to))
 	for _, q := range c.to {
 		c.w.store(q, &c.m, to)
 	}
@@ -48,26 +80,29 @@ func (w *worker) Capture(m *message.Message, wishes *mqtt.Properties) (broker.Qu
 	if c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0]); len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
 	}
-	return c, w.take(m, wishes)
+	return c, w.convertMessage(m, wishes)
 }
 
-// take makes what queues store of a message. wishes are the properties in which a client says what
-// queues are to do with it, nil for none. The error is what is wrong with them.
-func (w *worker) take(m *message.Message, wishes *mqtt.Properties) (err error) {
+// convertMessage converts m to the form that queues store, and puts the result in w.capture. If m
+// is addressed to a queue, it reads the queue options from the given properties, which may be nil,
+// and returns an error if they are invalid. For a captured message it never fails, because the
+// properties belong to the application and are not read as queue options.
+func (w *worker) convertMessage(m *message.Message, wishes *mqtt.Properties) (err error) {
 	w.capture.w = w
 	q := &w.capture.m
 	*q = partition.Message{Topic: m.Topic, Props: m.Props, Payload: m.Payload, Expires: m.Expires, QoS: m.QoS}
-	if rest, ok := bytes.CutPrefix(m.Topic, queuePrefix); ok {
-		_, q.Topic = queues.Split(rest)
-	} else {
+	rest, addressed := bytes.CutPrefix(m.Topic, queuePrefix)
+	if !addressed {
 		q.Captured = true
-		if m.Retain {
-			w.props = append(append(w.props[:0], m.Props...), queues.RetainedProperty...)
+		if marker := queues.RetainMarker(m.Props, m.Retain); marker != nil {
+			w.props = append(append(w.props[:0], m.Props...), marker...)
 			q.Props = w.props
 		}
+		return nil
 	}
+	_, q.Topic = queues.Split(rest)
 	if wishes != nil && wishes.Has.Contains(mqtt.PropUser) {
-		err = readUser(q, wishes.User, w.Turn().Now())
+		err = readQueueOptions(q, wishes.User, w.Turn().Now())
 	}
 	if wishes != nil && wishes.Has.Contains(mqtt.PropPayloadFormat) && wishes.PayloadFormat == 1 && !utf8.Valid(m.Payload) {
 		err = broker.ErrNotUTF8
@@ -75,8 +110,9 @@ func (w *worker) take(m *message.Message, wishes *mqtt.Properties) (err error) {
 	return err
 }
 
-// readUser takes what the user properties of a PUBLISH say to queues.
-func readUser(m *partition.Message, user mqtt.UserProperties, now int64) error {
+// readQueueOptions sets the partition key, deduplication ID and delay of m from the user properties
+// of a PUBLISH.
+func readQueueOptions(m *partition.Message, user mqtt.UserProperties, now int64) error {
 	for key, value := range user.All() {
 		switch string(key) {
 		case propKey:
@@ -97,7 +133,7 @@ func readUser(m *partition.Message, user mqtt.UserProperties, now int64) error {
 // Publish implements broker.WorkerQueues.
 func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mqtt.Properties, to broker.AckTarget) error {
 	m := p.Message()
-	if err := w.take(m, wishes); err != nil {
+	if err := w.convertMessage(m, wishes); err != nil {
 		return err
 	}
 	name, _ := queues.Split(m.Topic[len(queuePrefix):])
@@ -114,22 +150,22 @@ func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mq
 	return nil
 }
 
-// publishTo stores the message in a queue that there is: by way of the outbox where that is what
-// makes it exactly once. The connection may be gone by now.
+// publishTo stores the message in an existing queue. It goes through the outbox if that is required
+// for exactly-once delivery. The connection may already be closed.
 func (w *worker) publishTo(q *queues.Queue, l *broker.Connection, p *broker.Publication, to broker.AckTarget) {
-	if !p.Post(l, to) {
+	if !p.SendViaOutbox(l, to) {
 		w.store(q, &w.capture.m, to)
 	}
 }
 
-// publishLater stores a message in a queue that does not exist yet. The connection is not read
-// meanwhile, so that order is kept.
+// publishLater stores a message in a queue that does not exist yet. To preserve order, reading from
+// the connection is paused until the queue has been created.
 func (w *worker) publishLater(l *broker.Connection, name string, m *message.Message, to broker.AckTarget) {
 	d := &publishAwaitingQueue{all: w.all, l: l, to: to, name: name, whole: m.Keep(), m: w.capture.m}
 	m.Return()
 	d.m.Topic, d.m.Props, d.m.Payload = d.whole.Topic[len(m.Topic)-len(d.m.Topic):], d.whole.Props, d.whole.Payload
 	l.PauseReading(broker.StopAnswer)
-	w.all.set.Use(name, l.Maker(w.all.o.Open), func(q *queues.Queue, err error) {
+	w.all.set.FindOrCreate(name, l.QueueCreator(w.all.o.Open), func(q *queues.Queue, err error) {
 		d.q, d.err = q, err
 		l.Post(d)
 	})
@@ -140,31 +176,31 @@ type publishAwaitingQueue struct {
 	all   *Queues
 	l     *broker.Connection
 	to    broker.AckTarget
-	whole *message.Message  // kept, with its whole topic
-	m     partition.Message // what the queue is to store of it
+	whole *message.Message  // owned copy of the message, with its full topic
+	m     partition.Message // the message in the form that the queue stores
 	name  string
 	q     *queues.Queue
 	err   error
 }
 
-func (d *publishAwaitingQueue) Mail(t *netpoll.Turn) {
-	w := d.all.worker(t)
-	if d.err != nil {
-		d.l.NotMade(d.err)
-		d.l.Log(slog.LevelInfo, "publish refused", "queue", d.name, "error", d.err)
-		w.Acknowledge(d.to, broker.RefusedWith(d.err))
+func (q *publishAwaitingQueue) RunTask(t *netpoll.Turn) {
+	w := q.all.worker(t)
+	if q.err != nil {
+		q.l.RecordQueueCreateFailure(q.err)
+		q.l.Log(slog.LevelInfo, "publish refused", "queue", q.name, "error", q.err)
+		w.failMessage(q.to, q.name, q.err)
 	} else {
-		w.capture.m = d.m
-		w.publishTo(d.q, d.l, w.Begin(d.whole), d.to)
+		w.capture.m = q.m
+		w.publishTo(q.q, q.l, w.Begin(q.whole), q.to)
 	}
-	d.whole.Release()
-	d.l.ResumeReading(broker.StopAnswer)
+	q.whole.Release()
+	q.l.ResumeReading(broker.StopAnswer)
 }
 
 // Relay implements broker.WorkerQueues.
 func (w *worker) Relay(m *message.Message, from partition.DedupOrigin, to broker.AckTarget) bool {
 	var wishes mqtt.Properties
-	_ = wishes.DecodeForward(m.Props) // they were found good when it came
+	_ = wishes.DecodeForward(m.Props) // the properties were validated when the message was received
 	rest, named := bytes.CutPrefix(m.Topic, queuePrefix)
 	if !named {
 		c, _ := w.Capture(m, &wishes)
@@ -177,13 +213,13 @@ func (w *worker) Relay(m *message.Message, from partition.DedupOrigin, to broker
 	}
 	name, _ := queues.Split(rest)
 	loop := w.Turn().Loop()
-	w.all.set.Use(string(name), queues.AutoCreator{}, func(q *queues.Queue, err error) {
+	w.all.set.FindOrCreate(string(name), queues.AutoCreator{}, func(q *queues.Queue, err error) {
 		loop.Do(func(*netpoll.Turn) {
-			if err != nil {
-				w.Acknowledge(to, broker.RefusedWith(err))
+			if err != nil { // no other destination has the message, so it can be rejected
+				w.failMessage(to.Rejectable(), string(name), err)
 				return
 			}
-			_ = w.take(m, &wishes)
+			_ = w.convertMessage(m, &wishes)
 			w.capture.m.Origin = from
 			w.store(q, &w.capture.m, to)
 		})

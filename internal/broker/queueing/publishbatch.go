@@ -3,20 +3,22 @@ package queueing
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/replicas"
-	"github.com/millrace-mq/millrace/internal/replog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // maxBatch is the size in bytes beyond which a batch is proposed before the turn ends.
 const maxBatch = 256 << 10
 
-// publishBatch is what a turn publishes to a partition: one command, and whom to tell.
+// publishBatch holds the messages that one turn publishes to a partition as a single command, and
+// the publishers to acknowledge.
 type publishBatch struct {
 	all        *Queues
 	loop       *netpoll.Loop
@@ -25,34 +27,56 @@ type publishBatch struct {
 	publishers []broker.AckTarget
 	size       int
 	outcome    replog.Outcome
-	results    partition.CommandResult // nothing unless outcome is good
-	stored     int                     // of the messages
-	dropped    []int                   // positions of those that Filter has taken out
-	ordered    bool                    // its messages are of outboxes, see batchretry.go
-	doubtful   bool                    // an outcome of it was unknown
-	command    []byte                  // of such a one, when it takes no more
+	results    partition.CommandResult // valid only if outcome.Err is nil
+	stored     int                     // number of messages stored
+	dropped    []int                   // indexes of the messages that were left out
+	repeatable []int                   // indexes of the messages that the queue deduplicates
+	ordered    bool                    // the messages come from outboxes; see batchretry.go
+	doubtful   bool                    // an earlier attempt had an unknown outcome
+	closed     bool                    // an ordered batch accepts no more messages
+	// Encoded command of an ordered batch, set when it is first proposed.
+	command []byte
+
+	admitted bool           // the messages have passed CheckRoom and cannot be rejected
+	exempt   bool           // the batch is marked as exempt from the queue's limits
+	reserved partition.Room // capacity that the messages have reserved in the partition
 }
 
-// store adds a message to the batch of its partition. Without a key of its own it gets one by the
-// settings of the queue.
+// store adds a message to the batch for its partition. If the message has no partition key, one is
+// derived from the queue's settings.
 func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarget) {
 	if m.Key == 0 {
 		m.Key = q.KeyOf(m)
-		defer func() { m.Key = 0 }() // the next queue may have another
+		defer func() { m.Key = 0 }() // the next queue may derive a different key
+	}
+	p, admitted := q.Partition(m.PartitionKey()), to.Admitted()
+	// QoS 0 skips Publication.admit's checks, so check this queue's capacity here.
+	if admitted && m.QoS == 0 {
+		if err := p.CheckRoom(m, w.Turn().Now()); err != nil {
+			w.failMessage(to, q.Name, err)
+			return
+		}
 	}
 	var t *publishBatch
-	if p := q.Partition(m.PartitionKey()); m.Origin.Seq == 0 {
-		t = w.batch(p)
+	if m.Origin.Seq == 0 {
+		t = w.batch(p, admitted)
 	} else {
-		t = w.orderedBatch(p)
+		t = w.orderedBatch(p, admitted)
 	}
 	had := t.queue.Size()
 	if _, err := t.queue.Add(m); err != nil {
-		w.Acknowledge(to, broker.RefusedWith(err))
+		w.failMessage(to, q.Name, err)
 		return
 	}
-	t.publishers = append(t.publishers, to)
 	n := t.queue.Size() - had
+	if admitted {
+		p.Reserve(1, int64(n))
+		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
+	}
+	if !t.ordered && q.Deduplicates(m, minRepeatWindow) {
+		t.repeatable = append(t.repeatable, len(t.publishers))
+	}
+	t.publishers = append(t.publishers, to)
 	if !w.Outside() {
 		t.size += n
 		w.outstanding += n
@@ -63,14 +87,26 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	}
 }
 
-// batch gives the open batch of a partition.
-func (w *worker) batch(p *queues.Partition) *publishBatch {
-	if w.last != nil && w.last.p == p {
-		return w.last
+// failMessage reports to the publisher that the named queue did not store a message because of err.
+func (w *worker) failMessage(to broker.AckTarget, queue string, err error) {
+	r := broker.RefusedWith(err)
+	w.ReportQueueFailure(to, r, queue)
+	w.Acknowledge(to, r)
+}
+
+// batch returns the open batch for a partition, creating one if necessary. Admitted and
+// non-admitted messages never share a batch.
+func (w *worker) batch(p *queues.Partition, admitted bool) *publishBatch {
+	t := w.last
+	if t == nil || t.p != p {
+		t = w.open[p]
 	}
-	t := w.open[p]
+	if t != nil && t.admitted != admitted {
+		w.propose(t)
+		t = nil
+	}
 	if t == nil {
-		t = w.newBatch(p)
+		t = w.newBatch(p, admitted)
 		w.open[p] = t
 		w.order = append(w.order, t)
 	}
@@ -78,19 +114,39 @@ func (w *worker) batch(p *queues.Partition) *publishBatch {
 	return t
 }
 
-func (w *worker) newBatch(p *queues.Partition) *publishBatch {
-	t := w.spareBatch()
+func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
+	t := w.getBatch()
 	t.p = p
 	if t.loop = w.Turn().Loop(); t.loop == nil {
 		t.loop = w.all.b.Loop(0)
 	}
-	p.Begin(&t.queue, w.spareBuf(), w.Turn().Now())
+	p.Begin(&t.queue, w.getBuf(), w.Turn().Now())
+	if t.admitted, t.exempt = admitted, admitted && p.ExemptsAdmitted(); t.exempt {
+		t.queue.ExemptFromLimits()
+	}
 	return t
 }
 
-// What is kept for reuse: batches, as many as may be under way with a thousand partitions, and the
-// bytes of those that a turn fills. The log has copied the bytes when it has a batch, so they need
-// not wait for its outcome.
+// submit proposes the batch's command to its partition.
+func (b *publishBatch) submit(command []byte, to replog.Proposer) error {
+	if b.exempt {
+		return b.p.ProposeAdmitted(command, to)
+	}
+	return b.p.Propose(command, to)
+}
+
+// endReservation releases the capacity reserved for the batch's messages. o is the outcome of the
+// proposal.
+func (b *publishBatch) endReservation(o *replog.Outcome) {
+	if b.reserved.Messages > 0 {
+		b.p.EndReservation(b.reserved.Messages, b.reserved.Bytes, o)
+		b.reserved = partition.Room{}
+	}
+}
+
+// Limits for the per-worker pools. The batch pool covers the batches in flight for about a thousand
+// partitions. The buffer pool needs to cover only one turn: the log copies a command when it is
+// proposed, so its buffer can be reused before the outcome is known.
 const (
 	spareBatches  = 1024
 	maxPublishers = 4096
@@ -98,8 +154,8 @@ const (
 	spareBytes    = 2 << 20
 )
 
-// spareBuf gives memory for a batch.
-func (w *worker) spareBuf() []byte {
+// getBuf returns an empty command buffer, from the pool if possible.
+func (w *worker) getBuf() []byte {
 	n := len(w.bufs)
 	if n == 0 {
 		return make([]byte, 0, newBuf)
@@ -110,16 +166,16 @@ func (w *worker) spareBuf() []byte {
 	return b
 }
 
-// keepBuf takes it back.
-func (w *worker) keepBuf(b []byte) {
+// putBuf returns a command buffer to the pool, unless the buffer is too large or the pool is full.
+func (w *worker) putBuf(b []byte) {
 	if cap(b) <= 2*maxBatch && w.bufBytes+cap(b) <= spareBytes {
 		w.bufBytes += cap(b)
 		w.bufs = append(w.bufs, b[:0])
 	}
 }
 
-// spareBatch gives an empty batch.
-func (w *worker) spareBatch() *publishBatch {
+// getBatch returns an empty batch, from the pool if possible.
+func (w *worker) getBatch() *publishBatch {
 	if n := len(w.spare); n > 0 {
 		t := w.spare[n-1]
 		w.spare = w.spare[:n-1]
@@ -128,17 +184,18 @@ func (w *worker) spareBatch() *publishBatch {
 	return &publishBatch{all: w.all}
 }
 
-// keepBatch keeps a batch that is done for reuse.
-func (w *worker) keepBatch(t *publishBatch) {
+// putBatch returns a completed batch to the pool.
+func (w *worker) putBatch(t *publishBatch) {
 	if len(w.spare) >= spareBatches || cap(t.publishers) > maxPublishers {
 		return
 	}
 	clear(t.publishers)
-	*t = publishBatch{all: w.all, publishers: t.publishers[:0]}
+	*t = publishBatch{all: w.all, publishers: t.publishers[:0], repeatable: t.repeatable[:0]}
 	w.spare = append(w.spare, t)
 }
 
-// propose hands a batch to the log, once.
+// propose closes a batch and proposes it to the partition's log. It does nothing if the batch is
+// already closed.
 func (w *worker) propose(t *publishBatch) {
 	if t.ordered {
 		w.closeOrdered(t)
@@ -154,27 +211,32 @@ func (w *worker) propose(t *publishBatch) {
 	command := t.queue.Command()
 	t.queue = partition.Batch{}
 	if len(t.publishers) == 0 {
-		w.keepBuf(command)
-		w.keepBatch(t)
+		w.putBuf(command)
+		w.putBatch(t)
 		return
 	}
-	err := t.p.Propose(command, (*pipelinedBatch)(t))
-	w.keepBuf(command)
+	var proposer replog.Proposer = (*pipelinedBatch)(t)
+	if len(t.repeatable) > 0 {
+		proposer = repeatableBatch{(*pipelinedBatch)(t)}
+	}
+	err := t.submit(command, proposer)
+	w.putBuf(command)
 	if err != nil {
 		t.fail(err)
 		t.complete(w)
 	}
 }
 
-// Throttle implements broker.WorkerQueues: it stops to read a publisher while the loop has too much
-// under way.
+// Throttle implements broker.WorkerQueues. It pauses reading from a publisher while the event loop
+// has more than Options.MaxUnderWay bytes in flight.
 func (w *worker) Throttle(l *broker.Connection) {
 	if w.outstanding > w.all.o.MaxUnderWay && l.PauseReading(broker.StopThrottle) {
 		w.throttled = append(w.throttled, l)
 	}
 }
 
-// resumeThrottled goes on reading.
+// resumeThrottled resumes the paused publishers once the bytes in flight have fallen to half of the
+// limit.
 func (w *worker) resumeThrottled() {
 	if len(w.throttled) == 0 || w.outstanding > w.all.o.MaxUnderWay/2 {
 		return
@@ -187,13 +249,15 @@ func (w *worker) resumeThrottled() {
 }
 
 // Proposed implements replog.Proposer.
-func (t *publishBatch) Proposed(o replog.Outcome) {
-	t.outcome = o
-	t.loop.Post(t)
+func (b *publishBatch) Proposed(o replog.Outcome) {
+	if b.outcome = o; o.Err == nil {
+		b.endReservation(&o)
+	}
+	b.loop.Post(b)
 }
 
-// pipelinedBatch is a batch that does not wait for the outcome of those before it. It is a
-// replicas.OrderedProposer.
+// pipelinedBatch is a batch that is proposed without waiting for the outcome of earlier batches. It
+// implements replicas.OrderedProposer.
 type pipelinedBatch publishBatch
 
 // Proposed implements replog.Proposer.
@@ -204,80 +268,144 @@ func (p *pipelinedBatch) Proposed(o replog.Outcome) {
 	(*publishBatch)(p).Proposed(o)
 }
 
-// Filter takes out the messages of publishers that will send an earlier one again.
+// Filter returns command without the messages whose publishers must resend an earlier message.
+// Storing them would break the publish order.
 func (p *pipelinedBatch) Filter(command []byte) []byte {
-	p.dropped = p.dropped[:0]
-	for i := range p.publishers {
-		if p.publishers[i].Overtakes() {
-			p.dropped = append(p.dropped, i)
-		}
-	}
+	(*publishBatch)(p).findDropped()
 	if len(p.dropped) == 0 {
 		return command
 	}
 	return partition.Without(command, p.dropped)
 }
 
-// fail notes that a batch has failed, for those that stand behind it.
-func (t *publishBatch) fail(err error) {
-	if t.outcome.Err = err; t.p.Queue().Gone() {
+// minRepeatWindow is the shortest deduplication window that safely outlasts a failover.
+const minRepeatWindow = time.Minute
+
+// repeatableBatch is a pipelinedBatch with messages that the queue deduplicates. After an unknown
+// outcome these messages are proposed again, so that their publishers stay connected.
+type repeatableBatch struct{ *pipelinedBatch }
+
+// PrepareRepeat implements replicas.RepeatableProposer. It fails the other messages of the batch.
+func (r repeatableBatch) PrepareRepeat() {
+	b := (*publishBatch)(r.pipelinedBatch)
+	b.doubtful = true
+	for i, to := range b.publishers {
+		if !b.isRepeatable(i) {
+			to.Failed(broker.PublishResult{Unknown: true})
+		}
+	}
+}
+
+// findDropped sets b.dropped to the messages whose publishers must resend an earlier message,
+// and to those that cannot be repeated.
+func (b *publishBatch) findDropped() {
+	b.dropped = b.dropped[:0]
+	for i := range b.publishers {
+		if b.publishers[i].Overtakes() || b.doubtful && !b.isRepeatable(i) {
+			b.dropped = append(b.dropped, i)
+		}
+	}
+}
+
+// isRepeatable reports whether the i-th message may be proposed twice.
+func (b *publishBatch) isRepeatable(i int) bool {
+	_, found := slices.BinarySearch(b.repeatable, i)
+	return found
+}
+
+// fail records that the batch has failed and marks its publishers as failed, so that their messages
+// in later batches cannot overtake it.
+func (b *publishBatch) fail(err error) {
+	if b.outcome.Err = err; b.p.Queue().IsDeleted() {
 		return
 	}
-	r := failure(err)
-	for _, to := range t.publishers {
+	r := b.failure(err)
+	for _, to := range b.publishers {
 		to.Failed(r)
 	}
 }
 
-// failure is the result of a message whose batch has failed.
-func failure(err error) broker.PublishResult {
+// failure returns the publish result for a message that failed with err. A message of a repeated
+// batch is never rejected, because an earlier attempt may have stored it.
+func (b *publishBatch) failure(err error) broker.PublishResult {
 	if errors.Is(err, replog.ErrUnknown) {
-		return broker.PublishResult{Lost: true}
+		return broker.PublishResult{Unknown: true}
 	}
-	return broker.RefusedWith(err)
+	r := broker.RefusedWith(err)
+	r.Unknown = b.doubtful && !b.ordered
+	return r
 }
 
-// Mail tells whoever published what became of it.
-func (t *publishBatch) Mail(turn *netpoll.Turn) {
-	if w := t.all.worker(turn); t.ordered {
-		w.concludeOrdered(t)
+// RunTask handles the batch's outcome on its event loop and acknowledges the publishers.
+func (b *publishBatch) RunTask(turn *netpoll.Turn) {
+	if w := b.all.worker(turn); b.ordered {
+		w.concludeOrdered(b)
 	} else {
-		t.complete(w)
+		b.complete(w)
 	}
 }
 
-func (t *publishBatch) complete(w *worker) {
-	w.outstanding -= t.size
-	if t.outcome.Err == nil {
-		t.results = replicas.ResultOf(&t.outcome)
+func (b *publishBatch) complete(w *worker) {
+	w.outstanding -= b.size
+	b.endReservation(&b.outcome)
+	if b.outcome.Err == nil {
+		b.results = replicas.ResultOf(&b.outcome)
 	}
-	w.AcknowledgeAll(t.publishers, t.result, t.p.Queue().Name)
-	w.Count(broker.QueueStored, t.stored)
-	w.keepBatch(t)
+	b.recordRejection()
+	w.AcknowledgeAll(b.publishers, b.result, b.p.Queue().Name)
+	w.Count(broker.QueueStored, b.stored)
+	w.putBatch(b)
 	w.resumeThrottled()
 }
 
-// result is what became of the i-th message.
-func (t *publishBatch) result(i int) broker.PublishResult {
-	before, dropped := slices.BinarySearch(t.dropped, i)
-	to, i := &t.publishers[i], i-before
-	switch err := t.outcome.Err; {
-	case err != nil && t.p.Queue().Gone() && !to.Overtakes(): // else its connection has to end
+// refusal returns the batch's error, or partition.ErrFull if the queue was full for any of its
+// messages.
+func (b *publishBatch) refusal() error {
+	if b.outcome.Err != nil {
+		return b.outcome.Err
+	}
+	isFull := func(o partition.AppendOutcome) bool { return o.Status == partition.Full }
+	if slices.ContainsFunc(replicas.ResultOf(&b.outcome).Outcomes, isFull) {
+		return partition.ErrFull
+	}
+	return nil
+}
+
+// recordRejection records in the partition why admitted messages were not stored. When the
+// publishers resend them, they are then rejected up front, so subscribers do not receive them
+// again.
+func (b *publishBatch) recordRejection() {
+	if err := b.refusal(); b.admitted && err != nil && err != replicas.ErrOvertakes {
+		b.p.RecordRejection(err)
+	}
+}
+
+// result returns the result of the i-th message.
+func (b *publishBatch) result(i int) broker.PublishResult {
+	before, dropped := slices.BinarySearch(b.dropped, i)
+	to, i := &b.publishers[i], i-before
+	switch err := b.outcome.Err; {
+	// Report that the queue was deleted, unless an earlier message from the publisher has failed.
+	// That publisher must be disconnected instead.
+	case err != nil && b.p.Queue().IsDeleted() && !to.Overtakes():
+		if b.admitted { // treat the message as stored and then deleted with the queue
+			return broker.PublishResult{}
+		}
 		return broker.RefusedWith(catalog.ErrNotFound)
 	case dropped:
-		return broker.RefusedWith(replog.ErrNotLeader)
+		return b.failure(replog.ErrNotLeader)
 	case err != nil:
-		return failure(err)
-	case t.results.Err != nil:
-		return broker.RefusedWith(t.results.Err)
-	case !t.outcome.Early && t.results.Outcome(i).Status == partition.Full:
-		full := broker.RefusedWith(partition.ErrFull)
+		return b.failure(err)
+	case b.results.Err != nil:
+		return b.failure(b.results.Err)
+	case !b.outcome.Early && b.results.Outcome(i).Status == partition.Full:
+		full := b.failure(partition.ErrFull)
 		to.Failed(full)
 		return full
 	}
-	t.stored++
-	if t.outcome.Early {
-		return broker.PublishResult{} // nobody knows its offset yet
+	b.stored++
+	if b.outcome.Early {
+		return broker.PublishResult{} // the offset is not known yet
 	}
-	return broker.StoredAt(t.p, t.results.Outcome(i).Offset)
+	return broker.StoredAt(b.p, b.results.Outcome(i).Offset)
 }

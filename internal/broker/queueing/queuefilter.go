@@ -8,19 +8,20 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// queueFilter is a filter of a queue or a stream, taken apart.
+// queueFilter is a parsed $queue or $stream topic filter.
 type queueFilter struct {
 	name   string
-	levels string // below the queue; "" for everything
-	group  string // "" when the filter does not say
+	levels string // filter levels after the queue name; "" matches all messages
+	group  string // consumer group from the $share prefix; "" if there is no such prefix
 	stream bool
-	// topic is what messages are delivered on: $queue/<name>, and what is below it unless whole is
-	// set. Clients find their handler by the filter, and $queue/<name> matches nothing below it.
-	topic string
-	whole bool
+	// topic is the topic on which messages are delivered: $queue/<name>. The message's own subtopic
+	// is appended unless omitSubtopic is set. That is the case for the plain filter $queue/<name>,
+	// which does not match subtopics, because client libraries dispatch messages by filter.
+	topic        string
+	omitSubtopic bool
 }
 
-// parseFilter gives false when the filter is an ordinary one.
+// parseFilter parses a queue or stream filter. It returns false for any other filter.
 func parseFilter(whole string) (f queueFilter, ok bool) {
 	group, rest, _, err := topic.ParseShared(whole)
 	if err != nil {
@@ -35,17 +36,18 @@ func parseFilter(whole string) (f queueFilter, ok bool) {
 	}
 	f.group = group
 	f.name, f.levels, _ = strings.Cut(rest[len(prefix):], "/")
-	if f.topic, f.whole = prefix+f.name, f.levels == ""; f.whole {
+	if f.topic, f.omitSubtopic = prefix+f.name, f.levels == ""; f.omitSubtopic {
 		f.topic = rest
 	}
 	return f, true
 }
 
-// allowed tells whether a client may consume so, or why not.
-func (f *queueFilter) allowed(c *broker.Client, group string) error {
+// authorize returns an error if c is not authorized to consume with this filter and consumer group.
+func (f *queueFilter) authorize(c *broker.Client, group string) error {
 	path := queues.Prefix + f.name
 	if f.stream {
-		path, group = queues.StreamPrefix+f.name, "" // the group is none that anybody named
+		// A stream's group name is internal, so ACL rules do not apply to it.
+		path, group = queues.StreamPrefix+f.name, ""
 	}
 	if f.levels != "" {
 		path += "/" + f.levels

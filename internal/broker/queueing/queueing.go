@@ -1,38 +1,38 @@
-// Package queueing gives MQTT clients the durable queues of a node: it takes what they publish to
-// $queue/<name>/... and what queues capture, and hands out to those who subscribe to
-// $queue/<name>/... or read $stream/<name>/...
+// Package queueing exposes a node's durable queues to MQTT clients. It stores messages that are
+// published to $queue/<name>/... or captured by a queue, and delivers them to subscribers of
+// $queue/<name>/... and $stream/<name>/...
 //
-//	publish.go         a PUBLISH becomes the message of a queue
-//	publishbatch.go    what a turn publishes to one partition, on its way to the log and back
-//	batchretry.go      batches from outboxes, proposed again in order if the outcome is unknown
-//	queuefilter.go     what a subscription to a queue asks for
-//	subscribe.go       SUBSCRIBE: groups are made, and consumers join them
-//	consumer.go        what a client has that consumes, while connections and sessions come and go
-//	deliver.go         deliveries, and how they are settled
-//	consumerrejoin.go  consumers whose queue or group was deleted
-//	streamcursor.go    cursors of streams, which end with their sessions
+//	publish.go         conversion of a PUBLISH to a queue message
+//	publishbatch.go    per-partition batches, their proposal and acknowledgement
+//	batchretry.go      in-order retry of outbox batches with an unknown outcome
+//	queuefilter.go     parsing of queue and stream filters
+//	subscribe.go       SUBSCRIBE handling: creating and joining consumer groups
+//	consumer.go        consumer state across connections and sessions
+//	deliver.go         delivery and settlement
+//	consumerrejoin.go  rejoining after a queue or group is deleted
+//	streamcursor.go    stream cursors, which are deleted with their sessions
 //
-// It is the broker's port broker.Queues, and the queues' queues.PumpScheduler. Everything that a
-// turn of a loop has for a partition is handed over once, at its end: the messages as one batch,
-// and after all acknowledgements one Pump.
+// The package implements broker.Queues and queues.PumpScheduler. An event loop passes its work to
+// each partition once, at the end of a turn: one batch for all messages, and one Pump call for all
+// acknowledgements.
 //
-// A partition hands messages out under its mutex, and takes that of a client meanwhile. So nobody
-// who holds a client's mutex calls a partition: methods that the broker calls with it only note
-// what is to be done, and the end of the turn does it.
+// Lock order: a partition delivers messages with its own mutex held, and then acquires the client's
+// mutex. Code that holds a client's mutex must therefore not call a partition. Methods that the
+// broker calls with that mutex held only record the work, which is done at the end of the turn.
 package queueing
 
 import (
 	"log/slog"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/clock"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/netpoll"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Queues are the durable queues of a node, as the clients of its broker have them.
+// Queues connects a broker's clients to the node's durable queues.
 type Queues struct {
 	b      *broker.Broker
 	o      Options
@@ -40,27 +40,28 @@ type Queues struct {
 	absent consumersAwaitingQueue
 }
 
-// Options are what Queues are told once.
+// Options configures Queues.
 type Options struct {
 	Log   *slog.Logger
 	Clock *clock.Clock
-	// MaxUnderWay is the number of bytes that may be on their way into queues by one loop. Beyond,
-	// publishers are not read.
+	// MaxUnderWay is the maximum number of bytes that one event loop may have in flight to queues.
+	// Above it, publishers are paused.
 	MaxUnderWay int
-	// Open has queues made for everybody who uses them. Else clients that nobody knows have to be
-	// on the same machine.
+	// Open lets any client create a queue by using it. If it is false, anonymous clients can do so
+	// only from the local machine.
 	Open bool
 }
 
-// New makes the queues of a broker that has no clients yet. Use says which they are.
+// New returns a Queues and registers it with b, which must not have clients yet. Call Use to supply
+// the queue set.
 func New(b *broker.Broker, o Options) *Queues {
 	q := &Queues{b: b, o: o}
 	b.UseQueues(q)
 	return q
 }
 
-// Use gives it the queues, before clients come. They may have called q, as their
-// queues.PumpScheduler, before.
+// Use supplies the queue set. It must be called before clients connect. The set may call the
+// queues.PumpScheduler methods before Use is called.
 func (q *Queues) Use(set *queues.Set) { q.set = set }
 
 // Has implements broker.Queues.
@@ -71,77 +72,82 @@ func (q *Queues) Has(filter string) bool {
 
 // Worker implements broker.Queues.
 func (q *Queues) Worker(w *broker.Worker) broker.WorkerQueues {
-	return &worker{Worker: w, all: q, open: map[*queues.Partition]*publishBatch{}, lines: map[*queues.Partition][]*publishBatch{}}
+	return &worker{Worker: w, all: q, open: map[*queues.Partition]*publishBatch{}, orderedBatches: map[*queues.Partition][]*publishBatch{}}
 }
 
-// worker is what a worker of the broker does with queues, and keeps for it.
+// worker holds the queue state of one broker worker. It implements broker.WorkerQueues.
 type worker struct {
 	*broker.Worker
 	all *Queues
 
-	// of publishes
-	open        map[*queues.Partition]*publishBatch   // not proposed yet
-	last        *publishBatch                         // the one of them that was used last
-	order       []*publishBatch                       // of opening
-	lines       map[*queues.Partition][]*publishBatch // see batchretry.go
-	spare       []*publishBatch                       // for reuse
-	bufs        [][]byte                              // for reuse, spareBytes at most
-	bufBytes    int                                   // their capacity
-	outstanding int                                   // bytes proposed that have no outcome
-	throttled   []*broker.Connection                  // not read until there are fewer
-	capture     capturedMessage                       // the message on its way
+	// Publishing state.
+	open map[*queues.Partition]*publishBatch // batches that have not been proposed yet
+	last *publishBatch                       // most recently used open batch
+	// order lists the batches to propose at the end of the turn, oldest first.
+	order          []*publishBatch
+	orderedBatches map[*queues.Partition][]*publishBatch // ordered batches; see batchretry.go
+	spare          []*publishBatch                       // pool of batches
+	// bufs is a pool of command buffers, limited to spareBytes.
+	bufs        [][]byte
+	bufBytes    int                  // total capacity of bufs
+	outstanding int                  // bytes in batches whose outcome is pending
+	throttled   []*broker.Connection // publishers paused until fewer bytes are outstanding
+	capture     capturedMessage      // the message being published
 	matches     topic.Matches[queues.Queue]
 
-	// of deliveries
-	pump   []*queues.Partition // to be pumped when the turn ends
-	hungry []*clientConsumers  // have room again, and partitions with something for them
-	leased message.Message
-	topic  []byte
-	user   []byte
-	props  []byte // of a message that is captured
+	// Delivery state.
+	// Partitions that must deliver their messages at the end of the turn.
+	pump         []*queues.Partition
+	readyClients []*clientConsumers // clients with free capacity and blocked partitions
+	leased       message.Message
+	topic        []byte
+	user         []byte
+	props        []byte // scratch space for the properties of a captured message
 }
 
-// worker finds the worker of a turn.
+// worker returns the worker of the event loop that runs t.
 func (q *Queues) worker(t *netpoll.Turn) *worker { return q.b.Worker(t).Queues().(*worker) }
 
-// EndTurn implements broker.WorkerQueues: it hands over what the turn has gathered.
+// EndTurn implements broker.WorkerQueues. It proposes the turn's batches and runs the pending
+// deliveries.
 func (w *worker) EndTurn() {
 	for _, t := range w.order {
 		w.propose(t)
 	}
 	clear(w.order)
 	w.order, w.last = w.order[:0], nil
-	for i := 0; i < len(w.pump); i++ { //nolint:intrange // it may grow meanwhile
+	for i := 0; i < len(w.pump); i++ { //nolint:intrange // the slice may grow
 		w.pumpNow(w.pump[i])
 	}
 	clear(w.pump)
 	w.pump = w.pump[:0]
-	for i := 0; i < len(w.hungry); i++ { //nolint:intrange // likewise
-		w.feed(w.hungry[i])
+	for i := 0; i < len(w.readyClients); i++ { //nolint:intrange // it may grow during the loop
+		w.feed(w.readyClients[i])
 	}
-	clear(w.hungry)
-	w.hungry = w.hungry[:0]
+	clear(w.readyClients)
+	w.readyClients = w.readyClients[:0]
 }
 
-// Wake implements queues.PumpScheduler: the partition is pumped on a loop of its own.
-func (q *Queues) Wake(p *queues.Partition) { q.b.Loop(p.Serial).Post(&partitionPumpMail{q, p}) }
+// Wake implements queues.PumpScheduler. It schedules delivery of the partition's messages on the
+// event loop that is assigned to the partition.
+func (q *Queues) Wake(p *queues.Partition) { q.b.Loop(p.Serial).Post(&partitionPumpTask{q, p}) }
 
-type partitionPumpMail struct {
+type partitionPumpTask struct {
 	q *Queues
 	p *queues.Partition
 }
 
-func (m *partitionPumpMail) Mail(t *netpoll.Turn) { m.q.worker(t).pumpNow(m.p) }
+func (p *partitionPumpTask) RunTask(t *netpoll.Turn) { p.q.worker(t).pumpNow(p.p) }
 
 func (w *worker) pumpNow(p *queues.Partition) {
 	t := w.Turn()
 	if p.Pump(t.Now(), w) {
 		p.Wake()
 	}
-	t.Cycle()
+	t.FlushIfFull()
 }
 
-// pumpLater has a partition pumped when the turn ends.
+// pumpLater schedules delivery of p's messages for the end of the turn.
 func (w *worker) pumpLater(p *queues.Partition) {
 	if n := len(w.pump); n > 0 && w.pump[n-1] == p {
 		return

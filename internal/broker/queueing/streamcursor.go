@@ -10,15 +10,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// streamGroup is the name of a stream's cursor. No group that clients name has a slash.
+// streamGroup returns the name of the consumer group that serves as a client's stream cursor. The
+// name contains a slash, so it cannot collide with a group named by a client.
 func streamGroup(clientID, filter string) string {
 	return queues.StreamPrefix + strconv.Itoa(len(clientID)) + "/" + clientID + "/" + filter
 }
 
-// ForgetCursors deletes the cursors of streams that belong to no session: those of sessions that
-// ended with the process before, and of sessions that ended when the log did not hear of it. It is
-// called once, after Use and broker.UseState and before clients come, and returns when the cursors
-// are gone or ctx is done.
+// ForgetCursors deletes the stream cursors that belong to no session. A cursor is left over if its
+// session ended with the previous process, or if its deletion was not recorded in the queue's log.
+// ForgetCursors must be called once, after the queues and sessions are loaded and before clients
+// connect. It blocks until the cursors are deleted or ctx is done.
 func (q *Queues) ForgetCursors(ctx context.Context) error {
 	owned := map[*queues.Queue][]string{}
 	q.b.EachClient(func(c *broker.Client) {
@@ -37,7 +38,7 @@ func (q *Queues) ForgetCursors(ctx context.Context) error {
 	for _, q := range all {
 		names := owned[q]
 		slices.Sort(names)
-		q.ForgetCursors(func(name string) bool {
+		q.DeleteCursors(func(name string) bool {
 			_, found := slices.BinarySearch(names, name)
 			return found
 		}, func(err error) { answers <- err })

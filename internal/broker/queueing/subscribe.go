@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/catalog"
-	"github.com/millrace-mq/millrace/internal/netpoll"
-	"github.com/millrace-mq/millrace/internal/partition"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/session"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -25,12 +25,13 @@ const (
 	propStream = "stream-offset"
 )
 
-// defaultGroup is the group of those who name none.
+// defaultGroup is the consumer group of subscribers that do not specify one.
 const defaultGroup = "default"
 
-// pendingSubscribe is a SUBSCRIBE with filters of queues, whose SUBACK waits until groups are made.
+// pendingSubscribe is a SUBSCRIBE with queue filters. Its SUBACK is delayed until the consumer
+// groups have been created.
 type pendingSubscribe struct {
-	w      *worker // of the client's loop
+	w      *worker // worker of the client's event loop
 	l      *broker.Connection
 	id     uint16
 	codes  []mqtt.ReasonCode
@@ -39,15 +40,15 @@ type pendingSubscribe struct {
 	left   atomic.Int32
 }
 
-// pendingQueueFilter is one of the filters.
+// pendingQueueFilter is one queue filter of a pendingSubscribe.
 type pendingQueueFilter struct {
-	place int // in codes
+	index int // index in pendingSubscribe.codes
 	sub   *session.Subscription
 	f     queueFilter
 	group partition.GroupSpec
-	seek  bool // a stream that exists moves
+	seek  bool // move an existing stream cursor to the requested position
 	q     *queues.Queue
-	err   error // set before the job ends
+	err   error // set before finishJob is called
 }
 
 // Subscribe implements broker.WorkerQueues.
@@ -55,36 +56,37 @@ func (w *worker) Subscribe(l *broker.Connection, packet *mqtt.Subscribe, at []in
 	s := &pendingSubscribe{w: w, l: l, id: packet.PacketID, codes: codes}
 	for _, i := range at {
 		f := &packet.Subscriptions[i]
-		j := &pendingQueueFilter{place: i, sub: l.Client().NewSubscription(packet, f)}
+		j := &pendingQueueFilter{index: i, sub: l.Client().NewSubscription(packet, f)}
 		j.f, _ = parseFilter(j.sub.Filter)
-		j.err = w.check(l, j, &packet.Properties)
+		j.err = w.validateSubscription(l, j, &packet.Properties)
 		s.jobs = append(s.jobs, j)
 	}
 	s.begin()
 }
 
-// check refuses what may not be subscribed to, and says what group is wanted.
-func (w *worker) check(l *broker.Connection, j *pendingQueueFilter, props *mqtt.Properties) error {
+// validateSubscription validates and authorizes a queue subscription, and fills in j.group.
+func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilter, props *mqtt.Properties) error {
 	_, rest, _, _ := topic.ParseShared(j.sub.Filter)
 	if err := topic.ValidateFilter([]byte(rest), w.Limits().MaxTopicLevels); err != nil {
 		return invalid(err.Error())
 	}
 	if err := catalog.CheckName(j.f.name); err != nil {
-		return invalid("a queue's name is 1 to 128 of A-Z a-z 0-9 . _ -")
+		return invalid("invalid queue name: use 1 to 128 characters from A-Z a-z 0-9 . _ -")
 	}
-	// what it leaves out would be dropped
+	// Reject a filter on a dead-letter queue, because dead letters that did not match it would be
+	// dropped.
 	if !j.f.stream && catalog.IsDeadLetterQueue(j.f.name) && j.f.levels != "" && j.f.levels != "#" {
-		return invalid("dead letters are consumed without a filter: read some of them at $stream/" + j.f.name)
+		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read a subset, use $stream/" + j.f.name)
 	}
 	if j.f.stream && j.f.group != "" {
-		return invalid("a stream is not shared: leave $share out, or share $queue/" + j.f.name)
+		return invalid("a stream cannot be a shared subscription; remove the $share prefix, or use it with $queue/" + j.f.name)
 	}
 	g := &j.group
 	g.Name, g.Filter, g.Stream = j.f.group, j.f.levels, j.f.stream
 	if g.Stream {
 		g.Name = streamGroup(l.Client().ID(), j.f.levels)
 	}
-	if err := j.properties(w.all.set, props); err != nil {
+	if err := j.readProperties(w.all.set, props); err != nil {
 		return err
 	}
 	if g.Name == "" {
@@ -92,19 +94,20 @@ func (w *worker) check(l *broker.Connection, j *pendingQueueFilter, props *mqtt.
 	}
 	switch n := len(g.Name); {
 	case g.Stream && n > math.MaxUint16:
-		return invalid("the filter of a stream and the client's identifier are too long together")
+		return invalid("the combined length of the stream filter and the client ID is too long")
 	case !g.Stream && (g.Name == "." || g.Name == ".."):
-		return invalid("a consumer group cannot be called " + g.Name + ", which means other things in paths")
+		return invalid("invalid consumer group name '" + g.Name + "': the name is reserved in URL paths")
 	case !g.Stream && n > queues.MaxGroupName:
-		return invalid("the name of a consumer group has at most " + strconv.Itoa(queues.MaxGroupName) + " bytes")
+		return invalid("consumer group name is longer than " + strconv.Itoa(queues.MaxGroupName) + " bytes")
 	}
-	return j.f.allowed(l.Client(), g.Name)
+	return j.f.authorize(l.Client(), g.Name)
 }
 
 func invalid(reason string) error { return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: reason} }
 
-// properties reads the user properties of the SUBSCRIBE.
-func (j *pendingQueueFilter) properties(all *queues.Set, p *mqtt.Properties) error {
+// readProperties applies the user properties of the SUBSCRIBE: the consumer group and the start
+// position.
+func (f *pendingQueueFilter) readProperties(all *queues.Set, p *mqtt.Properties) error {
 	if !p.Has.Contains(mqtt.PropUser) {
 		return nil
 	}
@@ -112,16 +115,16 @@ func (j *pendingQueueFilter) properties(all *queues.Set, p *mqtt.Properties) err
 		k, text := string(key), string(value)
 		var err error
 		switch {
-		case k == propGroup && !j.f.stream && j.f.group == "":
+		case k == propGroup && !f.f.stream && f.f.group == "":
 			if text == "" || strings.ContainsAny(text, "/+#") {
-				err = badProperty(k, "a name without / + #")
+				err = badProperty(k, "a non-empty name without '/', '+' or '#'")
 			}
-			j.group.Name = text
-		case k == propStart && !j.f.stream:
-			j.group.From, err = parsePlace(all, k, text)
-		case k == propStream && j.f.stream:
-			j.group.From, err = parsePlace(all, k, text)
-			j.seek = true
+			f.group.Name = text
+		case k == propStart && !f.f.stream:
+			f.group.From, err = parseStartPosition(all, k, text)
+		case k == propStream && f.f.stream:
+			f.group.From, err = parseStartPosition(all, k, text)
+			f.seek = true
 		}
 		if err != nil {
 			return err
@@ -131,46 +134,48 @@ func (j *pendingQueueFilter) properties(all *queues.Set, p *mqtt.Properties) err
 }
 
 func badProperty(key, want string) error {
-	return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "user property " + key + ": " + want + " is wanted"}
+	return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "invalid user property " + key + ": expected " + want}
 }
 
-// parsePlace reads where a group or a stream begins.
-func parsePlace(all *queues.Set, key, text string) (partition.StartPosition, error) {
-	if f, ok := all.ParsePlace(text); ok {
+// parseStartPosition parses the start position of a consumer group or stream. key is the name of
+// the user property, for the error message.
+func parseStartPosition(all *queues.Set, key, text string) (partition.StartPosition, error) {
+	if f, ok := all.ParseStartPosition(text); ok {
 		return f, nil
 	}
 	return partition.StartPosition{}, badProperty(key, "earliest, latest, offset:N or time:T")
 }
 
-// begin makes the queues and groups that are missing. The link is not read until the SUBACK has
-// been sent.
+// begin creates any missing queues and consumer groups. Reading from the connection is paused until
+// the SUBACK has been sent.
 func (s *pendingSubscribe) begin() {
 	s.l.PauseReading(broker.StopAnswer)
 	s.left.Store(int32(len(s.jobs)) + 1)
-	by := s.l.Maker(s.w.all.o.Open)
+	by := s.l.QueueCreator(s.w.all.o.Open)
 	for _, j := range s.jobs {
 		if j.f.stream && j.err == nil && !s.w.all.set.Known(j.f.name) {
-			// there is nothing to read, and a name that was mistyped is to make no queue
+			// Reading a stream does not create its queue: it would be empty, and the name may be a
+			// typo.
 			j.err = catalog.ErrNotFound
 		}
 		if j.err != nil {
 			s.left.Add(-1)
 			continue
 		}
-		s.w.all.set.Use(j.f.name, by, func(q *queues.Queue, err error) {
+		s.w.all.set.FindOrCreate(j.f.name, by, func(q *queues.Queue, err error) {
 			if j.q, j.err = q, err; err != nil {
-				s.ended()
+				s.finishJob()
 				return
 			}
 			moves := j.seek && q.HasGroup(j.group.Name)
-			q.Group(&j.group, func(err error) {
+			q.EnsureGroup(&j.group, func(err error) {
 				if j.err = err; err != nil || !moves {
-					s.ended()
+					s.finishJob()
 					return
 				}
 				q.Seek(j.group.Name, j.group.From, func(err error) {
 					j.err = err
-					s.ended()
+					s.finishJob()
 				})
 			})
 		})
@@ -180,16 +185,17 @@ func (s *pendingSubscribe) begin() {
 	}
 }
 
-// ended tells that a job has.
-func (s *pendingSubscribe) ended() {
+// finishJob records that one filter has been processed. After the last one, it posts a task that
+// sends the SUBACK.
+func (s *pendingSubscribe) finishJob() {
 	if s.left.Add(-1) == 0 {
 		s.l.Post(s)
 	}
 }
 
-func (s *pendingSubscribe) Mail(*netpoll.Turn) { s.finish() }
+func (s *pendingSubscribe) RunTask(*netpoll.Turn) { s.finish() }
 
-// finish answers.
+// finish adds the subscriptions that succeeded and sends the SUBACK.
 func (s *pendingSubscribe) finish() {
 	w, l := s.w, s.l
 	if !l.Live() {
@@ -203,14 +209,14 @@ func (s *pendingSubscribe) finish() {
 				return
 			}
 		} else {
-			l.NotMade(err)
+			l.RecordQueueCreateFailure(err)
 			code, s.reason = broker.SubscribeRefusal(err)
 			l.Log(slog.LevelInfo, "subscribe refused", "filter", j.sub.Filter, "reason", code.String(), "detail", err)
 			if l.Version() != mqtt.V5 {
 				code = mqtt.UnspecifiedError
 			}
 		}
-		s.codes[j.place] = code
+		s.codes[j.index] = code
 	}
 	ack := mqtt.Suback{PacketID: s.id, Codes: s.codes}
 	if s.reason != "" && l.Version() == mqtt.V5 && l.Client().Session().ProblemInformation() {
@@ -220,12 +226,13 @@ func (s *pendingSubscribe) finish() {
 	l.Suback(w.Worker, &ack, func() { l.ResumeReading(broker.StopAnswer) })
 }
 
-// join makes the subscription of a job whose group is there.
+// join adds the subscription for j, whose consumer group exists, and starts delivery.
 func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonCode, error) {
 	c := l.Client()
 	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f}
 	c.Lock()
-	if err := j.f.allowed(c, j.group.Name); err != nil { // it was made meanwhile, and rights change
+	// Permissions may have changed while the group was being created.
+	if err := j.f.authorize(c, j.group.Name); err != nil {
 		c.Unlock()
 		return l.RefuseFilter(w.Worker, j.sub, err), nil
 	}
@@ -236,7 +243,7 @@ func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonC
 	}
 	if at >= 0 {
 		replaced = g.list[at]
-		same = replaced.member.Queue == j.q && replaced.member.Group == j.group.Name && !replaced.member.Queue.Gone()
+		same = replaced.member.Queue == j.q && replaced.member.Group == j.group.Name && !replaced.member.Queue.IsDeleted()
 	}
 	if same {
 		cs = replaced
@@ -263,7 +270,7 @@ func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonC
 	default:
 		cs.add()
 	}
-	c.Subscribed(w.Worker, j.sub, j.group.Name)
+	c.RecordSubscribe(w.Worker, j.sub, j.group.Name)
 	c.Unlock()
 	w.Count(broker.Subscribes, 1)
 	if same {

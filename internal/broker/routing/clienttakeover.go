@@ -6,41 +6,49 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// One client identifier has one connection on all nodes. Who connects claims it: the others end
-// what they have of that client, or say that it is another user's. Then each hears that the client
-// is connected, with a number, and whoever has a connection with a lower one ends it: so it is for
-// nodes that could not be asked, too. Numbers are microseconds by the fastest clock of all nodes,
-// as far as this one has heard, so that whoever connects after another one wins whatever their
-// nodes take the time to be. The lowest bits are the node's, since two may connect at once.
+// A client identifier has at most one connection in the cluster. On CONNECT, the node first claims
+// the identifier: each peer closes its own connection for that client, or responds that the
+// identifier belongs to another user. The node then announces the new connection with a connection
+// number, and any node that has a connection with a lower number closes it. This second step covers
+// peers that the claim did not reach. Most durable sessions need no claim; see claimfilter.go.
+//
+// A connection number is a time in microseconds on the fastest clock that this node has observed in
+// the cluster, so the later connection wins regardless of clock skew. The lowest nodeBits bits hold
+// the node number, to break ties.
 
 const (
 	nodeBits   = 8
 	recentTime = time.Minute
 )
 
-// Kinds of frames about clients, for nodes that speak cluster.ResumeProtocol. Identifiers and
-// users have their length before them, as a uvarint.
+// Frame kinds about clients. Client identifiers and usernames have a uvarint length prefix.
 const (
-	// number uvarint | identifier | user | message, as appendHead has it, that is to be published
-	// if the node is lost with the client; or nothing
-	frameConnected = 40
-	frameEntrusted = 41 // the node has told of all its clients
-	frameClaim     = 42 // question uvarint | identifier | user
-	frameClaimed   = 43 // question uvarint | 1 if another user has the client, else 0: u8
-	frameEvict     = 44 // see appendClient: that connection ends, as another user has the client
+	// frameConnected announces a connection. Body: connection number uvarint | client ID | username
+	// | optional will message (see appendWill), to be published if the client's node fails.
+	frameConnected       = 40
+	frameClientsComplete = 41 // all connected clients have been announced
+	frameClaim           = 42 // claim ID uvarint | client ID | username
+	// frameClaimed is the response to frameClaim. Body: claim ID uvarint | u8, which is 1 if
+	// another user holds the client ID and 0 otherwise.
+	frameClaimed = 43
+	// frameEvict closes a connection because another user holds its client ID. See appendClient for
+	// the body.
+	frameEvict = 44
+	// frameClaimFilter replaces the filter of the sender's claims; see claimFilter.encodeBits. It
+	// requires mesh.DiskStateProtocol or later.
+	frameClaimFilter = 48
 )
 
-// connectionSequencer gives each connection a number that orders it among those of all nodes.
+// connectionSequencer assigns connection numbers, which order connections across all nodes.
 type connectionSequencer struct {
-	began time.Time // the date is looked at once: it may be set
+	began time.Time // the wall clock is read only once, because it can jump
 	mu    sync.Mutex
-	ahead int64 // guarded by mu: microseconds that the fastest clock is ahead of this one
-	last  int64 // guarded by mu
+	ahead int64 // guarded by mu; microseconds by which the fastest known clock is ahead of ours
+	last  int64 // guarded by mu; time of the last assigned number, in microseconds
 }
 
 func (c *connectionSequencer) clock() int64 {
@@ -54,42 +62,24 @@ func (c *connectionSequencer) next(node uint64) uint64 {
 	return uint64(c.last)<<nodeBits | node&(1<<nodeBits-1)
 }
 
-// observe has all numbers from now on be higher than one of another node.
+// observe ensures that all future numbers are higher than the given number from a peer.
 func (c *connectionSequencer) observe(number uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ahead = max(c.ahead, int64(number>>nodeBits)+1-c.clock())
 }
 
-// version is that of the protocol which the node speaks; 0: there is no link.
-func (o *peerStream) version() int {
-	if s := o.current(); s != nil {
-		return s.Version()
-	}
-	return 0
-}
-
-// speaks tells whether there is a link to a node that knows the frames of this file.
-func (o *peerNode) speaks() bool { return o.out.version() >= cluster.ResumeProtocol }
-
 // Connected implements broker.WorkerPeers.
 func (w *forwardingWorker) Connected(clientID, user string, will *message.Message) uint64 {
 	n := w.n
 	number := n.connects.next(n.self)
-	n.wills.connected(nil, clientID, &remoteWill{number: number})
+	n.wills.recordConnection(nil, clientID, &remoteWill{number: number})
 	w.head = n.appendConnected(w.head[:0], clientID, user, number, will)
 	for _, o := range *n.all.Load() {
-		var s *cluster.Stream
-		if o.speaks() {
-			s = o.out.add(frameConnected, w.head)
-		} else {
-			s = o.out.add(frameClient, appendClient(nil, clientID, number))
-		}
-		if s != nil {
+		if s := o.out.add(frameConnected, w.head); s != nil {
 			w.touch(s)
 		}
 	}
-	n.entrust(clientID, number, will)
 	return number
 }
 
@@ -105,35 +95,24 @@ func (n *PeerNodes) appendConnected(b []byte, clientID, user string, number uint
 	return appendWill(b, will, n.b.Now())
 }
 
-// announceClients tells a node who is connected here: those who came while there was no link to it,
-// and those whose wills it is to have.
+// announceClients sends a peer the clients that connected to this node while the link was down, and
+// the clients whose will messages the peer must hold.
 func (n *PeerNodes) announceClients(o *peerNode) {
 	since := o.lost
 	if since == 0 {
 		since = n.connects.next(n.self) - uint64(recentTime.Microseconds())<<nodeBits
 	}
-	speaks := o.speaks()
 	n.b.EachConnected(func(clientID, user string, number uint64, will *message.Message) {
-		switch {
-		case speaks && (will != nil || number >= since):
+		if will != nil || number >= since {
 			o.out.add(frameConnected, n.appendConnected(nil, clientID, user, number, will))
-		case !speaks && number >= since:
-			o.out.tell(frameClient, appendClient(nil, clientID, number))
 		}
 	})
-	if speaks {
-		o.out.tell(frameEntrusted, nil)
-	}
+	o.out.sendFrame(frameClientsComplete, nil)
 }
 
-// hearClient takes a frame about clients from a node.
-func (n *PeerNodes) hearClient(o *peerNode, kind byte, r *frameReader) {
+// handleClientFrame handles a frame from a peer about client connections or client ID claims.
+func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 	switch kind {
-	case frameClient: // of an older node, which does not say of which user
-		if number, id := r.Uvarint(), r.Bytes(); !r.Bad {
-			n.connects.observe(number)
-			n.b.TakeOver(string(id), "", number, false)
-		}
 	case frameConnected:
 		number, id := r.Uvarint(), r.Text()
 		will := r.Rest
@@ -145,25 +124,30 @@ func (n *PeerNodes) hearClient(o *peerNode, kind byte, r *frameReader) {
 			will = nil
 		}
 		n.connects.observe(number)
-		n.wills.connected(o, id, &remoteWill{number: number, will: will})
-		if !n.b.TakeOver(id, user, number, true) {
-			o.out.tell(frameEvict, appendClient(nil, id, number))
+		n.wills.recordConnection(o, id, &remoteWill{number: number, will: will})
+		if !n.b.TakeOver(id, user, number) {
+			o.out.sendFrame(frameEvict, appendClient(nil, id, number))
 		}
-	case frameEntrusted:
-		n.wills.complete(o)
+	case frameClientsComplete:
+		n.wills.finishClientList(o)
 	case frameClaim:
 		question, id, user := r.Uvarint(), r.Text(), r.Text()
 		if r.Bad {
 			return
 		}
-		n.wills.claimed(id, user)
-		n.b.Yield(id, user, func(contested bool) {
-			o.out.tell(frameClaimed, appendBool(binary.AppendUvarint(nil, question), contested))
+		if f := o.claimed.Load(); f != nil {
+			f.setBit(hashClientID(id))
+		}
+		n.wills.removeIfSameUser(id, user)
+		n.b.ReleaseClientID(id, user, func(contested bool) {
+			o.out.sendFrame(frameClaimed, appendBool(binary.AppendUvarint(nil, question), contested))
 		})
 	case frameClaimed:
 		if question, contested := r.Uvarint(), r.Byte() != 0; !r.Bad {
-			n.claims.answered(o, question, contested)
+			n.claims.recordResponse(o, question, contested)
 		}
+	case frameClaimFilter:
+		o.claimed.Store(r.readClaimFilter())
 	case frameEvict:
 		if number, id := r.Uvarint(), r.Bytes(); !r.Bad {
 			n.b.Evict(string(id), number)
@@ -171,29 +155,32 @@ func (n *PeerNodes) hearClient(o *peerNode, kind byte, r *frameReader) {
 	}
 }
 
-// claimTime bounds how long a CONNECT waits for nodes that there is a link to. Those who let a
-// client in without an answer settle it afterwards.
+// claimTime is the maximum time that a CONNECT waits for linked peers to respond to a claim. If the
+// client is accepted without a response, any conflict is resolved later by connection number.
 const claimTime = time.Second
 
-// pendingClientIDClaims are the claims of client identifiers that other nodes have not answered
-// yet.
+// pendingClientIDClaims tracks the client ID claims that are waiting for responses from peers.
 type pendingClientIDClaims struct {
 	mu   sync.Mutex
-	last uint64                           // guarded by mu: question
-	open map[uint64]*pendingClientIDClaim // guarded by mu: by question
+	last uint64                           // guarded by mu; most recent claim ID
+	open map[uint64]*pendingClientIDClaim // guarded by mu; keyed by claim ID
 }
 
 type pendingClientIDClaim struct {
-	asked []*peerNode // who have not answered
+	asked []*peerNode // peers that have not responded yet
 	then  func(contested bool)
 	timer *time.Timer
 }
 
 // Claim implements broker.WorkerPeers.
-func (w *forwardingWorker) Claim(clientID, user string, then func(contested bool)) bool {
+func (w *forwardingWorker) Claim(clientID, user string, durable bool, then func(contested bool)) bool {
+	if durable && !w.n.needsClaim(clientID) {
+		return false
+	}
+	w.n.claimed.recordClaim(clientID)
 	var asked []*peerNode
 	for _, o := range *w.n.all.Load() {
-		if o.speaks() {
+		if o.out.linked.Load() {
 			asked = append(asked, o)
 		}
 	}
@@ -206,59 +193,61 @@ func (w *forwardingWorker) Claim(clientID, user string, then func(contested bool
 		if s := o.out.add(frameClaim, w.head); s != nil {
 			w.touch(s)
 		} else {
-			w.n.claims.answered(o, question, false) // it was lost just now
+			w.n.claims.recordResponse(o, question, false) // the link has just closed
 		}
 	}
 	return true
 }
 
-// begin gives the number of a question to nodes.
-func (k *pendingClientIDClaims) begin(asked []*peerNode, then func(contested bool)) uint64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.open == nil {
-		k.open = map[uint64]*pendingClientIDClaim{}
+// begin registers a claim that is sent to the given peers and returns its ID. The callback runs
+// once: when all peers have responded, when one contests the claim, or after claimTime.
+func (c *pendingClientIDClaims) begin(asked []*peerNode, then func(contested bool)) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open == nil {
+		c.open = map[uint64]*pendingClientIDClaim{}
 	}
-	k.last++
-	question := k.last
-	k.open[question] = &pendingClientIDClaim{asked, then, time.AfterFunc(claimTime, func() { k.end(question, false) })}
+	c.last++
+	question := c.last
+	c.open[question] = &pendingClientIDClaim{asked, then, time.AfterFunc(claimTime, func() { c.end(question, false) })}
 	return question
 }
 
-func (k *pendingClientIDClaims) end(question uint64, contested bool) {
-	k.mu.Lock()
-	q := k.open[question]
-	delete(k.open, question)
-	k.mu.Unlock()
+func (c *pendingClientIDClaims) end(question uint64, contested bool) {
+	c.mu.Lock()
+	q := c.open[question]
+	delete(c.open, question)
+	c.mu.Unlock()
 	if q != nil {
 		q.timer.Stop()
 		q.then(contested)
 	}
 }
 
-// answered hears a node's answer.
-func (k *pendingClientIDClaims) answered(by *peerNode, question uint64, contested bool) {
-	k.mu.Lock()
-	q := k.open[question]
+// recordResponse records a peer's response to a claim. It completes the claim if the claim is
+// contested or no response is outstanding.
+func (c *pendingClientIDClaims) recordResponse(by *peerNode, question uint64, contested bool) {
+	c.mu.Lock()
+	q := c.open[question]
 	if q != nil {
 		q.asked = slices.DeleteFunc(q.asked, func(o *peerNode) bool { return o == by })
 	}
 	done := q != nil && (contested || len(q.asked) == 0)
-	k.mu.Unlock()
+	c.mu.Unlock()
 	if done {
-		k.end(question, contested)
+		c.end(question, contested)
 	}
 }
 
-// lost has nobody wait for a node.
-func (k *pendingClientIDClaims) lost(o *peerNode) {
-	k.mu.Lock()
+// removePeer stops all open claims from waiting for o.
+func (c *pendingClientIDClaims) removePeer(o *peerNode) {
+	c.mu.Lock()
 	var open []uint64
-	for question := range k.open {
+	for question := range c.open {
 		open = append(open, question)
 	}
-	k.mu.Unlock()
+	c.mu.Unlock()
 	for _, question := range open {
-		k.answered(o, question, false)
+		c.recordResponse(o, question, false)
 	}
 }

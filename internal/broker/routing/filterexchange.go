@@ -6,33 +6,35 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Who subscribes to what is told for each owner: the shards of durable sessions, whichever nodes
-// serve them, and beside them each node, for its other sessions and for groups. What a shard
-// subscribes to holds on while nobody serves it.
+// Nodes exchange topic filters per owner. There are two kinds of owner:
+//   - A session shard owns the subscriptions of its durable sessions, on whichever node serves it.
+//     Its filters remain in effect while no node serves it.
+//   - A node owns the subscriptions of its non-durable sessions, and its shared subscription
+//     groups.
 
-// nodeItself is the owner that a node is, after the shards.
+// nodeItself is the owner index of the node itself. It follows the indexes of the session shards.
 const nodeItself = sessionstore.Shards
 
 // localFilters are the filters of one owner on this node: a shard of durable sessions, or the node
 // itself.
 type localFilters struct {
 	mu sync.Mutex
-	// guarded by mu, as is the rest: subscriptions, by filter as clients send it; nil: the owner is
-	// not here
-	counts map[string]int
-	told   bool   // other nodes have heard of them, and hear of changes
-	term   uint64 // of a shard: in which this node leads it
-	digest uint64 // see mark
+	// counts maps each filter, as sent by clients, to its number of subscriptions. It is nil if
+	// this node does not serve the owner. It and the fields below are guarded by mu.
+	counts    map[string]int
+	announced bool   // peers have been sent the filters and receive updates
+	term      uint64 // for a shard, the Raft term in which this node leads it
+	digest    uint64 // XOR of filterHash over all filters
 }
 
-// mark is what a filter adds to a digest, by exclusive or.
-func mark(filter string) uint64 { return hashOf([]byte(filter)) }
+// filterHash returns the value that a filter contributes to a digest by XOR.
+func filterHash(filter string) uint64 { return hashOf([]byte(filter)) }
 
 // Subscribed implements broker.Peers.
 func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
@@ -40,7 +42,7 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.counts == nil {
-		return // the shard leaves this node, and takes them along
+		return // the shard and its subscriptions are moving to another node
 	}
 	before := o.counts[filter]
 	now := before + by
@@ -50,52 +52,54 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 		delete(o.counts, filter)
 	}
 	if (before > 0) != (now > 0) {
-		o.digest ^= mark(filter)
+		o.digest ^= filterHash(filter)
 	} else if owner != nodeItself || !isShared(filter) {
-		return // only of a node's groups it matters how many members they have
+		return // peers need exact counts only for a node's shared subscription groups
 	}
-	if !o.told {
+	if !o.announced {
 		return
 	}
 	if owner != nodeItself {
-		n.shards[owner].say(filter, now)
+		n.shards[owner].applyLocalChange(filter, now)
 	}
 	var room [128]byte
 	b := appendFilter(append(room[:0], byte(owner)), filter, now)
 	for _, to := range *n.all.Load() {
-		to.out.tell(frameFilter, b)
+		to.out.sendFrame(frameFilter, b)
 	}
 }
 
-// appendFilter appends subscriptions uvarint | length uvarint of the filter, filter.
+// appendFilter appends one filter entry to b: subscription count uvarint | filter length uvarint |
+// filter.
 func appendFilter(b []byte, filter string, subscriptions int) []byte {
 	return wire.AppendBytes(binary.AppendUvarint(b, uint64(subscriptions)), filter)
 }
 
-// appendAll appends the owner u8 | term uvarint | digest u64 | what appendFilter has of each
-// filter. The caller holds mu.
-func (o *localFilters) appendAll(b []byte, owner int) []byte {
-	b = binary.LittleEndian.AppendUint64(binary.AppendUvarint(append(b, byte(owner)), o.term), o.digest)
-	for filter, count := range o.counts {
+// appendAll appends the owner's complete filter set to b: owner u8 | term uvarint | digest u64 |
+// one entry per filter (see appendFilter). The caller must hold f.mu.
+func (f *localFilters) appendAll(b []byte, owner int) []byte {
+	b = binary.LittleEndian.AppendUint64(binary.AppendUvarint(append(b, byte(owner)), f.term), f.digest)
+	for filter, count := range f.counts {
 		b = appendFilter(b, filter, count)
 	}
 	return b
 }
 
-// sendFilters tells a node what is subscribed to here, by all owners.
+// sendFilters sends a peer the filters of all owners on this node.
 func (n *PeerNodes) sendFilters(to *peerNode) {
 	for i := range n.own {
-		n.tellAgain(to, i)
+		n.sendOwnerFilters(to, i)
 	}
 }
 
-// digestPause is the time between two looks whether other nodes know the same filters.
-const digestPause = 10 * time.Second
+// digestInterval is how often a node sends its filter digests to each peer.
+const digestInterval = 10 * time.Second
 
-// sendDigests tells a node the digests of the filters here, as long as there is the link: where its
-// own differ it asks for all.
-func (n *PeerNodes) sendDigests(to *peerNode, s *cluster.Stream) {
-	pause := time.NewTicker(digestPause)
+// sendDigests periodically sends a peer this node's filter digests and tombstone digests. If a
+// filter digest does not match, the peer requests the complete filter set. It returns when the link
+// closes.
+func (n *PeerNodes) sendDigests(to *peerNode, s *mesh.Stream) {
+	pause := time.NewTicker(digestInterval)
 	defer pause.Stop()
 	cleared := uint64(0)
 	for {
@@ -106,18 +110,22 @@ func (n *PeerNodes) sendDigests(to *peerNode, s *cluster.Stream) {
 		}
 		for i := range n.own {
 			o := &n.own[i]
-			o.mu.Lock() // so that it is the digest of all that the node has been told before
-			if o.told {
-				to.out.tell(frameFiltersDigest, binary.LittleEndian.AppendUint64([]byte{byte(i)}, o.digest))
+			o.mu.Lock() // so that the digest covers exactly the changes sent before it
+			if o.announced {
+				to.out.sendFrame(frameFiltersDigest, binary.LittleEndian.AppendUint64([]byte{byte(i)}, o.digest))
 			}
 			o.mu.Unlock()
 		}
 		cleared = n.sendTombstones(to, cleared, n.connects.round())
+		if n.claimed.rebuildIfDue(time.Now(), n.b.EachNonDurable) {
+			n.claimed.sendFilter(*n.all.Load()...)
+		}
 	}
 }
 
-// hearDigest compares what is known of an owner with what it subscribes to.
-func (n *PeerNodes) hearDigest(o *peerNode, r *frameReader) (same bool) {
+// handleFilterDigest compares a peer's digest with this node's copy of the owner's filters, and
+// reports whether they match. If they do not, it requests the complete filter set.
+func (n *PeerNodes) handleFilterDigest(o *peerNode, r *frameReader) (same bool) {
 	owner, b := int(r.Byte()), r.Take(8)
 	if r.Bad || owner > nodeItself {
 		r.Fail()
@@ -125,47 +133,50 @@ func (n *PeerNodes) hearDigest(o *peerNode, r *frameReader) (same bool) {
 	}
 	digest := binary.LittleEndian.Uint64(b)
 	if owner == nodeItself {
-		f := o.now.Load()
+		f := o.filters.Load()
 		same = f != nil && f.digest == digest
 	} else {
 		s := &n.shards[owner]
-		s.hearing.Lock()
-		same = s.speaker != o || s.digest == digest
-		s.hearing.Unlock()
-		if same && s.ownerless() { // only the owner gives a digest
-			o.out.tell(frameAskFilters, []byte{byte(owner)})
+		s.filterMu.Lock()
+		same = s.filterSource != o || s.digest == digest
+		s.filterMu.Unlock()
+		// Only a shard's owner sends a digest. If no owner is known here, request the full filter
+		// set, which also announces the sender as the owner.
+		if same && s.ownerless() {
+			o.out.sendFrame(frameAskFilters, []byte{byte(owner)})
 		}
 	}
 	if !same {
-		n.log.Warn("another node has other subscriptions than this one knew of: it is asked for all", "node", o.number, "owner", owner)
-		o.out.tell(frameAskFilters, []byte{byte(owner)})
+		n.log.Warn("local copy of a peer's subscriptions is out of sync; requesting the full list", "node", o.number, "owner", owner)
+		o.out.sendFrame(frameAskFilters, []byte{byte(owner)})
 	}
 	return same
 }
 
-// tellAgain tells a node all that an owner subscribes to.
-func (n *PeerNodes) tellAgain(to *peerNode, owner int) {
+// sendOwnerFilters sends a peer the complete filter set of one owner.
+func (n *PeerNodes) sendOwnerFilters(to *peerNode, owner int) {
 	if owner > nodeItself {
 		return
 	}
 	o := &n.own[owner]
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.told {
-		to.out.tell(frameFilters, o.appendAll(nil, owner))
+	if o.announced {
+		to.out.sendFrame(frameFilters, o.appendAll(nil, owner))
 	}
 }
 
 // remoteFilters are the filters of one owner on another node.
 type remoteFilters struct {
-	in     *topic.Router[remoteSubscriber] // other owners may be there too
-	as     *remoteSubscriber               // stands for it there
-	groups map[string]bool                 // filters of those that it is in
+	router     *topic.Router[remoteSubscriber] // may be shared with other owners
+	subscriber *remoteSubscriber               // represents the owner in the router
+	// groups is the set of shared subscription filters for which the owner has members.
+	groups map[string]bool
 	digest uint64
 }
 
-// remoteSubscriber stands for an owner on another node in a topic.Router. Of a node's group,
-// topic.Group.State is the number of members.
+// remoteSubscriber represents an owner on another node in a topic.Router. For a node's shared
+// subscription group, topic.Group.State holds the number of members.
 type remoteSubscriber struct{ shard uint8 }
 
 func isShared(filter string) bool {
@@ -178,26 +189,27 @@ func (f *remoteFilters) change(filter string, subscriptions int) {
 	switch group, rest, shared, err := topic.ParseShared(filter); {
 	case err != nil:
 	case shared && subscriptions > 0:
-		f.in.SubscribeShared(group, rest, f.as).State.Store(uint64(subscriptions))
+		f.router.SubscribeShared(group, rest, f.subscriber).State.Store(uint64(subscriptions))
 		if changed = !f.groups[filter]; changed && f.groups == nil {
 			f.groups = map[string]bool{}
 		}
 		f.groups[filter] = true
 	case shared:
-		changed = f.in.UnsubscribeShared(group, rest, f.as)
+		changed = f.router.UnsubscribeShared(group, rest, f.subscriber)
 		delete(f.groups, filter)
 	case subscriptions > 0:
-		changed = f.in.Subscribe(filter, f.as)
+		changed = f.router.Subscribe(filter, f.subscriber)
 	default:
-		changed = f.in.Unsubscribe(filter, f.as)
+		changed = f.router.Unsubscribe(filter, f.subscriber)
 	}
 	if changed {
-		f.digest ^= mark(filter)
+		f.digest ^= filterHash(filter)
 	}
 }
 
-// all takes the rest of a frame apart: what appendFilter has of each filter.
-func (r *frameReader) all() map[string]int {
+// readFilters decodes the rest of the frame as filter entries (see appendFilter) and returns the
+// subscription count of each filter.
+func (r *frameReader) readFilters() map[string]int {
 	all := make(map[string]int)
 	for len(r.Rest) > 0 {
 		subscriptions := int(r.Uvarint())
@@ -206,16 +218,18 @@ func (r *frameReader) all() map[string]int {
 	return all
 }
 
-// replace makes them all that there are.
+// replace replaces the owner's filters with the given set.
 func (f *remoteFilters) replace(all map[string]int) {
 	if f.digest != 0 {
 		var gone []string
-		f.in.Each(func(group, filter string, _ int) {
+		f.router.Each(func(group, filter string, _ int) {
 			if group != "" {
 				filter = "$share/" + group + "/" + filter
 			}
 			if _, there := all[filter]; !there {
-				gone = append(gone, filter) // or another owner's
+				// The filter may belong to another owner in the same router. Removing it for this
+				// owner then does nothing.
+				gone = append(gone, filter)
 			}
 		})
 		for _, filter := range gone {
@@ -229,52 +243,55 @@ func (f *remoteFilters) replace(all map[string]int) {
 
 // peerFilterReport holds the filters that another node has reported.
 type peerFilterReport struct {
-	// its own, or those that it had when it was last there; nil: unknown
-	now atomic.Pointer[remoteFilters]
-	// changes; it belongs to the goroutine of the link, as does the rest
-	seen uint64
-	told uint64 // that the node was told to be known
+	// filters holds the peer's own filters, or its last known filters while the link is down. It is
+	// nil if they are unknown.
+	filters atomic.Pointer[remoteFilters]
+	// seen counts the filter changes received on the current link. It and acked are accessed only
+	// by the link's goroutine.
+	seen  uint64
+	acked uint64 // value of seen that was last acknowledged to the peer
 }
 
-// hearChange takes over what has changed.
-func (n *PeerNodes) hearChange(o *peerNode, r *frameReader) {
+// handleFilterChange applies a single filter change received from a peer.
+func (n *PeerNodes) handleFilterChange(o *peerNode, r *frameReader) {
 	owner, subscriptions, filter := int(r.Byte()), int(r.Uvarint()), r.Text()
 	o.seen++
 	switch {
 	case r.Bad || owner > nodeItself:
 		r.Fail()
 	case owner != nodeItself:
-		n.shards[owner].hear(o, filter, subscriptions)
-	case o.now.Load() != nil:
-		o.now.Load().change(filter, subscriptions)
+		n.shards[owner].applyRemoteChange(o, filter, subscriptions)
+	case o.filters.Load() != nil:
+		o.filters.Load().change(filter, subscriptions)
 	}
 }
 
-// hearAll takes over all that an owner subscribes to. Of a shard it says that the node is its
-// owner.
-func (n *PeerNodes) hearAll(o *peerNode, r *frameReader) {
+// handleFilterSet applies an owner's complete filter set received from a peer. For a session shard,
+// the frame also announces that the peer now owns the shard.
+func (n *PeerNodes) handleFilterSet(o *peerNode, r *frameReader) {
 	owner, term, digest := int(r.Byte()), r.Uvarint(), r.Take(8)
 	o.seen++
 	switch {
 	case r.Bad || owner > nodeItself:
 		r.Fail()
 	case owner == nodeItself:
-		f := &remoteFilters{in: topic.NewRouter[remoteSubscriber](), as: &remoteSubscriber{nodeItself}}
-		f.replace(r.all())
-		o.now.Store(f)
+		f := &remoteFilters{router: topic.NewRouter[remoteSubscriber](), subscriber: &remoteSubscriber{nodeItself}}
+		f.replace(r.readFilters())
+		o.filters.Store(f)
 		n.catchUp(o)
-	case n.shards[owner].hearAll(o, term, binary.LittleEndian.Uint64(digest), r):
-		n.shards[owner].settle(o)
+	case n.shards[owner].applyFilterSet(o, term, binary.LittleEndian.Uint64(digest), r):
+		n.shards[owner].setOwner(o)
 	}
 }
 
-// report tells the node what of it is known.
-func (h *peerFilterReport) report(to *peerStream) {
-	if h.told != h.seen {
-		h.told = h.seen
-		to.tell(frameKnown, binary.AppendUvarint(nil, h.seen))
+// ackChanges sends the peer the number of its filter changes that this node has applied, if that
+// number has changed.
+func (r *peerFilterReport) ackChanges(to *peerStream) {
+	if r.acked != r.seen {
+		r.acked = r.seen
+		to.sendFrame(frameKnown, binary.AppendUvarint(nil, r.seen))
 	}
 }
 
-// frameReader takes a frame apart.
+// frameReader decodes the body of a frame.
 type frameReader struct{ wire.Decoder }

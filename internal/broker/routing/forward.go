@@ -6,10 +6,11 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -19,32 +20,39 @@ type forwardingWorker struct {
 	*broker.Worker
 	n       *PeerNodes
 	matches topic.Matches[remoteSubscriber]
-	kept    topic.Matches[remoteSubscriber] // shards whose sessions are to get the message
-	to      []remoteRecipients              // of the message on its way, one for each node
+	// shardMatches holds the session shards that subscribe to the current message.
+	shardMatches topic.Matches[remoteSubscriber]
+	// to holds the recipients of the current message, one entry per peer.
+	to      []remoteRecipients
 	choice  shareNodeChoice
 	head    []byte
-	stores  bool              // some node is to store it
-	touched []*cluster.Stream // with something to send when the turn ends
+	stores  bool           // at least one peer must store the current message
+	touched []*mesh.Stream // streams to flush at the end of the turn
 }
 
-// remoteRecipients says which subscribers on another node a message is for.
+// remoteRecipients describes the recipients of a message on one peer.
 type remoteRecipients struct {
-	clean   bool   // all whose session is not durable, and who do not share it
-	shards  uint64 // the durable sessions of these, a bit each
-	version uint64 // it is retained there too; 0: it is not
-	shares  []broker.SharedGroupKey
-	place   sessionstore.OutboxOrigin // see broker.LocalRecipients
-	term    uint64                    // of place, where it matters: see overtaken
-	stamp   message.NodeTimestamp     // 0: the node is not told
-	asks    bool                      // see findMember
-	again   bool                      // it was sent before, and may have come
+	// Deliver to all non-durable sessions with a matching non-shared subscription.
+	clean        bool
+	shards       uint64 // bit mask of the shards whose durable sessions receive the message
+	version      uint64 // version to retain the message with; 0 if it is not retained
+	sharedGroups []broker.SharedGroupKey
+	origin       sessionstore.OutboxOrigin // outbox position; see broker.LocalRecipients
+	// Raft term of the outbox's owner, or 0 if not needed; see isStaleOrigin.
+	term      uint64
+	timestamp message.NodeTimestamp // 0 means that no timestamp is sent
+	// The message only queries whether a shard has received it; see findMember.
+	isQuery bool
+	resent  bool // the message is being resent and may have arrived before
 }
 
-func (a *remoteRecipients) none() bool { return !a.clean && !a.stored() }
+func (r *remoteRecipients) none() bool { return !r.clean && !r.needsResult() }
 
-// stored tells whether the node has to answer for the message alone: it stores it, or looks for a
-// member.
-func (a *remoteRecipients) stored() bool { return a.shards != 0 || a.version != 0 || len(a.shares) > 0 }
+// needsResult reports whether the peer must send an individual result for the message, because it
+// has to store the message or find a group member for it.
+func (r *remoteRecipients) needsResult() bool {
+	return r.shards != 0 || r.version != 0 || len(r.sharedGroups) > 0
+}
 
 // Worker implements broker.Peers.
 func (n *PeerNodes) Worker(w *broker.Worker) broker.WorkerPeers {
@@ -54,62 +62,59 @@ func (n *PeerNodes) Worker(w *broker.Worker) broker.WorkerPeers {
 // Forward implements broker.WorkerPeers.
 func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (nodes int, here []*broker.SharedGroup, moved uint64) {
 	m, all := p.Message(), *w.n.all.Load()
-	if message.Reserved(m.Topic) { // what a node says of itself
+	if message.Reserved(m.Topic) { // reserved topics describe this node and are not forwarded
 		return 0, groups, 0
 	}
-	if w.n.waiting.refuses(p) {
-		return 1, nil, 0
-	}
 	if m.Will {
-		w.n.wills.own.note(m)
+		w.n.wills.own.record(m)
 	}
 	for len(w.to) < len(all) {
 		w.to = append(w.to, remoteRecipients{})
 	}
-	shards, single := w.interested(p), uint64(0)
+	shards, single := w.remoteShards(p), uint64(0)
 	if m.Will && m.QoS > 0 {
-		// To each by itself: a node that loses one shard answers so for all that a message was for,
-		// and they get it again.
+		// Send the will to each shard separately. A peer that loses one shard reports failure for
+		// all shards that the message was addressed to, and the others would receive a duplicate.
 		shards, single = 0, shards
 	}
-	w.choice.away = w.choice.away[:0]
+	w.choice.unreachable = w.choice.unreachable[:0]
 	shared := false
 	for i, o := range all {
 		to := &w.to[i]
-		*to = remoteRecipients{version: p.Version(), shares: to.shares[:0], shards: shards & o.out.serves.Load()}
+		*to = remoteRecipients{version: p.Version(), sharedGroups: to.sharedGroups[:0], shards: shards & o.out.serves.Load()}
 		shards &^= to.shards
 		if p.DurableOnly() {
 			continue
 		}
-		if f := o.now.Load(); f != nil {
-			f.in.Match(m.Topic, &w.matches)
+		if f := o.filters.Load(); f != nil {
+			f.router.Match(m.Topic, &w.matches)
 			if to.clean = len(w.matches.Sets) > 0; to.clean {
 				nodes++
 			}
 			if len(w.matches.Groups) > 0 {
-				shared = w.candidates(o, i) || shared
+				shared = w.addCandidates(o, i) || shared
 			}
 		}
 		to.clean = to.clean || m.QoS > 0 && o.out.buffering.Load()
 	}
-	if w.n.overtaken(p.Origin()) {
+	if w.n.isStaleOrigin(p.Origin()) {
 		groups = nil
 	} else if !p.DurableOnly() {
-		if m.QoS > 0 && w.n.heard.Load() != allShards {
-			w.n.groups.add(&unassignedShareMessage{outgoingMessage: newOutgoingMessage(p), but: w.known(groups), search: p.Old()})
+		if m.QoS > 0 && w.n.knownShards.Load() != allShards {
+			w.n.groups.add(&unassignedShareMessage{outgoingMessage: newOutgoingMessage(p), exceptGroups: w.knownGroups(groups), search: p.Inherited()})
 		}
-		if p.Old() {
+		if p.Inherited() {
 			w.findMembers(p, groups)
 			groups = nil
 		} else {
-			nodes += w.unassignedGroups(p, groups)
+			nodes += w.queueUnservedGroups(p, groups)
 			if shared {
 				groups = w.assignGroups(m, groups)
 			}
 		}
 	}
 	w.head = w.head[:0]
-	w.stores = slices.ContainsFunc(w.to[:len(all)], func(to remoteRecipients) bool { return to.stored() })
+	w.stores = slices.ContainsFunc(w.to[:len(all)], func(to remoteRecipients) bool { return to.needsResult() })
 	for i, o := range all {
 		to := &w.to[i]
 		if to.none() {
@@ -117,30 +122,35 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 		}
 		sent, left := w.send(o, p, to)
 		shards |= left
-		for _, with := range to.shares {
+		for _, with := range to.sharedGroups {
 			if nodes++; !sent {
-				w.n.offer(p, with, o.number) // it was lost just now
+				// The link has just closed, so try another node.
+				w.n.queueForGroup(p, with, o.number)
 			}
 		}
-		if to.shards != 0 { // also if it was dropped: what follows it in a burst is counted too
+		// Count the peer as a receiver even if the message was dropped. If no peer counted, the
+		// broker would publish the following messages as a local burst, which bypasses Forward, and
+		// their drops would not be reported.
+		if to.shards != 0 {
 			nodes++
 		}
 	}
 	if shards |= single; shards != 0 && m.QoS > 0 {
 		nodes++
-		moved = w.wait(p, shards)
+		moved = w.holdForShards(p, shards)
 	}
 	return nodes, groups, moved
 }
 
-// candidates notes the groups that a node has members of; false: it is away.
-func (w *forwardingWorker) candidates(o *peerNode, at int) (linked bool) {
+// addCandidates records the matching shared subscription groups that have members on peer o, and
+// reports whether the link to o is up. If it is down, the groups are recorded as unreachable.
+func (w *forwardingWorker) addCandidates(o *peerNode, at int) (linked bool) {
 	linked = o.out.linked.Load()
 	for _, g := range w.matches.Groups {
 		if with := broker.KeyOf(g); linked {
 			w.choice.add(with, o.number, at, g.State.Load())
 		} else {
-			w.choice.away = append(w.choice.away, with)
+			w.choice.unreachable = append(w.choice.unreachable, with)
 		}
 	}
 	return linked
@@ -149,25 +159,21 @@ func (w *forwardingWorker) candidates(o *peerNode, at int) (linked bool) {
 // Pace implements broker.WorkerPeers.
 func (w *forwardingWorker) Pace() { w.n.throttle(w) }
 
-// interested gives the shards whose sessions are to have a message, and are not served here. One
-// that nobody has served since this node was started may have such sessions.
-func (w *forwardingWorker) interested(p *broker.Publication) uint64 {
-	elsewhere := p.Elsewhere()
+// remoteShards returns a bit mask of the session shards that must receive the message and that this
+// node does not serve. At QoS 1 and 2 it also includes each shard whose filters are still unknown,
+// because no node has served that shard since this node started.
+func (w *forwardingWorker) remoteShards(p *broker.Publication) uint64 {
+	elsewhere := p.RemoteShards()
 	if elsewhere == 0 {
-		w.kept.Reset()
+		w.shardMatches.Reset()
 		return 0
 	}
 	m, shards := p.Message(), uint64(0)
 	if m.QoS > 0 {
-		shards = ^w.n.heard.Load()
+		shards = ^w.n.knownShards.Load()
 	}
-	w.n.kept.Match(m.Topic, &w.kept)
-	for _, set := range w.kept.Sets {
-		for s := range set.Each {
-			shards |= 1 << s.shard
-		}
-	}
-	if shards &= elsewhere; shards != 0 && !w.n.b.Takes(m) {
+	shards |= w.n.matchShards(m.Topic, &w.shardMatches)
+	if shards &= elsewhere; shards != 0 && !w.n.b.FitsSessionStore(m) {
 		if to := p.Waiter(); to != nil {
 			to.Expect()
 			to.Done(0, sessionstore.ErrTooLarge)
@@ -177,11 +183,23 @@ func (w *forwardingWorker) interested(p *broker.Publication) uint64 {
 	return shards
 }
 
-// wait has a message wait for the owners of shards, and gives those whose owner this node is by
-// now.
-func (w *forwardingWorker) wait(p *broker.Publication, shards uint64) (moved uint64) {
+// matchShards matches a topic name against the filters of all shards. It returns a bit mask of the
+// shards with a matching non-shared subscription.
+func (n *PeerNodes) matchShards(name []byte, into *topic.Matches[remoteSubscriber]) (shards uint64) {
+	n.shardFilters.Match(name, into)
+	for _, set := range into.Sets {
+		for s := range set.Each {
+			shards |= 1 << s.shard
+		}
+	}
+	return shards
+}
+
+// holdForShards queues the message for the owners of the given shards. It returns the shards that
+// this node has begun to serve in the meantime, for which nothing is queued.
+func (w *forwardingWorker) holdForShards(p *broker.Publication, shards uint64) (moved uint64) {
 	for ; shards != 0; shards &= shards - 1 {
-		if i := bits.TrailingZeros64(shards); !w.n.shards[i].wait(p) {
+		if i := bits.TrailingZeros64(shards); !w.n.shards[i].enqueue(p) {
 			moved |= 1 << i
 		}
 	}
@@ -189,22 +207,22 @@ func (w *forwardingWorker) wait(p *broker.Publication, shards uint64) (moved uin
 	return moved
 }
 
-// send has a message wait for the end of the turn; false: the node does not get it. left are shards
-// that the node does not serve any more.
+// send adds the message to the stream for peer o, which is flushed at the end of the turn. sent
+// reports whether the message was added. left is a bit mask of the shards that o no longer serves.
 func (w *forwardingWorker) send(o *peerNode, p *broker.Publication, to *remoteRecipients) (sent bool, left uint64) {
 	m := p.Message()
 	if len(w.head) == 0 {
 		author := m.Author
 		if !w.stores {
-			author = "" // nobody will ask for it
+			author = "" // the author is needed only if a peer stores the message
 		}
 		w.head = appendHead(w.head, m, author, w.Turn().Now())
 	}
-	to.place = p.Origin().Copy()
+	to.origin = p.Origin().Copy()
 	s, full, left := o.out.publish(w.head, p, to)
 	switch {
 	case s == nil && full:
-		w.Count(broker.DroppedNode, 1)
+		w.ReportDrop(drop.Event{Reason: drop.SlowNode, To: drop.Node(o.number), Message: m})
 		return false, left
 	case s == nil:
 		return false, left
@@ -215,7 +233,7 @@ func (w *forwardingWorker) send(o *peerNode, p *broker.Publication, to *remoteRe
 	return true, left
 }
 
-func (w *forwardingWorker) touch(s *cluster.Stream) {
+func (w *forwardingWorker) touch(s *mesh.Stream) {
 	if slices.Contains(w.touched, s) {
 		return
 	}
@@ -232,17 +250,23 @@ func (w *forwardingWorker) EndTurn() {
 	w.touched = w.touched[:0]
 }
 
-// Whom a message is for: bits u8 | 0 u8 | version uvarint | shards u64, with toKept | shard u8,
-// lane, place, floor uvarints, with fromOutbox | term uvarint, with ofTerm | stamp u64, with
-// stamped | number of groups uvarint | length uvarint and name of each group, and of its filter.
+// Destination flags. The destination of a forwarded message is encoded as follows:
+//
+//	flags u8 | 0 u8 | retained version uvarint
+//	if toShards:   shard mask u64
+//	if fromOutbox: shard u8 | lane, sequence and floor uvarints
+//	if hasTerm:    term uvarint
+//	if stamped:    timestamp u64
+//	group count uvarint | length-prefixed name and filter of each group
 const (
-	toClean    = 1 << iota // see destination
-	toKept                 // there are shards
-	fromOutbox             // there is a place
-	toAsk                  // it is a question: see findMember
-	ofTerm                 // there is a term
-	stamped                // there is a stamp
-	sentAgain              // see remoteRecipients.again; older nodes ignore it
+	toClean    = 1 << iota // see remoteRecipients.clean
+	toShards               // a shard mask follows
+	fromOutbox             // an outbox position follows
+	// The message only queries whether a shard has received it; see findMember.
+	deliveryQuery
+	hasTerm   // a Raft term follows
+	stamped   // a timestamp follows
+	sentAgain // see remoteRecipients.resent
 )
 
 func appendDestination(b []byte, to *remoteRecipients) []byte {
@@ -251,53 +275,57 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 		whom = toClean
 	}
 	if to.shards != 0 {
-		whom |= toKept
+		whom |= toShards
 	}
-	if to.place.Seq != 0 {
+	if to.origin.Seq != 0 {
 		whom |= fromOutbox
 	}
-	if to.asks {
-		whom |= toAsk
+	if to.isQuery {
+		whom |= deliveryQuery
 	}
-	if to.again {
+	if to.resent {
 		whom |= sentAgain
 	}
 	if to.term != 0 {
-		whom |= ofTerm
+		whom |= hasTerm
 	}
-	if to.stamp != 0 {
+	if to.timestamp != 0 {
 		whom |= stamped
 	}
 	b = binary.AppendUvarint(append(b, whom, 0), to.version)
 	if to.shards != 0 {
 		b = binary.LittleEndian.AppendUint64(b, to.shards)
 	}
-	if p := &to.place; p.Seq != 0 {
+	if p := &to.origin; p.Seq != 0 {
 		b = binary.AppendUvarint(append(b, byte(p.Shard)), uint64(p.Lane))
 		b = binary.AppendUvarint(binary.AppendUvarint(b, p.Seq), p.Floor)
 	}
 	if to.term != 0 {
 		b = binary.AppendUvarint(b, to.term)
 	}
-	if to.stamp != 0 {
-		b = binary.LittleEndian.AppendUint64(b, uint64(to.stamp))
+	if to.timestamp != 0 {
+		b = binary.LittleEndian.AppendUint64(b, uint64(to.timestamp))
 	}
-	b = binary.AppendUvarint(b, uint64(len(to.shares)))
-	for _, s := range to.shares {
+	b = binary.AppendUvarint(b, uint64(len(to.sharedGroups)))
+	for _, s := range to.sharedGroups {
 		b = wire.AppendBytes(wire.AppendBytes(b, s.Group), s.Filter)
 	}
 	return b
 }
 
-// The message follows: flags u8 | sender uvarint | length uvarint of the author, and the author, if
-// there is one | milliseconds until it expires uvarint, if it does | length uvarint of the topic,
-// and of the properties | topic, properties, payload.
+// Message flags. The message follows its destination and is encoded as follows:
+//
+//	flags u8 | sender uvarint
+//	if flagAuthor:  author length uvarint | author
+//	if flagExpires: milliseconds until expiry uvarint
+//	topic length uvarint | properties length uvarint
+//	topic | properties | payload
 const (
-	flagQoS     = 3 // bits
+	flagQoS     = 3 // mask of the two QoS bits
 	flagRetain  = 1 << 2
 	flagExpires = 1 << 3
 	flagAuthor  = 1 << 4
-	flagWill    = 1 << 5 // older nodes ignore it
+	flagWill    = 1 << 5
 )
 
 func appendHead(b []byte, m *message.Message, author string, now int64) []byte {

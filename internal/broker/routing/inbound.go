@@ -7,13 +7,13 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// inboundPeerStream receives the messages that one other node forwards. They belong to the
-// goroutine of its link.
+// inboundPeerStream receives the messages that one peer forwards to this node. It is used by the
+// goroutine of that peer's link.
 type inboundPeerStream struct {
 	*broker.PeerReceiver
 	n    *PeerNodes
@@ -22,167 +22,187 @@ type inboundPeerStream struct {
 	m    message.Message
 	to   broker.LocalRecipients
 
-	link       *cluster.Stream
-	cumulative *oldProtocolAcks // of a node that hears of answers in order alone; nil for others
-	arrived    uint64           // messages of QoS 1 and 2 that have come by this link
-	told       uint64           // of these that the node was told of
-	// that have come from its process for clients without a durable session, by whichever links
+	link    *mesh.Stream
+	arrived uint64 // number of QoS 1 and 2 messages received on this link
+	acked   uint64 // value of arrived that was last acknowledged to the peer
+	// clean counts the QoS 1 and 2 messages for non-durable sessions received from the peer's
+	// current process, across all links.
 	clean uint64
 
-	// refusing are shards that a message was not taken for, or that have left, a bit each. What
-	// comes is not taken either, until the node begins anew with the first of these.
+	// refusing is a bit mask of the shards that have rejected a message or have left this node. To
+	// preserve order, later messages for them are rejected too, until the peer sends frameResume
+	// and restarts from the first rejected message.
 	refusing atomic.Uint64
 }
 
-func (a *inboundPeerStream) init(n *PeerNodes, from *peerNode) {
-	a.PeerReceiver, a.n, a.b, a.from = n.b.NewPeerReceiver(from.number), n, n.b, from
+func (s *inboundPeerStream) init(n *PeerNodes, from *peerNode) {
+	s.PeerReceiver, s.n, s.b, s.from = n.b.NewPeerReceiver(from.number), n, n.b, from
 }
 
-// begin takes what comes by a new link.
-func (a *inboundPeerStream) begin(link *cluster.Stream) {
-	a.link, a.arrived, a.told, a.cumulative = link, 0, 0, nil
-	if link.Version() < cluster.ResumeProtocol {
-		a.cumulative = &oldProtocolAcks{link: link}
+// begin resets the per-link state for a new link.
+func (s *inboundPeerStream) begin(link *mesh.Stream) {
+	s.link, s.arrived, s.acked = link, 0, 0
+}
+
+// runTurn runs the callback as one turn to process a batch of frames, and then acknowledges the
+// number of messages received so far.
+func (s *inboundPeerStream) runTurn(take func()) {
+	s.Turn(take)
+	if s.acked != s.arrived {
+		s.acked = s.arrived
+		s.link.Add(frameReceived, binary.AppendUvarint(nil, s.acked))
+		s.link.Flush()
 	}
 }
 
-// turn takes what came at once, and says how much that was.
-func (a *inboundPeerStream) turn(take func()) {
-	a.Turn(take)
-	if a.cumulative != nil {
-		a.cumulative.report()
-	} else if a.told != a.arrived {
-		a.told = a.arrived
-		a.link.Add(frameReceived, binary.AppendUvarint(nil, a.told))
-		a.link.Flush()
-	}
-}
-
-// take delivers a message. counted says that the node waits for an answer to those of QoS 1 and 2.
-func (a *inboundPeerStream) take(r *frameReader, counted bool) {
-	whom := r.destination(&a.to)
-	a.to.Seeks = a.cumulative == nil
-	m := &a.m
-	if r.message(m, a.from.number, a.Now()); r.Bad {
+// handlePublishFrame decodes and delivers a forwarded message. If counted is true, the peer expects
+// QoS 1 and 2 messages to be acknowledged.
+func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
+	whom := r.readDestination(&s.to)
+	m := &s.m
+	if r.readMessage(m, s.from.number, s.Now()); r.Bad {
 		return
 	}
-	had := m.Will && (a.from.hadWill(m) || a.n.wills.own.repeats(m))
+	had := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m))
 	if m.QoS == 0 || !counted {
 		if had {
 			return
 		}
-		a.deliver(func(broker.PeerDeliveryResult) {})
+		s.deliver(func(broker.PeerDeliveryResult) {})
 		return
 	}
-	if a.arrived++; a.to.Clean {
-		a.clean++
+	if s.arrived++; s.to.Clean {
+		s.clean++
 	}
-	done := ackOwedToPeer{link: a.link, cumulative: a.cumulative, number: a.arrived, refusing: &a.refusing, shards: a.to.Shards, refused: a.to.Shards & a.refusing.Load()}
-	done.shares, done.stored = len(a.to.Shares) > 0, a.to.Shards != 0 || a.to.Version != 0 || len(a.to.Shares) > 0
-	if a.n.overtaken(&a.to.Origin) {
-		done.end(broker.PeerDeliveryResult{Err: errOvertaken})
+	done := ackOwedToPeer{link: s.link, number: s.arrived, refusing: &s.refusing, shards: s.to.Shards, refused: s.to.Shards & s.refusing.Load()}
+	done.legacy = s.from.legacy
+	done.forSharedGroups, done.stored = len(s.to.SharedGroups) > 0, s.to.Shards != 0 || s.to.Version != 0 || len(s.to.SharedGroups) > 0
+	if s.n.isStaleOrigin(&s.to.Origin) {
+		done.sendResult(broker.PeerDeliveryResult{Err: errStaleOrigin})
 		return
 	}
-	if whom&toAsk != 0 {
-		a.answer(&done)
+	if whom&deliveryQuery != 0 {
+		s.answerQuery(&done)
 		return
 	}
-	if had || m.Will && a.to.Shards != 0 && a.repeatsWill(&done, whom&sentAgain != 0) {
-		done.end(broker.PeerDeliveryResult{})
+	if had || m.Will && s.to.Shards != 0 && s.isDuplicateWill(&done, whom&sentAgain != 0) {
+		done.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
-	a.to.Shards &^= done.refused
-	o, waits := a.deliver(func(o broker.PeerDeliveryResult) { done.end(o) })
-	if refused := done.refused | o.Elsewhere; refused != 0 {
-		a.refusing.Or(refused)
+	if s.mustDefer() {
+		done.refused = done.shards
+	}
+	s.to.Shards &^= done.refused
+	o, waits := s.deliver(func(o broker.PeerDeliveryResult) { done.sendResult(o) })
+	if refused := done.refused | o.UnservedShards; refused != 0 {
+		s.refusing.Or(refused)
 	}
 	if !waits {
-		done.end(o)
+		done.sendResult(o)
 	}
 }
 
-// repeatsWill tells whether the will that was read is left out, as its shard has been given it.
-// While nobody knows whether the shard will keep it, it is refused: so it comes once more.
-func (a *inboundPeerStream) repeatsWill(done *ackOwedToPeer, again bool) bool {
-	wills, key := &a.n.wills.stored, storedKey(&a.m, done.shards)
+// mustDefer reports whether the current message must wait on the sending node because this node's
+// disk space is low. This applies only to a sender with an older protocol, which cannot be told to
+// reject publishes. Such a sender retries the messages that a shard did not accept, and closes
+// their publisher's connection after ownerTimeout.
+func (s *inboundPeerStream) mustDefer() bool {
+	return s.from.legacy && s.to.Origin.Seq == 0 && !s.m.Will && !clearsRetained(&s.m) && s.n.diskLow()
+}
+
+// isDuplicateWill reports whether the current will message must be skipped because its shard has
+// already received it. If the earlier copy is not yet on disk, this copy is also marked as
+// rejected, so that the peer sends it again.
+func (s *inboundPeerStream) isDuplicateWill(done *ackOwedToPeer, again bool) bool {
+	wills, key := &s.n.wills.stored, storedKey(&s.m, done.shards)
 	switch wills.admit(key, again) {
 	case willIsNew:
 		done.wills, done.will = wills, key
 		return false
 	case willIsPending:
 		done.refused = done.shards
-		a.refusing.Or(done.shards)
+		s.refusing.Or(done.shards)
 	}
 	return true
 }
 
-// deliver is Deliver of the message that was read, but for clients whose sessions are not durable
-// if it is a will that they have had. Durable ones may have been elsewhere then, and get it.
-func (a *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
-	if heard := &a.n.wills.heard; a.m.Will && a.to.Clean {
-		a.to.Clean = !heard.repeats(&a.m)
-		heard.note(&a.m)
-		if a.m.Sender&inherited != 0 {
-			a.n.wills.inherited.add(willKey(&a.m))
+// deliver delivers the current message. If it is a will message that non-durable sessions on this
+// node have already received, they are skipped. Durable sessions still receive it, because they may
+// have been on another node at that time.
+func (s *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
+	if heard := &s.n.wills.delivered; s.m.Will && s.to.Clean {
+		s.to.Clean = !heard.isDuplicate(&s.m)
+		heard.record(&s.m)
+		if s.m.Sender&inherited != 0 {
+			s.n.wills.inherited.add(willKey(&s.m))
 		}
 	}
-	return a.Deliver(&a.m, &a.to, then)
+	return s.Deliver(&s.m, &s.to, then)
 }
 
 // ackOwedToPeer is a received message that has not been acknowledged to the sending node yet.
 type ackOwedToPeer struct {
-	link            *cluster.Stream // it came by this one: the next has numbers of its own
-	cumulative      *oldProtocolAcks
-	number          uint64
-	refusing        *atomic.Uint64
-	shards, refused uint64       // that it is for, and of these those that it was not taken for
-	shares, stored  bool         // it is for members of groups; the node is told of it alone
-	wills           *storedWills // are told what has become of a will for shards; nil: it is none
-	will            uint64       // its key
+	link     *mesh.Stream // link the message arrived on; message numbers are per link
+	number   uint64
+	refusing *atomic.Uint64
+	// shards and refused are bit masks of the message's destination shards and of the shards that
+	// rejected it.
+	shards, refused uint64
+	// forSharedGroups is set if the message is addressed to shared subscription groups. stored is
+	// set if the peer expects an individual result (frameDone).
+	forSharedGroups, stored bool
+	legacy                  bool // see peerNode.legacy
+	// wills is notified of the outcome if the message is a will for session shards. Otherwise it is
+	// nil.
+	wills *storedWills
+	will  uint64 // key of the will message in wills
 }
 
-// end tells the node what has become of the message.
-func (d *ackOwedToPeer) end(o broker.PeerDeliveryResult) {
-	a, lost := forwardResult{left: d.refused | o.Elsewhere, missed: o.Missed}, isLost(o.Err)
+// sendResult records the outcome of the delivery and, if the peer expects an individual result,
+// sends it.
+func (p *ackOwedToPeer) sendResult(o broker.PeerDeliveryResult) {
+	a, lost := forwardResult{left: p.refused | o.UnservedShards, missed: o.Missed}, isLost(o.Err)
 	if lost {
-		a.left = d.shards
-		d.refusing.Or(d.shards)
+		a.left = p.shards
+		p.refusing.Or(p.shards)
 	}
-	if d.wills != nil {
-		d.wills.settle(d.will, o.Err == nil && a.left == 0)
+	if p.wills != nil {
+		p.wills.recordResult(p.will, o.Err == nil && a.left == 0)
 	}
-	a.unknown = o.Err != nil && (!lost || d.shares || d.shards == 0)
-	switch {
-	case d.cumulative != nil:
-		d.cumulative.end(d.number, &a)
-		d.cumulative.report()
-	case d.stored:
-		d.link.Add(frameDone, a.append(binary.AppendUvarint(nil, d.number)))
-		d.link.Flush()
+	a.unknown = o.Err != nil && (!lost || p.forSharedGroups || p.shards == 0)
+	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin) && !errors.Is(o.Err, broker.ErrDelivered)
+	// Do not report a full retained store to a peer with an older protocol. It would make its
+	// client resend the message endlessly, without backoff.
+	a.notRetained = o.NotRetained && !p.legacy
+	if p.stored {
+		p.link.Add(frameDone, a.append(binary.AppendUvarint(nil, p.number)))
+		p.link.Flush()
 	}
 }
 
-// answer says whether a shard has had the message that a node asks about.
-func (a *inboundPeerStream) answer(d *ackOwedToPeer) {
+// answerQuery responds to a delivery query, which asks whether a shard has already received a given
+// outbox message.
+func (s *inboundPeerStream) answerQuery(d *ackOwedToPeer) {
 	if d.refused != 0 {
-		d.end(broker.PeerDeliveryResult{})
+		d.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
-	a.b.Delivered(a.to.Origin, bits.TrailingZeros64(d.shards), false, func(err error) {
+	s.b.Delivered(s.to.Origin, bits.TrailingZeros64(d.shards), false, func(err error) {
 		if err != nil && !errors.Is(err, broker.ErrDelivered) {
 			err = sessionstore.ErrLost
 		}
-		d.end(broker.PeerDeliveryResult{Err: err})
+		d.sendResult(broker.PeerDeliveryResult{Err: err})
 	})
 }
 
-// destination reads what appendDestination has written, and gives its bits.
-func (r *frameReader) destination(to *broker.LocalRecipients) (whom byte) {
+// readDestination decodes the output of appendDestination into to and returns the destination
+// flags.
+func (r *frameReader) readDestination(to *broker.LocalRecipients) (whom byte) {
 	whom = r.Byte()
-	r.Byte() // nodes of version 5 counted here how often a message was handed on
-	to.Clean, to.Version, to.Shares = whom&toClean != 0, r.Uvarint(), to.Shares[:0]
+	r.Byte() // reserved, always 0
+	to.Clean, to.Version, to.SharedGroups = whom&toClean != 0, r.Uvarint(), to.SharedGroups[:0]
 	to.Shards, to.Origin = 0, sessionstore.OutboxOrigin{}
-	if whom&toKept != 0 {
+	if whom&toShards != 0 {
 		if b := r.Take(8); b != nil {
 			to.Shards = binary.LittleEndian.Uint64(b)
 		}
@@ -191,7 +211,7 @@ func (r *frameReader) destination(to *broker.LocalRecipients) (whom byte) {
 		to.Origin = sessionstore.OutboxOrigin{Shard: int(r.Byte()), Lane: uint16(r.Uvarint()), Seq: r.Uvarint(), Floor: r.Uvarint()}
 		r.Bad = r.Bad || to.Origin.Shard >= sessionstore.Shards
 	}
-	if whom&ofTerm != 0 {
+	if whom&hasTerm != 0 {
 		to.Origin.Term = r.Uvarint()
 	}
 	if to.Stamp = 0; whom&stamped != 0 {
@@ -200,17 +220,18 @@ func (r *frameReader) destination(to *broker.LocalRecipients) (whom byte) {
 		}
 	}
 	for n := r.Uvarint(); n > 0 && !r.Bad; n-- {
-		to.Shares = append(to.Shares, broker.SharedGroupKey{Group: r.Text(), Filter: r.Text()})
+		to.SharedGroups = append(to.SharedGroups, broker.SharedGroupKey{Group: r.Text(), Filter: r.Text()})
 	}
 	return whom
 }
 
-// message reads what appendHead has begun, from a node. It is a borrowed one.
-func (r *frameReader) message(m *message.Message, node uint64, now int64) {
+// readMessage decodes a message from the given node into m; see appendHead for the format. The
+// message borrows the bytes of the frame.
+func (r *frameReader) readMessage(m *message.Message, node uint64, now int64) {
 	flags := r.Byte()
 	*m = message.Message{QoS: flags & flagQoS, Retain: flags&flagRetain != 0, Will: flags&flagWill != 0, Sender: r.Uvarint()}
 	if !m.Will {
-		m.Sender = foreign(node, m.Sender)
+		m.Sender = remoteSenderID(node, m.Sender)
 	}
 	if flags&flagAuthor != 0 {
 		m.Author = r.Text()
@@ -223,8 +244,8 @@ func (r *frameReader) message(m *message.Message, node uint64, now int64) {
 	r.Bad = r.Bad || len(m.Topic) == 0 || m.QoS > 2
 }
 
-// foreign gives a publisher of another node a number that no client of this one has.
-func foreign(node, sender uint64) uint64 {
+// remoteSenderID maps a publisher on another node to a sender ID that no local client has.
+func remoteSenderID(node, sender uint64) uint64 {
 	high, low := bits.Mul64(node^0x9e3779b97f4a7c15, sender^0xd1b54a32d192ed03)
 	return 1<<(message.SenderBits-1) | (high^low)&(1<<(message.SenderBits-1)-1)
 }

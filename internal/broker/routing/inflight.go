@@ -4,38 +4,69 @@ import (
 	"encoding/binary"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
 // unackedForward is a message of QoS 1 or 2 that was forwarded to another node and is not
 // acknowledged yet.
 type unackedForward struct {
-	outgoingMessage // its message is nil when the node has answered
-	// clients whose sessions are not durable are to have it, and may not yet
+	outgoingMessage // its m field is nil once the peer has acknowledged the message
+	// clean is set if the message is for non-durable sessions and the peer has not confirmed
+	// receipt.
 	clean bool
-	// the node answers for it alone, as it has to store it, or to find a member
-	stored bool
-	shards uint64                  // of the durable sessions that are to have it, a bit each
-	shares []broker.SharedGroupKey // the groups whose member there is to have it
-	seeks  *unassignedShareMessage // it was sent for want of a member elsewhere; nil for most
+	// needsResult is set if the peer sends an individual result, because it must store the message
+	// or find a group member.
+	needsResult bool
+	retained    bool   // the peer must store the message as retained
+	shards      uint64 // bit mask of the destination session shards
+	// Shared subscription groups for which the peer must pick a member.
+	sharedGroups []broker.SharedGroupKey
+	memberSearch *unassignedShareMessage // the member search that sent this message; usually nil
 }
 
-// forwardResult is what has become of a message on the node that it went to. The zero value: all is
-// well.
+// forwardResult is the result of a message on the node that it was forwarded to. The zero value
+// means success.
 type forwardResult struct {
-	left    uint64                    // shards that have not got it, or may not
-	unknown bool                      // nobody knows whether all others have it
-	missed  []broker.EmptySharedGroup // groups that have no member there
+	// left is a bit mask of the shards that did not store the message, or may not have.
+	left uint64
+	// unknown is set if a destination other than the shards in left may have missed the message.
+	unknown bool
+	missed  []broker.EmptySharedGroup // shared subscription groups that have no member on the peer
+	// refused is set along with unknown if the peer's storage rejected the message. An immediate
+	// retry on that peer would fail again.
+	refused     bool
+	notRetained bool // the peer's retained message store was full
 }
 
-// append appends nothing if all is well, else shards uvarint | unknown u8 | for each group its
-// place uvarint, and whether there may be a member in a moment u8.
-func (a *forwardResult) append(b []byte) []byte {
-	if a.left == 0 && !a.unknown && len(a.missed) == 0 {
+// Flags of an encoded forwardResult. A node older than mesh.DiskStateProtocol sends only
+// resultUnknown, and interprets any flag as resultUnknown.
+const (
+	resultUnknown = 1 << iota
+	resultRefused
+	resultNotRetained
+)
+
+// append appends the encoded result to b. Success is encoded as zero bytes. Any other result is
+// encoded as follows:
+//
+//	shard mask uvarint | flags u8
+//	per group without a member: index uvarint | u8, 1 if it may have one shortly
+func (r *forwardResult) append(b []byte) []byte {
+	flags := byte(0)
+	if r.unknown {
+		flags |= resultUnknown
+	}
+	if r.refused {
+		flags |= resultRefused
+	}
+	if r.notRetained {
+		flags |= resultNotRetained
+	}
+	if r.left == 0 && flags == 0 && len(r.missed) == 0 {
 		return b
 	}
-	b = appendBool(binary.AppendUvarint(b, a.left), a.unknown)
-	for _, m := range a.missed {
+	b = append(binary.AppendUvarint(b, r.left), flags)
+	for _, m := range r.missed {
 		b = appendBool(binary.AppendUvarint(b, uint64(m.Group)), m.Later)
 	}
 	return b
@@ -48,31 +79,48 @@ func appendBool(b []byte, yes bool) []byte {
 	return append(b, 0)
 }
 
-// answer reads the rest of a frame.
-func (r *frameReader) answer() (a forwardResult) {
+// readResult decodes the rest of the frame as a forwardResult.
+func (r *frameReader) readResult() (a forwardResult) {
 	if len(r.Rest) == 0 {
 		return a
 	}
-	a.left, a.unknown = r.Uvarint(), r.Byte() != 0
+	a.left = r.Uvarint()
+	flags := r.Byte()
+	a.unknown, a.refused, a.notRetained = flags&resultUnknown != 0, flags&resultRefused != 0, flags&resultNotRetained != 0
 	for len(r.Rest) > 0 {
 		a.missed = append(a.missed, broker.EmptySharedGroup{Group: int(r.Uvarint()), Later: r.Byte() != 0})
 	}
 	return a
 }
 
-// inflightForwards are the unacknowledged messages of a link, in the order of sending. The messages
-// of a link are numbered from 1 on both sides. Room is used again, since some are always on their
-// way.
+// inferRefusal sets a.refused for a result from a node with an older protocol, which does not
+// report whether its storage rejected the message.
+//
+// If such a node loses a shard, it lists all of the message's shards in a.left. A failure with an
+// unlisted shard is therefore a rejection. For a shared subscription the two cases look alike, so
+// the first failure is treated as a lost shard and any further one as a rejection. Outbox messages
+// are never rejected.
+func (f *unackedForward) inferRefusal(a *forwardResult) {
+	if a.unknown && f.origin.Seq == 0 {
+		a.refused = f.shards&^a.left != 0 || f.retained || f.failedBefore
+		f.failedBefore = true
+	}
+}
+
+// inflightForwards holds the unacknowledged messages of a link in the order they were sent. Both
+// ends number a link's messages from 1. The slice is compacted and reused, because a busy link
+// always has messages in flight.
 type inflightForwards struct {
-	all    []unackedForward
-	from   int    // of the first in all that counts
-	number uint64 // of that one
-	heard  uint64 // up to this one they have come to the node
-	// messages for shards that the node did serve, which it has still to answer for
+	all       []unackedForward
+	from      int    // index of the first live entry in all
+	number    uint64 // message number of all[from]
+	confirmed uint64 // highest message number that the peer has confirmed receiving
+	// leaving counts, for each shard that the peer no longer serves, the messages that still await
+	// a result from the peer.
 	leaving [sessionstore.Shards]int32
 }
 
-// list gives what is there, until the next change.
+// list returns the current entries. The slice is valid until the entries are next modified.
 func (f *inflightForwards) list() []unackedForward { return f.all[f.from:] }
 
 func (f *inflightForwards) add(s unackedForward) {
@@ -84,7 +132,7 @@ func (f *inflightForwards) add(s unackedForward) {
 	f.all = append(f.all, s)
 }
 
-// at gives a message by its number, nil when it is answered.
+// at returns the message with the given number, or nil if it is not in flight.
 func (f *inflightForwards) at(number uint64) *unackedForward {
 	if number < f.number || number-f.number >= uint64(len(f.all)-f.from) {
 		return nil
@@ -95,9 +143,9 @@ func (f *inflightForwards) at(number uint64) *unackedForward {
 	return nil
 }
 
-// trim forgets what is answered, up to the first that is not.
+// trim removes the acknowledged entries that precede the first unacknowledged one.
 func (f *inflightForwards) trim() {
-	const most = 4096 // that room is kept for while there are none
+	const most = 4096 // largest capacity to keep when the list is empty
 	for f.from < len(f.all) && f.all[f.from].m == nil {
 		f.from++
 		f.number++
@@ -110,5 +158,5 @@ func (f *inflightForwards) trim() {
 	}
 }
 
-// begin forgets all, as there is another link.
-func (f *inflightForwards) begin() { *f = inflightForwards{number: 1} }
+// reset discards all entries and restarts the numbering for a new link.
+func (f *inflightForwards) reset() { *f = inflightForwards{number: 1} }

@@ -4,149 +4,180 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// Nodes is the replicas.DeadNodeHandler of its node: it hears from the catalog whose epoch is over.
+// This file implements replicas.DeadNodeHandler, through which PeerNodes is notified when the
+// catalog records that a node's epoch has ended.
 
-// recentlyTime is how long nobody can have heard much more of a node than who has lost the link to
-// it: twice as long as it takes until that counts as dead.
-const recentlyTime = 6 * time.Second
+// clientListFreshTime is how long this node's copy of a peer's client list counts as current after
+// the link closes. Within that time, no other node can have a much newer copy. The value is twice
+// the time after which an unreachable node is declared dead.
+const clientListFreshTime = 6 * time.Second
 
 // Process implements replicas.DeadNodeHandler.
 func (n *PeerNodes) Process() uint64 { return n.process }
 
-// Down implements replicas.DeadNodeHandler: the epoch of another node is over. What is held for its
-// clients still is: if they live they get it before they lose their connections, so that nobody
-// sees a gap.
-func (n *PeerNodes) Down(node uint64) {
-	n.log.Info("the nodes agree that one of them has stopped, or is dead", "node", node)
-	if o := n.known(node); o != nil && !o.out.linked.Load() {
-		o.now.Store(nil) // members of groups there count no more
+// EpochEnded implements replicas.DeadNodeHandler. It is called when a peer's epoch has ended.
+// Messages buffered for the peer's clients are kept: if the clients are still alive, they receive
+// the messages before they are disconnected, and so see no gap.
+func (n *PeerNodes) EpochEnded(node uint64) {
+	n.log.Info("cluster declared a node stopped or dead", "node", node)
+	o := n.findPeer(node)
+	if o == nil {
+		return
+	}
+	if !o.out.linked.Load() {
+		o.filters.Store(nil) // ignore the peer's shared subscription members from now on
+	}
+	if o.out.buffering.Load() {
+		o.out.declaredDead.Store(true)
 	}
 }
 
-// Living implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Living(nodes []uint64, last uint64) {
-	n.connects.observe(last + 1<<(64-message.SenderBits)) // see message.SenderOf
+// SetLiveNodes implements replicas.DeadNodeHandler.
+func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
+	// Skip ahead, because message.SenderOf ignores a number's low bits.
+	n.connects.observe(last + 1<<(64-message.SenderBits))
 	n.living.Store(&nodes)
 }
 
-// returnTime is how long a node may be away before members of groups there count as lost, where
-// nobody can agree on that: with two nodes, and for a program that knows nothing of epochs.
+// returnTime is how long a node may be unreachable before its members of shared subscriptions are
+// considered lost. It applies only if the catalog cannot declare the node dead, as in a cluster of
+// two nodes.
 const returnTime = 3 * time.Second
 
-// mayReturn tells whether clients may live on a node that is away. This one may be the one that is
-// cut off, so it does not judge by itself.
+// mayReturn reports whether o is unreachable but may still have live clients. This node may itself
+// be the one that is partitioned, so it relies on the catalog's view where possible.
 func (n *PeerNodes) mayReturn(o *peerNode) bool {
-	away, since := o.out.away()
+	away, since := o.out.downSince()
 	others, living := n.tombstones.others, n.living.Load()
 	switch {
 	case !away:
 		return false
-	case others != nil && len(others()) > 1 && living != nil && n.wills.knowsEpochs(o):
+	case others != nil && len(others()) > 1 && living != nil && n.wills.hasSeen(o):
 		return slices.Contains(*living, o.number)
 	}
 	return time.Since(since) < returnTime
 }
 
-// Inherits implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Inherits(node, process uint64) (now, once bool) {
+// HasClientState implements replicas.DeadNodeHandler.
+func (n *PeerNodes) HasClientState(node, process uint64) (now, once bool) {
 	w := &n.wills
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for o, t := range w.nodes {
-		if o.number == node && t.whole == process {
-			return t.away.IsZero() || time.Since(t.away) < recentlyTime, true
+		if o.number == node && t.completeProcess == process {
+			return t.downSince.IsZero() || time.Since(t.downSince) < clientListFreshTime, true
 		}
 	}
 	return false, false
 }
 
-// Replaced implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Replaced(node, process uint64) bool {
+// ProcessReplaced implements replicas.DeadNodeHandler.
+func (n *PeerNodes) ProcessReplaced(node, process uint64) bool {
 	n.wills.mu.Lock()
 	defer n.wills.mu.Unlock()
-	t := n.wills.nodes[n.known(node)]
-	return t != nil && t.whole == process && t.newest != process
+	t := n.wills.nodes[n.findPeer(node)]
+	return t != nil && t.completeProcess == process && t.newest != process
 }
 
-// Settle implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Settle(node uint64) (last uint64, done bool) {
-	o := n.known(node)
+// SettleNode implements replicas.DeadNodeHandler.
+func (n *PeerNodes) SettleNode(node uint64) (last uint64, done bool) {
+	o := n.findPeer(node)
 	if o == nil {
 		return 0, true
 	}
 	n.wills.mu.Lock()
 	last = n.wills.ofNode(o).last
 	n.wills.mu.Unlock()
-	if n.listens() && len(n.wills.clients(o, last)) > 0 {
+	if n.awaitsClientLists() && len(n.wills.clients(o, last)) > 0 {
 		return 0, false
 	}
 	n.publishWills(o, last)
 	return last, true
 }
 
-// Settled implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Settled(node, last uint64) {
+// NodeSettled implements replicas.DeadNodeHandler.
+func (n *PeerNodes) NodeSettled(node, last uint64) {
 	n.node(node).settled.Store(last)
 	w := &n.wills
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id, e := range w.of {
+	for id, e := range w.byClient {
 		if e.by.number == node && e.number <= last {
-			delete(w.of, id)
+			delete(w.byClient, id)
 		}
 	}
 }
 
-// vouchedTime is how long Vouch counts: less than it takes until a node counts as dead, and more
-// than there is between two.
-const vouchedTime = 2 * time.Second
+// confirmedAliveTime is how long a call to ConfirmAlive remains valid. It is longer than the
+// interval between calls, and shorter than the time after which a node is declared dead.
+const confirmedAliveTime = 2 * time.Second
 
-// listens tells whether wills that were held or inherited wait on. Their clients may have gone to
-// any other node, and said there that they are back: the will would come after that. It needs no
-// time limit: a node that is not reached, even over a third one, soon counts as dead.
-func (n *PeerNodes) listens() bool {
-	unheard := func(node uint64) bool { return node != n.self && !n.wills.knowsClientsOf(n.known(node)) }
+// awaitsClientLists reports whether some live peer has not yet sent its list of connected clients.
+//
+// Until it has, this node must not publish deferred wills or the wills of a dead node's clients.
+// Those clients may have reconnected to that peer, and a will would then follow the client's newer
+// messages. No timeout is needed, because a node that cannot be reached, even through a third node,
+// is soon declared dead.
+func (n *PeerNodes) awaitsClientLists() bool {
+	unheard := func(node uint64) bool { return node != n.self && !n.wills.knowsClientsOf(n.findPeer(node)) }
 	return slices.ContainsFunc(*n.living.Load(), unheard)
 }
 
-// Vouch implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Vouch() {
-	n.vouched.Store(int64(time.Since(n.connects.began)))
-	if !n.listens() {
+// ConfirmAlive implements replicas.DeadNodeHandler.
+func (n *PeerNodes) ConfirmAlive() {
+	n.confirmedAliveAt.Store(int64(time.Since(n.connects.began)))
+	if !n.awaitsClientLists() {
 		n.b.PublishHeldWills()
 	}
 }
 
-// Vouched implements broker.Peers.
-func (n *PeerNodes) Vouched() bool {
-	at := n.vouched.Load()
-	return at != 0 && time.Since(n.connects.began)-time.Duration(at) < vouchedTime
+// IsConfirmedAlive implements broker.Peers.
+func (n *PeerNodes) IsConfirmedAlive() bool {
+	at := n.confirmedAliveAt.Load()
+	return at != 0 && time.Since(n.connects.began)-time.Duration(at) < confirmedAliveTime
 }
 
-// finishTime is how long a node that stops waits for others to have what it has published: one
-// whose link is cut is reached over a third one by then, or counts as dead.
+// finishTime is how long a stopping node waits for its peers to receive the messages that it has
+// published. By then, a peer whose link is down has been reached through a third node or declared
+// dead.
 const finishTime = 3 * time.Second
 
-// Finish implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Finish() (last uint64, done bool) {
+// FlushForShutdown implements replicas.DeadNodeHandler.
+func (n *PeerNodes) FlushForShutdown() (last uint64, done bool) {
 	last = n.connects.next(n.self)
-	waits := func(o *peerNode) bool { return o.out.owes() || n.mayReturn(o) }
-	for end := time.Now().Add(finishTime); slices.ContainsFunc(*n.all.Load(), waits); time.Sleep(relief) {
+	waits := func(o *peerNode) bool { return o.out.hasPending() || n.mayReturn(o) }
+	for end := time.Now().Add(finishTime); slices.ContainsFunc(*n.all.Load(), waits); time.Sleep(backlogPollInterval) {
 		if time.Now().After(end) {
 			return last, false
 		}
 	}
-	return last, true
+	return last, !n.b.HasHeldWills() // otherwise a peer must publish them
 }
 
-// Part implements replicas.DeadNodeHandler.
-func (n *PeerNodes) Part(last uint64) { n.b.Part(last) }
+// HasLinkedMajority reports whether this node and the peers with a link to it are a majority, and
+// the cluster has recently confirmed that this node is alive. It returns false if there are no
+// peers, or if the receiver is nil.
+func (n *PeerNodes) HasLinkedMajority() bool {
+	if n == nil || n.tombstones.others == nil {
+		return false
+	}
+	linked := 0
+	for _, o := range *n.all.Load() {
+		if o.out.linked.Load() {
+			linked++
+		}
+	}
+	return linked > 0 && 2*linked >= len(n.tombstones.others()) && n.IsConfirmedAlive()
+}
 
-// known gives a node that there has been a link to; nil: there was none.
-func (n *PeerNodes) known(number uint64) *peerNode {
+// DisconnectClients implements replicas.DeadNodeHandler.
+func (n *PeerNodes) DisconnectClients(last uint64) { n.b.DisconnectNonDurable(last) }
+
+// findPeer returns the peer with the given node number, or nil if it is not known.
+func (n *PeerNodes) findPeer(number uint64) *peerNode {
 	for _, o := range *n.all.Load() {
 		if o.number == number {
 			return o

@@ -2,6 +2,8 @@ package routing
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"math/bits"
 	"slices"
 	"sync"
@@ -9,177 +11,202 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// peerStream is the stream of messages from this node to one process of another node. A link that
-// ends does not end it: what clients without a durable session are to have waits for the next link,
-// in its order, while their publishers are answered. What shards are to have waits for their
-// owners, and what groups are to have goes to members elsewhere.
+// peerStream is the stream of messages from this node to one process of a peer. It outlives
+// individual links. While the link is down, messages for non-durable sessions are buffered in order
+// for the next link, and their publishers are acknowledged. Messages for session shards wait for
+// the shard's next owner, and messages for shared subscription groups go to members on other nodes.
 type peerStream struct {
-	serves    atomic.Uint64 // shards whose messages go there at once, a bit each; changed under mu
-	linked    atomic.Bool   // there is a link; changed under mu
-	buffering atomic.Bool   // messages for clients there wait for a link, whoever they are for
+	// serves is a bit mask of the shards whose messages are sent directly to this peer. It is
+	// written under mu.
+	serves atomic.Uint64
+	linked atomic.Bool // whether the link is up; written under mu
+	// buffering is set while the link is down and all QoS 1 and 2 messages are buffered, whatever
+	// their topic.
+	buffering atomic.Bool
+	// resendReceipt is the outstanding receipt number for the resend buffer's messages, or 0. It is
+	// written under mu.
+	resendReceipt atomic.Uint64
+	// declaredDead is set if the cluster declared the peer dead during the latest link outage.
+	declaredDead atomic.Bool
 
 	mu     sync.Mutex
-	stream *cluster.Stream // guarded by mu, as are the others; nil: there is no link
-	lost   time.Time       // when the last one ended
+	stream *mesh.Stream // nil if the link is down; mu guards this and the fields below
+	lost   time.Time    // when the last link closed
 	sent   inflightForwards
-	resend resendBuffer // waits for a link
-	// messages for clients without a durable session that the process has, as far as this node
-	// knows
+	resend resendBuffer // messages waiting for the next link
+	// received counts the messages for non-durable sessions that the peer's process has confirmed
+	// receiving.
 	received uint64
-	direct   bool                 // nothing is held: messages for clients go there at once
-	slow     []*broker.Connection // not read until less waits for the node
-	closed   bool                 // more than maxUnsent waits: messages of QoS 0 are dropped
+	// direct is set once the resend buffer has drained, so that new messages are sent without
+	// buffering.
+	direct    bool
+	slow      []*broker.Connection // publishers that are paused until the backlog shrinks
+	congested bool                 // the backlog exceeded maxUnsent, so QoS 0 messages are dropped
 
-	changes uint64                    // of filters that the node was told
-	known   uint64                    // that it knows
-	asking  []pendingSubscriptionSync // in order
-	// the receipt for what the link began with; 0: that is not sent yet
+	changes     uint64                    // number of filter changes sent on this link
+	known       uint64                    // number of filter changes that the peer has acknowledged
+	syncWaiters []pendingSubscriptionSync // waiters for filter acknowledgements, oldest first
+	// greeted is the value that known reaches once the peer has processed the link's initial frames
+	// (see requestReceipt). It is 0 until all of them have been sent.
 	greeted uint64
 }
 
-// maxUnsent is the number of bytes that may wait for a node. Beyond, messages of QoS 0 are dropped,
-// and who publishes others to it is not read.
+// maxUnsent is the maximum backlog for a peer, in bytes. Above it, QoS 0 messages are dropped and
+// publishers of other messages to that peer are paused.
 const maxUnsent = 16 << 20
 
-func (o *peerStream) link(s *cluster.Stream) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.stream, o.changes, o.known = s, 0, 0
-	o.sent.begin()
-	o.linked.Store(true)
+func (ps *peerStream) link(s *mesh.Stream) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.stream, ps.changes, ps.known = s, 0, 0
+	ps.sent.reset()
+	ps.linked.Store(true)
 }
 
-// current gives the stream to the node; nil: there is no link.
-func (o *peerStream) current() *cluster.Stream {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.stream
+// current returns the stream of the current link, or nil if the link is down.
+func (ps *peerStream) current() *mesh.Stream {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.stream
 }
 
-// away tells whether there is no link to the node, and since when.
-func (o *peerStream) away() (bool, time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.stream == nil, o.lost
+// downSince reports whether the link is down, and returns the time at which the last link closed.
+func (ps *peerStream) downSince() (bool, time.Time) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.stream == nil, ps.lost
 }
 
-// owes tells whether the node has not got all that it was sent.
-func (o *peerStream) owes() bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.stream != nil && (len(o.sent.list()) > 0 || o.stream.Waiting() > 0)
+// hasPending reports whether the link is up and has unsent data or unacknowledged messages.
+func (ps *peerStream) hasPending() bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.stream != nil && (len(ps.sent.list()) > 0 || ps.stream.QueuedBytes() > 0)
 }
 
-// receipt gives what known will be at least when the node has taken all that was sent by this link
-// so far. It asks by a change of filters, which nodes of all versions confirm, and one that changes
-// nothing. The caller holds mu, and flushes the stream.
-func (o *peerStream) receipt() uint64 {
-	o.stream.Add(frameFilter, appendFilter([]byte{nodeItself}, "$share/", 0))
-	o.changes++
-	return o.changes
+// requestReceipt returns a receipt number: the value that the known field will reach once the peer
+// has processed all frames sent on this link so far. It sends a no-op filter change, because nodes
+// of every version acknowledge filter changes. The caller must hold mu and flush the stream.
+func (ps *peerStream) requestReceipt() uint64 {
+	ps.stream.Add(frameFilter, appendFilter([]byte{nodeItself}, "$share/", 0))
+	ps.changes++
+	return ps.changes
 }
 
-// endGreeting says that all is sent which a link begins with.
-func (o *peerStream) endGreeting() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.greeted = o.receipt()
-	o.stream.Flush()
+// endGreeting marks the end of a new link's initial frames and requests a receipt for them.
+func (ps *peerStream) endGreeting() {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.greeted = ps.requestReceipt()
+	ps.stream.Flush()
 }
 
-// lose hears that the link has ended. Nobody waits for the node any more. A link may end before it
-// was used, or before anything has come by it: then the node is owed all that it was owed before.
-func (n *PeerNodes) lose(node *peerNode) {
+// handleLinkLoss resolves the messages and waiters that depend on a closed link, so that none
+// remains blocked on the peer. A link may close before it was used, or before any frame was
+// received on it. In that case, all data that was pending for the peer before the link opened
+// remains pending.
+func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 	o := &node.out
 	o.mu.Lock()
-	resumed := o.stream != nil && o.stream.Version() >= cluster.ResumeProtocol && node.process != 0
+	resumed := o.stream != nil && node.process != 0
 	if o.stream != nil {
 		o.buffering.Store(resumed)
 	}
 	if node.lost == 0 || o.greeted != 0 && o.known >= o.greeted {
-		// what was told just before may be lost
+		// The peer may have missed the last client announcements, so the next link also repeats the
+		// connections of the last second.
 		node.lost = n.connects.next(n.self) - uint64(time.Second.Microseconds())<<nodeBits
 	}
 	o.greeted = 0
-	o.resend.untell(o.known)
-	// there are no more without a link, and nobody else answers for them
-	asking, list, number := o.asking, o.sent.list(), o.sent.number
-	o.stream, o.lost, o.asking, o.closed, o.direct = nil, time.Now(), nil, false, false
+	if o.resendReceipt.Store(0); o.direct {
+		o.declaredDead.Store(false)
+	}
+	o.resend.restoreMissed(o.known)
+	// The waiters and the in-flight list are safe to use after unlocking. Without a link, no
+	// entries are added and no other goroutine completes them.
+	asking, list, number := o.syncWaiters, o.sent.list(), o.sent.number
+	o.stream, o.lost, o.syncWaiters, o.congested, o.direct = nil, time.Now(), nil, false, false
 	o.linked.Store(false)
 	if resumed {
 		o.resend.putBack(list)
 	}
 	o.unlock()
 	for _, q := range asking {
-		q.answered()
+		q.recordAck()
 	}
 	for i := range list {
 		if s := &list[i]; s.m != nil {
-			n.settle(node, s, number+uint64(i), forwardResult{left: s.shards, unknown: len(s.shares) > 0})
+			n.completeForward(node, s, number+uint64(i), forwardResult{left: s.shards, unknown: len(s.sharedGroups) > 0})
 		}
 	}
 	o.mu.Lock()
-	o.sent.begin()
+	o.sent.reset()
 	o.mu.Unlock()
-	n.answered(node, allShards)
+	n.handleShardsDrained(node, allShards)
 }
 
-// resume hears which process the node is now, which one of this node it knows, and how many
-// messages it had from that. What was held for clients of an earlier process is for nobody. What
-// this node has published before it met the process was held for nobody, and what an earlier
-// process of this node held is gone: if there are clients that were connected then, as where the
-// other node was cut off, they have to know.
-func (n *PeerNodes) resume(node *peerNode, process uint64, r *frameReader) {
+// handleProcessFrame handles a frameProcess, which contains the peer's process ID, the last process
+// ID that the peer saw for this node, and the number of messages that it received from that
+// process.
+//
+// If the peer's process is unchanged, messages that already arrived are removed from the resend
+// buffer. Otherwise the buffer is discarded, because its recipients no longer exist. The new
+// process may still lack messages: those that this node published before the two first linked, and
+// those that an earlier process of this node had buffered. Clients that were connected to the peer
+// then, for example during a network partition, must learn of the gap, so all topics are marked as
+// missed.
+func (n *PeerNodes) handleProcessFrame(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
 	if !same {
 		node.inbound.clean = 0
-		node.now.Store(nil)
+		node.filters.Store(nil)
 	}
 	had := uint64(0)
-	if len(r.Rest) > 0 { // a node of version 5 says no more
-		if known, count := r.Uvarint(), r.Uvarint(); known == n.process {
-			had = count
-		}
+	if known, count := r.Uvarint(), r.Uvarint(); known == n.process {
+		had = count
 	}
 	o.mu.Lock()
 	defer o.unlock()
 	if same {
-		o.resend.drop(had - o.received)
+		o.resend.dropArrived(had - o.received)
 	} else {
-		o.resend.forget()
+		o.resend.discardAll()
 		o.buffering.Store(false)
 		lacks := node.served || n.unsent.has(node.number, process)
-		if lacks && o.stream != nil && o.stream.Version() >= cluster.ResumeProtocol {
+		if lacks && o.stream != nil {
 			o.resend.missed = map[string]struct{}{broker.AllTopics: {}}
 		}
 	}
 	o.received = had
 }
 
-// catchUp sends what was held for clients of a node, whose filters are known now, and has what
-// follows go there at once.
+// catchUp sends a peer the buffered messages that match its filters, which must be known by now,
+// and then switches the stream to sending directly.
 func (n *PeerNodes) catchUp(node *peerNode) {
 	const batch = 256
-	o, f := &node.out, node.now.Load()
+	o, f := &node.out, node.filters.Load()
 	for more := true; more; {
 		o.mu.Lock()
 		if more = o.stream != nil && !o.direct; more {
-			for _, h := range o.resend.take(batch) {
-				if f.in.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 {
+			for _, h := range o.resend.popFront(batch) {
+				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 {
 					n.sendBuffered(o, h)
 				} else {
-					o.resend.over = append(o.resend.over, h)
+					o.resend.discarded = append(o.resend.discarded, h)
 				}
 			}
 			if o.direct = o.resend.empty(); o.direct {
-				o.tellMissed()
-				node.caughtUp = o.receipt()
+				o.sendMissedTopics()
+				node.caughtUp = o.requestReceipt()
+				if o.buffering.Load() {
+					o.resendReceipt.Store(node.caughtUp)
+				}
 				o.buffering.Store(false)
 			}
 			o.stream.Flush()
@@ -188,160 +215,161 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 	}
 }
 
-// tellMissed tells the node of which topics it lacks messages. The caller holds mu.
-func (o *peerStream) tellMissed() {
-	h := &o.resend
+// sendMissedTopics sends the peer the topics for which buffered messages were dropped. The caller
+// must hold mu.
+func (ps *peerStream) sendMissedTopics() {
+	h := &ps.resend
 	if h.missed == nil {
 		return
 	}
 	for topic := range h.missed {
-		o.stream.Add(frameMissed, []byte(topic))
+		ps.stream.Add(frameMissed, []byte(topic))
 	}
-	h.missed, h.told, h.receipt = nil, h.missed, o.receipt()
+	h.missed, h.reported, h.receipt = nil, h.missed, ps.requestReceipt()
 }
 
-// unlock ends what the resendBuffer has let go: outboxes, which may be told of it, have a lock too.
-func (o *peerStream) unlock() {
-	over := o.resend.over
-	o.resend.over = nil
-	o.mu.Unlock()
+// unlock releases mu and then completes the messages that the resend buffer has discarded.
+// Completion may call into an outbox, which takes its own lock, so it must not run under mu.
+func (ps *peerStream) unlock() {
+	over := ps.resend.discarded
+	ps.resend.discarded = nil
+	ps.mu.Unlock()
 	for i := range over {
 		over[i].end(nil)
 	}
 }
 
-// sendBuffered has one message wait for Flush. The caller holds mu of the stream.
+// sendBuffered adds a message from the resend buffer to the stream. The caller must hold o.mu and
+// flush the stream.
 func (n *PeerNodes) sendBuffered(o *peerStream, h outgoingMessage) {
-	b := appendHead(appendDestination(nil, &remoteRecipients{clean: true, place: h.place, stamp: o.stampOf(h.m)}), h.m, h.m.Author, n.b.Now())
+	b := appendHead(appendDestination(nil, &remoteRecipients{clean: true, origin: h.origin, timestamp: h.m.Stamp}), h.m, h.m.Author, n.b.Now())
 	o.stream.Add(framePublish, b, h.m.Topic, h.m.Props, h.m.Payload)
 	o.sent.add(unackedForward{outgoingMessage: h, clean: true})
 }
 
-// leave has messages for a shard go elsewhere. It tells whether the node has still to answer for
-// some.
-func (o *peerStream) leave(shard int) (owes bool) {
+// removeShard stops sending a shard's messages to this peer. It reports whether any messages for
+// that shard still await a result from the peer.
+func (ps *peerStream) removeShard(shard int) (owes bool) {
 	bit, count := uint64(1)<<shard, int32(0)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.serves.And(^bit)
-	for _, s := range o.sent.list() {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.serves.And(^bit)
+	for _, s := range ps.sent.list() {
 		if s.m != nil && s.shards&bit != 0 {
 			count++
 		}
 	}
-	o.sent.leaving[shard] = count
+	ps.sent.leaving[shard] = count
 	return count > 0
 }
 
-// resume sends what has waited for a shard, and has what follows go there at once; false: there is
-// no link.
-func (o *peerStream) resume(shard uint64, now int64, waits ...[]outgoingMessage) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.stream == nil {
+// resumeShard sends the messages that were held for a shard, given as a one-bit mask, and lets
+// later messages go to the peer directly. It returns false if the link is down.
+func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMessage) bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if ps.stream == nil {
 		return false
 	}
-	if o.serves.Load()&shard == 0 {
-		o.stream.Add(frameResume, binary.AppendUvarint(nil, shard))
+	if ps.serves.Load()&shard == 0 {
+		ps.stream.Add(frameResume, binary.AppendUvarint(nil, shard))
 	}
 	var b []byte
 	for _, list := range waits {
 		for _, l := range list {
-			to := remoteRecipients{shards: shard, place: l.place, asks: l.asks, again: l.refusedBy != nil}
-			o.fence(&to)
-			to.stamp = o.stampOf(l.m)
+			to := remoteRecipients{shards: shard, origin: l.origin, isQuery: l.isQuery, resent: l.refusedBy != nil}
+			ps.setFencingTerm(&to)
+			to.timestamp = l.m.Stamp
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)
-			o.stream.Add(framePublish, b, l.m.Topic, l.m.Props, l.m.Payload)
-			o.sent.add(unackedForward{outgoingMessage: l, shards: shard, stored: true})
+			ps.stream.Add(framePublish, b, l.m.Topic, l.m.Props, l.m.Payload)
+			ps.sent.add(unackedForward{outgoingMessage: l, shards: shard, needsResult: true})
 		}
 	}
-	o.serves.Or(shard)
-	o.stream.Flush()
+	ps.serves.Or(shard)
+	ps.stream.Flush()
 	return true
 }
 
-// publish has a message wait for Flush of the stream that it gives; nil: the node is away, or full.
-// full also says that the publisher should wait. What the node does not serve any more is left, and
-// taken out of to.
-func (o *peerStream) publish(head []byte, p *broker.Publication, to *remoteRecipients) (s *cluster.Stream, full bool, left uint64) {
+// publish adds a message to the stream and returns the stream, which the caller must flush. s is
+// nil if the message was not added, for example because the link is down or congested. full reports
+// congestion: the message was dropped if s is nil, and otherwise the publisher should be paused.
+// Shards that the peer no longer serves are removed from to and returned in left.
+func (ps *peerStream) publish(head []byte, p *broker.Publication, to *remoteRecipients) (s *mesh.Stream, full bool, left uint64) {
 	m := p.Message()
-	o.mu.Lock()
-	defer o.unlock()
-	if left = to.shards; o.stream != nil {
-		left &^= o.serves.Load()
+	ps.mu.Lock()
+	defer ps.unlock()
+	// Check under mu whether an earlier message of the publisher has failed. resumeShard holds mu
+	// too, so this message cannot overtake a failed one that it skipped.
+	if left = to.shards; left != 0 && ps.stream != nil && !p.Sequence().Broken() {
+		left &^= ps.serves.Load()
 	}
 	to.shards &^= left
-	if to.clean && !o.direct {
+	if to.clean && !ps.direct {
 		if to.clean = false; m.QoS > 0 {
 			l := published(p)
-			o.resend.add(l.buffered())
+			ps.resend.add(l.buffered())
 		}
 	}
-	if o.stream == nil || to.none() {
+	if ps.stream == nil || to.none() {
 		return nil, false, left
 	}
-	droppable := m.QoS == 0 && to.version == 0 // what is retained has to be the same everywhere
-	if droppable && !o.room() {
+	droppable := m.QoS == 0 && to.version == 0 // retained messages must reach every node
+	if droppable && !ps.hasCapacity() {
 		return nil, true, left
 	}
 	if m.QoS > 0 {
-		o.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: to.clean, stored: to.stored(), shards: to.shards, shares: slices.Clone(to.shares)})
+		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: to.clean, needsResult: to.needsResult(), retained: to.version != 0, shards: to.shards, sharedGroups: slices.Clone(to.sharedGroups)})
 	}
-	o.fence(to)
-	to.stamp = o.stampOf(m)
+	ps.setFencingTerm(to)
+	to.timestamp = m.Stamp
 	var room [64]byte
-	if o.stream.Add(framePublish, appendDestination(room[:0], to), head, m.Topic, m.Props, m.Payload) > maxUnsent {
-		o.closed = true
+	if ps.stream.Add(framePublish, appendDestination(room[:0], to), head, m.Topic, m.Props, m.Payload) > maxUnsent {
+		ps.congested = true
 	}
-	return o.stream, o.closed && !droppable, left
+	return ps.stream, ps.congested && !droppable, left
 }
 
-// stampOf gives that of a message, if the node can read it. The caller holds mu.
-func (o *peerStream) stampOf(m *message.Message) message.NodeTimestamp {
-	if m.Stamp == 0 || o.stream.Version() < cluster.StampProtocol {
-		return 0
-	}
-	return m.Stamp
-}
-
-// fence has what groups get of an outbox say whose it is. The caller holds mu.
-func (o *peerStream) fence(to *remoteRecipients) {
-	if (to.asks || len(to.shares) > 0) && o.stream.Version() >= cluster.ResumeProtocol {
-		to.term = to.place.Term
+// setFencingTerm adds the Raft term of the outbox's owner to a delivery query or a shared
+// subscription message. The peer uses the term to reject the message if the outbox has since
+// changed owner. The caller must hold mu.
+func (ps *peerStream) setFencingTerm(to *remoteRecipients) {
+	if to.isQuery || len(to.sharedGroups) > 0 {
+		to.term = to.origin.Term
 	}
 }
 
-// offer asks the node to find a member of a group for a message; false: there is no link.
-func (o *peerStream) offer(m *unassignedShareMessage, now int64) bool {
-	l, to := &m.outgoingMessage, remoteRecipients{shares: []broker.SharedGroupKey{m.with}, place: m.place}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.stream == nil {
+// sendToGroup sends m to the peer for delivery to one member of its shared subscription group. It
+// returns false if the link is down.
+func (ps *peerStream) sendToGroup(m *unassignedShareMessage, now int64) bool {
+	l, to := &m.outgoingMessage, remoteRecipients{sharedGroups: []broker.SharedGroupKey{m.group}, origin: m.origin}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if ps.stream == nil {
 		return false
 	}
-	o.fence(&to)
-	o.stream.Add(framePublish, appendHead(appendDestination(nil, &to), l.m, l.m.Author, now), l.m.Topic, l.m.Props, l.m.Payload)
-	o.sent.add(unackedForward{outgoingMessage: *l, stored: true, shares: to.shares, seeks: m})
-	o.stream.Flush()
+	ps.setFencingTerm(&to)
+	ps.stream.Add(framePublish, appendHead(appendDestination(nil, &to), l.m, l.m.Author, now), l.m.Topic, l.m.Props, l.m.Payload)
+	ps.sent.add(unackedForward{outgoingMessage: *l, needsResult: true, sharedGroups: to.sharedGroups, memberSearch: m})
+	ps.stream.Flush()
 	return true
 }
 
-// received hears how many messages have come to the node. Those that it does not store are
-// answered.
-func (n *PeerNodes) received(node *peerNode, count uint64) {
+// handleReceived handles a peer's confirmation that it has received count messages on this link. It
+// completes the messages that do not need an individual result.
+func (n *PeerNodes) handleReceived(node *peerNode, count uint64) {
 	o, done := &node.out, node.done[:0]
 	o.mu.Lock()
-	for f := &o.sent; f.heard < count; {
-		f.heard++
-		s := f.at(f.heard)
+	for f := &o.sent; f.confirmed < count; {
+		f.confirmed++
+		s := f.at(f.confirmed)
 		if s == nil {
-			break // it was never sent
+			break // the peer confirmed a message that was never sent
 		}
 		if s.clean {
 			s.clean = false
 			o.received++
 		}
-		if !s.stored {
+		if !s.needsResult {
 			done = append(done, s.outgoingMessage)
 			*s = unackedForward{}
 		}
@@ -355,10 +383,11 @@ func (n *PeerNodes) received(node *peerNode, count uint64) {
 	node.done = done
 }
 
-// done hears what has become of one message, and so that it has come. It is in flight for as long
-// as what follows might overtake it.
-func (n *PeerNodes) done(node *peerNode, number uint64, a forwardResult) {
-	n.received(node, number)
+// handleResult handles a peer's result for one message, which also confirms its receipt. The
+// message stays in flight until any retry has been queued, so that later messages cannot overtake
+// it.
+func (n *PeerNodes) handleResult(node *peerNode, number uint64, a forwardResult) {
+	n.handleReceived(node, number)
 	o := &node.out
 	o.mu.Lock()
 	s := o.sent.at(number)
@@ -368,7 +397,10 @@ func (n *PeerNodes) done(node *peerNode, number uint64, a forwardResult) {
 	}
 	one := *s
 	o.mu.Unlock()
-	n.settle(node, &one, number, a)
+	if node.legacy {
+		one.inferRefusal(&a)
+	}
+	n.completeForward(node, &one, number, a)
 	o.mu.Lock()
 	*o.sent.at(number) = unackedForward{}
 	gone := uint64(0)
@@ -382,98 +414,153 @@ func (n *PeerNodes) done(node *peerNode, number uint64, a forwardResult) {
 	}
 	o.sent.trim()
 	o.mu.Unlock()
-	n.answered(node, gone)
+	n.handleShardsDrained(node, gone)
 }
 
-// settle acts on the answer to a message: who has not got it will.
-func (n *PeerNodes) settle(by *peerNode, s *unackedForward, number uint64, a forwardResult) {
+// errPeerRefused is the unknown outcome of a message that another node could not store.
+var errPeerRefused = fmt.Errorf("%w: peer failed to store the message: %w", sessionstore.ErrLost, sessionstore.ErrRefused)
+
+// completeForward completes a forwarded message with the peer's result. Each destination that may
+// lack the message is either retried or reported as an error to the message's waiter.
+func (n *PeerNodes) completeForward(by *peerNode, s *unackedForward, number uint64, a forwardResult) {
 	for left := a.left & s.shards; left != 0; left &= left - 1 {
-		again := s.again()
+		again := s.clone()
 		again.refusedBy, again.number = by, number
-		n.shards[bits.TrailingZeros64(left)].refuse(again)
+		n.shards[bits.TrailingZeros64(left)].requeue(again)
 	}
-	var err error
-	for i, with := range s.shares {
-		at := slices.IndexFunc(a.missed, func(m broker.EmptySharedGroup) bool { return m.Group == i })
-		switch {
-		case at >= 0:
-			seeks := unassignedShareMessage{outgoingMessage: s.again(), with: with}
-			if s.seeks != nil {
-				seeks.asked, seeks.later, seeks.owners = s.seeks.asked, s.seeks.later, s.seeks.owners
-			}
-			seeks.asked, seeks.later = append(seeks.asked, by.number), seeks.later || a.missed[at].Later
-			n.groups.add(&seeks)
-		case !a.unknown:
-		case s.place.Seq != 0 || s.m.QoS == 1:
-			n.groups.add(&unassignedShareMessage{outgoingMessage: s.again(), with: with, search: s.place.Seq != 0})
-		default:
-			err = sessionstore.ErrLost
+	if a.refused || a.notRetained {
+		n.backoff.add(s.m.Topic, !a.refused)
+	}
+	err := errors.Join(s.failure(&a), n.retryGroups(by, s, &a))
+	// Report the message as dropped if no client or outbox will retry it.
+	if err != nil && !s.isResent() && !s.origin.InOutbox() {
+		reason := drop.NodeUnreachable
+		if a.refused {
+			reason = drop.StorageError
 		}
-	}
-	switch {
-	case !a.unknown || len(s.shares) > 0:
-	case s.asks:
-		err = broker.ErrDelivered
-	case s.place.Seq == 0: // of an outbox the node sees to it
-		err = sessionstore.ErrLost
+		n.b.Drops().Report(drop.Event{Reason: reason, To: drop.Node(by.number), Message: s.m, Detail: "the other node did not confirm delivery"})
 	}
 	s.end(err)
 }
 
-// relief is the time after which it is looked whether a node has caught up.
-const relief = 5 * time.Millisecond
+// failure returns the error for the destinations that will not be retried, or nil.
+func (f *unackedForward) failure(a *forwardResult) error {
+	switch {
+	case f.isQuery && a.unknown:
+		return broker.ErrDelivered
+	case f.isResent() && (a.refused || a.notRetained):
+		return errPeerRefused
+	case !a.unknown:
+		// This is success even if notRetained is set. The message is then a will or comes from an
+		// outbox, so it cannot be rejected. The peer has reported the drop, and is sent the
+		// retained message again on its next link.
+		return nil
+	case f.shards&^a.left != 0:
+		return sessionstore.ErrLost
+	// With no shard or shared subscription left, the failure was in the peer's retained store.
+	case len(f.sharedGroups) == 0 && f.origin.Seq == 0:
+		return sessionstore.ErrLost
+	}
+	return nil
+}
 
-// throttle has a connection, which is not read any more, go on when less waits.
-func (o *peerStream) throttle(l *broker.Connection) {
+// retryGroups looks for another member of each shared subscription group that may not have received
+// s. It returns an error instead if a retry could duplicate a QoS 2 message.
+func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResult) (err error) {
+	for i, with := range s.sharedGroups {
+		at := slices.IndexFunc(a.missed, func(m broker.EmptySharedGroup) bool { return m.Group == i })
+		switch {
+		case at >= 0:
+			seeks := unassignedShareMessage{outgoingMessage: s.clone(), group: with}
+			if s.memberSearch != nil {
+				seeks.asked, seeks.later, seeks.owners = s.memberSearch.asked, s.memberSearch.later, s.memberSearch.owners
+			}
+			seeks.asked, seeks.later = append(seeks.asked, by.number), seeks.later || a.missed[at].Later
+			n.groups.add(&seeks)
+		case !a.unknown:
+		case a.refused && s.isResent(): // no retry: the client will resend the message
+		case s.origin.Seq != 0 || s.m.QoS == 1:
+			again := unassignedShareMessage{outgoingMessage: s.clone(), group: with, search: s.origin.Seq != 0}
+			if a.refused { // back off, because each attempt may deliver another copy to a member
+				again.notBefore = time.Now().Add(backoffTime)
+			}
+			n.groups.add(&again)
+		default:
+			err = sessionstore.ErrLost
+		}
+	}
+	return err
+}
+
+// backlogPollInterval is how often a peer's backlog is checked while waiting for it to drain.
+const backlogPollInterval = 5 * time.Millisecond
+
+// throttle registers a paused connection to be resumed when the peer's backlog has shrunk. It does
+// nothing if l is nil.
+func (ps *peerStream) throttle(l *broker.Connection) {
 	if l == nil {
 		return
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.slow = append(o.slow, l); len(o.slow) == 1 {
-		time.AfterFunc(relief, o.relieve)
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if ps.slow = append(ps.slow, l); len(ps.slow) == 1 {
+		time.AfterFunc(backlogPollInterval, ps.resumeThrottled)
 	}
 }
 
-func (o *peerStream) relieve() {
-	o.mu.Lock()
-	slow := o.slow
-	if o.stream != nil && !o.room() {
+func (ps *peerStream) resumeThrottled() {
+	ps.mu.Lock()
+	slow := ps.slow
+	if ps.stream != nil && !ps.hasCapacity() {
 		slow = nil
-		time.AfterFunc(relief, o.relieve)
+		time.AfterFunc(backlogPollInterval, ps.resumeThrottled)
 	} else {
-		o.slow = nil
+		ps.slow = nil
 	}
-	o.mu.Unlock()
+	ps.mu.Unlock()
 	for _, l := range slow {
 		l.ResumeReadingLater()
 	}
 }
 
-// room tells whether more may wait. The caller holds mu.
-func (o *peerStream) room() bool {
-	if o.closed {
-		o.closed = o.stream.Waiting() > maxUnsent/2
+// hasCapacity reports whether the stream accepts more data. A congested stream recovers when its
+// backlog falls to half of maxUnsent. The caller must hold mu.
+func (ps *peerStream) hasCapacity() bool {
+	if ps.congested {
+		ps.congested = ps.stream.QueuedBytes() > maxUnsent/2
 	}
-	return !o.closed
+	return !ps.congested
 }
 
-// tell sends a frame at once.
-func (o *peerStream) tell(kind byte, body []byte) {
-	if s := o.add(kind, body); s != nil {
+// sendFrame adds a frame to the stream and flushes it. It does nothing if the link is down.
+func (ps *peerStream) sendFrame(kind byte, body []byte) {
+	if s := ps.add(kind, body); s != nil {
 		s.Flush()
 	}
 }
 
-// add has a frame wait for Flush of the stream that it gives; nil: there is no link.
-func (o *peerStream) add(kind byte, body []byte) *cluster.Stream {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.stream != nil {
-		if kind == frameFilter || kind == frameFilters {
-			o.changes++
-		}
-		o.stream.Add(kind, body)
+// sendIfSupported is like sendFrame for a kind that requires mesh.DiskStateProtocol. It returns
+// false if the link is down or has an older protocol.
+func (ps *peerStream) sendIfSupported(kind byte, body []byte) bool {
+	s := ps.current()
+	if s == nil || s.Version() < mesh.DiskStateProtocol {
+		return false
 	}
-	return o.stream
+	s.Add(kind, body)
+	s.Flush()
+	return true
+}
+
+// add adds a frame to the stream and returns the stream, which the caller must flush. It returns
+// nil if the link is down.
+func (ps *peerStream) add(kind byte, body []byte) *mesh.Stream {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if ps.stream != nil {
+		if kind == frameFilter || kind == frameFilters {
+			ps.changes++
+		}
+		ps.stream.Add(kind, body)
+	}
+	return ps.stream
 }

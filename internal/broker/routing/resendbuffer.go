@@ -6,120 +6,131 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 )
 
-// resendBuffer holds messages for another node's clients without a durable session while the link
-// to it is down: all of QoS 1 and 2, in order, as nobody knows what is subscribed to there
-// meanwhile. When there are too many their topics alone are noted, and the connections of who
-// subscribes to these end when the link is back: so no client misses a message and goes on as if
-// nothing was.
+// resendBuffer holds messages for a peer's non-durable sessions while the link to the peer is down.
+// It holds all QoS 1 and 2 messages, in order, because the peer's subscriptions are unknown during
+// that time. On overflow it keeps only the topics. When the link is restored, the peer disconnects
+// the subscribers of those topics, so no client misses a message without noticing.
 //
-// Publishers do not wait for it, but outboxes do: what they forget counts as having been
-// everywhere.
+// Publishers are acknowledged without waiting for the buffer. Outboxes do wait, because a message
+// that is removed from an outbox is assumed to have reached all destinations.
 type resendBuffer struct {
 	list  []outgoingMessage
 	bytes int
-	since time.Time // the first was held
-	// of the first in list, which were sent by the last link and may have come
-	maybe  int
-	missed map[string]struct{} // topics of messages that are not kept; nil: there are none
-	topics int                 // bytes of these
-	over   []outgoingMessage   // that are not for the node, or not kept: see peerStream.unlock
-	// what missed was when this link told it, and the peerStream.receipt for that
-	told    map[string]struct{}
-	receipt uint64
+	since time.Time // when the first message was buffered
+	// unconfirmed is the number of leading messages in list that were sent on the previous link and
+	// may have arrived.
+	unconfirmed int
+	missed      map[string]struct{} // topics of dropped messages; nil if there are none
+	missedBytes int                 // approximate size of missed, in bytes
+	discarded   []outgoingMessage   // removed messages, which peerStream.unlock completes
+	// reported holds the missed topics that were sent on the current link, and receipt is their
+	// receipt number (see peerStream.requestReceipt).
+	reported map[string]struct{}
+	receipt  uint64
 }
 
 const (
-	// maxBuffered is the number of bytes of messages, and maxMissed that of topics, that are kept
-	// for a node.
+	// maxBuffered limits the buffered messages per peer, and maxMissed limits the recorded topics
+	// of dropped messages. Both are in bytes.
 	maxBuffered = 16 << 20
 	maxMissed   = 1 << 20
-	// bufferTime is how long messages are kept for a node.
+	// bufferTime is the maximum time for which messages are buffered for a peer.
 	bufferTime = time.Minute
-	// bufferOverhead is what a held message takes beside its own bytes, about.
+	// bufferOverhead is the approximate bookkeeping cost of a buffered message, in bytes.
 	bufferOverhead = 256
 )
 
-func (h *resendBuffer) empty() bool { return len(h.list) == 0 }
+func (b *resendBuffer) empty() bool { return len(b.list) == 0 }
 
-// add keeps a message for the node.
-func (h *resendBuffer) add(one outgoingMessage) {
-	if len(h.list) == 0 && h.missed == nil {
-		h.since = time.Now()
+// add buffers a message. Once the size or time limit is exceeded, it drops all messages and records
+// only their topics.
+func (b *resendBuffer) add(one outgoingMessage) {
+	if len(b.list) == 0 && b.missed == nil {
+		b.since = time.Now()
 	}
-	if h.missed == nil && h.bytes < maxBuffered && time.Since(h.since) < bufferTime {
-		h.list, h.bytes = append(h.list, one), h.bytes+one.m.Size()+bufferOverhead
+	if b.missed == nil && b.bytes < maxBuffered && time.Since(b.since) < bufferTime {
+		b.list, b.bytes = append(b.list, one), b.bytes+one.m.Size()+bufferOverhead
 		return
 	}
-	for _, old := range append(h.list, one) {
-		h.miss(old)
-	}
-	h.list, h.bytes, h.maybe = nil, 0, 0
+	b.dropMessages()
+	b.recordMissed(one)
 }
 
-// miss notes the topic of a message, and lets it go.
-func (h *resendBuffer) miss(one outgoingMessage) {
-	h.over = append(h.over, one)
-	if h.missed == nil {
-		h.missed, h.topics = map[string]struct{}{}, 0
+// dropMessages replaces the buffered messages, and any later ones, with their topics.
+func (b *resendBuffer) dropMessages() {
+	if b.missed == nil {
+		b.missed, b.missedBytes = map[string]struct{}{}, 0
 	}
-	if _, known := h.missed[string(one.m.Topic)]; known || h.topics >= maxMissed {
-		return
+	for _, old := range b.list {
+		b.recordMissed(old)
 	}
-	if h.topics += len(one.m.Topic) + bufferOverhead; h.topics >= maxMissed {
-		clear(h.missed)
-		h.missed[broker.AllTopics] = struct{}{}
-		return
-	}
-	h.missed[string(one.m.Topic)] = struct{}{}
+	b.list, b.bytes, b.unconfirmed = nil, 0, 0
 }
 
-// putBack holds messages that were on their way when a link ended, before all others.
-func (h *resendBuffer) putBack(list []unackedForward) {
-	rest, n := h.list, 0
-	h.list, h.bytes = nil, 0
+// recordMissed records the topic of a message and discards the message.
+func (b *resendBuffer) recordMissed(one outgoingMessage) {
+	b.discarded = append(b.discarded, one)
+	if _, known := b.missed[string(one.m.Topic)]; known || b.missedBytes >= maxMissed {
+		return
+	}
+	if b.missedBytes += len(one.m.Topic) + bufferOverhead; b.missedBytes >= maxMissed {
+		clear(b.missed)
+		b.missed[broker.AllTopics] = struct{}{}
+		return
+	}
+	b.missed[string(one.m.Topic)] = struct{}{}
+}
+
+// putBack inserts the messages that were in flight when the link closed at the front of the buffer.
+func (b *resendBuffer) putBack(list []unackedForward) {
+	rest, n := b.list, 0
+	b.list, b.bytes = nil, 0
 	for i := range list {
 		if s := &list[i]; s.m != nil && s.clean {
-			h.add(s.buffered())
+			b.add(s.buffered())
 			n++
 		}
 	}
 	if n > 0 {
-		h.maybe = min(n, len(h.list))
+		b.unconfirmed = min(n, len(b.list))
 	}
 	for _, one := range rest {
-		h.add(one)
+		b.add(one)
 	}
 }
 
-// drop lets go the first messages that had come by the last link.
-func (h *resendBuffer) drop(arrived uint64) {
-	h.over = append(h.over, h.take(int(min(arrived, uint64(h.maybe))))...)
-	h.maybe = 0
+// dropArrived discards the leading messages that the peer had already received on the previous
+// link.
+func (b *resendBuffer) dropArrived(arrived uint64) {
+	b.discarded = append(b.discarded, b.popFront(int(min(arrived, uint64(b.unconfirmed))))...)
+	b.unconfirmed = 0
 }
 
-// take gives the first n, or all that there are.
-func (h *resendBuffer) take(n int) []outgoingMessage {
-	n = min(n, len(h.list))
-	list := h.list[:n]
+// popFront removes and returns up to n of the oldest messages.
+func (b *resendBuffer) popFront(n int) []outgoingMessage {
+	n = min(n, len(b.list))
+	list := b.list[:n]
 	for i := range list {
-		h.bytes -= list[i].m.Size() + bufferOverhead
+		b.bytes -= list[i].m.Size() + bufferOverhead
 	}
-	if h.list = h.list[n:]; len(h.list) == 0 {
-		h.list = nil
+	if b.list = b.list[n:]; len(b.list) == 0 {
+		b.list = nil
 	}
 	return list
 }
 
-// forget lets all go: it is for nobody.
-func (h *resendBuffer) forget() {
-	*h = resendBuffer{over: append(h.over, h.list...)}
+// discardAll discards all messages and missed topics. It is called when the peer has restarted and
+// their recipients no longer exist.
+func (b *resendBuffer) discardAll() {
+	*b = resendBuffer{discarded: append(b.discarded, b.list...)}
 }
 
-// untell hears how far the node had confirmed a link that has ended. Topics that it may not have
-// heard of are told again by the next one.
-func (h *resendBuffer) untell(known uint64) {
-	if h.told != nil && known < h.receipt {
-		h.missed = h.told
+// restoreMissed is called when a link closes, with the last receipt number that the peer
+// acknowledged. If the report of missed topics was not acknowledged, it is sent again on the next
+// link.
+func (b *resendBuffer) restoreMissed(known uint64) {
+	if b.reported != nil && known < b.receipt {
+		b.missed = b.reported
 	}
-	h.told = nil
+	b.reported = nil
 }

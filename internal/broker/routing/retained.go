@@ -3,26 +3,25 @@ package routing
 import (
 	"encoding/binary"
 	"hash/fnv"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// Every node has all retained messages, so that looking them up asks nobody. Whoever publishes one
-// gives it a version, a number as that of a connection, and tells all: the highest wins, in
-// whatever order they come. It is on disk with the message, and so is that of a topic that was
-// cleared, so that no old value comes back from a node that was away; see tombstones.go. When nodes
-// are linked they compare digests, and send each other what is in the buckets that differ.
+// Every node has all retained messages, so lookups are local. The publisher's node assigns each
+// retained message a version, from the same sequence as connection numbers, and sends it to all
+// peers. The highest version wins, regardless of arrival order. The version is stored on disk with
+// the message. It is also stored for a cleared topic, so that a node that was down cannot bring
+// back an old value; see tombstones.go. When two nodes link, they compare digests and exchange the
+// contents of the buckets that differ.
 
 const (
 	buckets = 256
-	// unversioned is the version of what the disk has without one: whatever another node has is
-	// newer.
+	// unversioned is the version given to a retained message that was stored without one. Any
+	// version from a peer is newer.
 	unversioned = 1
 )
 
@@ -32,10 +31,10 @@ type retainedVersions [buckets]retainedVersionBucket
 // retainedVersionBucket holds the versions of some topics, and a digest by which nodes compare
 // them.
 type retainedVersionBucket struct {
-	mu      sync.Mutex
-	of      map[string]uint64   // guarded by mu: by topic, also of those that were cleared
-	cleared map[string]struct{} // guarded by mu: these
-	digest  uint64              // guarded by mu
+	mu       sync.Mutex
+	versions map[string]uint64   // guarded by mu; version by topic, including cleared topics
+	cleared  map[string]struct{} // guarded by mu; set of cleared topics
+	digest   uint64              // guarded by mu
 }
 
 func (r *retainedVersions) bucket(h uint64) *retainedVersionBucket { return &r[h%buckets] }
@@ -55,19 +54,19 @@ func (n *PeerNodes) Retain(m *message.Message, version *uint64, set func() error
 	v := *version
 	if v == 0 {
 		v = n.connects.next(n.self)
-	} else if n.connects.observe(v); v <= k.of[string(m.Topic)] {
+	} else if n.connects.observe(v); v <= k.versions[string(m.Topic)] {
 		return broker.ErrOlder
 	}
 	if err := set(); err != nil {
 		return err
 	}
-	if len(m.Payload) == 0 && n.alone() {
+	if len(m.Payload) == 0 && n.isOnlyNode() {
 		*version = 0
-		k.forget(h, string(m.Topic))
+		k.remove(h, string(m.Topic))
 		return nil
 	}
 	*version = v
-	k.note(h, m.Topic, v, len(m.Payload) == 0)
+	k.setVersion(h, m.Topic, v, len(m.Payload) == 0)
 	return nil
 }
 
@@ -77,11 +76,11 @@ func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 	k := n.retained.bucket(h)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if version = max(version, unversioned); version <= k.of[string(m.Topic)] {
+	if version = max(version, unversioned); version <= k.versions[string(m.Topic)] {
 		return false
 	}
-	n.connects.observe(version) // the date may have been set back
-	k.note(h, m.Topic, version, len(m.Payload) == 0)
+	n.connects.observe(version) // keep new versions higher, even if the wall clock was set back
+	k.setVersion(h, m.Topic, version, len(m.Payload) == 0)
 	return true
 }
 
@@ -91,39 +90,54 @@ func (n *PeerNodes) Expired(topic []byte) (version uint64) {
 	k := n.retained.bucket(h)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if version = k.of[string(topic)]; version != 0 {
-		k.note(h, topic, version, true)
+	if version = k.versions[string(topic)]; version != 0 {
+		k.setVersion(h, topic, version, true)
 	}
 	return version
 }
 
-// note gives a topic its version. The caller holds k.mu.
-func (k *retainedVersionBucket) note(h uint64, topic []byte, version uint64, cleared bool) {
-	if k.of == nil {
-		k.of, k.cleared = map[string]uint64{}, map[string]struct{}{}
+// setVersion records the version of a topic whose hash is h, and updates the digest. The caller
+// must hold the bucket's mutex.
+func (b *retainedVersionBucket) setVersion(h uint64, topic []byte, version uint64, cleared bool) {
+	if b.versions == nil {
+		b.versions, b.cleared = map[string]uint64{}, map[string]struct{}{}
 	}
-	if old := k.of[string(topic)]; old != 0 {
-		k.digest ^= hash(h ^ old)
+	if old := b.versions[string(topic)]; old != 0 {
+		b.digest ^= hash(h ^ old)
 	}
-	k.digest ^= hash(h ^ version)
-	k.of[string(topic)] = version
+	b.digest ^= hash(h ^ version)
+	b.versions[string(topic)] = version
 	if cleared {
-		k.cleared[string(topic)] = struct{}{}
+		b.cleared[string(topic)] = struct{}{}
 	} else {
-		delete(k.cleared, string(topic))
+		delete(b.cleared, string(topic))
 	}
 }
 
-// forget takes a topic out. The caller holds k.mu.
-func (k *retainedVersionBucket) forget(h uint64, topic string) {
-	if old := k.of[topic]; old != 0 {
-		k.digest ^= hash(h ^ old)
-		delete(k.of, topic)
-		delete(k.cleared, topic)
+// remove removes a topic whose hash is h, and updates the digest. The caller must hold the bucket's
+// mutex.
+func (b *retainedVersionBucket) remove(h uint64, topic string) {
+	if old := b.versions[topic]; old != 0 {
+		b.digest ^= hash(h ^ old)
+		delete(b.versions, topic)
+		delete(b.cleared, topic)
 	}
 }
 
-// digest is 8 bytes for each bucket, alike for the same versions.
+// listTopics returns the topics, including cleared ones, that have at least the given version.
+func (b *retainedVersionBucket) listTopics(from uint64) (topics []string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for topic, version := range b.versions {
+		if version >= from {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
+}
+
+// digest returns the concatenated 8-byte digests of all buckets. Nodes with the same versions have
+// the same digests.
 func (r *retainedVersions) digest() []byte {
 	b := make([]byte, 0, 8*buckets)
 	for i := range r {
@@ -135,8 +149,9 @@ func (r *retainedVersions) digest() []byte {
 	return b
 }
 
-// compare hears another node's digest, and sends it what it may lack.
-func (n *PeerNodes) compare(o *peerNode, r *frameReader) {
+// handleRetainedDigest compares a peer's retained message digests with this node's, and sends the
+// peer the buckets that differ.
+func (n *PeerNodes) handleRetainedDigest(o *peerNode, r *frameReader) {
 	theirs, mine := r.Take(8*buckets), n.retained.digest()
 	var differ []int
 	for i := range len(theirs) / 8 {
@@ -145,18 +160,15 @@ func (n *PeerNodes) compare(o *peerNode, r *frameReader) {
 		}
 	}
 	if s := o.out.current(); s != nil {
-		go n.complete(s, differ) // ends with the link
+		go n.sendRetainedBuckets(s, differ) // exits when done or when the link closes
 	}
 }
 
-// complete sends all that is retained in some buckets.
-func (n *PeerNodes) complete(s *cluster.Stream, which []int) {
+// sendRetainedBuckets sends all retained messages in the given buckets, followed by frameComplete.
+func (n *PeerNodes) sendRetainedBuckets(s *mesh.Stream, which []int) {
 	for _, i := range which {
 		k := &n.retained[i]
-		k.mu.Lock()
-		topics := slices.Collect(maps.Keys(k.of))
-		k.mu.Unlock()
-		if !n.resend(s, k, topics) {
+		if !n.sendRetained(s, k, k.listTopics(0)) {
 			return
 		}
 	}
@@ -164,19 +176,19 @@ func (n *PeerNodes) complete(s *cluster.Stream, which []int) {
 	s.Flush()
 }
 
-// resend sends what is retained for some topics of a bucket, or that they were cleared, as fast as
-// the node takes it; false: the link has ended.
-func (n *PeerNodes) resend(s *cluster.Stream, k *retainedVersionBucket, topics []string) bool {
+// sendRetained sends the retained message or tombstone of each given topic in bucket k. It blocks
+// while the peer's backlog is large, and returns false if the link closes meanwhile.
+func (n *PeerNodes) sendRetained(s *mesh.Stream, k *retainedVersionBucket, topics []string) bool {
 	pause := time.NewTicker(time.Millisecond)
 	defer pause.Stop()
 	var b []byte
 	for _, topic := range topics {
 		m := &message.Message{Topic: []byte(topic), Retain: true}
 		k.mu.Lock()
-		version, kept := k.of[topic], n.b.Retained(m.Topic)
+		version, kept := k.versions[topic], n.b.Retained(m.Topic)
 		k.mu.Unlock()
 		if version == 0 {
-			continue // it was forgotten just now
+			continue // the topic was removed concurrently
 		}
 		if kept != nil {
 			m = kept
@@ -186,7 +198,7 @@ func (n *PeerNodes) resend(s *cluster.Stream, k *retainedVersionBucket, topics [
 		if kept != nil {
 			kept.Release()
 		}
-		for s.Flush(); waiting > maxUnsent/4; waiting = s.Waiting() {
+		for s.Flush(); waiting > maxUnsent/4; waiting = s.QueuedBytes() {
 			select {
 			case <-s.Ended():
 				return false
@@ -197,19 +209,19 @@ func (n *PeerNodes) resend(s *cluster.Stream, k *retainedVersionBucket, topics [
 	return true
 }
 
-// RetainedVersion is what a node retains for a topic, or that it was cleared.
+// RetainedVersion describes a node's retained message or tombstone for one topic.
 type RetainedVersion struct {
 	Topic   string
 	Version uint64
-	Sum     uint64 // of the message; 0: there is none
+	Sum     uint64 // checksum of the message; 0 if the topic was cleared
 }
 
-// Kept gives what is retained in a bucket.
-func (n *PeerNodes) Kept(bucket int) (list []RetainedVersion) {
+// RetainedVersions returns the retained topics in a hash bucket, including cleared topics.
+func (n *PeerNodes) RetainedVersions(bucket int) (list []RetainedVersion) {
 	k := &n.retained[bucket%buckets]
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for topic, version := range k.of {
+	for topic, version := range k.versions {
 		e := RetainedVersion{Topic: topic, Version: version}
 		if m := n.b.Retained([]byte(topic)); m != nil {
 			h := fnv.New64a()
@@ -224,11 +236,12 @@ func (n *PeerNodes) Kept(bucket int) (list []RetainedVersion) {
 	return list
 }
 
-// Sums gives a digest of the messages in each bucket, whatever their versions.
-func (n *PeerNodes) Sums() []uint64 {
+// RetainedChecksums returns a checksum of the retained messages in each hash bucket. The checksums
+// cover topics and contents, but not versions.
+func (n *PeerNodes) RetainedChecksums() []uint64 {
 	sums := make([]uint64, buckets)
 	for i := range sums {
-		for _, e := range n.Kept(i) {
+		for _, e := range n.RetainedVersions(i) {
 			if e.Sum != 0 {
 				sums[i] ^= hash(hashOf([]byte(e.Topic)) ^ e.Sum)
 			}

@@ -1,31 +1,34 @@
-// Package routing takes ordinary messages from the node where they are published to the nodes that
-// have subscribers. It implements broker.Peers, and talks to the same package on other nodes as a
-// cluster.StreamHandler.
+// Package routing forwards ordinary (non-queue) messages from the node where they are published to
+// the nodes that have subscribers. It implements broker.Peers, and communicates with the same
+// package on other nodes as a mesh.StreamHandler.
 //
-//	routing.go              the other nodes, and the frames that they exchange
-//	filterexchange.go       which node has subscribers for which filters
-//	subscriptionsync.go     waiting until the other nodes know a new filter
-//	forward.go              a message leaves this node
-//	inbound.go              a message comes from another node
-//	peerstream.go           what another node is sent, and its acknowledgements
-//	inflight.go             what it has not acknowledged yet
-//	resendbuffer.go         what waits while the link to it is down
-//	unsentfile.go           what the next process must know of that
-//	sessionshardroute.go    the owners of durable sessions, and messages that wait for them
-//	waitingmessages.go      how many messages may wait, and for how long
-//	sharedsubscription.go   which node gets a message of a shared subscription
-//	unassignedshare.go      what happens if that node has no member
-//	qos2recipientsearch.go  whether a member already has a message of QoS 2
-//	clienttakeover.go       one connection for each client identifier on all nodes
-//	wills.go                the wills of clients that are lost with their node
-//	nodefailure.go          what happens when the nodes agree that one is dead
-//	retained.go             retained messages, the same on all nodes
-//	tombstones.go           how long it is remembered that a topic was cleared
-//	oldpeerprotocol.go      nodes that speak the previous version of the protocol
+//	routing.go              peer state and frame dispatch
+//	filterexchange.go       exchange of subscription filters between nodes
+//	subscriptionsync.go     waiting for peers to learn of a new filter
+//	admission.go            rejecting messages that a peer cannot store
+//	forward.go              sending a message to peers
+//	inbound.go              receiving a message from a peer
+//	peerstream.go           outbound stream to a peer, and its acknowledgements
+//	inflight.go             messages that a peer has not acknowledged
+//	resendbuffer.go         messages buffered while a link is down
+//	unsentfile.go           on-disk record of peers with buffered messages
+//	sessionshardroute.go    routing to the owners of session shards
+//	ownerlessfilters.go     learning the filters of shards that have no owner
+//	waitingmessages.go      size and time limits for waiting messages
+//	sharedsubscription.go   choosing a node for a shared subscription message
+//	unassignedshare.go      retrying when the chosen node has no group member
+//	qos2recipientsearch.go  checking whether a member already has a QoS 2 message
+//	clienttakeover.go       one connection per client identifier in the cluster
+//	claimfilter.go          connecting a durable session without waiting for peers
+//	wills.go                will messages of clients whose node fails
+//	nodefailure.go          handling of nodes that are declared dead
+//	retained.go             replication of retained messages
+//	tombstones.go           garbage collection of cleared retained topics
 //
-// Each node tells the others which filters it has subscribers for, the first and the last of each
-// alone, and so does each shard of durable sessions, by its owner. A message goes once to each node
-// that has some, whatever their number, and from there to nobody else.
+// Each node notifies its peers when a filter gains its first subscriber or loses its last. The
+// owner of each session shard does the same for the shard's durable sessions. A message is sent
+// once to each node that has subscribers, regardless of their number, and that node does not
+// forward it further.
 package routing
 
 import (
@@ -41,78 +44,99 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// PeerNodes are the other nodes of the cluster, as the broker routes messages to them.
+// PeerNodes routes the broker's messages to and from the other nodes of the cluster.
 type PeerNodes struct {
 	b   *broker.Broker
 	log *slog.Logger
 
-	all   atomic.Pointer[[]*peerNode] // replaced when one comes
-	mu    sync.Mutex                  // guards that
+	all   atomic.Pointer[[]*peerNode] // copy-on-write list of peers, sorted by node number
+	mu    sync.Mutex                  // serializes updates to all
 	ready chan struct{}               // closed by Start
-	// Start is over: messages may have been published that were held for nobody
+	// serves is set when Start completes. From then on, this node may have published messages that
+	// were not buffered for peers that link later.
 	serves atomic.Bool
 
-	self       uint64 // constant after Use
-	process    uint64 // a number of its own for each start
+	self       uint64 // this node's number; constant after Use
+	process    uint64 // random ID of this process; differs on each start
 	connects   connectionSequencer
 	retained   retainedVersions
 	tombstones tombstoneSync
+	unsaved    unsavedRetained
 
-	own     [nodeItself + 1]localFilters // what is subscribed to here
-	kept    *topic.Router[remoteSubscriber]
-	shards  [sessionstore.Shards]sessionShardRoute
-	heard   atomic.Uint64 // shards that somebody has served since this node was started, a bit each
-	waiting waitingMessageLimits
-	groups  unassignedShareQueue
-	unsent  unsentFile
+	own          [nodeItself + 1]localFilters // filters subscribed to on this node, by owner
+	shardFilters *topic.Router[remoteSubscriber]
+	shards       [sessionstore.Shards]sessionShardRoute
+	// knownShards is a bit mask of the shards whose filters have been learned since startup.
+	knownShards atomic.Uint64
+	waiting     waitingMessageLimits
+	groups      unassignedShareQueue
+	unsent      unsentFile
+	backoff     topicBackoff
+	diskLow     func() bool   // see WatchDisk
+	localShards func() uint64 // bit mask of the shards that this node serves
 
 	leftovers reassignedShareCounter
-	// when Vouch was called last, as a time since connects.began; 0: never
-	vouched atomic.Int64
-	living  atomic.Pointer[[]uint64] // nodes whose epochs go on, as the nodes have agreed
-	wills   remoteWills
-	claims  pendingClientIDClaims
+	// confirmedAliveAt is the time of the last call to ConfirmAlive, in nanoseconds since
+	// connects.began. It is 0 before the first call.
+	confirmedAliveAt atomic.Int64
+	living           atomic.Pointer[[]uint64] // nodes that are alive according to the catalog
+	wills            remoteWills
+	claims           pendingClientIDClaims
+	claimed          localClaims
+	copies           filterCopies
 }
 
-// peerNode is another node. It stays when its link is lost.
+// peerNode holds the state for one peer. It persists when the link to the peer closes.
 type peerNode struct {
 	number uint64
-	met    chan struct{} // closed by meet: what the node knows is known, or it knows nothing
-	meet   func()
-	// it has said that it starts: it had no clients when this node was there already
-	startsToo atomic.Bool
-	// when the last link ended that the node has taken anything by, as connections are numbered; 0:
-	// there was none. It belongs to the goroutine of the link
+	// synced is closed by markSynced when the initial sync with the peer is done or is not
+	// possible.
+	synced     chan struct{}
+	markSynced func()
+	// isStarting is set if the peer has reported that it is starting. It therefore had no clients
+	// before this node was running.
+	isStarting atomic.Bool
+	diskLow    atomic.Bool // the peer has reported low disk space on the current link
+	// lost is when the link to the peer last closed, expressed as a connection number, or 0 if it
+	// never has. Links whose initial frames the peer did not confirm are ignored. It is accessed
+	// only by the link's goroutine.
 	lost uint64
 	peerFilterReport
-	// connections up to this number were lost, and others published their wills
+	// claimed holds the identifiers that the peer has claimed. It is nil until the peer has sent
+	// its filter on the current link.
+	claimed atomic.Pointer[claimFilter]
+	// settled is set after the peer was declared dead. Another node has published the wills of the
+	// peer's connections up to this connection number.
 	settled atomic.Uint64
 	out     peerStream
 	inbound inboundPeerStream
-	// guarded by PeerNodes.tombstones.mu: what it has said last; nil: nothing
+	// tombstones is the peer's latest tombstone report, or nil. It is guarded by
+	// PeerNodes.tombstones.mu.
 	tombstones *tombstoneDigests
 
-	// These belong to the goroutine of the link.
-	process uint64                          // which one the node is; 0: unknown
-	served  bool                            // this node had begun to serve when the link came
-	matches topic.Matches[remoteSubscriber] // of messages that were held for it
-	done    []outgoingMessage               // that it answers for
-	taken   uint64                          // see oldpeerprotocol.go, as for lacks
-	lacks   map[uint64]forwardResult
-	// the peerStream.receipt for all that was held; 0: none is waited for
+	// The following fields are accessed only by the link's goroutine.
+	process uint64 // the peer's process ID; 0 if unknown
+	legacy  bool   // the link's protocol is older than mesh.DiskStateProtocol
+	// served is set if this node was already serving clients when the link opened.
+	served  bool
+	matches topic.Matches[remoteSubscriber] // scratch space for catchUp
+	done    []outgoingMessage               // scratch space for handleReceived
+	// caughtUp is the receipt number that confirms delivery of all buffered messages (see
+	// peerStream.requestReceipt), or 0 if none is outstanding.
 	caughtUp uint64
 }
 
-// New makes the nodes of a broker that has no clients yet. They are known when there are links to
-// them.
+// New returns a PeerNodes and registers it with b, which must not have clients yet. Peers are added
+// as links to them open.
 func New(b *broker.Broker, log *slog.Logger) *PeerNodes {
 	n := newPeerNodes(log)
+	n.localShards = b.ServedShards
 	n.b = b
 	b.UsePeers(n)
 	return n
@@ -120,59 +144,65 @@ func New(b *broker.Broker, log *slog.Logger) *PeerNodes {
 
 func newPeerNodes(log *slog.Logger) *PeerNodes {
 	n := &PeerNodes{log: log, ready: make(chan struct{}), process: rand.Uint64(), connects: connectionSequencer{began: time.Now()}}
+	n.diskLow = func() bool { return false }
+	n.localShards = func() uint64 { return 0 }
 	n.all.Store(new([]*peerNode))
-	n.kept = topic.NewRouter[remoteSubscriber]()
+	n.shardFilters = topic.NewRouter[remoteSubscriber]()
 	n.groups = unassignedShareQueue{n: n, more: make(chan struct{}, 1)}
-	n.own[nodeItself].counts, n.own[nodeItself].told = map[string]int{}, true
+	n.own[nodeItself].counts, n.own[nodeItself].announced = map[string]int{}, true
 	for i := range n.shards {
 		s := &n.shards[i]
-		s.n, s.number, s.remoteFilters = n, i, remoteFilters{in: n.kept, as: &remoteSubscriber{uint8(i)}}
+		s.n, s.number, s.remoteFilters = n, i, remoteFilters{router: n.shardFilters, subscriber: &remoteSubscriber{uint8(i)}}
 	}
 	return n
 }
 
-// Use says which number this node has, and whether sessions are durable, before there are links.
+// Use sets this node's number and whether durable sessions are enabled. It must be called before
+// any link opens.
 func (n *PeerNodes) Use(self uint64, keeps bool) {
 	if n.self = self; !keeps {
-		n.heard.Store(allShards)
+		n.knownShards.Store(allShards)
 	}
 }
 
-// allShards has a bit for each.
+// allShards is the bit mask of all session shards.
 const allShards = 1<<sessionstore.Shards - 1
 
-// Start has messages come and go: the broker has all that it had when it ended. It returns when
-// this node knows what is subscribed to at all nodes that live, however long that takes: else it
-// would acknowledge messages as being for nobody. For the rest of what others know, such as what is
-// retained, it waits firstTime at most. It fails only when ctx ends.
+// Start begins exchanging messages with peers. It must be called after the broker has restored its
+// state.
+//
+// Start blocks, without a timeout, until this node has the subscriptions of all live peers.
+// Otherwise the node would acknowledge messages as having no subscribers. It waits at most
+// initialSyncTimeout for other state, such as retained messages. It returns an error only if ctx is
+// done.
 func (n *PeerNodes) Start(ctx context.Context) error {
 	close(n.ready)
 	for began := time.Now(); ; {
-		unknown, unmet := n.strangers()
+		unknown, unmet := n.unsyncedPeers()
 		var met chan struct{}
 		switch {
-		case unmet != nil && time.Since(began) < firstTime:
-			met = unmet.met
+		case unmet != nil && time.Since(began) < initialSyncTimeout:
+			met = unmet.synced
 		case unknown:
 		default:
 			if unmet != nil {
-				n.log.Warn("another node has not said yet what is retained", "node", unmet.number)
+				n.log.Warn("timed out waiting for retained messages from a peer; continuing startup", "node", unmet.number)
 			}
 			n.serves.Store(true)
 			return nil
 		}
 		select {
 		case <-met:
-		case <-time.After(strangerPause): // it may count as dead by now
+		case <-time.After(syncPollInterval): // the peer may have been declared dead by now
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// strangers tells whether a node lives whose subscribers are unknown. unmet is one that lives, or
-// is linked, and has not said all that it knows; nil: there is none.
-func (n *PeerNodes) strangers() (unknown bool, unmet *peerNode) {
+// unsyncedPeers reports whether the subscriptions of any live peer are still unknown. It also
+// returns a live or linked peer that has not finished its initial sync, or nil if there is none.
+func (n *PeerNodes) unsyncedPeers() (unknown bool, unmet *peerNode) {
 	var living []uint64
 	if l := n.living.Load(); l != nil {
 		living = *l
@@ -180,12 +210,12 @@ func (n *PeerNodes) strangers() (unknown bool, unmet *peerNode) {
 	for _, number := range living {
 		if number != n.self {
 			o := n.node(number)
-			unknown = unknown || o.now.Load() == nil && !o.startsToo.Load()
+			unknown = unknown || o.filters.Load() == nil && !o.isStarting.Load()
 		}
 	}
 	for _, o := range *n.all.Load() {
 		select {
-		case <-o.met:
+		case <-o.synced:
 		default:
 			if o.out.linked.Load() || slices.Contains(living, o.number) {
 				return unknown, o
@@ -196,58 +226,67 @@ func (n *PeerNodes) strangers() (unknown bool, unmet *peerNode) {
 }
 
 const (
-	// firstTime is how long a node that starts waits for what others know.
-	firstTime = 5 * time.Second
-	// strangerPause is the time between two looks at who they are.
-	strangerPause = 50 * time.Millisecond
+	// initialSyncTimeout is how long a starting node waits for peer state other than subscriptions.
+	initialSyncTimeout = 5 * time.Second
+	// syncPollInterval is how often Start checks which peers it is still waiting for.
+	syncPollInterval = 50 * time.Millisecond
 )
 
-// Kinds of frames.
+// Frame kinds. Never reuse a number: 5 and 6 belonged to protocol versions before 6.
 const (
-	frameFilter  = 1 // owner u8 | see appendFilter
-	frameFilters = 2 // see localFilters.appendAll
-	frameKnown   = 3 // number uvarint: so many changes of filters are known here
-	framePublish = 4 // see appendMessage
-	frameTaken   = 5 // see cumulative
-	// see appendClient: it has connected. To older nodes; others get the frames of
-	// clienttakeover.go
-	frameClient   = 6
-	frameRetained = 7 // as framePublish: a retained message that the node may lack
+	frameFilter   = 1 // one filter change: owner u8 | entry (see appendFilter)
+	frameFilters  = 2 // complete filter set; see localFilters.appendAll
+	frameKnown    = 3 // acknowledges filter changes: total count uvarint
+	framePublish  = 4 // see appendDestination and appendHead
+	frameRetained = 7 // a retained message that the receiver may lack; encoded like framePublish
 	frameDigest   = 8 // see retainedVersions.digest
-	frameComplete = 9 // what the node may lack was sent
-	// the node knows nothing yet: number uvarint of its process, which older ones leave out
+	frameComplete = 9 // all retained messages that the receiver may lack have been sent
+	// frameStarting reports that the sender is starting and has no state to send yet. Body: process
+	// ID uvarint.
 	frameStarting = 10
-	// number uvarint of the process, which comes first on each link | that of the other node, as
-	// last heard uvarint | how many messages for clients without a durable session have come from
-	// it uvarint
+	// frameProcess begins each link once the sender has started. Body: the sender's process ID
+	// uvarint | the receiver's process ID as last seen uvarint | number of messages for non-durable
+	// sessions received from that process uvarint.
 	frameProcess = 11
-	// see appendClient | a message, as appendHead has it, or nothing: there is no will any more
+	// frameWill reports that a connection has closed and its will message must be deleted. See
+	// appendClient for the body.
 	frameWill          = 12
-	frameLeft          = 13 // shards uvarint, a bit each: the node does not serve them any more
-	frameFiltersDigest = 15 // owner u8 | digest u64 of its filters, see mark
-	frameAskFilters    = 16 // owner u8: its filters are not known here as they are
-	// version uvarint | digests u64 of what was cleared up to it, see tombstones
+	frameLeft          = 13 // bit mask uvarint of the shards that the sender no longer serves
+	frameFiltersDigest = 15 // owner u8 | digest u64 of its filters (see filterHash)
+	frameAskFilters    = 16 // requests a complete filter set: owner u8
+	// frameCleared carries tombstone digests (see tombstones.go). Body: version uvarint | one u64
+	// digest per bucket, covering the topics cleared up to that version.
 	frameCleared = 24
-	// shards uvarint, a bit each: what follows for them is all that the node did not take, and what
-	// comes after
+	// frameResume restarts delivery to shards: the messages that the receiver rejected follow, and
+	// then newer ones. Body: shard bit mask uvarint.
 	frameResume = 14
-	// number uvarint: so many messages of QoS 1 and 2 have come by this link. The node answers for
-	// some of them alone:
+	// frameReceived acknowledges QoS 1 and 2 messages. Body: total count received on this link
+	// uvarint. Some messages also get an individual result in a frameDone.
 	frameReceived = 20
-	frameDone     = 21 // number uvarint of a message | see answer
-	// topic name, or broker.AllTopics: messages for clients without a durable session were dropped
+	frameDone     = 21 // message number uvarint | result (see forwardResult.append)
+	// frameMissed reports that messages for non-durable sessions were dropped. Body: a topic name
+	// or broker.AllTopics.
 	frameMissed = 22
+	// frameDiskState reports the sender's free disk space. Body: u8, 1 if it is low. It requires
+	// mesh.DiskStateProtocol or later.
+	frameDiskState = 25
+	// frameAskCopies requests the last known filters of shards that have no owner. Body: shard bit
+	// mask uvarint. It requires mesh.DiskStateProtocol or later.
+	frameAskCopies = 30
+	// frameCopies is the response. Body: bit mask uvarint of the shards that it covers | for each
+	// filter: shard u8 | length uvarint | filter.
+	frameCopies = 31
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if o := n.known(number); o != nil {
+	if o := n.findPeer(number); o != nil {
 		return o
 	}
 	old := *n.all.Load()
-	o := &peerNode{number: number, met: make(chan struct{})}
-	o.meet = sync.OnceFunc(func() { close(o.met) })
+	o := &peerNode{number: number, synced: make(chan struct{})}
+	o.markSynced = sync.OnceFunc(func() { close(o.synced) })
 	o.inbound.init(n, o)
 	list := append(append(make([]*peerNode, 0, len(old)+1), old...), o)
 	slices.SortFunc(list, func(a, b *peerNode) int { return cmp.Compare(a.number, b.number) })
@@ -255,8 +294,8 @@ func (n *PeerNodes) node(number uint64) *peerNode {
 	return o
 }
 
-// Linked implements cluster.StreamHandler.
-func (n *PeerNodes) Linked(number uint64, s *cluster.Stream) {
+// Linked implements mesh.StreamHandler.
+func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o := n.node(number)
 	o.served = n.serves.Load()
 	select {
@@ -270,95 +309,104 @@ func (n *PeerNodes) Linked(number uint64, s *cluster.Stream) {
 	case <-s.Ended():
 		return
 	}
-	o.seen, o.told, o.taken, o.lacks = 0, 0, 0, nil
+	o.seen, o.acked, o.legacy = 0, 0, s.Version() < mesh.DiskStateProtocol
 	o.inbound.begin(s)
 	o.out.link(s)
-	o.out.tell(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
+	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
 	n.sendFilters(o)
-	go n.sendDigests(o, s) // ends with the link
+	go n.sendDigests(o, s) // exits when the link closes
+	if !o.legacy {
+		go n.learnOwnerlessShards(s) // exits when all shards are known or the link closes
+		go n.reportDiskState(s)      // exits when the link closes
+	}
 	n.announceClients(o)
-	n.entrustAll()
-	o.out.tell(frameDigest, n.retained.digest())
+	n.claimed.sendFilter(o)
+	o.out.sendFrame(frameDigest, n.retained.digest())
 	o.out.endGreeting()
 }
 
-// Lost implements cluster.StreamHandler.
+// Lost implements mesh.StreamHandler.
 func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
-	o.meet()
-	n.left(o, allShards)
+	o.markSynced()
+	o.diskLow.Store(false)
+	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
-		n.unsent.add(number, o.process) // before anything that is held is acknowledged
+		// Must be on disk before any buffered message is acknowledged.
+		n.unsent.add(number, o.process)
 	}
 	o.caughtUp = 0
-	n.lose(o)
-	n.await(o)
-	n.entrustAll()
+	n.handleLinkLoss(o)
+	n.recordLinkLoss(o)
+	o.claimed.Store(nil)
+	n.copies.forgetPeer(number)
 	n.b.Unlinked(number)
 }
 
-// Frames implements cluster.StreamHandler.
+// Frames implements mesh.StreamHandler.
 func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 	o := n.node(number)
-	o.inbound.turn(func() {
+	o.inbound.runTurn(func() {
 		for kind, body := range frames {
 			r := frameReader{wire.Decoder{Rest: body}}
 			switch kind {
 			case frameFilter:
-				n.hearChange(o, &r)
+				n.handleFilterChange(o, &r)
 			case frameFilters:
-				n.hearAll(o, &r)
+				n.handleFilterSet(o, &r)
 			case frameFiltersDigest:
-				n.hearDigest(o, &r)
+				n.handleFilterDigest(o, &r)
 			case frameAskFilters:
-				n.tellAgain(o, int(r.Byte()))
+				n.sendOwnerFilters(o, int(r.Byte()))
+			case frameAskCopies:
+				o.out.sendFrame(frameCopies, n.encodeCopies(r.Uvarint()))
+			case frameCopies:
+				n.handleCopies(o, &r)
 			case frameLeft:
-				n.left(o, r.Uvarint())
+				n.handleShardsLeft(o, r.Uvarint())
 			case frameResume:
 				o.inbound.refusing.And(^r.Uvarint())
 			case frameKnown:
 				known := r.Uvarint()
-				if o.out.knows(known); o.caughtUp != 0 && known >= o.caughtUp {
+				if o.out.handleFilterAck(known); o.caughtUp != 0 && known >= o.caughtUp {
 					o.caughtUp = 0
 					n.unsent.remove(number)
 				}
 			case framePublish:
-				o.inbound.take(&r, true)
+				o.inbound.handlePublishFrame(&r, true)
 			case frameRetained:
-				o.inbound.take(&r, false)
+				o.inbound.handlePublishFrame(&r, false)
 			case frameStarting:
-				if len(r.Rest) > 0 {
-					n.wills.starting(o, r.Uvarint())
-				}
-				o.startsToo.Store(true)
-				o.meet()
+				n.wills.recordStarting(o, r.Uvarint())
+				o.isStarting.Store(true)
+				o.markSynced()
 			case frameComplete:
-				o.meet()
+				o.markSynced()
 			case frameDigest:
-				n.compare(o, &r)
+				n.handleRetainedDigest(o, &r)
 			case frameCleared:
 				n.receiveTombstones(o, &r)
 			case frameProcess:
 				process := r.Uvarint()
 				n.processSeen(o, process)
-				n.resume(o, process, &r)
+				n.handleProcessFrame(o, process, &r)
 			case frameWill:
-				n.hearWill(o, &r)
-			case frameClient, frameConnected, frameEntrusted, frameClaim, frameClaimed, frameEvict:
-				n.hearClient(o, kind, &r)
-			case frameTaken:
-				n.taken(o, &r)
+				n.handleWillFrame(&r)
+			case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict:
+				n.handleClientFrame(o, kind, &r)
 			case frameReceived:
-				n.received(o, r.Uvarint())
+				n.handleReceived(o, r.Uvarint())
 			case frameDone:
-				n.done(o, r.Uvarint(), r.answer())
+				n.handleResult(o, r.Uvarint(), r.readResult())
+			case frameDiskState:
+				n.handleDiskState(o, r.Byte() != 0)
 			case frameMissed:
-				o.inbound.Missed(string(r.Rest))
+				o.inbound.DisconnectSubscribers(string(r.Rest))
 			}
 			if r.Bad {
-				n.log.Error("another node sent what this one does not understand", "node", number, "kind", kind)
+				n.log.Error("received a malformed frame from a peer", "node", number, "kind", kind)
 			}
 		}
 	})
-	o.report(&o.out)
+	o.ackChanges(&o.out)
 }

@@ -15,22 +15,23 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// untimed gives nodes for which no timer looks at what waits, so that a test may without the locks.
+// untimed returns a PeerNodes whose expiry timer never runs, so that tests can inspect waiting
+// messages without locking.
 func untimed() *PeerNodes {
 	n := newPeerNodes(slog.New(slog.DiscardHandler))
-	n.waiting.looking.Store(true)
+	n.waiting.expiryScheduled.Store(true)
 	return n
 }
 
-// Whatever the clocks of two nodes say, who has heard of a number gives higher ones, and two nodes
-// never the same.
-func TestNumbers(t *testing.T) {
+// Regardless of clock skew, a node that has observed a connection number assigns only higher ones,
+// and two nodes never assign the same number.
+func TestConnectionNumbersAreOrderedAndUnique(t *testing.T) {
 	early, late := connectionSequencer{began: time.Now(), ahead: -time.Hour.Microseconds()}, connectionSequencer{began: time.Now()}
 	last := uint64(0)
 	for i := range 1000 {
@@ -47,27 +48,8 @@ func TestNumbers(t *testing.T) {
 	}
 }
 
-// To a node that hears of answers in order alone, what is reported as taken has no gap, in whatever
-// order messages reach the disk.
-func TestAnswersInOrder(t *testing.T) {
-	const messages = 500
-	var k oldProtocolAcks
-	done := make([]bool, messages+1)
-	for _, i := range rand.Perm(messages) {
-		k.end(uint64(i)+1, &forwardResult{})
-		done[i+1] = true
-		want := 0
-		for want < messages && done[want+1] {
-			want++
-		}
-		if k.whole != uint64(want) {
-			t.Fatalf("%d are reported, and %d are there without a gap", k.whole, want)
-		}
-	}
-}
-
-// Of retained messages the newest wins in whatever order nodes hear of them, and then their digests
-// are alike.
+// The newest retained message wins regardless of arrival order, and the nodes end up with equal
+// digests.
 func TestNewestIsRetained(t *testing.T) {
 	type set struct {
 		topic   string
@@ -98,7 +80,7 @@ func TestNewestIsRetained(t *testing.T) {
 			}
 		}
 		for topic, version := range newest {
-			if got := n.retained[hashOf([]byte(topic))%buckets].of[topic]; got != version {
+			if got := n.retained[hashOf([]byte(topic))%buckets].versions[topic]; got != version {
 				t.Errorf("node %d has version %d of %s, want %d", i, got, topic, version)
 			}
 		}
@@ -108,9 +90,9 @@ func TestNewestIsRetained(t *testing.T) {
 	}
 }
 
-// A node that missed a change of filters notices it by their digest, and knows them all when it has
-// heard them again.
-func TestFiltersHeal(t *testing.T) {
+// A node that missed a filter change detects it from the digest, and recovers when it receives the
+// complete filter set.
+func TestFilterDigestMismatchIsRepaired(t *testing.T) {
 	here, there := untimed(), untimed()
 	owner := &peerNode{number: 1}
 	here.Opening([]int{3})
@@ -120,7 +102,7 @@ func TestFiltersHeal(t *testing.T) {
 		r := all()
 		r.Byte()
 		term, digest := r.Uvarint(), r.Take(8)
-		there.shards[3].hearAll(owner, term, binary.LittleEndian.Uint64(digest), r)
+		there.shards[3].applyFilterSet(owner, term, binary.LittleEndian.Uint64(digest), r)
 	}
 	digest := func() *frameReader {
 		return &frameReader{wire.Decoder{Rest: binary.LittleEndian.AppendUint64([]byte{3}, here.own[3].digest)}}
@@ -129,33 +111,33 @@ func TestFiltersHeal(t *testing.T) {
 		say(f, 1)
 	}
 	hear()
-	if !there.hearDigest(owner, digest()) {
+	if !there.handleFilterDigest(owner, digest()) {
 		t.Fatal("the digests of the same filters differ")
 	}
-	say("a", -1) // there is another one
-	if !there.hearDigest(owner, digest()) {
+	say("a", -1) // the filter still has another subscription
+	if !there.handleFilterDigest(owner, digest()) {
 		t.Fatal("a filter counts as often as it is subscribed to")
 	}
 	say("a", -1)
 	say("b/+", -1)
 	say("e/f", 1)
-	if there.hearDigest(owner, digest()) {
+	if there.handleFilterDigest(owner, digest()) {
 		t.Fatal("changes that were missed are not noticed")
 	}
 	hear()
-	if !there.hearDigest(owner, digest()) {
+	if !there.handleFilterDigest(owner, digest()) {
 		t.Fatal("the digests differ after all filters were heard")
 	}
 	var matches topic.Matches[remoteSubscriber]
 	for name, want := range map[string]bool{"a": false, "b/x": false, "c/x": true, "d": true, "e/f": true} {
-		if there.kept.Match([]byte(name), &matches); len(matches.Sets) > 0 != want {
+		if there.shardFilters.Match([]byte(name), &matches); len(matches.Sets) > 0 != want {
 			t.Errorf("%s has subscribers: %v, want %v", name, !want, want)
 		}
 	}
 }
 
-// A shard that is lost before it was served, while the owner before has still to answer, holds up
-// nobody who opens shards.
+// Opened does not block on a shard that is lost before it is served, while results from its
+// previous owner are outstanding.
 func TestShardLostBeforeItOpened(t *testing.T) {
 	n := untimed()
 	n.shards[3].former = &peerNode{number: 1}
@@ -165,7 +147,7 @@ func TestShardLostBeforeItOpened(t *testing.T) {
 		n.Opened(t.Context(), 3, 1)
 	}()
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(time.Millisecond) {
-		n.Leaving(3) // does nothing before it is here
+		n.Leaving(3) // does nothing until this node owns the shard
 		select {
 		case <-opened:
 			return
@@ -177,45 +159,46 @@ func TestShardLostBeforeItOpened(t *testing.T) {
 	}
 }
 
-// who waits for answers to messages.
-type who struct{ errs []error }
+// resultRecorder is a commit waiter that records the outcome of each message.
+type resultRecorder struct{ errs []error }
 
-func (w *who) Expect() {}
-func (w *who) Done(_ uint64, err error) bool {
-	w.errs = append(w.errs, err)
+func (r *resultRecorder) Expect() {}
+func (r *resultRecorder) Done(_ uint64, err error) bool {
+	r.errs = append(r.errs, err)
 	return false
 }
 
-func letterFor(payload string, to *who) outgoingMessage {
+func newTestMessage(payload string, to *resultRecorder) outgoingMessage {
 	m := message.Message{Topic: []byte("t"), QoS: 1, Payload: []byte(payload), Sender: 7}
 	defer m.Return()
 	return outgoingMessage{m: m.Keep(), to: to}
 }
 
-// A shard moves on although its earlier owner has still to answer for a message to a group: that
-// may wait for a member whose session is in this very shard. What the owner did not take goes on in
-// the order in which it was sent, in whatever order the answers come.
+// A shard moves to its next owner even if the previous owner has not returned the result for a
+// shared group message, which may be waiting for a member in that same shard. Messages that the
+// previous owner did not accept are retried in their original order, regardless of the order of the
+// results.
 func TestShardDoesNotWaitForGroups(t *testing.T) {
 	const shard = 3
 	n, before := untimed(), &peerNode{number: 1}
 	s, o := &n.shards[shard], &before.out
 	s.owner, s.direct = before, true
-	o.sent.begin()
-	for i, one := range []unackedForward{{shares: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}}, {shards: s.bit()}, {shards: s.bit()}, {shards: s.bit()}} {
-		one.outgoingMessage, one.stored = letterFor(string(rune('1'+i)), new(who)), true
+	o.sent.reset()
+	for i, one := range []unackedForward{{sharedGroups: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}}, {shards: s.bit()}, {shards: s.bit()}, {shards: s.bit()}} {
+		one.outgoingMessage, one.needsResult = newTestMessage(string(rune('1'+i)), new(resultRecorder)), true
 		o.sent.add(one)
 	}
-	s.leave()
+	s.clearOwner()
 	if s.former != before {
 		t.Fatal("what the owner was sent is forgotten")
 	}
-	n.done(before, 4, forwardResult{left: s.bit()})
-	n.done(before, 3, forwardResult{})
+	n.handleResult(before, 4, forwardResult{left: s.bit()})
+	n.handleResult(before, 3, forwardResult{})
 	if s.former != before {
 		t.Fatal("a message for the shard is not waited for")
 	}
-	n.done(before, 2, forwardResult{left: s.bit()})
-	if s.former != nil || n.Waiting() != 2 || string(s.back[0].m.Payload)+string(s.back[1].m.Payload) != "24" {
+	n.handleResult(before, 2, forwardResult{left: s.bit()})
+	if s.former != nil || n.Waiting() != 2 || string(s.retries[0].m.Payload)+string(s.retries[1].m.Payload) != "24" {
 		t.Errorf("the shard waits for its earlier owner, or what that did not take is not in its order: %d messages", n.Waiting())
 	}
 	if len(o.sent.list()) != 4 || o.sent.at(1) == nil {
@@ -223,16 +206,16 @@ func TestShardDoesNotWaitForGroups(t *testing.T) {
 	}
 }
 
-// What was on its way to clients of another node when the link ended is sent again by the next one,
-// but for what had come; what shards were to have goes to their next owners, and publishers wait no
-// more for the node.
-func TestLinkEnds(t *testing.T) {
-	n, o, pub := untimed(), &peerNode{number: 2, process: 5}, new(who)
-	o.out.sent.begin()
+// Messages for a peer's clients that were in flight when the link closed are resent on the next
+// link, unless they had arrived. Messages for shards go to the next owners, and publishers stop
+// waiting for the peer.
+func TestInFlightMessagesSurviveLinkLoss(t *testing.T) {
+	n, o, pub := untimed(), &peerNode{number: 2, process: 5}, new(resultRecorder)
+	o.out.sent.reset()
 	for i := range 5 {
-		o.out.sent.add(unackedForward{outgoingMessage: letterFor(string(rune('1'+i)), pub), clean: true, stored: i == 4, shards: uint64(i / 4)})
+		o.out.sent.add(unackedForward{outgoingMessage: newTestMessage(string(rune('1'+i)), pub), clean: true, needsResult: i == 4, shards: uint64(i / 4)})
 	}
-	n.received(o, 2)
+	n.handleReceived(o, 2)
 	if len(pub.errs) != 2 {
 		t.Fatalf("%d messages are answered for, want 2", len(pub.errs))
 	}
@@ -240,13 +223,13 @@ func TestLinkEnds(t *testing.T) {
 	if len(o.out.resend.list) != 3 {
 		t.Fatalf("%d messages are held, want 3", len(o.out.resend.list))
 	}
-	n.lose(o)
+	n.handleLinkLoss(o)
 	if len(pub.errs) != 5 || slices.ContainsFunc(pub.errs, func(err error) bool { return err != nil }) || n.Waiting() != 1 {
 		t.Errorf("the publisher was told %v, and %d messages wait for an owner", pub.errs, n.Waiting())
 	}
 	meets := func(process, knows, had uint64) {
 		b := binary.AppendUvarint(binary.AppendUvarint(nil, knows), had)
-		n.resume(o, process, &frameReader{wire.Decoder{Rest: b}})
+		n.handleProcessFrame(o, process, &frameReader{wire.Decoder{Rest: b}})
 	}
 	if meets(5, n.process, 3); len(o.out.resend.list) != 2 || string(o.out.resend.list[0].m.Payload) != "4" {
 		t.Errorf("%d messages are sent again, want 2", len(o.out.resend.list))
@@ -256,19 +239,19 @@ func TestLinkEnds(t *testing.T) {
 	}
 }
 
-// Links that come and go before the node has taken anything by them leave it owed what it was:
-// messages for its clients, the topics of those that were dropped, and who has connected here.
-func TestLinkEndsUnused(t *testing.T) {
+// A link that closes before the peer has confirmed any frame leaves all pending state intact:
+// buffered messages, the topics of dropped messages, and the connections to announce.
+func TestUnusedLinkKeepsPendingState(t *testing.T) {
 	n, o := untimed(), &peerNode{number: 2, process: 5, lost: 1}
 	out := &o.out
 	out.buffering.Store(true)
-	if n.lose(o); !out.buffering.Load() {
+	if n.handleLinkLoss(o); !out.buffering.Load() {
 		t.Error("messages are held no more")
 	}
 	ends := func(known uint64) {
-		out.resend.missed, out.resend.told, out.resend.receipt = nil, map[string]struct{}{"t": {}}, 3
+		out.resend.missed, out.resend.reported, out.resend.receipt = nil, map[string]struct{}{"t": {}}, 3
 		out.greeted, out.known = 3, known
-		n.lose(o)
+		n.handleLinkLoss(o)
 	}
 	if ends(2); len(out.resend.missed) != 1 || o.lost != 1 {
 		t.Errorf("without a receipt: topics %v are told again, and clients since %d", out.resend.missed, o.lost)
@@ -278,21 +261,21 @@ func TestLinkEndsUnused(t *testing.T) {
 	}
 }
 
-// A node that starts does not serve while another lives whose subscribers it does not know, though
-// there was a link to it.
+// A starting node does not serve clients while the subscriptions of a live peer are unknown, even
+// if it has had a link to that peer.
 func TestStartWaitsForFilters(t *testing.T) {
 	for what, happens := range map[string]func(n *PeerNodes, o *peerNode, stop func()){
-		"its filters come":    func(_ *PeerNodes, o *peerNode, _ func()) { o.now.Store(new(remoteFilters)) },
-		"it starts too":       func(_ *PeerNodes, o *peerNode, _ func()) { o.startsToo.Store(true) },
-		"it counts as dead":   func(n *PeerNodes, _ *peerNode, _ func()) { n.Living([]uint64{1}, 0) },
+		"its filters come":    func(_ *PeerNodes, o *peerNode, _ func()) { o.filters.Store(new(remoteFilters)) },
+		"it starts too":       func(_ *PeerNodes, o *peerNode, _ func()) { o.isStarting.Store(true) },
+		"it counts as dead":   func(n *PeerNodes, _ *peerNode, _ func()) { n.SetLiveNodes([]uint64{1}, 0) },
 		"this one is to stop": func(_ *PeerNodes, _ *peerNode, stop func()) { stop() },
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			n, o := untimed(), &peerNode{number: 2, met: make(chan struct{})}
-			close(o.met) // as by a link that ends
+			n, o := untimed(), &peerNode{number: 2, synced: make(chan struct{})}
+			close(o.synced) // as if the link had closed
 			n.Use(1, true)
 			n.all.Store(&[]*peerNode{o})
-			n.Living([]uint64{1, 2}, 0)
+			n.SetLiveNodes([]uint64{1, 2}, 0)
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			result := make(chan error, 1)
@@ -311,8 +294,9 @@ func TestStartWaitsForFilters(t *testing.T) {
 	}
 }
 
-// Too much for a node that is away is dropped, but not its topics: who subscribes to them is told.
-func TestTooMuchIsHeld(t *testing.T) {
+// When the resend buffer for an unreachable peer overflows, the messages are dropped but their
+// topics are kept, so that subscribers can be notified.
+func TestResendBufferOverflowKeepsTopics(t *testing.T) {
 	var h resendBuffer
 	big := make([]byte, maxBuffered/4)
 	for i := range 6 {
@@ -333,27 +317,27 @@ func TestTooMuchIsHeld(t *testing.T) {
 	}
 }
 
-// When a message has waited for too long for an owner, its publisher's connection ends and it sends
-// all again. So what came after it may not go on by itself.
-func TestWhatEndsAConnectionTakesAllWithIt(t *testing.T) {
-	n, pub, other := untimed(), new(who), new(who)
-	a, b, c := letterFor("1", pub), letterFor("2", pub), letterFor("3", other)
-	a.from, c.from = new(broker.Connection), new(broker.Connection)
+// When a message times out waiting for a shard owner, its publisher is disconnected and resends all
+// its messages. The publisher's later messages must therefore fail too.
+func TestOwnerTimeoutFailsLaterMessagesOfConnection(t *testing.T) {
+	n, pub, other := untimed(), new(resultRecorder), new(resultRecorder)
+	a, b, c := newTestMessage("1", pub), newTestMessage("2", pub), newTestMessage("3", other)
+	a.from, c.from = new(broker.PublishSequence), new(broker.PublishSequence)
 	b.from = a.from
 	a.since = time.Now().Add(-ownerTimeout - time.Second)
 	s := &n.shards[0]
-	s.late = []outgoingMessage{n.hold(b), n.hold(a), n.hold(c)}
+	s.backlog = []outgoingMessage{n.beginWait(b), n.beginWait(a), n.beginWait(c)}
 	n.expireWaits()
-	s.mu.Lock() // it has set the timer
+	s.mu.Lock() // expireWaits has scheduled another run
 	defer s.mu.Unlock()
-	if len(pub.errs) != 2 || len(other.errs) != 0 || len(s.late) != 1 || n.Waiting() != 1 {
-		t.Errorf("%d messages of the connection were given up, and %d wait", len(pub.errs), len(s.late))
+	if len(pub.errs) != 2 || len(other.errs) != 0 || len(s.backlog) != 1 || n.Waiting() != 1 {
+		t.Errorf("%d messages of the connection were given up, and %d wait", len(pub.errs), len(s.backlog))
 	}
 }
 
-// The next owner of a shard is known however late this node notices that it is not the owner any
-// more, or that it never was.
-func TestNextOwnerIsHeardEarly(t *testing.T) {
+// A shard's next owner stays known even if its announcement arrives before this node notices that
+// it has lost the shard, or never owned it.
+func TestEarlyOwnerAnnouncementIsKept(t *testing.T) {
 	const shard, term = 3, 7
 	for name, late := range map[string]func(n *PeerNodes){
 		"closing": func(n *PeerNodes) { n.Closing(1 << shard) },
@@ -367,18 +351,18 @@ func TestNextOwnerIsHeardEarly(t *testing.T) {
 		n, next := untimed(), &peerNode{number: 2}
 		s := &n.shards[shard]
 		s.here, s.direct = true, true
-		if !s.hearAll(next, term+1, 0, &frameReader{}) {
+		if !s.applyFilterSet(next, term+1, 0, &frameReader{}) {
 			t.Fatal("the next owner is not heard")
 		}
-		s.settle(next)
+		s.setOwner(next)
 		if late(n); s.owner != next {
 			t.Errorf("%s: the next owner is forgotten", name)
 		}
 	}
 }
 
-// A message says on the next node what it said on this one.
-func TestMessageBetweenNodes(t *testing.T) {
+// A message is unchanged after being encoded on one node and decoded on another.
+func TestMessageEncodingRoundTrip(t *testing.T) {
 	for _, m := range []*message.Message{
 		{Topic: []byte("a"), QoS: 2, Sender: 1},
 		{Topic: []byte("a/b"), Props: []byte{1, 1}, Payload: []byte("kept"), Retain: true, Expires: 1500, Sender: 7, Author: `{"id":"c"}`},
@@ -386,35 +370,36 @@ func TestMessageBetweenNodes(t *testing.T) {
 		b := slices.Concat(appendHead(nil, m, m.Author, 1000), m.Topic, m.Props, m.Payload)
 		var got message.Message
 		r := frameReader{wire.Decoder{Rest: b}}
-		if r.message(&got, 2, 3000); r.Bad || string(got.Topic)+string(got.Props)+string(got.Payload) != string(m.Topic)+string(m.Props)+string(m.Payload) ||
-			got.QoS != m.QoS || got.Retain != m.Retain || got.Author != m.Author || got.Expires != 0 && got.Expires != 3500 || got.Sender != foreign(2, m.Sender) {
+		if r.readMessage(&got, 2, 3000); r.Bad || string(got.Topic)+string(got.Props)+string(got.Payload) != string(m.Topic)+string(m.Props)+string(m.Payload) ||
+			got.QoS != m.QoS || got.Retain != m.Retain || got.Author != m.Author || got.Expires != 0 && got.Expires != 3500 || got.Sender != remoteSenderID(2, m.Sender) {
 			t.Errorf("%+v came as %+v", m, &got)
 		}
 	}
 }
 
-// What groups were to have of an outbox comes too late when its next owner has asked who has it:
-// by then another member may.
-func TestEarlierOwnerOfAnOutboxComesTooLate(t *testing.T) {
+// A shared group message from an outbox's previous owner is rejected once the next owner has sent a
+// delivery query, because another member may have received it by then.
+func TestMessageFromPreviousOutboxOwnerIsStale(t *testing.T) {
 	n, earlier := untimed(), sessionstore.OutboxOrigin{Shard: 3, Lane: 1, Seq: 9, Floor: 8, Term: 5}
-	to := remoteRecipients{shares: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}, place: earlier, term: earlier.Term}
+	to := remoteRecipients{sharedGroups: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}, origin: earlier, term: earlier.Term}
 	r := frameReader{wire.Decoder{Rest: appendDestination(nil, &to)}}
 	var got broker.LocalRecipients
-	if r.destination(&got); r.Bad || len(r.Rest) > 0 || !reflect.DeepEqual(got.Origin, earlier) || !slices.Equal(got.Shares, to.shares) {
+	if r.readDestination(&got); r.Bad || len(r.Rest) > 0 || !reflect.DeepEqual(got.Origin, earlier) || !slices.Equal(got.SharedGroups, to.sharedGroups) {
 		t.Fatalf("%+v came as %+v", to, got)
 	}
-	if n.overtaken(&got.Origin) {
+	if n.isStaleOrigin(&got.Origin) {
 		t.Error("it is late without a next owner")
 	}
 	next := earlier
 	next.Term++
-	if n.overtaken(&next) || !n.overtaken(&got.Origin) {
+	if n.isStaleOrigin(&next) || !n.isStaleOrigin(&got.Origin) {
 		t.Error("it is not late though the next owner has asked")
 	}
 }
 
-// The next owner may be this node in the same term: a handover has failed.
-func TestOutboxThatWasClosedComesTooLate(t *testing.T) {
+// A message from a closed outbox is stale even in the same term. After a failed handover, this node
+// can be the next owner itself.
+func TestMessageFromClosedOutboxIsStale(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	store, err := sessionstore.OpenStore(sessionstore.StoreOptions{FS: vfs.NewMem(), Dir: "db", Log: log})
 	if err != nil {
@@ -429,10 +414,10 @@ func TestOutboxThatWasClosedComesTooLate(t *testing.T) {
 	shards[0].Term = 5
 	first := shards[0].Origin(1, 9)
 	n, place := newPeerNodes(log), first.Copy()
-	if n.overtaken(&place) {
+	if n.isStaleOrigin(&place) {
 		t.Error("it is late while its outbox is open")
 	}
-	if shards[0].Close(); !n.overtaken(&place) {
+	if shards[0].Close(); !n.isStaleOrigin(&place) {
 		t.Error("it goes on, though whoever opens its outbox next routes it too")
 	}
 }

@@ -11,83 +11,89 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// sessionShardRoute is the way to one shard of durable sessions, for nodes that publish to its
-// sessions. It has an owner, the node that serves it, and changes that now and then. A message of
-// QoS 1 or 2 is acknowledged when the owner has it. While there is none, and while the one before
-// has still to answer, messages wait here; what it did not take goes to the next owner before all
-// that was published later. So those of one publisher keep their order, and none is acknowledged
-// that nobody has.
+// sessionShardRoute routes messages published on this node to one shard of durable sessions. The
+// shard's owner is the node that serves it, and can change.
+//
+// A QoS 1 or 2 message is acknowledged once the owner has it. Messages wait here while there is no
+// owner, and while results from the previous owner are outstanding. Messages that the previous
+// owner did not accept go to the next owner ahead of newer ones. This preserves each publisher's
+// order and ensures that no message is acknowledged before it is stored.
 type sessionShardRoute struct {
 	n      *PeerNodes
 	number int
+	// openedAt is when this node last began to serve the shard, in nanoseconds since
+	// PeerNodes.connects.began.
+	openedAt atomic.Int64
 
-	hearing       sync.Mutex    // guards what the sessions subscribe to:
-	remoteFilters               // in the router of all shards
-	speaker       *peerNode     // who has said so; nil: this node, or nobody so far
-	term          atomic.Uint64 // the latest in which an owner leads the shard, as far as is known
+	filterMu      sync.Mutex    // guards remoteFilters and filterSource
+	remoteFilters               // the shard's filters, in the router that all shards share
+	filterSource  *peerNode     // peer that reported the filters; nil if they are local or unknown
+	term          atomic.Uint64 // highest known Raft term of an owner of the shard
 
-	mu     sync.Mutex // guards the rest. The locks of own and sending come after it
-	owner  *peerNode  // nil: this node, or none
-	here   bool       // it is this one
-	direct bool       // messages go to the owner at once, past those that wait
-	former *peerNode  // the owner before, which has still to answer for messages; nil: it has not
-	// this node was the owner, and does not know yet what has become of all that it gave to the
-	// sessions
-	ending bool
-	back   []outgoingMessage // what owners did not take, in order
-	late   []outgoingMessage // what was published meanwhile, in order
-	giving bool              // a goroutine gives what waits to the sessions here
-	served chan struct{}
+	mu     sync.Mutex // guards the fields below; acquired before localFilters.mu and peerStream.mu
+	owner  *peerNode  // nil if the owner is this node or unknown
+	here   bool       // this node is the owner
+	direct bool       // new messages go directly to the owner instead of waiting here
+	former *peerNode  // previous owner while its results are outstanding; otherwise nil
+	// ending is set if this node was the owner and the outcome of some of its local deliveries is
+	// still unknown.
+	ending     bool
+	retries    []outgoingMessage // messages that previous owners did not accept, in order
+	backlog    []outgoingMessage // messages published while the shard was unavailable, in order
+	delivering bool              // deliverBacklog is running
+	served     chan struct{}
 }
 
 func (s *sessionShardRoute) bit() uint64 { return 1 << s.number }
 
-// say notes what has changed of the filters of a shard that is here.
-func (s *sessionShardRoute) say(filter string, subscriptions int) {
-	s.hearing.Lock()
-	defer s.hearing.Unlock()
+// applyLocalChange applies a filter change for a shard that this node serves.
+func (s *sessionShardRoute) applyLocalChange(filter string, subscriptions int) {
+	s.filterMu.Lock()
+	defer s.filterMu.Unlock()
 	s.change(filter, subscriptions)
 }
 
-// hear takes over a change from another node. What one says who is not the owner any more may be
-// late: then it only adds, until the owner says all.
-func (s *sessionShardRoute) hear(from *peerNode, filter string, subscriptions int) {
-	s.hearing.Lock()
-	defer s.hearing.Unlock()
-	if subscriptions > 0 || s.speaker == from {
+// applyRemoteChange applies a filter change from a peer. A change from a former owner may be stale,
+// so it can add a filter but not remove one. The current owner's complete filter set later removes
+// any extra filters.
+func (s *sessionShardRoute) applyRemoteChange(from *peerNode, filter string, subscriptions int) {
+	s.filterMu.Lock()
+	defer s.filterMu.Unlock()
+	if subscriptions > 0 || s.filterSource == from {
 		s.change(filter, subscriptions)
 	}
 }
 
-// hearAll takes over all filters from a node that says it is the owner. It gives false if another
-// one has been since.
-func (s *sessionShardRoute) hearAll(from *peerNode, term, digest uint64, r *frameReader) bool {
-	s.hearing.Lock()
-	defer s.hearing.Unlock()
-	if s.speaker != from && term < s.term.Load() {
+// applyFilterSet replaces the shard's filters with those from a peer that announces itself as the
+// owner. It returns false, and ignores them, if the shard has had another owner in a later term.
+func (s *sessionShardRoute) applyFilterSet(from *peerNode, term, digest uint64, r *frameReader) bool {
+	s.filterMu.Lock()
+	defer s.filterMu.Unlock()
+	if s.filterSource != from && term < s.term.Load() {
 		r.Rest = nil
 		return false
 	}
-	s.speaker = from
-	s.reach(term)
+	s.filterSource = from
+	s.observeTerm(term)
 	if digest != s.digest {
-		s.replace(r.all())
+		s.replace(r.readFilters())
 	}
 	r.Rest = nil
-	s.n.heard.Or(s.bit())
+	s.n.knownShards.Or(s.bit())
 	return true
 }
 
 // Opening implements broker.Peers.
 func (n *PeerNodes) Opening(shards []int) {
+	n.dropBuffersOfDeadPeers()
 	for _, i := range shards {
 		o := &n.own[i]
 		o.mu.Lock()
-		o.counts, o.digest, o.told = map[string]int{}, 0, false
+		o.counts, o.digest, o.announced = map[string]int{}, 0, false
 		o.mu.Unlock()
 	}
 }
@@ -102,11 +108,11 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	s.mu.Lock()
 	if !s.claim(term) {
 		s.mu.Unlock()
-		return // it has moved on already, as the broker will notice
+		return // the shard already has a newer owner; the broker will detect that
 	}
-	s.leave()
+	s.clearOwner()
 	s.here, s.served = true, served
-	s.release()
+	s.flushBacklog()
 	s.mu.Unlock()
 	select {
 	case <-served:
@@ -114,56 +120,60 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	}
 }
 
-// claim has nobody heard any more who was the owner before a term, in which this node leads the
-// shard; false: it has a later owner, which has said so.
+// claim makes this node the source of the shard's filters as of term, so that announcements from
+// earlier owners are ignored. It returns false if a peer has announced ownership in a later term.
 func (s *sessionShardRoute) claim(term uint64) bool {
-	s.hearing.Lock()
-	defer s.hearing.Unlock()
-	if s.speaker != nil && s.term.Load() > term {
+	s.filterMu.Lock()
+	defer s.filterMu.Unlock()
+	if s.filterSource != nil && s.term.Load() > term {
 		return false
 	}
-	s.speaker = nil
-	s.reach(term)
+	s.filterSource = nil
+	s.observeTerm(term)
 	return true
 }
 
-// reach notes the term of an owner.
-func (s *sessionShardRoute) reach(term uint64) {
+// observeTerm raises the shard's known term to at least term.
+func (s *sessionShardRoute) observeTerm(term uint64) {
 	for known := s.term.Load(); known < term && !s.term.CompareAndSwap(known, term); {
 		known = s.term.Load()
 	}
 }
 
-// errOvertaken: a message is from an outbox that has another owner by now, who routes it again.
-var errOvertaken = errors.New("routing: its outbox has another owner")
+// errStaleOrigin indicates that a message comes from an outbox that now has a different owner. The
+// new owner routes the message again.
+var errStaleOrigin = errors.New("routing: the message's outbox has moved to a new owner")
 
-// overtaken tells whether the place of a message is that of an earlier owner of its outbox. Members
-// of groups must not get such a one: the next owner has asked who has it, and may have been told
-// that nobody does.
-func (n *PeerNodes) overtaken(place *sessionstore.OutboxOrigin) bool {
+// isStaleOrigin reports whether a message was sent by an earlier owner of its outbox. Such a
+// message must not be delivered to a shared subscription group, because the new owner may already
+// have delivered it to another member.
+func (n *PeerNodes) isStaleOrigin(place *sessionstore.OutboxOrigin) bool {
 	if place == nil || place.Term == 0 {
 		return false
 	}
 	s := &n.shards[place.Shard]
-	s.reach(place.Term)
+	s.observeTerm(place.Term)
 	return place.Term < s.term.Load() || place.Closed()
 }
 
-// announce tells the other nodes that this one is the owner, and what the sessions subscribe to.
-func (n *PeerNodes) announce(s *sessionShardRoute) {
+// announceOwnership sends the shard's filters to all peers, which also announces that this node
+// owns the shard.
+func (n *PeerNodes) announceOwnership(s *sessionShardRoute) {
 	o := &n.own[s.number]
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	s.hearing.Lock()
-	if s.speaker == nil && s.digest != o.digest { // else another node has said just now that it is
+	s.filterMu.Lock()
+	// Keep the current filters if filterSource is set, because a peer has then just announced that
+	// it owns the shard.
+	if s.filterSource == nil && s.digest != o.digest {
 		s.replace(o.counts)
 	}
-	s.hearing.Unlock()
-	n.heard.Or(s.bit())
-	o.told = true
+	n.knownShards.Or(s.bit())
+	s.filterMu.Unlock()
+	o.announced = true
 	b := o.appendAll(nil, s.number)
 	for _, to := range *n.all.Load() {
-		to.out.tell(frameFilters, b)
+		to.out.sendFrame(frameFilters, b)
 	}
 }
 
@@ -172,227 +182,262 @@ func (n *PeerNodes) Leaving(shard int) {
 	s := &n.shards[shard]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.here && !s.ending { // else it is about the time before
-		s.leave()
+	if s.here && !s.ending { // ignore a late call about an earlier period of ownership
+		s.clearOwner()
 	}
 }
 
 // Closing implements broker.Peers.
 func (n *PeerNodes) Closing(shards uint64) {
+	n.dropBuffersOfDeadPeers()
 	for left := shards; left != 0; left &= left - 1 {
 		i := bits.TrailingZeros64(left)
 		s, o := &n.shards[i], &n.own[i]
 		s.mu.Lock()
-		if s.here { // else the next owner may have been heard already, and says it once
-			s.leave()
+		if s.here { // do not clear a new owner, because it announces itself only once
+			s.clearOwner()
 		}
 		s.mu.Unlock()
 		o.mu.Lock()
-		o.counts, o.told = nil, false
+		o.counts, o.announced = nil, false
 		o.mu.Unlock()
 	}
 	b := binary.AppendUvarint(nil, shards)
 	for _, to := range *n.all.Load() {
-		// what is on its way is not for the next time that they are here
+		// Reject messages that are in flight now, even if the shards return to this node.
 		to.inbound.refusing.Or(shards)
-		to.out.tell(frameLeft, b)
+		to.out.sendFrame(frameLeft, b)
 	}
 }
 
 // Closed implements broker.Peers.
 func (n *PeerNodes) Closed(shards uint64) {
+	for _, from := range *n.all.Load() {
+		// Set the bits again. A frameResume that was in flight when Closing sent frameLeft may have
+		// cleared them.
+		from.inbound.refusing.Or(shards)
+	}
 	for ; shards != 0; shards &= shards - 1 {
 		s := &n.shards[bits.TrailingZeros64(shards)]
 		s.mu.Lock()
 		s.ending = false
-		s.release()
+		s.flushBacklog()
 		s.mu.Unlock()
 	}
 }
 
 // Requeue implements broker.Peers.
 func (n *PeerNodes) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) {
-	n.shards[shard].refuse(outgoingMessage{m: m.Keep(), place: place, to: to, last: true})
+	n.shards[shard].requeue(outgoingMessage{m: m.Keep(), origin: place, to: to, lastAttempt: true})
 }
 
-// left hears that a node is not the owner of some shards any more.
-func (n *PeerNodes) left(o *peerNode, shards uint64) {
+// handleShardsLeft records that o no longer owns the shards in the bit mask.
+func (n *PeerNodes) handleShardsLeft(o *peerNode, shards uint64) {
 	for ; shards != 0; shards &= shards - 1 {
 		s := &n.shards[bits.TrailingZeros64(shards)]
 		s.mu.Lock()
 		if s.owner == o {
-			s.leave()
+			s.clearOwner()
 		}
 		s.mu.Unlock()
 	}
 }
 
-// where gives the owner; nil: this node, if it serves the shard, or none that is known.
-func (s *sessionShardRoute) where() (owner *peerNode, here bool) {
+// currentOwner returns the peer that owns the shard, or nil if no peer is known to own it. here
+// reports whether this node serves the shard.
+func (s *sessionShardRoute) currentOwner() (owner *peerNode, here bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.owner, s.here && s.direct
 }
 
-// ownerless tells whether no owner is known.
+// ownerless reports whether the shard has no known owner.
 func (s *sessionShardRoute) ownerless() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.owner == nil && !s.here
 }
 
-// settle hears that a node is the owner.
-func (s *sessionShardRoute) settle(owner *peerNode) {
+// setOwner records that a peer owns the shard, and sends it the waiting messages if possible.
+func (s *sessionShardRoute) setOwner(owner *peerNode) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.owner != owner {
-		s.leave()
+		s.clearOwner()
 		s.owner = owner
 	}
-	s.release()
+	s.flushBacklog()
 }
 
-// leave has messages wait for another owner, and for the answers of this one. The caller holds mu.
-func (s *sessionShardRoute) leave() {
-	if s.direct && s.owner != nil && s.owner.out.leave(s.number) {
+// clearOwner removes the current owner. Messages then wait until there is a new owner and all
+// results from the old one have arrived. The caller must hold s.mu.
+func (s *sessionShardRoute) clearOwner() {
+	if s.direct && s.owner != nil && s.owner.out.removeShard(s.number) {
 		s.former = s.owner
 	}
-	if s.here && !s.giving { // else giveAll notices
-		s.opened() // what waits for an earlier owner will wait for the next one
+	if s.here && !s.delivering { // while deliverBacklog runs, it unblocks Opened itself
+		s.unblockOpened() // the waiting messages stay queued for the next owner
 	}
 	s.ending = s.ending || s.here
 	s.owner, s.here, s.direct = nil, false, false
 }
 
-// answered hears that a node has answered for all messages for shards that have left it.
-func (n *PeerNodes) answered(o *peerNode, shards uint64) {
+// handleShardsDrained records that o has returned all outstanding results for the given shards,
+// which it no longer owns. Waiting messages can then go to the new owners.
+func (n *PeerNodes) handleShardsDrained(o *peerNode, shards uint64) {
 	for ; shards != 0; shards &= shards - 1 {
 		s := &n.shards[bits.TrailingZeros64(shards)]
 		s.mu.Lock()
 		if s.former == o {
 			s.former = nil
-			s.release()
+			s.flushBacklog()
 		}
 		s.mu.Unlock()
 	}
 }
 
-// refuse takes back a message that a node did not take, or may not have taken. Those of one node
-// may come in any order, and go on in theirs.
-func (s *sessionShardRoute) refuse(l outgoingMessage) {
+// requeue queues a message that a node did not accept, or may not have accepted, for another
+// attempt. A peer's results can arrive in any order, so its messages are sorted back into their
+// original order.
+func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if by := l.refusedBy; by != nil && s.direct && s.owner == by {
-		s.leave()
-		// ends by itself
-		time.AfterFunc(askPause, func() { by.out.tell(frameAskFilters, []byte{byte(s.number)}) })
+		s.clearOwner()
+		// After a delay, ask the peer whether it still owns the shard. The timer fires once.
+		time.AfterFunc(ownerRecheckDelay, func() { by.out.sendFrame(frameAskFilters, []byte{byte(s.number)}) })
 	}
-	at := len(s.back)
-	for l.refusedBy != nil && at > 0 && s.back[at-1].refusedBy == l.refusedBy && s.back[at-1].number > l.number {
+	at := len(s.retries)
+	for l.refusedBy != nil && at > 0 && s.retries[at-1].refusedBy == l.refusedBy && s.retries[at-1].number > l.number {
 		at--
 	}
-	s.back = slices.Insert(s.back, at, s.n.hold(l))
-	s.release()
+	s.retries = slices.Insert(s.retries, at, s.n.beginWait(l))
+	s.flushBacklog()
 }
 
-// askPause is the time after which an owner is asked whether it still is: it may have lost another
-// shard that the message was for too. If not it says nothing, and the next owner will.
-const askPause = 20 * time.Millisecond
+// ownerRecheckDelay is the delay before a peer that rejected a message is asked whether it still
+// owns the shard. It may have rejected the message only because it lost another destination shard.
+// If it is no longer the owner, it does not respond, and the next owner announces itself.
+const ownerRecheckDelay = 20 * time.Millisecond
 
-// wait takes a message that was published while there was no owner to send it to; false: this node
-// is it by now.
-func (s *sessionShardRoute) wait(p *broker.Publication) bool {
+// enqueue holds a message that was published while the shard had no available owner. It returns
+// false, without holding the message, if this node now serves the shard.
+func (s *sessionShardRoute) enqueue(p *broker.Publication) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.direct && s.here {
 		return false
 	}
-	s.late = append(s.late, s.n.hold(newOutgoingMessage(p)))
-	s.release()
+	s.backlog = append(s.backlog, s.n.beginWait(newOutgoingMessage(p)))
+	s.flushBacklog()
 	return true
 }
 
-// release sends what waits, if there is an owner and the one before has answered. The caller holds
-// mu.
-func (s *sessionShardRoute) release() {
+// flushBacklog delivers the waiting messages if the shard has an owner and no results from the
+// previous owner are outstanding. The caller must hold s.mu.
+func (s *sessionShardRoute) flushBacklog() {
 	switch {
 	case s.former != nil || s.ending:
 	case s.owner != nil:
-		if !s.direct || len(s.back)+len(s.late) > 0 {
-			if s.owner.out.resume(s.bit(), s.n.b.Now(), s.back, s.late) {
-				s.take()
+		if s.failBroken(); !s.direct || len(s.retries)+len(s.backlog) > 0 {
+			if s.owner.out.resumeShard(s.bit(), s.n.b.Now(), s.retries, s.backlog) {
+				s.drain()
 				s.direct = true
 			}
 		}
-	case s.here && !s.giving && (!s.direct || len(s.back) > 0):
-		s.giving = true
-		go s.giveAll() // ends when nothing waits
+	case s.here && !s.delivering && (!s.direct || len(s.retries) > 0):
+		s.delivering = true
+		go s.deliverBacklog() // exits when the backlog is empty or the shard is lost
 	}
 }
 
-// take gives what waits, which does so no more. The caller holds mu.
-func (s *sessionShardRoute) take() []outgoingMessage {
-	all := append(s.back, s.late...)
-	s.back, s.late = nil, nil
+// failBroken fails each waiting message whose publisher must resend an earlier message. Delivering
+// it would let it overtake the resent one. It is called just before the backlog is delivered. The
+// caller must hold s.mu.
+func (s *sessionShardRoute) failBroken() {
+	var failed []outgoingMessage
+	for _, list := range [...]*[]outgoingMessage{&s.retries, &s.backlog} {
+		*list = slices.DeleteFunc(*list, func(l outgoingMessage) bool {
+			broken := l.from.Broken()
+			if broken {
+				failed = append(failed, l)
+			}
+			return broken
+		})
+	}
+	if len(failed) > 0 {
+		s.n.endWait(failed)
+		go failAll(failed) // exits when done; waiters must not be called under mu
+	}
+}
+
+// drain removes and returns all waiting messages, retries first. The caller must hold s.mu.
+func (s *sessionShardRoute) drain() []outgoingMessage {
+	all := append(s.retries, s.backlog...)
+	s.retries, s.backlog = nil, nil
 	s.n.endWait(all)
 	return all
 }
 
-// giveAll gives what waits to the sessions here, and then has the broker serve them.
-func (s *sessionShardRoute) giveAll() {
+// deliverBacklog delivers the waiting messages to the local sessions. When none are left, it tells
+// the broker to serve the shard and announces the ownership to peers.
+func (s *sessionShardRoute) deliverBacklog() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	defer func() { s.giving = false }()
+	defer func() { s.delivering = false }()
 	for s.here && !s.ending {
-		all := s.take()
+		s.failBroken()
+		all := s.drain()
 		if len(all) == 0 {
 			if !s.direct {
 				s.direct = true
-				s.n.b.Serve(s.bit(), true)
-				s.n.announce(s)
-				s.opened()
+				s.openedAt.Store(int64(time.Since(s.n.connects.began)))
+				s.n.b.SetServing(s.bit(), true)
+				s.n.announceOwnership(s)
+				s.unblockOpened()
 			}
 			return
 		}
 		opening := s.served
 		s.mu.Unlock()
 		for _, l := range all {
-			s.give(l, opening)
+			s.deliverLocally(l, opening)
 		}
 		s.mu.Lock()
 	}
 	if !s.here {
-		s.opened() // it was lost again, as the broker will notice
+		s.unblockOpened() // the shard was lost again; the broker will detect that
 	}
 }
 
-// opened ends Opened. The caller holds mu.
-func (s *sessionShardRoute) opened() {
+// unblockOpened lets a pending call to Opened return. The caller must hold s.mu.
+func (s *sessionShardRoute) unblockOpened() {
 	if s.served != nil {
 		close(s.served)
 		s.served = nil
 	}
 }
 
-// give gives a message to the sessions here, which may be being opened.
-func (s *sessionShardRoute) give(l outgoingMessage, opening chan struct{}) {
+// deliverLocally delivers a message or delivery query to the shard on this node, which may still be
+// opening. If the shard is lost, the message is requeued.
+func (s *sessionShardRoute) deliverLocally(l outgoingMessage, opening chan struct{}) {
 	then := func(err error) {
 		if !isLost(err) {
 			l.end(err)
 			return
 		}
 		l.refusedBy = nil
-		s.refuse(l)
+		s.requeue(l)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		// it was lost before anybody was served
+		// The shard was lost before it finished opening.
 		if opening != nil && opening == s.served && s.here {
-			s.leave()
+			s.clearOwner()
 		}
 	}
-	if l.asks {
-		s.n.b.Delivered(l.place, s.number, true, then)
+	if l.isQuery {
+		s.n.b.Delivered(l.origin, s.number, true, then)
 	} else {
-		s.n.b.DeliverHeld(l.m, l.place, s.number, then)
+		s.n.b.DeliverHeld(l.m, l.origin, s.number, then)
 	}
 }

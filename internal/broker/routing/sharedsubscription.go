@@ -7,55 +7,93 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// A message of a shared subscription goes to one member on all nodes. The publisher's node chooses
-// the node, in proportion to the members that each has, and that node the member, both by the
-// strategy that is configured.
+// A message for a shared subscription goes to one member in the whole cluster. The publisher's node
+// chooses a node, weighted by the number of members on each, and that node chooses the member. Both
+// choices use the configured strategy.
 
-// shareCandidateNode is a node with members of a shared group.
+// shareCandidateNode is a node with members of a shared subscription group.
 type shareCandidateNode struct {
-	with    broker.SharedGroupKey
+	group   broker.SharedGroupKey
 	node    uint64
-	at      int // place of the node among the others; here: it is this one
+	at      int // index in the list of peers, or localNodeIndex for this node
 	members uint64
 }
 
-const here = -1
+const localNodeIndex = -1
 
-// shareNodeChoice are the nodes that may get a message of a group, and whose turn it is.
+// shareNodeChoice holds the candidate nodes for the current message's shared subscription groups,
+// and the round-robin state.
 type shareNodeChoice struct {
-	candidates []shareCandidateNode
-	away       []broker.SharedGroupKey // groups with members on nodes that are away
-	turns      [256]uint32             // by hash of the group
+	candidates  []shareCandidateNode
+	unreachable []broker.SharedGroupKey // groups with members on unreachable nodes
+	turns       [256]nodeRotation       // round-robin counters, indexed by a hash of the group
 }
 
-func (r *shareNodeChoice) add(with broker.SharedGroupKey, node uint64, at int, members uint64) {
-	r.candidates = append(r.candidates, shareCandidateNode{with, node, at, members})
+// nodeRotation is a worker's round-robin position among the members of a group.
+//
+// Spreading a busy group's messages one by one costs a write, a read and an acknowledgement on
+// every node for each small batch. So a busy group stays at each position for a run of messages.
+// The members' shares do not change.
+type nodeRotation struct {
+	position uint32
+	repeats  uint32 // remaining messages of the current run
+	second   uint32 // time of the last message, in seconds
+	// current and previous count the messages in that second and in the one before.
+	current, previous uint32
 }
 
-// assignGroups gives each group to a node, and what is left of those that have members here.
+const (
+	// shareRunLength is the number of consecutive messages per position in a busy group.
+	shareRunLength = 8
+	// busyShareRate is the number of messages per second and worker from which a group is busy.
+	busyShareRate = 256
+)
+
+// advancePosition returns the position for the next message. now is in milliseconds.
+func (r *nodeRotation) advancePosition(now int64, allowRuns bool) uint64 {
+	if second := uint32(now / 1000); second != r.second {
+		if second != r.second+1 {
+			r.current, r.repeats = 0, 0
+		}
+		r.second, r.previous, r.current = second, r.current, 0
+	}
+	if r.current++; r.repeats > 0 {
+		r.repeats--
+	} else if r.position++; allowRuns && max(r.current, r.previous) >= busyShareRate {
+		r.repeats = shareRunLength - 1
+	}
+	return uint64(r.position)
+}
+
+func (c *shareNodeChoice) add(with broker.SharedGroupKey, node uint64, at int, members uint64) {
+	c.candidates = append(c.candidates, shareCandidateNode{with, node, at, members})
+}
+
+// assignGroups assigns each matching shared subscription group to one node. It returns the local
+// groups that were assigned to this node.
 func (w *forwardingWorker) assignGroups(m *message.Message, groups []*broker.SharedGroup) []*broker.SharedGroup {
 	r := &w.choice
 	for _, g := range groups {
-		r.add(broker.KeyOf(g), w.n.self, here, uint64(g.Members.Len()))
+		r.add(broker.KeyOf(g), w.n.self, localNodeIndex, uint64(g.Members.Len()))
 	}
-	slices.SortFunc(r.candidates, func(a, b shareCandidateNode) int { // alike on all nodes
-		return cmp.Or(cmp.Compare(a.with.Group, b.with.Group), cmp.Compare(a.with.Filter, b.with.Filter), cmp.Compare(a.node, b.node))
+	slices.SortFunc(r.candidates, func(a, b shareCandidateNode) int { // same order on every node
+		return cmp.Or(cmp.Compare(a.group.Group, b.group.Group), cmp.Compare(a.group.Filter, b.group.Filter), cmp.Compare(a.node, b.node))
 	})
-	var lost []broker.SharedGroupKey // that have members here
+	var lost []broker.SharedGroupKey // groups assigned to a peer
 	for rest := r.candidates; len(rest) > 0; {
 		n := 1
-		for n < len(rest) && rest[n].with == rest[0].with {
+		for n < len(rest) && rest[n].group == rest[0].group {
 			n++
 		}
 		won := w.choose(m, rest[:n])
-		if won.at != here {
+		if won.at != localNodeIndex {
 			to := &w.to[won.at]
-			to.shares = append(to.shares, won.with)
-			lost = append(lost, won.with)
+			to.sharedGroups = append(to.sharedGroups, won.group)
+			lost = append(lost, won.group)
 		}
 		rest = rest[n:]
 	}
@@ -66,7 +104,7 @@ func (w *forwardingWorker) assignGroups(m *message.Message, groups []*broker.Sha
 	})
 }
 
-// choose picks one of the nodes that have members of a group.
+// choose picks one of the nodes that have members of a shared subscription group.
 func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode) *shareCandidateNode {
 	total := uint64(0)
 	for i := range bids {
@@ -77,7 +115,7 @@ func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode)
 	}
 	turn := uint64(0)
 	switch w.n.b.SharedStrategy() {
-	case broker.Sticky: // the first node that has any
+	case broker.Sticky: // always use the first node that has members
 	case broker.HashClient:
 		turn = hash(m.Sender)
 	case broker.HashTopic:
@@ -86,11 +124,10 @@ func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode)
 		turn = rand.Uint64()
 	default:
 		h := fnv.New32a()
-		_, _ = h.Write([]byte(bids[0].with.Group))
-		_, _ = h.Write([]byte(bids[0].with.Filter))
-		count := &w.choice.turns[h.Sum32()%uint32(len(w.choice.turns))]
-		*count++
-		turn = uint64(*count)
+		_, _ = h.Write([]byte(bids[0].group.Group))
+		_, _ = h.Write([]byte(bids[0].group.Filter))
+		rotation := &w.choice.turns[h.Sum32()%uint32(len(w.choice.turns))]
+		turn = rotation.advancePosition(w.Turn().Now(), w.n.b.SharedStrategy() == broker.LeastInflight)
 	}
 	for turn %= total; ; bids = bids[1:] {
 		if turn < bids[0].members {
@@ -100,25 +137,25 @@ func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode)
 	}
 }
 
-// hash spreads what is spread badly.
+// hash mixes the bits of x so that similar inputs are evenly distributed.
 func hash(x uint64) uint64 {
 	x = (x ^ x>>32) * 0xd6e8feb86659fd93
 	return x ^ x>>32
 }
 
-// unassignedGroups has a message look for members of groups that have some, but none that anybody
-// serves, and of groups that are not known yet. It gives how many groups these are.
-func (w *forwardingWorker) unassignedGroups(p *broker.Publication, groups []*broker.SharedGroup) (n int) {
-	for _, g := range w.kept.Groups {
+// queueUnservedGroups queues the message for each matching shared subscription group whose members
+// are all in unserved shards or on unreachable nodes. It returns the number of such groups.
+func (w *forwardingWorker) queueUnservedGroups(p *broker.Publication, groups []*broker.SharedGroup) (n int) {
+	for _, g := range w.shardMatches.Groups {
 		if with := broker.KeyOf(g); !w.isServed(with, groups) {
-			w.n.offer(p, with)
+			w.n.queueForGroup(p, with)
 			n++
 		}
 	}
-	for i, with := range w.choice.away {
-		if !w.isServed(with, groups) && !slices.Contains(w.choice.away[:i], with) &&
-			!slices.ContainsFunc(w.kept.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with }) {
-			w.n.offer(p, with)
+	for i, with := range w.choice.unreachable {
+		if !w.isServed(with, groups) && !slices.Contains(w.choice.unreachable[:i], with) &&
+			!slices.ContainsFunc(w.shardMatches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with }) {
+			w.n.queueForGroup(p, with)
 			n++
 		}
 	}
@@ -126,12 +163,12 @@ func (w *forwardingWorker) unassignedGroups(p *broker.Publication, groups []*bro
 }
 
 func (w *forwardingWorker) isServed(with broker.SharedGroupKey, groups []*broker.SharedGroup) bool {
-	return slices.ContainsFunc(w.choice.candidates, func(b shareCandidateNode) bool { return b.with == with }) ||
+	return slices.ContainsFunc(w.choice.candidates, func(b shareCandidateNode) bool { return b.group == with }) ||
 		slices.ContainsFunc(groups, func(g *broker.SharedGroup) bool { return broker.KeyOf(g) == with })
 }
 
 // ForwardToMember implements broker.WorkerPeers.
 func (w *forwardingWorker) ForwardToMember(p *broker.Publication, with broker.SharedGroupKey) {
-	w.n.offer(p, with)
+	w.n.queueForGroup(p, with)
 	w.Pace()
 }

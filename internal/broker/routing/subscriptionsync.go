@@ -7,33 +7,34 @@ import (
 	"time"
 )
 
-// patience is how long a SUBACK waits for nodes to know of the subscription: what they publish
-// until they do is missed. It matters for one that is slow, as nobody waits for one whose link has
-// ended. It is less than clients commonly wait for an answer.
-const patience = 3 * time.Second
+// subscriptionSyncTimeout is the maximum time that a SUBACK waits for peers to learn of the
+// subscription. The client misses messages published on a peer that has not learned of it yet. The
+// timeout matters only for a slow peer, because the wait ends when a link closes. It is shorter
+// than common client timeouts.
+const subscriptionSyncTimeout = 3 * time.Second
 
 // subscriptionSyncWaiter waits until other nodes know this node's filters.
 type subscriptionSyncWaiter struct {
-	left  atomic.Int32 // nodes that do not, and one while they are asked
-	told  atomic.Bool
-	then  func()
-	timer *time.Timer
+	left     atomic.Int32 // peers that have not acknowledged, plus one during setup
+	notified atomic.Bool
+	then     func()
+	timer    *time.Timer
 }
 
-func (q *subscriptionSyncWaiter) answered() {
-	if q.left.Add(-1) == 0 {
-		q.timer.Stop()
-		q.tell()
+func (w *subscriptionSyncWaiter) recordAck() {
+	if w.left.Add(-1) == 0 {
+		w.timer.Stop()
+		w.notify()
 	}
 }
 
-func (q *subscriptionSyncWaiter) tell() {
-	if !q.told.Swap(true) {
-		q.then()
+func (w *subscriptionSyncWaiter) notify() {
+	if !w.notified.Swap(true) {
+		w.then()
 	}
 }
 
-// pendingSubscriptionSync waits until one node has confirmed a number of changes of filters.
+// pendingSubscriptionSync is a wait for one peer to acknowledge a given number of filter changes.
 type pendingSubscriptionSync struct {
 	changes uint64
 	*subscriptionSyncWaiter
@@ -48,26 +49,27 @@ func (w *forwardingWorker) WhenKnown(then func()) bool {
 			if q == nil {
 				q = &subscriptionSyncWaiter{then: then}
 				q.left.Store(1)
-				q.timer = time.AfterFunc(patience, q.tell)
+				q.timer = time.AfterFunc(subscriptionSyncTimeout, q.notify)
 			}
 			q.left.Add(1)
-			o.out.asking = append(o.out.asking, pendingSubscriptionSync{o.out.changes, q})
+			o.out.syncWaiters = append(o.out.syncWaiters, pendingSubscriptionSync{o.out.changes, q})
 		}
 		o.out.mu.Unlock()
 	}
 	if q == nil {
 		return false
 	}
-	q.answered()
+	q.recordAck()
 	return true
 }
 
-// knownPause is the time between two looks of Informed.
-const knownPause = 2 * time.Millisecond
+// filterAckPollInterval is the polling interval of WaitFiltersKnown.
+const filterAckPollInterval = 2 * time.Millisecond
 
-// Informed waits until a node knows what was subscribed to here so far, which a SUBACK does only
-// for a while. false: there is no link to it, or ctx has ended.
-func (n *PeerNodes) Informed(ctx context.Context, number uint64) bool {
+// WaitFiltersKnown blocks until the given peer has acknowledged all subscriptions made on this node
+// so far. Unlike the wait before a SUBACK, it has no timeout of its own. It returns false if the
+// link to the peer is down or ctx is done.
+func (n *PeerNodes) WaitFiltersKnown(ctx context.Context, number uint64) bool {
 	all := *n.all.Load()
 	i := slices.IndexFunc(all, func(o *peerNode) bool { return o.number == number })
 	if i < 0 {
@@ -82,26 +84,29 @@ func (n *PeerNodes) Informed(ctx context.Context, number uint64) bool {
 			return true
 		}
 		o.mu.Unlock()
-		time.Sleep(knownPause)
+		time.Sleep(filterAckPollInterval)
 		o.mu.Lock()
 	}
 	return false
 }
 
-// knows hears how many changes of filters the node knows.
-func (o *peerStream) knows(changes uint64) {
-	o.mu.Lock()
-	o.known = changes
+// handleFilterAck records how many filter changes the peer has acknowledged, and notifies the
+// waiters for those changes.
+func (ps *peerStream) handleFilterAck(changes uint64) {
+	ps.mu.Lock()
+	if ps.known = changes; changes >= ps.resendReceipt.Load() {
+		ps.resendReceipt.Store(0)
+	}
 	n := 0
-	for n < len(o.asking) && o.asking[n].changes <= changes {
+	for n < len(ps.syncWaiters) && ps.syncWaiters[n].changes <= changes {
 		n++
 	}
-	done := o.asking[:n:n]
-	if o.asking = o.asking[n:]; len(o.asking) == 0 {
-		o.asking = nil
+	done := ps.syncWaiters[:n:n]
+	if ps.syncWaiters = ps.syncWaiters[n:]; len(ps.syncWaiters) == 0 {
+		ps.syncWaiters = nil
 	}
-	o.mu.Unlock()
+	ps.mu.Unlock()
 	for _, q := range done {
-		q.answered()
+		q.recordAck()
 	}
 }

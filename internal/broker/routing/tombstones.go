@@ -5,53 +5,54 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 )
 
-// That a topic was cleared has to be known for as long as any node of the cluster may have an older
-// value of it, however long it is away. Now and then all nodes say what they know to be cleared, by
-// digests of the buckets, up to the same version. Where all say the same of a bucket, each has
-// heard on each of its links whatever could be older, and all forget it. Else each sends the others
-// what it has.
+// A tombstone records that a retained topic was cleared. It must be kept as long as any node may
+// have an older value for the topic, however long that node is down. In periodic rounds, all nodes
+// exchange per-bucket digests of their tombstones up to a common version. If all digests of a
+// bucket match, every node has received any older value that was still in flight on its links, so
+// all nodes delete those tombstones. Otherwise the nodes send each other their tombstones for that
+// bucket.
 
 const (
-	// tombstoneSyncTime is the time between two such rounds, and settleTime how old a version is
-	// before it counts: it has come everywhere by then.
+	// tombstoneSyncTime is the interval between rounds. settleTime is the minimum age of the
+	// versions that a round covers; by then they have reached all nodes.
 	tombstoneSyncTime = 30 * time.Second
 	settleTime        = 10 * time.Second
 )
 
-// tombstoneDigests is what a node reports in a round of tombstoneSync: digests of its retained
-// topics up to a version. It is not changed any more.
+// tombstoneDigests is a node's report for one round: the per-bucket digests of its tombstones up to
+// a version. It is immutable.
 type tombstoneDigests struct {
-	upTo    uint64 // the version
+	upTo    uint64 // highest version covered
 	digests [buckets]uint64
-	on      *cluster.Stream // of another node: it counts as long as there is this link
+	// on is the link on which a peer's report arrived. The report is valid only for that link.
+	on *mesh.Stream
 }
 
-// tombstoneSync is the state of the rounds in which nodes agree that cleared topics may be
-// forgotten.
+// tombstoneSync is the state of the rounds in which nodes agree to delete tombstones.
 type tombstoneSync struct {
-	// constant after Among: the numbers of the nodes of the cluster without this one; nil: not
-	// known
+	// others returns the numbers of the other nodes in the cluster. It is nil until SetPeerLister
+	// is called, and constant afterwards.
 	others func() []uint64
 
 	mu   sync.Mutex
-	mine *tombstoneDigests // guarded by mu; nil: there was no round
-	over bool              // guarded by mu: all have said what they know
+	mine *tombstoneDigests // guarded by mu; this node's report; nil before the first round
+	over bool              // guarded by mu; all nodes have reported in this round
 }
 
-// Among says how to learn which other nodes the cluster has, whether there are links to them or
-// not. It is called before there are any.
-func (n *PeerNodes) Among(others func() []uint64) { n.tombstones.others = others }
+// SetPeerLister sets the function that lists the other nodes in the cluster, whether or not they
+// are reachable. It must be called before any link opens.
+func (n *PeerNodes) SetPeerLister(others func() []uint64) { n.tombstones.others = others }
 
-// alone tells whether the cluster has no other node.
-func (n *PeerNodes) alone() bool {
+// isOnlyNode reports whether this node is known to be the only node in the cluster.
+func (n *PeerNodes) isOnlyNode() bool {
 	return n.tombstones.others != nil && len(n.tombstones.others()) == 0
 }
 
-// round gives the version that counts now: the same on all nodes, as their clocks follow each
-// other.
+// round returns the highest version that the current tombstone round covers. It is the same on all
+// nodes, because their sequencers track each other's clocks.
 func (c *connectionSequencer) round() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,7 +60,9 @@ func (c *connectionSequencer) round() uint64 {
 	return uint64(now/tombstoneSyncTime.Microseconds()*tombstoneSyncTime.Microseconds()) << nodeBits
 }
 
-// sendTombstones tells a node what was cleared here up to a version, unless it has heard that.
+// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. The told
+// argument is the version that the previous report to this peer covered; a report is sent only if
+// it is newer. The result is the value to pass as told next time.
 func (n *PeerNodes) sendTombstones(to *peerNode, told, upTo uint64) uint64 {
 	a := &n.tombstones
 	a.mu.Lock()
@@ -75,12 +78,12 @@ func (n *PeerNodes) sendTombstones(to *peerNode, told, upTo uint64) uint64 {
 	for _, d := range mine.digests {
 		b = binary.LittleEndian.AppendUint64(b, d)
 	}
-	to.out.tell(frameCleared, b)
+	to.out.sendFrame(frameCleared, b)
 	n.syncTombstones()
 	return mine.upTo
 }
 
-// receiveTombstones hears the same from another node.
+// receiveTombstones records a peer's tombstone digests.
 func (n *PeerNodes) receiveTombstones(o *peerNode, r *frameReader) {
 	theirs := &tombstoneDigests{upTo: r.Uvarint(), on: o.out.current()}
 	b := r.Take(8 * buckets)
@@ -97,7 +100,7 @@ func (n *PeerNodes) receiveTombstones(o *peerNode, r *frameReader) {
 	n.syncTombstones()
 }
 
-// syncTombstones ends the round when all nodes of the cluster have spoken.
+// syncTombstones completes the current round if all nodes in the cluster have reported.
 func (n *PeerNodes) syncTombstones() {
 	a := &n.tombstones
 	a.mu.Lock()
@@ -107,18 +110,18 @@ func (n *PeerNodes) syncTombstones() {
 	}
 	var all []*tombstoneDigests
 	for _, number := range a.others() {
-		o := n.known(number)
+		o := n.findPeer(number)
 		if o == nil || o.tombstones == nil || o.tombstones.upTo != a.mine.upTo || o.tombstones.on != o.out.current() {
 			return
 		}
 		all = append(all, o.tombstones)
 	}
 	a.over = true
-	go n.forgetTombstones(a.mine, all) // ends by itself
+	go n.forgetTombstones(a.mine, all) // exits after one pass over the buckets
 }
 
-// forgetTombstones forgets what all nodes know to be cleared, and sends those who say something
-// else what this one has.
+// forgetTombstones deletes the tombstones in each bucket on which all nodes agree. For the other
+// buckets, it sends this node's tombstones to the peers whose digests differ.
 func (n *PeerNodes) forgetTombstones(mine *tombstoneDigests, all []*tombstoneDigests) {
 	for i := range n.retained {
 		k, agreed := &n.retained[i], true
@@ -126,11 +129,11 @@ func (n *PeerNodes) forgetTombstones(mine *tombstoneDigests, all []*tombstoneDig
 		for _, theirs := range all {
 			if theirs.digests[i] != mine.digests[i] {
 				agreed = false
-				n.resend(theirs.on, k, topics)
+				n.sendRetained(theirs.on, k, topics)
 			}
 		}
 		if !agreed || digest != mine.digests[i] {
-			continue // the next round will
+			continue // retry in the next round
 		}
 		for _, topic := range topics {
 			n.b.ForgetCleared([]byte(topic), func() bool { return k.forgetBy(topic, mine.upTo) })
@@ -138,7 +141,7 @@ func (n *PeerNodes) forgetTombstones(mine *tombstoneDigests, all []*tombstoneDig
 	}
 }
 
-// clearedBy gives what a node says.
+// clearedBy returns this node's report of its tombstones up to version upTo.
 func (r *retainedVersions) clearedBy(upTo uint64) *tombstoneDigests {
 	c := &tombstoneDigests{upTo: upTo}
 	for i := range r {
@@ -147,12 +150,12 @@ func (r *retainedVersions) clearedBy(upTo uint64) *tombstoneDigests {
 	return c
 }
 
-// clearedBy gives the topics that were cleared by a version, and their digest.
-func (k *retainedVersionBucket) clearedBy(upTo uint64) (topics []string, digest uint64) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for topic := range k.cleared {
-		if v := k.of[topic]; v <= upTo {
+// clearedBy returns the topics whose tombstone version is at most upTo, and their digest.
+func (b *retainedVersionBucket) clearedBy(upTo uint64) (topics []string, digest uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for topic := range b.cleared {
+		if v := b.versions[topic]; v <= upTo {
 			topics = append(topics, topic)
 			digest ^= hash(hashOf([]byte(topic)) ^ v)
 		}
@@ -160,15 +163,15 @@ func (k *retainedVersionBucket) clearedBy(upTo uint64) (topics []string, digest 
 	return topics, digest
 }
 
-// forgetBy forgets that a topic was cleared, if it was by a version; false: there is something
-// newer.
-func (k *retainedVersionBucket) forgetBy(topic string, upTo uint64) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	_, cleared := k.cleared[topic]
-	if !cleared || k.of[topic] > upTo {
+// forgetBy deletes a topic's tombstone if its version is at most upTo, and reports whether it did.
+// It returns false if the topic has a newer value or tombstone.
+func (b *retainedVersionBucket) forgetBy(topic string, upTo uint64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	_, cleared := b.cleared[topic]
+	if !cleared || b.versions[topic] > upTo {
 		return false
 	}
-	k.forget(hashOf([]byte(topic)), topic)
+	b.remove(hashOf([]byte(topic)), topic)
 	return true
 }

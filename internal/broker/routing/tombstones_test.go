@@ -8,15 +8,15 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/message"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 func clearing(topic string) *message.Message {
 	return &message.Message{Topic: []byte(topic), Retain: true}
 }
 
-// What all nodes know to be cleared is forgotten, and nothing else.
-func TestClearedTopicsAreForgotten(t *testing.T) {
+// A tombstone is deleted only if all nodes have it.
+func TestAgreedTombstonesAreDeleted(t *testing.T) {
 	var nodes [2]*PeerNodes
 	for i := range nodes {
 		nodes[i] = newPeerNodes(slog.New(slog.DiscardHandler))
@@ -43,9 +43,9 @@ func TestClearedTopicsAreForgotten(t *testing.T) {
 	again := clearing("cleared/7")
 	again.Payload = []byte("x")
 	mine, theirs := here.retained.clearedBy(upTo), there.retained.clearedBy(upTo)
-	version := retain(again) // while they speak
+	version := retain(again) // the topic changes while the nodes exchange digests
 	here.forgetTombstones(mine, []*tombstoneDigests{theirs})
-	// as if it had changed after the round had looked
+	// Simulate topics that change after the round has listed them.
 	for _, topic := range []string{"kept", "cleared later", "cleared/7"} {
 		if here.retained.bucket(hashOf([]byte(topic))).forgetBy(topic, upTo) {
 			t.Errorf("%s is forgotten", topic)
@@ -53,21 +53,21 @@ func TestClearedTopicsAreForgotten(t *testing.T) {
 	}
 	left := map[string]uint64{}
 	for i := range here.retained {
-		for topic, v := range here.retained[i].of {
+		for topic, v := range here.retained[i].versions {
 			left[topic] = v
 		}
 	}
 	if left["cleared later"] != later || left["cleared/7"] != version || left["kept"] == 0 {
 		t.Errorf("what is newer is forgotten: %v", left)
 	}
-	// those beside a topic that changed meanwhile wait for the next round
+	// Tombstones in the same bucket as a changed topic are kept until the next round.
 	if shares := 1000 / buckets * 4; len(left) > 3+shares {
 		t.Errorf("%d topics are left", len(left))
 	}
 }
 
-// Versions go on from those on the disk, though the date was set back.
-func TestVersionsGoOnAfterTheDateWasSetBack(t *testing.T) {
+// New versions are higher than the versions on disk, even if the wall clock was set back.
+func TestVersionsIncreaseAfterClockIsSetBack(t *testing.T) {
 	before, after := &PeerNodes{self: 1, connects: connectionSequencer{began: time.Now()}}, &PeerNodes{self: 1, connects: connectionSequencer{began: time.Now(), ahead: -time.Hour.Microseconds()}}
 	m, old, now := clearing("a"), uint64(0), uint64(0)
 	m.Payload = []byte("x")

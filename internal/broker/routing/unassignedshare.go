@@ -8,190 +8,213 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// unassignedShareMessage is a message of QoS 1 or 2 that has not found a member of its group at
-// once. The publisher's node asks one node after the other. That there is no member it only says
-// when it knows of all that there may be; until then the message waits.
+// unassignedShareMessage is a QoS 1 or 2 message that could not be assigned to a member of its
+// shared subscription group immediately. The publisher's node tries the candidate nodes one at a
+// time. It concludes that the group has no member only when every possible member is accounted for;
+// until then the message waits.
 type unassignedShareMessage struct {
 	outgoingMessage
-	with broker.SharedGroupKey
-	// without a name in with: it is for all groups but these, which are known when all shards were
-	// heard
-	but    []broker.SharedGroupKey
-	search bool     // a member may have it already
-	asked  []uint64 // nodes that had no member for it
-	later  bool     // one of them may have one in a moment
-	owners uint64   // who had the shards of its members then: see whereMembers
+	group broker.SharedGroupKey
+	// exceptGroups is used only if the group field has no name. The message is then for all
+	// matching shared subscription groups except these. It waits until the filters of all shards
+	// are known.
+	exceptGroups []broker.SharedGroupKey
+	search       bool     // a member may already have the message; see findMember
+	asked        []uint64 // nodes that were tried and had no member
+	later        bool     // one of the tried nodes may have a member shortly
+	// Hash of the shard owners at the time those nodes were tried; see locateMembers.
+	owners    uint64
+	notBefore time.Time // earliest time to retry, after a node failed to store the message
 }
 
-// unassignedShareQueue holds the messages of shared groups for which no member has been found yet.
+// unassignedShareQueue holds the shared subscription messages for which no group member has been
+// found yet.
 type unassignedShareQueue struct {
 	n    *PeerNodes
 	mu   sync.Mutex
 	list []*unassignedShareMessage // guarded by mu
-	busy bool                      // guarded by mu: they are being given
-	more chan struct{}             // there are new ones; it holds one
+	busy bool                      // guarded by mu; the run goroutine is active
+	more chan struct{}             // signals new messages; capacity 1
 }
 
-// lookPause is the time between two looks for a member of a group.
-const lookPause = 10 * time.Millisecond
+// memberRetryInterval is the minimum interval between timed attempts to find a group member.
+const memberRetryInterval = 10 * time.Millisecond
 
-// standstill is how late this node may look before it counts as one that has stood still.
-const standstill = 500 * time.Millisecond
+// stallThreshold is the delay between attempts above which this process is assumed to have been
+// suspended.
+const stallThreshold = 500 * time.Millisecond
 
-func (g *unassignedShareQueue) add(m *unassignedShareMessage) {
-	m.outgoingMessage = g.n.hold(m.outgoingMessage)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.list = append(g.list, m); !g.busy {
-		g.busy = true
-		go g.giveAll() // ends when there are no more; a turn may be under way here
+func (q *unassignedShareQueue) add(m *unassignedShareMessage) {
+	m.outgoingMessage = q.n.beginWait(m.outgoingMessage)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.list = append(q.list, m); !q.busy {
+		q.busy = true
+		go q.run() // exits when the queue is empty; the caller may be inside a turn
 		return
 	}
 	select {
-	case g.more <- struct{}{}:
+	case q.more <- struct{}{}:
 	default:
 	}
 }
 
-func (g *unassignedShareQueue) giveAll() {
-	var left []*unassignedShareMessage // in their order
+func (q *unassignedShareQueue) run() {
+	var left []*unassignedShareMessage // messages still unassigned, in order
 	for {
-		g.mu.Lock()
-		all := append(left, g.list...)
-		g.list = nil
-		if g.busy = len(all) > 0; !g.busy {
-			g.mu.Unlock()
+		q.mu.Lock()
+		all := append(left, q.list...)
+		q.list = nil
+		if q.busy = len(all) > 0; !q.busy {
+			q.mu.Unlock()
 			return
 		}
-		g.mu.Unlock()
+		q.mu.Unlock()
 		left = nil
 		for _, m := range all {
 			size := m.m.Size()
 			switch {
-			case g.n.give(m):
-			case g.n.waiting.over(&m.outgoingMessage):
+			case q.n.assignToMember(m):
+			case m.expired():
 				m.end(sessionstore.ErrLost)
 			default:
 				left = append(left, m)
 				continue
 			}
-			g.n.waiting.less(1, size)
+			q.n.waiting.subtract(1, size)
 		}
 		if len(left) > 0 {
 			began := time.Now()
 			select {
-			case <-g.more:
-			case <-g.n.b.Stopped(): // their publishers were told that it is unknown
+			case <-q.more:
+			case <-q.n.b.Stopped(): // the publishers have already been given an unknown outcome
 				return
-			// many cost time to look at
-			case <-time.After(lookPause + time.Duration(len(left))*lookPause/1000):
+			// Wait longer when there are many messages, because each pass takes longer.
+			case <-time.After(memberRetryInterval + time.Duration(len(left))*memberRetryInterval/1000):
 			}
-			if time.Since(began) > standstill {
-				// other nodes may have taken over what is served here, which is heard in a moment
-				time.Sleep(standstill)
+			if time.Since(began) > stallThreshold {
+				// Peers may have taken over this node's shards during the stall. Allow time to
+				// learn of that.
+				time.Sleep(stallThreshold)
 			}
 		}
 	}
 }
 
-// offer has a message go to a member of a group, but not on some nodes.
-func (n *PeerNodes) offer(p *broker.Publication, with broker.SharedGroupKey, but ...uint64) {
+// queueForGroup queues the message for delivery to a member of a shared subscription group. The
+// first attempt skips the given nodes. A QoS 0 message is dropped instead of queued.
+func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroupKey, but ...uint64) {
 	if p.Message().QoS == 0 {
+		n.reportNoMember(p.Message(), with)
 		return
 	}
 	l := newOutgoingMessage(p)
 	if l.to == nil {
-		l.to, l.last = &n.leftovers, true
+		l.to, l.lastAttempt = &n.leftovers, true
 		l.to.Expect()
 	}
-	n.groups.add(&unassignedShareMessage{outgoingMessage: l, with: with, asked: but})
+	n.groups.add(&unassignedShareMessage{outgoingMessage: l, group: with, asked: but})
 }
 
-// reassignedShareCounter counts messages that members of groups have left behind, on their way to
-// others: their publishers were told long ago. It is a sessionstore.CommitWaiter.
+// reassignedShareCounter counts the messages that departed group members left behind and that are
+// being reassigned. Their publishers have already been acknowledged. It implements
+// sessionstore.CommitWaiter.
 type reassignedShareCounter struct{ atomic.Int32 }
 
 // Expect implements sessionstore.CommitWaiter.
-func (l *reassignedShareCounter) Expect() { l.Add(1) }
+func (c *reassignedShareCounter) Expect() { c.Add(1) }
 
 // Done implements sessionstore.CommitWaiter.
-func (l *reassignedShareCounter) Done(uint64, error) (again bool) {
-	l.Add(-1)
+func (c *reassignedShareCounter) Done(uint64, error) (again bool) {
+	c.Add(-1)
 	return false
 }
 
-// Leftovers implements broker.Peers.
-func (n *PeerNodes) Leftovers() bool { return n.leftovers.Load() > 0 }
+// IsReassigning implements broker.Peers.
+func (n *PeerNodes) IsReassigning() bool { return n.leftovers.Load() > 0 }
 
-// give has a message go to a member, or ends it; false: it has to wait.
-func (n *PeerNodes) give(m *unassignedShareMessage) bool {
-	if m.place.Seq != 0 && !n.b.ServesShard(m.place.Shard) || n.overtaken(&m.place) {
-		// the next owner of the outbox sees to it, and another member may have it by now
+// assignToMember makes one attempt to deliver m to a group member. It returns true if m was handed
+// off, dropped or failed, and false if m must keep waiting.
+func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
+	if m.origin.Seq != 0 && !n.b.ServesShard(m.origin.Shard) || n.isStaleOrigin(&m.origin) {
+		// The message's outbox has moved to another node, which routes it again. Give up here,
+		// because another member may already have it.
 		m.end(sessionstore.ErrLost)
 		return true
 	}
-	heard := n.heard.Load() == allShards
+	heard := n.knownShards.Load() == allShards
 	switch {
-	case m.with.Group == "":
-		return heard && n.giveEach(m)
+	case time.Now().Before(m.notBefore):
+		return false
+	case m.group.Group == "":
+		return heard && n.queueForNewGroups(m)
 	case m.search:
 		if heard {
 			n.findMember(m)
 		}
 		return heard
 	}
-	nodes, owners, sure := n.whereMembers(m)
+	nodes, owners, sure := n.locateMembers(m)
 	sure = sure && heard
-	if m.owners != owners { // who had no member may have one now
+	if m.owners != owners { // a shard has moved, so nodes that had no member may have one now
 		m.owners, m.asked, m.later = owners, nil, false
 	}
 	for _, o := range nodes {
-		if !slices.Contains(m.asked, o.number) && o.out.offer(m, n.b.Now()) {
+		if !slices.Contains(m.asked, o.number) && o.out.sendToGroup(m, n.b.Now()) {
 			return true
 		}
 	}
 	if !slices.Contains(m.asked, n.self) {
-		switch n.b.GiveMember(m.m, m.with, m.place, m.to) {
-		case broker.HasIt:
+		switch n.b.DeliverToGroup(m.m, m.group, m.origin, m.to) {
+		case broker.MemberFound:
 			return true
-		case broker.Later:
+		case broker.MemberPending:
 			m.later = true
 		}
 	}
 	if sure && !m.later {
-		m.end(nil) // nobody shares it any more
+		n.reportNoMember(m.m, m.group)
+		m.end(nil)
 		return true
 	}
 	m.asked, m.later = nil, false
 	return false
 }
 
-// giveEach has a message go to a member of each group that was not known when it was published.
-func (n *PeerNodes) giveEach(m *unassignedShareMessage) bool {
+// reportNoMember reports that m is dropped because its shared subscription has no member left.
+func (n *PeerNodes) reportNoMember(m *message.Message, with broker.SharedGroupKey) {
+	n.b.Drops().Report(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(with.Group), Message: m})
+}
+
+// queueForNewGroups queues m for each matching shared subscription group that was not known when m
+// was published. It always returns true.
+func (n *PeerNodes) queueForNewGroups(m *unassignedShareMessage) bool {
 	var matches topic.Matches[remoteSubscriber]
-	n.kept.Match(m.m.Topic, &matches)
+	n.shardFilters.Match(m.m.Topic, &matches)
 	for _, g := range matches.Groups {
-		if with := broker.KeyOf(g); !slices.Contains(m.but, with) {
-			n.groups.add(&unassignedShareMessage{outgoingMessage: m.again(), with: with, search: m.search})
+		if with := broker.KeyOf(g); !slices.Contains(m.exceptGroups, with) {
+			n.groups.add(&unassignedShareMessage{outgoingMessage: m.clone(), group: with, search: m.search})
 		}
 	}
 	m.end(nil)
 	return true
 }
 
-// whereMembers gives the other nodes that may have members of a group, and whether that is all that
-// there are. owners is another number when a shard with members has another owner.
-func (n *PeerNodes) whereMembers(m *unassignedShareMessage) (nodes []*peerNode, owners uint64, sure bool) {
+// locateMembers returns the peers that may have members of m's group. sure reports whether the list
+// is known to be complete. owners is a hash that changes when a shard with members changes owner.
+func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode, owners uint64, sure bool) {
 	var matches topic.Matches[remoteSubscriber]
 	owners, sure = 1, true
 	for _, o := range *n.all.Load() {
-		if f := o.now.Load(); f != nil {
-			f.in.Match(m.m.Topic, &matches)
-			if !slices.ContainsFunc(matches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == m.with }) {
+		if f := o.filters.Load(); f != nil {
+			f.router.Match(m.m.Topic, &matches)
+			if !slices.ContainsFunc(matches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == m.group }) {
 				continue
 			}
 			if o.out.linked.Load() {
@@ -201,9 +224,9 @@ func (n *PeerNodes) whereMembers(m *unassignedShareMessage) (nodes []*peerNode, 
 			}
 		}
 	}
-	for shards := n.membersOf(m.m.Topic, m.with); shards != 0; shards &= shards - 1 {
+	for shards := n.memberShards(m.m.Topic, m.group); shards != 0; shards &= shards - 1 {
 		s := &n.shards[bits.TrailingZeros64(shards)]
-		owner, here := s.where()
+		owner, here := s.currentOwner()
 		owners = hash(owners^uint64(s.number)<<56^s.term.Load()) | 1
 		switch {
 		case owner != nil && !slices.Contains(nodes, owner):
@@ -215,10 +238,11 @@ func (n *PeerNodes) whereMembers(m *unassignedShareMessage) (nodes []*peerNode, 
 	return nodes, owners, sure
 }
 
-// membersOf gives the shards with members of a group, a bit each.
-func (n *PeerNodes) membersOf(name []byte, with broker.SharedGroupKey) (shards uint64) {
+// memberShards returns a bit mask of the shards that have members of the given shared subscription
+// group.
+func (n *PeerNodes) memberShards(name []byte, with broker.SharedGroupKey) (shards uint64) {
 	var matches topic.Matches[remoteSubscriber]
-	n.kept.Match(name, &matches)
+	n.shardFilters.Match(name, &matches)
 	for _, g := range matches.Groups {
 		if broker.KeyOf(g) == with {
 			for s := range g.Members.Each {

@@ -7,27 +7,29 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// unsentFile says on disk for which processes of other nodes a resendBuffer may hold messages.
-// Those are acknowledged, and die with this process. The next one then has the subscribers there
-// lose their connections, as it does when too many were held.
+// unsentFile is the on-disk list of peers for which a resendBuffer may hold messages. The buffered
+// messages are already acknowledged to their publishers, but are lost if this node exits. When this
+// node restarts, it reads the list and makes each listed peer disconnect its subscribers, as it
+// does after a buffer overflow. Each entry includes the peer's process ID, so it no longer applies
+// once that peer has restarted.
 type unsentFile struct {
 	mu      sync.Mutex
-	dir     *datadir.Dir // guarded by mu, as are the others; nil: nothing is written
+	dir     *datadir.Dir // nil disables writing; mu guards this and the fields below
 	log     *slog.Logger
-	process map[uint64]uint64 // by node
-	written chan struct{}     // closed when the disk has what process says, or has refused it
+	process map[uint64]uint64 // process ID by node number
+	written chan struct{}     // closed when the latest write has succeeded or failed
 }
 
-// unsentTime is how long publishers wait for the disk when a link ends. Ordinary messages must flow
-// beside a disk that hangs.
+// unsentTime is the maximum time that publishers wait for the file to be written when a link
+// closes. Ordinary messages must keep flowing even if the disk hangs.
 const unsentTime = 250 * time.Millisecond
 
-// UseFolder reads for whom the last process of this node had messages left, and has this one note
-// the same there until Stop. It is called before Start.
-func (n *PeerNodes) UseFolder(dir *datadir.Dir) {
+// UseDataDir loads from dir the list of peers for which this node's previous process had unsent
+// messages, and keeps the list up to date until Stop. It must be called before Start.
+func (n *PeerNodes) UseDataDir(dir *datadir.Dir) {
 	f := &n.unsent
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -35,13 +37,14 @@ func (n *PeerNodes) UseFolder(dir *datadir.Dir) {
 	close(f.written)
 	var noted map[uint64]uint64
 	if err := dir.ReadJSON(datadir.UnsentFile, &noted); err != nil {
-		n.log.Warn("it is not known whether clients of other nodes have missed messages", "error", err)
+		n.log.Warn("failed to read the list of peers with unsent messages; clients of other nodes may have missed messages", "error", err)
 	}
 	maps.Copy(f.process, noted)
 }
 
-// Stop is called when nothing is published here any more, before the links and the folder are
-// closed: nothing is held for a node whose link ends later. It returns when nothing is written.
+// Stop stops updating the list of peers with unsent messages, and waits for pending writes. It must
+// be called after publishing has stopped and before the links and the data directory are closed. No
+// messages are buffered for a peer whose link closes after that.
 func (n *PeerNodes) Stop() {
 	f := &n.unsent
 	f.mu.Lock()
@@ -53,14 +56,14 @@ func (n *PeerNodes) Stop() {
 	}
 }
 
-// has tells whether a process of a node is noted.
+// has reports whether the given process of a peer is recorded.
 func (f *unsentFile) has(node, process uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.process[node] == process
 }
 
-// add notes a process of a node, and returns when that is on disk or after unsentTime.
+// add records a peer's process. It blocks until the record is on disk, or for at most unsentTime.
 func (f *unsentFile) add(node, process uint64) {
 	if written := f.set(node, process); written != nil {
 		select {
@@ -70,10 +73,12 @@ func (f *unsentFile) add(node, process uint64) {
 	}
 }
 
-// remove hears that a node has all that was held for it, or knows what it lacks.
+// remove deletes a peer's record. It is called once the peer has received all buffered messages, or
+// the list of topics that it missed.
 func (f *unsentFile) remove(node uint64) { f.set(node, 0) }
 
-// set gives a channel that is closed when the change is written; nil: it will not be.
+// set records a peer's process, or deletes the record if process is 0. It returns a channel that is
+// closed when the write finishes, or nil if writing is disabled.
 func (f *unsentFile) set(node, process uint64) <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,14 +91,14 @@ func (f *unsentFile) set(node, process uint64) <-chan struct{} {
 	if f.process[node] = process; process == 0 {
 		delete(f.process, node)
 	}
-	text, _ := json.Marshal(f.process) // numbers
+	text, _ := json.Marshal(f.process) // a map of integers always marshals
 	dir, log, before, written := f.dir, f.log, f.written, make(chan struct{})
 	f.written = written
-	go func() { // Stop waits for it
+	go func() { // exits after the write; Stop waits for it
 		defer close(written)
 		<-before
 		if err := dir.Write(datadir.UnsentFile, string(text)+"\n"); err != nil {
-			log.Warn("for which nodes messages are held is not noted for the next start", "file", datadir.UnsentFile, "error", err)
+			log.Warn("failed to write the list of peers with unsent messages", "file", datadir.UnsentFile, "error", err)
 		}
 	}()
 	return written

@@ -8,117 +8,126 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/sessionstore"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// outgoingMessage is a kept message of QoS 1 or 2 on its way to other nodes.
+// outgoingMessage is a QoS 1 or 2 message that is being routed to other nodes. It holds a reference
+// to m until end is called.
 type outgoingMessage struct {
-	m     *message.Message
-	to    sessionstore.CommitWaiter // nil: nobody waits
-	place sessionstore.OutboxOrigin // in an outbox; Seq 0: in none
-	from  *broker.Connection        // waits for the answer; nil: who does has the message still
-	asks  bool                      // it is a question: see findMember
-	last  bool                      // nobody will send it again
-	since time.Time                 // when it began to wait for an owner or a group member
-	// refusedBy and number are the node that did not take it, and its place among what that one was
-	// sent; nil: this one.
+	m  *message.Message
+	to sessionstore.CommitWaiter // notified of the outcome; may be nil
+	// origin is the message's outbox position. Its Seq is 0 if the message is not from an outbox.
+	origin sessionstore.OutboxOrigin
+	// from tracks failures on the publisher's connection. It is nil if no client would resend the
+	// message.
+	from    *broker.PublishSequence
+	isQuery bool // the message is a delivery query; see findMember
+	// lastAttempt is set if the source will not resend the message when delivery fails.
+	lastAttempt  bool
+	failedBefore bool      // see unackedForward.inferRefusal
+	since        time.Time // when the message began to wait for a shard owner or a group member
+	// refusedBy is the peer that did not accept the message, or nil for this node. number is the
+	// message's number on the link to that peer.
 	refusedBy *peerNode
 	number    uint64
 }
 
-// newOutgoingMessage keeps what is being published, and has its publisher wait.
+// newOutgoingMessage takes a reference to the publication's message, and makes its waiter expect
+// one more result.
 func newOutgoingMessage(p *broker.Publication) outgoingMessage {
 	l := published(p)
-	return l.again()
+	return l.clone()
 }
 
 func published(p *broker.Publication) outgoingMessage {
-	return outgoingMessage{m: p.Message(), to: p.Waiter(), place: p.Origin().Copy(), from: p.From(), last: p.Last()}
+	return outgoingMessage{m: p.Message(), to: p.Waiter(), origin: p.Origin().Copy(), from: p.Sequence(), lastAttempt: p.LastAttempt()}
 }
 
-// again gives the same message, to be answered for once more.
-func (l *outgoingMessage) again() outgoingMessage {
-	next := *l
-	next.m = l.m.Keep()
-	if l.to != nil {
-		l.to.Expect()
+// clone returns a copy that holds its own reference to the message and must be completed separately
+// by calling end.
+func (m *outgoingMessage) clone() outgoingMessage {
+	next := *m
+	next.m = m.m.Keep()
+	if m.to != nil {
+		m.to.Expect()
 	}
 	return next
 }
 
-// buffered gives the same message as it waits in a resendBuffer.
-func (l *outgoingMessage) buffered() outgoingMessage {
-	next := outgoingMessage{m: l.m, place: l.place}
-	if l.place.Seq != 0 {
-		next.to = l.to
+// buffered returns a copy for a resendBuffer. The copy keeps the waiter only if the message is from
+// an outbox.
+func (m *outgoingMessage) buffered() outgoingMessage {
+	next := outgoingMessage{m: m.m, origin: m.origin}
+	if m.origin.Seq != 0 {
+		next.to = m.to
 	}
-	return next.again()
+	return next.clone()
 }
 
-// end tells what has become of the message.
-func (l *outgoingMessage) end(err error) {
-	l.m.Release()
-	if l.to != nil {
-		l.to.Done(0, err)
+// isResent reports whether the publisher waits for the result and can send the message again.
+func (m *outgoingMessage) isResent() bool { return !m.lastAttempt && m.origin.Seq == 0 && m.to != nil }
+
+// end releases the message and reports the outcome to its waiter, if any.
+func (m *outgoingMessage) end(err error) {
+	m.m.Release()
+	if m.to != nil {
+		m.to.Done(0, err)
 	}
 }
 
-// waitingMessageLimits bounds what waits for owners of shards, and for members of groups.
+// waitingMessageLimits limits the messages that wait for a shard owner or for a member of a shared
+// subscription group.
 type waitingMessageLimits struct {
-	bytes    atomic.Int64
-	messages atomic.Int64
-	looking  atomic.Bool // lapse will be called
-	mu       sync.Mutex
-	slow     []*broker.Connection // guarded by mu: not read until less waits
-
-	// ending are connections that end, since one of their messages has waited for too long. Their
-	// clients will send all again that was not answered, so nothing that came after that one may go
-	// on by itself: it would be there first.
-	ending sync.Map // *broker.Connection to struct{}
-	ends   atomic.Int32
+	bytes           atomic.Int64
+	messages        atomic.Int64
+	expiryScheduled atomic.Bool // a call to expireWaits is scheduled
+	mu              sync.Mutex
+	// slow lists the publishers that are paused until the backlog shrinks. It is guarded by mu.
+	slow []*broker.Connection
 }
 
 const (
-	// ownerTimeout bounds how long a message waits. After that its publisher is told that nobody
-	// knows what has become of it.
+	// ownerTimeout is the maximum time that a message waits. After that, the publish fails with an
+	// unknown outcome.
 	ownerTimeout = 5 * time.Second
-	// endTime is more than a connection takes to end.
-	endTime = 10 * time.Second
-	// maxWaiting is the number of bytes from which on publishers of more are not read.
+	// maxWaiting is the total size of waiting messages, in bytes, above which publishers that add
+	// more are paused.
 	maxWaiting = 64 << 20
-	// expirePause is the time between two looks at what has waited for too long.
-	expirePause = 250 * time.Millisecond
+	// expiryCheckInterval is how often waiting messages are checked for expiry.
+	expiryCheckInterval = 250 * time.Millisecond
 )
 
-// Waiting is the number of messages that wait: one for each shard or group that is to have it.
+// Waiting returns the number of messages that are waiting for a shard owner or for a member of a
+// shared subscription group. A message is counted once per destination shard or group.
 func (n *PeerNodes) Waiting() uint64 { return uint64(max(0, n.waiting.messages.Load())) }
 
 func isLost(err error) bool { return errors.Is(err, sessionstore.ErrLost) }
 
-// hold counts a message that begins to wait.
-func (n *PeerNodes) hold(l outgoingMessage) outgoingMessage {
+// beginWait adds l to the totals of waiting messages and returns it with its start time set.
+func (n *PeerNodes) beginWait(l outgoingMessage) outgoingMessage {
 	if l.since.IsZero() {
 		l.since = time.Now()
 	}
 	n.waiting.messages.Add(1)
 	n.waiting.bytes.Add(int64(l.m.Size()))
-	if !n.waiting.looking.Swap(true) {
-		time.AfterFunc(expirePause, n.expireWaits) // goes on while something waits
+	if !n.waiting.expiryScheduled.Swap(true) {
+		// Reschedules itself until no messages are waiting.
+		time.AfterFunc(expiryCheckInterval, n.expireWaits)
 	}
 	return l
 }
 
-// endWait counts messages that wait no more.
+// endWait subtracts messages from the totals of waiting messages.
 func (n *PeerNodes) endWait(all []outgoingMessage) {
 	size := 0
 	for i := range all {
 		size += all[i].m.Size()
 	}
-	n.waiting.less(len(all), size)
+	n.waiting.subtract(len(all), size)
 }
 
-func (w *waitingMessageLimits) less(messages, size int) {
+func (w *waitingMessageLimits) subtract(messages, size int) {
 	w.messages.Add(-int64(messages))
 	if w.bytes.Add(-int64(size)) > maxWaiting/2 {
 		return
@@ -131,7 +140,8 @@ func (w *waitingMessageLimits) less(messages, size int) {
 	w.slow = nil
 }
 
-// throttle stops to read the publisher whose packets a worker takes, if too much waits.
+// throttle pauses reading from the worker's current publisher if the waiting messages exceed
+// maxWaiting.
 func (n *PeerNodes) throttle(w *forwardingWorker) {
 	if n.waiting.bytes.Load() <= maxWaiting {
 		return
@@ -140,71 +150,44 @@ func (n *PeerNodes) throttle(w *forwardingWorker) {
 		n.waiting.mu.Lock()
 		n.waiting.slow = append(n.waiting.slow, l)
 		n.waiting.mu.Unlock()
-		n.endWait(nil) // less may wait by now
+		n.endWait(nil) // the backlog may have shrunk meanwhile; if so, resume immediately
 	}
 }
 
-// over tells whether a message waits no more: for too long, or since its connection ends. Those of
-// outboxes go on, as their publishers were told that all is well, and those that nobody would send
-// again.
-func (w *waitingMessageLimits) over(l *outgoingMessage) bool {
-	if l.last || l.place.Seq != 0 || l.to == nil {
+// expired reports whether a message must stop waiting and fail: it has waited for ownerTimeout, or
+// another message of its connection has failed. Messages that no client resends never expire.
+func (m *outgoingMessage) expired() bool {
+	if !m.isResent() {
 		return false
 	}
-	if time.Since(l.since) >= ownerTimeout {
-		w.end(l.from)
+	if time.Since(m.since) >= ownerTimeout {
+		m.from.MarkBroken()
 		return true
 	}
-	return w.isEnding(l.from)
+	return m.from.Broken()
 }
 
-// end has nothing go on that a connection has published.
-func (w *waitingMessageLimits) end(c *broker.Connection) {
-	if c == nil {
-		return
-	}
-	if _, known := w.ending.LoadOrStore(c, struct{}{}); !known {
-		w.ends.Add(1)
-		time.AfterFunc(endTime, func() {
-			w.ending.Delete(c)
-			w.ends.Add(-1)
-		})
+// failAll ends messages with an unknown outcome, so that their publishers resend them.
+func failAll(list []outgoingMessage) {
+	for i := range list {
+		list[i].end(sessionstore.ErrLost)
 	}
 }
 
-func (w *waitingMessageLimits) isEnding(c *broker.Connection) bool {
-	if c == nil || w.ends.Load() == 0 {
-		return false
-	}
-	_, ending := w.ending.Load(c)
-	return ending
-}
-
-// refuses tells whether a message is of a connection that ends: then it goes nowhere, and is not
-// answered.
-func (w *waitingMessageLimits) refuses(p *broker.Publication) bool {
-	if w.ends.Load() == 0 || p.Message().QoS == 0 || !w.isEnding(p.From()) {
-		return false
-	}
-	to := p.Waiter()
-	to.Expect()
-	to.Done(0, sessionstore.ErrLost)
-	return true
-}
-
-// expireWaits ends the wait of messages that are over.
+// expireWaits fails the messages that have expired while waiting for a shard owner.
 func (n *PeerNodes) expireWaits() {
-	n.waiting.looking.Store(false)
+	n.waiting.expiryScheduled.Store(false)
 	var over []outgoingMessage
-	// who finds a connection that ends may have looked at others of its messages before
+	// An expired message also expires the other messages of its connection, which may already have
+	// been visited. Repeat until a pass finds no more.
 	for found := -1; found < len(over); {
 		found = len(over)
 		for i := range n.shards {
 			s := &n.shards[i]
 			s.mu.Lock()
-			for _, list := range []*[]outgoingMessage{&s.back, &s.late} {
+			for _, list := range []*[]outgoingMessage{&s.retries, &s.backlog} {
 				*list = slices.DeleteFunc(*list, func(l outgoingMessage) bool {
-					if !n.waiting.over(&l) {
+					if !l.expired() {
 						return false
 					}
 					over = append(over, l)
@@ -215,10 +198,8 @@ func (n *PeerNodes) expireWaits() {
 		}
 	}
 	n.endWait(over)
-	for i := range over {
-		over[i].end(sessionstore.ErrLost)
-	}
-	if n.waiting.messages.Load() > 0 && !n.waiting.looking.Swap(true) {
-		time.AfterFunc(expirePause, n.expireWaits)
+	failAll(over)
+	if n.waiting.messages.Load() > 0 && !n.waiting.expiryScheduled.Swap(true) {
+		time.AfterFunc(expiryCheckInterval, n.expireWaits)
 	}
 }

@@ -2,62 +2,53 @@ package routing
 
 import (
 	"bytes"
-	"math"
-	"slices"
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster"
-	"github.com/millrace-mq/millrace/internal/message"
-	"github.com/millrace-mq/millrace/internal/wire"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// The will of a client whose session is not durable would be lost with its node. So all other nodes
-// have it, and when the catalog says that the node's epoch is over, one of them publishes it:
-// PeerNodes is the replicas.DeadNodeHandler. Who connects anew, to whichever node, has no earlier
-// will any more.
-//
-// Nodes of a program without epochs entrust each will to one other node, by a hash of the client,
-// and that one publishes it when their node is away for willPause, or comes back as another
-// process. It is so for their clients, and for this node's as long as there are no others.
-
-// willPause is how long a node without epochs may be away before its clients count as lost: a link
-// may end although both nodes live.
-const willPause = 3 * time.Second
+// The will message of a non-durable session would be lost if its node failed, so all peers hold a
+// copy. When the catalog records that the node's epoch has ended, one of them publishes the will;
+// see nodefailure.go. If the client reconnects to any node, its earlier will is discarded.
 
 // remoteWills holds the wills of clients that are connected to other nodes.
 type remoteWills struct {
-	mu    sync.Mutex
-	of    map[string]remoteWill    // guarded by mu: by client
-	nodes map[*peerNode]*nodeWills // guarded by mu
+	mu       sync.Mutex
+	byClient map[string]remoteWill    // guarded by mu; keyed by client ID
+	nodes    map[*peerNode]*nodeWills // guarded by mu
 
-	own   recentWills // of clients of this node
-	heard recentWills // of others, which have come for clients here whose sessions are not durable
-	// that successors have published, and that have come for such clients
+	own       recentWills // wills that this node published for its own clients
+	delivered recentWills // wills from peers that were delivered to local non-durable sessions
+	// inherited holds the wills that a peer published on behalf of a dead node and that were
+	// delivered to local non-durable sessions.
 	inherited recentWills
 	stored    storedWills
 }
 
 type remoteWill struct {
-	number uint64 // of the connection
-	will   []byte // the user, and the message: the end of frameConnected; nil: there is none
-	by     *peerNode
-	round  int // of the trust
+	number uint64 // connection number
+	// will is the encoded username and will message, as in frameConnected. It is nil if the client
+	// has no will.
+	will  []byte
+	by    *peerNode
+	round int // value of nodeWills.round when the will was received
 }
 
-// nodeWills is what another node has told of its clients.
+// nodeWills tracks how complete and current this node's copy of a peer's client list is.
 type nodeWills struct {
-	process uint64    // that it is, as far as was heard
-	newest  uint64    // the same, or one that starts and has not said any more yet
-	whole   uint64    // the process that has told of all
-	told    bool      // it has by the link of now
-	last    uint64    // the highest number of a connection
-	round   int       // of telling: there is one for each link
-	old     bool      // it knows no epochs
-	away    time.Time // since when there is no link; zero: there is one
+	process         uint64    // process ID from the peer's latest frameProcess
+	newest          uint64    // like process, but also set by frameStarting
+	completeProcess uint64    // last process that sent its complete client list
+	listReceived    bool      // the complete client list was received on the current link
+	last            uint64    // highest connection number seen
+	round           int       // incremented for each new link
+	downSince       time.Time // when the link closed; zero while it is up
 }
 
-// ofNode gives that of a node. The caller holds mu.
+// ofNode returns the state for peer o, creating it if necessary. The caller must hold w.mu.
 func (w *remoteWills) ofNode(o *peerNode) *nodeWills {
 	t := w.nodes[o]
 	if t == nil {
@@ -70,17 +61,16 @@ func (w *remoteWills) ofNode(o *peerNode) *nodeWills {
 	return t
 }
 
-// knowsEpochs tells whether a node begins epochs; none does that there was no link to.
-func (w *remoteWills) knowsEpochs(o *peerNode) bool {
+// hasSeen reports whether this node has ever had a link to o.
+func (w *remoteWills) hasSeen(o *peerNode) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t := w.nodes[o]
-	return t != nil && !t.old
+	return w.nodes[o] != nil
 }
 
-// connected notes the will of a client that has connected to another node; nil: to this one, which
-// tells the others.
-func (w *remoteWills) connected(o *peerNode, clientID string, e *remoteWill) {
+// recordConnection records a client's connection to peer o, or to this node if o is nil. It
+// replaces or deletes the will message of any earlier connection.
+func (w *remoteWills) recordConnection(o *peerNode, clientID string, e *remoteWill) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if o != nil {
@@ -89,82 +79,94 @@ func (w *remoteWills) connected(o *peerNode, clientID string, e *remoteWill) {
 		e.by, e.round = o, t.round
 	}
 	switch {
-	case w.of[clientID].number > e.number:
+	case w.byClient[clientID].number > e.number:
 	case e.will == nil:
-		delete(w.of, clientID)
+		delete(w.byClient, clientID)
 	default:
-		if w.of == nil {
-			w.of = map[string]remoteWill{}
+		if w.byClient == nil {
+			w.byClient = map[string]remoteWill{}
 		}
 		e.will = bytes.Clone(e.will)
-		w.of[clientID] = *e
+		w.byClient[clientID] = *e
 	}
 }
 
-// gone forgets the will of a connection, and of those before.
-func (w *remoteWills) gone(clientID string, number uint64) {
+// remove deletes a client's will message if its connection number is at most number.
+func (w *remoteWills) remove(clientID string, number uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.of[clientID].number <= number {
-		delete(w.of, clientID)
+	if w.byClient[clientID].number <= number {
+		delete(w.byClient, clientID)
 	}
 }
 
-// claimed forgets the will of a client who is about to connect again, as the same user.
-func (w *remoteWills) claimed(clientID, user string) {
+// hasWill reports whether this node holds the will message of a client of another node.
+func (w *remoteWills) hasWill(clientID string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if e, known := w.of[clientID]; known && (&wire.Decoder{Rest: e.will}).Text() == user {
-		delete(w.of, clientID)
+	_, known := w.byClient[clientID]
+	return known
+}
+
+// removeIfSameUser deletes the will message of a client that is about to reconnect, provided that
+// it connects as the same user.
+func (w *remoteWills) removeIfSameUser(clientID, user string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if e, known := w.byClient[clientID]; known && (&wire.Decoder{Rest: e.will}).Text() == user {
+		delete(w.byClient, clientID)
 	}
 }
 
-// complete hears that a node has told of all its clients: others have gone.
-func (w *remoteWills) complete(o *peerNode) {
+// finishClientList records that o has announced all its clients. It deletes the will messages of
+// o's clients that were not announced, because they have disconnected.
+func (w *remoteWills) finishClientList(o *peerNode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
-	t.whole, t.told = t.process, true
-	for id, e := range w.of {
+	t.completeProcess, t.listReceived = t.process, true
+	for id, e := range w.byClient {
 		if e.by == o && e.round != t.round {
-			delete(w.of, id)
+			delete(w.byClient, id)
 		}
 	}
 }
 
-// starting hears of a process of a node that does not serve yet.
-func (w *remoteWills) starting(o *peerNode, process uint64) {
+// recordStarting records the ID of a peer's process that is starting and not yet serving clients.
+func (w *remoteWills) recordStarting(o *peerNode, process uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ofNode(o).newest = process
 }
 
-// knowsClientsOf tells whether this node hears who is connected to another one.
+// knowsClientsOf reports whether this node has received o's complete client list on the current
+// link.
 func (w *remoteWills) knowsClientsOf(o *peerNode) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.nodes[o]
-	return t != nil && (t.told || t.old)
+	return t != nil && t.listReceived
 }
 
-// take gives the will of a client that was lost with a node, which nobody else is to publish; nil:
-// it is back.
-func (w *remoteWills) take(o *peerNode, clientID string) *remoteWill {
+// pop removes and returns the will message of a client of the failed node o. The caller becomes
+// responsible for publishing it. It returns nil if the client has reconnected.
+func (w *remoteWills) pop(o *peerNode, clientID string) *remoteWill {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	e, known := w.of[clientID]
+	e, known := w.byClient[clientID]
 	if !known || e.by != o {
 		return nil
 	}
-	delete(w.of, clientID)
+	delete(w.byClient, clientID)
 	return &e
 }
 
-// clients gives those of a node whose connections have the number last at most.
+// clients returns the IDs of o's clients that have a will message and a connection number of at
+// most last.
 func (w *remoteWills) clients(o *peerNode, last uint64) (list []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id, e := range w.of {
+	for id, e := range w.byClient {
 		if e.by == o && e.number <= last {
 			list = append(list, id)
 		}
@@ -172,65 +174,46 @@ func (w *remoteWills) clients(o *peerNode, last uint64) (list []string) {
 	return list
 }
 
-// hearWill takes a frameWill: a client has gone, or an older node entrusts its will.
-func (n *PeerNodes) hearWill(o *peerNode, r *frameReader) {
-	switch number, id := r.Uvarint(), r.Text(); {
-	case r.Bad:
-	case len(r.Rest) == 0:
-		n.wills.gone(id, number)
-	default:
-		// of no user
-		n.wills.connected(o, id, &remoteWill{number: number, will: append([]byte{0}, r.Rest...)})
+// handleWillFrame handles a frameWill: the connection has ended, so its will is deleted.
+func (n *PeerNodes) handleWillFrame(r *frameReader) {
+	if number, id := r.Uvarint(), r.Text(); !r.Bad {
+		n.wills.remove(id, number)
 	}
 }
 
-// processSeen hears which process a node is that is linked.
+// processSeen records the process number that a node announced on a new link.
 func (n *PeerNodes) processSeen(o *peerNode, process uint64) {
 	w := &n.wills
-	speaks := o.speaks()
-	w.mu.Lock()
-	t := w.ofNode(o)
-	lost := t.old && t.process != process
-	t.process, t.newest, t.old, t.away = process, process, !speaks, time.Time{}
-	t.round++
-	w.mu.Unlock()
-	if lost {
-		n.publishWills(o, math.MaxUint64)
-	}
-}
-
-// await begins the time in which a node may come back.
-func (n *PeerNodes) await(o *peerNode) {
-	n.claims.lost(o)
-	w, now := &n.wills, time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
-	if t.away, t.told = now, false; !t.old {
-		return
-	}
-	time.AfterFunc(willPause, func() { // ends by itself
-		w.mu.Lock()
-		lost := t.old && t.away.Equal(now)
-		w.mu.Unlock()
-		if lost {
-			n.publishWills(o, math.MaxUint64)
-		}
-	})
+	t.process, t.newest, t.downSince = process, process, time.Time{}
+	t.round++
 }
 
-// publishWills publishes those of a node's connections up to a number, but for who connects
-// meanwhile.
+// recordLinkLoss records that the link to a peer has closed, and stops waiting for its responses to
+// claims.
+func (n *PeerNodes) recordLinkLoss(o *peerNode) {
+	n.claims.removePeer(o)
+	w := &n.wills
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	t := w.ofNode(o)
+	t.downSince, t.listReceived = time.Now(), false
+}
+
+// publishWills publishes the will messages of o's connections with numbers up to last. It skips
+// clients that reconnect in the meantime.
 func (n *PeerNodes) publishWills(o *peerNode, last uint64) {
 	for _, id := range n.wills.clients(o, last) {
-		e := n.wills.take(o, id)
+		e := n.wills.pop(o, id)
 		if e == nil {
 			continue
 		}
 		r := frameReader{wire.Decoder{Rest: e.will}}
 		r.Bytes()
 		var m message.Message
-		if r.message(&m, o.number, n.b.Now()); !r.Bad {
+		if r.readMessage(&m, o.number, n.b.Now()); !r.Bad {
 			m.Will, m.Sender = true, message.SenderOf(e.number)|inherited
 			n.b.PublishWill(id, &m)
 		}
@@ -238,41 +221,54 @@ func (n *PeerNodes) publishWills(o *peerNode, last uint64) {
 	}
 }
 
-// Disconnected implements broker.Peers: there is no will of a connection any more.
+// Disconnected implements broker.Peers. It tells all peers to delete the connection's will message.
 func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	b := appendClient(nil, clientID, number)
 	for _, o := range *n.all.Load() {
-		o.out.tell(frameWill, b)
+		o.out.sendFrame(frameWill, b)
 	}
 }
 
-// hadWill tells whether others have published a will that a node sends: it was cut off when it lost
-// the client, and counted as dead.
-func (o *peerNode) hadWill(m *message.Message) bool {
-	return m.Sender <= message.SenderOf(o.settled.Load())
+// willAlreadyPublished reports whether another node has already published the will message m, which
+// was received from this peer. This happens if the peer lost the client during a network partition
+// and was declared dead.
+func (n *peerNode) willAlreadyPublished(m *message.Message) bool {
+	return m.Sender <= message.SenderOf(n.settled.Load())
 }
 
-// WillInherited implements broker.Peers. Where this node is sure that it lives, one that looks the
-// same was of another client.
-func (n *PeerNodes) WillInherited(will *message.Message) bool {
-	return !n.Vouched() && n.wills.inherited.has(willKey(will))
+// WillPublishedByPeer implements broker.Peers. It returns false if this node is certain that it was
+// not declared dead, because a matching will from a peer must then belong to a different client.
+func (n *PeerNodes) WillPublishedByPeer(will *message.Message) bool {
+	return !n.IsConfirmedAlive() && n.wills.inherited.has(willKey(will))
 }
 
-// inherited is a bit of the Sender of a will that another node than the client's publishes.
+// willMemoryTime is how long a session shard can recognize a repeated QoS 2 will.
+const willMemoryTime = 5 * time.Minute
+
+// NewWillOrigin implements broker.Peers.
+func (n *PeerNodes) NewWillOrigin() sessionstore.OutboxOrigin {
+	const window = uint64(willMemoryTime/time.Microsecond) << nodeBits
+	number := n.connects.next(n.self)
+	return sessionstore.NewWillOrigin(number, number-min(number, window))
+}
+
+// inherited is a bit in a will message's Sender. It is set if the will is published by another node
+// because the client's own node was declared dead.
 const inherited = 1 << (message.SenderBits - 1)
 
-// recentWills are the last wills of some kind, to know them when they come again. A successor that
-// has not heard that a client's node has published one, as either was cut off, publishes it too.
+// recentWills is a bounded set of recently seen will messages, used to detect duplicates. After a
+// network partition, another node may publish a will that the client's node has already published.
 type recentWills struct {
 	mu   sync.Mutex
-	keys [2]map[uint64]struct{} // guarded by mu; the newer ones first
+	keys [2]map[uint64]struct{} // guarded by mu; current and previous generation
 }
 
-// maxRecentWills is how many of them are known at least.
+// maxRecentWills is the size of one generation of recentWills, and so the minimum number of wills
+// that it remembers.
 const maxRecentWills = 50_000
 
-// note remembers a will, unless it is inherited.
-func (w *recentWills) note(m *message.Message) {
+// record adds a will message to the set if it was published by the client's own node.
+func (w *recentWills) record(m *message.Message) {
 	if m.Sender&inherited == 0 {
 		w.add(willKey(m))
 	}
@@ -287,14 +283,16 @@ func (w *recentWills) add(key uint64) {
 	w.keys[0][key] = struct{}{}
 }
 
-// willKey tells wills apart. Clients that connect in the same moment have the same Sender, and a
-// fleet may have one topic for all its wills.
+// willKey returns a hash that identifies a will message. It covers the sender, topic and payload,
+// because clients that connect at the same instant have the same Sender, and many clients may share
+// one will topic.
 func willKey(m *message.Message) uint64 {
 	return hash(hash(hashOf(m.Topic)^m.Sender&^inherited) ^ hashOf(m.Payload))
 }
 
-// repeats tells whether a will is inherited, and one of them.
-func (w *recentWills) repeats(m *message.Message) bool {
+// isDuplicate reports whether m was published on behalf of a dead node although the set already has
+// the original will from that node.
+func (w *recentWills) isDuplicate(m *message.Message) bool {
 	return m.Sender&inherited != 0 && w.has(willKey(m))
 }
 
@@ -306,19 +304,20 @@ func (w *recentWills) has(key uint64) bool {
 	return newer || older
 }
 
-// storedWills are the last wills of other nodes that shards here were given. The answer for one may
-// be lost with its link, and then it comes again.
+// storedWills tracks the will messages from peers that were recently delivered to local shards. If
+// the result for a will is lost with its link, the peer sends the will again.
 type storedWills struct {
-	recent  recentWills // that they have on disk
-	pending sync.Map    // keys of those on their way there, to struct{}
+	recent  recentWills // wills that the shards have on disk
+	pending sync.Map    // set of the keys of wills that are being written
 }
 
-// storedKey tells apart wills that are for shards. It has their bit inherited.
+// storedKey returns a hash that identifies a will message and its destination shards. It preserves
+// the inherited bit of the message's Sender.
 func storedKey(m *message.Message, shards uint64) uint64 {
 	return hash(willKey(m)^shards)&^inherited | m.Sender&inherited
 }
 
-// willProgress is how far shards are with a will.
+// willProgress is the storage state of a will message in its destination shards.
 type willProgress int
 
 const (
@@ -327,8 +326,12 @@ const (
 	willIsStored
 )
 
-// admit looks for a will that is sent again, and for the original of one that is inherited. Any
-// other that looks the same is of another client. One that is new is pending until settle.
+// admit returns the state of the will message with the given key. A new will stays pending until
+// recordResult is called.
+//
+// It checks for an earlier copy only if the will is being resent (again is true) or was published
+// on behalf of a dead node. In any other case, an earlier will with the same key belongs to a
+// different client.
 func (w *storedWills) admit(key uint64, again bool) willProgress {
 	var same []uint64
 	if again {
@@ -349,8 +352,8 @@ func (w *storedWills) admit(key uint64, again bool) willProgress {
 	return willIsNew
 }
 
-// settle hears whether shards have a will that was pending.
-func (w *storedWills) settle(key uint64, stored bool) {
+// recordResult records whether the shards have stored a pending will message.
+func (w *storedWills) recordResult(key uint64, stored bool) {
 	if stored {
 		w.recent.add(key)
 	}
@@ -360,53 +363,4 @@ func (w *storedWills) settle(key uint64, stored bool) {
 func appendWill(b []byte, will *message.Message, now int64) []byte {
 	b = appendHead(b, will, will.Author, now)
 	return append(append(append(b, will.Topic...), will.Props...), will.Payload...)
-}
-
-// entrust gives a will, nil for none, to one of the nodes without epochs if there are no others,
-// and has the rest of them forget it.
-func (n *PeerNodes) entrust(clientID string, number uint64, will *message.Message) {
-	if will == nil {
-		return
-	}
-	var to *peerNode
-	var old []*peerNode
-	best, modern := uint64(0), false
-	for _, o := range *n.all.Load() {
-		switch v := o.out.version(); {
-		case v == 0:
-		case v >= cluster.ResumeProtocol:
-			modern = true
-		default:
-			old = append(old, o)
-			if h := hash(hashOf([]byte(clientID)) ^ o.number); to == nil || h > best {
-				to, best = o, h
-			}
-		}
-	}
-	b := appendClient(nil, clientID, number)
-	for _, o := range old {
-		if modern || o != to {
-			o.out.tell(frameWill, b)
-		} else {
-			o.out.tell(frameWill, appendWill(b, will, n.b.Now()))
-		}
-	}
-}
-
-// entrustAll does so for all clients, since a node has come or gone.
-func (n *PeerNodes) entrustAll() {
-	for _, o := range *n.all.Load() {
-		if v := o.out.version(); v != 0 && v < cluster.ResumeProtocol {
-			n.b.EachConnected(func(clientID, _ string, number uint64, will *message.Message) { n.entrust(clientID, number, will) })
-			return
-		}
-	}
-}
-
-// KnowAuthors implements broker.Peers: those that speak an older version do not.
-func (n *PeerNodes) KnowAuthors() bool {
-	return !slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
-		v := o.out.version()
-		return v != 0 && v < cluster.ResumeProtocol
-	})
 }

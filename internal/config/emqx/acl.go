@@ -8,21 +8,24 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/millrace-mq/millrace/internal/config"
 )
 
-// aclRule is a rule of Millrace, in the form of its YAML file.
+// aclRule is a Millrace ACL rule, in the structure of the YAML rules file.
 type aclRule struct {
 	aclClientMatch `yaml:",inline"`
 	Allow          string   `yaml:"allow,omitempty"`
 	Deny           string   `yaml:"deny,omitempty"`
 	Topics         []string `yaml:"topics,omitempty,flow"`
-	// Filters are what clients subscribe to, character for character.
+	// Filters match a subscription's topic filter literally, without expanding wildcards.
 	Filters []string `yaml:"filters,omitempty,flow"`
 	QoS     []int    `yaml:"qos,omitempty,flow"`
 	Retain  *bool    `yaml:"retain,omitempty"`
 }
 
-// aclClientMatch says for which clients a rule is: those that fit in all of it.
+// aclClientMatch selects the clients that a rule applies to. A client must match every non-empty
+// field.
 type aclClientMatch struct {
 	Users      []string          `yaml:"users,omitempty,flow"`
 	Clients    []string          `yaml:"clients,omitempty,flow"`
@@ -30,20 +33,17 @@ type aclClientMatch struct {
 	Attributes map[string]string `yaml:"attributes,omitempty,flow"`
 }
 
-// IsACL tells whether a text looks like an acl.conf: a tuple is the first that is no comment.
-func IsACL(text string) bool {
-	return regexp.MustCompile(`^(?:\s|%[^\n]*\n)*\{`).MatchString(text)
-}
+// IsACL reports whether text is an acl.conf, that is, whether it begins with a rule after any
+// comments.
+func IsACL(text string) bool { return aclStart.MatchString(text) }
 
-// IsConf tells whether a text looks like an emqx.conf: a line has a key with a value behind a sign.
-func IsConf(text string) bool {
-	return regexp.MustCompile(`(?m)^\s*[a-z_.]+\s*[{=]`).MatchString(text)
-}
+var aclStart = regexp.MustCompile(`^(?:\s|%[^\n]*\n)*\{(?:\s|%[^\n]*\n)*'?\w+'?\s*,`)
 
-// Rules writes rules in YAML that say what an acl.conf says. open tells that the file leaves to
-// EMQX's setting no_match what becomes of the rest, which Millrace refuses.
+// Rules converts the text of an acl.conf to a YAML rules file. name identifies the input in errors.
+// The bool result is true if there is no catch-all rule. EMQX then applies its no_match setting to
+// unmatched requests, whereas Millrace denies them.
 func Rules(text, name string) (file string, open bool, err error) {
-	terms, err := parse(text, name)
+	terms, err := parseTerms(text, name)
 	if err != nil {
 		return "", false, err
 	}
@@ -51,12 +51,12 @@ func Rules(text, name string) (file string, open bool, err error) {
 	var wrong []error
 	open = true
 	for _, t := range terms {
-		more, err := convert(t)
+		more, err := convertRule(t)
 		if err != nil {
 			wrong = append(wrong, fmt.Errorf("%s:%d: %w", name, t.line, err))
 		}
 		for _, r := range more {
-			open = open && (r.Allow+r.Deny != "all" || r.about() || len(r.Users)+len(r.Clients)+len(r.Addresses)+len(r.Attributes) > 0)
+			open = open && (r.Allow+r.Deny != "all" || r.isRestricted() || len(r.Users)+len(r.Clients)+len(r.Addresses)+len(r.Attributes) > 0)
 		}
 		rules = append(rules, more...)
 	}
@@ -67,27 +67,29 @@ func Rules(text, name string) (file string, open bool, err error) {
 	return string(out), open, err
 }
 
-// about tells whether a rule is about something, and not about everything.
-func (r *aclRule) about() bool {
+// isRestricted reports whether the rule is limited to certain topics, filters, QoS levels or a
+// retain flag.
+func (r *aclRule) isRestricted() bool {
 	return len(r.Topics)+len(r.Filters)+len(r.QoS) > 0 || r.Retain != nil
 }
 
-// convert gives the rules that stand for {allow, Who} or {allow, Who, Action, Topics}.
-func convert(t erlangTerm) ([]aclRule, error) {
+// convertRule converts the EMQX rule {Permission, Clients} or {Permission, Clients, Action, Topics}
+// to equivalent Millrace rules.
+func convertRule(t erlangTerm) ([]aclRule, error) {
 	if t.kind != tuple || len(t.items) != 2 && len(t.items) != 4 {
-		return nil, errors.New("a rule is {allow, Who}. or {allow, Who, Action, Topics}., and so for deny")
+		return nil, errors.New("expected a rule of the form {allow|deny, Clients} or {allow|deny, Clients, Action, Topics}")
 	}
 	permission := t.items[0].text
 	if permission != "allow" && permission != "deny" {
 		return nil, fmt.Errorf("%q is neither allow nor deny", permission)
 	}
-	clients, err := whom(t.items[1])
+	clients, err := convertClients(t.items[1])
 	if err != nil {
 		return nil, err
 	}
 	what := []aclRule{{Allow: "all"}}
 	if len(t.items) == 4 {
-		if what, err = about(t.items[2], t.items[3]); err != nil {
+		if what, err = convertAction(t.items[2], t.items[3]); err != nil {
 			return nil, err
 		}
 	}
@@ -104,46 +106,63 @@ func convert(t erlangTerm) ([]aclRule, error) {
 	return all, nil
 }
 
-// whom gives who a rule is for, as alternatives.
-func whom(t erlangTerm) ([]aclClientMatch, error) {
+// convertClients converts the client condition of an EMQX rule. A client satisfies the condition if
+// it matches any element of the result.
+func convertClients(t erlangTerm) ([]aclClientMatch, error) {
 	if t.kind == word && t.text == "all" {
 		return []aclClientMatch{{}}, nil
 	}
 	if t.kind != tuple || len(t.items) < 2 {
-		return nil, errors.New("it does not say who it is for")
+		return nil, errors.New("invalid client condition; expected all, or a tuple such as {username, \"NAME\"}")
 	}
 	kind, value := t.items[0].text, t.items[1]
+	if length := map[bool]int{false: 2, true: 3}[kind == "client_attr"]; len(t.items) != length {
+		return nil, fmt.Errorf("the condition %q needs %d elements", kind, length)
+	}
+	// Reject an empty list: it would become a rule without a condition, which matches every client.
+	if (kind == "and" || kind == "or" || kind == "ipaddrs") && (value.kind != list || len(value.items) == 0) {
+		return nil, fmt.Errorf("the condition %q needs a list that is not empty", kind)
+	}
 	switch kind {
 	case "and", "or":
-		return joined(value.items, kind == "and")
+		return combineConditions(value.items, kind == "and")
 	case "ipaddr":
-		return []aclClientMatch{{Addresses: []string{value.text}}}, nil
+		return convertAddresses([]erlangTerm{value})
 	case "ipaddrs":
-		var w aclClientMatch
-		for _, address := range value.items {
-			w.Addresses = append(w.Addresses, address.text)
-		}
-		return []aclClientMatch{w}, nil
+		return convertAddresses(value.items)
 	case "client_attr":
-		if len(t.items) == 3 && t.items[2].kind == quote {
-			return []aclClientMatch{{Attributes: map[string]string{value.text: t.items[2].text}}}, nil
+		values, err := convertName(t.items[2])
+		var all []aclClientMatch
+		for _, v := range values {
+			all = append(all, aclClientMatch{Attributes: map[string]string{value.text: v}})
 		}
-	}
-	name, err := pattern(value)
-	switch kind {
+		return all, err
 	case "user", "username":
-		return []aclClientMatch{{Users: []string{name}}}, err
+		names, err := convertName(value)
+		return []aclClientMatch{{Users: names}}, err
 	case "client", "clientid":
-		return []aclClientMatch{{Clients: []string{name}}}, err
+		names, err := convertName(value)
+		return []aclClientMatch{{Clients: names}}, err
 	}
-	return nil, fmt.Errorf("who is meant by %q has no equal here", kind)
+	return nil, fmt.Errorf("the condition %q is not supported", kind)
 }
 
-// joined gives who fits in all of some terms, or in one of them.
-func joined(terms []erlangTerm, every bool) ([]aclClientMatch, error) {
+// convertAddresses returns the match for a list of addresses and networks.
+func convertAddresses(terms []erlangTerm) ([]aclClientMatch, error) {
+	var w aclClientMatch
+	for _, address := range terms {
+		w.Addresses = append(w.Addresses, address.text)
+	}
+	_, err := config.ParseNetworks(w.Addresses)
+	return []aclClientMatch{w}, err
+}
+
+// combineConditions converts a list of client conditions. They are joined by "and" if the bool
+// argument is true, and by "or" otherwise.
+func combineConditions(terms []erlangTerm, every bool) ([]aclClientMatch, error) {
 	var all []aclClientMatch
 	for i, t := range terms {
-		more, err := whom(t)
+		more, err := convertClients(t)
 		if err != nil {
 			return nil, err
 		}
@@ -152,13 +171,18 @@ func joined(terms []erlangTerm, every bool) ([]aclClientMatch, error) {
 			continue
 		}
 		if len(all) != 1 || len(more) != 1 {
-			return nil, errors.New("an or within an and has no equal here: write a rule for each")
+			return nil, errors.New("'or' inside 'and' is not supported; write a separate rule for each alternative")
 		}
 		a, b := &all[0], more[0]
 		if len(a.Users) > 0 && len(b.Users) > 0 || len(a.Clients) > 0 && len(b.Clients) > 0 || len(a.Addresses) > 0 && len(b.Addresses) > 0 {
-			return nil, errors.New("two conditions of one kind within an and have no equal here")
+			return nil, errors.New("two conditions of the same kind inside 'and' are not supported")
 		}
 		a.Users, a.Clients, a.Addresses = append(a.Users, b.Users...), append(a.Clients, b.Clients...), append(a.Addresses, b.Addresses...)
+		for name := range b.Attributes {
+			if _, ok := a.Attributes[name]; ok {
+				return nil, errors.New("two conditions on the same attribute inside 'and' are not supported")
+			}
+		}
 		if a.Attributes == nil {
 			a.Attributes = b.Attributes
 		} else {
@@ -168,26 +192,60 @@ func joined(terms []erlangTerm, every bool) ([]aclClientMatch, error) {
 	return all, nil
 }
 
-// pattern gives a name, or what a simple regular expression matches, with * for any text.
-func pattern(t erlangTerm) (string, error) {
-	if t.kind == quote && !strings.Contains(t.text, "*") {
-		return t.text, nil
+// maxAlternatives is the maximum number of patterns that one regular expression may expand to.
+const maxAlternatives = 1000
+
+var alternativeGroup = regexp.MustCompile(`\((?:\?:)?([^()]*)\)`)
+
+// convertName converts a name condition to patterns in which * matches any text. The condition is
+// either a literal string, or a regular expression that consists only of plain text, .* and groups
+// of alternatives.
+func convertName(t erlangTerm) ([]string, error) {
+	if t.kind == quote && t.text != "" && !strings.Contains(t.text, "*") {
+		return []string{t.text}, nil
 	}
-	if t.kind == tuple && len(t.items) == 2 && t.items[0].text == "re" {
-		text, begins := strings.CutPrefix(t.items[1].text, "^")
-		text, ends := strings.CutSuffix(text, "$")
-		parts := strings.Split(text, ".*")
-		if !begins {
-			parts = append([]string{""}, parts...)
+	unsupported := fmt.Errorf("%s is not supported; use a literal name, or a regular expression that has only plain text, .* and groups such as (a|b)", t)
+	if t.kind != tuple || len(t.items) != 2 || t.items[0].text != "re" || t.items[1].kind != quote {
+		return nil, unsupported
+	}
+	var names []string
+	for pending := []string{t.items[1].text}; len(pending) > 0; pending = pending[1:] {
+		expression := pending[0]
+		if at := alternativeGroup.FindStringSubmatchIndex(expression); at != nil {
+			before, after := expression[:at[0]], expression[at[1]:]
+			// Removing the parentheses would change the meaning of a repeated or escaped group.
+			if strings.HasPrefix(after, "*") || strings.HasSuffix(before, `\`) || strings.HasPrefix(expression[at[2]:], "*") {
+				return nil, unsupported
+			}
+			for alternative := range strings.SplitSeq(expression[at[2]:at[3]], "|") {
+				pending = append(pending, before+alternative+after)
+			}
+		} else if name, ok := convertExpression(expression); ok {
+			names = append(names, name)
+		} else {
+			return nil, unsupported
 		}
-		if !ends {
-			parts = append(parts, "")
-		}
-		if !strings.ContainsAny(strings.Join(parts, ""), `.*+?()[]{}|\^$`) {
-			return strings.Join(parts, "*"), nil
+		if len(names)+len(pending) > maxAlternatives {
+			return nil, unsupported
 		}
 	}
-	return "", fmt.Errorf("a name, or an expression of plain text and .* is wanted, not %s", t)
+	return names, nil
+}
+
+// convertExpression converts a regular expression that consists of plain text and .* to a pattern
+// in which * matches any text. ok is false for any other expression.
+func convertExpression(expression string) (pattern string, ok bool) {
+	text, begins := strings.CutPrefix(expression, "^")
+	text, ends := strings.CutSuffix(text, "$")
+	parts := strings.Split(text, ".*")
+	if !begins {
+		parts = append([]string{""}, parts...)
+	}
+	if !ends {
+		parts = append(parts, "")
+	}
+	pattern = strings.Join(parts, "*")
+	return pattern, pattern != "" && !strings.ContainsAny(strings.Join(parts, ""), `.*+?()[]{}|\^$`)
 }
 
 func (t erlangTerm) String() string {
@@ -197,50 +255,71 @@ func (t erlangTerm) String() string {
 	return fmt.Sprint(t.items)
 }
 
-// about gives the rules for what a rule of EMQX is about, as if it allowed that.
-func about(action, topics erlangTerm) ([]aclRule, error) {
+// convertAction converts the action and topics of an EMQX rule to allow rules. The caller adds the
+// client condition, and turns them into deny rules if necessary.
+func convertAction(action, topics erlangTerm) ([]aclRule, error) {
 	r := aclRule{Allow: action.text}
-	if action.kind == tuple && len(action.items) == 2 {
+	if action.kind == tuple && len(action.items) == 2 && action.items[1].kind == list {
 		r.Allow = action.items[0].text
-		if err := r.narrow(action.items[1].items); err != nil {
+		if err := r.applyActionOptions(action.items[1].items); err != nil {
 			return nil, err
 		}
+	}
+	if r.Allow == "pubsub" { // the name in EMQX 4
+		r.Allow = "all"
 	}
 	if r.Allow != "publish" && r.Allow != "subscribe" && r.Allow != "all" {
 		return nil, fmt.Errorf("%s is not one of publish, subscribe, all", action)
 	}
-	if topics.kind != list || len(topics.items) == 0 {
-		return nil, errors.New("a list of topics is wanted")
+	if topics.kind == word && topics.text == "all" {
+		return []aclRule{r}, nil
 	}
-	same := r // about filters as they are
+	if topics.kind != list || len(topics.items) == 0 {
+		return nil, errors.New("expected a list of topics")
+	}
+	literal := r // collects the "eq" filters, which are matched literally
 	for _, t := range topics.items {
+		text, exact := strings.CutPrefix(t.text, "eq ")
+		if t.kind == tuple && len(t.items) == 2 && t.items[0].text == "eq" && t.items[1].kind == quote {
+			text, exact = t.items[1].text, true
+		} else if t.kind != quote {
+			return nil, fmt.Errorf("%s is not a topic", t)
+		}
 		switch {
-		case t.kind == quote:
-			r.Topics = append(r.Topics, placeholders.Replace(t.text))
-		case t.kind == tuple && len(t.items) == 2 && t.items[0].text == "eq":
-			same.Filters = append(same.Filters, t.items[1].text)
-		default:
-			return nil, fmt.Errorf("%s is no topic", t)
+		case !exact:
+			if text = placeholders.Replace(text); strings.Contains(text, "${") {
+				return nil, fmt.Errorf("%s has an unsupported placeholder; use ${username}, ${clientid} or ${client_attrs.NAME}", t)
+			}
+			r.Topics = append(r.Topics, text)
+		case strings.ContainsAny(text, "+#"):
+			literal.Filters = append(literal.Filters, text)
+		case strings.Contains(text, "%"):
+			return nil, fmt.Errorf("%s: a literal %% is not supported", t)
+		default: // without wildcards, an "eq" filter is a topic name and also applies to publishes
+			r.Topics = append(r.Topics, text)
 		}
 	}
 	var all []aclRule
 	if len(r.Topics) > 0 {
 		all = append(all, r)
 	}
-	if len(same.Filters) > 0 && same.Allow != "publish" { // nobody publishes to a filter
-		same.Allow, same.Retain = "subscribe", nil
-		all = append(all, same)
+	// Literal wildcard filters apply only to subscriptions, because a published topic cannot
+	// contain wildcards.
+	if len(literal.Filters) > 0 && literal.Allow != "publish" {
+		literal.Allow, literal.Retain = "subscribe", nil
+		all = append(all, literal)
 	}
 	return all, nil
 }
 
 var placeholders = strings.NewReplacer("${username}", "%u", "${clientid}", "%c", "${client_attrs.", "%{")
 
-// narrow takes what stands beside an action: {qos, 1}, {retain, false}.
-func (r *aclRule) narrow(options []erlangTerm) error {
+// applyActionOptions restricts the rule by the options of an EMQX action, such as {qos, 1} and
+// {retain, false}.
+func (r *aclRule) applyActionOptions(options []erlangTerm) error {
 	for _, o := range options {
 		if len(o.items) != 2 {
-			return fmt.Errorf("%s is neither {qos, N} nor {retain, true}", o)
+			return fmt.Errorf("%s is not a valid action option; expected {qos, N} or {retain, true|false}", o)
 		}
 		key, value := o.items[0].text, o.items[1]
 		switch {
@@ -249,9 +328,12 @@ func (r *aclRule) narrow(options []erlangTerm) error {
 			if value.kind == word {
 				levels = []erlangTerm{value}
 			}
+			if len(levels) == 0 {
+				return fmt.Errorf("%s lists no QoS", o)
+			}
 			for _, l := range levels {
 				if len(l.text) != 1 || l.text < "0" || l.text > "2" {
-					return fmt.Errorf("%s is no QoS", l)
+					return fmt.Errorf("%s is not a valid QoS; use 0, 1 or 2", l)
 				}
 				r.QoS = append(r.QoS, int(l.text[0]-'0'))
 			}
@@ -260,7 +342,7 @@ func (r *aclRule) narrow(options []erlangTerm) error {
 			r.Retain = &retain
 		case key == "retain" && value.text == "all":
 		default:
-			return fmt.Errorf("%s has no equal here", o)
+			return fmt.Errorf("the action option %s is not supported", o)
 		}
 	}
 	return nil

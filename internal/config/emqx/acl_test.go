@@ -41,6 +41,14 @@ func TestRules(t *testing.T) {
       retain: false
     - deny: all
 `,
+		`{allow, {username, {re, "^(map|viewer)$"}}, pubsub, ["mesh/#"]}. {deny, all, all, [{eq, "a/b"}]}. {deny, all}.`: `rules:
+    - users: [map, viewer]
+      allow: all
+      topics: [mesh/#]
+    - deny: all
+      topics: [a/b]
+    - deny: all
+`,
 	} {
 		got, open, err := Rules(text, "acl.conf")
 		if err != nil || open || got != want || !IsACL(text) {
@@ -52,24 +60,29 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// What cannot be said here is named with its line, and nothing is written.
-func TestRefused(t *testing.T) {
+// An invalid or unsupported rule produces an error with its line, and no output.
+func TestRulesRefusesUnsupportedInput(t *testing.T) {
 	for text, want := range map[string]string{
-		"{allow, all}.\n{allow, {zone, \"a\"}}.":                     `acl.conf:2: who is meant by "zone" has no equal here`,
-		`{allow, {user, {re, "^a|b$"}}}.`:                            "plain text and .*",
-		`{allow, {user, {re, "^a*$"}}}.`:                             "plain text and .*",
-		`{allow, {user, "a*"}}.`:                                     "plain text and .*",
-		`{allow, {'and', [{user, "a"}, {user, "b"}]}}.`:              "two conditions of one kind",
-		`{allow, {'and', [{user, "a"}, {'or', [all, all]}]}}.`:       "an or within an and",
+		"{allow, all}.\n{allow, {zone, \"a\"}}.":                     `acl.conf:2: the condition "zone" is not supported`,
+		`{allow, {user, {re, "^a|b$"}}}.`:                            "only plain text, .* and groups",
+		`{allow, {user, {re, "^a*$"}}}.`:                             "only plain text, .* and groups",
+		`{allow, {user, "a*"}}.`:                                     "only plain text, .* and groups",
+		`{allow, {'and', [{user, "a"}, {user, "b"}]}}.`:              "two conditions of the same kind",
+		`{allow, {'and', [{user, "a"}, {'or', [all, all]}]}}.`:       "'or' inside 'and'",
+		`{allow, {user, {re, "^(a|b)*$"}}}.`:                         "only plain text, .* and groups",
+		`{allow, {ipaddrs, []}}.`:                                    "a list that is not empty",
+		`{allow, {'and', []}}.`:                                      "a list that is not empty",
+		`{allow, all, {publish, [{qos, []}]}, ["a"]}.`:               "lists no QoS",
+		`{deny, all, publish, ["${cert_common_name}/#"]}.`:           "unsupported placeholder",
 		`{perhaps, all}.`:                                            "neither allow nor deny",
 		`{allow, all, publish, []}.`:                                 "a list of topics",
-		`{allow, all, {publish, [{qos, 3}]}, ["a"]}.`:                "is no QoS",
+		`{allow, all, {publish, [{qos, 3}]}, ["a"]}.`:                "is not a valid QoS",
 		`{allow, all, eat, ["a"]}.`:                                  "not one of publish",
-		`{allow, all`:                                                `"," is missing`,
-		`{allow, "all`:                                               "a text has no end",
-		`{allow, all}`:                                               `"." is missing`,
-		strings.Repeat("{", 1_000_000):                               "within each other",
-		`{allow, {user, undefined}, all, ["a"]}. {allow, {ipaddr}}.`: "does not say who",
+		`{allow, all`:                                                `expected ","`,
+		`{allow, "all`:                                               "unterminated string",
+		`{allow, all}`:                                               `expected "."`,
+		strings.Repeat("{", 1_000_000):                               "nested more than",
+		`{allow, {user, undefined}, all, ["a"]}. {allow, {ipaddr}}.`: "invalid client condition",
 	} {
 		if got, _, err := Rules(text, "acl.conf"); err == nil || !strings.Contains(err.Error(), want) || got != "" {
 			t.Errorf("%.60s: %v, and %q", text, err, got)

@@ -1,108 +1,314 @@
 package emqx
 
 import (
+	"cmp"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// logins writes who is let in. Without anybody who is asked EMQX lets in everybody.
-func (c *converter) logins() {
-	ways := []string{"authentication."}
-	if c.at("authentication.mechanism").line == 0 {
-		ways = nil
-		for _, n := range c.below("authentication") {
-			ways = append(ways, "authentication."+n+".")
+// findChain returns the paths of the enabled authenticators at path, which holds either a list or a
+// single object.
+func (c *converter) findChain(path string) (chain []string) {
+	if o := c.find(path); o != nil && o.Value == emptyList {
+		o.Take("")
+	}
+	for _, key := range c.listKeys(path) {
+		if _, err := strconv.Atoi(key); err != nil {
+			chain = []string{path}
+			break
+		}
+		chain = append(chain, path+"."+key)
+	}
+	return slices.DeleteFunc(chain, func(authenticator string) bool { return !c.isEnabled(authenticator) })
+}
+
+// describeChain returns the options of an authenticator chain without their path prefix, sorted, so
+// that chains at different paths can be compared.
+func (c *converter) describeChain(chain []string) (options []string) {
+	for i, path := range chain {
+		for _, o := range c.findAll(path) {
+			options = append(options, strconv.Itoa(i)+strings.TrimPrefix(o.Name, path)+"="+o.Value)
 		}
 	}
-	ways = slices.DeleteFunc(ways, func(way string) bool { return c.value(way+"enable", "true") == "false" })
-	if len(ways) == 0 {
-		c.Set("access.anonymous", "true")
-		c.Note(c.file, "authentication", "there is none, so anybody may connect, as in EMQX: access.anonymous")
+	slices.Sort(options)
+	return options
+}
+
+// translateAuthentication writes the access section and the login setting of each listener. In
+// EMQX, a listener's own chain replaces the global one, and an empty chain accepts every client.
+func (c *converter) translateAuthentication(listeners []importedListener, hasRules bool) {
+	global := c.findChain("authentication")
+	var chain []string
+	var open, closed []importedListener
+	for _, l := range listeners {
+		own := c.findChain(l.path + ".authentication")
+		if len(own) == 0 {
+			own = global
+		}
+		enable := c.find(l.path + ".enable_authn")
+		switch quickDeny := enable.Take("") == "quick_deny_anonymous"; {
+		case !quickDeny && !enable.TakeBool(true):
+			c.noteRest(l.path+".authentication", "has no effect: enable_authn is false")
+			open = append(open, l)
+			continue
+		case !quickDeny && len(own) == 0:
+			open = append(open, l)
+			continue
+		case len(chain) == 0:
+			chain = own
+			c.translateChain(chain)
+		case !slices.Equal(c.describeChain(own), c.describeChain(chain)):
+			cmp.Or(c.findFirst(l.path+".authentication"), c.findFirst("authentication"), enable).Refuse(
+				"%s authenticates differently from %s; Millrace requires the same authenticators on all listeners", l.path, chain[0])
+			fallthrough
+		// These authenticators duplicate the translated chain, so only mark their options as
+		// handled.
+		case !slices.Equal(own, chain):
+			for _, path := range own {
+				c.takeList(path)
+			}
+		}
+		closed = append(closed, l)
+	}
+	if len(global) > 0 && !slices.Equal(global, chain) {
+		for _, path := range global {
+			c.noteRest(path, "has no effect: no imported listener uses the global authenticators")
+		}
+	}
+	c.translateLogins(open, closed, hasRules)
+	c.translateCertificateUser(listeners, len(chain) > 0)
+}
+
+// translateLogins sets which listeners accept anonymous clients.
+func (c *converter) translateLogins(open, closed []importedListener, hasRules bool) {
+	// With ACL rules, allow anonymous clients instead of using `login: off`. That setting would
+	// also disable the ACL rules, which EMQX still applies.
+	anonymous := len(open) > 0 && (hasRules || len(closed) == 0)
+	c.Set(nil, "access.anonymous", strconv.FormatBool(anonymous))
+	for _, l := range open {
+		place := c.file
+		if o := c.findFirst(l.path); o != nil {
+			place = o.Place
+		}
+		c.Note(place, l.path, "accepts every client without authentication, as in EMQX")
+		if !anonymous {
+			c.Set(nil, l.key+"login", "off")
+		} else if hasRules {
+			c.Note(place, l.path, "ACL rules for a user name apply only to clients that authenticate; a client that does not is treated as anonymous or refused")
+		}
+	}
+	for _, l := range closed {
+		if anonymous {
+			c.Set(nil, l.key+"login", "required")
+		}
+	}
+}
+
+// translateCertificateUser translates mqtt.peer_cert_as_username. In EMQX the certificate only
+// supplies the user name; in Millrace it also replaces the password.
+func (c *converter) translateCertificateUser(listeners []importedListener, hasChain bool) {
+	switch o := c.find("mqtt.peer_cert_as_username"); {
+	case o.Take("disabled") == "disabled":
+	case o.Value != "cn":
+		o.Refuse("only the value cn (common name) is supported; use cn, and adapt the ACL rules")
+	case hasChain && slices.ContainsFunc(listeners, func(l importedListener) bool { return l.verifiesPeer && !c.skipsAuthentication(l) }):
+		o.Refuse("a client with a certificate would skip the authenticators; remove this option, or set enable_authn = false on the listeners that request certificates")
+	default:
+		c.Set(o, "access.certificate_user", "common_name")
+	}
+}
+
+func (c *converter) skipsAuthentication(l importedListener) bool {
+	return c.find(l.path+".enable_authn").Take("true") == "false"
+}
+
+// translateChain translates the authenticators, and keeps their order.
+func (c *converter) translateChain(chain []string) {
+	order := []string{"certificate"}
+	for _, path := range chain {
+		first := c.findFirst(path)
+		method := map[[2]string]string{
+			{"jwt", ""}: "jwt", {"password_based", "built_in_database"}: "users", {"password_based", "http"}: "http",
+		}[[2]string{c.find(path + ".mechanism").Take(""), c.find(path + ".backend").Take("")}]
+		switch {
+		case method == "":
+			first.Refuse("this authenticator is not supported; replace it with built_in_database, http or jwt")
+			c.noteRest(path, "not imported: it belongs to an authenticator that was refused")
+		case slices.Contains(order, method):
+			first.Refuse("a node supports only one authenticator of each kind; remove one of the two")
+			c.noteRest(path, "not imported: it belongs to an authenticator that was refused")
+		case method == "jwt":
+			c.translateJWT(path + ".")
+		case method == "http":
+			c.translateHTTP(path + ".")
+		default:
+			c.translateDatabase(path + ".")
+		}
+		order = append(order, method)
+	}
+	for _, method := range []string{"jwt", "users", "http"} {
+		if !slices.Contains(order, method) {
+			order = append(order, method)
+		}
+	}
+	c.SetList(nil, "access.order", order)
+}
+
+func (c *converter) translateDatabase(from string) {
+	const text = "users in the EMQX database are not imported, and cannot connect until you add them with `millrace user add NAME`"
+	c.find(from + "backend").Note(text)
+	for _, key := range []string{"password_hash_algorithm", "bootstrap_file", "bootstrap_type"} {
+		c.noteRest(from+key, "not needed: you set the passwords again with `millrace user add NAME`")
+	}
+	if o := c.find(from + "user_id_type"); o.Take("username") != "username" {
+		o.Refuse("users are identified by user name only; remove this option")
+	}
+}
+
+// httpPlaceholders strips the placeholders that access.http.fields supports, so that any remaining
+// placeholder can be reported as unsupported.
+var httpPlaceholders = strings.NewReplacer("${username}", "", "${password}", "", "${clientid}", "", "${peerhost}", "", "${cert_subject}", "", "${cert_common_name}", "")
+
+// translateHTTP translates an HTTP authenticator so that the service receives the same request.
+func (c *converter) translateHTTP(from string) {
+	url, method := c.find(from+"url"), c.find(from+"method")
+	if url.Take("") == "" || strings.Contains(url.Value, "${") {
+		cmp.Or(url, c.find(from+"backend")).Refuse("url must be set and must not contain placeholders; put placeholders in the body option")
 		return
 	}
-	c.Set("access.anonymous", "false")
-	for _, way := range ways {
-		switch e := c.at(way + "backend"); {
-		case c.value(way+"mechanism", "") == "jwt":
-			c.tokens(way)
-		case e.value == "built_in_database":
-			c.note(e, "EMQX has the users in its database. Make them here: millrace user add NAME")
-		case e.value == "http":
-			c.service(way)
-		default:
-			c.note(e, "%s has no equal: access.http asks a service of yours, which may look there", e.value)
-		}
-	}
-}
-
-// service is one that is asked about clients: it gets what EMQX would send it.
-func (c *converter) service(way string) {
-	url := c.at(way + "url")
-	if strings.Contains(url.value, "${") {
-		c.refuse(url, "what differs by client has to be in body, not in the address")
-	}
-	c.Set("access.http.url", quoted(url.value))
-	c.Set("access.http.method", strings.ToUpper(c.value(way+"method", "post")))
+	c.SetString(url, "access.http.url")
+	post := strings.EqualFold(method.Take("post"), "post")
+	c.Set(method, "access.http.method", strconv.Quote(strings.ToUpper(method.Take("post"))))
 	var fields []string
-	for _, key := range c.below(way + "body") {
-		fields = append(fields, quoted(key+"="+c.value(way+"body."+key, "")))
+	for _, key := range c.listKeys(from + "body") {
+		if o := c.find(from + "body." + key); o != nil { // nested values are refused as unknown
+			if strings.Contains(httpPlaceholders.Replace(o.Take("")), "${") {
+				o.Refuse("the value has a placeholder that access.http.fields does not support; remove the placeholder")
+			}
+			fields = append(fields, key+"="+o.Value)
+		}
 	}
-	if fields != nil {
-		c.Set("access.http.fields", "["+strings.Join(fields, ", ")+"]")
-	}
-	if e := c.at(way + "headers.authorization"); e.value != "" {
-		c.Set("access.http.authorization", quoted(e.value))
-	}
-}
-
-// tokens takes keys and claims of JSON Web Tokens. A claim that nothing looks at would let in more.
-func (c *converter) tokens(way string) {
-	switch keys := c.at(way + "endpoint"); {
-	case keys.value != "":
-		c.Set("access.jwt.keys", quoted(keys.value))
-	case c.value(way+"public_key", "") != "":
-		c.Set("access.jwt.keys", c.name(c.at(way+"public_key")))
-	case c.value(way+"secret_base64_encoded", "false") == "true":
-		c.refuse(c.at(way+"secret"), "access.jwt.secret has the secret itself, not in Base64")
-	default:
-		c.Set("access.jwt.secret", quoted(c.value(way+"secret", "")))
-	}
-	for _, claim := range c.below(way + "verify_claims") {
-		e := c.at(way + "verify_claims." + claim)
-		switch {
-		case claim == "iss":
-			c.Set("access.jwt.issuer", quoted(e.value))
-		case claim == "aud":
-			c.Set("access.jwt.audience", quoted(e.value))
-		case e.value == "${username}":
-			c.Set("access.jwt.user_claim", quoted(claim))
-		case e.value == "${clientid}":
-			c.Set("access.jwt.client_claim", quoted(claim))
+	c.SetList(url, "access.http.fields", fields)
+	for _, o := range c.findAll(from + "headers") {
+		switch name := strings.ToLower(strings.TrimPrefix(o.Name, from+"headers.")); {
+		case name == "authorization" && !strings.Contains(o.Value, "${"):
+			c.SetString(o, "access.http.authorization")
+		case name == "accept", name == "content-type" && (!post || o.Value == "application/json"), o.Value == emptyObject:
+			o.Take("")
+		case name == "cache-control", name == "connection", name == "keep-alive":
+			o.Ignore(noTuning)
 		default:
-			c.refuse(e, "tokens without this claim would be let in")
+			o.Refuse("this header is not supported; remove it (only an Authorization header without placeholders can be set)")
 		}
+	}
+	c.ignoreTuning(from, "request_timeout connect_timeout pool_size pool_type enable_pipelining max_retries retry_interval max_inactive")
+	c.translateClientTLS(from+"ssl", url, "access.http.ca")
+}
+
+func (c *converter) ignoreTuning(from, keys string) {
+	for key := range strings.FieldsSeq(keys) {
+		c.find(from + key).Ignore(noTuning)
 	}
 }
 
-// rules has the node want a file of rules where EMQX has some: it does not start without.
-func (c *converter) rules() {
-	wanted := c.at("authorization.no_match")
-	wanted.value = strings.TrimSuffix(wanted.value, "allow")
-	for _, n := range c.below("authorization.sources") {
-		from := "authorization.sources." + n + "."
-		if c.value(from+"enable", "true") == "false" {
-			continue
+// translateClientTLS translates the TLS options for requests to url. caKey names the Millrace
+// setting that receives the CA file, and is "" if Millrace has no such setting. Unhandled options,
+// such as certfile, are refused later.
+func (c *converter) translateClientTLS(path string, url *imported.Option, caKey string) {
+	enable := c.find(path + ".enable")
+	if !strings.HasPrefix(url.Value, "https://") {
+		if enable.TakeBool(false) {
+			enable.Refuse("the URL does not begin with https://, so requests would be sent in plaintext; change the URL")
 		}
-		kind := c.at(from + "type")
-		if wanted.value = kind.value; kind.value != "file" {
-			c.note(kind, "what %s says has to be written as rules (docs/access.md)", kind.value)
-			continue
-		}
-		path := c.at(from + "path")
-		c.note(path, "make the rules of it: millrace config import %s > rules.yaml", strings.Trim(c.name(path), `"`))
+		c.noteRest(path, "has no effect: TLS is not enabled")
+		return
 	}
-	if wanted.value != "" {
-		c.Set("access.rules", "rules.yaml")
-		c.note(wanted, "the node starts when the file rules.yaml is there (access.rules)")
+	enable.TakeBool(true)
+	if caKey != "" {
+		c.setPath(c.find(path+".cacertfile"), caKey)
+	}
+	if o := c.find(path + ".verify"); o.Take("verify_peer") != "verify_peer" {
+		o.Note("the server's certificate is always verified")
+	}
+	if versions := c.takeList(path + ".versions"); len(versions) > 0 && !slices.Contains(versions, "tlsv1.2") {
+		c.findFirst(path + ".versions").Refuse("Millrace uses TLS 1.2 or 1.3 for these requests; remove this option if that is acceptable")
+	}
+	for key, same := range map[string]string{"ciphers": emptyList, "depth": "10", "secure_renegotiate": "true"} {
+		if o := c.find(path + "." + key); o != nil && o.Value == same {
+			o.Take("")
+		}
+	}
+	c.ignoreTuning(path+".", "reuse_sessions log_level hibernate_after")
+}
+
+// translateJWT translates a JWT authenticator.
+func (c *converter) translateJWT(from string) {
+	endpoint, key, secret := c.find(from+"endpoint"), c.find(from+"public_key"), c.find(from+"secret")
+	algorithm := c.find(from + "algorithm").Take("")
+	switch jwks := c.find(from + "use_jwks").TakeBool(endpoint != nil); {
+	case jwks && endpoint != nil && endpoint.Value != "":
+		c.SetString(endpoint, "access.jwt.keys")
+		c.ignoreTuning(from, "pool_size refresh_interval")
+		c.find(from + "headers.Accept").Ignore(noTuning)
+		c.translateClientTLS(from+"ssl", endpoint, "")
+	case !jwks && key != nil && key.Value != "" && algorithm != "hmac-based":
+		if strings.Contains(key.Value, "-----BEGIN") {
+			key.Refuse("inline keys are not supported; save the key to a file, and set the path instead")
+		}
+		c.setPath(key, "access.jwt.keys")
+	case !jwks && secret != nil && secret.Value != "" && algorithm != "public-key":
+		if o := c.find(from + "secret_base64_encoded"); o.TakeBool(false) {
+			o.Refuse("access.jwt.secret does not support Base64 encoding; use the decoded secret")
+		}
+		c.SetString(secret, "access.jwt.secret")
+	default:
+		c.find(from + "mechanism").Refuse("the authenticator has no key; add endpoint, public_key or secret")
+	}
+	// Disable the groups claim. Otherwise a token with the group "superuser" would bypass the ACL
+	// rules, which it does not do in EMQX.
+	c.Set(nil, "access.jwt.groups_claim", `""`)
+	c.find(from + "from").Note("a token is accepted as the password or as the user name")
+	if o := c.find(from + "acl_claim_name"); o.Take("acl") != "acl" {
+		o.Refuse("ACL rules are read only from the claim acl; rename the claim")
+	}
+	if o := c.find(from + "disconnect_after_expire"); !o.TakeBool(true) {
+		o.Note("a client is always disconnected when its token expires")
+	}
+	c.translateClaims(from + "verify_claims")
+}
+
+// translateClaims translates verify_claims, which is an object or a list of names and values.
+func (c *converter) translateClaims(path string) {
+	if o := c.find(path); o != nil && o.Value == emptyList {
+		o.Take("")
+	}
+	var used []string
+	for _, claim := range c.listKeys(path) {
+		o := c.find(path + "." + claim)
+		if name := c.find(path + "." + claim + ".name"); name != nil {
+			o = c.find(path + "." + claim + ".value")
+			claim = name.Take("")
+		}
+		var key, value string
+		switch expected := o.Take(""); {
+		case expected == "${username}":
+			key, value = "user_claim", claim
+		case expected == "${clientid}":
+			key, value = "client_claim", claim
+		case expected != "" && !strings.Contains(expected, "${"):
+			key, value = map[string]string{"iss": "issuer", "aud": "audience"}[claim], expected
+		}
+		if key == "" || slices.Contains(used, key) {
+			cmp.Or(o, c.findFirst(path)).Refuse("this claim cannot be verified, so tokens without it would be accepted; Millrace verifies only iss, aud, one ${username} claim and one ${clientid} claim")
+			continue
+		}
+		used = append(used, key)
+		c.Set(o, "access.jwt."+key, strconv.Quote(value))
+		if key == "user_claim" {
+			c.Set(nil, "access.jwt.match_user", "true")
+		}
 	}
 }

@@ -3,172 +3,148 @@ package emqx
 import (
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// converter makes a configuration of the entries of a file.
+// converter looks up the options of a configuration by path and translates them.
 type converter struct {
 	imported.Result
-	file    string
-	all     []hoconEntry
-	refused []error // what no configuration of a node does
+	file   string
+	active []*imported.Option // options in effect, that is, not overridden by a later value
 }
 
-// Conf gives the configuration that does what an emqx.conf says, or a cluster.hocon, where EMQX
-// keeps what was changed on its dashboard. The error says why it cannot be read, or what in it no
-// node does as safely; the rest ends up in the result.
+// IsConf reports whether a file is an EMQX configuration, based on its name and its first
+// non-comment line. Call IsACL first, because an acl.conf also matches.
+func IsConf(text, file string) bool {
+	name := filepath.Base(file)
+	return name == "emqx.conf" || filepath.Ext(name) == ".hocon" || confStart.MatchString(text)
+}
+
+var (
+	confStart = regexp.MustCompile(`^(?:\s|#[^\n]*\n)*(?://|\{|include[ \t]|"?[a-z_][\w."-]*\s*[{=:])`)
+	// version4Option matches options that only EMQX 4 and earlier have.
+	version4Option = regexp.MustCompile(`^\s*(allow_anonymous|acl_nomatch|acl_file|(?:listener|zone|auth)\.[\w.-]+)\s*=`)
+)
+
+// Conf converts the text of an emqx.conf or a cluster.hocon. file is its path, which is used to
+// locate included files and, for an emqx.conf, the files that EMQX merges with it. The error names
+// each line that cannot be parsed or that Millrace cannot enforce.
 func Conf(text, file string) (*imported.Result, error) {
-	all, err := settings(text, file)
+	if err := refuseVersion4(text, file); err != nil {
+		return nil, err
+	}
+	c := &converter{Result: imported.Result{From: "an EMQX configuration"}, file: file}
+	entries, err := c.readFiles(text)
 	if err != nil {
 		return nil, err
 	}
-	c := &converter{Result: imported.Result{From: "a configuration of EMQX"}, file: file, all: all}
-	for _, e := range all {
-		c.take(e)
+	for _, e := range entries {
+		o := c.Add(e.place, e.path, e.value)
+		if e.replacedBy != "" {
+			o.Note("replaced by %s", e.replacedBy)
+		} else {
+			c.active = append(c.active, o)
+		}
 	}
-	c.listeners()
-	c.logins()
-	c.rules()
-	if err := errors.Join(c.refused...); err != nil {
+	c.translateDirectOptions()
+	listeners := c.translateListeners()
+	c.translateAuthentication(listeners, c.translateAuthorization())
+	c.reportRest()
+	if err := c.Finish(); err != nil {
 		return nil, err
 	}
 	return &c.Result, nil
 }
 
-// plain are settings with one that takes the same value, or the one that turn makes of it; ""
-// leaves the default.
-var plain = map[string]struct {
-	key  string
-	turn func(string) string
-}{
-	"mqtt.max_packet_size":                   {"limits.max_packet_size", size},
-	"mqtt.max_clientid_len":                  {"limits.max_client_id", nil},
-	"mqtt.max_topic_levels":                  {"limits.max_topic_levels", nil},
-	"mqtt.max_topic_alias":                   {"limits.topic_alias_maximum", nil},
-	"mqtt.max_subscriptions":                 {"limits.max_subscriptions", orElse("infinity", "0")},
-	"mqtt.max_inflight":                      {"limits.max_inflight", nil},
-	"mqtt.max_mqueue_len":                    {"limits.max_queued_messages", orElse("infinity", "100000000")},
-	"mqtt.session_expiry_interval":           {"limits.max_session_expiry", duration},
-	"mqtt.idle_timeout":                      {"limits.connect_timeout", orElse("infinity", "10m")},
-	"mqtt.server_keepalive":                  {"limits.server_keep_alive", seconds},
-	"mqtt.max_qos_allowed":                   {"mqtt.max_qos", nil},
-	"mqtt.retain_available":                  {"mqtt.retain_available", nil},
-	"retainer.enable":                        {"mqtt.retain_available", nil},
-	"mqtt.wildcard_subscription":             {"mqtt.wildcard_subscriptions", nil},
-	"mqtt.shared_subscription":               {"mqtt.shared_subscriptions", nil},
-	"mqtt.response_information":              {"mqtt.response_information", quoted},
-	"mqtt.shared_subscription_strategy":      {"mqtt.shared_strategy", oneOf("random", "random", "round_robin", "round_robin", "round_robin_per_group", "round_robin", "sticky", "sticky", "hash_clientid", "hash_client", "hash_topic", "hash_topic")},
-	"mqtt.peer_cert_as_username":             {"access.certificate_user", oneOf("cn", "common_name")},
-	"retainer.backend.max_retained_messages": {"limits.max_retained_messages", nil},
-	"sys_topics.sys_msg_interval":            {"sys.interval", orElse("disabled", "")},
-	"log.console.level":                      {"log.level", oneOf("debug", "debug", "info", "info", "notice", "info", "warning", "warn", "error", "error", "critical", "error", "alert", "error", "emergency", "error")},
-}
-
-// missing are settings without an equal, and what to do. The value that each has by itself in EMQX
-// is no loss.
-var missing = map[string]struct{ usual, why string }{
-	"mqtt.exclusive_subscription":       {"false", "$exclusive/ has no equal"},
-	"mqtt.ignore_loop_deliver":          {"false", "5.0 clients ask for that with No Local"},
-	"mqtt.use_username_as_clientid":     {"false", "clients need identifiers of their own"},
-	"mqtt.peer_cert_as_clientid":        {"disabled", "a rule for clients: %u binds the identifier to the user"},
-	"mqtt.peer_cert_as_username":        {"disabled", "a name in the certificate may be the user (access.certificate_user)"},
-	"mqtt.message_expiry_interval":      {"infinity", "publishers say how long a message counts (Message Expiry Interval)"},
-	"mqtt.keepalive_multiplier":         {"1.5", "it is 1.5, as the specification has it"},
-	"mqtt.upgrade_qos":                  {"false", "a message is delivered at the lower QoS of both sides"},
-	"mqtt.shared_subscription_strategy": {"local", "the member with the fewest messages under way gets the next one"},
-	"retainer.msg_expiry_interval":      {"0s", "publishers say how long a message counts (Message Expiry Interval)"},
-	"retainer.max_payload_size":         {"1MB", "limits.max_packet_size bounds all messages"},
-	"delayed.enable":                    {"true", "$delayed/ has no equal for ordinary topics; messages of queues can wait (docs/queues.md)"},
-	"node.data_dir":                     {"data", "the node has its own folder: node.data_dir"},
-	"cluster.discovery_strategy":        {"manual", "name the nodes in cluster.join (docs/clustering.md)"},
-	"include":                           {"", "import that file too"},
-}
-
-// sections are parts of the file that are left out as a whole, and what to do; "" where nobody
-// misses them.
-var sections = map[string]string{
-	"node": "", "cluster": "", "mqtt": "", "retainer": "", "log": "", "sys_topics": "", "delayed": "", "sysmon": "", "force_shutdown": "", "force_gc": "", "conn_congestion": "",
-	"flapping_detect": "", "telemetry": "", "license": "", "durable_sessions": "", "durable_storage": "", "broker": "", "rpc": "", "stats": "", "crl_cache": "",
-	"dashboard":     "the page for operators is at admin.address, its users are tokens (docs/dashboard.md)",
-	"api_key":       "admin.token and the others of section admin",
-	"alarm":         "docs/operating.md says which alarms there are",
-	"prometheus":    "/metrics at admin.address",
-	"opentelemetry": "telemetry.endpoint",
-	"bridges":       "connectors (docs/connectors.md)",
-	"connectors":    "connectors (docs/connectors.md)",
-	"actions":       "connectors (docs/connectors.md)",
-	"sources":       "connectors (docs/connectors.md)",
-	"rule_engine":   "connectors do without SQL (docs/connectors.md)",
-	"limiter":       "limits and quotas (docs/configuration.md)",
-}
-
-// take converts what stands for itself. Listeners, logins and rules are looked at as a whole.
-func (c *converter) take(e hoconEntry) {
-	section, _, _ := strings.Cut(e.path, ".")
-	if section == "listeners" || section == "authentication" || section == "authorization" {
-		return
-	}
-	if p, ok := plain[e.path]; ok {
-		value := e.value
-		if p.turn != nil {
-			value = p.turn(value)
-		}
-		if value != "" {
-			c.Set(p.key, value)
-			return
+// refuseVersion4 returns an error for an EMQX 4 configuration, whose authentication depends on
+// plugins that are enabled and configured in other files.
+func refuseVersion4(text, file string) error {
+	for i, line := range strings.Split(text, "\n") {
+		if match := version4Option.FindStringSubmatch(line); match != nil {
+			return fmt.Errorf("%s:%d: %s: this is an EMQX 4 configuration, which cannot be imported because its authentication plugins are configured in other files; "+
+				"write the listeners and access sections by hand (docs/migration.md), and import acl.conf separately", file, i+1, match[1])
 		}
 	}
-	if m, ok := missing[e.path]; ok {
-		if e.value != m.usual {
-			c.note(e, "%s", m.why)
+	return nil
+}
+
+// readFiles returns the entries of the main file, preceded by the entries of the lower-priority
+// files that EMQX merges with it: base.hocon, and cluster.hocon, which holds changes made on the
+// EMQX dashboard.
+func (c *converter) readFiles(text string) ([]hoconEntry, error) {
+	var main, all hoconDocument
+	if err := main.parse(text, c.file, ""); err != nil || filepath.Ext(c.file) == ".hocon" {
+		return main.entries, err
+	}
+	data := "data"
+	for _, e := range main.entries {
+		if e.path == "node.data_dir" {
+			data = e.value
 		}
-		return
 	}
-	why, known := sections[section]
-	if !known {
-		why = "no equal"
+	// A relative data directory is relative to the EMQX installation, which is the parent of the
+	// etc directory that holds the file.
+	if !filepath.IsAbs(data) {
+		data = filepath.Join(filepath.Dir(c.file), "..", data)
 	}
-	whole := hoconEntry{path: section, line: e.line}
-	if why != "" && !slices.ContainsFunc(c.Notes, func(n string) bool { return strings.Contains(n, ": "+section+": ") }) {
-		c.note(whole, "left out: %s", why)
+	for _, name := range []string{"cluster-override.conf", "local-override.conf"} {
+		name = filepath.Join(data, "configs", name)
+		if _, err := os.Stat(name); err == nil {
+			return nil, fmt.Errorf("%s overrides %s, and override files cannot be imported; merge both into a new file with the overrides last, set a different node.data_dir in it, and import that file", name, c.file)
+		}
 	}
+	cluster := filepath.Join(data, "configs", "cluster.hocon")
+	for _, name := range []string{filepath.Join(filepath.Dir(c.file), "base.hocon"), cluster} {
+		switch err := all.parseFile(name, ""); {
+		case err == nil:
+			c.Note(c.file, filepath.Base(name), "%s is also imported, because EMQX merges it with this file", name)
+		case !errors.Is(err, fs.ErrNotExist):
+			return nil, fmt.Errorf("cannot read a file that EMQX merges with %s: %w", c.file, err)
+		case name == cluster:
+			c.Note(c.file, "cluster.hocon", "%s does not exist, so settings made on the EMQX dashboard are not imported", name)
+		}
+	}
+	err := all.parse(text, c.file, "")
+	return all.entries, err
 }
 
-func (c *converter) place(e hoconEntry) string { return fmt.Sprintf("%s:%d", c.file, e.line) }
-
-func (c *converter) note(e hoconEntry, format string, a ...any) {
-	c.Note(c.place(e), e.path, format, a...)
-}
-
-func (c *converter) refuse(e hoconEntry, format string, a ...any) {
-	c.refused = append(c.refused, fmt.Errorf("%s: %s: %s", c.place(e), e.path, fmt.Sprintf(format, a...)))
-}
-
-// at gives the entry of a path, the zero one if there is none.
-func (c *converter) at(path string) hoconEntry {
-	if i := slices.IndexFunc(c.all, func(e hoconEntry) bool { return e.path == path }); i >= 0 {
-		return c.all[i]
+// find returns the option at a path, or nil.
+func (c *converter) find(path string) *imported.Option {
+	if i := slices.IndexFunc(c.active, func(o *imported.Option) bool { return o.Name == path }); i >= 0 {
+		return c.active[i]
 	}
-	return hoconEntry{path: path}
+	return nil
 }
 
-// value is that of a path, or what counts without one.
-func (c *converter) value(path, otherwise string) string {
-	if e := c.at(path); e.line > 0 {
-		return e.value
+// findAll returns the options at and below a path.
+func (c *converter) findAll(path string) (all []*imported.Option) {
+	for _, o := range c.active {
+		if o.Name == path || isBelow(o.Name, path) {
+			all = append(all, o)
+		}
 	}
-	return otherwise
+	return all
 }
 
-// below gives the keys right below a path, in their order.
-func (c *converter) below(path string) (keys []string) {
-	for _, e := range c.all {
-		if rest, ok := strings.CutPrefix(e.path, path+"."); ok {
+// findFirst returns the first option at or below a path, or nil.
+func (c *converter) findFirst(path string) *imported.Option {
+	if all := c.findAll(path); all != nil {
+		return all[0]
+	}
+	return nil
+}
+
+// listKeys returns the keys directly below a path, in the order of the file.
+func (c *converter) listKeys(path string) (keys []string) {
+	for _, o := range c.active {
+		if rest, ok := strings.CutPrefix(o.Name, path+"."); ok {
 			if key, _, _ := strings.Cut(rest, "."); !slices.Contains(keys, key) {
 				keys = append(keys, key)
 			}
@@ -177,62 +153,44 @@ func (c *converter) below(path string) (keys []string) {
 	return keys
 }
 
-// name is that of a file, for YAML. EMQX's own folder is that of its configuration.
-func (c *converter) name(e hoconEntry) string {
-	value := strings.NewReplacer("${EMQX_ETC_DIR}", filepath.Dir(c.file), "$EMQX_ETC_DIR", filepath.Dir(c.file)).Replace(e.value)
-	if !filepath.IsAbs(value) {
-		c.note(e, "%s is looked for in the folder where the node is started", value)
-	}
-	return quoted(value)
-}
-
-func quoted(value string) string {
-	if value == "" {
-		return ""
-	}
-	return strconv.Quote(value)
-}
-
-func orElse(word, other string) func(string) string {
-	return func(value string) string {
-		if value == word {
-			return other
-		}
-		return value
-	}
-}
-
-// oneOf turns words into others, and what is not among them into nothing.
-func oneOf(pairs ...string) func(string) string {
-	return func(value string) string {
-		for i := 0; i < len(pairs); i += 2 {
-			if pairs[i] == value {
-				return pairs[i+1]
+// takeList marks a list as translated and returns its elements. A string counts as a
+// comma-separated list.
+func (c *converter) takeList(path string) (values []string) {
+	for _, o := range c.findAll(path) {
+		for value := range strings.SplitSeq(o.Take(""), ",") {
+			if value = strings.TrimSpace(value); value != "" && value != emptyList {
+				values = append(values, value)
 			}
 		}
-		return ""
+	}
+	return values
+}
+
+// noteRest adds a note to each option at or below a path that has not been handled yet.
+func (c *converter) noteRest(path, text string) {
+	for _, o := range c.findAll(path) {
+		if !o.Handled() {
+			o.Note("%s", text)
+		}
 	}
 }
 
-// size has KiB in place of KB, which are 1024 bytes in EMQX.
-func size(value string) string {
-	if number, ok := strings.CutSuffix(strings.ToUpper(value), "B"); ok {
-		return number + "iB"
+// isEnabled reports whether the object at path is enabled. If it is not, each of its options gets a
+// note that it has no effect.
+func (c *converter) isEnabled(path string) bool {
+	if c.find(path + ".enable").TakeBool(true) {
+		return true
 	}
-	return value
+	c.noteRest(path, "has no effect: "+path+" is disabled")
+	return false
 }
 
-func seconds(value string) string {
-	if _, err := strconv.Atoi(value); err != nil {
-		return ""
+// takePath marks an option as translated and returns the path in it, with EMQX_ETC_DIR expanded.
+func (c *converter) takePath(o *imported.Option) string {
+	dir := filepath.Dir(c.file)
+	path := strings.NewReplacer("${EMQX_ETC_DIR}", dir, "$EMQX_ETC_DIR", dir).Replace(o.Take(""))
+	if !filepath.IsAbs(path) {
+		o.Note("%s is a relative path, and will be resolved against the node's working directory", path)
 	}
-	return value + "s"
-}
-
-// duration knows days, which are hours for Go.
-func duration(value string) string {
-	if days, err := strconv.Atoi(strings.TrimSuffix(value, "d")); err == nil && strings.HasSuffix(value, "d") {
-		return fmt.Sprintf("%dh", 24*days)
-	}
-	return value
+	return path
 }

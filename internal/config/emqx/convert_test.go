@@ -1,6 +1,8 @@
 package emqx
 
 import (
+	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -58,9 +60,11 @@ authentication = [
 sysmon.os.cpu_check_interval = 60s
 `
 
-// What a file of EMQX says is what a node does, and what it leaves out is told.
+// A typical emqx.conf converts to equivalent settings, with a note for each option that is not
+// imported.
 func TestConf(t *testing.T) {
-	r, err := Conf(conf, "/etc/emqx/emqx.conf")
+	dir := t.TempDir()
+	r, err := Conf(strings.Replace(conf, "/var/lib/emqx", dir, 1), filepath.Join(dir, "emqx.conf"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +83,7 @@ func TestConf(t *testing.T) {
 	for what, right := range map[string]bool{
 		"tcp":            l["mqtt"].Address == ":1883" && l["mqtt"].MaxConnections == 1024000 && l["mqtt"].Login == "auto",
 		"without login":  l["internal"].Address == "127.0.0.1:11883" && l["internal"].Login == "off",
-		"certificates":   l["mqtts"].TLS.Cert == "/etc/emqx/certs/cert.pem" && l["mqtts"].TLS.ClientCA == "/etc/ca.pem" && l["mqtts"].TLS.ClientAuth == "require" && l["mqtts"].TLS.MinVersion == "1.3",
+		"certificates":   l["mqtts"].TLS.Cert == dir+"/certs/cert.pem" && l["mqtts"].TLS.ClientCA == "/etc/ca.pem" && l["mqtts"].TLS.ClientAuth == "require" && l["mqtts"].TLS.MinVersion == "1.3",
 		"websocket":      l["browser"].Type == "ws" && l["browser"].Path == "/ws",
 		"limits":         c.Limits.MaxPacketSize == 10*config.MiB && c.Limits.MaxInflight == 64 && c.Limits.MaxQueuedMessages == 1e8 && c.Limits.MaxSessionExpiry.Hours() == 24 && c.Limits.MaxRetainedMessages == 5000,
 		"shared":         c.MQTT.SharedStrategy == "round_robin",
@@ -92,30 +96,90 @@ func TestConf(t *testing.T) {
 		}
 	}
 	for _, want := range []string{
-		"emqx.conf:7: cluster.discovery_strategy: name the nodes", "emqx.conf:9: dashboard: left out: the page", "mqtt.exclusive_subscription: $exclusive/",
-		"authentication.1.backend: EMQX has the users", "listeners.wss.default: left out: it has no certificate",
+		"emqx.conf:7: cluster.discovery_strategy: the imported configuration is for a single node", "emqx.conf:9: dashboard.listeners.http.bind: ", "mqtt.exclusive_subscription: ignored: $exclusive/",
+		"authentication.1.backend: users in the EMQX database are not imported", "listeners.wss.default: not opened", "emqx.conf:28: mqtt.max_inflight: replaced by",
+		"emqx.conf:46: sysmon.os.cpu_check_interval: ignored",
 	} {
 		if !slices.ContainsFunc(r.Notes, func(n string) bool { return strings.Contains(n, want) }) {
 			t.Errorf("no note %q among\n%s", want, strings.Join(r.Notes, "\n"))
 		}
 	}
-	if len(r.Notes) != 6 { // these, and node.data_dir
-		t.Errorf("%d notes:\n%s", len(r.Notes), strings.Join(r.Notes, "\n"))
+}
+
+// Each listener authenticates as it does in EMQX, and ACL rules are never left out.
+func TestConfAccess(t *testing.T) {
+	const (
+		database = "authentication = [{mechanism = password_based, backend = built_in_database}]\n"
+		noWS     = "listeners.ws.default = marked_for_deletion\n"
+		acl      = "authorization.sources = [{type = file, path = \"/acl.conf\"}]\n"
+	)
+	for _, c := range []struct {
+		name  string
+		files map[string]string // additional files; the imported one is etc/emqx.conf
+		text  string
+		want  string // access.anonymous, access.rules, and the login of each listener
+	}{
+		{name: "no authentication", text: noWS, want: "true - mqtt:auto"},
+		{name: "global chain", text: database, want: "false - mqtt:auto ws:auto"},
+		{name: "chain of the only listener", text: noWS + "listeners.tcp.default." + database, want: "false - mqtt:auto"},
+		{name: "chain of one listener", text: "listeners.ws.default." + database, want: "false - mqtt:off ws:auto"},
+		{name: "empty chain of a listener", text: database + "listeners.ws.default.authentication = []", want: "false - mqtt:auto ws:auto"},
+		{name: "rules apply without authentication", text: acl + database + "listeners.tcp.default.enable_authn = false", want: "true rules.yaml mqtt:auto ws:required"},
+		{name: "quick_deny_anonymous", text: noWS + "listeners.tcp.default.enable_authn = quick_deny_anonymous", want: "false - mqtt:auto"},
+		{name: "no_match", text: noWS + "authorization { no_match = deny, sources = [] }", want: "true rules.yaml mqtt:auto"},
+		{name: "default source", files: map[string]string{"etc/acl.conf": "{deny, all}."}, text: noWS, want: "true rules.yaml mqtt:auto"},
+		{name: "include", files: map[string]string{"etc/auth.conf": database}, text: noWS + `include "auth.conf"`, want: "false - mqtt:auto"},
+		{name: "base.hocon", files: map[string]string{"etc/base.hocon": database}, text: noWS, want: "false - mqtt:auto"},
+		{name: "cluster.hocon", files: map[string]string{"data/configs/cluster.hocon": database + acl}, text: noWS, want: "false rules.yaml mqtt:auto"},
+		{name: "JSON", text: `{"authentication": [{"mechanism": "jwt", "secret": "s"}]}`, want: "false - mqtt:auto ws:auto"},
+	} {
+		dir := t.TempDir()
+		for name, text := range c.files {
+			name = filepath.Join(dir, name)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(text), 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		r, err := Conf(c.text, filepath.Join(dir, "etc", "emqx.conf"))
+		if err != nil {
+			t.Errorf("%s: %v", c.name, err)
+			continue
+		}
+		got := r.Config.Access.Anonymous + " " + cmp.Or(r.Config.Access.Rules, "-")
+		for _, name := range r.Config.ListenerNames() {
+			got += " " + name + ":" + r.Config.Listeners[name].Login
+		}
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
 	}
 }
 
-// What would let in more than EMQX did is refused, and so is what cannot be read, with its line.
+// Syntax errors, and options whose loss would weaken access control, are refused with their line.
 func TestConfRefused(t *testing.T) {
 	for text, want := range map[string]string{
-		"listeners.tcp.default {\n mountpoint = \"a/\"\n}":                                "c:2: listeners.tcp.default.mountpoint: its clients",
-		"listeners.tcp.default.access_rules = [\"deny 10.0.0.0/8\", \"allow all\"]":       "c:1: listeners.tcp.default.access_rules.1: no listener refuses",
-		"authentication { mechanism = jwt, secret = a, verify_claims { plant = \"7\" } }": "verify_claims.plant: tokens without",
-		"a = 1\nb {\n c = 2\n":            "c:4: } is missing",
-		"a = 1\nb = \"c\nd = 3":           "a text does not end",
-		"a = 1\nb\nc = 2":                 "has no value",
-		"a = [1, }":                       "a.2 has no value",
-		strings.Repeat("a {", 100):        "too deeply",
-		"a = " + strings.Repeat("[", 100): "too deeply",
+		"listeners.tcp.default {\n mountpoint = \"a/\"\n}":                                                                "c:2: listeners.tcp.default.mountpoint: mount points are not supported",
+		"listeners.tcp.default.access_rules = [\"deny 10.0.0.0/8\", \"allow all\"]":                                       "c:1: listeners.tcp.default.access_rules.1: listeners do not filter addresses",
+		"authentication = [{mechanism = password_based, backend = mysql}]":                                                "c:1: authentication.1.mechanism: this authenticator is not supported",
+		"authentication = [{mechanism = jwt, secret = a, precondition = b}]":                                              "c:1: authentication.1.precondition: unknown",
+		"authentication {mechanism = jwt, secret = a}\nlisteners.ws.default.authentication {mechanism = jwt, secret = b}": "c:2: listeners.ws.default.authentication.mechanism: listeners.ws.default authenticates differently",
+		"authorization.sources = [{type = redis}]":                                                                        "c:1: authorization.sources.1.type: only a single ACL file is supported",
+		"authorization.no_match = refuse":                                                                                 "c:1: authorization.no_match: expected allow or deny",
+		"listeners.tcp.default.ssl_options.verify = verify_peer":                                                          "c:1: listeners.tcp.default.ssl_options.verify: a tcp listener accepts plaintext",
+		"listeners.ssl.default.ssl_options {certfile = c, keyfile = k, enable_crl_check = true}":                          "enable_crl_check: CRLs are not fetched",
+		"mqtt.use_username_as_clientid = true":                                                                            "c:1: mqtt.use_username_as_clientid: ",
+		"zones.a.mqtt.max_inflight = 1":                                                                                   "c:1: zones.a.mqtt.max_inflight: zones are not supported",
+		"\nfrobnicate = 1":                                                                                                "c:2: frobnicate: unknown",
+		"allow_anonymous = false":                                                                                         "c:1: allow_anonymous: this is an EMQX 4 configuration",
+		"include \"missing.conf\"":                                                                                        "c:1: include: ",
+		"authorization.no_match = ${x}":                                                                                   "substitutions are not supported",
+		"authentication { mechanism = jwt, secret = a, verify_claims { plant = \"7\" } }":                                 "verify_claims.plant: this claim cannot be verified",
+		"a = 1\nb {\n c = 2\n":                                                                                            "c:4: missing closing }",
+		"a = 1\nb = \"c\nd = 3":                                                                                           "unterminated string",
+		"a = 1\nb\nc = 2":                                                                                                 "has no value",
+		"a = [1, }":                                                                                                       "a.2 has no value",
+		strings.Repeat("a {", 100):                                                                                        "too deeply",
+		"a = " + strings.Repeat("[", 100):                                                                                 "too deeply",
 	} {
 		if r, err := Conf(text, "c"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.60s: %v, want %q; %v", text, err, want, r)
@@ -131,4 +195,14 @@ func FuzzConf(f *testing.F) {
 			r.YAML()
 		}
 	})
+}
+
+func TestConfVerifiesUserName(t *testing.T) {
+	r, err := Conf(`authentication {mechanism = jwt, secret = a, verify_claims {name = "${username}"}}`, "c")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if jwt := r.Config.Access.JWT; jwt.UserClaim != "name" || !jwt.MatchUser {
+		t.Errorf("got %+v, want match_user with the claim name", jwt)
+	}
 }

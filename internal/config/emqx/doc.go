@@ -1,4 +1,5 @@
-// Package emqx converts an emqx.conf into a configuration, and an acl.conf into rules. A setting
-// without an equivalent is reported with its line. It is an error if leaving it out would let in
-// more clients, or allow or deny something else.
+// Package emqx converts an EMQX 5 configuration to a Millrace configuration, and an acl.conf of
+// EMQX 4 or 5 to Millrace ACL rules. Every option is translated, reported with its file and line,
+// or refused. An option that affects authentication, authorization or encryption is never ignored,
+// and an unknown option is refused. An EMQX 4 configuration is refused as a whole.
 package emqx

@@ -6,11 +6,11 @@ import (
 	"unicode"
 )
 
-// erlangTerm is an Erlang term, of the kinds that these files use.
+// erlangTerm is a parsed Erlang term. Only the kinds that occur in an acl.conf are supported.
 type erlangTerm struct {
 	kind  termKind
-	text  string       // of a word or a text
-	items []erlangTerm // of a tuple or a list
+	text  string       // value of an atom, number or string
+	items []erlangTerm // elements of a tuple or list
 	line  int
 }
 
@@ -18,15 +18,16 @@ type termKind uint8
 
 const (
 	word  termKind = iota // an atom or a number
-	quote                 // a text
+	quote                 // a string or binary
 	tuple                 // {a, b}
 	list                  // [a, b]
 )
 
-// maxDepth bounds terms within terms.
+// maxDepth is the maximum nesting depth of Erlang terms and HOCON values.
 const maxDepth = 20
 
-// termReader reads terms. It gives up by a panic with a *syntaxError, which parse takes.
+// termReader parses Erlang terms. On a syntax error it panics with a *syntaxError, which
+// recoverSyntaxError converts to an error.
 type termReader struct {
 	name, rest string
 	line       int
@@ -38,8 +39,9 @@ func (r *termReader) fail(format string, a ...any) {
 	panic(&syntaxError{fmt.Errorf("%s:%d: %s", r.name, r.line, fmt.Sprintf(format, a...))})
 }
 
-// caught, deferred, gives what fail has said.
-func caught(err *error) {
+// recoverSyntaxError recovers from a panic raised by termReader.fail and stores the error in *err.
+// It must be deferred. Any other panic is raised again.
+func recoverSyntaxError(err *error) {
 	if p := recover(); p != nil {
 		wrong, ok := p.(*syntaxError)
 		if !ok {
@@ -49,19 +51,20 @@ func caught(err *error) {
 	}
 }
 
-// parse reads the terms of a file, each of which ends with a dot.
-func parse(text, name string) (all []erlangTerm, err error) {
+// parseTerms parses a file of Erlang terms, each terminated by a period. name identifies the file
+// in errors.
+func parseTerms(text, name string) (all []erlangTerm, err error) {
 	r := &termReader{name: name, rest: text, line: 1}
-	defer caught(&err)
-	for r.skip(); r.rest != ""; r.skip() {
+	defer recoverSyntaxError(&err)
+	for r.skipSpace(); r.rest != ""; r.skipSpace() {
 		all = append(all, r.term(0))
-		r.want(".")
+		r.expect(".")
 	}
 	return all, nil
 }
 
-// skip goes over space and comments.
-func (r *termReader) skip() {
+// skipSpace skips white space and comments.
+func (r *termReader) skipSpace() {
 	for r.rest != "" {
 		switch c := r.rest[0]; {
 		case c == '\n':
@@ -79,44 +82,45 @@ func (r *termReader) skip() {
 	}
 }
 
-// found takes a sign if it comes next.
-func (r *termReader) found(sign string) (ok bool) {
-	r.skip()
+// accept skips white space and comments, consumes the given token if it is next, and reports
+// whether it did.
+func (r *termReader) accept(sign string) (ok bool) {
+	r.skipSpace()
 	r.rest, ok = strings.CutPrefix(r.rest, sign)
 	return ok
 }
 
-func (r *termReader) want(sign string) {
-	if !r.found(sign) {
-		r.fail("%q is missing before %.20q", sign, r.rest)
+func (r *termReader) expect(sign string) {
+	if !r.accept(sign) {
+		r.fail("expected %q before %.20q", sign, r.rest)
 	}
 }
 
 func (r *termReader) term(depth int) erlangTerm {
 	if depth == maxDepth {
-		r.fail("more than %d terms are within each other", maxDepth)
+		r.fail("terms are nested more than %d levels deep", maxDepth)
 	}
-	r.skip()
+	r.skipSpace()
 	t := erlangTerm{line: r.line}
 	switch {
-	case r.found("{"):
+	case r.accept("{"):
 		t.kind, t.items = tuple, r.items("}", depth)
-	case r.found("["):
+	case r.accept("["):
 		t.kind, t.items = list, r.items("]", depth)
-	case r.found(`<<"`):
-		t.kind, t.text = quote, r.until('"')
-		r.want(">>")
-	case r.found(`"`):
-		t.kind, t.text = quote, r.until('"')
-	case r.found("'"):
-		t.text = r.until('\'')
+	case r.accept(`<<"`):
+		t.kind, t.text = quote, r.readQuoted('"')
+		r.expect(">>")
+	case r.accept(`"`):
+		t.kind, t.text = quote, r.readQuoted('"')
+	case r.accept("'"):
+		t.text = r.readQuoted('\'')
 	default:
 		n := strings.IndexFunc(r.rest, func(c rune) bool { return c != '_' && c != '@' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 		if n < 0 {
 			n = len(r.rest)
 		}
 		if n == 0 {
-			r.fail("nothing is known that begins with %.20q", r.rest)
+			r.fail("expected an Erlang term, found %.20q", r.rest)
 		}
 		t.text, r.rest = r.rest[:n], r.rest[n:]
 	}
@@ -124,20 +128,21 @@ func (r *termReader) term(depth int) erlangTerm {
 }
 
 func (r *termReader) items(end string, depth int) (all []erlangTerm) {
-	if r.found(end) {
+	if r.accept(end) {
 		return nil
 	}
 	for {
 		all = append(all, r.term(depth+1))
-		if r.found(end) {
+		if r.accept(end) {
 			return all
 		}
-		r.want(",")
+		r.expect(",")
 	}
 }
 
-// until gives what stands before a quotation mark.
-func (r *termReader) until(mark byte) string {
+// readQuoted consumes the rest of a quoted string, including the closing mark, and returns its
+// unescaped content.
+func (r *termReader) readQuoted(mark byte) string {
 	var b strings.Builder
 	for i := 0; i < len(r.rest); i++ {
 		switch c := r.rest[i]; {
@@ -145,7 +150,7 @@ func (r *termReader) until(mark byte) string {
 			r.rest = r.rest[i+1:]
 			return b.String()
 		case c == '\n':
-			r.fail("a text has no end")
+			r.fail("unterminated string")
 		case c == '\\' && i+1 < len(r.rest):
 			i++
 			b.WriteByte(r.rest[i])
@@ -153,6 +158,6 @@ func (r *termReader) until(mark byte) string {
 			b.WriteByte(c)
 		}
 	}
-	r.fail("a text has no end")
+	r.fail("unterminated string")
 	return ""
 }

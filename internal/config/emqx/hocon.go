@@ -2,161 +2,253 @@ package emqx
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
 
-// hoconEntry is a setting of a file: its keys with dots between them, elements of a list by their
-// numbers from 1 on, as in authentication.1.backend.
+// hoconEntry is one value in a HOCON file. Its path joins the keys with dots and numbers list
+// elements from 1, as in authentication.1.backend.
 type hoconEntry struct {
 	path, value string
-	line        int
+	place       string // FILE:LINE
+	// FILE:LINE of the later value that overrides this one; empty if this one is in effect.
+	replacedBy string
 }
 
-// settings reads a file in HOCON, as far as EMQX's use it: no substitutions but in texts, and no
-// values of several pieces.
-func settings(text, name string) (all []hoconEntry, err error) {
-	r := &hoconParser{termReader: termReader{name: name, rest: text, line: 1}}
-	defer caught(&err)
-	r.object("", "")
-	return r.all, nil
+// Entry values that represent an empty object and an empty list.
+const (
+	emptyObject = "{}"
+	emptyList   = "[]"
+)
+
+// maxFiles is the maximum number of files in one configuration. It also stops include cycles.
+const maxFiles = 100
+
+// hoconDocument holds the entries of one or more files, in the order in which they were read.
+type hoconDocument struct {
+	entries []hoconEntry
+	files   int
+}
+
+// parse parses HOCON or JSON text and adds its entries under path. Substitutions and concatenated
+// values are errors, because the importer cannot resolve them reliably.
+func (d *hoconDocument) parse(text, name, path string) (err error) {
+	if d.files++; d.files > maxFiles {
+		return fmt.Errorf("%s: more than %d files are included; check for an include cycle", name, maxFiles)
+	}
+	r := &hoconParser{termReader: termReader{name: name, rest: text, line: 1}, hoconDocument: d}
+	defer recoverSyntaxError(&err)
+	if r.skipChars(" \t\r\n"); r.consumePrefix("{") {
+		r.object(path, "}")
+	}
+	r.object(path, "")
+	return nil
+}
+
+// parseFile reads a regular file and passes its contents to parse.
+func (d *hoconDocument) parseFile(name, path string) error {
+	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file", name)
+	}
+	text, err := os.ReadFile(name)
+	if err != nil {
+		return err
+	}
+	return d.parse(string(text), name, path)
 }
 
 type hoconParser struct {
 	termReader
-	all   []hoconEntry
+	*hoconDocument
 	depth int
 }
 
-// ends tells whether what is open ends here: with a sign, or, without one, with the file.
-func (r *hoconParser) ends(sign string) bool {
-	r.over(" \t\r\n,")
-	if r.rest == "" && sign != "" {
-		r.fail("%s is missing", sign)
+// atEnd reports whether the current object or list ends here, and consumes its closing token if so.
+// An empty token stands for the top level, which ends with the file.
+func (p *hoconParser) atEnd(sign string) bool {
+	p.skipChars(" \t\r\n,")
+	if p.rest == "" && sign != "" {
+		p.fail("missing closing %s", sign)
 	}
-	return r.rest == "" || sign != "" && r.took(sign)
+	return p.rest == "" || sign != "" && p.consumePrefix(sign)
 }
 
-// over goes over signs and comments.
-func (r *hoconParser) over(signs string) {
-	for r.rest != "" {
+// skipChars skips comments and any of the given characters.
+func (p *hoconParser) skipChars(signs string) {
+	for p.rest != "" {
 		switch {
-		case r.rest[0] == '#', strings.HasPrefix(r.rest, "//"):
-			r.to(r.until("\n"))
-		case strings.IndexByte(signs, r.rest[0]) >= 0:
-			r.to(1)
+		case p.rest[0] == '#', strings.HasPrefix(p.rest, "//"):
+			p.advance(p.indexAny("\n"))
+		case strings.IndexByte(signs, p.rest[0]) >= 0:
+			p.advance(1)
 		default:
 			return
 		}
 	}
 }
 
-// until is how many bytes there are before one of some signs, or the end.
-func (r *hoconParser) until(signs string) int {
-	if n := strings.IndexAny(r.rest, signs); n >= 0 {
+// indexAny returns the number of unread bytes before the first of the given characters, or before
+// the end of the input if none occurs.
+func (p *hoconParser) indexAny(signs string) int {
+	if n := strings.IndexAny(p.rest, signs); n >= 0 {
 		return n
 	}
-	return len(r.rest)
+	return len(p.rest)
 }
 
-// to takes so many bytes.
-func (r *hoconParser) to(n int) (text string) {
-	text, r.rest = r.rest[:n], r.rest[n:]
-	r.line += strings.Count(text, "\n")
+// advance consumes and returns the next n bytes, and updates the line number.
+func (p *hoconParser) advance(n int) (text string) {
+	text, p.rest = p.rest[:n], p.rest[n:]
+	p.line += strings.Count(text, "\n")
 	return text
 }
 
-func (r *hoconParser) took(sign string) bool {
-	if !strings.HasPrefix(r.rest, sign) {
+func (p *hoconParser) consumePrefix(sign string) bool {
+	if !strings.HasPrefix(p.rest, sign) {
 		return false
 	}
-	r.to(len(sign))
+	p.advance(len(sign))
 	return true
 }
 
-func (r *hoconParser) object(path, end string) {
-	for !r.ends(end) {
+func (p *hoconParser) object(path, end string) {
+	for !p.atEnd(end) {
+		if includeDirective.MatchString(p.rest) {
+			p.include(path)
+			continue
+		}
 		key := path
-		for more := true; more; more = r.took(".") {
+		for more := true; more; more = p.consumePrefix(".") {
 			if key != "" {
 				key += "."
 			}
-			if part, quoted := r.text(); quoted {
+			if part, quoted := p.readString(); quoted {
 				key += part
 			} else {
-				n := r.until(".=:{ \t\r\n\"")
+				n := p.indexAny(".=:{ \t\r\n\"")
 				if n == 0 {
-					r.fail("a key is wanted, not %.20q", r.rest)
+					p.fail("expected a key, found %.20q", p.rest)
 				}
-				key += r.to(n)
+				key += p.advance(n)
 			}
 		}
-		r.over(" \t\r\n")
-		if !r.took("=") && !r.took(":") && r.rest != "" && r.rest[0] != '{' && key != "include" {
-			r.fail("%s has no value", key)
+		p.skipChars(" \t\r\n")
+		if !p.consumePrefix("=") && !p.consumePrefix(":") && p.rest != "" && p.rest[0] != '{' {
+			p.fail("%s has no value", key)
 		}
-		r.over(" \t\r\n")
-		r.value(key)
+		p.skipChars(" \t\r\n")
+		p.value(key)
 	}
 }
 
-func (r *hoconParser) value(path string) {
-	if r.depth++; r.depth > maxDepth {
-		r.fail("it is nested too deeply")
+var includeDirective = regexp.MustCompile(`^include[ \t]*(required[ \t]*\([ \t]*)?"([^"\n]*)"([ \t]*\))?`)
+
+// include reads the file of an include directive. A missing file is an error even if EMQX would
+// skip it, because it may exist where EMQX runs.
+func (p *hoconParser) include(path string) {
+	match := includeDirective.FindStringSubmatch(p.rest)
+	name := match[2]
+	if !filepath.IsAbs(name) {
+		name = filepath.Join(filepath.Dir(p.name), name)
 	}
-	defer func() { r.depth-- }()
-	line := r.line
+	if err := p.parseFile(name, path); err != nil {
+		p.fail("include: %v", err)
+	}
+	p.advance(len(match[0]))
+}
+
+func (p *hoconParser) value(path string) {
+	if p.depth++; p.depth > maxDepth {
+		p.fail("the value is nested too deeply")
+	}
+	defer func() { p.depth-- }()
+	e := hoconEntry{path: path, place: fmt.Sprintf("%s:%d", p.name, p.line)}
+	before := len(p.entries)
 	switch {
-	case r.took("{"):
-		r.object(path, "}")
-		return
-	case r.took("["):
-		r.forget(path)
-		for i := 1; !r.ends("]"); i++ {
-			r.value(fmt.Sprint(path, ".", i))
+	case p.consumePrefix("{"):
+		p.object(path, "}")
+		if slices.ContainsFunc(p.entries, func(old hoconEntry) bool { return old.replacedBy == "" && isBelow(old.path, path) }) {
+			return
 		}
-		return
+		e.value = emptyObject
+	case p.consumePrefix("["):
+		p.replace(e)
+		for i := 1; !p.atEnd("]"); i++ {
+			p.value(fmt.Sprint(path, ".", i))
+		}
+		if len(p.entries) > before {
+			return
+		}
+		e.value = emptyList
+	default:
+		e.value = p.scalar(path)
 	}
-	value, quoted := r.text()
-	if !quoted {
-		n := r.until("\n,}]#")
-		if comment := strings.Index(r.rest[:n], " //"); comment >= 0 {
-			n = comment
-		}
-		if value = strings.TrimSpace(r.to(n)); value == "" {
-			r.fail("%s has no value", path)
-		}
-	}
-	r.forget(path)
-	r.all = append(r.all, hoconEntry{path, value, line})
+	p.replace(e)
+	p.entries = append(p.entries, e)
 }
 
-// forget takes out what a later value stands in place of.
-func (r *hoconParser) forget(path string) {
-	r.all = slices.DeleteFunc(r.all, func(e hoconEntry) bool { return e.path == path || strings.HasPrefix(e.path, path+".") })
+// scalar reads a value that is neither an object nor a list.
+func (p *hoconParser) scalar(path string) string {
+	value, quoted := p.readString()
+	if quoted {
+		return value
+	}
+	n := p.indexAny("\n,}]#")
+	if comment := strings.Index(p.rest[:n], " //"); comment >= 0 {
+		n = comment
+	}
+	switch value = strings.TrimSpace(p.advance(n)); {
+	case value == "":
+		p.fail("%s has no value", path)
+	case strings.Contains(value, "${"):
+		p.fail("%s: substitutions are not supported; use the literal value", path)
+	case strings.ContainsAny(value, "={[\"") || strings.ContainsAny(value, " \t") && strings.Contains(value, ":"):
+		p.fail("%s: ambiguous unquoted value; quote it, and put each option on its own line", path)
+	}
+	return value
 }
 
-// text takes a quoted text, if there is one.
-func (r *hoconParser) text() (text string, ok bool) {
+// replace marks the earlier entries that e overrides: entries with the same path, and its ancestors
+// and descendants.
+func (p *hoconParser) replace(e hoconEntry) {
+	for i := range p.entries {
+		old := &p.entries[i]
+		if old.replacedBy == "" && (old.path == e.path || isBelow(old.path, e.path) || isBelow(e.path, old.path)) {
+			old.replacedBy = e.place
+		}
+	}
+}
+
+// isBelow reports whether path is inside the object or list at parent.
+func isBelow(path, parent string) bool {
+	return len(path) > len(parent) && path[len(parent)] == '.' && strings.HasPrefix(path, parent)
+}
+
+// readString consumes a quoted or triple-quoted string and returns its content. ok is false if the
+// input does not begin with a quote.
+func (p *hoconParser) readString() (text string, ok bool) {
 	end := `"`
 	switch {
-	case r.took(`"""`):
+	case p.consumePrefix(`"""`):
 		end = `"""`
-		r.took("~") // EMQX: what follows is indented
-	case !r.took(`"`):
+		p.consumePrefix("~") // in EMQX, """~ begins an indented string
+	case !p.consumePrefix(`"`):
 		return "", false
 	}
 	n := 0
-	for !strings.HasPrefix(r.rest[n:], end) {
-		if end == `"` && r.rest[n:] != "" && r.rest[n] == '\\' {
+	for !strings.HasPrefix(p.rest[n:], end) {
+		if end == `"` && p.rest[n:] != "" && p.rest[n] == '\\' {
 			n++
 		}
-		if n++; n > len(r.rest) {
-			r.fail("a text does not end")
+		if n++; n > len(p.rest) {
+			p.fail("unterminated string")
 		}
 	}
-	text = r.to(n)
-	r.to(len(end))
+	text = p.advance(n)
+	p.advance(len(end))
 	if end == `"` {
 		text = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\n`, "\n", `\t`, "\t").Replace(text)
 	}

@@ -2,95 +2,169 @@ package emqx
 
 import (
 	"net"
+	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// kinds are the listeners of EMQX, with the port that each has if the file says nothing of them.
-var kinds = []struct{ theirs, ours, port string }{{"tcp", "mqtt", "1883"}, {"ssl", "mqtts", "8883"}, {"ws", "ws", "8083"}, {"wss", "wss", "8084"}}
+// listenerKind maps an EMQX listener type to the Millrace type and to the port of EMQX's default
+// listener of that type.
+type listenerKind struct{ emqxType, millraceType, port string }
 
-// listeners writes the section listeners.
-func (c *converter) listeners() {
-	for _, k := range kinds {
-		names := c.below("listeners." + k.theirs)
-		if len(names) == 0 || !strings.Contains(strings.Join(names, " "), "default") {
-			names = append([]string{"default"}, names...) // it is there unless it is turned off
+var listenerKinds = []listenerKind{{"tcp", "mqtt", "1883"}, {"ssl", "mqtts", "8883"}, {"ws", "ws", "8083"}, {"wss", "wss", "8084"}}
+
+// importedListener is a listener in the converted configuration.
+type importedListener struct {
+	path         string // path of the listener in the EMQX configuration
+	key          string // prefix of its settings: listeners.NAME.
+	verifiesPeer bool   // whether the listener requests client certificates
+}
+
+// translateListeners writes the listeners section and returns its listeners.
+func (c *converter) translateListeners() (open []importedListener) {
+	for _, k := range listenerKinds {
+		names := c.listKeys("listeners." + k.emqxType)
+		// EMQX opens the default listener unless it is disabled.
+		if !slices.Contains(names, "default") {
+			names = append([]string{"default"}, names...)
 		}
 		for _, name := range names {
-			from := "listeners." + k.theirs + "." + name + "."
-			bind := c.value(from+"bind", k.port)
-			if bind == "0" || c.value(from+"enable", c.value(from+"enabled", "true")) == "false" {
-				continue
-			}
-			if !strings.Contains(bind, ":") {
-				bind = ":" + bind
-			}
-			secure := k.ours == "mqtts" || k.ours == "wss"
-			if secure && c.at(from+"ssl_options.certfile").line == 0 {
-				c.Note(c.file, strings.TrimSuffix(from, "."), "left out: it has no certificate but the one that EMQX comes with, whose key everybody has")
+			path := "listeners." + k.emqxType + "." + name
+			if !c.opensListener(path, k) {
 				continue
 			}
 			if name == "default" {
-				name = k.ours
+				name = k.millraceType
 			}
-			c.listener(from, "listeners."+name+".", k.ours, bind)
+			l := importedListener{path: path, key: "listeners." + c.UniqueName("listeners", name) + "."}
+			c.translateListener(&l, k)
+			open = append(open, l)
 		}
 	}
-	if c.below("listeners.quic") != nil {
-		c.Note(c.file, "listeners.quic", "left out: no equal")
+	if len(open) == 0 { // without a listeners section, the node would open its default listener
+		c.Add(c.file, "listeners", "").Refuse("no listener can be imported; enable a tcp or ws listener, or give an ssl or wss listener its own certfile")
+	}
+	return open
+}
+
+// opensListener reports whether the listener at path is imported. If it is not, each of its options
+// gets a note with the reason.
+func (c *converter) opensListener(path string, k listenerKind) bool {
+	if o := c.find(path); o != nil && o.Value != emptyObject {
+		if o.Take("") != "marked_for_deletion" {
+			o.Refuse("expected an object or marked_for_deletion")
+		}
+		return false
+	}
+	if !c.isEnabled(path) {
+		return false
+	}
+	if !c.find(path+".enabled").TakeBool(true) || c.find(path+".bind").Take("") == "0" {
+		c.noteRest(path, "has no effect: "+path+" is disabled")
+		return false
+	}
+	if (k.millraceType == "mqtts" || k.millraceType == "wss") && c.find(path+".ssl_options.certfile") == nil {
+		const text = "not opened: the listener would use the EMQX example certificate, whose private key is public"
+		c.Note(c.file, path, text)
+		c.noteRest(path, text)
+		return false
+	}
+	if c.findFirst(path) == nil {
+		c.Note(c.file, path, "opened on port %s, because EMQX opens it by default", k.port)
+	}
+	return true
+}
+
+func (c *converter) translateListener(l *importedListener, k listenerKind) {
+	from := l.path + "."
+	bind := c.find(from + "bind")
+	address := bind.Take(k.port)
+	if !strings.Contains(address, ":") {
+		address = ":" + address
+	}
+	if host, port, err := net.SplitHostPort(address); err == nil && (host == "" || host == "0.0.0.0") {
+		address = ":" + port
+		bind.Note("Millrace also accepts IPv6 connections on this port; check your firewall")
+	}
+	c.Set(bind, l.key+"type", k.millraceType)
+	c.Set(bind, l.key+"address", strconv.Quote(address))
+	if o := c.find(from + "max_connections"); o.Take("infinity") != "infinity" {
+		if o.TakeInt(1) <= 0 {
+			o.Refuse("a limit of 0 or less cannot be imported; use a positive limit, or infinity for no limit")
+		}
+		c.Set(o, l.key+"max_connections", o.Value)
+	}
+	if o := c.find(from + "proxy_protocol"); o.TakeBool(false) {
+		c.Set(o, l.key+"proxy_protocol", "true")
+	}
+	if k.millraceType == "ws" || k.millraceType == "wss" {
+		c.translateWebSocket(from+"websocket.", l.key)
+	}
+	if k.millraceType == "mqtts" || k.millraceType == "wss" {
+		l.verifiesPeer = c.translateTLS(from+"ssl_options.", l.key+"tls.")
+		return
+	}
+	for _, o := range c.findAll(from + "ssl_options") {
+		o.Refuse("a %s listener accepts plaintext connections; move this option to an ssl or wss listener", k.emqxType)
 	}
 }
 
-func (c *converter) listener(from, to, kind, bind string) {
-	if host, port, err := net.SplitHostPort(bind); err == nil && host == "0.0.0.0" {
-		bind = ":" + port
+func (c *converter) translateWebSocket(from, to string) {
+	c.SetString(c.find(from+"mqtt_path"), to+"path")
+	check, absence := c.find(from+"check_origin_enable"), c.find(from+"allow_origin_absence")
+	if !check.TakeBool(false) {
+		c.noteRest(from+"check_origins", "has no effect: check_origin_enable is false")
+		absence.Note("has no effect: check_origin_enable is false")
+		return
 	}
-	c.Set(to+"type", kind)
-	c.Set(to+"address", quoted(bind))
-	if n := c.value(from+"max_connections", "infinity"); n != "infinity" {
-		c.Set(to+"max_connections", n)
+	if !absence.TakeBool(true) {
+		absence.Refuse("Millrace always accepts clients that send no Origin header; remove this option if that is acceptable")
 	}
-	if c.value(from+"proxy_protocol", "false") == "true" {
-		c.Set(to+"proxy_protocol", "true")
+	origins := c.takeList(from + "check_origins")
+	if len(origins) == 0 || slices.Contains(origins, "*") {
+		check.Refuse("every origin would be allowed; list the origins in check_origins")
 	}
-	switch c.value(from+"enable_authn", "true") {
-	case "false":
-		c.Set(to+"login", "off")
-	case "quick_deny_anonymous":
-		c.Set(to+"login", "required")
-	}
-	if e := c.at(from + "mountpoint"); e.value != "" {
-		c.refuse(e, "its clients would see the topics of all others. Without this line the rest can be imported")
-	}
-	for _, e := range c.all {
-		if strings.HasPrefix(e.path, from+"access_rules") && e.value != "allow all" {
-			c.refuse(e, "no listener refuses addresses: a firewall does, or rules with addresses. Without this line the rest can be imported")
-		}
-	}
-	if path := c.at(from + "websocket.mqtt_path"); path.value != "" {
-		c.Set(to+"path", quoted(path.value))
-	}
-	if c.value(from+"websocket.check_origin_enable", "false") == "true" {
-		c.Set(to+"allowed_origins", "["+c.value(from+"websocket.check_origins", "")+"]")
-	}
-	if kind == "mqtts" || kind == "wss" {
-		c.certificates(from+"ssl_options.", to+"tls.")
-	}
+	c.SetList(check, to+"allowed_origins", origins)
 }
 
-func (c *converter) certificates(from, to string) {
-	c.Set(to+"cert", c.name(c.at(from+"certfile")))
-	c.Set(to+"key", c.name(c.at(from+"keyfile")))
-	if c.value(from+"verify", "verify_none") == "verify_peer" {
-		c.Set(to+"client_ca", c.name(c.at(from+"cacertfile")))
-		c.Set(to+"client_auth", "optional")
-		if c.value(from+"fail_if_no_peer_cert", "false") == "true" {
-			c.Set(to+"client_auth", "require")
+// translateTLS writes a listener's TLS settings, and reports whether it requests certificates.
+func (c *converter) translateTLS(from, to string) (verifiesPeer bool) {
+	cert := c.find(from + "certfile")
+	c.setPath(cert, to+"cert")
+	c.setPath(c.find(from+"keyfile"), to+"key")
+	versions := c.takeList(from + "versions")
+	switch o := c.findFirst(from + "versions"); {
+	case len(versions) == 0, slices.Contains(versions, "tlsv1.2") && slices.Contains(versions, "tlsv1.3"):
+	case slices.Contains(versions, "tlsv1.3"):
+		c.Set(o, to+"min_version", `"1.3"`)
+	default:
+		o.Note("the imported listener accepts TLS 1.2 and 1.3")
+	}
+	verify, required, ca := c.find(from+"verify"), c.find(from+"fail_if_no_peer_cert"), c.find(from+"cacertfile")
+	switch verify.Take("verify_none") {
+	case "verify_none":
+		ca.Note("not needed: without verify_peer, EMQX requests no client certificate either")
+		if required.TakeBool(false) {
+			required.Refuse("requires verify = verify_peer; add that option")
 		}
+		return false
+	case "verify_peer":
+	default:
+		verify.Refuse("expected verify_none or verify_peer")
 	}
-	if versions := c.below(from + "versions"); len(versions) == 1 && c.value(from+"versions.1", "") == "tlsv1.3" {
-		c.Set(to+"min_version", `"1.3"`)
+	c.setPath(ca, to+"client_ca")
+	c.Set(verify, to+"client_auth", "optional")
+	if required.TakeBool(false) {
+		c.Set(required, to+"client_auth", "require")
 	}
-	if e := c.at(from + "password"); e.value != "" {
-		c.note(e, "a key without a password is needed: openssl pkey -in KEY -out NEW")
+	return true
+}
+
+// setPath translates an option that names a file. o may be nil.
+func (c *converter) setPath(o *imported.Option, key string) {
+	if o != nil {
+		c.Set(o, key, strconv.Quote(c.takePath(o)))
 	}
 }

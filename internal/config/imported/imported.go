@@ -1,51 +1,222 @@
-// Package imported holds a configuration that was converted from another broker's, and writes it as
-// YAML.
+// Package imported holds a configuration that was converted from another broker's configuration,
+// and writes it as YAML.
+//
+// It also makes the converters fail closed. A converter registers every option of its input with
+// Result.Add, and then handles it: it translates it, reports it in a note or refuses it.
+// Result.Finish refuses each option that is left unhandled, so an unknown option cannot be lost
+// silently.
 package imported
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/config"
 )
 
-// Result is a converted configuration, with notes on what could not be converted.
-type Result struct {
-	From     string // what it is made of
-	settings []setting
-	// Notes are about what was left out or is otherwise, each as FILE:LINE: word: why.
-	Notes []string
+// Option is one option of the input. Its methods do nothing on a nil *Option, which represents an
+// option that the input does not set.
+type Option struct {
+	Place string // FILE:LINE
+	Name  string
+	Value string
+
+	result  *Result
+	handled bool
 }
 
-// setting is a key and its value, as YAML has it.
-type setting struct{ key, value string }
+// Result is a converted configuration. It is not safe for concurrent use.
+type Result struct {
+	// From describes the input, for the header of the YAML file.
+	From string
+	// Options are all options of the input, in the order in which they were read.
+	Options []*Option
+	// Notes describe options that were ignored or behave differently, each as "FILE:LINE: option:
+	// text".
+	Notes []string
+	// Config is the converted configuration, parsed and validated. Finish sets it.
+	Config *config.Config
 
-// Set gives a setting its value, the last one if there are several.
-func (r *Result) Set(key, value string) {
-	if i := r.find(key); i >= 0 {
-		r.settings[i].value = value
+	settings []setting
+	refusals []error
+}
+
+// setting is a key with its value in YAML syntax, and the option that it came from, if any.
+type setting struct {
+	key, value string
+	from       *Option
+}
+
+// Add registers an option of the input.
+func (r *Result) Add(place, name, value string) *Option {
+	o := &Option{Place: place, Name: name, Value: value, result: r}
+	r.Options = append(r.Options, o)
+	return o
+}
+
+// Handled reports whether the option has been translated, reported or refused.
+func (o *Option) Handled() bool { return o == nil || o.handled }
+
+// Take marks the option as translated and returns its value, or fallback if o is nil. The caller
+// must apply the option's effect to the result.
+func (o *Option) Take(fallback string) string {
+	if o == nil {
+		return fallback
+	}
+	o.handled = true
+	return o.Value
+}
+
+// TakeBool is like Take, but parses true, false, 1 or 0. It refuses any other value.
+func (o *Option) TakeBool(fallback bool) bool {
+	switch strings.ToLower(o.Take(strconv.FormatBool(fallback))) {
+	case "true", "1":
+		return true
+	case "false", "0":
+		return false
+	}
+	o.Refuse("%q is not a boolean; use true or false", o.Value)
+	return fallback
+}
+
+// TakeInt is like Take, but parses a decimal integer. It refuses any other value.
+func (o *Option) TakeInt(fallback int) int {
+	n, err := strconv.Atoi(o.Take(strconv.Itoa(fallback)))
+	if err != nil {
+		o.Refuse("%q is not an integer", o.Value)
+		return fallback
+	}
+	return n
+}
+
+// Note marks the option as handled and adds a note that explains how the converted configuration
+// differs from it.
+func (o *Option) Note(format string, a ...any) {
+	if o != nil {
+		o.handled = true
+		o.result.Note(o.Place, o.Name, format, a...)
+	}
+}
+
+// Ignore reports that the option is not imported. It must not be used for an option that affects
+// authentication, authorization or encryption.
+func (o *Option) Ignore(reason string) { o.Note("ignored: %s", reason) }
+
+// Refuse makes the import fail because of the option. The message must state the reason and the
+// fix.
+func (o *Option) Refuse(format string, a ...any) {
+	if o != nil {
+		o.handled = true
+		o.result.refusals = append(o.result.refusals, fmt.Errorf("%s: %s: %s", o.Place, o.Name, fmt.Sprintf(format, a...)))
+	}
+}
+
+// Note adds a note about a subject that is not a single option, such as a default.
+func (r *Result) Note(place, subject, format string, a ...any) {
+	if note := fmt.Sprintf("%s: %s: %s", place, subject, fmt.Sprintf(format, a...)); !slices.Contains(r.Notes, note) {
+		r.Notes = append(r.Notes, note)
+	}
+}
+
+// Set sets key to a value in YAML syntax, replacing an earlier value. from is the option that an
+// invalid value is attributed to; it may be nil.
+func (r *Result) Set(from *Option, key, value string) {
+	if i := slices.IndexFunc(r.settings, func(s setting) bool { return s.key == key }); i >= 0 {
+		r.settings[i] = setting{key, value, from}
 		return
 	}
-	r.settings = append(r.settings, setting{key, value})
+	r.settings = append(r.settings, setting{key, value, from})
 }
 
-// Has tells whether a setting was given a value.
-func (r *Result) Has(key string) bool { return r.find(key) >= 0 }
-
-func (r *Result) find(key string) int {
-	return slices.IndexFunc(r.settings, func(s setting) bool { return s.key == key })
+// SetString translates an option to a string setting with the same value. from may be nil.
+func (r *Result) SetString(from *Option, key string) {
+	if from != nil {
+		r.Set(from, key, strconv.Quote(from.Take("")))
+	}
 }
 
-// Note says what has become of a word of the file.
-func (r *Result) Note(place, word, format string, a ...any) {
-	r.Notes = append(r.Notes, fmt.Sprintf("%s: %s: %s", place, word, fmt.Sprintf(format, a...)))
+// SetList sets key to a list of strings.
+func (r *Result) SetList(from *Option, key string, values []string) {
+	quoted := make([]string, len(values))
+	for i, v := range values {
+		quoted[i] = strconv.Quote(v)
+	}
+	r.Set(from, key, "["+strings.Join(quoted, ", ")+"]")
 }
 
-// YAML is the file for a node. What has no equal stands in comments at its head.
+// UniqueName returns a valid entry name, derived from wanted, that is not yet used in the section.
+// Two listeners or connectors with the same name would be merged, including their credentials.
+func (r *Result) UniqueName(section, wanted string) string {
+	base := strings.Map(func(c rune) rune {
+		if c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '_' {
+			return c
+		}
+		return '-'
+	}, strings.ToLower(wanted))
+	base = base[:min(len(base), 56)] // leaves space for a suffix within the 64-character limit
+	name := base
+	for n := 2; r.HasSection(section + "." + name); n++ {
+		name = fmt.Sprintf("%s-%d", base, n)
+	}
+	return name
+}
+
+// HasSection reports whether a setting below the section has been set.
+func (r *Result) HasSection(section string) bool {
+	return slices.ContainsFunc(r.settings, func(s setting) bool { return strings.HasPrefix(s.key, section+".") })
+}
+
+// Finish refuses every unhandled option, and checks that a node can load the result. The error
+// joins all refusals. After an error the result must not be used.
+func (r *Result) Finish() error {
+	for _, o := range r.Options {
+		if !o.handled {
+			o.Refuse("unknown or unsupported option, which may affect authentication, authorization or encryption; remove it if you do not need it")
+		}
+	}
+	if len(r.refusals) > 0 {
+		return errors.Join(r.refusals...)
+	}
+	var err error
+	r.Config, err = config.Parse("converted configuration", []byte(r.YAML()))
+	problems, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		return err
+	}
+	for _, problem := range problems.Unwrap() {
+		r.refuseSetting(problem)
+	}
+	return errors.Join(r.refusals...)
+}
+
+// refuseSetting attributes an invalid setting to the option that it came from.
+func (r *Result) refuseSetting(problem error) {
+	if e, ok := errors.AsType[*config.Error](problem); ok {
+		for _, s := range r.settings {
+			if s.from != nil && (s.key == e.Key || strings.HasPrefix(s.key, e.Key+".")) {
+				s.from.Refuse("cannot be translated to %s: %s", e.Key, e.Reason)
+				return
+			}
+		}
+	}
+	r.refusals = append(r.refusals, problem)
+}
+
+// YAML returns the configuration file. The notes are comments at its top.
 func (r *Result) YAML() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "# Made of %s by `millrace config import`. docs/configuration.md has all settings.\n", r.From)
+	fmt.Fprintf(&b, "# Converted from %s by `millrace config import`. See docs/configuration.md for all settings.\n", r.From)
 	for _, n := range r.Notes {
-		fmt.Fprintf(&b, "#   %s\n", n)
+		// A line break in a note would end the comment.
+		fmt.Fprintf(&b, "#   %s\n", strings.Map(func(c rune) rune {
+			if !strconv.IsPrint(c) {
+				return ' '
+			}
+			return c
+		}, n))
 	}
 	all := slices.Clone(r.settings)
 	slices.SortStableFunc(all, func(x, y setting) int { return strings.Compare(section(x.key), section(y.key)) })
@@ -65,5 +236,5 @@ func (r *Result) YAML() string {
 	return b.String()
 }
 
-// section is all of a key but its last level.
+// section returns the key without its last component.
 func section(key string) string { return key[:strings.LastIndexByte(key, '.')+1] }

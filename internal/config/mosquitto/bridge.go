@@ -1,119 +1,118 @@
 package mosquitto
 
 import (
+	"cmp"
 	"net"
 	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// bridge is a connection to another broker that is being put together. It becomes a connector.
-type bridge struct {
-	option   // that began it
-	name     string
-	address  string
-	secure   bool
-	out, in  []string
-	settings []setting
-}
-
-func (c *converter) beginBridge(o option) {
-	name := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '_' {
-			return r
+// translateBridge writes the connector for a connection block.
+func (c *converter) translateBridge(b *block) {
+	name := c.UniqueName("connectors", b.start.Take(""))
+	key := "connectors." + name + "."
+	address, topics := b.find("address"), b.findAll("topic")
+	if address == nil || topics == nil {
+		b.start.Refuse("the bridge needs an address and a topic in the same file; add them, or remove the bridge")
+	}
+	addresses := strings.Fields(address.Take("missing"))
+	if len(addresses) > 1 {
+		address.Note("a connector supports only one address, so only the first is used")
+	}
+	host, port := addresses[0], "1883" // Mosquitto's default, also with TLS
+	if i := strings.LastIndexByte(host, ':'); i >= 0 && !strings.HasSuffix(host, "]") {
+		host, port = host[:i], host[i+1:]
+	}
+	scheme := "mqtt://"
+	if c.translateBridgeTLS(b, key) {
+		scheme = "mqtts://"
+	}
+	c.Set(address, key+"url", strconv.Quote(scheme+net.JoinHostPort(strings.Trim(host, "[]"), port)))
+	var out, in []string
+	for _, o := range topics {
+		outbound, inbound := translateTopic(o)
+		if outbound != "" {
+			out = append(out, outbound)
+			c.SetList(b.start, key+"out", out)
 		}
-		return '-'
-	}, strings.ToLower(o.value))
-	c.bridges = append(c.bridges, &bridge{option: o, name: name[:min(len(name), 64)]})
-}
-
-// ofBridge takes an option of a connection. Those that are not named are about how Mosquitto's
-// bridges work.
-func (c *converter) ofBridge(o option) {
-	b := c.bridges[len(c.bridges)-1]
-	set := func(key, value string) { b.settings = append(b.settings, setting{key, strconv.Quote(value)}) }
-	switch o.word {
-	case "address", "addresses":
-		if words := strings.Fields(o.value); len(words) > 0 {
-			b.address = words[0]
+		if inbound != "" {
+			in = append(in, inbound)
+			c.SetList(b.start, key+"in", in)
 		}
-		if len(strings.Fields(o.value)) > 1 {
-			c.note(o, "a connector has one address: the first counts")
-		}
-	case "topic":
-		c.bridgeTopic(b, o)
-	case "username", "remote_username":
-		set("username", o.value)
-	case "password", "remote_password":
-		set("password_file", b.name+".password")
-		c.note(o, "write the password into the file %s.password, which the node alone may read", b.name)
-	case "clientid", "remote_clientid":
-		set("client_id", o.value)
-	case "bridge_cafile":
-		b.secure = true
-		set("tls.ca", o.value)
-	case "bridge_certfile":
-		set("tls.cert", o.value)
-	case "bridge_keyfile":
-		set("tls.key", o.value)
-	case "bridge_insecure":
-		if isTrue(o.value) {
-			c.note(o, "no equal: the other broker's certificate is always checked")
-		}
-	case "bridge_capath", "bridge_psk", "bridge_identity", "bridge_alpn":
-		c.note(o, "no equal")
+	}
+	c.SetString(b.find("remote_username"), key+"username")
+	c.SetString(b.find("remote_clientid"), key+"client_id")
+	if o := b.find("remote_password"); o != nil {
+		c.Set(o, key+"password_file", strconv.Quote(name+".password"))
+		o.Note("write the password to the file %s.password, and make it readable only by the node", name)
 	}
 }
 
-// bridgeTopic reads PATTERN [out|in|both [QOS [LOCAL-PREFIX [REMOTE-PREFIX]]]].
-func (c *converter) bridgeTopic(b *bridge, o option) {
-	words := strings.Fields(o.value)
-	for len(words) < 5 {
-		words = append(words, "")
+// translateBridgeTLS writes the TLS settings of a connector, and reports whether it uses TLS.
+func (c *converter) translateBridgeTLS(b *block, key string) bool {
+	file, dir, system := b.find("bridge_cafile"), b.find("bridge_capath"), b.find("bridge_tls_use_os_certs")
+	ca, version := cmp.Or(file, dir), b.find("bridge_tls_version")
+	useSystem := system.TakeBool(false)
+	if ca == nil && !useSystem {
+		for _, o := range []*imported.Option{b.find("bridge_certfile"), b.find("bridge_keyfile"), version} {
+			o.Refuse("without bridge_cafile or bridge_capath the bridge would connect in plaintext; add one of them")
+		}
+		return false
 	}
-	for i, w := range words {
-		if w == `""` {
-			words[i] = ""
+	c.SetString(ca, key+"tls.ca")
+	if file != nil {
+		dir.Note("a connector supports only one CA source, so only the certificates in bridge_cafile are trusted")
+	}
+	if ca != nil && useSystem {
+		system.Note("a connector supports only one CA source, so only the certificates in %s are trusted", ca.Name)
+	}
+	c.SetString(b.find("bridge_certfile"), key+"tls.cert")
+	c.SetString(b.find("bridge_keyfile"), key+"tls.key")
+	switch version.Take("tlsv1.2") {
+	case "tlsv1.2":
+	case "tlsv1", "tlsv1.1":
+		version.Note("the remote broker must support TLS 1.2 or later")
+	default:
+		version.Refuse("a connector cannot be restricted to one TLS version; enforce TLS 1.3 at the remote broker, and remove this line")
+	}
+	return true
+}
+
+// translateTopic converts the bridge option "topic PATTERN [out|in|both [QOS [LOCAL-PREFIX
+// [REMOTE-PREFIX]]]]" to connector routes. The route of an unused direction is empty.
+func translateTopic(o *imported.Option) (out, in string) {
+	var words [5]string
+	for i, w := range strings.Fields(o.Take("")) {
+		if i < len(words) && w != `""` {
+			words[i] = w
 		}
 	}
-	pattern, direction, here, there := words[0], words[1], words[3], words[4]
+	pattern, local, remote := words[0], words[3], words[4]
+	if strings.Contains(o.Value, "->") {
+		o.Refuse("a connector route cannot contain ->; use a wildcard for that level")
+	}
 	route := func(from, to string) string {
 		if from == to {
-			return strconv.Quote(from + pattern)
+			return from + pattern
 		}
-		return strconv.Quote(from + pattern + " -> " + to + pattern)
+		return from + pattern + " -> " + to + pattern
 	}
-	if direction != "in" {
-		b.out = append(b.out, route(here, there))
+	if pattern == "" && (local == "" || remote == "") {
+		o.Refuse("an empty pattern needs a local and a remote prefix")
 	}
-	if direction == "in" || direction == "both" {
-		b.in = append(b.in, route(there, here))
+	if words[2] == "2" {
+		o.Note("QoS 2 is not imported; set exactly_once on the connector if you need it")
 	}
-}
-
-// finishBridges writes the connectors.
-func (c *converter) finishBridges() {
-	for _, b := range c.bridges {
-		if b.address == "" || len(b.out)+len(b.in) == 0 {
-			c.note(b.option, "the connection is left out: it has no address, or no topic")
-			continue
-		}
-		scheme, port := "mqtt", "1883"
-		if b.secure {
-			scheme, port = "mqtts", "8883"
-		}
-		if _, _, err := net.SplitHostPort(b.address); err != nil {
-			b.address = net.JoinHostPort(strings.Trim(b.address, "[]"), port)
-		}
-		key := "connectors." + b.name + "."
-		c.Set(key+"url", strconv.Quote(scheme+"://"+b.address))
-		if len(b.out) > 0 {
-			c.Set(key+"out", "["+strings.Join(b.out, ", ")+"]")
-		}
-		if len(b.in) > 0 {
-			c.Set(key+"in", "["+strings.Join(b.in, ", ")+"]")
-		}
-		for _, s := range b.settings {
-			c.Set(key+s.key, s.value)
-		}
+	switch strings.ToLower(words[1]) {
+	case "", "out":
+		return route(local, remote), ""
+	case "in":
+		return "", route(remote, local)
+	case "both":
+		return route(local, remote), route(remote, local)
 	}
+	o.Refuse("%q is not a direction; use out, in or both", words[1])
+	return "", ""
 }

@@ -1,8 +1,7 @@
 package mosquitto
 
 import (
-	"bufio"
-	"errors"
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,68 +11,203 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// option is a line of the file.
-type option struct {
-	word, value string
-	place       string
+// converter works in two steps. Reading assigns each option to the block that Mosquitto applies it
+// to. Translating then looks options up by name, so their order within a block does not matter.
+type converter struct {
+	imported.Result
+	global    block
+	listeners []*listener // the first is the default listener, which has no listener line
+	bridges   []*block
+	plugins   []*plugin
+
+	perListener  bool             // the value of per_listener_settings
+	securitySeen *imported.Option // the first option whose scope depends on perListener
 }
 
-// Convert reads a mosquitto.conf, with the folders that it includes. The error says why it cannot
-// be read, or what in it no node does as safely; the rest ends up in the result.
+// block holds the options of the whole broker, or of one listener, bridge or plugin.
+type block struct {
+	start   *imported.Option // the line that begins the block; nil if there is none
+	options []*imported.Option
+}
+
+// cursor tracks the listener, bridge and plugin that subsequent options belong to. The three are
+// independent: a connection line does not end a listener. Each file has its own cursor.
+type cursor struct {
+	listener *listener
+	bridge   *block
+	plugin   *plugin
+	included bool
+}
+
+// Convert reads a mosquitto.conf and the directories that it includes. The error names each line
+// that cannot be read or that Millrace cannot enforce.
 func Convert(file string) (*imported.Result, error) {
-	options, err := read(file, 0)
-	if err != nil {
+	c := &converter{Result: imported.Result{From: "a mosquitto.conf"}, listeners: []*listener{{}}}
+	if err := c.readFile(file, false); err != nil {
 		return nil, err
 	}
-	c := &converter{Result: imported.Result{From: "a mosquitto.conf"}}
-	for _, o := range options {
-		c.take(o)
+	c.translateGlobal()
+	c.translateSecurity(c.translateListeners(), file)
+	for _, b := range c.bridges {
+		c.translateBridge(b)
 	}
-	c.finish()
-	if err := errors.Join(c.refused...); err != nil {
+	c.reportRest()
+	if err := c.Finish(); err != nil {
 		return nil, err
 	}
 	return &c.Result, nil
 }
 
-// maxDepth bounds folders that include each other.
-const maxDepth = 8
-
-func read(file string, depth int) (all []option, err error) {
-	f, err := os.Open(file)
+func (c *converter) readFile(file string, included bool) error {
+	text, err := os.ReadFile(file)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	defer f.Close()
-	s := bufio.NewScanner(f)
-	for n := 1; s.Scan(); n++ {
-		line := strings.TrimSpace(s.Text())
-		if line == "" || line[0] == '#' {
+	at := &cursor{listener: c.listeners[0], included: included}
+	for i, line := range strings.Split(string(text), "\n") {
+		words := strings.Fields(line)
+		if len(words) == 0 || words[0][0] == '#' {
 			continue
 		}
-		word, value, _ := strings.Cut(line, " ")
-		o := option{word, strings.TrimSpace(value), fmt.Sprintf("%s:%d", file, n)}
-		if word != "include_dir" {
-			all = append(all, o)
+		name := words[0]
+		o := c.Add(fmt.Sprintf("%s:%d", file, i+1), name, strings.TrimSpace(strings.TrimSpace(line)[len(name):]))
+		if !specs[canonicalName(name)].text && !isPluginOption(name) {
+			o.Value = strings.Join(withoutComment(words[1:], name), " ")
+		}
+		if o.Value == "" {
+			o.Refuse("the value is missing")
 			continue
 		}
-		if depth == maxDepth {
-			return nil, fmt.Errorf("%s: folders include each other", o.place)
-		}
-		parts, err := filepath.Glob(filepath.Join(o.value, "*.conf"))
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", o.place, err)
-		}
-		slices.Sort(parts)
-		for _, p := range parts {
-			more, err := read(p, depth+1)
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, more...)
-		}
+		c.assignOption(at, o)
 	}
-	return all, s.Err()
+	return nil
 }
 
-func (c *converter) note(o option, format string, a ...any) { c.Note(o.place, o.word, format, a...) }
+// withoutComment removes a trailing comment from the words of a value.
+func withoutComment(words []string, name string) []string {
+	for i, w := range words {
+		// The pattern of a bridge's topic option may begin with #.
+		if w[0] == '#' && (i > 0 || name != "topic") {
+			return words[:i]
+		}
+	}
+	return words
+}
+
+// assignOption adds an option to the block that it applies to. An unknown option is added to no
+// block, so Result.Finish refuses it.
+func (c *converter) assignOption(at *cursor, o *imported.Option) {
+	name := canonicalName(o.Name)
+	var to *block
+	switch scope := specs[name].scope; {
+	case name == "include_dir":
+		c.readDirectory(at, o)
+	case name == "per_listener_settings":
+		value := o.TakeBool(false)
+		if value != c.perListener && c.securitySeen != nil {
+			o.Refuse("this option affects %s, which is set earlier at %s; move it before all security options", c.securitySeen.Name, c.securitySeen.Place)
+		}
+		c.perListener = value
+	case name == "listener":
+		at.listener = &listener{block: block{start: o}}
+		c.listeners = append(c.listeners, at.listener)
+	case name == "connection":
+		at.bridge = &block{start: o}
+		c.bridges = append(c.bridges, at.bridge)
+	case name == "plugin", name == "global_plugin", name == "plugin_load", name == "plugin_use":
+		c.assignPlugin(at, o)
+	case scope == pluginScope || isPluginOption(name):
+		if at.plugin == nil {
+			o.Refuse("no plugin line precedes this option in this file; move it below its plugin line")
+			return
+		}
+		to = &at.plugin.block
+	case scope == bridgeScope:
+		if to = at.bridge; to == nil {
+			o.Refuse("no connection line precedes this option in this file; move it below its connection line")
+		}
+	case scope == globalScope:
+		to = &c.global
+	case scope == listenerScope:
+		to = &at.listener.block
+	case scope == defaultListenerScope:
+		to = &c.listeners[0].block
+	case scope == securityScope:
+		to = c.securityBlock(at, o)
+	}
+	if to != nil {
+		to.options = append(to.options, o)
+	}
+}
+
+// securityBlock returns the block for an option whose scope depends on per_listener_settings.
+func (c *converter) securityBlock(at *cursor, o *imported.Option) *block {
+	c.securitySeen = cmp.Or(c.securitySeen, o)
+	if c.perListener {
+		return &at.listener.block
+	}
+	return &c.global
+}
+
+// readDirectory reads the files of an include_dir in Mosquitto's order.
+func (c *converter) readDirectory(at *cursor, o *imported.Option) {
+	if at.included {
+		o.Note("has no effect: Mosquitto follows include_dir only in the main file")
+		return
+	}
+	entries, err := os.ReadDir(o.Take(""))
+	if err != nil {
+		o.Refuse("%v; run the import on a machine and as a user that can read the included files", err)
+	}
+	slices.SortFunc(entries, func(a, b os.DirEntry) int { return compareFileNames(a.Name(), b.Name()) })
+	for _, e := range entries {
+		if name := e.Name(); strings.HasSuffix(name, ".conf") && name != ".conf" {
+			if err := c.readFile(filepath.Join(o.Value, name), true); err != nil {
+				o.Refuse("%v; run the import on a machine and as a user that can read the included files", err)
+			}
+		}
+	}
+}
+
+// compareFileNames orders file names as Mosquitto does, by their first differing byte:
+// alphabetically, with upper case before lower case for the same letter.
+func compareFileNames(a, b string) int {
+	upper := func(c byte) byte {
+		if c >= 'a' && c <= 'z' {
+			return c - 'a' + 'A'
+		}
+		return c
+	}
+	return slices.CompareFunc([]byte(a), []byte(b), func(x, y byte) int { return cmp.Or(cmp.Compare(upper(x), upper(y)), cmp.Compare(x, y)) })
+}
+
+// findAll returns the block's options with the given name or one of its aliases.
+func (b *block) findAll(name string) (all []*imported.Option) {
+	for _, o := range b.options {
+		if canonicalName(o.Name) == name {
+			all = append(all, o)
+		}
+	}
+	return all
+}
+
+// find returns the effective option with the given name, or nil. If the option is repeated, the
+// last one applies. For plugin options and options with a free-text value, a repeat with a
+// different value is refused, because Mosquitto would not start with it.
+func (b *block) find(name string) *imported.Option {
+	all := b.findAll(name)
+	if len(all) == 0 {
+		return nil
+	}
+	last := all[len(all)-1]
+	for _, o := range all[:len(all)-1] {
+		switch {
+		case o.Handled():
+		case o.Value != last.Value && (specs[name].text || isPluginOption(name)):
+			o.Refuse("this option is set again at %s; remove one of the two", last.Place)
+		default:
+			o.Note("replaced by %s", last.Place)
+		}
+	}
+	return last
+}

@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// convert gives the settings that come of a mosquitto.conf, as a node would load them.
+// convert imports the text of a mosquitto.conf and loads the resulting YAML as a node would.
 func convert(t *testing.T, text string) (*config.Config, *imported.Result) {
 	t.Helper()
 	dir := t.TempDir()
@@ -64,7 +64,6 @@ acl_file /etc/acl
 log_type warning
 log_type error
 pid_file /run/x
-frobnicate 7
 connection up
 address other:1883
 topic # both
@@ -87,7 +86,7 @@ topic # both
 		}
 	}
 	notes := strings.Join(r.Notes, "\n")
-	if len(r.Notes) != 1 || !strings.Contains(notes, "m.conf:24: frobnicate: not known") {
+	if len(r.Notes) != 2 || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }
@@ -111,8 +110,6 @@ topic # out 2 home/ there/
 connection listens
 address other
 topic x in 1 there/ ""
-connection nothing
-address other
 `)
 	site, cloud, listens := c.Connectors["site-7"], c.Connectors["cloud"], c.Connectors["listens"]
 	if len(c.Connectors) != 3 || site.URL != "mqtt://old.example:1883" || !slices.Equal(site.Out, []string{"sensors/# -> site7/sensors/#", "cmd/#"}) ||
@@ -125,13 +122,13 @@ address other
 	if len(listens.Out) != 0 || !slices.Equal(listens.In, []string{"x -> there/x"}) {
 		t.Errorf("%+v in\n%s", listens, r.YAML())
 	}
-	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 3 || strings.Contains(notes+r.YAML(), "secret") {
+	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 4 || strings.Contains(notes+r.YAML(), "secret") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }
 
-// Without a listener Mosquitto serves its own machine, and everybody there.
-func TestConvertLocal(t *testing.T) {
+// Without a listener line, Mosquitto listens on loopback and accepts anonymous clients.
+func TestConvertDefaultsToLoopbackListener(t *testing.T) {
 	c, _ := convert(t, "persistence true\n")
 	if l := c.Listeners["mqtt"]; len(c.Listeners) != 1 || l.Address != "127.0.0.1:1883" || c.Access.Anonymous != "true" {
 		t.Errorf("%+v", c)
@@ -142,9 +139,9 @@ func TestConvertLocal(t *testing.T) {
 	}
 }
 
-// Options before the first listener open none by themselves, and a listener that was closed is not
-// opened by another one's settings.
-func TestConvertListenersApart(t *testing.T) {
+// Inert options before the first listener line do not open the default listener, and a listener
+// that requires authentication does not inherit anonymous access from another.
+func TestListenersKeepSeparateAuthentication(t *testing.T) {
 	c, _ := convert(t, "protocol mqtt\nmax_connections -1\npersistence_location /var/lib/mosquitto/\nlistener 1883\nprotocol mqtt\n")
 	if l := c.Listeners["mqtt"]; len(c.Listeners) != 1 || l.Address != ":1883" || c.Node.DataDir != "/var/lib/millrace" {
 		t.Errorf("%+v", c)
@@ -159,15 +156,76 @@ func TestConvertListenersApart(t *testing.T) {
 	}
 }
 
-// What a node cannot do as safely is no configuration, and the error says which lines it is.
+// A connection line ends neither the current listener nor the global options.
+func TestOptionsAfterConnection(t *testing.T) {
+	c, r := convert(t, `
+listener 8883
+connection up
+address other:8883
+certfile /c.pem
+password_file /passwd
+topic a
+keyfile /k.pem
+cafile /ca.pem
+require_certificate true
+acl_file /acl
+listener 1883
+bridge_capath /etc/ssl/certs
+`)
+	tls, up := c.Listeners["mqtts"].TLS, c.Connectors["up"]
+	if c.Access.Users != "/passwd" || c.Access.Rules != "/acl" || tls.ClientAuth != config.ClientAuthRequire || tls.ClientCA != "/ca.pem" ||
+		up.URL != "mqtts://other:8883" || up.TLS.CA != "/etc/ssl/certs" {
+		t.Errorf("got\n%s", r.YAML())
+	}
+}
+
+// Bridges whose names become the same must not share a connector, and with it their credentials.
+func TestBridgesWithSimilarNames(t *testing.T) {
+	c, r := convert(t, "connection A\naddress a\ntopic t\nremote_username u\nconnection a\naddress b\ntopic t\n")
+	if len(c.Connectors) != 2 || c.Connectors["a-2"].Username != "" {
+		t.Errorf("got\n%s", r.YAML())
+	}
+}
+
+func TestPersistenceFalseKeepsPayloadsOffDisk(t *testing.T) {
+	if c, r := convert(t, "persistence false\n"); c.Sessions.Durable || c.History.Enabled {
+		t.Errorf("got\n%s", r.YAML())
+	}
+}
+
+// A file that a node cannot enforce is refused, with the line that causes it.
 func TestConvertRefuses(t *testing.T) {
+	const (
+		mutual = "certfile /c\nkeyfile /k\ncafile /a\nrequire_certificate true\n"
+		bridge = "connection a\naddress a\ntopic a\n"
+	)
 	for text, want := range map[string]string{
-		"per_listener_settings true\nlistener 1\npassword_file /a\nlistener 2\npassword_file /b\n":                                       ":4: it has other users or rules than the listener of ",
-		"per_listener_settings true\nlistener 1\npassword_file /a\nacl_file /r\nlistener 2\npassword_file /a\n":                          ":5: it has other users or rules",
-		"listener 1\ncafile /a\nrequire_certificate true\nlistener 2\ncafile /a\nrequire_certificate true\nuse_identity_as_username 1\n": ":4: use_identity_as_username differs",
-		"listener 1\nmount_point a/\n":        ":2: mount_point: its clients would see the topics of all others",
-		"listener 1\npsk_hint x\n":            ":2: psk_hint: ",
-		"listener 1\nlistener 2\nmax_qos 0\n": ":2: max_qos differs",
+		"per_listener_settings true\nlistener 1\npassword_file /a\nlistener 2\npassword_file /b\n":              ":4: listener: this listener has different users or ACL rules",
+		"per_listener_settings true\nlistener 1\npassword_file /a\nacl_file /r\nlistener 2\npassword_file /a\n": ":5: listener: this listener has different users or ACL rules",
+		"listener 1\n" + mutual + "listener 2\n" + mutual + "use_identity_as_username 1\n":                      ":6: listener: use_identity_as_username differs",
+
+		"per_listener_settings true\nacl_file /r\nlistener 1\n":      ":2: acl_file: no listener line precedes this option",
+		"listener 1\nacl_file /r\nper_listener_settings true\n":      ":3: per_listener_settings: this option affects acl_file, which is set earlier",
+		"listener 1\nacl_file /r\nacl_file /s\n":                     ":2: acl_file: this option is set again",
+		"listener 1\nacl_file /r.yaml\n":                             ":2: acl_file: Millrace expects a different format in files with the extension .yaml",
+		"listener 1\nacl_file\n":                                     ":2: acl_file: the value is missing",
+		"listener 1\nallow_anonymous no\n":                           ":2: allow_anonymous: \"no\" is not a boolean",
+		"listener 1\nfrobnicate 7\n":                                 ":2: frobnicate: unknown",
+		"listener 1\ninclude_dir /does/not/exist\n":                  ":2: include_dir: ",
+		"listener 1\nmount_point a/\n":                               ":2: mount_point: mount points are not supported, so this listener's clients would share topics",
+		"listener 1\npsk_hint x\n":                                   ":2: psk_hint: ",
+		"listener 1\nlistener 2\nmax_qos 0\n":                        ":3: max_qos: the value differs",
+		"listener 1\nrequire_certificate true\n":                     ":2: require_certificate: this listener lacks certfile",
+		"listener 1\n" + mutual + "capath /d\n":                      ":6: capath: ",
+		"listener 1\nauth_plugin /go-auth.so\nauth_opt_backends a\n": ":2: auth_plugin: plugins are not supported",
+		"listener 1\nplugin /mosquitto_dynamic_security.so\n":        ":2: plugin: plugin_opt_config_file is missing",
+		"listener 1\nmax_inflight_messages 70000\n":                  ":2: max_inflight_messages: cannot be translated",
+		"bridge_cafile /a\n" + bridge:                                ":1: bridge_cafile: no connection line precedes this option",
+		bridge + "frobnicate 7\n":                                    ":4: frobnicate: unknown",
+		bridge + "bridge_psk 00\nbridge_identity a\n":                ":4: bridge_psk: ",
+		bridge + "bridge_certfile /c\nbridge_keyfile /k\n":           ":4: bridge_certfile: without bridge_cafile",
+		bridge + "bridge_cafile /a\nbridge_tls_version tlsv1.3\n":    ":5: bridge_tls_version: ",
+		"connection a\naddress a\n":                                  ":1: connection: the bridge needs an address and a topic",
 	} {
 		file := filepath.Join(t.TempDir(), "m.conf")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

@@ -1,4 +1,5 @@
-// Package mosquitto converts a mosquitto.conf into a configuration, and reports the options that
-// have no equivalent. Files of passwords and of rules are not changed: a node takes them as they
-// are.
+// Package mosquitto converts a mosquitto.conf to a Millrace configuration. Every option is
+// translated, reported with its file and line, or refused. An option that affects authentication,
+// authorization or encryption is never ignored, and an unknown option is refused. Password and ACL
+// files are not converted, because a node reads them directly.
 package mosquitto

@@ -1,192 +1,233 @@
 package mosquitto
 
 import (
+	"cmp"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// securityOptions is who is let in, and what they may do: for all listeners, or for one.
-type securityOptions struct {
-	anonymous    string // "true", "false"; "" where nothing was said
-	users, rules string // files
-	other        bool   // a plugin decides that is none of Mosquitto's own
-}
-
-// over gives what counts where s says something, and base the rest.
-func (s securityOptions) over(base securityOptions) securityOptions {
-	return securityOptions{anonymous: orBase(s.anonymous, base.anonymous), users: orBase(s.users, base.users), rules: orBase(s.rules, base.rules), other: s.other || base.other}
-}
-
-func orBase(value, base string) string {
-	if value == "" {
-		return base
-	}
-	return value
-}
-
-// plugin is one that Mosquitto loads.
+// plugin holds the options of one Mosquitto plugin.
 type plugin struct {
-	kind string           // dynamic_security, password_file or acl_file; "" another one
-	to   *securityOptions // what it decides about
+	block
+	name   string // name from the plugin_load line; otherwise empty
+	file   string
+	global bool // whether the plugin applies to all listeners
+
+	// Options that name the plugin's password and ACL files; nil if it has none.
+	users, rules *imported.Option
 }
 
-// scope gives what an option is about that is for one listener or for all.
-func (c *converter) scope(o option) *securityOptions {
-	if c.perListener {
-		return &c.listener(o).security
-	}
-	return &c.security
+// policy is the authentication and authorization of one listener.
+type policy struct {
+	*listener
+	anonymous    bool
+	users, rules *imported.Option // options that name the password and ACL files; nil if not set
 }
 
-func (c *converter) ofAccess(o option) bool {
-	switch o.word {
-	case "per_listener_settings":
-		c.perListener = isTrue(o.value)
-	case "allow_anonymous":
-		c.scope(o).anonymous = strconv.FormatBool(isTrue(o.value))
-	case "listener_allow_anonymous":
-		c.listener(o).security.anonymous = strconv.FormatBool(isTrue(o.value))
-	case "password_file":
-		c.scope(o).users = o.value
-	case "acl_file":
-		c.scope(o).rules = o.value
-	case "plugin", "auth_plugin", "global_plugin", "plugin_load", "plugin_use":
-		c.ofPlugin(o)
-	default:
-		return c.pluginOption(o)
-	}
-	return true
+// restricts reports whether the listener restricts clients beyond the TLS handshake, through
+// authentication, ACL rules or a certificate revocation list.
+func (p *policy) restricts() bool {
+	return !p.anonymous || p.users != nil || p.rules != nil || p.identity || p.crl != nil
 }
 
-// ofPlugin notes which plugin decides about what. Those of Mosquitto do what settings do.
-func (c *converter) ofPlugin(o option) {
-	switch o.word {
+// assignPlugin records which listeners a plugin applies to.
+func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
+	p := &plugin{block: block{start: o}, file: o.Take("")}
+	switch canonicalName(o.Name) {
 	case "plugin_use":
-		p, ok := c.plugins[o.value]
-		if !ok {
-			c.note(o, "no plugin of this name was loaded")
+		i := slices.IndexFunc(c.plugins, func(p *plugin) bool { return p.name == o.Value })
+		if i < 0 || at.listener == c.listeners[0] {
+			o.Refuse("this option must follow both a plugin_load line with this name and a listener line")
 			return
 		}
-		l := &c.listener(o).security
-		*l = l.over(*p.to)
+		at.plugin = c.plugins[i]
+		at.listener.plugins = append(at.listener.plugins, at.plugin)
 		return
 	case "plugin_load":
-		name, file, _ := strings.Cut(o.value, " ")
-		c.plugin = plugin{kindOf(file), new(securityOptions)}
-		if c.plugins == nil {
-			c.plugins = map[string]plugin{}
-		}
-		c.plugins[name] = c.plugin
+		p.name, p.file, _ = strings.Cut(o.Value, " ")
 	case "global_plugin":
-		c.plugin = plugin{kindOf(o.value), &c.security}
+		p.global = true
 	default:
-		c.plugin = plugin{kindOf(o.value), c.scope(o)}
+		if p.global = c.securityBlock(at, o) == &c.global; !p.global {
+			at.listener.plugins = append(at.listener.plugins, p)
+		}
 	}
-	if c.plugin.kind == "" {
-		c.plugin.to.other = true
-		c.note(o, "no equal: access.http asks a server of yours about clients")
-	}
+	at.plugin = p
+	c.plugins = append(c.plugins, p)
 }
 
-func kindOf(file string) string {
-	for _, kind := range []string{"dynamic_security", "password_file", "acl_file"} {
-		if strings.Contains(path.Base(strings.ReplaceAll(file, `\`, "/")), kind) {
-			return kind
+// translateOptions finds the files that one of Mosquitto's own plugins reads. Any other plugin may
+// authenticate or authorize clients, and is refused.
+func (p *plugin) translateOptions() {
+	base := path.Base(strings.ReplaceAll(strings.TrimSpace(p.file), `\`, "/"))
+	var required string
+	switch kind, _, _ := strings.Cut(base, "."); kind {
+	case "mosquitto_password_file":
+		required = "plugin_opt_password_file"
+		p.users = p.find(required)
+	case "mosquitto_acl_file":
+		required = "plugin_opt_acl_file"
+		p.rules = p.find(required)
+	case "mosquitto_dynamic_security":
+		required = "plugin_opt_config_file"
+		p.users, p.rules = p.find(required), p.find(required)
+		p.users.Note("Millrace reads this file at startup and on reload, but does not accept mosquitto_ctrl commands to change it")
+		p.find("plugin_opt_password_init_file").Note("has no effect once the file named by plugin_opt_config_file exists")
+	case "mosquitto_persist_sqlite", "mosquitto_sparkplug_aware":
+		for _, o := range append([]*imported.Option{p.start}, p.options...) {
+			o.Ignore("Millrace does not load plugins; omitting this plugin does not affect access control")
 		}
-	}
-	return ""
-}
-
-func (c *converter) pluginOption(o option) bool {
-	word, ok := strings.CutPrefix(o.word, "plugin_opt_")
-	if !ok {
-		if word, ok = strings.CutPrefix(o.word, "auth_opt_"); !ok {
-			return false
+		return
+	default:
+		p.start.Refuse("plugins are not supported, and this one may control access; remove it with its options, and configure access.http, access.jwt or access.rules instead")
+		for _, o := range p.options {
+			o.Refuse("this option belongs to an unsupported plugin")
 		}
-	}
-	switch to := c.plugin.to; {
-	case c.plugin.kind == "password_file" && word == "password_file":
-		to.users = o.value
-	case c.plugin.kind == "acl_file" && word == "acl_file":
-		to.rules = o.value
-	case c.plugin.kind == "dynamic_security" && word == "config_file":
-		to.users, to.rules = o.value, o.value
-		c.note(o, "taken as it is; mosquitto_ctrl cannot change it here, a reload reads it again")
-	}
-	return true
-}
-
-// secure writes the section access, and what of it differs between listeners. What a node cannot
-// tell apart is refused: no port is to let in more than it did.
-func (c *converter) secure(all []*listener, local bool) {
-	guarded := map[*listener]securityOptions{}
-	for _, l := range all {
-		s := l.security.over(c.security)
-		if s.anonymous == "" {
-			s.anonymous = strconv.FormatBool(local)
-		}
-		if s != (securityOptions{anonymous: "true"}) || l.identity {
-			guarded[l] = s
-		}
-	}
-	anonymous := len(guarded) == 0
-	var first *listener
-	for _, l := range all {
-		s, ok := guarded[l]
-		if !ok {
-			continue
-		}
-		if first == nil {
-			first = l
-		}
-		anonymous = anonymous || s.anonymous == "true"
-		switch one := guarded[first]; {
-		case s.users != one.users, s.rules != one.rules, s.other != one.other:
-			c.refuse(l.place, "it has other users or rules than %s. A node has one file of users for all listeners, and one of rules, which may say `listeners: [NAME]`: give both the same files first", first.where())
-		}
-	}
-	c.Set("access.anonymous", strconv.FormatBool(anonymous))
-	for _, l := range all {
-		if s, ok := guarded[l]; !ok && len(guarded) > 0 {
-			c.Set("listeners."+l.name+".login", "off")
-		} else if ok && anonymous && s.anonymous == "false" {
-			c.Set("listeners."+l.name+".login", "required")
-		}
-	}
-	if first == nil {
 		return
 	}
-	s := guarded[first]
-	if s.users != "" {
-		c.Set("access.users", strconv.Quote(s.users))
-	}
-	if s.rules != "" {
-		c.Set("access.rules", strconv.Quote(s.rules))
-	}
-	c.certificates(all)
-	if s.users == "" && anonymous && s.rules != "" {
-		c.Notes = append(c.Notes, "without a password file the names that clients give count for nothing here: rules for users need users (millrace user add)")
-	}
-	if s.anonymous == "false" && s.users == "" && !slices.ContainsFunc(all, func(l *listener) bool { return l.identity }) {
-		c.Notes = append(c.Notes, "nobody comes in without a name until there are users: millrace user add NAME")
+	if p.find(required) == nil {
+		p.start.Refuse("%s is missing; add it below this line", required)
 	}
 }
 
-// certificates says whether they name their owners, which listeners that ask for them have to agree
-// on: where they do not, a password is wanted too.
-func (c *converter) certificates(all []*listener) {
-	var first *listener
-	for _, l := range all {
-		switch {
-		case !l.require && !l.identity:
-		case first == nil:
-			if first = l; l.identity {
-				c.Set("access.certificate_user", "common_name")
-			}
-		case first.identity != l.identity:
-			c.refuse(l.place, "use_identity_as_username differs from %s, and access.certificate_user is for all", first.where())
+// findPolicy returns the effective policy of a listener, combining the global options, the
+// listener's options and its plugins.
+func (c *converter) findPolicy(l *listener) *policy {
+	p := &policy{listener: l, anonymous: l.localOnly}
+	for _, o := range []*imported.Option{c.global.find("allow_anonymous"), l.find("allow_anonymous"), l.find("listener_allow_anonymous")} {
+		p.anonymous = o.TakeBool(p.anonymous)
+	}
+	if own := l.find("allow_anonymous"); own.TakeBool(p.anonymous) != p.anonymous {
+		own.Refuse("this option contradicts listener_allow_anonymous; remove one of the two")
+	}
+	for _, b := range []*block{&c.global, &l.block} {
+		addSource(&p.users, b.find("password_file"))
+		addSource(&p.rules, b.find("acl_file"))
+	}
+	for _, plugin := range c.plugins {
+		if plugin.global || slices.Contains(l.plugins, plugin) {
+			addSource(&p.users, plugin.users)
+			addSource(&p.rules, plugin.rules)
+		}
+	}
+	return p
+}
+
+// addSource stores o in *source, or refuses o if *source already names another file.
+func addSource(source **imported.Option, o *imported.Option) {
+	if o == nil {
+		return
+	}
+	if o.Take(""); *source == nil {
+		*source = o
+	} else if (*source).Value != o.Value {
+		o.Refuse("%s at %s names a different file, but Millrace supports only one such file; merge the files", (*source).Name, (*source).Place)
+	}
+}
+
+// translateSecurity writes the access section and the login setting of each listener.
+func (c *converter) translateSecurity(open []*listener, file string) {
+	for _, p := range c.plugins {
+		p.translateOptions()
+	}
+	var restricted, unrestricted []*policy
+	for _, l := range open {
+		if p := c.findPolicy(l); p.restricts() {
+			restricted = append(restricted, p)
+		} else {
+			unrestricted = append(unrestricted, p)
+		}
+	}
+	anonymous := len(restricted) == 0 || slices.ContainsFunc(restricted, func(p *policy) bool { return p.anonymous && !p.identity })
+	c.Set(nil, "access.anonymous", strconv.FormatBool(anonymous))
+	if len(restricted) == 0 {
+		return
+	}
+	for _, p := range unrestricted {
+		c.Set(p.start, p.key+"login", "off")
+	}
+	for _, p := range restricted {
+		if p.identity {
+			c.Set(p.start, "access.certificate_user", "common_name")
+			c.Set(p.start, p.key+"login", "certificate")
+		} else if anonymous && !p.anonymous {
+			c.Set(p.start, p.key+"login", "required")
+		}
+	}
+	users, rules := c.translateFiles(restricted)
+	checkCertificateUsers(restricted)
+	switch {
+	case users != nil:
+	case anonymous:
+		rules.Note("without a password file, a client that sends a user name is treated as anonymous; add users with `millrace user add NAME`")
+	case !slices.ContainsFunc(restricted, func(p *policy) bool { return p.identity }):
+		c.Note(file, "allow_anonymous", "anonymous clients are rejected and there is no password file; add users with `millrace user add NAME`")
+	}
+}
+
+// translateFiles sets the password file, the ACL file and the CRL. A node has one of each, so the
+// listeners that use them must agree.
+func (c *converter) translateFiles(all []*policy) (users, rules *imported.Option) {
+	const conflict = "this listener has different users or ACL rules than the listener at %s; use the same password file and ACL file for both (after the import, you can restrict a rule with `listeners: [NAME]`)"
+	var crl *imported.Option
+	var withPasswords *policy
+	for _, p := range all {
+		addSource(&crl, p.crl)
+		if p.rules.Take("") != all[0].rules.Take("") {
+			p.start.Refuse(conflict, all[0].start.Place)
+		}
+		if p.identity { // Mosquitto checks no password with use_identity_as_username
+			continue
+		}
+		if withPasswords = cmp.Or(withPasswords, p); p.users.Take("") != withPasswords.users.Take("") {
+			p.start.Refuse(conflict, withPasswords.start.Place)
+		}
+	}
+	users, rules = cmp.Or(withPasswords, all[0]).users, all[0].rules
+	for _, p := range all {
+		if p.identity && p.users.Take("") != users.Take("") {
+			p.users.Note("has no effect: with use_identity_as_username, Mosquitto checks no password either")
+		}
+	}
+	checkExtension(users, ".json")
+	checkExtension(rules, ".json", ".yaml", ".yml")
+	c.SetString(users, "access.users")
+	c.SetString(rules, "access.rules")
+	c.SetString(crl, "access.crl")
+	crl.Note("revoked certificates are rejected on all listeners; unlike Mosquitto, Millrace does not reject a certificate because the CRL of its CA is missing or expired")
+	return users, rules
+}
+
+// checkExtension refuses a file whose extension would make a node parse it in the wrong format.
+func checkExtension(o *imported.Option, reserved ...string) {
+	if o == nil {
+		return
+	}
+	extension := strings.ToLower(path.Ext(o.Value))
+	if canonicalName(o.Name) == "plugin_opt_config_file" {
+		if extension != ".json" {
+			o.Refuse("a dynamic security file must have the extension .json; rename the file")
+		}
+	} else if slices.Contains(reserved, extension) {
+		o.Refuse("Millrace expects a different format in files with the extension %s; rename the file", extension)
+	}
+}
+
+// checkCertificateUsers refuses the import if listeners that require client certificates have
+// different values of use_identity_as_username. Millrace cannot express that, because
+// access.certificate_user applies to all listeners.
+func checkCertificateUsers(all []*policy) {
+	var first *policy
+	for _, p := range all {
+		if !p.find("require_certificate").TakeBool(false) {
+			continue
+		}
+		if first = cmp.Or(first, p); first.identity != p.identity {
+			p.start.Refuse("use_identity_as_username differs from the listener at %s, but access.certificate_user applies to all listeners; use the same value on both", first.start.Place)
 		}
 	}
 }

@@ -1,6 +1,5 @@
-// One MQTT.js client, driven by a JSON object on its command line: see clientJob
-// in scripts_test.go. It prints a line for each message that arrives and for
-// each that was acknowledged, until its input is closed.
+// Runs one MQTT.js client, configured by a JSON argument (see clientJob in scripts_test.go). It prints a line
+// for each received message and each acknowledged publish until standard input is closed.
 import mqtt from 'mqtt'
 
 const job = JSON.parse(process.argv[2])
@@ -19,8 +18,8 @@ if (v5) {
 }
 if (job.will) options.will = { topic: job.will.topic, payload: job.will.payload, qos: job.will.qos, retain: job.will.retain }
 
-// What to do with the first delivery of a message, by the beginning of its
-// payload: a reason code, or "hold".
+// Returns the response to the first delivery of a message, selected by payload prefix: a PUBACK reason code,
+// or "hold" to withhold the acknowledgement.
 const rule = (payload, packet) => {
   if (packet.properties?.userProperties?.['delivery-count']) return 0
   for (const [prefix, what] of Object.entries(job.rules ?? {})) {
@@ -32,7 +31,7 @@ if (v5) {
   options.customHandleAcks = (topic, payload, packet, done) => {
     const code = rule(payload, packet)
     if (code === 'hold') return tell(topic, payload, packet) // done is never called
-    if (code) tell(topic, payload, packet) // MQTT.js emits no message for a code
+    if (code) tell(topic, payload, packet) // MQTT.js emits no message event for a nonzero reason code
     done(code)
   }
 }
@@ -45,7 +44,7 @@ const tell = (topic, payload, packet) => console.log('message ' + JSON.stringify
 
 const client = mqtt.connect(job.url, options)
 client.on('error', fail)
-// PUBACK is sent when the callback is called: what a worker calls when its work is done.
+// MQTT.js sends PUBACK when the callback is called. A real worker calls it after processing the message.
 client.handleMessage = (packet, callback) => {
   if (rule(packet.payload, packet) !== 'hold') callback()
 }
@@ -55,7 +54,7 @@ client.on('message', async (topic, payload, packet) => {
   const to = packet.properties?.responseTopic ?? job.answer
   await client.publishAsync(to, 'answer to ' + payload, { qos: 1, properties: { correlationData: packet.properties?.correlationData } })
 })
-// publish does not give the acknowledgement to its caller.
+// publishAsync does not return the acknowledgement packet, so capture it here.
 let acknowledgement
 client.on('packetreceive', (packet) => { if (packet.cmd === 'puback' || packet.cmd === 'pubcomp') acknowledgement = packet })
 client.on('connect', async (connack) => {

@@ -1,5 +1,6 @@
-// Idle pages with MQTT.js and its settings as they are: node pages.mjs URL NUMBER. It prints "up" when all are connected, and "lost"
-// whenever one loses its connection, until its input is closed.
+// Simulates idle web pages that use MQTT.js with its default settings. Usage: node pages.mjs URL NUMBER. It
+// prints "up" when all clients are connected and "lost" whenever one is disconnected, until standard input is
+// closed.
 import mqtt from 'mqtt'
 
 const [url, number] = process.argv.slice(2)

@@ -1,5 +1,5 @@
-// Command pause is the container that holds the network of a pod: it does nothing, until it is
-// asked to end.
+// Command pause runs in the container that holds a pod's network namespace. It blocks until it
+// receives SIGTERM or SIGINT.
 package main
 
 import (

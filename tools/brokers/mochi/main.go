@@ -1,6 +1,6 @@
-// Command mochi is the mochi MQTT broker, as tools/brokers runs it: everybody may do everything, no
-// limit that the load could meet, no log. It has a module of its own, so that its dependencies are
-// not Millrace's.
+// Command mochi runs the mochi MQTT broker for benchmarks, with no access control, no logging, and
+// limits too high for the load to reach. It is a separate module to keep its dependencies out of
+// Millrace's go.mod.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 )
 
 func main() {
-	listen := flag.String("listen", "127.0.0.1:1883", "address")
+	listen := flag.String("listen", "127.0.0.1:1883", "address to listen on")
 	flag.Parse()
 	if err := run(*listen); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -1,6 +1,6 @@
-// Command nats is NATS server as tools/brokers runs it, for MQTT or for JetStream's own clients:
-// JetStream (which its MQTT needs) on the folder that it is given, no limit that the load could
-// meet, no log. It has a module of its own, so that its dependencies are not Millrace's.
+// Command nats runs a NATS server for benchmarks with MQTT or native JetStream clients. JetStream
+// is always enabled, because NATS needs it for MQTT. Logging is off, and the limits are too high
+// for the load to reach. It is a separate module to keep its dependencies out of Millrace's go.mod.
 package main
 
 import (
@@ -13,23 +13,25 @@ import (
 )
 
 func main() {
-	port := flag.Int("port", 1883, "port of MQTT on 127.0.0.1; 0: no MQTT")
-	client := flag.Int("client", server.RANDOM_PORT, "port of NATS' own protocol on 127.0.0.1")
-	dir := flag.String("data", "", "folder of JetStream")
-	sync := flag.Bool("sync", false, "what is acknowledged is on disk: sync_interval always")
+	port := flag.Int("port", 1883, "MQTT port on 127.0.0.1; 0 disables MQTT")
+	client := flag.Int("client", server.RANDOM_PORT, "NATS client port on 127.0.0.1")
+	dir := flag.String("data", "", "JetStream data directory")
+	sync := flag.Bool("sync", false, "sync each message to disk before acknowledging it (sync_interval: always)")
 	name := flag.String("name", "peer", "name of this node")
-	cluster := flag.Int("cluster", 0, "port of other nodes on 127.0.0.1; 0: there are none")
-	routes := flag.String("routes", "", "nats://HOST:PORT of all nodes, comma separated")
+	cluster := flag.Int("cluster", 0, "cluster port on 127.0.0.1; 0 disables clustering")
+	routes := flag.String("routes", "", "comma-separated nats://HOST:PORT URLs of all cluster nodes")
 	flag.Parse()
 	o := &server.Options{
 		ServerName: *name, Host: "127.0.0.1", Port: *client, NoLog: true, NoSigs: false, SyncAlways: *sync,
 		MaxConn: 1 << 20, MaxPending: 256 << 20, WriteDeadline: time.Minute,
 		JetStream: true, StoreDir: *dir, JetStreamMaxMemory: 4 << 30, JetStreamMaxStore: 8 << 30,
-		// The limits of all subscriptions of a session together may not exceed 65,535, and QoS 2
-		// counts twice. A subscriber of the rankings has five.
+		// NATS limits the sum of MaxAckPending over a session's subscriptions to 65,535, and counts
+		// QoS 2 subscriptions twice. This value allows the five subscriptions per subscriber that
+		// the benchmarks use.
 		MQTT: server.MQTTOpts{Host: "127.0.0.1", Port: *port, MaxAckPending: 8192, AckWait: time.Minute},
 	}
-	o.JetStreamLimits.DefaultMaxConsumers = 1 << 20 // each subscription of QoS 1 is one; else 1,000
+	// Each QoS 1 subscription uses a consumer, and the default limit is 1,000.
+	o.JetStreamLimits.DefaultMaxConsumers = 1 << 20
 	if *cluster != 0 {
 		o.Cluster = server.ClusterOpts{Name: "peers", Host: "127.0.0.1", Port: *cluster}
 		o.Routes = server.RoutesFromStr(*routes)

@@ -6,19 +6,20 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// ledger is what one group received: each message once.
+// ledger records which messages a consumer group has received, to detect loss and duplicates.
 type ledger struct {
 	mu    sync.Mutex
-	seen  [][]uint64 // by publisher, a bit for each message
+	seen  [][]uint64 // one bit set per publisher, indexed by sequence number
 	check bench.DeliveryCheck
 }
 
 func newLedger(publishers int) *ledger { return &ledger{seen: make([][]uint64, publishers)} }
 
-// add notes a message and says whether it is new. l.mu is held.
+// add records a message and reports whether it was received for the first time. It must be called
+// with mu held.
 func (l *ledger) add(publisher, seq uint32) bool {
 	set := l.seen[publisher]
 	for int(seq/64) >= len(set) {
@@ -35,8 +36,9 @@ func (l *ledger) add(publisher, seq uint32) bool {
 	return true
 }
 
-// settle adds up what came of what was sent.
-func (l *ledger) settle(sent []*publisher, c *bench.DeliveryCheck) {
+// addTotals computes how many of the sent messages were lost, and adds the consumer group's
+// counters to c.
+func (l *ledger) addTotals(sent []*publisher, c *bench.DeliveryCheck) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range sent {
@@ -53,22 +55,23 @@ func (l *ledger) settle(sent []*publisher, c *bench.DeliveryCheck) {
 	c.Corrupt += l.check.Corrupt
 }
 
-// member is one consumer of a group.
+// member is one consumer in a consumer group.
 type member struct {
 	run    *run
 	ledger *ledger
-	last   []uint32 // by publisher and queue: number after the last one; guarded by ledger.mu
+	last   []uint32 // next expected sequence number per publisher and queue; guarded by ledger.mu
 }
 
-// take checks a message. Client libraries call it.
-func (m *member) take(queue int, payload []byte) {
+// handleMessage checks a delivered message for corruption, duplication and reordering, and records
+// its latency. The broker's client library calls it.
+func (m *member) handleMessage(queue int, payload []byte) {
 	r, l := m.run, m.ledger
 	l.mu.Lock()
 	publisher := uint32(0)
 	if len(payload) >= stampSize {
 		publisher = binary.BigEndian.Uint32(payload)
 	}
-	like := r.publish[0].buf // all have the same bytes behind the stamp
+	like := r.publish[0].buf // all payloads are identical after the header
 	if len(payload) != len(like) || int(publisher) >= len(l.seen) || !bytes.Equal(payload[stampSize:], like[stampSize:]) {
 		l.check.Corrupt++
 		l.mu.Unlock()
@@ -90,7 +93,8 @@ func (m *member) take(queue int, payload []byte) {
 	if r.measured.Load() {
 		took := int64(time.Since(r.start)) - int64(binary.BigEndian.Uint64(payload[8:]))
 		r.mu.Lock()
-		// fails above a minute: then it is a backlog, whose latency means nothing
+		// RecordValue fails for latencies above a minute. These come from a backlog and are not
+		// meaningful.
 		_ = r.trips.RecordValue(took)
 		r.mu.Unlock()
 	}

@@ -7,16 +7,18 @@ import (
 	"time"
 )
 
-// What a message begins with: publisher, number, and when it was due; as in millrace bench.
+// stampSize is the size of the header at the start of each payload: publisher number, sequence
+// number and send time, as in millrace bench.
 const stampSize = 16
 
-// dueSlots is how many messages may be confirmed out of order: more than any window.
+// dueSlots is the size of the ring of send times. It must exceed the largest in-flight window,
+// because confirmations can arrive out of order.
 const dueSlots = 1 << 16
 
-// flushEvery bounds how many messages a publisher gathers.
+// flushEvery is the maximum number of messages that a publisher buffers before it flushes.
 const flushEvery = 64
 
-// publisher sends messages, as many at a time as the window allows.
+// publisher sends messages, keeping as many in flight as the scenario's window allows.
 type publisher struct {
 	run    *run
 	number int
@@ -33,30 +35,33 @@ func newPublisher(r *run, n int) (*publisher, error) {
 		buf: make([]byte, max(stampSize, r.s.Payload)),
 	}
 	for i := range p.buf {
-		p.buf[i] = byte(i*7 + i>>8) // compresses, which no broker here tries
+		p.buf[i] = byte(i*7 + i>>8) // compressible, but no benchmarked broker compresses
 	}
 	var err error
 	p.link, err = r.broker.Publisher(p.confirmed)
 	return p, err
 }
 
-// confirmed is told by the client library.
+// confirmed is the callback that the client library calls when the broker confirms or rejects
+// message n.
 func (p *publisher) confirmed(n uint64, err error) {
 	r := p.run
 	if err != nil {
-		r.fail(fmt.Errorf("message %d was refused: %w", n, err))
+		r.fail(fmt.Errorf("message %d was rejected: %w", n, err))
 	}
 	if r.measured.Load() {
 		took := int64(time.Since(r.start)) - p.due[n%dueSlots].Load()
 		r.mu.Lock()
-		_ = r.acks.RecordValue(took) // fails above a minute, which stall ends
+		// RecordValue fails only for latencies above a minute, and the stall timeout ends the run
+		// before that.
+		_ = r.acks.RecordValue(took)
 		r.mu.Unlock()
 	}
 	r.acked.Add(1)
 	<-p.window
 }
 
-// send sends so many messages, or fewer when stop is closed.
+// send publishes count messages. It returns early if stop is closed.
 func (p *publisher) send(count uint64, stop <-chan struct{}) error {
 	held := 0
 	for ; count > 0; count-- {
@@ -72,7 +77,7 @@ func (p *publisher) send(count uint64, stop <-chan struct{}) error {
 			case <-stop:
 				return nil
 			case <-time.After(p.run.stall):
-				return fmt.Errorf("publisher %d: no confirmation in %v", p.number, p.run.stall)
+				return fmt.Errorf("publisher %d: no confirmation received within %v", p.number, p.run.stall)
 			}
 		}
 		select {
@@ -81,7 +86,7 @@ func (p *publisher) send(count uint64, stop <-chan struct{}) error {
 			return p.link.Flush()
 		default:
 		}
-		if err := p.one(); err != nil {
+		if err := p.publishOne(); err != nil {
 			return err
 		}
 		if held++; held == flushEvery {
@@ -94,7 +99,7 @@ func (p *publisher) send(count uint64, stop <-chan struct{}) error {
 	return p.link.Flush()
 }
 
-func (p *publisher) one() error {
+func (p *publisher) publishOne() error {
 	now := int64(time.Since(p.run.start))
 	p.due[p.sent%dueSlots].Store(now)
 	binary.BigEndian.PutUint32(p.buf, uint32(p.number))

@@ -1,11 +1,11 @@
-// Package queuebench takes brokers that do not speak MQTT, or do not speak it best, through the
-// queue scenarios of millrace bench: the same stages, stamps, checks and costs, with the broker's
-// own protocol below. A program for each protocol implements [Broker] and calls [Main]; tools/ratio
-// starts it beside the broker and reads the result.
+// Package queuebench runs the queue scenarios of millrace bench against other brokers over their
+// native protocols, with the same stages, payload headers, delivery checks and cost metrics. Each
+// protocol has a program that implements [Broker] and calls [Main]. tools/ratio starts that program
+// alongside the broker and reads its result.
 //
-// The client library's share of the processor is not in the figures: the broker's cost is that of
-// its processes. It does lower rates on a machine that both share, so the libraries are used in
-// their cheapest way.
+// The reported cost covers only the broker's processes, not the client library. The library still
+// lowers throughput when both run on one machine, so the programs use each library in its most
+// efficient mode.
 package queuebench
 
 import (
@@ -18,49 +18,52 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// Broker is a broker's queues, as a client library shows them. Main calls its methods one at a
-// time.
+// Broker adapts a client library to the queue operations that the benchmark needs. Main never calls
+// its methods concurrently.
 type Broker interface {
-	// Create makes empty durable queues, numbered from 0, each with consumer groups numbered from
-	// 0.
+	// Create creates empty durable queues, each with the given number of consumer groups. Queues
+	// and groups are numbered from 0.
 	Create(queues, groups int) error
-	// Publisher opens a connection. confirmed is called, by one goroutine, for each message that is
-	// on disk, with its place in the order of the calls of Publish, or with the reason why it is
-	// not.
+	// Publisher opens a publishing connection. It calls confirmed once per message, from a single
+	// goroutine. n is the zero-based index of the Publish call. err is nil if the message is on
+	// disk.
 	Publisher(confirmed func(n uint64, err error)) (Publisher, error)
-	// Consumer opens a connection that takes messages of a group from all queues. take may be
-	// called by several goroutines; a message is settled when it returns.
+	// Consumer opens a connection that consumes from all queues as a member of the given group. The
+	// callback may be called concurrently. Each message is acknowledged when the callback returns.
 	Consumer(group int, take func(queue int, payload []byte)) (io.Closer, error)
-	// Settled says whether nothing is left to consume or to settle in any queue and group.
+	// Settled reports whether every group has consumed and acknowledged every message in every
+	// queue.
 	Settled() (bool, error)
 }
 
-// Publisher is used by one goroutine.
+// Publisher is a publishing connection. It is used by only one goroutine.
 type Publisher interface {
-	// Publish may keep a message back until Flush, and keeps payload no longer than the call.
+	// Publish sends a message, or buffers it until Flush. It must not retain payload after it
+	// returns.
 	Publish(queue int, payload []byte) error
 	Flush() error
 	Close() error
 }
 
-// Main reads a bench.Scenario as JSON from standard input, runs it and writes a bench.Result to
-// standard output. dial connects to the addresses of -broker: connections take the nodes of a
-// cluster in turn, and each of them is to keep each message.
+// Main reads a bench.Scenario as JSON from standard input, runs it, and writes a bench.Result to
+// standard output. dial receives the addresses from the -broker flag. For a cluster, the Broker
+// must spread connections over the nodes in round-robin order and replicate every message to every
+// node.
 func Main(dial func(nodes []string) (Broker, error)) {
-	addr := flag.String("broker", "", "address, HOST:PORT; those of a cluster's nodes comma separated")
-	pids := flag.String("pid", "", "process numbers of the broker, comma separated")
-	stall := flag.Duration("stall", 15*time.Second, "how long nothing may happen")
+	addr := flag.String("broker", "", "broker address as HOST:PORT, or a comma-separated list of cluster nodes")
+	pids := flag.String("pid", "", "comma-separated process IDs of the broker")
+	stall := flag.Duration("stall", 15*time.Second, "fail the run after this long without progress")
 	flag.Parse()
-	if err := work(dial, *addr, *pids, *stall); err != nil {
+	if err := runScenario(dial, *addr, *pids, *stall); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func work(dial func(nodes []string) (Broker, error), addr, pids string, stall time.Duration) error {
+func runScenario(dial func(nodes []string) (Broker, error), addr, pids string, stall time.Duration) error {
 	r := &run{stall: stall}
 	for p := range strings.SplitSeq(pids, ",") {
 		pid, err := strconv.Atoi(p)
@@ -76,7 +79,7 @@ func work(dial func(nodes []string) (Broker, error), addr, pids string, stall ti
 		return err
 	}
 	if r.s.Kind != bench.KindQueue || r.s.Subscribers > 0 && r.s.Members == 0 {
-		return fmt.Errorf("scenario %s is not one of queues and groups", r.s.Name)
+		return fmt.Errorf("scenario %s is not supported: it must use queues and consumer groups", r.s.Name)
 	}
 	b, err := dial(strings.Split(addr, ","))
 	if err != nil {
@@ -84,9 +87,9 @@ func work(dial func(nodes []string) (Broker, error), addr, pids string, stall ti
 	}
 	r.broker = b
 	r.result = &bench.Result{Scenario: r.s, Began: time.Now(), Machine: bench.ThisMachine()}
-	if err := r.stages(); err != nil {
-		r.problem("%v", err)
+	if err := r.runStages(); err != nil {
+		r.addProblem("%v", err)
 	}
-	r.judge()
+	r.checkResult()
 	return bench.WriteResults(os.Stdout, r.result)
 }

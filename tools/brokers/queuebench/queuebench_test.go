@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// memory is a broker that confirms at once and hands out what it has to the first consumer of each
-// group. fault may change what becomes of a message: how often it is handed out, and whether it is
-// confirmed.
+// memory is an in-memory Broker that confirms messages immediately and delivers them to the first
+// consumer of each group. The optional fault function sets how many times a message is delivered
+// and whether it is rejected.
 type memory struct {
 	mu     sync.Mutex
 	queues [][][]byte
@@ -54,7 +54,7 @@ func (l *link) Publish(queue int, payload []byte) error {
 	for range max(times, -times) {
 		*q = append(*q, append([]byte(nil), payload...))
 	}
-	if n := len(*q); times < 0 && n > 1 { // before its predecessor
+	if n := len(*q); times < 0 && n > 1 { // swap with the previous message
 		(*q)[n-1], (*q)[n-2] = (*q)[n-2], (*q)[n-1]
 	}
 	l.confirmed(l.n, err)
@@ -92,10 +92,10 @@ func (m *memory) Settled() (bool, error) { return true, nil }
 func try(s bench.Scenario, m *memory) *bench.Result {
 	s.Name, s.Kind, s.Publishers, s.Payload = "test", bench.KindQueue, 2, 100
 	r := &run{s: s, broker: m, stall: 100 * time.Millisecond, result: &bench.Result{}}
-	if err := r.stages(); err != nil {
-		r.problem("%v", err)
+	if err := r.runStages(); err != nil {
+		r.addProblem("%v", err)
 	}
-	r.judge()
+	r.checkResult()
 	return r.result
 }
 
@@ -113,8 +113,8 @@ func TestStages(t *testing.T) {
 	}
 }
 
-// What a broker does wrong is in the result.
-func TestFaults(t *testing.T) {
+// Lost, duplicated, rejected and reordered messages are reported as problems in the result.
+func TestBrokerFaultsAreReported(t *testing.T) {
 	at := func(times int, err error) func(int) (int, error) {
 		return func(n int) (int, error) {
 			if n == 31 {
@@ -125,13 +125,14 @@ func TestFaults(t *testing.T) {
 	}
 	for want, m := range map[string]*memory{
 		"1 of 200 deliveries delivered twice": {fault: at(2, nil)},
-		"nothing moved":                       {fault: at(0, nil)},
-		"was refused: no":                     {fault: at(1, errors.New("no"))},
+		"no progress":                         {fault: at(0, nil)},
+		"was rejected: no":                    {fault: at(1, errors.New("no"))},
 		"1 of 200 deliveries out of order":    {fault: at(-1, nil)},
 	} {
 		s := bench.Scenario{Messages: 100, Window: 4, Subscribers: 1, Members: 1}
 		r := try(s, m)
-		if strings.Contains(want, "order") { // of one publisher only
+		// Retry, because a swap is detected only between messages of the same publisher.
+		if strings.Contains(want, "order") {
 			for i := 0; i < 20 && len(r.Problems) == 0; i++ {
 				r = try(s, &memory{fault: m.fault})
 			}
@@ -139,7 +140,7 @@ func TestFaults(t *testing.T) {
 		if !strings.Contains(strings.Join(r.Problems, "; "), want) {
 			t.Errorf("problems %q, want %q", r.Problems, want)
 		}
-		if want == "nothing moved" && r.Check.Lost != 1 {
+		if want == "no progress" && r.Check.Lost != 1 {
 			t.Errorf("%+v, want one lost", r.Check)
 		}
 	}

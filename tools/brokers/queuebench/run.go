@@ -10,10 +10,10 @@ import (
 
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// run is a scenario at work.
+// run holds the state of a running scenario.
 type run struct {
 	s      bench.Scenario
 	broker Broker
@@ -25,18 +25,18 @@ type run struct {
 	publish   []*publisher
 	groups    []*ledger
 	consumers []io.Closer
-	measured  atomic.Bool // latencies count
+	measured  atomic.Bool // whether latencies are being recorded
 	sent      atomic.Uint64
 	acked     atomic.Uint64
 	received  atomic.Uint64
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	acks   *hdr.Histogram
 	trips  *hdr.Histogram
 	failed error
 }
 
-func (r *run) problem(format string, args ...any) {
+func (r *run) addProblem(format string, args ...any) {
 	r.result.Problems = append(r.result.Problems, fmt.Sprintf(format, args...))
 }
 
@@ -54,10 +54,10 @@ func (r *run) err() error {
 	return r.failed
 }
 
-// queues is how many the messages are spread over.
+// queues returns the number of queues that messages are spread over.
 func (r *run) queues() int { return max(1, r.s.Keys) }
 
-func (r *run) stages() error {
+func (r *run) runStages() error {
 	groups := 0
 	if r.s.Subscribers > 0 {
 		groups = r.s.Subscribers / r.s.Members
@@ -81,13 +81,13 @@ func (r *run) stages() error {
 			return err
 		}
 		if groups > 0 {
-			if err := r.empty(); err != nil {
+			if err := r.drain(); err != nil {
 				return err
 			}
 		}
 	}
 	if r.s.Duration > 0 {
-		if err := r.both(); err != nil {
+		if err := r.publishAndConsume(); err != nil {
 			return err
 		}
 	}
@@ -100,7 +100,7 @@ func (r *run) stages() error {
 	return nil
 }
 
-// fill publishes the messages of each publisher and waits until they are confirmed.
+// fill runs the enqueue stage: it publishes all messages and waits until they are confirmed.
 func (r *run) fill() error {
 	st := r.begin("enqueue", "acks")
 	r.publishAll(uint64(r.s.Messages), nil)
@@ -110,8 +110,8 @@ func (r *run) fill() error {
 	return err
 }
 
-// empty consumes everything and waits until it is settled.
-func (r *run) empty() error {
+// drain runs the dequeue stage: it consumes all messages and waits until they are acknowledged.
+func (r *run) drain() error {
 	st := r.begin("dequeue", "deliveries")
 	if err := r.consume(); err != nil {
 		return err
@@ -128,14 +128,14 @@ func (r *run) consumed() (bool, error) {
 	return r.broker.Settled()
 }
 
-// both publishes for a time, while what comes is consumed.
-func (r *run) both() error {
+// publishAndConsume publishes and consumes concurrently for the scenario's duration.
+func (r *run) publishAndConsume() error {
 	if err := r.consume(); err != nil {
 		return err
 	}
 	stop := make(chan struct{})
 	var all sync.WaitGroup
-	all.Go(func() { r.publishAll(^uint64(0), stop) }) // ends with stop
+	all.Go(func() { r.publishAll(^uint64(0), stop) }) // exits when stop is closed
 	time.Sleep(r.s.WarmUp)
 	name, unit, count := "both", "deliveries", &r.received
 	if len(r.groups) == 0 {
@@ -155,12 +155,12 @@ func (r *run) both() error {
 	return r.await(r.consumed, r.received.Load)
 }
 
-// publishAll has every publisher send so many messages more, or as many as it can until stop is
-// closed.
+// publishAll makes every publisher send the given number of messages, and waits for them to finish.
+// Publishers return early if stop is closed.
 func (r *run) publishAll(each uint64, stop <-chan struct{}) {
 	var all sync.WaitGroup
 	for _, p := range r.publish {
-		all.Go(func() { // ends when all is sent, or nothing can be
+		all.Go(func() { // exits when all messages are sent, stop is closed, or sending fails
 			if err := p.send(each, stop); err != nil {
 				r.fail(err)
 			}
@@ -169,12 +169,12 @@ func (r *run) publishAll(each uint64, stop <-chan struct{}) {
 	all.Wait()
 }
 
-// consume opens the consumers, once.
+// consume opens the consumer connections that are not open yet.
 func (r *run) consume() error {
 	for len(r.consumers) < r.s.Subscribers {
 		n := len(r.consumers)
 		m := &member{run: r, ledger: r.groups[n/r.s.Members], last: make([]uint32, r.s.Publishers*r.queues())}
-		c, err := r.broker.Consumer(n/r.s.Members, m.take)
+		c, err := r.broker.Consumer(n/r.s.Members, m.handleMessage)
 		if err != nil {
 			return err
 		}
@@ -183,7 +183,8 @@ func (r *run) consume() error {
 	return nil
 }
 
-// await returns when done, or with an error when progress stands still.
+// await polls until done returns true. It returns an error if the run fails, or if the progress
+// counter does not change within the stall timeout.
 func (r *run) await(done func() (bool, error), progress func() uint64) error {
 	seen, since := progress(), time.Now()
 	for {
@@ -194,29 +195,30 @@ func (r *run) await(done func() (bool, error), progress func() uint64) error {
 		if now := progress(); now != seen {
 			seen, since = now, time.Now()
 		} else if time.Since(since) > r.stall {
-			return fmt.Errorf("nothing moved for %v at %d of %d sent", r.stall, seen, r.sent.Load())
+			return fmt.Errorf("no progress for %v: stuck at %d confirmations or deliveries, with %d messages sent", r.stall, seen, r.sent.Load())
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
 }
 
-// judge says what is wrong, in the words of millrace bench.
-func (r *run) judge() {
+// checkResult adds delivery errors and empty stages to the result's list of problems, in the format
+// of millrace bench.
+func (r *run) checkResult() {
 	c := &r.result.Check
 	for _, l := range r.groups {
-		l.settle(r.publish, c)
+		l.addTotals(r.publish, c)
 	}
 	for _, x := range []struct {
 		n    uint64
 		what string
 	}{{c.Lost, "lost"}, {c.Duplicates, "delivered twice"}, {c.Reordered, "out of order"}, {c.Corrupt, "with wrong content"}} {
 		if x.n > 0 {
-			r.problem("%d of %d deliveries %s", x.n, c.Expected, x.what)
+			r.addProblem("%d of %d deliveries %s", x.n, c.Expected, x.what)
 		}
 	}
 	for _, s := range r.result.Stages {
 		if s.Units == 0 {
-			r.problem("stage %q did nothing: 0 %s", s.Name, s.Unit)
+			r.addProblem("stage %q completed 0 %s", s.Name, s.Unit)
 		}
 	}
 	r.result.Seconds = time.Since(r.result.Began).Seconds()

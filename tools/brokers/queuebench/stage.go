@@ -6,10 +6,10 @@ import (
 
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
-	"github.com/millrace-mq/millrace/internal/bench"
+	"github.com/millrace-mq/millrace/internal/cli/bench"
 )
 
-// stage is what is measured, from begin to end.
+// stage is a measured phase of a run. It holds the resource usage at the start of the phase.
 type stage struct {
 	run    *run
 	result bench.StageResult
@@ -18,7 +18,7 @@ type stage struct {
 	tool   *bench.ProcessUsage
 }
 
-// latencies from 1 us to a minute, with three digits.
+// latencies returns a histogram for values from 1 µs to one minute, with three significant digits.
 func latencies() *hdr.Histogram { return hdr.New(1000, int64(time.Minute), 3) }
 
 func (r *run) begin(name, unit string) *stage {
@@ -28,15 +28,16 @@ func (r *run) begin(name, unit string) *stage {
 	r.measured.Store(true)
 	return &stage{
 		run: r, result: bench.StageResult{Name: name, Unit: unit}, at: time.Now(),
-		broker: bench.UseOf(r.pids), tool: bench.UseOf([]int{os.Getpid()}),
+		broker: bench.UsageOf(r.pids), tool: bench.UsageOf([]int{os.Getpid()}),
 	}
 }
 
-// end adds the stage, which did so many units, to the result.
+// end finishes the stage and appends it to the result. units is the number of acknowledgements or
+// deliveries in the stage.
 func (st *stage) end(units uint64) {
 	r, s := st.run, &st.result
 	r.measured.Store(false)
-	broker, tool := bench.UseOf(r.pids), bench.UseOf([]int{os.Getpid()})
+	broker, tool := bench.UsageOf(r.pids), bench.UsageOf([]int{os.Getpid()})
 	s.Seconds, s.Units = time.Since(st.at).Seconds(), units
 	s.BrokerCPU, s.ToolCPU = (broker.CPU - st.broker.CPU).Seconds(), (tool.CPU - st.tool.CPU).Seconds()
 	if units > 0 {

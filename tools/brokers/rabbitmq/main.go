@@ -1,6 +1,6 @@
-// Command rabbitmq takes RabbitMQ's quorum queues through the queue scenarios of millrace bench,
-// see tools/brokers/queuebench, over AMQP 0.9.1 with publisher confirms. It has a module of its
-// own, so that its dependencies are not Millrace's.
+// Command rabbitmq runs the queue scenarios of millrace bench against RabbitMQ quorum queues, using
+// AMQP 0.9.1 with publisher confirms; see tools/brokers/queuebench. It is a separate module to keep
+// its dependencies out of Millrace's go.mod.
 package main
 
 import (
@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/tools/brokers/queuebench"
 )
 
-// prefetch is how many messages a consumer may have unsettled.
+// prefetch is the maximum number of unacknowledged messages per consumer.
 const prefetch = 1000
 
 func main() {
@@ -33,8 +33,8 @@ type broker struct {
 	queues    int
 }
 
-// open connects to the nodes in turn, and tries again for a while: the port is open before the
-// broker has loaded its users.
+// open connects to the next node in round-robin order. It retries for up to ten seconds, because
+// RabbitMQ opens its port before it has loaded its users.
 func (b *broker) open() (*amqp.Connection, *amqp.Channel, error) {
 	url := "amqp://guest:guest@" + b.nodes[b.connected%len(b.nodes)] + "/"
 	b.connected++
@@ -61,7 +61,7 @@ func (b *broker) declare(n int) (amqp.Queue, error) {
 
 func (b *broker) Create(queues, groups int) error {
 	if groups > 1 {
-		return errors.New("a quorum queue has no consumer groups")
+		return errors.New("quorum queues do not support multiple consumer groups")
 	}
 	b.queues = queues
 	for n := range queues {
@@ -86,7 +86,7 @@ func (b *broker) Publisher(confirmed func(uint64, error)) (queuebench.Publisher,
 		return nil, err
 	}
 	confirms := ch.NotifyPublish(make(chan amqp.Confirmation, 1024))
-	go func() { // ends when the channel is closed
+	go func() { // exits when the channel is closed
 		for c := range confirms {
 			var err error
 			if !c.Ack {
@@ -102,7 +102,7 @@ func (p *publisher) Publish(n int, payload []byte) error {
 	return p.ch.Publish("", queue(n), false, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: payload})
 }
 
-// Flush has nothing to do: the library writes each message.
+// Flush does nothing, because the client library writes each message immediately.
 func (p *publisher) Flush() error { return nil }
 
 func (p *publisher) Close() error { return p.conn.Close() }
@@ -120,18 +120,19 @@ func (b *broker) Consumer(_ int, take func(int, []byte)) (io.Closer, error) {
 		if err != nil {
 			return nil, err
 		}
-		go func() { // ends when the connection is closed
+		go func() { // exits when the connection is closed
 			for d := range deliveries {
 				take(n, d.Body)
-				_ = d.Ack(false) // what it could not send is delivered again, which the check sees
+				// A failed acknowledgement causes a redelivery, which the delivery check detects.
+				_ = d.Ack(false)
 			}
 		}()
 	}
 	return conn, nil
 }
 
-// Settled asks for messages that are ready; those that are not settled the consumers have, all of
-// which came before.
+// Settled reports whether no queue has messages ready for delivery. It does not count
+// unacknowledged messages, because the consumers have already received them.
 func (b *broker) Settled() (bool, error) {
 	for n := range b.queues {
 		q, err := b.declare(n)

@@ -18,7 +18,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
-{{- /* Who may run where the rules for pods are the strictest ones. */ -}}
+{{- /* Security contexts that satisfy the "restricted" Pod Security Standard. */ -}}
 {{- define "millrace.pod" -}}
 {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
 {{- end }}
@@ -26,12 +26,12 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
 
-{{- /* How the admin listener is spoken to. */ -}}
+{{- /* The URL scheme of the admin listener: https if it has a certificate, otherwise http. */ -}}
 {{- define "millrace.scheme" -}}
 {{ dig "admin" "tls" "cert" "" .Values.config | empty | ternary "http" "https" }}
 {{- end }}
 
-{{- /* Settings of the nodes. Those of a cluster are told whom to look for in the file: nodes that run need not start again to hear of a new one. */ -}}
+{{- /* The node configuration. cluster.join is set in this file, not in the pod's environment, so that adding a node does not restart the running pods. */ -}}
 {{- define "millrace.config" -}}
 {{- $name := include "millrace.name" . -}}
 {{- $config := deepCopy .Values.config -}}

@@ -1,5 +1,5 @@
 {{- if gt (int .Values.replicas) 2 }}
-# Queues go on without one of their three replicas, not without two.
+# A queue stays available with one of its three replicas down, but not with two.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

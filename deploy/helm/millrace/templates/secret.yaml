@@ -1,4 +1,4 @@
-{{- /* Version 0.1 of the chart made the Secret itself, and each rendering without a cluster to look at made another one. What it made stays. */ -}}
+{{- /* Preserves a Secret created by version 0.1 of the chart. New Secrets come from the prepare Job, because a template would generate different values each time it is rendered without cluster access. */ -}}
 {{- $name := include "millrace.name" . -}}
 {{- $old := lookup "v1" "Secret" .Release.Namespace $name | default dict -}}
 {{- if and (not .Values.existingSecret) (dig "metadata" "labels" "helm.sh/chart" "" $old) }}

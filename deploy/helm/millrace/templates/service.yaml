@@ -15,7 +15,7 @@ spec:
     - {name: {{ .name }}, port: {{ .port }}, targetPort: {{ .name }}}
     {{- end }}
 ---
-# The nodes by name, for operators: a node has to be found before it is ready.
+# Headless Service that gives each pod a DNS name for administration. It includes pods that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,7 +30,8 @@ spec:
     - {name: admin, port: 18083, targetPort: admin}
 {{- range $i := until (int .Values.replicas) }}
 ---
-# A node for the others. Its address stays when its pod gets a new one: DNS remembers for half a minute that a pod has none.
+# One Service per node, for connections between nodes. Its IP address is stable across pod restarts. A pod's
+# own DNS name is not suitable, because DNS caches a failed lookup for 30 seconds.
 apiVersion: v1
 kind: Service
 metadata:

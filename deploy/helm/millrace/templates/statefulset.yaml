@@ -7,7 +7,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
-  # New nodes form a cluster when all of them answer.
+  # Start all pods at once, because a new cluster forms only when all of its nodes are reachable.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "millrace.selector" . | nindent 6 }}
@@ -23,7 +23,8 @@ spec:
         {{- end }}
     spec:
       terminationGracePeriodSeconds: 60
-      # Variables for each Service of the namespace: one whose name begins with millrace would be taken for a setting.
+      # Service links would add MILLRACE_* environment variables for any Service whose name starts with
+      # "millrace", and the node would read them as settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       {{- with .Values.imagePullSecrets }}
@@ -39,6 +40,10 @@ spec:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: MILLRACE_NODE__NAME, value: $(POD)}
+            {{- if .Values.zoneAware }}
+            - name: MILLRACE_NODE__ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
             - {name: MILLRACE_ADMIN__ADDRESS, value: ":18083"}
             - {name: MILLRACE_ADMIN__TOKEN_FILE, value: /etc/millrace-secret/admin-token}
             {{- if .Values.metrics }}
@@ -58,9 +63,9 @@ spec:
             {{- range .Values.service.more }}
             - {name: {{ .name }}, containerPort: {{ .port }}}
             {{- end }}
-          # Meanwhile the Service learns that no new client is to come here.
+          # Delay shutdown until the Service has stopped routing new clients to this pod.
           lifecycle: {preStop: {sleep: {seconds: 3}}}
-          # A long start reads the log, and is alive.
+          # /livez also succeeds while the node replays its log, so a slow startup does not fail the probe.
           livenessProbe: {httpGet: {path: /livez, port: admin, scheme: {{ include "millrace.scheme" . | upper }}}, periodSeconds: 10, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /readyz, port: admin, scheme: {{ include "millrace.scheme" . | upper }}}, periodSeconds: 2}
           resources: {{- toYaml .Values.resources | nindent 12 }}
@@ -81,8 +86,17 @@ spec:
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- if ne .Values.spread "none" }}
+      {{- if or .Values.zoneAware (ne .Values.spread "none") }}
       topologySpreadConstraints:
+      {{- end }}
+      {{- if .Values.zoneAware }}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{- include "millrace.selector" . | nindent 14 }}
+      {{- end }}
+      {{- if ne .Values.spread "none" }}
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: {{ eq .Values.spread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}

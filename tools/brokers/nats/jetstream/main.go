@@ -1,7 +1,7 @@
-// Command jetstream takes NATS JetStream through the queue scenarios of millrace bench, see
-// tools/brokers/queuebench. A queue is a stream with one consumer for each group: a work queue,
-// which drops what is settled, when there is one group. Publishing is a request whose answer is
-// awaited later, as many at a time as the window allows.
+// Command jetstream runs the queue scenarios of millrace bench against NATS JetStream; see
+// tools/brokers/queuebench. Each queue is a stream with one JetStream consumer per group. With a
+// single group, the stream uses the work queue policy, which deletes acknowledged messages.
+// Publishes are asynchronous requests, limited by the scenario's in-flight window.
 package main
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/tools/brokers/queuebench"
 )
 
-// pulled is how many messages a consumer asks for at a time.
+// pulled is the number of messages that a consumer requests at a time.
 const pulled = 512
 
 func main() {
@@ -42,7 +42,7 @@ type broker struct {
 	queues, groups int
 }
 
-// connect takes the nodes in turn.
+// connect opens a connection to the next node, in round-robin order.
 func (b *broker) connect() (*nats.Conn, error) {
 	node := b.nodes[b.connected%len(b.nodes)]
 	b.connected++
@@ -79,7 +79,8 @@ func (b *broker) Create(queues, groups int) error {
 	return nil
 }
 
-// create tries again for a while: a cluster needs a leader first.
+// create creates a stream. In a cluster it retries for up to 30 seconds, because a leader must be
+// elected first.
 func (b *broker) create(ctx context.Context, c jetstream.StreamConfig) (err error) {
 	for range 60 {
 		if _, err = b.js.CreateStream(ctx, c); err == nil || len(b.nodes) == 1 {
@@ -90,7 +91,8 @@ func (b *broker) create(ctx context.Context, c jetstream.StreamConfig) (err erro
 	return err
 }
 
-// publisher sends requests whose answers arrive below one inbox, named by number.
+// publisher publishes messages as NATS requests. Each reply subject is the inbox prefix followed by
+// the message's sequence number.
 type publisher struct {
 	nc    *nats.Conn
 	inbox string
@@ -106,7 +108,7 @@ func (b *broker) Publisher(confirmed func(uint64, error)) (queuebench.Publisher,
 	_, err = nc.Subscribe(p.inbox+"*", func(m *nats.Msg) {
 		n, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, p.inbox), 10, 64)
 		if bytes.Contains(m.Data, []byte(`"error"`)) || len(m.Data) == 0 {
-			err = errors.Join(err, fmt.Errorf("answer %q", m.Data))
+			err = errors.Join(err, fmt.Errorf("unexpected JetStream reply %q", m.Data))
 		}
 		confirmed(n, err)
 	})
@@ -119,7 +121,7 @@ func (p *publisher) Publish(queue int, payload []byte) error {
 	return p.nc.PublishRequest(stream(queue), p.inbox+strconv.FormatUint(n, 10), payload)
 }
 
-// Flush has nothing to do: the library's writer sends what is there.
+// Flush does nothing, because the client library flushes in the background.
 func (p *publisher) Flush() error { return nil }
 
 func (p *publisher) Close() error {
@@ -127,7 +129,7 @@ func (p *publisher) Close() error {
 	return nil
 }
 
-// consumer is a connection with a pull consumer for each queue.
+// consumer is a connection with one pull consumer per queue.
 type consumer struct {
 	nc    *nats.Conn
 	pulls []jetstream.ConsumeContext
@@ -150,7 +152,8 @@ func (b *broker) Consumer(g int, take func(int, []byte)) (io.Closer, error) {
 		}
 		consuming, err := pull.Consume(func(m jetstream.Msg) {
 			take(q, m.Data())
-			_ = m.Ack() // what it could not send is delivered again, which the check sees
+			// A failed acknowledgement causes a redelivery, which the delivery check detects.
+			_ = m.Ack()
 		}, jetstream.PullMaxMessages(pulled))
 		if err != nil {
 			return nil, err

@@ -1,0 +1,24 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+)
+
+func TestClusterStatusStatesFaultTolerance(t *testing.T) {
+	for want, s := range map[string]admin.Cluster{
+		"Node failures tolerated now: 1\n":                {ReplicationFactor: 3, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "catalog"}},
+		"Node failures tolerated now: unknown (reason)\n": {ReplicationFactor: 3, ToleranceError: "reason"},
+		"now: 1 (limited by jobs/0)\nZone failures tolerated now: 0\n": {
+			ReplicationFactor: 5, Nodes: []admin.ClusterNode{{Zone: "a"}}, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "jobs/0"},
+		},
+	} {
+		var out strings.Builder
+		if err := printClusterStatus(&out, &s); err != nil || !strings.HasSuffix(out.String(), want) {
+			t.Errorf("got %q, %v; want it to end with %q", out.String(), err, want)
+		}
+	}
+}

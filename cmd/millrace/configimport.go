@@ -1,0 +1,114 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/config/emqx"
+	"github.com/millrace-mq/millrace/internal/config/imported"
+	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
+)
+
+func configImportCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "import FILE",
+		Short: "Migrate a Mosquitto or EMQX configuration",
+		Long: `Convert a mosquitto.conf or emqx.conf to a Millrace configuration, or an EMQX acl.conf to
+ACL rules for access.rules. The result is written to standard output.
+
+Options that are not converted are reported with their file and line, on standard error and
+at the top of the result. The command fails and writes nothing if an option is unknown, or
+if it affects authentication, authorization or encryption and cannot be converted.
+
+Mosquitto password files, ACL files and dynamic-security.json are validated and used without
+conversion.`,
+		Example: `  millrace config import /etc/mosquitto/mosquitto.conf > millrace.yaml
+  millrace config check -c millrace.yaml
+  millrace config import /etc/emqx/emqx.conf > millrace.yaml
+  millrace config import /etc/emqx/acl.conf > rules.yaml`,
+		Args: argRange(1, 1),
+		RunE: func(c *cobra.Command, files []string) error {
+			text, err := os.ReadFile(files[0])
+			if err != nil {
+				return err
+			}
+			var r *imported.Result
+			switch {
+			case emqx.IsACL(string(text)):
+				return importRules(c, string(text), files[0])
+			case emqx.IsConf(string(text), files[0]):
+				r, err = emqx.Conf(string(text), files[0])
+			default:
+				if r, err = mosquittoconf.Convert(files[0]); err == nil {
+					err = checkMosquittoFiles(r)
+				}
+			}
+			if err != nil {
+				return err
+			}
+			for _, note := range r.Notes {
+				fmt.Fprintln(c.ErrOrStderr(), note)
+			}
+			_, err = fmt.Fprint(c.OutOrStdout(), r.YAML())
+			return err
+		},
+	}
+}
+
+// checkMosquittoFiles validates the password file and the ACL file of an imported configuration. It
+// returns an error if a node would reject a file, or would grant more access than Mosquitto does. A
+// file that cannot be read only adds a note to r. That is safe because a node refuses to start
+// without the file.
+func checkMosquittoFiles(r *imported.Result) error {
+	var problems []error
+	read := func(file, setting string) (text []byte, ok bool) {
+		if file == "" {
+			return nil, false
+		}
+		text, err := os.ReadFile(file)
+		if e, failed := errors.AsType[*fs.PathError](err); failed {
+			r.Note(file, setting, "not checked (%v); the node starts only if it can read the file", e.Err)
+		}
+		return text, err == nil
+	}
+	files := &r.Config.Access
+	if text, ok := read(files.Rules, "access.rules"); ok {
+		_, err := access.ParseRules(text, files.Rules)
+		problems = append(problems, err)
+	}
+	if text, ok := read(files.Users, "access.users"); ok {
+		users, err := access.ParseUsers(string(text), files.Users)
+		problems = append(problems, err)
+		for _, name := range slices.Sorted(maps.Keys(users)) {
+			if users[name].Superuser && files.Rules != "" {
+				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file; remove \"superuser\" from the end of the line (Mosquitto ignores it)", files.Users, name))
+			}
+		}
+	}
+	return errors.Join(problems...)
+}
+
+// importRules converts an EMQX acl.conf to ACL rules and prints them.
+func importRules(c *cobra.Command, text, name string) error {
+	rules, open, err := emqx.Rules(text, name)
+	if err != nil {
+		return err
+	}
+	if _, err := access.ParseRules([]byte(rules), "rules.yaml"); err != nil {
+		return fmt.Errorf("the ACL rules converted from %s are invalid: %w", name, err)
+	}
+	if open {
+		note := name + ": Millrace denies operations that match no rule. If your EMQX uses no_match = allow (the default), add `- allow: all` as the last rule"
+		fmt.Fprintln(c.ErrOrStderr(), note)
+		rules = "# " + note + "\n" + rules
+	}
+	_, err = fmt.Fprint(c.OutOrStdout(), rules)
+	return err
+}

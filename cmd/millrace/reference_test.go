@@ -1,0 +1,97 @@
+package main
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+//go:generate go test -run ^TestReferenceIsCurrent$ -update
+var update = flag.Bool("update", false, "write docs/cli.md")
+
+const referenceIntro = `# Command-line (CLI) reference
+
+<!-- Generated from cmd/millrace by "make docs". Change the help of the commands there. -->
+
+One binary contains the broker, an MQTT client and the admin tools. This page lists every command with its flags
+(options). The help of each command prints the same text in your terminal.
+
+` + "```sh" + `
+millrace serve                            # run the broker
+millrace sub 'greetings/#'                # in a second terminal
+millrace pub greetings/world hello        # in a third terminal
+millrace queue create --help              # show the help of a command
+millrace completion bash > millrace.bash  # shell completion; also for zsh, fish and powershell
+` + "```" + `
+
+For the settings of the broker, see the [configuration reference](configuration.md).
+
+## Commands
+
+| Command | Description |
+| --- | --- |
+`
+
+// visibleCommands returns the descendants of c that appear in the help, each before its
+// subcommands.
+func visibleCommands(c *cobra.Command) []*cobra.Command {
+	var all []*cobra.Command
+	for _, sub := range c.Commands() {
+		if sub.IsAvailableCommand() {
+			all = append(append(all, sub), visibleCommands(sub)...)
+		}
+	}
+	return all
+}
+
+// cliReference returns the contents of docs/cli.md. Help texts are formatted for a terminal, so
+// they go into code blocks unchanged.
+func cliReference() string {
+	var page strings.Builder
+	block := func(title, language, text string) {
+		if text != "" {
+			fmt.Fprintf(&page, "\n%s```%s\n%s\n```\n", title, language, strings.TrimRight(text, "\n"))
+		}
+	}
+	page.WriteString(referenceIntro)
+	commands := visibleCommands(rootCommand())
+	for _, c := range commands {
+		fmt.Fprintf(&page, "| [`%s`](#%s) | %s |\n", c.CommandPath(), strings.ReplaceAll(c.CommandPath(), " ", "-"), c.Short)
+	}
+	for _, c := range commands {
+		fmt.Fprintf(&page, "\n#%s %s\n\n%s.\n", strings.Repeat("#", strings.Count(c.CommandPath(), " ")), c.CommandPath(), c.Short)
+		usage := "Usage: " + c.UseLine()
+		if c.HasAvailableSubCommands() {
+			usage += "\n       " + c.CommandPath() + " [command]"
+		}
+		if len(c.Aliases) > 0 {
+			usage += "\nAliases: " + strings.Join(c.Aliases, ", ")
+		}
+		block("", "text", usage+"\n\n"+c.Long)
+		block("Examples:\n\n", "sh", strings.ReplaceAll("\n"+c.Example, "\n  ", "\n")[1:])
+		block("Flags:\n\n", "text", c.LocalFlags().FlagUsagesWrapped(110)+c.InheritedFlags().FlagUsagesWrapped(110))
+	}
+	return page.String()
+}
+
+// docs/cli.md matches the command tree.
+func TestReferenceIsCurrent(t *testing.T) {
+	const page = "../../docs/cli.md"
+	want := cliReference()
+	if *update {
+		if err := os.WriteFile(page, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if string(got) != want {
+		t.Errorf("%s is not current: make docs", page)
+	}
+}

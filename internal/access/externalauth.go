@@ -1,0 +1,55 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+)
+
+// externalAuth marks a client that an embedding program has authenticated. It is never in the list
+// of configured methods, so the methods of the embedded interface are never called.
+type externalAuth struct{ loginMethod }
+
+var errIdentityChanged = errors.New("Access.Connect must not change Peer.User or Peer.Groups when Peer.Authenticated is true")
+
+// LoginExternal is like Login for a node whose embedding program also checks clients. The
+// configured methods, if any, must accept the client first. It then calls accept, which may modify
+// p. If no method is configured, accept alone verifies the username.
+func (aut *Authenticator) LoginExternal(ctx context.Context, p *ClientIdentity, password []byte, accept func() error) error {
+	w := aut.current.Load()
+	if w.revoked.containsAny(p.Certificates) {
+		return errRevoked
+	}
+	if len(w.methods) > 0 {
+		if err := aut.Login(ctx, p, password); err != nil {
+			return err
+		}
+	}
+	user, groups, expires := p.User, p.Groups, p.Expires
+	if err := accept(); err != nil {
+		return err
+	}
+	p.Expires = earlierExpiry(expires, p.Expires)
+	switch {
+	case p.IsAuthenticated():
+		// The application's accept callback must not change p.User or p.Groups, because a reload
+		// checks them against the password file.
+		if p.User != user || !slices.Equal(p.Groups, groups) {
+			return errIdentityChanged
+		}
+	case p.User != "":
+		p.method = externalAuth{}
+	case w.o.Anonymous == AnonymousNobody:
+		return errAnonymous
+	}
+	return nil
+}
+
+// earlierExpiry returns the earlier of two expiry times, where zero means never.
+func earlierExpiry(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}

@@ -1,0 +1,344 @@
+package broker
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// A broadcast is a message with too many subscribers to serve in one turn. It is numbered and added
+// to a list, and the event loops then visit its subscribers in steps (broadcastPass).
+//
+// Each client records the number up to which it has been served. Code that delivers to a client, or
+// changes its subscriptions or its session, first calls Worker.deliverBroadcasts. Every client
+// therefore sees the same order as if the broadcast had been delivered at once. See
+// docs/design/turns.md.
+
+const (
+	// defaultBroadcastFrom is the default of Options.BroadcastFrom.
+	defaultBroadcastFrom = 128
+	// Every delivery examines the unfinished broadcasts. To limit that cost, the number of
+	// subscribers that a broadcast needs rises by Options.BroadcastFrom for this many passes.
+	passesPerThreshold = 16
+
+	// A pass is full at this many messages or bytes. Its publishers then wait until it starts.
+	maxPassMessages, maxPassBytes = 256, 256 << 10
+	// With this many unfinished broadcasts or bytes, publishers wait until their pass ends.
+	busyBroadcasts, busyBroadcastBytes = 1024, 16 << 20
+	// With this many, messages are delivered at once. This bounds sources that cannot wait.
+	maxBroadcasts, maxBroadcastBytes = 4096, 64 << 20
+)
+
+// broadcastState holds the unfinished broadcasts of a node.
+type broadcastState struct {
+	// list is nil if there are none. It is replaced with mu held.
+	list atomic.Pointer[broadcastList]
+
+	mu     sync.Mutex // guards the following fields
+	last   uint64     // number of the newest broadcast
+	bytes  int
+	passes []*broadcastPass // oldest first
+}
+
+// broadcastList is an immutable snapshot of the unfinished broadcasts.
+type broadcastList struct {
+	all  []*broadcast // in ascending order of number
+	last uint64       // see broadcastState
+}
+
+// broadcast is one message of a broadcastPass. Its message, blob and pendingAck may be used only
+// with a reference to the pass.
+type broadcast struct {
+	number uint64
+	pass   *broadcastPass
+	index  int // position in the pass
+
+	// These fields are copied from the Publication.
+	m           *message.Message
+	pending     *pendingAck
+	blob        *sessionstore.MessageBlob
+	retries     *willShardDeliveries
+	shards      uint64
+	durableOnly bool
+	lastAttempt bool
+
+	encoded *sharedEncodings // nil unless the message is large
+}
+
+// broadcastPass is a netpoll.Job that visits the subscribers of some filters once, and delivers a
+// batch of broadcasts to each. All loops work on it together.
+type broadcastPass struct {
+	b       *Broker
+	home    *netpoll.Loop // starts and finishes the pass
+	sets    []*topic.Set[subscription]
+	filters []string // the filters of sets, sorted
+	// refs counts the goroutines that are delivering, plus one while subscribers are unvisited.
+	refs atomic.Int32
+
+	// These fields are guarded by broadcastState.mu. messages is immutable once started is set.
+	started        bool
+	messages       []*broadcast
+	bytes          int
+	previous, next *broadcastPass // unfinished passes over the same sets, which run in sequence
+	onStart, onEnd []func()       // resume the waiting publishers; they do not block
+
+	mu      sync.Mutex // guards the following fields
+	cursor  topic.SetCursor[subscription]
+	nextSet int // index of the set after the cursor's; above len(sets) when all are visited
+}
+
+// countMatches returns the number of matching non-shared subscriptions.
+func (p *Publication) countMatches() (n int) {
+	for _, set := range p.matches.Sets {
+		n += set.Len()
+	}
+	return n
+}
+
+// startBroadcast schedules the delivery to the message's n non-shared subscriptions. It returns
+// false if the caller must deliver the message at once. Whatever its size, that applies to:
+//   - An outbox message, because it must enter each shard in a single log entry.
+//   - A message for a single shard's sessions, because that shard may still be opening.
+func (p *Publication) startBroadcast(n int) bool {
+	b, q := p.w.b, &p.w.b.broadcasts
+	n -= len(p.matches.Sets) - 1 // one client may have all the filters
+	if n < b.o.BroadcastFrom || p.origin != nil || p.premerged || p.durableOnly && p.shards&(p.shards-1) == 0 {
+		return false
+	}
+	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, lastAttempt: p.lastAttempt}
+	filters := p.listMatchedFilters()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	var all []*broadcast
+	if list := q.list.Load(); list != nil {
+		all = list.all
+	}
+	closing := x.shards&^b.ServedShards() != 0 // see flushBroadcasts
+	if closing || len(all) >= maxBroadcasts || q.bytes >= maxBroadcastBytes || n < b.o.BroadcastFrom*(1+len(q.passes)/passesPerThreshold) {
+		x.m.Release()
+		return false
+	}
+	if p.waits && p.m.QoS > 0 && b.sessions != nil {
+		p.waiter().Expect()
+		x.pending = p.pending
+	}
+	if p.lastAttempt {
+		x.retries = new(willShardDeliveries)
+	}
+	if x.m.Size() >= minSharedEncoding {
+		x.encoded = new(sharedEncodings)
+	}
+	x.blob.Hold()
+	pass := p.choosePass(filters)
+	q.last++
+	x.number, x.pass, x.index = q.last, pass, len(pass.messages)
+	pass.messages = append(pass.messages, x)
+	pass.bytes += x.m.Size()
+	q.bytes += x.m.Size()
+	q.list.Store(&broadcastList{append(all, x), q.last})
+	switch {
+	case len(all) >= busyBroadcasts || q.bytes >= busyBroadcastBytes:
+		p.pausePublisher(&pass.onEnd)
+	case pass.isFull() || pass.previous != nil && pass.previous.isFull() && !pass.previous.started:
+		p.pausePublisher(&pass.onStart)
+	}
+	return true
+}
+
+// listMatchedFilters returns the sorted filters of the matching sets, valid until the next call.
+func (p *Publication) listMatchedFilters() []string {
+	p.filters = p.filters[:0]
+	for _, set := range p.matches.Sets {
+		for s := range set.Each {
+			p.filters = append(p.filters, routingFilter(s.Filter))
+			break
+		}
+	}
+	slices.Sort(p.filters)
+	p.filters = slices.Compact(p.filters)
+	return p.filters
+}
+
+// choosePass returns a pass over the matching sets that can take another message, and creates one
+// if necessary. The caller must hold broadcastState.mu.
+func (p *Publication) choosePass(filters []string) *broadcastPass {
+	b, q := p.w.b, &p.w.b.broadcasts
+	var last *broadcastPass
+	for _, x := range q.passes {
+		if x.next == nil && slices.Equal(x.sets, p.matches.Sets) && slices.Equal(x.filters, filters) {
+			last = x
+		}
+	}
+	if last != nil && !last.started && !last.isFull() {
+		return last
+	}
+	pass := &broadcastPass{b: b, home: p.w.turn.Loop(), sets: slices.Clone(p.matches.Sets), filters: slices.Clone(filters), previous: last}
+	if pass.home == nil {
+		pass.home = b.loops[q.last%uint64(len(b.loops))]
+	}
+	pass.refs.Store(1)
+	if q.passes = append(q.passes, pass); last != nil {
+		last.next = pass
+	} else {
+		pass.home.Do(pass.start) // as a task, so that the rest of the publisher's read can join
+	}
+	return pass
+}
+
+func (p *broadcastPass) isFull() bool {
+	return len(p.messages) >= maxPassMessages || p.bytes >= maxPassBytes
+}
+
+// pausePublisher pauses the client or peer that sent the message, if any, and adds the function
+// that resumes it to waiters.
+func (p *Publication) pausePublisher(waiters *[]func()) {
+	switch c := p.w.reading; {
+	case p.fromPeer:
+		resumed := make(chan struct{})
+		p.w.peerResumed = resumed
+		*waiters = append(*waiters, func() { close(resumed) })
+	case p.acknowledged && c != nil && c != p.w.closing && c.PauseReading(stopQuantum):
+		*waiters = append(*waiters, func() { c.Post((*resumeAfterYield)(c)) })
+	}
+}
+
+// start closes the pass to further messages and hands it to the event loops.
+func (p *broadcastPass) start(*netpoll.Turn) {
+	q, loops := &p.b.broadcasts, p.b.loops
+	q.mu.Lock()
+	p.started = true
+	q.mu.Unlock()
+	for _, resume := range p.onStart {
+		resume()
+	}
+	n := 0
+	for _, set := range p.sets {
+		n += set.Len()
+	}
+	const minSubscribersPerLoop = 32 // with fewer, waking a loop costs more than it saves
+	for i := range min(len(loops), 1+n/minSubscribersPerLoop) {
+		loops[(p.home.Index()+i)%len(loops)].StartJob(p)
+	}
+}
+
+// claimSubscribers fills batch with unvisited subscriptions and returns the filled part. The caller
+// must hold a reference.
+func (p *broadcastPass) claimSubscribers(batch []*subscription) []*subscription {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := 0
+	for n < len(batch) && p.nextSet <= len(p.sets) {
+		if batch[n] = p.cursor.Next(); batch[n] != nil {
+			n++
+		} else if p.nextSet++; p.nextSet <= len(p.sets) {
+			p.cursor = p.sets[p.nextSet-1].Cursor()
+		} else {
+			p.release()
+		}
+	}
+	return batch[:n]
+}
+
+// acquire takes a reference to the pass. It returns false if all subscribers have been served.
+func (p *broadcastPass) acquire() bool {
+	for n := p.refs.Load(); n > 0; n = p.refs.Load() {
+		if p.refs.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+	return false
+}
+
+// release drops a reference. The caller may hold a client's mutex.
+func (p *broadcastPass) release() {
+	if p.refs.Add(-1) == 0 {
+		p.home.Do(p.finish)
+	}
+}
+
+// finish removes the pass's broadcasts, lets their acknowledgements proceed and starts the next
+// pass over the same sets.
+func (p *broadcastPass) finish(t *netpoll.Turn) {
+	waited := false
+	for _, x := range p.messages {
+		x.blob.Release()
+		if x.pending != nil {
+			waited = waited || x.pending.left.Load() > 1
+			x.pending.Done(0, nil)
+		}
+		x.m.Release()
+	}
+	if p.b.worker(t).MarkDirty(); waited {
+		p.b.sessions.FlushDirty() // see durableSession.inBroadcast
+	}
+	q := &p.b.broadcasts
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.bytes -= p.bytes
+	q.passes = slices.DeleteFunc(q.passes, func(x *broadcastPass) bool { return x == p })
+	if len(q.passes) == 0 {
+		q.list.Store(nil)
+	} else {
+		rest := slices.DeleteFunc(slices.Clone(q.list.Load().all), func(x *broadcast) bool { return x.pass == p })
+		q.list.Store(&broadcastList{rest, q.last})
+	}
+	if next := p.next; next != nil {
+		p.next, next.previous = nil, nil
+		next.home.Do(next.start)
+	}
+	for _, resume := range p.onEnd {
+		resume()
+	}
+}
+
+// awaitBroadcasts blocks until the broadcasts published so far have finished, or ctx is done.
+func (b *Broker) awaitBroadcasts(ctx context.Context) error {
+	q := &b.broadcasts
+	q.mu.Lock()
+	ended := make(chan struct{}, len(q.passes))
+	for _, p := range q.passes {
+		p.onEnd = append(p.onEnd, func() { ended <- struct{}{} })
+	}
+	q.mu.Unlock()
+	for range cap(ended) {
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// flushBroadcasts delivers the unfinished broadcasts to the sessions of the shards in the bit mask.
+// This node must have stopped serving them, so that no later broadcast includes them. It must not
+// be called on an event loop.
+func (b *Broker) flushBroadcasts(shards uint64) {
+	b.broadcasts.mu.Lock() // waits for a startBroadcast that saw the shards as served
+	idle := len(b.broadcasts.passes) == 0
+	b.broadcasts.mu.Unlock()
+	if idle {
+		return
+	}
+	b.clients.each(func(c *Client) {
+		if c.hasFlag(isDurable) && shards>>sessionstore.ShardOf(c.id())&1 != 0 {
+			b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).flushBroadcastsTo(c) })
+		}
+	})
+	b.sessions.FlushDirty()
+}
+
+// PendingBroadcasts returns the number of messages with many subscribers whose delivery has not
+// finished.
+func (b *Broker) PendingBroadcasts() int {
+	if list := b.broadcasts.list.Load(); list != nil {
+		return len(list.all)
+	}
+	return 0
+}

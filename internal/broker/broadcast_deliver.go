@@ -1,0 +1,185 @@
+package broker
+
+import (
+	"slices"
+	"sort"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// Costs of a broadcast, in the units of netpoll.Turn.Spend. A write adds netpoll.ConnCost.
+const (
+	visitCost    = 2  // examining a subscriber
+	inflightCost = 2  // a QoS 1 or 2 delivery
+	storeCost    = 12 // a QoS 1 or 2 delivery to a durable session
+	bytesPerUnit = 256
+	// maxClaim is the number of subscribers that a loop takes from a pass at a time.
+	maxClaim = 8
+)
+
+// broadcastScratch is a worker's reusable state for delivering broadcasts.
+type broadcastScratch struct {
+	// p is separate from Worker.current, because broadcasts are delivered in the middle of other
+	// publications.
+	p       *Publication
+	subs    []*subscription
+	encoded []encodedPublishCache // by broadcast.index, for the current step
+}
+
+// RunStep implements netpoll.Job.
+func (p *broadcastPass) RunStep(t *netpoll.Turn) (done bool) {
+	if !p.acquire() {
+		return true
+	}
+	defer p.release()
+	w := p.b.worker(t)
+	s := &w.broadcast
+	s.encoded = slices.Grow(s.encoded[:0], len(p.messages))[:len(p.messages)]
+	defer clear(s.encoded)
+	var batch [maxClaim]*subscription
+	sent, cost := &w.stats.counts[BytesSent], netpoll.ConnCost+len(p.messages)+p.bytes/bytesPerUnit
+	for more := true; more && !done; more = t.Budget() > 0 {
+		want := min(max(1, t.Budget()/cost), maxClaim)
+		claimed := p.claimSubscribers(batch[:want])
+		done = len(claimed) < want
+		for _, sub := range claimed {
+			c, before := owner(sub), sent.Load()
+			c.mu.Lock()
+			w.advanceClient(c, p.b.broadcasts.list.Load(), p)
+			c.mu.Unlock()
+			t.Spend(visitCost)
+			if n := sent.Load() - before; n > 0 {
+				t.Spend(netpoll.ConnCost + int(n/bytesPerUnit))
+			}
+		}
+	}
+	return done
+}
+
+// deliverBroadcasts delivers the unfinished broadcasts that have not reached c yet. The caller must
+// hold c.mu.
+func (w *Worker) deliverBroadcasts(c *Client) {
+	if list := w.b.broadcasts.list.Load(); list != nil {
+		w.advanceClient(c, list, nil)
+	}
+}
+
+// flushBroadcastsTo is like deliverBroadcasts, but the caller must not hold c.mu.
+func (w *Worker) flushBroadcastsTo(c *Client) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	w.deliverBroadcasts(c)
+}
+
+// advanceClient delivers the broadcasts in list that c subscribes to and has not received, in
+// order. If it is called by a step of a pass, it stops after that pass's last message. The caller
+// must hold c.mu, and must have loaded list with it held.
+func (w *Worker) advanceClient(c *Client, list *broadcastList, step *broadcastPass) {
+	served, until := c.lastBroadcast(list.last), list.last
+	if step != nil {
+		until = step.messages[len(step.messages)-1].number
+	}
+	if served >= until {
+		return
+	}
+	c.setLastBroadcast(until)
+	rest := list.all[sort.Search(len(list.all), func(i int) bool { return list.all[i].number > served }):]
+	for len(rest) > 0 && rest[0].number <= until {
+		pass, n := rest[0].pass, 1
+		for n < len(rest) && rest[n].pass == pass && rest[n].number <= until {
+			n++
+		}
+		subs := c.appendSubscriptions(w.broadcast.subs[:0], pass.filters)
+		switch {
+		case len(subs) == 0:
+		case pass == step:
+			w.deliverBatch(c, subs, rest[:n], w.broadcast.encoded)
+		case pass.acquire(): // fails only if c subscribed while the message was being published
+			w.deliverBatch(c, subs, rest[:n], nil)
+			pass.release()
+		}
+		clear(subs)
+		w.broadcast.subs, rest = subs, rest[n:]
+	}
+}
+
+// appendSubscriptions appends the client's subscriptions that the router has under one of the
+// sorted filters. The caller must hold c.mu.
+func (c *Client) appendSubscriptions(dst []*subscription, filters []string) []*subscription {
+	if c.hasFlag(hasPrefixedFilter) || len(filters) > 1 && c.sess.Subscriptions() < len(filters) {
+		for s := range c.sess.All() {
+			if _, found := slices.BinarySearch(filters, routingFilter(s.Filter)); found {
+				dst = append(dst, s)
+			}
+		}
+		return dst
+	}
+	for _, filter := range filters {
+		if s := c.sess.Subscription(filter); s != nil {
+			dst = append(dst, s)
+		}
+	}
+	return dst
+}
+
+// deliverBatch delivers broadcasts of one pass to c, whose matching subscriptions are subs. encoded
+// holds the pass's cached encodings, or is nil. The caller must hold c.mu and a reference to the
+// pass.
+func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcast, encoded []encodedPublishCache) {
+	p, cost := w.broadcast.p, 0
+	for _, x := range batch {
+		p.m, p.waits, p.pending, p.blob, p.retries = x.m, x.pending != nil, x.pending, x.blob, x.retries
+		p.shards, p.localShards, p.durableOnly, p.lastAttempt = x.shards, x.shards, x.durableOnly, x.lastAttempt
+		same := &p.plain
+		if encoded != nil {
+			same = &encoded[x.index]
+		} else {
+			same.reset()
+		}
+		same.shared = x.encoded
+		if len(subs) == 1 {
+			p.deliverLocked(c, subs[0], same)
+		} else {
+			p.merged.mergeClient(subs, x.m.Sender, func(s *subscription) bool {
+				p.deliverLocked(c, s, same)
+				return true
+			})
+		}
+		switch {
+		case x.m.QoS == 0:
+		case c.durable != nil:
+			cost += storeCost
+		default:
+			cost += inflightCost
+		}
+	}
+	p.m, p.pending, p.blob, p.retries, p.plain.shared = nil, nil, nil, nil, nil
+	w.turn.Spend(cost + len(batch)*len(subs)/4)
+}
+
+// minSharedEncoding is the size in bytes from which a broadcast is encoded once for all turns.
+// Subscribers that cannot take it at once then share one copy.
+const minSharedEncoding = 4 << 10
+
+// sharedEncodings is the equivalent of encodedPublishCache across turns and event loops.
+type sharedEncodings [4]atomic.Pointer[sharedEncoding]
+
+type sharedEncoding struct {
+	netpoll.ArenaSlice
+	expiry int64 // see session.Delivery
+}
+
+// encodeVariant returns entry i, and encodes it if it is missing or its expiry interval is stale.
+func (s *sharedEncodings) encodeVariant(i int, w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
+	e := s[i].Load()
+	if e == nil || e.expiry != d.Expiry {
+		packet := mqtt.AppendPublish(nil, v, d.Head(), m.Topic, w.selectProps(m, d), m.Payload)
+		e = &sharedEncoding{netpoll.ShareBytes(packet), d.Expiry}
+		s[i].Store(e)
+	}
+	return e.ArenaSlice
+}

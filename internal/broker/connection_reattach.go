@@ -1,0 +1,338 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// This file keeps a client connected when its session gets a new owner. See
+// docs/design/reattach.md.
+
+// trackingMode describes a Connection's part in reattachment.
+type trackingMode uint8
+
+const (
+	untracked      trackingMode = iota // the connection closes when its session moves
+	trackedHere                        // this node has the socket; see rareConnectionFields.tracker
+	trackedByProxy                     // another node has the socket, and expects proxy frames
+	reattaching                        // established, but not attached to its session
+	replaced                           // another handler has taken over the socket
+)
+
+// reattachRequest is the part of a pendingConnect that continues an established connection.
+type reattachRequest struct {
+	attachment
+	state *session.ConnectionState
+}
+
+// canTrack reports whether a connection to this node qualifies for reattachment.
+func (b *Broker) canTrack(pending *pendingConnect) bool {
+	return b.allows(feature.Reattach) && !pending.step.Done && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
+}
+
+// newToken returns the token to store for a new connection, or 0 if it cannot be reattached.
+func (b *Broker) newToken(pending *pendingConnect) uint64 {
+	if pending.proxyTracks || !pending.forwarded && b.canTrack(pending) {
+		return rand.Uint64() | 1
+	}
+	return 0
+}
+
+// expectReattach lets an offline session keep its burst allowance while its connection can still be
+// reattached, which requires a token. The caller must hold the client's mutex.
+func (d *durableSession) expectReattach(now int64) {
+	until := int64(0)
+	if d.token != 0 {
+		until = now + forwardTimeout.Milliseconds()
+	}
+	d.c.sess.ExpectReattach(until)
+}
+
+// beginTracking starts tracking a connection that has just been attached, if its session has a
+// token. The caller must hold the client's mutex.
+func (c *Connection) beginTracking(w *Worker, pending *pendingConnect) {
+	client, d := c.client, c.client.durable
+	if d == nil || d.token == 0 || c.state != connLive {
+		return
+	}
+	a := attachment{d.token, d.shard.Term, client.sess.Limits().DigestAnnounced(c.version)}
+	if d.inputPaused = false; pending.forwarded {
+		c.tracking = trackedByProxy
+		sendAttached(w.turn, c.conn, a, d.restored)
+		return
+	}
+	if c.tracking == reattaching {
+		w.finishReattach(c)
+	} else {
+		c.ensureRare().tracker = c.newTracker(pending, client.readRare().identity)
+		a.token = 0 // set by releaseConnack
+	}
+	c.tracking, c.rare.tracker.attachment = trackedHere, a
+}
+
+// releaseConnack sends the CONNACK, and the packets after it, once the token is committed.
+func (c *Connection) releaseConnack(token uint64) {
+	if c.conn.Uncork(); c.tracking == trackedHere {
+		c.rare.tracker.token = token
+	}
+}
+
+// isRepeated reports whether a previous owner may have delivered this QoS 1 message. A temporary
+// failure must then not be reported as a rejection, because the client has sent the message only
+// once and would conclude that it had no effect.
+func (c *Connection) isRepeated(p *mqtt.Publish) bool {
+	return p.Dup && p.QoS == 1 && c.version == mqtt.V5 && c.rare != nil && c.rare.reattached
+}
+
+// trackInput passes complete packets from the client to the connection's tracker, if it has one.
+func (c *Connection) trackInput(w *Worker, packets []byte) {
+	if c.tracking == trackedHere {
+		c.rare.tracker.observeInput(w, packets)
+	}
+}
+
+// describeDelivery tells the connection's tracker which QoS 1 message is sent next.
+func (c *Connection) describeDelivery(w *Worker, d session.ObservedDelivery) {
+	switch {
+	case d.Number == 0:
+	case c.tracking == trackedHere:
+		c.rare.tracker.observeDescription(d)
+	default:
+		sendDescription(w.turn, c.conn, d)
+	}
+}
+
+// reportBuffering passes proxyBuffering or proxyFlushed to the connection's tracker.
+func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
+	if c.tracking == trackedHere {
+		c.rare.tracker.observeBuffering(t.Awake(), kind)
+	} else {
+		sendBytes(t, c.conn, []byte{kind})
+	}
+}
+
+const (
+	// pauseTimeout limits how long a planned move waits for the publishes of connected clients.
+	pauseTimeout = 250 * time.Millisecond
+	// receiptTimeout limits how long it then waits for their QoS 0 messages to reach the peers.
+	receiptTimeout = time.Second
+)
+
+// PauseShards prepares the planned move of open shards. It pauses the input of their tracked
+// connections, and waits up to 1.25 s until the packets read so far are processed. The caller must
+// then close the shards. It must not be called on an event loop.
+func (b *Broker) PauseShards(shards []*sessionstore.Shard) { b.pauseShards(shards, true) }
+
+// pauseShards implements PauseShards. Unless local is true, it pauses only proxied connections.
+func (b *Broker) pauseShards(shards []*sessionstore.Shard, local bool) {
+	if len(shards) == 0 {
+		return
+	}
+	var busy []*Client
+	b.clients.each(func(c *Client) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if l, d := c.activeConn, c.durable; l != nil && d != nil && d.token != 0 && (local || l.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
+			busy = append(busy, c)
+			l.do(l.pauseForMove)
+		}
+	})
+	if len(busy) == 0 {
+		return
+	}
+	for end := time.Now().Add(pauseTimeout); len(busy) > 0 && time.Now().Before(end); {
+		time.Sleep(time.Millisecond)
+		busy = slices.DeleteFunc(busy, (*Client).isReadyToMove)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), receiptTimeout)
+	defer cancel()
+	b.peers.AwaitReceipts(ctx)
+}
+
+func (c *Client) isReadyToMove() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	d := c.durable
+	return c.activeConn == nil || d == nil || d.shard.Closed() || d.inputPaused && c.sess.Unanswered() == 0 && d.shard.Passed(d.gen)
+}
+
+// pauseForMove stops the connection's input at a packet boundary.
+func (c *Connection) pauseForMove(t *netpoll.Turn) {
+	switch {
+	case c.state != connLive:
+	case c.tracking == trackedHere:
+		c.PauseReading(stopLeaving)
+		c.markInputPaused()
+	case c.tracking == trackedByProxy:
+		c.ensureRare().pauseRequested = true
+		sendBytes(t, c.conn, []byte{proxyPause})
+	}
+}
+
+// acceptPause reports whether b starts with the proxy's response to pauseForMove.
+func (c *Connection) acceptPause(b []byte) bool {
+	if b[0] != proxyPause || c.rare == nil || !c.rare.pauseRequested {
+		return false
+	}
+	c.markInputPaused()
+	return true
+}
+
+func (c *Connection) markInputPaused() {
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	if d := c.client.durable; d != nil {
+		d.inputPaused = true
+	}
+}
+
+// leaveSession detaches a connection from a session that this node no longer serves. A tracked
+// connection follows the session. Any other connection closes without a DISCONNECT, because some
+// clients never reconnect after receiving one.
+func (c *Connection) leaveSession(t *netpoll.Turn) {
+	if c.state != connLive {
+		return
+	}
+	w := c.b.worker(t)
+	c.state, c.end = connClosing, session.ShuttingDown
+	c.detachClient(w, true)
+	if c.tracking != untracked && !c.b.peers.BuffersForLivePeer() {
+		c.reportBuffering(t, proxyFlushed)
+	}
+	if c.tracking == trackedHere && c.rare.tracker.token != 0 {
+		c.tracking, c.pauseReasons = replaced, 0
+		w.reattach(c.conn, c.rare.tracker, nil)
+		return
+	}
+	if c.tracking == trackedByProxy {
+		sendBytes(t, c.conn, []byte{proxyMoved})
+	}
+	c.conn.Close(t)
+}
+
+// reattach gives a socket that has lost its session a new handler, which attaches it to the
+// session's next owner. If err is not nil, it closes the socket for that reason instead. It must
+// not be called while the socket's input is being handled.
+func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error) {
+	c := &Connection{ListenerInfo: k.ListenerInfo, conn: socket, version: k.version, tracking: reattaching}
+	c.rare = &rareConnectionFields{user: k.user, tracker: k}
+	socket.SetHandler(c)
+	c.Log(slog.LevelDebug, "reattaching connection to a new session owner", "client", k.clientID, "unanswered", len(k.requests))
+	var pending *pendingConnect
+	if err == nil {
+		pending, err = c.prepareReattach(k)
+	}
+	if err != nil {
+		c.refuseReattach(w, k.clientID, err)
+		return
+	}
+	socket.SetAlarm(forwardTimeout + connectGracePeriod)
+	if w.reattaching == nil {
+		w.reattaching = map[*Connection]struct{}{}
+	}
+	w.reattaching[c] = struct{}{}
+	c.claimClient(w, pending)
+}
+
+// finishReattach records on the socket's node that an owner has accepted the connection.
+func (w *Worker) finishReattach(c *Connection) {
+	w.Count(Reattached, 1)
+	if delete(w.reattaching, c); len(w.reattaching) == 0 {
+		w.reattaching = nil
+	}
+}
+
+var (
+	errNodeStopping = errors.New("the node is shutting down")
+	errMayReorder   = errors.New("the previous owner may still have the client's messages for an unreachable node")
+)
+
+// prepareReattach puts the unanswered packets back into the socket's input, and returns the CONNECT
+// that reattaches the connection.
+func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, error) {
+	if c.b.closing.Load() {
+		return nil, errNodeStopping
+	}
+	if c.b.awake() < k.pinnedUntil {
+		return nil, errMayReorder
+	}
+	input, err := k.takeRequests()
+	if err != nil {
+		return nil, err
+	}
+	c.conn.Pause()
+	c.conn.Unread(input)
+	pending := &pendingConnect{packet: new(mqtt.Connect), body: k.connect, paused: true, owned: true, reattach: &reattachRequest{k.attachment, &k.state}}
+	if c.rare.peer = k.identity; k.identity == nil {
+		c.rare.peer = c.newIdentity(k.clientID, "")
+	}
+	// The next owner may be this node. It derives the client's rights as any other node does.
+	identity, err := c.b.encodeIdentity(c.rare.peer)
+	if err == nil {
+		c.rare.peer, pending.rights, err = c.b.decodeIdentity(identity)
+	}
+	return pending, errors.Join(err, pending.packet.Decode(k.connect))
+}
+
+var (
+	errSessionTaken  = errors.New("the session has ended or has had another connection, or its will has been published")
+	errStaleOwner    = errors.New("the session has a newer owner")
+	errLimitsChanged = errors.New("the limits announced in CONNACK have changed")
+)
+
+// claimForReattach is the equivalent of claimClient for an established connection. It never creates
+// a session or closes another connection.
+func (c *Connection) claimForReattach(w *Worker, pending *pendingConnect) {
+	if c.forwardToOwner(w, pending) {
+		return
+	}
+	client := w.b.clients.find(pending.id())
+	if client != nil && client.connection() == nil {
+		c.suspend(pending)
+		w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: c, keepOld: true})
+	} else if !c.forwardToOwner(w, pending) { // the shard may have just closed
+		c.refuseReattach(w, pending.id(), errSessionTaken)
+	}
+}
+
+// check returns an error unless the request continues the last connection of the client's session.
+// It returns nil for a nil request. The caller must hold the client's mutex.
+func (r *reattachRequest) check(c *Client, resumed bool) error {
+	switch d := c.durable; {
+	case r == nil:
+	case !resumed || d == nil || d.ending || d.token != r.token:
+		return errSessionTaken
+	case d.shard.Term < r.term:
+		return errStaleOwner
+	}
+	return nil
+}
+
+// apply attaches the connection's state to the session. The caller must hold the client's mutex.
+func (r *reattachRequest) apply(c *Client, now int64, p *mqtt.Connect) (session.ConnectResult, error) {
+	if c.sess.Limits().DigestAnnounced(p.Version) != r.limits {
+		return session.ConnectResult{}, errLimitsChanged
+	}
+	r.state.ForgetNumbersAbove(c.durable.restored)
+	return c.sess.Reattach(now, p, r.state)
+}
+
+// refuseReattach closes a connection that cannot follow its session.
+func (c *Connection) refuseReattach(w *Worker, clientID string, err error) {
+	c.Log(slog.LevelInfo, "connection closed: cannot reattach it to its session", "client", clientID, "detail", err.Error())
+	if c.conn.Multiplexed() {
+		sendBytes(w.turn, c.conn, []byte{proxyRefused})
+	}
+	c.state = connClosing
+	c.conn.Close(w.turn)
+}

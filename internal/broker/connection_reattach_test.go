@@ -1,0 +1,155 @@
+package broker
+
+import (
+	"bytes"
+	"reflect"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// gatedOwners is a SessionOwners that accepts no proxied client while it is closed.
+type gatedOwners struct {
+	noRemoteOwners
+	closed atomic.Bool
+}
+
+func (o *gatedOwners) Serves(_ int, then func(bool)) { then(!o.closed.Load()) }
+
+// proxiedClient is a client of the node edge whose session is on the node owner.
+type proxiedClient struct {
+	*peer
+	edge, owner *sessionOwner
+	gate        gatedOwners
+}
+
+func newProxiedClient(t *testing.T) *proxiedClient {
+	c, way := new(proxiedClient), new(unresponsiveOwners)
+	var tracks atomic.Bool
+	c.owner = newOwnerWith(t, func(*Broker) SessionOwners { return &c.gate })
+	way.b = c.owner.Broker
+	c.edge = newOwnerWith(t, func(b *Broker) SessionOwners {
+		b.UseFeatureLevel(func(feature.Level) bool { return tracks.Load() })
+		return way
+	})
+	c.edge.dial(t, mqtt.V5, "camera", keep)
+	c.edge.shut("camera")
+	tracks.Store(true)
+	c.peer = c.edge.dial(t, mqtt.V5, "camera", keep)
+	c.subscribe("a", 0)
+	return c
+}
+
+// moveSession reloads the session from its shard, and calls meanwhile before the reattachment.
+func (c *proxiedClient) moveSession(meanwhile func()) {
+	c.gate.closed.Store(true)
+	c.owner.open(c.owner.shut("camera"))
+	meanwhile()
+	c.gate.closed.Store(false)
+}
+
+// The next owner receives the whole packet, and its delivery is streamed to the client.
+func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
+	c := newProxiedClient(t)
+	p := mqtt.Publish{Topic: []byte("a"), Payload: bytes.Repeat([]byte{proxyMoved}, 3*streamFrom)}
+	packet := p.Append(nil, mqtt.V5)
+	c.write(packet[:1000])
+	c.owner.until("the owner has a part", func() bool { return c.owner.link("camera").conn.InputBufferSize() > 0 })
+	c.moveSession(func() {})
+	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
+	c.write(packet[1000:])
+	if got := c.next().Payload; !bytes.Equal(got, p.Payload) {
+		t.Errorf("received %d bytes that differ from the payload", len(got))
+	}
+	c.quiet()
+}
+
+func TestUnsafeReattachClosesAndIsCounted(t *testing.T) {
+	for name, change := range map[string]func(owner *sessionOwner){
+		"another connection is open": func(owner *sessionOwner) { owner.resume("camera") },
+		"another connection has ended": func(owner *sessionOwner) {
+			other := owner.resume("camera")
+			other.write(new(mqtt.Disconnect).Append(nil, mqtt.V5))
+			other.closed()
+		},
+		"the limits have changed": func(owner *sessionOwner) {
+			limits := *owner.limits.Load()
+			limits.Session.ReceiveMaximum = 3
+			owner.SetLimits(&limits)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newProxiedClient(t)
+			c.moveSession(func() { change(c.owner) })
+			if last, _ := c.closed(); last.Type != 0 {
+				t.Errorf("the client was sent %v", last.Type)
+			}
+			c.edge.until("the failure is counted", func() bool { return c.edge.Count(ReattachFailures) == 1 })
+			if n := c.owner.Count(Disconnects + Counter(session.TakenOver)); n != 0 {
+				t.Error("the old connection has displaced a newer one")
+			}
+		})
+	}
+}
+
+// A publisher follows its session only if no message that it has published could be overtaken.
+func TestBufferedMessagesPreventReattach(t *testing.T) {
+	for stillBuffered, want := range map[bool]Counter{true: ReattachFailures, false: Reattached} {
+		c := newProxiedClient(t)
+		buffers := &c.owner.peers.(*downPeers).buffers
+		buffers.Store(true)
+		c.write((&mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
+		c.read(mqtt.PUBACK, (&mqtt.Ack{Type: mqtt.PUBACK}).Decode)
+		buffers.Store(stillBuffered)
+		c.moveSession(func() {})
+		c.edge.until("the outcome is counted", func() bool { return c.edge.Count(want) == 1 })
+	}
+}
+
+func TestUncopiedRequestPreventsReattachUntilAnswered(t *testing.T) {
+	k := &connectionTracker{ListenerInfo: new(Broker).Listener("test"), version: mqtt.V311}
+	large := mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: make([]byte, maxRequestBytes)}
+	small := (&mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 2}).Append(nil, k.version)
+	k.observeInput(new(Worker), append(large.Append(nil, k.version), small...))
+	if _, err := k.takeRequests(); err != errRequestNotCopied {
+		t.Errorf("before the PUBACK: %v", err)
+	}
+	k.observeOutput(mqtt.AppendAck(nil, k.version, mqtt.PUBACK, 1, mqtt.Success))
+	small[0] |= 0x08 // DUP
+	if input, err := k.takeRequests(); err != nil || !bytes.Equal(input, small) {
+		t.Errorf("after the PUBACK: %q, %v", input, err)
+	}
+}
+
+func TestReattachRequestEncoding(t *testing.T) {
+	want := &reattachRequest{attachment{1 << 63, 2, 3}, &session.ConnectionState{
+		Deliveries: []session.ObservedDelivery{{}, {Number: 1 << 40, Checksum: 1 << 31, Stage: session.Completed}},
+		Aliases:    [][]byte{nil, []byte("a/b")},
+	}}
+	data := (&forwardedConnectHeader{Reattach: want}).encode()
+	var h forwardedConnectHeader
+	if err := h.decode(data); err != nil || !reflect.DeepEqual(h.Reattach, want) {
+		t.Errorf("decoded %+v, %v", h.Reattach, err)
+	}
+	for n := range data {
+		if h.decode(data[:n]) == nil {
+			t.Errorf("the first %d bytes were accepted", n)
+		}
+	}
+}
+
+// The socket outlives the client's close, because its DISCONNECT may have to reach another owner.
+func TestDisconnectOfClosedSocketReachesNextOwner(t *testing.T) {
+	c := newProxiedClient(t)
+	c.owner.link("camera").conn.Pause()
+	c.write(new(mqtt.Disconnect).Append(nil, mqtt.V5))
+	c.c.Close()
+	time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
+	c.moveSession(func() {})
+	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
+	c.edge.until("the socket is closed", func() bool { return c.edge.proxied.Load() == 0 })
+}

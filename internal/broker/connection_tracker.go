@@ -1,0 +1,287 @@
+package broker
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// connectionTracker holds the state that the socket's node needs to reattach a connection to
+// another owner of its session. It observes the packets in both directions. See
+// docs/design/reattach.md.
+//
+// The observe methods are safe for concurrent use. Only the connection's event loop may use the
+// fields above mu.
+type connectionTracker struct {
+	*ListenerInfo
+	clientID, user string
+	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
+	connect        []byte          // body of the CONNECT that reattaches the connection
+	attachment                     // the token is 0 until an owner has stored it
+	version        mqtt.Version
+
+	mu           sync.Mutex
+	ended        bool  // the owner closes the connection, or will because of a bad packet
+	leaving      bool  // the client has sent DISCONNECT
+	pings        int32 // unanswered PINGREQs; negative if some were answered early
+	pinnedUntil  int64 // awake time before which another owner could reorder messages
+	requestBytes int
+	requests     []unansweredRequest      // in arrival order
+	next         session.ObservedDelivery // describes the next outbound QoS 1 PUBLISH
+	state        session.ConnectionState
+}
+
+// attachment identifies the link between a connection and its session.
+type attachment struct {
+	token  uint64 // random and not 0; stored as session.Snapshot.Token
+	term   uint64 // Raft term of the owner
+	limits uint32 // see session.Limits.DigestAnnounced
+}
+
+// unansweredRequest is a packet from the client that the next owner must process again.
+type unansweredRequest struct {
+	packet []byte // nil if it was not copied
+	id     uint16
+	answer mqtt.Type
+}
+
+// maxRequestBytes limits the copies of one connection's unanswered packets.
+const maxRequestBytes = 1 << 20
+
+// newTracker returns a tracker for the connection. identity may be nil.
+func (c *Connection) newTracker(pending *pendingConnect, identity *ClientIdentity) *connectionTracker {
+	p := *pending.packet
+	p.ClientID, p.CleanStart, p.HasWill, p.HasUsername, p.HasPassword = []byte(pending.id()), false, false, false, false
+	packet := p.Append(nil, c.version)
+	h, _, _ := mqtt.ParseHeader(packet)
+	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:], version: c.version}
+	if identity != nil && needsIdentity(identity, false) {
+		k.identity = identity
+	}
+	return k
+}
+
+// readPacketID returns the packet identifier from a packet's body, or 0 if the body is too short.
+// The packet must be of a kind that has an identifier.
+func readPacketID(h mqtt.Header, body []byte) uint16 {
+	at := 0
+	if h.Type == mqtt.PUBLISH && len(body) >= 2 {
+		at = 2 + int(binary.BigEndian.Uint16(body))
+	}
+	if len(body) < at+2 {
+		return 0
+	}
+	return binary.BigEndian.Uint16(body[at:])
+}
+
+// observeInput records complete packets from the client, before the owner can respond to them.
+func (k *connectionTracker) observeInput(w *Worker, b []byte) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for len(b) > 0 {
+		h, _, _ := mqtt.ParseHeader(b)
+		k.recordInput(w, h, b[:h.Len()])
+		b = b[h.Len():]
+	}
+}
+
+func (k *connectionTracker) recordInput(w *Worker, h mqtt.Header, packet []byte) {
+	body := packet[h.Size:]
+	id := readPacketID(h, body)
+	rejected := len(body) > 2 && mqtt.ReasonCode(body[2]).IsError() // for acknowledgements
+	switch h.Type {
+	case mqtt.PUBLISH:
+		switch packet = k.resolveAlias(&w.trackedPublish, h, packet); h.Flags >> 1 & 3 {
+		case 1:
+			k.addRequest(packet, id, mqtt.PUBACK)
+		case 2:
+			k.addRequest(packet, id, mqtt.PUBREC)
+		}
+	case mqtt.PUBACK:
+		k.completeDelivery(id, session.OpenQoS1, rejected)
+	case mqtt.PUBREC:
+		if rejected {
+			k.completeDelivery(id, session.OpenQoS2, true)
+		} else {
+			k.addRequest(packet, id, mqtt.PUBREL)
+		}
+	case mqtt.PUBREL:
+		k.addRequest(packet, id, mqtt.PUBCOMP)
+	case mqtt.PUBCOMP:
+		k.completeDelivery(id, session.OpenQoS2, false)
+	case mqtt.SUBSCRIBE:
+		k.addRequest(packet, id, mqtt.SUBACK)
+	case mqtt.UNSUBSCRIBE:
+		k.addRequest(packet, id, mqtt.UNSUBACK)
+	case mqtt.PINGREQ:
+		k.pings++
+	case mqtt.DISCONNECT: // answered by the end of the stream
+		k.leaving = true
+		k.addRequest(packet, 0, mqtt.DISCONNECT)
+	default:
+		k.ended = true
+	}
+}
+
+// resolveAlias records the topic alias of a PUBLISH, if it has one. For QoS 1 and 2, it returns the
+// packet with its full topic, because the alias may be remapped before the packet is read again.
+// p is scratch space.
+func (k *connectionTracker) resolveAlias(p *mqtt.Publish, h mqtt.Header, packet []byte) []byte {
+	if k.version != mqtt.V5 || p.Decode(k.version, h.Flags, packet[h.Size:]) != nil || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
+		return packet
+	}
+	n, aliases := int(p.Properties.TopicAlias), k.state.Aliases
+	if n == 0 || n > len(aliases) && n > int(k.b.limits.Load().Session.TopicAliasMaximum) {
+		k.ended = true
+		return packet
+	}
+	if n > len(aliases) {
+		aliases = append(aliases, make([][]byte, n-len(aliases))...)
+		k.state.Aliases = aliases
+	}
+	if len(p.Topic) > 0 && !bytes.Equal(p.Topic, aliases[n-1]) {
+		aliases[n-1] = bytes.Clone(p.Topic)
+	}
+	if p.QoS == 0 || aliases[n-1] == nil || len(packet) > maxRequestBytes {
+		return packet
+	}
+	p.Topic, p.Properties.Has = aliases[n-1], p.Properties.Has.Without(mqtt.PropTopicAlias)
+	return p.Append(nil, k.version)
+}
+
+func (k *connectionTracker) addRequest(packet []byte, id uint16, answer mqtt.Type) {
+	r := unansweredRequest{id: id, answer: answer}
+	if size := k.requestBytes + len(packet); size <= maxRequestBytes && !k.b.memoryPressure.Load() {
+		r.packet, k.requestBytes = bytes.Clone(packet), size
+	}
+	k.requests = append(k.requests, r)
+}
+
+// removeLastRequest undoes observeInput for a QoS 1 or 2 PUBLISH that stays in the unread input.
+func (k *connectionTracker) removeLastRequest() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.removeRequest(len(k.requests) - 1)
+}
+
+// removeRequest removes the request at index i, if i is not negative. Most requests are answered
+// in order, so it moves the earlier ones.
+func (k *connectionTracker) removeRequest(i int) {
+	if i < 0 {
+		return
+	}
+	k.requestBytes -= len(k.requests[i].packet)
+	copy(k.requests[1:], k.requests[:i])
+	k.requests[0] = unansweredRequest{}
+	if k.requests = k.requests[1:]; len(k.requests) == 0 {
+		k.requests = nil
+	}
+}
+
+func (k *connectionTracker) completeDelivery(id uint16, from session.DeliveryStage, rejected bool) {
+	if id == 0 || int(id) > len(k.state.Deliveries) || k.state.Deliveries[id-1].Stage != from {
+		return
+	}
+	d := &k.state.Deliveries[id-1]
+	if d.Stage = session.Completed; rejected {
+		d.Number = 0 // an owner must see the rejection in order to report the drop
+	}
+}
+
+// observeDescription records the description of the next outbound QoS 1 PUBLISH.
+func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.next = d
+}
+
+// bufferingTime is how long an owner can buffer a message for a live node, in milliseconds. By
+// then, it has reached that node through a third one, or the cluster has declared the node dead.
+const bufferingTime = 5000
+
+// observeBuffering records proxyBuffering or proxyFlushed at the awake time now.
+func (k *connectionTracker) observeBuffering(now int64, kind byte) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.pinnedUntil = 0; kind == proxyBuffering {
+		k.pinnedUntil = now + bufferingTime
+	}
+}
+
+// observeOutput records packets for the client, before the client can respond to them. The last
+// one may be cut off after its packet identifier.
+func (k *connectionTracker) observeOutput(b []byte) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for len(b) > 0 {
+		h, _, _ := mqtt.ParseHeader(b)
+		end := min(len(b), int(h.Len()))
+		k.recordOutput(h, readPacketID(h, b[h.Size:end]))
+		b = b[end:]
+	}
+}
+
+func (k *connectionTracker) recordOutput(h mqtt.Header, id uint16) {
+	switch h.Type {
+	case mqtt.PUBLISH:
+		switch h.Flags >> 1 & 3 {
+		case 1:
+			k.next.Stage = session.OpenQoS1
+			k.openDelivery(id, k.next)
+			k.next = session.ObservedDelivery{}
+		case 2:
+			k.openDelivery(id, session.ObservedDelivery{Stage: session.OpenQoS2})
+		}
+	case mqtt.PINGRESP:
+		k.pings--
+	case mqtt.DISCONNECT:
+		k.ended = true
+	default:
+		i := slices.IndexFunc(k.requests, func(r unansweredRequest) bool { return r.answer == h.Type && r.id == id })
+		if k.removeRequest(i); i < 0 && h.Type == mqtt.PUBREL { // resent for an earlier connection
+			k.openDelivery(id, session.ObservedDelivery{Stage: session.OpenQoS2})
+		}
+	}
+}
+
+func (k *connectionTracker) openDelivery(id uint16, d session.ObservedDelivery) {
+	if missing := int(id) - len(k.state.Deliveries); missing > 0 {
+		k.state.Deliveries = append(k.state.Deliveries, make([]session.ObservedDelivery, missing)...)
+	}
+	k.state.Deliveries[id-1] = d
+}
+
+var (
+	errConnectionEnding = errors.New("the connection was already closing")
+	errRequestNotCopied = errors.New("the client's unanswered packets were too large to keep")
+)
+
+// takeRequests removes the unanswered packets and returns them as input for the next owner.
+func (k *connectionTracker) takeRequests() ([]byte, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.ended {
+		return nil, errConnectionEnding
+	}
+	var input []byte
+	for ; k.pings > 0; k.pings-- {
+		input = (*mqtt.Pingreq)(nil).Append(input, k.version)
+	}
+	for _, r := range k.requests {
+		if r.packet == nil {
+			return nil, errRequestNotCopied
+		}
+		if r.answer == mqtt.PUBACK {
+			const dup = 0x08
+			r.packet[0] |= dup // see Connection.isRepeated
+		}
+		input = append(input, r.packet...)
+	}
+	k.requests, k.requestBytes, k.pings, k.leaving, k.next = nil, 0, 0, false, session.ObservedDelivery{}
+	return input, nil
+}

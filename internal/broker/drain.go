@@ -1,0 +1,122 @@
+package broker
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// drainInterval is the time between two batches of disconnects.
+const drainInterval = 20 * time.Millisecond
+
+// DrainOptions selects the clients that Drain disconnects, and their pace.
+type DrainOptions struct {
+	// Includes reports whether the clients of a listener are disconnected. It may run on an event
+	// loop.
+	Includes func(listener string) bool
+	// Rate is the number of clients to disconnect per second. If it is 0, Drain disconnects only
+	// the clients whose wills are held in memory, all at once, so that AwaitHeldWills can wait for
+	// them.
+	Rate int
+	// Within, if positive, raises the rate as far as necessary to finish in this time.
+	Within time.Duration
+}
+
+// Drain disconnects the clients whose sockets are on this node, as a shutdown does. It ignores
+// clients that connect during the call. It blocks until it has finished or ctx is done, and must
+// not be called on an event loop.
+func (b *Broker) Drain(ctx context.Context, o DrainOptions) {
+	list := b.listLocalClients(o)
+	rate := math.Inf(1)
+	if o.Rate > 0 {
+		list, rate = append(list, b.listProxiedClients(ctx, o)...), float64(o.Rate)
+		if o.Within > 0 {
+			rate = max(rate, float64(len(list))/o.Within.Seconds())
+		}
+		if len(list) > 0 {
+			b.o.Log.Info("disconnecting clients", "clients", len(list), "per_second", int(rate))
+		}
+	}
+	began := time.Now()
+	for i, disconnect := range list {
+		for time.Since(began).Seconds() < float64(i)/rate {
+			select {
+			case <-time.After(drainInterval):
+			case <-ctx.Done():
+				return
+			}
+		}
+		disconnect()
+	}
+	b.awaitBulkTasks(ctx.Done())
+}
+
+// listLocalClients returns a disconnect function for each selected client whose socket and session
+// are both on this node.
+func (b *Broker) listLocalClients(o DrainOptions) (list []func()) {
+	b.clients.each(func(c *Client) {
+		if l := c.connection(); l != nil && !l.conn.Multiplexed() && o.Includes(l.listener) && (o.Rate > 0 || c.hasFlag(willGuarded)) {
+			list = append(list, b.prepareDisconnect(l.conn))
+		}
+	})
+	return list
+}
+
+// listProxiedClients is like listLocalClients for the clients whose sessions are on other nodes or
+// are moving.
+func (b *Broker) listProxiedClients(ctx context.Context, o DrainOptions) (list []func()) {
+	for _, l := range b.loops {
+		found := make(chan []func(), 1)
+		l.Do(func(t *netpoll.Turn) {
+			var part []func()
+			b.worker(t).eachForwardedSocket(func(socket *netpoll.Conn, listener string) {
+				if o.Includes(listener) {
+					part = append(part, b.prepareDisconnect(socket))
+				}
+			})
+			found <- part
+		})
+		select {
+		case part := <-found:
+			list = append(list, part...)
+		case <-ctx.Done():
+		}
+	}
+	return list
+}
+
+// prepareDisconnect returns a function that disconnects the client of a socket, wherever its
+// session is by then. The function may be called from any goroutine.
+func (b *Broker) prepareDisconnect(socket *netpoll.Conn) func() {
+	return func() {
+		socket.Loop().DoBulk(func(t *netpoll.Turn) {
+			switch h := socket.Handler().(type) {
+			case *Connection:
+				h.leaveWithNode(b.worker(t), b.o.ServerReference)
+			case *proxyDownstream:
+				h.requestDisconnect(t)
+			}
+		})
+	}
+}
+
+// AwaitHeldWills blocks until the wills that are held in memory have been published or their
+// clients have returned. It shortens their grace periods to at most within. It gives up when this
+// node loses contact with the cluster, or when ctx is done.
+func (b *Broker) AwaitHeldWills(ctx context.Context, within time.Duration) {
+	if !b.HasHeldWills() {
+		return
+	}
+	within = min(within, b.limits.Load().WillGrace)
+	b.o.Log.Info("waiting for clients with wills to reconnect to other nodes", "at_most", within.Round(time.Millisecond).String())
+	b.wills.deadline.Store(b.awake() + within.Milliseconds())
+	for b.HasHeldWills() && b.peers.IsConfirmedAlive() {
+		select {
+		case <-time.After(drainInterval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}

@@ -1,0 +1,41 @@
+package broker
+
+import (
+	"fmt"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+)
+
+// Bookmarks stored by this version and by earlier versions can be restored.
+func TestStoredBookmarks(t *testing.T) {
+	b := &Broker{clock: clock.New(clock.TimeSource{Wall: time.Now, Up: func() time.Duration { return 0 }})}
+	restore := func(text string) *historyRewind {
+		s := &subscription{Filter: "a/#", Owner: new(Client)}
+		s.More = &session.RareSubOptions{Source: text}
+		if !b.restoreRewind(s) {
+			t.Fatalf("%s is not recognized", text)
+		}
+		return rewindOf(s)
+	}
+	const stored = `history/{"since":5,"after":{"Time":7,"Block":2,"Index":3},"boundary":{"times":{"1":9},"default":8}}`
+	want := replayProgress{
+		Since: 5, After: history.MessagePosition{Time: 7, Block: 2, Index: 3},
+		Boundary: &history.Boundary{Times: history.NodeTimes{1: 9}, Default: 8},
+	}
+	if r := restore(stored); !reflect.DeepEqual(r.replayProgress, want) || !r.defersLive() || r.bookmark() != stored {
+		t.Errorf("got %s", r.bookmark())
+	}
+	// Earlier versions left live messages in the history, so the replay must reach the present.
+	date, before := time.Now().Add(-time.Hour), b.clock.Now()
+	if r := restore(fmt.Sprint("history/", date.UnixMilli())); r.Since != b.clock.FromDate(date) || r.Boundary.Default < before || !r.defersLive() {
+		t.Errorf("got %s", r.bookmark())
+	}
+	if r := restore("history/{"); r.defersLive() || r.Missed == nil {
+		t.Errorf("a damaged bookmark is not reported as a gap: %s", r.bookmark())
+	}
+}

@@ -1,0 +1,315 @@
+package broker
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// This file handles live messages for clients that have a replay from history. See historyRewind
+// for the overall design.
+
+const (
+	// maxHeld limits the live messages that one replay buffers, in bytes. While the total for the
+	// node exceeds maxAllHeld, the limit drops to leastHeld. The same limit applies to a session's
+	// deferred messages, even if the session's own limits are lower.
+	maxHeld    = 4 << 20
+	maxAllHeld = 64 << 20
+	leastHeld  = 128 << 10
+	// heldOverhead is the approximate memory of a message in addition to its bytes.
+	heldOverhead = 200
+	// maxOverlapSearch is the maximum number of a client's replays that are matched against one
+	// message.
+	maxOverlapSearch = 32
+)
+
+// heldMessage is a live message that is buffered in memory until a replay catches up. It either has
+// QoS 0 or arrived before the SUBACK.
+type heldMessage struct {
+	m    *message.Message
+	opts session.SubOptions
+	// own is true if the message matches only the replaying subscription, so that the copy in the
+	// history can replace it.
+	own bool
+}
+
+// holdLimit returns how many bytes a replay may hold now.
+func (b *Broker) holdLimit() int {
+	if b.history.held.Load() > maxAllHeld {
+		return leastHeld
+	}
+	return maxHeld
+}
+
+// deliverWithReplay completes deliverLocked if s requested a replay or c has an unfinished
+// replay. The caller must hold c.mu.
+func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
+	w, h := p.w, heldMessage{m: p.m, opts: s.SubOptions}
+	r := rewindOf(s)
+	if h.own = r != nil; h.own {
+		// Detach the replay from the options. Otherwise the session would try to return undelivered
+		// messages to it, as it does to a queue.
+		h.opts.More = nil
+	} else if _, shared := sharedSource(s); !shared {
+		r = c.findOverlappingReplay(p.m.Topic)
+	}
+	// The durable session's waiter, outbox position and blob describe the current message. Clear
+	// them for now, because the calls below may store older, buffered messages.
+	var (
+		waiter sessionstore.CommitWaiter
+		place  *sessionstore.OutboxOrigin
+		blob   *sessionstore.MessageBlob
+	)
+	d := c.durable
+	if d != nil {
+		waiter, place, blob = d.waiter, d.origin, d.blob
+		d.waiter, d.origin, d.blob = nil, nil, nil
+	}
+	if r != nil && r.intercept(w, h) {
+		return
+	}
+	if min(h.m.QoS, h.opts.QoS) > 0 {
+		c.limitDeferred(w, r)
+	}
+	if d != nil {
+		if d.waiter, d.origin = waiter, place; r == nil || r.prefix == "" {
+			d.blob = blob // with a prefix the topic differs, so the blob cannot be shared
+		}
+		defer func() { d.waiter, d.origin, d.blob = nil, nil, nil }()
+	}
+	c.deliverLive(w, r, &h)
+}
+
+// findOverlappingReplay returns an unfinished replay without a topic prefix whose filter matches
+// name, or nil. To bound the publisher's work, replays beyond the first maxOverlapSearch are
+// assumed to match. The caller must hold c.mu.
+func (c *Client) findOverlappingReplay(name []byte) (found *historyRewind) {
+	for i, r := range c.readRare().rewinding {
+		if r.prefix == "" && (i >= maxOverlapSearch || topic.Match([]byte(r.s.Filter), name)) {
+			if found = r; r.defersLive() || i >= maxOverlapSearch {
+				break
+			}
+		}
+	}
+	return found
+}
+
+// intercept returns true if a live message must not enter the session now. The message is then
+// buffered, left for the replay to deliver, or dropped (QoS 0 only).
+func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
+	c, qos0 := owner(r.s), min(h.m.QoS, h.opts.QoS) == 0
+	if h.opts.NoLocal && h.m.Sender == c.sess.Sender() {
+		return false // the session skips it because of No Local
+	}
+	if r.phase == awaitingBoundary && r.bytes >= r.b.holdLimit() {
+		r.forceBoundary(w)
+	}
+	if r.phase == awaitingBoundary {
+		if h.own = h.own && !r.replaced; h.own || qos0 {
+			r.hold(h)
+		}
+		return h.own || qos0
+	}
+	if h.own && r.precedesBoundary(w, h.m.Stamp) {
+		if !r.replaced {
+			return true
+		}
+		h.own = false
+	}
+	switch {
+	case !qos0:
+		return false
+	case h.own && w.turn.Awake() <= r.roundEndUntil && r.roundEnd.Covers(h.m.Stamp):
+		return true
+	case r.phase == isLive || r.phase == isOver:
+		return false
+	case r.holding && c.activeConn != nil && r.bytes < r.b.holdLimit():
+		r.hold(h)
+		return true
+	// The client is too slow, so end the replay and apply the session's limits.
+	case r.phase == draining:
+		r.goLive(w)
+		return false
+	}
+	r.stopHolding(w)
+	if h.own {
+		w.reportClientDrop(c, h.m, drop.ReplayOverflow)
+	}
+	return h.own
+}
+
+// precedesBoundary reports whether a message was published before the boundary, and so before the
+// SUBACK. Such a message is delivered from the history.
+//
+// If a node did not report its time, its clock cannot be compared with Boundary.Default. Its
+// boundary is then moved back to its first live message, unless the replay has already passed that
+// time.
+func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp) bool {
+	b, node := r.Boundary, stamp.Node()
+	if b == nil || stamp == 0 || w.turn.Awake() > r.boundaryUntil {
+		return false
+	}
+	if _, named := b.Times[node]; !named {
+		if b.Times[node] = min(b.Default, max(stamp.Time(), r.Sent[node])); r.phase < draining {
+			r.storeBookmark()
+			w.MarkDirty()
+		}
+	}
+	return b.Times.Covers(stamp)
+}
+
+// limitDeferred interrupts a connected client's replays if too many live messages are queued behind
+// them. The queue must exceed both the session's limits and Broker.holdLimit. It is called before a
+// QoS 1 or 2 message is queued; r is the replay that this message must wait for, or nil. The caller
+// must hold c.mu.
+func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
+	if c.activeConn == nil || !c.sess.Deferring() && (r == nil || !r.defersLive()) {
+		return
+	}
+	n, bytes := c.sess.Backlog()
+	l := c.sess.Limits()
+	if n <= l.MaxQueued && (l.MaxQueuedBytes == 0 || bytes <= l.MaxQueuedBytes) || bytes+n*heldOverhead < w.b.holdLimit() {
+		return
+	}
+	for _, r := range slices.Clone(c.readRare().rewinding) {
+		switch {
+		case !r.defersLive():
+		case r.phase == draining: // all history has been sent, so there is no gap
+			r.goLive(w)
+		default:
+			r.interrupt(w)
+		}
+	}
+}
+
+// deliverLive delivers a live message to the session. r is the replay that must finish before the
+// message is sent, or nil. The caller must hold c.mu.
+func (c *Client) deliverLive(w *Worker, r *historyRewind, h *heldMessage) {
+	m := h.m
+	if r != nil && r.prefix != "" {
+		m = &message.Message{
+			Topic: append([]byte(r.prefix), m.Topic...), Props: m.Props, Payload: m.Payload, Expires: m.Expires,
+			Sender: m.Sender, Stamp: m.Stamp, Author: m.Author, QoS: m.QoS, Retain: m.Retain, Will: m.Will,
+		}
+		defer m.Return()
+	}
+	var d session.Delivery
+	if r != nil && r.defersLive() && min(m.QoS, h.opts.QoS) > 0 {
+		d = c.sess.Defer(w.turn.Now(), m, &h.opts)
+	} else {
+		d = c.sess.Deliver(w.turn.Now(), m, &h.opts, w.Ready(c))
+	}
+	w.Send(c, m, &d)
+	if m.Retain && d.Verdict != session.Dropped {
+		c.readRare().sentDuringReplay.add(w.b, m.Topic)
+	}
+	if d.Evicted == 0 && d.Reason != session.QueueFull {
+		return
+	}
+	for _, r := range c.readRare().rewinding {
+		if !r.Overflowed {
+			r.Overflowed = true
+			r.storeBookmark()
+		}
+	}
+}
+
+// hold keeps a live message in memory.
+func (r *historyRewind) hold(h heldMessage) {
+	size := h.m.Size() + heldOverhead
+	h.m = h.m.Keep()
+	r.held, r.bytes = append(r.held, h), r.bytes+size
+	r.b.history.held.Add(int64(size))
+}
+
+// sendHeld delivers a held message to the session, or drops it if the client is no longer
+// authorized to receive it.
+func (r *historyRewind) sendHeld(w *Worker, h *heldMessage) {
+	c, reach := owner(r.s), session.ReachSome
+	if h.own {
+		reach = r.s.Reach
+	}
+	if reach != session.ReachAll && !c.mayReceive(reach, h.m.Topic) {
+		w.reportClientDrop(c, h.m, drop.NotAuthorized)
+		return
+	}
+	c.deliverLive(w, r, h)
+}
+
+// drainHeld sends up to rewindStep held messages, at the client's pace.
+func (r *historyRewind) drainHeld(w *Worker) {
+	n := 0
+	for ; n < min(len(r.held), rewindStep) && r.writable(w); n++ {
+		r.sendHeld(w, &r.held[n])
+	}
+	if r.releaseHeld(n); len(r.held) == 0 {
+		r.goLive(w)
+	} else if n == rewindStep {
+		r.schedule()
+	}
+}
+
+// flushHeld delivers all held messages to the session at once.
+func (r *historyRewind) flushHeld(w *Worker) {
+	r.filterHeld(func(h *heldMessage) bool {
+		r.sendHeld(w, h)
+		return false
+	})
+}
+
+// stopHolding drops the buffered live QoS 0 messages, which the next pass reads from the history
+// instead. Buffered messages that also match another subscription are sent now.
+func (r *historyRewind) stopHolding(w *Worker) {
+	r.holding = false
+	r.filterHeld(func(h *heldMessage) bool {
+		if h.own {
+			w.reportClientDrop(owner(r.s), h.m, drop.ReplayOverflow)
+		} else {
+			r.sendHeld(w, h)
+		}
+		return false
+	})
+}
+
+// reportHeldLost reports the held messages as dropped when the session ends or leaves this node.
+func (r *historyRewind) reportHeldLost() {
+	for i := range r.held {
+		r.b.drops.Report(clientDrop(owner(r.s), r.held[i].m, drop.SessionEnded))
+	}
+}
+
+// filterHeld calls keep for each held message in order, and releases the message if keep returns
+// false.
+func (r *historyRewind) filterHeld(keep func(*heldMessage) bool) {
+	var kept []heldMessage
+	for i := range r.held {
+		if h := &r.held[i]; keep(h) {
+			kept = append(kept, *h)
+		} else {
+			r.releaseMessage(h.m)
+		}
+	}
+	r.held = kept
+}
+
+// releaseHeld releases the first n held messages.
+func (r *historyRewind) releaseHeld(n int) {
+	for i := range n {
+		r.releaseMessage(r.held[i].m)
+	}
+	clear(r.held[:n])
+	if r.held = r.held[n:]; len(r.held) == 0 {
+		r.held = nil
+	}
+}
+
+func (r *historyRewind) releaseMessage(m *message.Message) {
+	size := m.Size() + heldOverhead
+	r.bytes -= size
+	r.b.history.held.Add(int64(-size))
+	m.Release()
+}

@@ -1,0 +1,110 @@
+package broker
+
+import (
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+)
+
+// Every PUBLISH has exactly one outcome:
+//
+//   - Rejected: no subscriber, retained store, queue or history has seen the message.
+//   - Accepted: every destination has it.
+//   - Unknown: some destinations may have it. The connection closes without an acknowledgement.
+//
+// Publication.admit makes the decision to reject, before the message reaches any destination. From
+// then on the destinations store the message even if they have reached a limit in the meantime. If
+// one fails all the same, AckTarget.outcome turns its error into the unknown outcome.
+
+// admit returns the reason to reject a client's message to an ordinary (non-queue) topic, or nil.
+// capture is nil if no queue captures the topic. admit has no side effects.
+//
+// A QoS 0 message is always admitted, because it has no acknowledgement that could report a
+// rejection. A destination that cannot store it reports it as dropped.
+func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
+	if p.m.QoS == 0 {
+		return nil
+	}
+	if err := p.checkSessionStore(publisher); err != nil {
+		return err
+	}
+	if peers := p.w.peers; peers != nil {
+		if err := peers.CheckPeers(p.m); err != nil {
+			return err
+		}
+	}
+	if capture != nil {
+		return capture.Admit()
+	}
+	return nil
+}
+
+// checkSessionStore returns an error if this node's session store must hold the message and cannot,
+// because the disk is low or the message exceeds the size of a log entry.
+func (p *Publication) checkSessionStore(publisher *Client) error {
+	store, m := p.w.b.sessions, p.m
+	if store == nil || m.Retain && len(m.Payload) == 0 { // clearing a retained message frees space
+		return nil
+	}
+	// A standalone node stores a large message for its subscribers in pieces, so any size fits.
+	if !store.Fits(m.Size()) && (m.Retain || p.needsOutbox(publisher) || store.Shared() && p.matchesDurable(1)) {
+		return sessionstore.ErrTooLarge
+	}
+	if store.Full() && (m.Retain || m.QoS == 2 && publisher.hasFlag(isDurable) || p.matchesDurable(1)) {
+		return sessionstore.ErrFull
+	}
+	return nil
+}
+
+// needsOutbox reports whether the message must be stored in the publisher's outbox before it is
+// routed. That is the case for a QoS 2 message from a durable session if any destination may store
+// it.
+func (p *Publication) needsOutbox(publisher *Client) bool {
+	return p.m.QoS == 2 && publisher.hasFlag(isDurable) && (p.m.Retain || p.captured || p.w.b.sessions.Shared() || p.matchesDurable(1))
+}
+
+// reservedSpace is space in the retained store and in queues that is held for an admitted message
+// while it is written to the outbox. A nil *reservedSpace holds nothing.
+type reservedSpace struct {
+	retained retained.Reservation
+	queues   func() // releases the space in queues; nil if there is none
+}
+
+// reserveSpace reserves space for a message that enters the outbox. It returns retained.ErrFull if
+// the retained store is full.
+func (p *Publication) reserveSpace(capture QueueCapture) (r *reservedSpace, err error) {
+	if !p.m.Retain && capture == nil {
+		return nil, nil
+	}
+	r = new(reservedSpace)
+	if p.m.Retain {
+		if r.retained, err = p.w.b.retained.Reserve(p.m); err != nil {
+			p.w.Count(RetainedRefused, 1)
+			return nil, err
+		}
+	}
+	if capture != nil {
+		r.queues = capture.Reserve()
+	}
+	return r, nil
+}
+
+// release frees the remaining reserved space. It must be called exactly once.
+func (r *reservedSpace) release() {
+	if r == nil {
+		return
+	}
+	r.retained.Release()
+	if r.queues != nil {
+		r.queues()
+	}
+}
+
+// outcome converts a destination's result into the result for the publisher. An error for an
+// admitted message becomes an unknown outcome rather than a rejection, because other destinations
+// may have the message.
+func (t AckTarget) outcome(r PublishResult) PublishResult {
+	if t.admitted && r.Answer.Code.IsError() || t.repeated && isTemporary(r.Answer.Code) {
+		r.Unknown = true
+	}
+	return r
+}

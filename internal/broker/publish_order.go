@@ -1,0 +1,59 @@
+package broker
+
+import "github.com/millrace-mq/millrace/internal/store/sessionstore"
+
+// In a cluster, a persistent session receives the QoS 1 and QoS 2 messages of one connection in
+// order and without a gap ([MQTT-4.6.0-5]). If a message fails on its way to a session shard, the
+// connection closes and the client resends every unacknowledged message. Until then no later
+// message of the connection may enter a shard, because it would arrive before the resent one.
+
+// PublishSequence records whether any message from a connection has failed. It is shared by the
+// connection's messages and outlives the connection. Its methods are safe for concurrent use and
+// accept a nil receiver, which represents a message that no client resends.
+type PublishSequence expectedResend
+
+// MarkBroken records that a message of the connection has an unknown outcome. The caller must also
+// fail that message, which closes the connection.
+func (s *PublishSequence) MarkBroken() {
+	if s != nil {
+		s.due.Store(true)
+	}
+}
+
+// Broken reports whether a message of the connection has failed. Once true, it stays true.
+func (s *PublishSequence) Broken() bool { return s != nil && s.due.Load() }
+
+// Sequence returns the sequence of the connection that published the message. It returns nil on a
+// single node, for QoS 0, and for messages that no client resends: wills and outbox messages.
+func (p *Publication) Sequence() *PublishSequence {
+	c := p.publisher()
+	if c == nil {
+		return nil
+	}
+	return (*PublishSequence)(&c.ensureRare().resend)
+}
+
+// publisher returns the connection that published the message, or nil in the cases where Sequence
+// returns nil.
+func (p *Publication) publisher() *Connection {
+	if p.w.peers == nil || p.m.QoS == 0 || !p.acknowledged || p.origin != nil {
+		return nil
+	}
+	return p.w.reading
+}
+
+// keepOrder fails the message and withholds it from all session shards if an earlier message from
+// its connection has failed.
+//
+// It must be called after match, so that it cannot miss a failure: match determines which shards
+// this node serves, and a lost shard is served again only after its failures have been recorded.
+func (p *Publication) keepOrder() {
+	if c := p.publisher(); c == nil || c.rare == nil || !c.rare.resend.due.Load() {
+		return
+	}
+	p.shards = 0
+	if to := p.waiter(); to != nil {
+		to.Expect()
+		to.Done(0, sessionstore.ErrLost)
+	}
+}

@@ -1,0 +1,164 @@
+package routing
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+)
+
+// Only the publisher's node rejects a message, and it does so before any delivery. A node stores
+// messages that a peer has admitted even if its own disk space is low. It reports the low disk
+// space (frameDiskState) so that its peers stop admitting messages that it would have to store.
+//
+// If a node still fails to store a message, the outcome is unknown and the client resends it. Each
+// attempt would deliver another copy to the other subscribers, so publishes to the topic are then
+// rejected for backoffTime. This backoff is also the only protection against low disk space on a
+// node whose protocol is older than mesh.DiskStateProtocol.
+
+const (
+	// diskCheckInterval is how often a node checks whether its disk state has changed.
+	diskCheckInterval = 100 * time.Millisecond
+	// backoffTime is how long a topic is rejected after a node has failed to store a message.
+	backoffTime = 2 * time.Second
+	// maxBackoffTopics limits the topics that are rejected at one time. Publishes to further topics
+	// keep ending with an unknown outcome.
+	maxBackoffTopics = 1 << 16
+)
+
+// WatchDisk sets the function that reports whether this node's disk is below storage.min_free. It
+// must be called before Start, and low must be safe for concurrent use.
+func (n *PeerNodes) WatchDisk(low func() bool) { n.diskLow = low }
+
+// reportDiskState notifies a peer whenever this node's free disk space becomes low or recovers. A
+// link starts in the state "not low". It returns when the link closes.
+func (n *PeerNodes) reportDiskState(s *mesh.Stream) {
+	tick := time.NewTicker(diskCheckInterval)
+	defer tick.Stop()
+	for reported := false; ; {
+		if low := n.diskLow(); low != reported {
+			reported = low
+			s.Add(frameDiskState, appendBool(nil, low))
+			s.Flush()
+		}
+		select {
+		case <-s.Ended():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// handleDiskState records the disk state that a node has reported.
+func (n *PeerNodes) handleDiskState(o *peerNode, low bool) {
+	switch {
+	case o.diskLow.Swap(low) == low:
+	case low:
+		n.log.Warn("peer is low on disk space", "node", o.number)
+	default:
+		n.log.Info("peer is no longer low on disk space", "node", o.number)
+	}
+}
+
+// CheckPeers implements broker.WorkerPeers.
+func (w *forwardingWorker) CheckPeers(m *message.Message) error {
+	if clearsRetained(m) || message.Reserved(m.Topic) {
+		return nil
+	}
+	lowShards, peerShards, anyLow := uint64(0), uint64(0), w.n.diskLow()
+	for _, o := range *w.n.all.Load() {
+		peerShards |= o.out.serves.Load()
+		if !o.diskLow.Load() {
+			continue
+		}
+		if m.Retain && !w.n.mostDisksHaveSpace() { // see DeferRetained
+			return sessionstore.ErrFull
+		}
+		lowShards, anyLow = lowShards|o.out.serves.Load(), true
+	}
+	if anyLow {
+		// Treat shards without an owner as full too. A node with low disk space may reject Raft
+		// entries, so such a shard may have no quorum until space is freed. A message that waited
+		// for it would time out, and every resend would deliver another copy to the other
+		// subscribers.
+		lowShards |= ^(peerShards | w.n.localShards())
+	}
+	if tooLarge := !w.n.b.FitsSessionStore(m); tooLarge || lowShards != 0 {
+		switch shards := w.subscribedShards(m.Topic); {
+		case tooLarge && shards != 0:
+			return sessionstore.ErrTooLarge
+		case shards&lowShards != 0:
+			return sessionstore.ErrFull
+		}
+	}
+	if w.n.backoff.rejects(m) {
+		return sessionstore.ErrRefused
+	}
+	return nil
+}
+
+// clearsRetained reports whether m deletes a retained message. That frees space, so it is accepted
+// on a low disk.
+func clearsRetained(m *message.Message) bool { return m.Retain && len(m.Payload) == 0 }
+
+// subscribedShards returns a bit mask of the session shards that have a subscription, shared or
+// not, matching the topic name.
+func (w *forwardingWorker) subscribedShards(name []byte) (shards uint64) {
+	shards = w.n.matchShards(name, &w.shardMatches)
+	for _, g := range w.shardMatches.Groups {
+		for s := range g.Members.Each {
+			shards |= 1 << s.shard
+		}
+	}
+	return shards
+}
+
+// topicBackoff holds the topics that are rejected because a node has recently failed to store one
+// of their messages. It is safe for concurrent use.
+type topicBackoff struct {
+	active atomic.Bool // whether topics is non-empty
+
+	mu     sync.Mutex
+	topics map[string]bool // guarded by mu; true if only retained messages are rejected
+}
+
+// add starts rejecting a topic for backoffTime. It does not extend a backoff that is in progress.
+func (b *topicBackoff) add(name []byte, retainedOnly bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	key := string(name)
+	if was, known := b.topics[key]; known {
+		b.topics[key] = was && retainedOnly
+		return
+	}
+	if len(b.topics) >= maxBackoffTopics {
+		return
+	}
+	if b.topics == nil {
+		b.topics = map[string]bool{}
+	}
+	b.topics[key] = retainedOnly
+	b.active.Store(true)
+	time.AfterFunc(backoffTime, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if delete(b.topics, key); len(b.topics) == 0 {
+			b.topics = nil
+			b.active.Store(false)
+		}
+	})
+}
+
+// rejects reports whether m must be rejected.
+func (b *topicBackoff) rejects(m *message.Message) bool {
+	if !b.active.Load() {
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	retainedOnly, known := b.topics[string(m.Topic)]
+	return known && (m.Retain || !retainedOnly)
+}

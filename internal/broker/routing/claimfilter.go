@@ -1,0 +1,144 @@
+package routing
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+)
+
+// All connections of a durable session end on its shard's owner. The owner therefore needs a claim
+// (see clienttakeover.go) only if a non-durable session elsewhere may use the client identifier.
+// Such a session has claimed the identifier from every peer before its CONNACK, so each node keeps
+// a Bloom filter of each peer's claims. A false positive only costs a claim.
+//
+// A node sends its complete filter on each new link. It also rebuilds the filter from time to time,
+// to remove the clients that have left.
+
+const (
+	// claimFilterBits is the size of a claimFilter. It takes 128 KiB, and has 1% false positives
+	// per 10,000 identifiers.
+	claimFilterBits = 1 << 20
+	// claimRebuildInterval is the minimum time between rebuilds. A claim stays in the filter for at
+	// least this long, which covers the time until its client is connected.
+	claimRebuildInterval = time.Minute
+	// claimRebuildFrom is the number of bits that must have been added to justify a rebuild.
+	claimRebuildFrom = 1000
+	// newOwnerClaimTime is how long the new owner of a shard sends a claim for every CONNECT. The
+	// response follows all messages and wills that the previous owner has published for the client.
+	newOwnerClaimTime = 3 * claimTime
+)
+
+// claimFilter is a Bloom filter of client identifiers with one hash function. It is safe for
+// concurrent use.
+type claimFilter [claimFilterBits / 64]atomic.Uint64
+
+func hashClientID(clientID string) uint64 { return hashOf([]byte(clientID)) % claimFilterBits }
+
+// setBit sets a bit and reports whether it was clear.
+func (f *claimFilter) setBit(bit uint64) bool { return f[bit/64].Or(1<<(bit%64))>>(bit%64)&1 == 0 }
+
+// hasBit reports whether a bit is set. A nil filter is empty.
+func (f *claimFilter) hasBit(bit uint64) bool { return f != nil && f[bit/64].Load()>>(bit%64)&1 != 0 }
+
+// encodeBits returns one uvarint per set bit: its distance from the previous one, or from bit 0.
+func (f *claimFilter) encodeBits() (b []byte) {
+	previous := 0
+	for i := range f {
+		for word := f[i].Load(); word != 0; word &= word - 1 {
+			bit := 64*i + bits.TrailingZeros64(word)
+			b, previous = binary.AppendUvarint(b, uint64(bit-previous)), bit
+		}
+	}
+	return b
+}
+
+// readClaimFilter decodes the rest of the frame; see encodeBits. It returns nil if the frame is
+// malformed.
+func (r *frameReader) readClaimFilter() *claimFilter {
+	f := new(claimFilter)
+	for bit := uint64(0); len(r.Rest) > 0; f.setBit(bit) {
+		if bit += r.Uvarint(); r.Bad || bit >= claimFilterBits {
+			r.Fail()
+			return nil
+		}
+	}
+	return f
+}
+
+// localClaims holds the identifiers that this node has claimed and may still use.
+type localClaims struct {
+	// mu guards the fields below. It is held while the filter is sent, so that a filter never lacks
+	// a claim that precedes it on the stream. It is acquired before peerStream.mu.
+	mu      sync.Mutex
+	all     claimFilter // may be read without mu
+	recent  claimFilter // claims since the last rebuild began
+	added   int         // bits of all that a rebuild may remove
+	rebuilt time.Time
+}
+
+// recordClaim must be called before a claim is sent, and also if there is no peer to send it to.
+func (c *localClaims) recordClaim(clientID string) {
+	bit := hashClientID(clientID)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.recent.setBit(bit); c.all.setBit(bit) {
+		c.added++
+	}
+}
+
+// sendFilter sends the filter to those of the peers that support it.
+func (c *localClaims) sendFilter(peers ...*peerNode) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	body := c.all.encodeBits()
+	for _, o := range peers {
+		o.out.sendIfSupported(frameClaimFilter, body)
+	}
+}
+
+// rebuildIfDue reduces the filter to the recent claims and the identifiers that eachInUse visits.
+// It returns false if no rebuild is due.
+func (c *localClaims) rebuildIfDue(now time.Time, eachInUse func(visit func(clientID string))) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.added < claimRebuildFrom || now.Sub(c.rebuilt) < claimRebuildInterval {
+		return false
+	}
+	kept, recentBits := new(claimFilter), 0
+	for i := range kept {
+		kept[i].Store(c.recent[i].Swap(0))
+		recentBits += bits.OnesCount64(kept[i].Load())
+	}
+	c.rebuilt, c.added = now, recentBits // only the next rebuild can remove these
+	c.mu.Unlock()
+	eachInUse(func(clientID string) { kept.setBit(hashClientID(clientID)) })
+	c.mu.Lock()
+	if !c.rebuilt.Equal(now) {
+		return false // a later rebuild has begun
+	}
+	for i := range kept {
+		c.all[i].Store(kept[i].Load() | c.recent[i].Load())
+	}
+	return true
+}
+
+// needsClaim reports whether a client with a durable session, whose shard this node owns, may have
+// a connection or a will on another node.
+func (n *PeerNodes) needsClaim(clientID string) bool {
+	opened := time.Duration(n.shards[sessionstore.ShardOf(clientID)].openedAt.Load())
+	if time.Since(n.connects.began)-opened < newOwnerClaimTime {
+		return true
+	}
+	bit := hashClientID(clientID)
+	for _, o := range *n.all.Load() {
+		if f := o.claimed.Load(); f.hasBit(bit) || f == nil && o.out.linked.Load() {
+			return true
+		}
+	}
+	// Peers hold the will of a non-durable session of this node, or of a node that has failed.
+	return n.claimed.all.hasBit(bit) || n.wills.hasWill(clientID)
+}

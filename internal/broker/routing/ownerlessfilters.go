@@ -1,0 +1,191 @@
+package routing
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// A node learns a shard's filters from the shard's owner. Until then, every QoS 1 and 2 message
+// must wait for the shard. If the node starts while the shard has no quorum, there is no owner, so
+// it requests the filters that its peers last received. A shard without an owner accepts no
+// subscription, and each earlier SUBACK has waited for the peers, so their copies are complete.
+//
+// A peer can have missed a subscription during a network partition. The node therefore uses the
+// union of the copies of all live peers. It never uses a replica of the shard, which may lack
+// committed subscriptions. If no live peer has a copy, messages keep waiting.
+
+// filterRequestInterval is how long a node waits for a shard's owner before it requests the filters
+// from its peers, and the interval between further requests.
+const filterRequestInterval = 2 * time.Second
+
+// filterCopies collects the peers' responses to frameAskCopies.
+type filterCopies struct {
+	mu sync.Mutex
+	// byPeer has an entry for each peer that was sent a request on its current link, by node
+	// number. The entry is nil until the peer responds. It is guarded by mu.
+	byPeer map[uint64]*filterCopy
+}
+
+// filterCopy is one peer's copy of the filters of some shards.
+type filterCopy struct {
+	shards  uint64 // bit mask of the requested shards whose filters the peer knows
+	filters [sessionstore.Shards][]string
+}
+
+// forgetPeer discards the request to a peer whose link has closed, and any response.
+func (c *filterCopies) forgetPeer(number uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.byPeer, number)
+}
+
+// learnOwnerlessShards requests the filters of unknown shards from the peers. It returns when all
+// shards are known or the link closes.
+func (n *PeerNodes) learnOwnerlessShards(link *mesh.Stream) {
+	tick := time.NewTicker(filterRequestInterval)
+	defer tick.Stop()
+	for n.knownShards.Load() != allShards {
+		select {
+		case <-link.Ended():
+			return
+		case <-tick.C:
+		}
+		n.adoptCopies() // a peer that did not respond may have been declared dead
+		n.requestCopies()
+	}
+}
+
+// requestCopies sends a request to each linked peer that has not received one in this round.
+func (n *PeerNodes) requestCopies() {
+	c, unknown := &n.copies, ^n.knownShards.Load()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byPeer == nil || unknown == 0 {
+		c.byPeer = map[uint64]*filterCopy{}
+	}
+	for _, o := range *n.all.Load() {
+		if _, asked := c.byPeer[o.number]; !asked && unknown != 0 && o.out.sendIfSupported(frameAskCopies, binary.AppendUvarint(nil, unknown)) {
+			c.byPeer[o.number] = nil
+		}
+	}
+}
+
+// encodeCopies returns the body of a frameCopies for the shards in the bit mask. It omits shards
+// that have an owner, because their filters can still change.
+func (n *PeerNodes) encodeCopies(shards uint64) []byte {
+	var entries []byte
+	shards &= n.knownShards.Load()
+	for left := shards; left != 0; left &= left - 1 {
+		s := &n.shards[bits.TrailingZeros64(left)]
+		if !s.ownerless() {
+			shards &^= s.bit()
+			continue
+		}
+		s.filterMu.Lock()
+		for filter := range s.groups {
+			entries = wire.AppendBytes(append(entries, byte(s.number)), filter)
+		}
+		s.filterMu.Unlock()
+	}
+	if shards != 0 {
+		n.shardFilters.EachSubscriber(func(filter string, s *remoteSubscriber) {
+			if shards>>s.shard&1 != 0 {
+				entries = wire.AppendBytes(append(entries, s.shard), filter)
+			}
+		})
+	}
+	return append(binary.AppendUvarint(nil, shards), entries...)
+}
+
+// handleCopies handles a peer's frameCopies.
+func (n *PeerNodes) handleCopies(o *peerNode, r *frameReader) {
+	response := &filterCopy{shards: r.Uvarint()}
+	for len(r.Rest) > 0 && !r.Bad {
+		if shard, filter := r.Byte(), r.Text(); shard < sessionstore.Shards {
+			response.filters[shard] = append(response.filters[shard], filter)
+		} else {
+			r.Fail()
+		}
+	}
+	n.copies.mu.Lock()
+	if _, asked := n.copies.byPeer[o.number]; asked && !r.Bad {
+		n.copies.byPeer[o.number] = response
+	}
+	n.copies.mu.Unlock()
+	go n.adoptCopies() // exits when done; it completes messages, which a peer's turn must not do
+}
+
+// takeCopies ends the round and returns its responses if all live peers have responded.
+func (n *PeerNodes) takeCopies() (responses []*filterCopy) {
+	c, living := &n.copies, n.living.Load()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if living == nil || slices.ContainsFunc(*living, func(node uint64) bool { return node != n.self && c.byPeer[node] == nil }) {
+		return nil
+	}
+	for _, response := range c.byPeer {
+		if response != nil {
+			responses = append(responses, response)
+		}
+	}
+	c.byPeer = nil
+	return responses
+}
+
+// adoptCopies applies the peers' responses once they are complete.
+func (n *PeerNodes) adoptCopies() {
+	responses, shards := n.takeCopies(), uint64(0)
+	for _, response := range responses {
+		shards |= response.shards
+	}
+	for ; shards != 0; shards &= shards - 1 {
+		if s := &n.shards[bits.TrailingZeros64(shards)]; s.adoptFilters(responses) {
+			s.releaseUnmatched()
+		}
+	}
+}
+
+// adoptFilters sets the shard's filters to the union of the copies. It returns false if an owner
+// has provided the filters in the meantime.
+func (s *sessionShardRoute) adoptFilters(copies []*filterCopy) bool {
+	s.filterMu.Lock()
+	defer s.filterMu.Unlock()
+	if s.n.knownShards.Load()&s.bit() != 0 {
+		return false
+	}
+	for _, c := range copies {
+		for _, filter := range c.filters[s.number] {
+			s.change(filter, 1)
+		}
+	}
+	s.n.knownShards.Or(s.bit())
+	return true
+}
+
+// releaseUnmatched completes the messages that waited for the shard only because its filters were
+// unknown. Shared subscriptions wait separately; see queueForNewGroups.
+func (s *sessionShardRoute) releaseUnmatched() {
+	var matches topic.Matches[remoteSubscriber]
+	var released []outgoingMessage
+	s.mu.Lock()
+	s.backlog = slices.DeleteFunc(s.backlog, func(l outgoingMessage) bool {
+		if l.isQuery || s.n.matchShards(l.m.Topic, &matches)&s.bit() != 0 {
+			return false
+		}
+		released = append(released, l)
+		return true
+	})
+	s.mu.Unlock()
+	s.n.endWait(released)
+	for i := range released {
+		released[i].end(nil)
+	}
+}

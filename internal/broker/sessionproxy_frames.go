@@ -1,0 +1,66 @@
+package broker
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// Proxy frames travel between the MQTT packets of a tracked connection's stream. The first byte is
+// the kind, which has the reserved MQTT packet type 0. Numbers are little-endian.
+const (
+	// proxyAttached follows the CONNACK, or accepts a reattachment. Body: attachment | last
+	// restored message number u64.
+	proxyAttached = 1
+	// proxyDescription describes the next QoS 1 PUBLISH. Body: message number u64 | checksum u32.
+	proxyDescription = 2
+	// proxyPause tells the proxy to stop forwarding input. The proxy sends it back when it has.
+	proxyPause   = 3
+	proxyMoved   = 4 // the owner no longer serves the session
+	proxyRefused = 5 // the connection cannot be reattached
+	// proxyBuffering precedes the acknowledgement of a message that the owner may still have to
+	// send to another node. proxyFlushed reports that it has no such messages.
+	proxyBuffering = 6
+	proxyFlushed   = 7
+)
+
+// proxyFrameSizes holds the total size in bytes of each kind of proxy frame.
+var proxyFrameSizes = [...]int{
+	proxyAttached: 1 + attachmentSize + 8, proxyDescription: 13, proxyPause: 1, proxyMoved: 1, proxyRefused: 1, proxyBuffering: 1, proxyFlushed: 1,
+}
+
+// attachmentSize is the size of an encoded attachment: token u64 | term u64 | limits u32.
+const attachmentSize = 20
+
+func appendAttachment(b []byte, a attachment) []byte {
+	b = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, a.token), a.term)
+	return binary.LittleEndian.AppendUint32(b, a.limits)
+}
+
+func decodeAttachment(b []byte) attachment {
+	return attachment{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint32(b[16:])}
+}
+
+func sendAttached(t *netpoll.Turn, to *netpoll.Conn, a attachment, restored uint64) {
+	b := appendAttachment(append(t.Begin(proxyFrameSizes[proxyAttached]), proxyAttached), a)
+	to.Send(t, t.End(binary.LittleEndian.AppendUint64(b, restored)))
+}
+
+func decodeAttached(frame []byte) (a attachment, restored uint64) {
+	return decodeAttachment(frame[1:]), binary.LittleEndian.Uint64(frame[1+attachmentSize:])
+}
+
+func sendDescription(t *netpoll.Turn, to *netpoll.Conn, d session.ObservedDelivery) {
+	b := binary.LittleEndian.AppendUint64(append(t.Begin(proxyFrameSizes[proxyDescription]), proxyDescription), d.Number)
+	to.Send(t, t.End(binary.LittleEndian.AppendUint32(b, d.Checksum)))
+}
+
+func decodeDescription(frame []byte) session.ObservedDelivery {
+	return session.ObservedDelivery{Number: binary.LittleEndian.Uint64(frame[1:]), Checksum: binary.LittleEndian.Uint32(frame[9:])}
+}
+
+// sendBytes sends a copy of b.
+func sendBytes(t *netpoll.Turn, to *netpoll.Conn, b []byte) {
+	to.Send(t, t.End(append(t.Begin(len(b)), b...)))
+}

@@ -1,0 +1,261 @@
+package broker
+
+import (
+	"errors"
+	"io"
+
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// proxiedConnection joins a client's connection to a stream to the node that owns its session. Both
+// belong to the same event loop.
+type proxiedConnection struct {
+	*ListenerInfo
+	client, upstream *netpoll.Conn // client is nil once it has closed
+	clientID         string
+	shard            int
+	forwarded        *forwardedConnect  // nil once the owner has accepted the client
+	tracker          *connectionTracker // nil if the connection cannot be reattached
+
+	// partialInput is the number of forwarded bytes of the client's incomplete packet. They stay in
+	// the unconsumed input, because the next owner needs the whole packet.
+	partialInput int
+	// streaming is the number of bytes that remain of a large packet for the client.
+	streaming int
+	confirmed bool // the owner's first byte has arrived
+	attached  bool // the owner has sent proxyAttached
+	pausing   bool // the owner has sent proxyPause
+	draining  bool // close the connection instead of reattaching it; see Broker.Drain
+	moved     bool // the stream closes because the session has another owner
+}
+
+const (
+	// proxyBacklog is the number of unwritten bytes on one side of a proxy at which reading from
+	// the other side pauses.
+	proxyBacklog = 64 << 10
+	// streamFrom is the number of bytes after which an incomplete packet is passed to the client.
+	// They include the longest topic and the packet identifier.
+	streamFrom = 72 << 10
+)
+
+// proxyDownstream is the netpoll.Handler for the client side of a proxied connection.
+type proxyDownstream proxiedConnection
+
+// Data forwards input to the owner. That includes an incomplete packet, because the owner checks
+// its size and counts it as keep alive activity.
+func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
+	if d.tracker != nil && d.tracker.leaving && len(b) == 0 {
+		return 0, nil
+	}
+	if d.tracker != nil && d.tracker.leaving || d.upstream.Backlog() >= proxyBacklog || d.pausing && d.partialInput == 0 {
+		d.client.Pause() // resumed by proxyUpstream.Drained, or after reattachment
+		return 0, nil
+	}
+	used = d.trackInput(d.b.worker(t), b)
+	if d.tracker != nil && d.tracker.leaving {
+		// Keep the socket until an owner has the DISCONNECT, or the will would be published.
+		// Unlike Pause, LookAhead does so even if the client closes its side.
+		defer d.client.LookAhead()
+		d.client.SetAlarm(forwardTimeout)
+	}
+	if d.pausing && used > 0 {
+		sendBytes(t, d.upstream, b[d.partialInput:used])
+		d.partialInput = 0
+		d.confirmPause(t)
+		return used, nil
+	}
+	sendBytes(t, d.upstream, b[d.partialInput:])
+	d.partialInput = len(b) - used
+	return used, nil
+}
+
+// trackInput passes the complete packets in b to the tracker and returns their size. It returns
+// len(b) if packet boundaries do not matter.
+func (d *proxyDownstream) trackInput(w *Worker, b []byte) (used int) {
+	if d.tracker == nil || d.tracker.ended {
+		return len(b)
+	}
+	for {
+		h, ok, err := mqtt.ParseHeader(b[used:])
+		if err != nil { // the owner rejects the packet
+			d.tracker.ended = true
+			return len(b)
+		}
+		if !ok || int(h.Len()) > len(b)-used {
+			d.tracker.observeInput(w, b[:used])
+			return used
+		}
+		used += int(h.Len())
+	}
+}
+
+// confirmPause stops reading from the client and notifies the owner.
+func (d *proxyDownstream) confirmPause(t *netpoll.Turn) {
+	d.client.Pause()
+	sendBytes(t, d.upstream, []byte{proxyPause})
+}
+
+func (d *proxyDownstream) Drained(*netpoll.Turn) { d.upstream.Resume() }
+func (d *proxyDownstream) Alarm(t *netpoll.Turn) { d.client.Close(t) }
+func (d *proxyDownstream) Closed(t *netpoll.Turn, _ error) {
+	d.b.connections.Add(-1)
+	d.b.proxied.Add(-1)
+	d.client = nil
+	d.upstream.Close(t)
+}
+
+// proxyUpstream is the netpoll.Handler for the stream to the session's owner.
+type proxyUpstream proxiedConnection
+
+// Values of the first byte that an owner sends on a stream, before any MQTT data.
+const (
+	ownerAccepted = 1 // accepted without confirmation; used if either node runs an older version
+	// ownerRequestsConfirm means that the owner accepts the client once the proxy sends this byte
+	// back. A CONNECT that a network partition has delayed may already have been resent. Without
+	// the confirmation, it would count as a second connection, which would disconnect the live
+	// client and publish its will message.
+	ownerRequestsConfirm = 2
+)
+
+// Data implements netpoll.Handler. Once the owner's first byte has arrived, the client's own
+// CONNECT is never forwarded again. A reattachment is retried until the owner accepts or refuses
+// it.
+func (u *proxyUpstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
+	if j := u.forwarded; j != nil && (!j.isPending() || u.b.closing.Load()) {
+		u.endForwarding()
+		return len(b), io.EOF
+	}
+	if !u.confirmed {
+		u.confirmed, used = true, 1
+		if b[0] == ownerRequestsConfirm {
+			sendBytes(t, u.upstream, b[:1])
+		}
+		if u.forwarded.connect.reattach == nil && !u.forwarded.probe {
+			u.adoptClient()
+		}
+	}
+	if u.forwarded != nil && u.forwarded.probe {
+		if used == len(b) {
+			return used, nil // the owner discards the stored session and closes the stream
+		}
+		u.adoptClient() // the owner refuses the client
+	}
+	switch {
+	case u.client == nil:
+		return len(b), nil
+	case u.forwarded == nil && u.client.Backlog() >= proxyBacklog:
+		u.upstream.Pause() // resumed by proxyDownstream.Drained
+		return used, nil
+	case u.tracker == nil:
+		sendBytes(t, u.client, b[used:])
+		return len(b), nil
+	}
+	for n := 1; n > 0 && used < len(b) && err == nil; used += n {
+		n, err = u.handleOutput(t, b[used:])
+	}
+	return used, err
+}
+
+// endForwarding cancels the timeout and the retries of the forwarded CONNECT.
+func (u *proxyUpstream) endForwarding() {
+	j := u.forwarded
+	u.forwarded, j.owner = nil, nil
+	j.timeout.Stop()
+	j.l.rare.connect = nil // makes a concurrently firing timeout a no-op
+}
+
+// adoptClient starts forwarding the client's input.
+func (u *proxyUpstream) adoptClient() {
+	u.endForwarding()
+	u.client.SetHandler((*proxyDownstream)(u))
+	u.client.SetAlarm(0)
+	u.client.Resume()
+	u.b.proxied.Add(1)
+}
+
+// handleOutput handles the packet or proxy frame at the start of b, and returns the number of bytes
+// consumed. That is 0 if it needs more data.
+func (u *proxyUpstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
+	if u.streaming == 0 {
+		if kind := int(b[0]); kind > 0 && kind < len(proxyFrameSizes) {
+			if len(b) < proxyFrameSizes[kind] {
+				return 0, nil
+			}
+			return proxyFrameSizes[kind], u.handleFrame(t, b)
+		}
+		h, ok, err := mqtt.ParseHeader(b)
+		if !ok || len(b) < min(int(h.Len()), streamFrom) {
+			return 0, err
+		}
+		u.streaming = int(h.Len())
+		u.tracker.observeOutput(b[:min(len(b), u.streaming)])
+	}
+	n := min(len(b), u.streaming)
+	u.streaming -= n
+	sendBytes(t, u.client, b[:n])
+	return n, nil
+}
+
+// handleFrame handles a proxy frame. It returns io.EOF if the frame ends the stream.
+func (u *proxyUpstream) handleFrame(t *netpoll.Turn, frame []byte) error {
+	switch frame[0] {
+	case proxyAttached:
+		a, restored := decodeAttached(frame)
+		u.tracker.attachment, u.attached = a, true
+		if u.forwarded != nil {
+			u.tracker.state.ForgetNumbersAbove(restored)
+			u.b.worker(t).finishReattach(u.forwarded.l)
+			u.adoptClient()
+		}
+	case proxyDescription:
+		u.tracker.observeDescription(decodeDescription(frame))
+	case proxyBuffering, proxyFlushed:
+		u.tracker.observeBuffering(t.Awake(), frame[0])
+	case proxyPause:
+		if u.pausing = true; u.partialInput == 0 {
+			(*proxyDownstream)(u).confirmPause(t)
+		}
+	case proxyMoved:
+		u.moved = true
+		return io.EOF
+	case proxyRefused:
+		if u.forwarded != nil {
+			u.endForwarding()
+		}
+		return io.EOF
+	}
+	return nil
+}
+
+func (u *proxyUpstream) Drained(*netpoll.Turn) {
+	if u.forwarded == nil && u.client != nil && (u.tracker == nil || !u.tracker.leaving) {
+		u.client.Resume()
+	}
+}
+
+// Alarm aborts the stream when the owner has closed it but the client is not reading the remaining
+// data.
+func (u *proxyUpstream) Alarm(*netpoll.Turn) { u.upstream.Abort() }
+
+var errPartialPacket = errors.New("the client has received only part of a large packet")
+
+// Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection
+// is reattached. Otherwise it is closed too.
+func (u *proxyUpstream) Closed(t *netpoll.Turn, _ error) {
+	switch {
+	case u.forwarded != nil:
+		u.forwarded.retry()
+	case u.client == nil:
+	case u.attached && !u.draining && (u.moved || u.upstream.MuxFailed()):
+		var err error
+		if u.streaming > 0 {
+			err = errPartialPacket
+		}
+		u.b.proxied.Add(-1)
+		u.b.worker(t).reattach(u.client, u.tracker, err)
+	default:
+		u.client.Pause() // ends a LookAhead
+		u.client.Close(t)
+	}
+}

@@ -1,0 +1,107 @@
+package broker
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+)
+
+// If the broker causes a disconnect, the client's will is published only if the client does not
+// return within Limits.WillGrace. See docs/design/reattach.md.
+
+// reattachGrace is the minimum time for which an owner postpones the will of a connection that may
+// still be open on another node.
+const reattachGrace = 2 * time.Second
+
+// chooseWillGrace returns the grace period in milliseconds for a connection that is ending.
+// interrupted reports that the session moves or that the link to the proxy has failed.
+func (c *Connection) chooseWillGrace(client *Client, interrupted bool) int64 {
+	grace := c.b.limits.Load().WillGrace
+	switch {
+	case interrupted && c.tracking != untracked:
+		grace = max(grace, reattachGrace)
+	case !interrupted && !client.hasFlag(willInGrace) && c.end != session.ShuttingDown && c.end != session.Redirected:
+		grace = 0
+	}
+	return grace.Milliseconds()
+}
+
+// spareWillIfJustReattached applies the grace period to a connection that is taken over right after
+// its reattachment. The client has then reconnected during the failover, and its DISCONNECT may not
+// have been read yet.
+func (c *Connection) spareWillIfJustReattached(w *Worker) {
+	if c.rare != nil && c.rare.reattached && w.turn.Now()-int64(c.sinceSeconds)*1000 < reattachGrace.Milliseconds() {
+		c.client.mu.Lock()
+		defer c.client.mu.Unlock()
+		c.client.setFlag(willInGrace, true)
+	}
+}
+
+// postponeEndingWill takes the due will of a session that is not durable, if it must or may wait
+// for grace milliseconds. It returns the will if it is to be published now. The caller must hold
+// c.mu.
+func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) *session.Will {
+	switch b := w.b; {
+	case will == nil || c.durable != nil:
+	case c.hasFlag(willGuarded) && !b.closing.Load() && (grace > 0 || !b.peers.IsConfirmedAlive()):
+		b.holdWill(c, will, w.turn.Awake()+grace)
+		return nil
+	case grace > 0 && b.closing.Load() && b.peers == nil && b.sessions != nil && b.sessions.Grow(len(will.Topic)+len(will.Payload)):
+		// The next process publishes the will.
+		shard := b.sessions.Shard(sessionstore.ShardOf(c.id()))
+		head := session.Snapshot{ClientID: c.id(), User: c.user(), Version: c.sess.Head().Version, Will: will}
+		shard.Head(sessionstore.CommitWaiters{}, shard.NewSession(), &head)
+		w.MarkDirty()
+		return nil
+	}
+	if c.hasFlag(willGuarded) {
+		w.b.peers.Disconnected(c.id(), c.connNumber)
+	}
+	return will
+}
+
+// restoredWill is a restored client whose will is postponed by grace milliseconds.
+type restoredWill struct {
+	client *Client
+	grace  int64
+}
+
+// postponeRestoredWill gives the client of a restored session time to return. The deadlines of n
+// must be in awake time. The caller must hold c.mu.
+func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
+	if n.Will == nil {
+		return
+	}
+	now, grace := r.b.awake(), time.Duration(0)
+	// A will without a delay is stored after a disconnect only during its grace period. That period
+	// starts again if the client had no node to return to.
+	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
+	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
+		grace = r.b.limits.Load().WillGrace
+	}
+	if n.Token != 0 {
+		grace = max(grace, reattachGrace)
+	}
+	c.setFlag(willInGrace, inGrace && r.b.limits.Load().WillGrace > 0)
+	if grace > 0 {
+		c.sess.PostponeWill(now + grace.Milliseconds())
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.mu.wills = append(r.mu.wills, restoredWill{c, grace.Milliseconds()})
+	}
+}
+
+// startTimers schedules the wills and the expiry of the restored sessions. The grace periods start
+// now, because clients could not connect during the restore.
+func (r *sessionRestorer) startTimers() {
+	now := r.b.awake()
+	for _, x := range r.mu.wills {
+		x.client.mu.Lock()
+		if x.client.hasFlag(willInGrace) {
+			x.client.sess.PostponeWill(now + x.grace)
+		}
+		x.client.mu.Unlock()
+	}
+	r.b.clients.each(r.b.scheduleExpiry)
+}

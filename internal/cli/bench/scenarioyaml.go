@@ -1,0 +1,99 @@
+package bench
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// ParseScenarios parses one scenario from each YAML document in b. Unknown fields are errors. Every
+// error includes the file name and, if known, the line number.
+func ParseScenarios(file string, b []byte) ([]Scenario, error) {
+	strict, nodes := yaml.NewDecoder(bytes.NewReader(b)), yaml.NewDecoder(bytes.NewReader(b))
+	strict.KnownFields(true)
+	var all []Scenario
+	for {
+		var n yaml.Node
+		switch err := nodes.Decode(&n); {
+		case errors.Is(err, io.EOF):
+			return all, nil
+		case err != nil:
+			return nil, describeYAMLError(file, err)
+		}
+		var s Scenario
+		if err := strict.Decode(&s); err != nil {
+			return nil, describeYAMLError(file, err)
+		}
+		if err := s.Validate(); err != nil {
+			return nil, addFieldPositions(file, &n, err)
+		}
+		all = append(all, s)
+	}
+}
+
+// WriteScenario writes s as YAML in the format that ParseScenarios reads.
+func WriteScenario(w io.Writer, s Scenario) error {
+	e := yaml.NewEncoder(w)
+	e.SetIndent(2)
+	if err := e.Encode(s); err != nil {
+		return err
+	}
+	return e.Close()
+}
+
+// These patterns and type names translate errors from the YAML library into user-friendly messages.
+var (
+	yamlLine    = regexp.MustCompile(`^(?:yaml: )?line (\d+): (.*)`)
+	yamlUnknown = regexp.MustCompile(`field (\S+) not found in type \S+`)
+	yamlKind    = regexp.MustCompile("cannot unmarshal !!\\S+ (`.*`) into (\\S+)")
+	yamlWanted  = map[string]string{"time.Duration": "a duration such as 10s", "bool": "true or false", "float64": "a number", "string": "a string"}
+)
+
+func describeYAMLError(file string, err error) error {
+	texts := []string{err.Error()}
+	var several *yaml.TypeError
+	if errors.As(err, &several) {
+		texts = several.Errors
+	}
+	var errs []error
+	for _, t := range texts {
+		at := file
+		if m := yamlLine.FindStringSubmatch(t); m != nil {
+			at, t = file+":"+m[1], m[2]
+		}
+		t = yamlUnknown.ReplaceAllString(t, "unknown field $1")
+		if m := yamlKind.FindStringSubmatch(t); m != nil {
+			wanted := yamlWanted[m[2]]
+			if wanted == "" {
+				wanted = "an integer"
+			}
+			t = m[1] + " is not " + wanted
+		}
+		errs = append(errs, fmt.Errorf("%s: %s", at, strings.TrimPrefix(t, "yaml: ")))
+	}
+	return errors.Join(errs...)
+}
+
+// addFieldPositions prefixes each error from Validate with the file and line of the invalid field.
+// For a missing field it uses the first line of the document.
+func addFieldPositions(file string, document *yaml.Node, err error) error {
+	var errs []error
+	for _, one := range err.(interface{ Unwrap() []error }).Unwrap() {
+		line := document.Line
+		var f *fieldError
+		if m := document.Content[0]; errors.As(one, &f) {
+			for i := 0; i+1 < len(m.Content); i += 2 {
+				if m.Content[i].Value == f.field {
+					line = m.Content[i].Line
+				}
+			}
+		}
+		errs = append(errs, fmt.Errorf("%s:%d: %w", file, line, one))
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,338 @@
+// Package catalog defines the cluster's replicated metadata table: its queues and nodes, the
+// desired replicas and leader of each log, and shared configuration documents.
+//
+// Applying a change is deterministic. The result depends only on the table and the change, so every
+// node computes the same table. The caller is responsible for replicating the changes.
+package catalog
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/store/feature"
+)
+
+// Raft group numbers. The catalog is Raft group 0. Queue partitions are numbered from FirstGroup
+// up, which leaves the lower numbers for other kinds of logs.
+const (
+	Group      = 0
+	FirstGroup = 1 << 32
+	// FirstShard is the Raft group of session shard 0. The other shards follow consecutively.
+	FirstShard = 1 << 16
+	// SessionShards is the number of session shards in a cluster.
+	SessionShards = 64
+)
+
+// Errors with which the catalog rejects a change.
+var (
+	ErrExists      = errors.New("queue: a queue with this name already exists")
+	ErrNotFound    = errors.New("queue: no such queue")
+	ErrPartitions  = errors.New("queue: the number of partitions of a queue cannot be changed")
+	ErrTooMany     = errors.New("queue: the maximum number of queues or partitions has been reached")
+	ErrTooManyMade = errors.New("queue: this user or client has reached its limit of automatically created queues")
+	ErrCommand     = errors.New("queue: the catalog command is malformed or from a newer version")
+)
+
+// QueueRecord is the catalog's entry for a queue.
+type QueueRecord struct {
+	ID       uint64        `json:"id"` // never reused
+	Name     string        `json:"name"`
+	Settings QueueSettings `json:"settings"`
+	// Groups holds the Raft group of each partition. Group numbers are never reused.
+	Groups []uint64 `json:"groups"`
+	// Placements holds the placement of each partition. If it is nil, each partition has a single
+	// replica, on node 1.
+	Placements []Placement `json:"places,omitempty"`
+	// Creator identifies the client that auto-created the queue, if any; see CreateQueue.
+	Creator string `json:"maker,omitempty"`
+}
+
+// Place returns the placement of a partition's replicas.
+func (r *QueueRecord) Place(partition int) *Placement {
+	if r.Placements == nil {
+		return new(Placement)
+	}
+	return &r.Placements[partition]
+}
+
+// Change is a catalog command. Exactly one field is set. Changes are rare, so they are encoded
+// simply as a version byte followed by JSON.
+type Change struct {
+	Create *CreateQueue `json:"create,omitempty"`
+	Alter  *AlterQueue  `json:"alter,omitempty"`
+	Delete *DeleteQueue `json:"delete,omitempty"`
+	Join   *JoinNode    `json:"join,omitempty"`
+	Leave  *LeaveNode   `json:"leave,omitempty"`
+
+	Configure *ConfigureNode `json:"configure,omitempty"`
+
+	Drain     *DrainNode      `json:"drain,omitempty"`
+	Transfer  *TransferLeader `json:"transfer,omitempty"`
+	Rebalance *Rebalance      `json:"rebalance,omitempty"`
+
+	Write *WriteConfigDocument `json:"write,omitempty"`
+
+	Raise *RaiseLevel `json:"raise,omitempty"`
+}
+
+// CreateQueue is the change that adds a queue.
+type CreateQueue struct {
+	Name     string        `json:"name"`
+	Settings QueueSettings `json:"settings"`
+	// MaxQueues and MaxPartitions are the limits configured on the proposing node; 0 means no
+	// limit.
+	MaxQueues     int `json:"max_queues,omitempty"`
+	MaxPartitions int `json:"max_partitions,omitempty"`
+	// Creator identifies the client that is auto-creating the queue by using it. MaxPerCreator
+	// limits the number of queues with that Creator; 0 means no limit.
+	Creator       string `json:"maker,omitempty"`
+	MaxPerCreator int    `json:"max_made,omitempty"`
+}
+
+// AlterQueue is the change that replaces the settings of a queue.
+type AlterQueue struct {
+	Name     string        `json:"name"`
+	Settings QueueSettings `json:"settings"`
+}
+
+// DeleteQueue is the change that removes a queue.
+type DeleteQueue struct {
+	Name string `json:"name"`
+}
+
+const catalogVersion = 1
+
+func (c *Change) Encode() []byte {
+	b, err := json.Marshal(c)
+	if err != nil {
+		panic("queue: failed to encode a catalog change: " + err.Error())
+	}
+	return append([]byte{catalogVersion}, b...)
+}
+
+// Table is the state of the catalog at one point in its log. A table that has been shared must not
+// be modified; apply changes to a copy made by Next.
+type Table struct {
+	// Level is the feature level of the cluster. Every node supports it.
+	Level feature.Level `json:"level,omitempty"`
+
+	NextID    uint64         `json:"next_id"`
+	NextGroup uint64         `json:"next_group"`
+	Queues    []*QueueRecord `json:"queues"` // sorted by name
+	// Nodes lists the cluster's nodes, sorted by number; it is empty on a standalone node. NextNode
+	// is the number for the next node that joins. It is 0 until the first node joins, which gets
+	// number 1.
+	Nodes    []Node `json:"nodes,omitempty"`
+	NextNode uint64 `json:"next_node,omitempty"`
+	// NodeSettings holds the settings that affect placement, keyed by node number. Nodes with
+	// default settings have no entry.
+	NodeSettings map[uint64]NodeSettings `json:"node_settings,omitempty"`
+	// Voters lists the nodes that vote in the catalog's Raft group. Leaving lists the nodes that
+	// are being removed.
+	Voters  []uint64 `json:"voters,omitempty"`
+	Leaving []uint64 `json:"leaving,omitempty"`
+	// Sessions describes the session shards as if they were partitions of a queue. It is nil on a
+	// standalone node.
+	Sessions *QueueRecord `json:"sessions,omitempty"`
+	// Drained lists the nodes that should not lead any log.
+	Drained []uint64 `json:"drained,omitempty"`
+	// Documents holds the documents shared by all nodes, keyed by name.
+	Documents map[string]ConfigDocument `json:"documents,omitempty"`
+}
+
+// Empty returns a new, empty table.
+func Empty() *Table { return &Table{NextID: 1, NextGroup: FirstGroup} }
+
+// Next returns a shallow copy of the table to which changes can be applied. Apply never modifies
+// data that the copy shares with the original.
+func (t *Table) Next() *Table {
+	next := *t
+	next.Queues, next.Documents = slices.Clone(t.Queues), maps.Clone(t.Documents)
+	next.NodeSettings = maps.Clone(t.NodeSettings)
+	return &next
+}
+
+// Snapshot appends the encoded table to dst.
+func (t *Table) Snapshot(dst []byte) ([]byte, error) {
+	b, err := json.Marshal(t)
+	return append(append(dst, catalogVersion), b...), err
+}
+
+// Restore decodes a snapshot of the table. It returns an empty table if data is empty. If the
+// snapshot cannot be decoded or is from a newer version, the error wraps feature.ErrUnsupported.
+func Restore(data []byte) (*Table, error) {
+	s := Empty()
+	if len(data) == 0 {
+		return s, nil
+	}
+	if err := decodeStrictly(data, s); err != nil {
+		return nil, feature.Unsupported(snapshotLevel(data), fmt.Errorf("cannot decode the catalog snapshot: %w", err))
+	}
+	if s.Level > feature.Supported() {
+		return nil, feature.Unsupported(s.Level, errors.New("the catalog snapshot is from a newer version"))
+	}
+	return s, nil
+}
+
+// Standalone returns a copy of the table for a standalone node, without nodes or placements. Of the
+// documents it keeps only HistoryDeletions, because a standalone node reads users and ACL rules
+// from files.
+func (t *Table) Standalone() *Table {
+	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup}
+	if d, ok := t.Documents[HistoryDeletions]; ok {
+		alone.Documents = map[string]ConfigDocument{HistoryDeletions: d}
+	}
+	for _, r := range t.Queues {
+		here := *r
+		here.Placements = nil
+		alone.Queues = append(alone.Queues, &here)
+	}
+	return alone
+}
+
+// Apply applies a committed command and returns the ID of the affected queue or the number of the
+// affected node. If the error wraps feature.ErrUnsupported, the caller must not apply any later
+// command. Any other error means that the command was rejected, on every replica alike.
+func (t *Table) Apply(data []byte) (uint64, error) {
+	c, err := decodeChange(data)
+	if err != nil {
+		return 0, feature.Unsupported(feature.Base, err)
+	}
+	switch {
+	case c.Create != nil:
+		return t.create(c.Create)
+	case c.Alter != nil:
+		return t.alter(c.Alter)
+	case c.Delete != nil:
+		return t.remove(c.Delete)
+	case c.Join != nil:
+		if err := t.CheckNodeLevel(c.Join.Name, c.Join.Supports); err != nil {
+			return 0, err
+		}
+		return t.join(c.Join), nil
+	case c.Leave != nil:
+		return t.leave(c.Leave)
+	case c.Configure != nil:
+		return t.configureNode(c.Configure)
+	case c.Drain != nil:
+		return t.drain(c.Drain)
+	case c.Transfer != nil:
+		return t.transfer(c.Transfer)
+	case c.Rebalance != nil:
+		t.rebalance()
+		return 0, nil
+	case c.Write != nil:
+		return t.write(c.Write)
+	case c.Raise != nil:
+		return 0, t.raiseLevel(c.Raise)
+	}
+	return 0, feature.Unsupported(feature.Base, ErrCommand)
+}
+
+// FindQueue returns the record of the named queue, or nil if it does not exist.
+func (t *Table) FindQueue(name string) *QueueRecord {
+	if i, exists := t.find(name); exists {
+		return t.Queues[i]
+	}
+	return nil
+}
+
+func (t *Table) find(name string) (int, bool) {
+	return slices.BinarySearchFunc(t.Queues, name, func(r *QueueRecord, name string) int { return bytes.Compare([]byte(r.Name), []byte(name)) })
+}
+
+func (t *Table) create(c *CreateQueue) (uint64, error) {
+	i, exists := t.find(c.Name)
+	if exists {
+		return t.Queues[i].ID, ErrExists
+	}
+	if err := errors.Join(CheckName(c.Name), c.Settings.Check()); err != nil {
+		return 0, err
+	}
+	partitions, made := c.Settings.Partitions, 0
+	for _, r := range t.Queues {
+		partitions += len(r.Groups)
+		if r.Creator == c.Creator {
+			made++
+		}
+	}
+	if c.MaxQueues > 0 && len(t.Queues) >= c.MaxQueues || c.MaxPartitions > 0 && partitions > c.MaxPartitions {
+		return 0, ErrTooMany
+	}
+	if c.MaxPerCreator > 0 && made >= c.MaxPerCreator {
+		return 0, ErrTooManyMade
+	}
+	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings)}
+	t.NextID++
+	for p := range r.Groups {
+		r.Groups[p] = t.NextGroup
+		t.NextGroup++
+	}
+	t.Queues = slices.Insert(t.Queues, i, r)
+	return r.ID, nil
+}
+
+func (t *Table) alter(c *AlterQueue) (uint64, error) {
+	i, exists := t.find(c.Name)
+	if !exists {
+		return 0, ErrNotFound
+	}
+	if err := c.Settings.Check(); err != nil {
+		return 0, err
+	}
+	old := t.Queues[i]
+	if c.Settings.Partitions != len(old.Groups) {
+		return 0, ErrPartitions
+	}
+	r := *old // copy the record, because readers may hold the old one
+	r.Settings = c.Settings
+	t.Queues[i] = &r
+	if len(t.Nodes) > 0 {
+		t.adjustReplicas(0)
+		t.assignLeaders(false)
+	}
+	return r.ID, nil
+}
+
+func (t *Table) remove(c *DeleteQueue) (uint64, error) {
+	i, exists := t.find(c.Name)
+	if !exists {
+		return 0, ErrNotFound
+	}
+	r := t.Queues[i]
+	t.Queues = slices.Delete(t.Queues, i, i+1)
+	return r.ID, nil
+}
+
+// ConfigDocument is a text document shared by all nodes of a cluster, such as the user list or the
+// ACL rules. The catalog stores it without interpreting it.
+type ConfigDocument struct {
+	Form    string `json:"form,omitempty"` // the format of Text
+	Text    string `json:"text"`
+	Version uint64 `json:"version"` // incremented by each write; 0 if the document does not exist
+}
+
+// ErrOutdated means that a change was based on catalog state that has since been modified.
+var ErrOutdated = errors.New("conflict with a concurrent change from another node")
+
+// WriteConfigDocument is the change that replaces a ConfigDocument. It fails with ErrOutdated
+// unless its Version is exactly one higher than the stored version.
+type WriteConfigDocument struct {
+	Name string `json:"name"`
+	ConfigDocument
+}
+
+func (t *Table) write(w *WriteConfigDocument) (uint64, error) {
+	if t.Documents[w.Name].Version+1 != w.Version {
+		return 0, ErrOutdated
+	}
+	if t.Documents == nil {
+		t.Documents = map[string]ConfigDocument{}
+	}
+	t.Documents[w.Name] = w.ConfigDocument
+	return w.Version, nil
+}

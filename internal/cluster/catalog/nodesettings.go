@@ -1,0 +1,72 @@
+package catalog
+
+import "slices"
+
+// DefaultReplicationFactor is the replication factor of a cluster in which no node sets one.
+const DefaultReplicationFactor = 3
+
+// NodeSettings holds the part of a node's configuration that affects replica placement.
+type NodeSettings struct {
+	// Zone is the node's failure domain. If it is empty, the node shares a zone with no other node.
+	Zone string `json:"zone,omitempty"`
+	// ReplicationFactor is the node's value of the cluster's replication factor; 0 means the
+	// default. See Table.ReplicationFactor.
+	ReplicationFactor int `json:"replication_factor,omitempty"`
+}
+
+// ConfigureNode is the change that replaces the settings of a node, and moves replicas accordingly.
+type ConfigureNode struct {
+	Node     uint64       `json:"node"`
+	Settings NodeSettings `json:"settings"`
+}
+
+func (t *Table) configureNode(c *ConfigureNode) (uint64, error) {
+	if !slices.ContainsFunc(t.Nodes, func(n Node) bool { return n.Number == c.Node }) {
+		return 0, ErrNoNode
+	}
+	zone, factor := t.NodeSettings[c.Node].Zone, t.ReplicationFactor()
+	t.storeNodeSettings(c.Node, c.Settings)
+	if zone != c.Settings.Zone || factor != t.ReplicationFactor() {
+		t.assignVoters()
+		t.adjustReplicas(0)
+		t.rebalance()
+	}
+	return c.Node, nil
+}
+
+func (t *Table) storeNodeSettings(node uint64, s NodeSettings) {
+	switch {
+	case s == NodeSettings{}:
+		delete(t.NodeSettings, node)
+	case t.NodeSettings == nil:
+		t.NodeSettings = map[uint64]NodeSettings{node: s}
+	default:
+		t.NodeSettings[node] = s
+	}
+}
+
+// ReplicationFactor returns the cluster's replication factor, which is the highest value that any
+// node requests. The factor therefore changes only once while a new configuration is rolled out,
+// and a node with an outdated configuration cannot cause replicas to be deleted.
+func (t *Table) ReplicationFactor() int {
+	factor := DefaultReplicationFactor
+	for _, s := range t.NodeSettings {
+		factor = max(factor, s.ReplicationFactor)
+	}
+	return factor
+}
+
+// countZoneReplicas returns the number of replicas in list that are on other nodes in the zone of
+// the given node.
+func (t *Table) countZoneReplicas(list []Replica, node uint64) (n int) {
+	zone := t.NodeSettings[node].Zone
+	if zone == "" {
+		return 0
+	}
+	for _, r := range list {
+		if r.Node != node && t.NodeSettings[r.Node].Zone == zone {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,125 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/internal/store/feature"
+)
+
+// applyChange applies c to the table that results from a snapshot of s, and returns the result.
+func applyChange(t rapid.TB, s *Table, c Change) *Table {
+	t.Helper()
+	data, err := s.Snapshot(nil)
+	if err == nil {
+		s, err = Restore(data)
+	}
+	if err == nil {
+		_, err = s.Apply(c.Encode())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func TestHighestReplicationFactorApplies(t *testing.T) {
+	s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
+	for i := range 7 {
+		s = applyChange(t, s, Change{Join: &JoinNode{Folder: fmt.Sprint(i), Supports: s.Level}})
+	}
+	explicit, strict := DefaultSettings(), DefaultSettings()
+	explicit.ReplicationFactor, strict.MinISR = 2, 4
+	for name, q := range map[string]QueueSettings{"default": DefaultSettings(), "explicit": explicit, "strict": strict} {
+		s = applyChange(t, s, Change{Create: &CreateQueue{Name: name, Settings: q}})
+	}
+	for _, step := range []struct {
+		node   uint64
+		factor int
+		want   []int // catalog voters, then the replicas of the three queues and of a session shard
+	}{
+		{1, 5, []int{5, 5, 2, 5, 5}},
+		{2, 7, []int{7, 7, 2, 7, 7}},
+		{3, 0, []int{7, 7, 2, 7, 7}},
+		{2, 0, []int{7, 5, 2, 5, 5}},
+		{1, 0, []int{7, 3, 2, 4, 3}},
+	} {
+		s = applyChange(t, s, Change{Configure: &ConfigureNode{Node: step.node, Settings: NodeSettings{ReplicationFactor: step.factor}}})
+		got := []int{len(s.Voters)}
+		for _, q := range append(slices.Clone(s.Queues), s.Sessions) {
+			got = append(got, len(q.Place(0).Replicas()))
+		}
+		if !slices.Equal(got, step.want) {
+			t.Errorf("node %d requests %d: got %v, want %v", step.node, step.factor, got, step.want)
+		}
+	}
+}
+
+// After any change, no Raft group could be spread more evenly over the zones by moving a voter.
+func TestReplicasAreSpreadOverZones(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
+		for step := range rapid.IntRange(3, 20).Draw(t, "steps") {
+			settings := NodeSettings{
+				Zone:              rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "zone"),
+				ReplicationFactor: rapid.SampledFrom([]int{0, 0, 0, 5}).Draw(t, "factor"),
+			}
+			changes := []Change{{Join: &JoinNode{Folder: fmt.Sprint(step), Supports: s.Level, Settings: settings}}}
+			if len(s.Nodes) > 3 {
+				node := rapid.SampledFrom(s.Nodes).Draw(t, "node").Number
+				changes = append(changes, changes[0], Change{Configure: &ConfigureNode{Node: node, Settings: settings}},
+					Change{Leave: &LeaveNode{Node: node, Done: true}}, Change{Create: &CreateQueue{Name: fmt.Sprint(step), Settings: DefaultSettings()}})
+			}
+			s = applyChange(t, s, rapid.SampledFrom(changes).Draw(t, "change"))
+			checkSpread(t, s, slices.DeleteFunc(s.Members(), func(r Replica) bool { return r.Learner }))
+			for _, q := range append(slices.Clone(s.Queues), s.Sessions) {
+				for i := range q.Groups {
+					checkSpread(t, s, q.Place(i).Replicas())
+				}
+			}
+		}
+	})
+}
+
+// Removing the only node that requests five replicas also lowers the replication factor, so the
+// node's replicas are not simply replaced.
+func TestRemovalThatLowersFactorKeepsZonesSpread(t *testing.T) {
+	s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
+	for i, zone := range "aabbcc" {
+		s = applyChange(t, s, Change{Join: &JoinNode{Folder: fmt.Sprint(i), Supports: s.Level, Settings: NodeSettings{Zone: string(zone)}}})
+	}
+	s = applyChange(t, s, Change{Configure: &ConfigureNode{Node: 1, Settings: NodeSettings{Zone: "a", ReplicationFactor: 5}}})
+	s = applyChange(t, s, Change{Leave: &LeaveNode{Node: 1, Done: true}})
+	for i := range s.Sessions.Groups {
+		checkSpread(t, s, s.Sessions.Place(i).Replicas())
+	}
+}
+
+func checkSpread(t rapid.TB, s *Table, voters []Replica) {
+	perZone, used, most := map[string]int{}, map[uint64]bool{}, 0
+	for _, r := range voters {
+		zone := s.NodeSettings[r.Node].Zone
+		perZone[zone]++
+		used[r.Node], most = true, max(most, perZone[zone])
+	}
+	for node, settings := range s.NodeSettings {
+		if len(used) < len(voters) || !used[node] && perZone[settings.Zone] < most-1 {
+			t.Fatalf("voters %v with nodes %v", voters, s.NodeSettings)
+		}
+	}
+}
+
+func TestNodeSettingsNeedFeatureLevel(t *testing.T) {
+	for c, want := range map[Change]feature.Level{
+		{Join: &JoinNode{}}: feature.Base,
+		{Join: &JoinNode{Settings: NodeSettings{Zone: "a"}}}: feature.NodeSettings,
+		{Configure: &ConfigureNode{}}:                        feature.NodeSettings,
+	} {
+		if got, _ := c.RequiredLevel(); got != want {
+			t.Errorf("%s needs level %d, want %d", c.Encode(), got, want)
+		}
+	}
+}

@@ -1,0 +1,38 @@
+// Package mesh connects the nodes of a cluster. It authenticates peers, detects their failure, and
+// carries the messages of replicated logs and queues.
+//
+//	              Send, Post        frames        RaftGroups, MessageHandler
+//	logs, queues ------------> link ======> link ---------------------> logs, queues
+//	                                                                         ^
+//	     heartbeat every 25 ms ===========> failure detector -- NodeDown ----+
+//	Call ================= gRPC ==========> RPCMethod (identify, join, ...)
+//
+// # Links
+//
+// Each pair of nodes has one link, dialed by the node with the higher number. A link has one
+// connection for frames and a separate one for heartbeats, each with its own goroutines, so that
+// neither a busy log nor a slow disk makes a node appear dead. Each stream registered with
+// Mesh.HandleStreams adds another connection, so that back pressure on the stream does not delay
+// the logs. Snapshots use dedicated connections, and requests use gRPC.
+//
+// Every connection except gRPC starts with an exchange of hello messages, which carry the supported
+// protocol versions and the IDs of the cluster, the node and its data directory. A node is refused,
+// with a reason, if it belongs to another cluster, has an unknown number, or has a different data
+// directory than the one recorded for its number.
+//
+// If two nodes cannot connect directly, all connections between them are relayed through a third
+// node (relayvianode.go). A node that cannot reach a peer announces its own address wherever that
+// peer might be (rediscover.go).
+//
+// A link fails as a whole. It closes when any of its connections closes, when sent data is not
+// acknowledged for two seconds (stalldetector.go), or after 150 ms without a heartbeat. Time during
+// which this node was paused does not count, and the timeout grows if recent heartbeats were late
+// or the peer reports that it sent them late. A closed link is always reported as NodeDown, even if
+// a new link replaces it at once, because messages may have been lost.
+//
+// # Authentication
+//
+// With TLS, both sides present a certificate that is signed by the cluster's CA and valid for
+// PeerName. Without TLS, only loopback addresses are accepted, and unless a token is configured,
+// the peer must run as the same OS user or as root. The token is checked in every case.
+package mesh

@@ -1,0 +1,12 @@
+//go:build !linux || race
+
+package mesh
+
+import (
+	"io"
+	"net"
+)
+
+// newSocketIO returns the cheapest way to read and write c. The race detector needs ordinary system
+// calls to see that a write happens before the read of the same bytes.
+func newSocketIO(c net.Conn) io.ReadWriter { return c }

@@ -1,0 +1,233 @@
+package replicas
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+)
+
+// healthFlags describes the conditions that limit a running node. Each node sends its flags to all
+// peers. A peer that sends none, such as one with an earlier version, counts as healthy.
+type healthFlags byte
+
+const (
+	flagDiskLow  healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
+	flagLagging                          // a voter on the node has been catching up for lagChecks
+	flagDiskSlow                         // see slowDiskDetector
+)
+
+const (
+	// healthInterval is the time between two health checks.
+	healthInterval = 500 * time.Millisecond
+	// lagChecks and unavailableChecks are the numbers of consecutive health checks for which a log
+	// must lag or be unavailable before that is reported. They hide bursts and elections.
+	lagChecks         = 3
+	unavailableChecks = 6
+	// shedChecks is the number of checks for which the disk must stay low or slow before this
+	// node gives up its leaderships. Equal disks fill up together, and a new leader cannot take
+	// over if most of them are low, so the peers get time to report their state.
+	shedChecks = 3
+)
+
+// monitorHealth checks this node's disk and logs every healthInterval, until Stop is called.
+func (con *Controller) monitorHealth() {
+	tick := time.NewTicker(healthInterval)
+	defer tick.Stop()
+	var lagging, unavailable logStreaks
+	var disk slowDiskDetector
+	var links map[uint64]linkProbe
+	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
+	for x, lowChecks := con.o.Peers, 0; ; {
+		logs, flags := x.allLogs(), healthFlags(0)
+		links = x.probeLinks(con.catalog.log.(*ClusterLog).host, links)
+		if behind := lagging.update(logs, isBehind, lagChecks); con.isDiskLow() {
+			flags = flagDiskLow
+		} else if len(behind) > 0 {
+			flags = flagLagging
+		}
+		if con.o.Disk != nil && disk.recordLatency(con.o.Disk.WriteLatency()) {
+			flags |= flagDiskSlow
+		}
+		if x.setHealth(x.node, flags) {
+			con.log.Info("node health changed", "disk_low", flags&flagDiskLow != 0, "disk_slow", flags&flagDiskSlow != 0, "lagging", flags&flagLagging != 0)
+			for _, n := range x.Nodes() {
+				x.sendHealth(n.Number)
+			}
+		}
+		if lowChecks++; flags&(flagDiskLow|flagDiskSlow) == 0 {
+			lowChecks = 0
+		}
+		if x.shedding.Store(lowChecks >= shedChecks); lowChecks == shedChecks {
+			x.reconcileAll()
+		}
+		con.unavailable.Store(new(unavailable.update(logs, (*ClusterLog).isUnavailable, unavailableChecks)))
+		select {
+		case <-con.stopping.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+func (con *Controller) isDiskLow() bool { return con.o.Disk != nil && con.o.Disk.Full() }
+
+// logStreaks counts, for each log, the consecutive checks in which a condition was true.
+type logStreaks map[*ClusterLog]int
+
+// update checks the condition for all logs, and returns the sorted names of the logs whose count
+// has reached the threshold.
+func (s *logStreaks) update(logs []*ClusterLog, condition func(*ClusterLog) bool, threshold int) (names []string) {
+	next := logStreaks{}
+	for _, l := range logs {
+		if !condition(l) {
+			continue
+		}
+		if next[l] = (*s)[l] + 1; next[l] >= threshold {
+			names = append(names, l.name())
+		}
+	}
+	*s = next
+	slices.Sort(names)
+	return names
+}
+
+// setHealth records the health of a node, which may be this node, and reports whether it changed.
+// If the node's disk state has changed, the leaderships of this node are reconsidered.
+func (peers *Peers) setHealth(node uint64, flags healthFlags) (changed bool) {
+	peers.mu.Lock()
+	difference := peers.mu.health[node] ^ flags
+	peers.storeHealth(node, flags)
+	peers.mu.Unlock()
+	if difference&(flagDiskLow|flagDiskSlow) != 0 {
+		peers.reconcileAll()
+	}
+	return difference != 0
+}
+
+// storeHealth stores a node's flags and updates anyDiskLow. It must be called with mu held.
+func (peers *Peers) storeHealth(node uint64, flags healthFlags) {
+	peers.mu.health[node] = flags
+	for _, other := range peers.mu.health {
+		flags |= other
+	}
+	peers.anyDiskLow.Store(flags&flagDiskLow != 0)
+}
+
+func (peers *Peers) reconcileAll() {
+	for _, l := range peers.allLogs() {
+		peers.scheduleReconcile(l)
+	}
+}
+
+// sendHealth sends this node's health to a peer. It holds mu while sending, so that an older value
+// cannot overtake a newer one.
+func (peers *Peers) sendHealth(node uint64) {
+	peers.mu.Lock()
+	defer peers.mu.Unlock()
+	if _, linked := peers.mu.links[node]; linked {
+		peers.post(node, []byte{msgHealth, catalog.Group, byte(peers.mu.health[peers.node])})
+	}
+}
+
+func (peers *Peers) hasFlag(node uint64, flag healthFlags) bool {
+	peers.mu.Lock()
+	defer peers.mu.Unlock()
+	return peers.mu.health[node]&flag != 0
+}
+
+// isUp reports whether a node is this node or has a link to it.
+func (peers *Peers) isUp(node uint64) bool {
+	_, linked := peers.linkedSince(node)
+	return linked || node == peers.node
+}
+
+// canStore reports whether a node is up and has disk space for log entries.
+func (peers *Peers) canStore(node uint64) bool {
+	return peers.isUp(node) && !peers.hasFlag(node, flagDiskLow)
+}
+
+// canReachQuorum reports whether a majority of the log's voters can store entries. A node without a
+// replica knows only the desired voters, which differ from the actual ones while replicas move.
+func (l *ClusterLog) canReachQuorum() bool {
+	l.mu.Lock()
+	local, place := l.local, l.placement
+	l.mu.Unlock()
+	var voters []uint64
+	if local != nil {
+		voters = local.VoterNodes()
+	}
+	if voters == nil {
+		for _, r := range place.Replicas() {
+			if !r.Learner {
+				voters = append(voters, r.Node)
+			}
+		}
+	}
+	return l.peers.assessVoters(voters).countSpareNodes() >= 0
+}
+
+// isUnavailable reports whether the log has no reachable leader or no quorum.
+func (l *ClusterLog) isUnavailable() bool {
+	return !l.peers.isUp(l.leaderNode()) || !l.canReachQuorum()
+}
+
+func (l *ClusterLog) isCatchingUp() bool {
+	local := l.replica()
+	return local != nil && local.IsCatchingUp()
+}
+
+func (l *ClusterLog) isVoter() bool {
+	local := l.replica()
+	return local != nil && slices.Contains(local.VoterNodes(), l.peers.node)
+}
+
+// HasSlowDisk reports whether a running node avoids leaderships because its disk is very slow.
+func (con *Controller) HasSlowDisk(node uint64) bool {
+	return con.o.Peers != nil && con.o.Peers.hasFlag(node, flagDiskSlow)
+}
+
+// UnavailableLogs returns the sorted names of the logs that have had no leader or no quorum for
+// about three seconds, as seen by this node. The caller must not modify the slice.
+func (con *Controller) UnavailableLogs() []string {
+	if names := con.unavailable.Load(); names != nil {
+		return *names
+	}
+	return nil
+}
+
+// NodeHealth reports whether a node is below storage.min_free, and whether its replicas have fallen
+// behind their leaders. Both results are false if the node is down.
+func (con *Controller) NodeHealth(node uint64) (diskLow, lagging bool) {
+	x := con.o.Peers
+	return x != nil && x.hasFlag(node, flagDiskLow), x != nil && x.hasFlag(node, flagLagging)
+}
+
+// CountStaleReplicas waits until this node's replicas have all entries that were committed before
+// the call, or until ctx is done. It returns the number of replicas that are still behind.
+//
+// Replicas that cannot catch up are not counted: those of logs without a quorum, and all replicas
+// while this node is low on disk space. The node must be part of a cluster.
+func (con *Controller) CountStaleReplicas(ctx context.Context) int {
+	if con.isDiskLow() {
+		return 0
+	}
+	logs := con.o.Peers.allLogs()
+	stale := make(chan struct{}, len(logs))
+	var waits sync.WaitGroup
+	for _, l := range logs {
+		local := l.replica()
+		if _, assigned := l.assignedReplica(); local == nil || !assigned || !l.canReachQuorum() {
+			continue
+		}
+		waits.Go(func() {
+			if local.WaitCaughtUp(ctx) != nil && !l.isUnavailable() {
+				stale <- struct{}{}
+			}
+		})
+	}
+	waits.Wait()
+	return len(stale)
+}

@@ -1,0 +1,87 @@
+package replicas
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+)
+
+// This file decides what a node replicates while it is low on disk space. See "Low disks" in
+// docs/design/replication.md.
+
+// needsLowVoter reports whether a Raft group has a quorum only with voters that are low on disk
+// space. While no node is low, it costs one atomic load.
+func (peers *Peers) needsLowVoter(g *replog.Group) bool {
+	if !peers.anyDiskLow.Load() || !peers.allows(feature.ReserveReplication) {
+		return false
+	}
+	voters, up := g.VoterNodes(), 0
+	for _, node := range voters {
+		if peers.isUp(node) {
+			up++
+		}
+	}
+	q := peers.assessVoters(voters)
+	return q.countSpareNodes() < 0 && up >= q.Needed
+}
+
+// checkQuorumSpace returns replog.ErrFull if a partition's new messages would use the disk reserve
+// of its followers.
+func (l *ClusterLog) checkQuorumSpace(local *replog.Group) error {
+	if l.group >= catalog.FirstGroup && l.peers.needsLowVoter(local) {
+		return replog.ErrFull
+	}
+	return nil
+}
+
+// chooseReserveShare implements replog.GroupConfig.ReserveShare.
+func (l *ClusterLog) chooseReserveShare(local *replog.Group, catchingUp bool) replog.ReserveShare {
+	switch {
+	case l.group == catalog.Group: // it is small, and carries epochs and the deletion of queues
+		return replog.WholeReserve
+	case !l.peers.needsLowVoter(local):
+		return replog.NoReserve
+	case l.group >= catalog.FirstGroup && !catchingUp: // the leader accepts only essential commands
+		return replog.WholeReserve
+	}
+	return replog.HalfReserve
+}
+
+// reclaimInterval is the time between two calls of catchUpShrunkLogs while the disk is low.
+const reclaimInterval = 2 * time.Second
+
+// keepReclaimingSpace calls catchUpShrunkLogs while the disk is low, until Stop is called.
+func (con *Controller) keepReclaimingSpace() {
+	for {
+		select {
+		case <-con.stopping.Done():
+			return
+		case <-time.After(reclaimInterval):
+		}
+		if con.isDiskLow() && con.Allows(feature.ReserveReplication) {
+			con.catchUpShrunkLogs()
+		}
+	}
+}
+
+// catchUpShrunkLogs lets a replica catch up if its leader's log is less than half as large, as it
+// is after a backlog was consumed. The replica can then discard the same entries. Together, the
+// missing entries must fit in half of the free space.
+func (con *Controller) catchUpShrunkLogs() {
+	x, budget := con.o.Peers, con.o.Disk.FreeBytes()/2
+	for _, l := range x.allLogs() {
+		local, leader := l.replica(), l.leaderNode()
+		if local == nil || leader == 0 || leader == x.node || con.stopping.Err() != nil {
+			continue
+		}
+		ours, theirs := local.MeasureLog(0), replog.LogSize{}
+		err := x.Query(leader, l.group, &theirs, queryLogSize, binary.AppendUvarint(nil, ours.LastIndex))
+		if err == nil && theirs.Bytes < ours.Bytes/2 && theirs.BytesAfter <= budget {
+			budget -= theirs.BytesAfter
+			local.AllowCatchUp(theirs.LastIndex)
+		}
+	}
+}

@@ -1,0 +1,30 @@
+package replog
+
+import "go.etcd.io/raft/v3/raftpb"
+
+// ForceCompaction makes the replica take a snapshot and discard the entries that its state machine
+// no longer needs, however few they are. This removes damaged records without a copy from a peer.
+// It does not block.
+func (g *Group) ForceCompaction() {
+	g.control(func() {
+		g.catchUpRaft(g.store.last) // only entries that Raft knows can be discarded
+		g.snap.due = true
+		g.store.uncompactedBytes = max(g.store.uncompactedBytes, lazyWriteBytes)
+	})
+}
+
+// AdvancePast makes a leader append an empty entry, unless its log already extends beyond index.
+// The WAL stores one snapshot per index, so a replica of an idle group needs such an entry to
+// replace a damaged snapshot. It does not block, and does nothing on a follower.
+func (g *Group) AdvancePast(index uint64) {
+	g.control(func() {
+		if g.leads() && g.store.last <= index {
+			g.catchUpRaft(g.store.last)
+			// Raft drops the proposal during a leadership transfer. The caller then retries.
+			_ = g.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(g.replica), Entries: []*raftpb.Entry{{}}})
+			// Append the entry now, before a sole replica can assign its index to a proposal.
+			for g.err == nil && g.processReady() {
+			}
+		}
+	})
+}

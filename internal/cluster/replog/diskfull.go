@@ -1,0 +1,150 @@
+package replog
+
+import (
+	"math/bits"
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// spaceRetryDelay is the delay before retrying proposals that are waiting for disk space.
+const spaceRetryDelay = 50 * time.Millisecond
+
+// admit reserves disk space for frames before they are assigned an index. It returns the admitted
+// frames and the bytes reserved. If space is short, non-essential commands are rejected and
+// essential commands are deferred. The worker must not block for space, because it also runs other
+// groups, which may free some.
+func (g *Group) admit(frames []commandFrame) (rest []commandFrame, room int64) {
+	others := func(f commandFrame) bool { return bits.OnesCount64(f.essential) < len(f.proposers) }
+	ask := func(essential bool) (room int64, ok bool) {
+		size := 0
+		for i := range frames {
+			size += len(frames[i].data)
+		}
+		return g.host.opt.Log.Admit(g.id, len(frames), size, essential)
+	}
+	if slices.ContainsFunc(frames, others) {
+		if room, ok := ask(false); ok {
+			return frames, room
+		}
+		for i := range frames {
+			if f := g.rejectNonEssential(&frames[i]); len(f.proposers) > 0 {
+				rest = append(rest, f)
+			}
+		}
+		frames = rest
+	}
+	if len(frames) == 0 {
+		return nil, 0
+	}
+	room, ok := ask(true)
+	if !ok {
+		g.deferUntilSpace(frames)
+		return nil, 0
+	}
+	return frames, room
+}
+
+// deferUntilSpace schedules frames to be proposed again after spaceRetryDelay, ahead of any newer
+// proposals.
+func (g *Group) deferUntilSpace(frames []commandFrame) {
+	g.deferred = slices.Clone(frames) // the inbox reuses its slice
+	// Wake the group after the delay. The timer fires once, and its goroutine then exits.
+	time.AfterFunc(spaceRetryDelay, func() { g.control(func() {}) })
+}
+
+// rejectNonEssential fails the non-essential commands in f with ErrFull and returns a frame of the
+// essential commands.
+func (g *Group) rejectNonEssential(f *commandFrame) (rest commandFrame) {
+	commands, err := appendCommands(nil, f.data)
+	rest.data = getBuffer()
+	for i, w := range f.proposers {
+		if err == nil && i < 64 && f.essential>>i&1 != 0 {
+			rest.essential |= 1 << len(rest.proposers)
+			rest.proposers = append(rest.proposers, w)
+			rest.data = appendCommand(rest.data, commands[i].Data)
+		} else if w != nil {
+			w.Proposed(Outcome{Command: i, Err: ErrFull})
+		}
+	}
+	g.releasePendingBytes(len(f.data) - len(rest.data))
+	putBuffer(f.data)
+	return rest
+}
+
+// withinQuota filters out the Raft append messages that would exceed the group's disk quota, and
+// returns the remaining messages. The leader resends the dropped ones later. Without this limit, a
+// replica that is catching up would fill the disk faster than it frees space.
+func (g *Group) withinQuota(messages []receivedMessage) []receivedMessage {
+	if !g.host.opt.Log.HasQuota(g.id) {
+		return messages
+	}
+	room := g.host.opt.Log.QuotaAvailable(g.id)
+	return slices.DeleteFunc(slices.Clone(messages), func(r receivedMessage) bool {
+		if r.m.GetType() != raftpb.MsgApp || len(r.m.GetEntries()) == 0 {
+			return false
+		}
+		had := room
+		room -= r.size
+		return had <= 0
+	})
+}
+
+// ReserveShare is the part of the disk reserve that a follower may use for entries.
+type ReserveShare int
+
+// Values of ReserveShare.
+const (
+	NoReserve    ReserveShare = iota
+	HalfReserve               // until wal.Log.SpaceCritical reports true
+	WholeReserve              // as much as an essential command may use
+)
+
+// admitAppend reports whether there is disk space for an append message. On a low disk it reserves
+// the space until the end of the turn, so that the worker does not block in the WAL.
+func (g *Group) admitAppend(m *raftpb.Message, catchingUp bool) bool {
+	log, share := g.host.opt.Log, NoReserve
+	switch {
+	case !log.Full():
+		return true
+	case min(m.GetIndex(), g.store.last) < g.catchUpTo.Load():
+		share = WholeReserve
+	case g.reserveShare != nil:
+		share = g.reserveShare(g, catchingUp)
+	}
+	if share == NoReserve || share == HalfReserve && log.SpaceCritical() {
+		return false
+	}
+	room, ok := log.Admit(g.id, len(m.GetEntries()), dataSize(m.GetEntries()), true)
+	g.admitted += room
+	return ok
+}
+
+// releaseAdmitted ends the reservations of admitAppend.
+func (g *Group) releaseAdmitted() {
+	if g.admitted > 0 {
+		g.host.opt.Log.ReleaseSpace(g.admitted)
+		g.admitted = 0
+	}
+}
+
+// AllowCatchUp lets this follower use the disk reserve for the entries up to index.
+func (g *Group) AllowCatchUp(index uint64) { g.catchUpTo.Store(index) }
+
+// LogSize is the approximate size of a replica's log on disk.
+type LogSize struct {
+	LastIndex  uint64 `json:"last_index"`
+	Bytes      int64  `json:"bytes"`
+	BytesAfter int64  `json:"bytes_after"` // of the entries after the index passed to MeasureLog
+}
+
+// MeasureLog returns the size of the local log, or the zero value if the replica was deleted.
+func (g *Group) MeasureLog(after uint64) LogSize {
+	log := g.host.opt.Log
+	info, err := log.Info(g.id)
+	if err != nil {
+		return LogSize{}
+	}
+	return LogSize{LastIndex: info.Last, Bytes: log.Size(g.id, info.Base.Index+1), BytesAfter: log.Size(g.id, max(after, info.Base.Index)+1)}
+}

@@ -1,0 +1,223 @@
+package replog
+
+import (
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// Elections.
+//
+// Raft's election timeout is long (one second), so that a live leader is not deposed under heavy
+// load. Fast failover relies on failure detection between nodes instead. When NodeDown reports that
+// a leader's node is dead, its followers elect a new leader within a few round trips.
+//
+//   - The live voters campaign in turn, in order of replica ID starting after the former leader.
+//     The first campaigns immediately, and each of the others only if there is still no leader. The
+//     delay between them is longer than an election (two writes and two round trips), so that
+//     candidates do not disrupt each other. It doubles with each round. After the first round the
+//     order is pseudo-random, because replicas may disagree about it.
+//   - A voter rejects a candidate whose log is behind, and the next voter in order then campaigns
+//     immediately. So a successor that missed the leader's last message costs one round trip, not a
+//     timeout.
+//   - A vote request that arrives while the leader is still considered alive is saved until
+//     NodeDown is called, because nodes detect the failure at different times.
+//
+// A leader that receives a vote request sends heartbeats. The candidate has either restarted or
+// received no message from the leader for a long time.
+
+// campaignGapTicks is the number of ticks that a candidate has to win before the next voter
+// campaigns.
+const campaignGapTicks = 3
+
+// electionState tracks a replica's election progress while its group has no leader.
+type electionState struct {
+	former uint64          // the previous leader; 0 if unknown
+	early  *raftpb.Message // vote request received while the leader was still considered alive
+	term   uint64          // term at the last tick
+	ticks  int             // ticks elapsed in the current round
+	rounds int             // rounds that ended without a leader
+}
+
+// campaignOrder returns the live voters in the order in which they campaign. former is the replica
+// ID of the previous leader, or 0 for a new group. The order of a new group depends on its ID, so
+// that leaders are spread across the nodes.
+func (g *Group) campaignOrder(former uint64) []uint64 {
+	voters := g.conf().voters()
+	if len(voters) == 0 {
+		return nil
+	}
+	at, _ := slices.BinarySearch(voters, former+1)
+	if former == 0 {
+		at = int(g.id % uint64(len(voters)))
+	}
+	voters = append(voters[at:len(voters):len(voters)], voters[:at]...)
+	return slices.DeleteFunc(voters, func(id uint64) bool { return g.host.isDown(g.nodeOf(id)) })
+}
+
+// quorumUp reports whether a majority of the voters are on live nodes.
+func (g *Group) quorumUp() bool {
+	up := func(voters []uint64) bool {
+		n := 0
+		for _, id := range voters {
+			if id == g.replica || !g.host.isDown(g.nodeOf(id)) {
+				n++
+			}
+		}
+		return n > len(voters)/2
+	}
+	c := g.conf().state
+	return up(c.Voters) && (len(c.VotersOutgoing) == 0 || up(c.VotersOutgoing))
+}
+
+// tickLeaderless handles a tick on a replica that is not the leader. If the group has no leader,
+// the replica campaigns when its turn comes.
+func (g *Group) tickLeaderless() {
+	s, v := g.raft.BasicStatus(), &g.election
+	if s.Lead != raft.None {
+		if v.ticks++; g.conf().isVoter(s.Lead) {
+			v.ticks = 0
+		} else if v.ticks > campaignGapTicks {
+			g.replaceLeader(s.Lead) // the leader left the group and its handover message was lost
+		}
+		return
+	}
+	if s.GetTerm() != v.term { // a new election has started; allow it time to finish
+		v.term, v.ticks = s.GetTerm(), 0
+		v.rounds++
+		return
+	}
+	line := g.campaignOrder(v.former)
+	rank := slices.Index(line, g.replica)
+	if rank < 0 || !g.quorumUp() {
+		return
+	}
+	gap := v.gap()
+	turn, end := rank*gap, len(line)*gap
+	if v.rounds > 0 {
+		turn, end = gap+int(g.electionJitter(uint64(v.rounds))%uint64(end)), end+gap
+	}
+	if v.ticks == turn {
+		g.startElection()
+	}
+	if v.ticks++; v.ticks >= end {
+		v.ticks = 0
+		v.rounds++
+	}
+}
+
+// gap returns the number of ticks that each candidate has in the current round.
+func (s *electionState) gap() int { return campaignGapTicks << min(s.rounds, 5) }
+
+// votedRecently reports whether this replica voted for a different candidate so recently that the
+// election may still succeed. It returns false if the replica does not yet consider itself a voter,
+// because it is then not ticked and cannot measure the time.
+func (g *Group) votedRecently(s *raft.BasicStatus, candidate uint64) bool {
+	v := &g.election
+	return g.conf().isVoter(g.replica) && s.Lead == raft.None && s.GetVote() != raft.None && s.GetVote() != candidate &&
+		(s.GetTerm() != v.term || v.rounds > 0 && v.ticks < v.gap())
+}
+
+// electionJitter returns a deterministic pseudo-random number that differs for each replica, term
+// and round.
+func (g *Group) electionJitter(round uint64) uint64 {
+	x := g.replica*0x9e3779b97f4a7c15 ^ g.term*0xbf58476d1ce4e5b9 ^ round*0x94d049bb133111eb
+	x ^= x >> 29
+	x *= 0xff51afd7ed558ccd
+	return x ^ x>>32
+}
+
+// startElection makes this replica campaign. Raft ignores the call while a membership change is
+// unapplied, and the replica then tries again in a later round.
+func (g *Group) startElection() { _ = g.raft.Campaign() }
+
+// replaceLeader starts the election of a successor to a leader that has died or left the group.
+func (g *Group) replaceLeader(leader uint64) {
+	_ = g.raft.ForgetLeader() // cannot fail
+	early := g.election.early
+	g.election = electionState{former: leader, term: g.raft.BasicStatus().GetTerm()}
+	if line := g.campaignOrder(leader); len(line) > 0 && line[0] == g.replica && g.quorumUp() {
+		g.startElection()
+		g.election.ticks = 1
+	}
+	if early != nil {
+		g.stepVote(early)
+	}
+}
+
+// stepVote passes a vote request to Raft. A leader then responds with heartbeats. If the
+// candidate's log is behind and this replica is next in order, this replica campaigns.
+func (g *Group) stepVote(m *raftpb.Message) {
+	s := g.raft.BasicStatus()
+	switch {
+	case s.Lead == m.GetFrom() && m.GetTerm() > s.GetTerm():
+		// A replica that requests votes is no longer the leader. Idle followers are not ticked, so
+		// they would otherwise keep following a leader that has stepped down.
+		_ = g.raft.ForgetLeader() // cannot fail
+	case s.Lead != raft.None && s.Lead != g.replica:
+		g.election.early = m
+	case m.GetType() == raftpb.MsgPreVote && g.votedRecently(&s, m.GetFrom()):
+		return
+	}
+	_ = g.raft.Step(m) // fails only for replicas that are no longer members
+	switch s := g.raft.BasicStatus(); {
+	case s.Lead == g.replica:
+		g.heartbeat()
+	case s.Lead == raft.None && g.isBehind(m):
+		if line := g.campaignOrder(m.GetFrom()); len(line) > 0 && line[0] == g.replica {
+			g.startElection()
+		}
+	}
+}
+
+// isBehind reports whether the log of the candidate that sent m is less up to date than the local
+// log.
+func (g *Group) isBehind(m *raftpb.Message) bool {
+	term, err := g.store.Term(g.store.last)
+	return err == nil && (m.GetLogTerm() < term || m.GetLogTerm() == term && m.GetIndex() < g.store.last)
+}
+
+// heartbeat makes a leader send a heartbeat to every other replica.
+func (g *Group) heartbeat() { g.stepLocal(raftpb.MsgBeat) }
+
+// resign makes a leader step down. Raft steps down when no quorum has responded between two quorum
+// checks, so resign runs two checks back to back.
+func (g *Group) resign() {
+	g.stepLocal(raftpb.MsgCheckQuorum)
+	g.stepLocal(raftpb.MsgCheckQuorum)
+}
+
+// stepLocal passes Raft a local message that its own timers normally generate.
+func (g *Group) stepLocal(t raftpb.MessageType) {
+	// Step cannot fail for a local message.
+	_ = g.raft.Step(&raftpb.Message{Type: t.Enum(), From: new(raft.LocalAppendThread)})
+}
+
+// promptSuccessors triggers an election on behalf of a leader that has stopped after an error. Its
+// node is still up, so the followers receive no NodeDown. It sends MsgTimeoutNow to one voter after
+// another, until it receives a message with a newer term.
+func (g *Group) promptSuccessors(in *groupInbox) {
+	if len(g.successors) == 0 {
+		return
+	}
+	for _, r := range in.messages {
+		if r.m.GetTerm() > g.term {
+			g.successors = nil
+			g.host.deactivate(g)
+			return
+		}
+	}
+	if !in.ticked {
+		return
+	}
+	if g.idleTicks++; g.idleTicks%campaignGapTicks == 1 {
+		g.send(g.timeoutNow(g.successors[g.idleTicks/campaignGapTicks%len(g.successors)]))
+	}
+}
+
+// timeoutNow returns a message that makes replica campaign immediately, even if other voters still
+// consider this leader alive.
+func (g *Group) timeoutNow(replica uint64) *raftpb.Message {
+	return &raftpb.Message{Type: raftpb.MsgTimeoutNow.Enum(), From: new(g.replica), To: new(replica), Term: new(g.term)}
+}

@@ -1,0 +1,61 @@
+package replog
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+// StoredGroups returns the sorted IDs of all groups that have data in this node's WAL, whether or
+// not they are running.
+func (h *Host) StoredGroups() []uint64 { return h.opt.Log.Groups() }
+
+// StoredReplica returns the ID of a Raft group's replica that is stored in this node's WAL. known
+// is false if the WAL has no such replica, or if the replica has joined but not yet received the
+// membership.
+func (h *Host) StoredReplica(group uint64) (replica uint64, known bool, err error) {
+	r := readers.Get().(*wal.Reader)
+	defer readers.Put(r)
+	_, env, err := openStorage(h.opt.Log, group, r, h.opt.Log.SnapshotStart)
+	if errors.Is(err, wal.ErrNoGroup) {
+		return 0, false, nil
+	}
+	if err != nil {
+		return 0, false, err
+	}
+	members := env.conf.members()
+	i := slices.IndexFunc(members, func(m Member) bool { return m.Node == h.opt.Node })
+	if i < 0 {
+		return 0, false, nil
+	}
+	return members[i].Replica, true, nil
+}
+
+// WaitCaughtUp blocks until the local log contains every entry committed before the call, or until
+// ctx is done. ReadIndex alone does not ensure this, because the state machine is ahead of the log
+// for a while after a snapshot from the leader.
+func (g *Group) WaitCaughtUp(ctx context.Context) error {
+	applied, err := g.ReadIndex(ctx)
+	for err == nil {
+		var info wal.GroupInfo
+		if info, err = g.host.opt.Log.Info(g.id); err == nil && info.Last >= applied {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+	return err
+}
+
+// IsCatchingUp reports whether this replica is a voter that still lacks entries which the group
+// committed before the leader could send them here. It returns false if the group has no leader.
+// Any goroutine may call it.
+func (g *Group) IsCatchingUp() bool {
+	return g.commit.Load() < g.missed.Load() && g.Leadership().Node != 0
+}

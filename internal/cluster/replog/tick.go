@@ -1,0 +1,263 @@
+package replog
+
+import (
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/tracker"
+)
+
+// Liveness.
+//
+// Raft's timers run only for groups with pending work, so idle groups use no CPU time. Every
+// condition that a group waits for must therefore either count as pending work (see busy) or be
+// signaled from outside. NodeDown and NodeUp signal node failures and recoveries; election.go
+// describes how groups react.
+
+const (
+	// transferTicks is the timeout for a leadership transfer. Proposals are blocked until the
+	// transfer completes or is aborted.
+	transferTicks = 5
+	// noQuorumTicks is how long a leader waits before stepping down when a majority of the voters
+	// are on dead nodes.
+	noQuorumTicks = 2
+	// leaveTicks is the interval between attempts to leave a joint configuration.
+	leaveTicks = 3
+	// stuckTicks is how long a leader waits for its own disk before it transfers leadership to a
+	// follower that has synced more entries. No entries are applied while it waits.
+	stuckTicks = 15
+)
+
+// tick advances the group's timers by one tick.
+func (g *Group) tick() {
+	flows := g.tickRaft()
+	g.tickReads()
+	if !g.leads() {
+		g.tickLeaderless()
+		return
+	}
+	g.notices.announced = g.notices.announced && flows
+	g.tickInSync()
+	g.store.ageWindows()
+	g.growth.record(g.store.last, g.host.now())
+	g.checkLeaderTimeouts()
+}
+
+// leaderTimeouts counts the ticks that a leader has spent in each state that has a timeout.
+type leaderTimeouts struct {
+	transfer, noQuorum, joint, stuck int
+	// The WAL write in progress; stuck counts the ticks spent waiting for it.
+	write *pendingLogWrite
+}
+
+// checkLeaderTimeouts advances the leader's timeouts. It handles a stalled leadership transfer, a
+// lost quorum, a stuck disk and an unfinished joint configuration.
+func (g *Group) checkLeaderTimeouts() {
+	count := func(n *int, on bool, most int) (due bool) {
+		if *n++; !on {
+			*n = 0
+		}
+		if due = *n > most; due {
+			*n = 0
+		}
+		return due
+	}
+	d, transfers := &g.timeouts, g.raft.BasicStatus().LeadTransferee != raft.None
+	if count(&d.transfer, transfers, transferTicks) {
+		g.raft.TransferLeader(g.replica) // a transfer to itself aborts the pending transfer
+	}
+	if count(&d.noQuorum, !g.quorumUp(), noQuorumTicks) {
+		g.resign() // the majority may already have elected another leader
+	}
+	if d.write == nil || d.write.done {
+		d.write, d.stuck = g.writing, 0
+	}
+	if count(&d.stuck, d.write != nil && !transfers, stuckTicks) {
+		g.transferToFasterVoter()
+	}
+	if count(&d.joint, g.conf().joint() && !transfers, leaveTicks) {
+		g.change.joint = true
+	}
+}
+
+// transferToFasterVoter transfers leadership to the live voter with the longest synced log, if that
+// log is longer than this leader's.
+func (g *Group) transferToFasterVoter() {
+	best, successor := g.store.durable, raft.None
+	g.forEachPeer(func(id uint64, p tracker.Progress) {
+		if p.Match > best && !g.host.isDown(g.nodeOf(id)) {
+			best, successor = p.Match, id
+		}
+	})
+	if successor != raft.None {
+		g.host.opt.Logger.Warn("leader's disk is slow, transferring leadership to another replica", "group", g.id, "replica", successor, "node", g.nodeOf(successor))
+		// Bypass TransferLeader, which would wait until the successor has every entry, including
+		// the ones stuck on this disk.
+		g.send(g.timeoutNow(successor))
+	}
+}
+
+// busy reports whether the group has pending work that requires ticks.
+func (g *Group) busy() bool {
+	s := g.raft.BasicStatus()
+	switch {
+	case len(g.deferred) > 0 || len(g.reads) > 0:
+		return true
+	case s.RaftState != raft.StateLeader && s.Lead == raft.None:
+		// A group without a leader needs ticks to elect one. But without a live quorum no election
+		// can succeed, so it waits for NodeUp instead.
+		return g.conf().isVoter(g.replica) && g.quorumUp()
+	case s.RaftState != raft.StateLeader:
+		// A follower needs ticks if its leader has left the group. It also needs them while it has
+		// uncommitted entries, because the leader may fail before it sends the commit index.
+		return g.conf().isVoter(g.replica) && !g.conf().isVoter(s.Lead) || s.GetCommit() < g.store.last
+	case g.change.running || s.LeadTransferee != raft.None:
+		return true
+	case len(g.conf().nodes) == 1:
+		return false // a sole replica needs no timers
+	case len(g.inFlight) > 0 || len(g.unacked) > 0 || len(g.sync.behind) > 0 && g.anyLaggingReplicaUp():
+		return true
+	case g.conf().joint() || !g.quorumUp():
+		return true
+	}
+	behind := false
+	g.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
+		behind = behind || id != g.replica && p.Match < g.store.last && !g.host.isDown(g.nodeOf(id))
+	})
+	return behind
+}
+
+// anyLaggingReplicaUp reports whether any lagging replica is on a live node and can therefore catch
+// up.
+func (g *Group) anyLaggingReplicaUp() bool {
+	for id := range g.sync.behind {
+		if !g.host.isDown(g.nodeOf(id)) {
+			return true
+		}
+	}
+	return false
+}
+
+// quiesce runs at the end of a turn. It decides whether the group needs further ticks and whether
+// it is paced.
+func (g *Group) quiesce(in *groupInbox) {
+	g.publishVoters()
+	busy := g.busy()
+	if busy && len(g.reads) == 0 || len(in.frames) > 0 {
+		g.idleTicks = 0
+	}
+	leads := g.state == raft.StateLeader && len(g.conf().nodes) > 1
+	want := busy || leads && g.idleTicks < lingerTicks
+	ticked, paced := g.ticking, g.pace.on
+	g.ticking = want
+	g.pace.on = g.mayPace()
+	switch {
+	case want == ticked && g.pace.on == paced:
+	case want:
+		g.host.activate(g)
+	default:
+		g.host.deactivate(g)
+		g.store.evictApplied(g.appliedIndex, 0)
+		g.store.dropWindows(allWindows)
+	}
+}
+
+func (g *Group) conf() *memberConfig { return &g.store.conf }
+
+// nodeDown handles the failure of a node. A leader marks the node's replicas as out of sync, and a
+// follower whose leader was on that node starts an election.
+func (g *Group) nodeDown(node uint64) {
+	if g.err != nil {
+		return
+	}
+	if g.leads() {
+		g.forEachPeer(func(id uint64, _ tracker.Progress) {
+			if g.nodeOf(id) == node {
+				g.raft.ReportUnreachable(id)
+				g.sync.set(id, lagTicks+1)
+			}
+		})
+		return
+	}
+	leader := g.raft.BasicStatus().Lead
+	if leader == raft.None || g.nodeOf(leader) != node {
+		return
+	}
+	g.replaceLeader(leader)
+}
+
+// nodeUp handles the return of a node. A leader sends heartbeats, because the node may have
+// restarted without being detected as down, which leaves its replicas without a known leader. Any
+// other replica resets its election backoff, so that a group that was waiting for a quorum elects a
+// leader immediately.
+func (g *Group) nodeUp() {
+	switch {
+	case g.err != nil:
+	case g.leads():
+		g.heartbeat()
+	default:
+		g.election.ticks, g.election.rounds = 0, 0
+	}
+}
+
+// ReplicaProgress is the leader's view of a replica's replication progress.
+type ReplicaProgress struct {
+	Member
+	Match  uint64 // highest index known to be on the replica's disk
+	InSync bool
+	// Lag is the number of entries that the replica is missing, and LagBytes is their approximate
+	// size in the log. LagTime is the approximate age of the oldest missing entry. It is accurate
+	// to one tick, or to about 25% for long lags. For entries from earlier terms, the age counts
+	// from when this replica became leader.
+	Lag      uint64
+	LagBytes int64
+	LagTime  time.Duration
+}
+
+// Status is a point-in-time view of a group.
+type Status struct {
+	Leadership
+	Commit, Applied uint64
+	First, Last     uint64 // range of indexes in the log; First > Last if it is empty
+	// Replicas lists all members, sorted by ID. Match, InSync and the lag fields are set only on
+	// the leader.
+	Replicas []ReplicaProgress
+	// Changing is true if a membership change may still be in progress. While it is set, a replica
+	// that is no longer listed must not be deleted.
+	Changing bool
+}
+
+// Status returns the group's status. It blocks until a worker has run the group, and returns the
+// zero Status if the group has stopped.
+func (g *Group) Status() Status {
+	s, _ := runOnWorker(g, g.status)
+	return s
+}
+
+func (g *Group) status() Status {
+	s := Status{
+		Leadership: g.lead, Commit: g.commit.Load(), Applied: g.appliedIndex,
+		First: g.store.base.Index + 1, Last: g.store.last,
+		Changing: g.change.running || g.conf().joint() || !g.lead.Mine,
+	}
+	match := map[uint64]uint64{g.replica: g.store.durable}
+	if g.leads() {
+		g.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
+			if id != g.replica {
+				match[id] = p.Match
+			}
+		})
+	}
+	for _, m := range g.conf().members() {
+		r := ReplicaProgress{Member: m}
+		if g.leads() {
+			r.Match, r.InSync = match[m.Replica], !g.sync.isOutOfSync(m.Replica)
+			if r.Lag = s.Last - min(s.Last, r.Match); r.Lag > 0 {
+				r.LagBytes = g.host.opt.Log.Size(g.id, r.Match+1)
+				r.LagTime = g.growth.age(r.Match+1, g.host.now())
+			}
+		}
+		s.Replicas = append(s.Replicas, r)
+	}
+	return s
+}

@@ -1,0 +1,223 @@
+package emqx
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// directOptions lists the EMQX options that translate directly to one Millrace setting. If convert
+// is set, it maps the value, and returns "" for a value that has no equivalent.
+var directOptions = []struct {
+	path, key string
+	convert   func(string) string
+}{
+	{"mqtt.max_packet_size", "limits.max_packet_size", convertSize},
+	{"mqtt.max_clientid_len", "limits.max_client_id", nil},
+	{"mqtt.max_topic_levels", "limits.max_topic_levels", nil},
+	{"mqtt.max_topic_alias", "limits.topic_alias_maximum", nil},
+	{"mqtt.max_subscriptions", "limits.max_subscriptions", replaceValue("infinity", "0")},
+	{"mqtt.max_inflight", "limits.max_inflight", nil},
+	{"mqtt.max_mqueue_len", "limits.max_queued_messages", replaceValue("infinity", "100000000")},
+	{"mqtt.session_expiry_interval", "limits.max_session_expiry", convertDuration},
+	{"mqtt.idle_timeout", "limits.connect_timeout", replaceValue("infinity", "10m")},
+	{"mqtt.server_keepalive", "limits.server_keep_alive", convertSeconds},
+	{"mqtt.max_qos_allowed", "mqtt.max_qos", nil},
+	{"mqtt.wildcard_subscription", "mqtt.wildcard_subscriptions", nil},
+	{"mqtt.shared_subscription", "mqtt.shared_subscriptions", nil},
+	{"mqtt.response_information", "mqtt.response_information", nil},
+	{"mqtt.shared_subscription_strategy", "mqtt.shared_strategy", mapValues("random", "random", "round_robin", "round_robin", "round_robin_per_group", "round_robin", "sticky", "sticky", "hash_clientid", "hash_client", "hash_topic", "hash_topic")},
+	{"retainer.backend.max_retained_messages", "limits.max_retained_messages", nil},
+	{"sys_topics.sys_msg_interval", "sys.interval", replaceValue("disabled", "")},
+	{"log.console.level", "log.level", mapValues("debug", "debug", "info", "info", "notice", "info", "warning", "warn", "error", "error", "critical", "error", "alert", "error", "emergency", "error")},
+}
+
+// translateDirectOptions translates the options that do not depend on other options.
+func (c *converter) translateDirectOptions() {
+	for _, p := range directOptions {
+		o := c.find(p.path)
+		if o == nil {
+			continue
+		}
+		value := o.Value
+		if p.convert != nil {
+			value = p.convert(value)
+		}
+		if value == "" {
+			continue // reportRest handles it according to optionRules
+		}
+		o.Take("")
+		if strings.Trim(value, "0123456789abcdefghijklmnopqrstuvwxyzKMGB_") != "" || value == "null" {
+			value = strconv.Quote(value)
+		}
+		c.Set(o, p.key, value)
+	}
+	if available, enabled := c.find("mqtt.retain_available"), c.find("retainer.enable"); available != nil || enabled != nil {
+		a, b := available.TakeBool(true), enabled.TakeBool(true)
+		c.Set(available, "mqtt.retain_available", strconv.FormatBool(a && b))
+	}
+}
+
+// optionRule specifies whether options that were not translated are accepted, ignored, noted or
+// refused.
+type optionRule struct {
+	// paths lists patterns, separated by spaces. A pattern also matches everything below it, and a
+	// * matches one key.
+	paths string
+
+	same   []string // values for which EMQX behaves like Millrace; accepted silently
+	ignore string   // reason for ignoring any other value; never set for a security option
+	note   string   // describes a difference that does not weaken access control
+	refuse string   // reason for refusing any other value, and the fix
+}
+
+const noTuning = "Millrace has no such setting"
+
+// within prefixes each of the space-separated keys with prefix and a dot, for use in
+// optionRule.paths.
+func within(prefix, keys string) string {
+	return prefix + "." + strings.Join(strings.Fields(keys), " "+prefix+".")
+}
+
+// optionRules is searched in order, and the first match applies. An option that matches no rule is
+// refused. Sections that can control client access (mqtt, listeners, authentication, authorization)
+// have no catch-all rule.
+var optionRules = []optionRule{
+	{paths: "mqtt.use_username_as_clientid mqtt.peer_cert_as_clientid mqtt.clientid_override", same: []string{"false", "disabled"},
+		refuse: "this option is not supported, so clients could choose any client ID; base your ACL rules on users or certificates instead of client IDs, and remove this option"},
+	{paths: "mqtt.client_attrs_init", same: []string{emptyList}, refuse: "this option is not supported; provide the client attributes for your ACL rules through JWT or HTTP authentication, and remove this option"},
+	{paths: "zones", refuse: "zones are not supported; move their options to the top level or use quotas, and remove the zone"},
+	{paths: "psk_authentication.enable", same: []string{"false"}, refuse: "TLS-PSK is not supported; use certificates, and remove this section"},
+	{paths: "psk_authentication", note: "has no effect: psk_authentication is disabled"},
+	{paths: "exhook plugins.states", same: []string{emptyList}, refuse: "hooks and plugins may control access, and are not supported; use access.http, and remove this option"},
+	{paths: "rewrite", same: []string{emptyList}, refuse: "topic rewriting is not supported, so ACL rules would apply to different topics than in EMQX; remove this option"},
+	{paths: "banned", refuse: "ban lists are not supported, so banned clients would be accepted; deny them with ACL rules, and remove this option"},
+	{paths: "node.config_files", refuse: "the listed files are not imported, but may contain access control settings; load them with include directives, and remove this option"},
+	{paths: "authorization.deny_action", same: []string{"ignore"}, refuse: "Millrace rejects a denied operation but does not always disconnect the client; remove this option if that is acceptable"},
+	{paths: "authorization.cache", note: "not needed: changes to the ACL rules take effect immediately"},
+
+	{paths: "listeners.*.*.zone", same: []string{"default"}, refuse: "zones are not supported; remove this option"},
+	{paths: "listeners.*.*.mountpoint", same: []string{""}, refuse: "mount points are not supported, so this listener's clients would share topics with all other clients; isolate them with ACL rules, and remove this option"},
+	{paths: "listeners.*.*.access_rules", same: []string{"allow all", emptyList}, refuse: "listeners do not filter addresses; use a firewall or ACL rules with addresses, and remove this option"},
+	{paths: "listeners.*.*.authorization", refuse: "a node has one set of ACL rules; move this section to the top level, or write rules with `listeners: [NAME]`"},
+	{paths: "listeners.*.*.ssl_options.ciphers", same: []string{emptyList, ""}, refuse: "cipher suites are not configurable, so suites that you excluded could be used; remove this option to accept the defaults of Go's TLS library"},
+	{paths: "listeners.*.*.ssl_options.enable_crl_check", same: []string{"false"}, refuse: "CRLs are not fetched, so revoked certificates would be accepted; remove this option, and set access.crl after the import"},
+	{paths: "listeners.*.*.ssl_options.ocsp.enable_ocsp_stapling", same: []string{"false"}, refuse: "OCSP stapling is not supported; remove this option"},
+	{paths: "listeners.*.*.ssl_options.ocsp", note: "has no effect: OCSP stapling is disabled"},
+	{paths: "listeners.*.*.ssl_options.depth", same: []string{"10"}, refuse: "the length of certificate chains is not configurable; limit it in the CA certificate, and remove this option"},
+	{paths: "listeners.*.*.ssl_options.password", same: []string{""}, refuse: "encrypted keys are not supported; decrypt the key with `openssl pkey`, and remove this option"},
+	{paths: within("listeners.*.*.ssl_options", "partial_chain cacerts"), same: []string{"false"}, refuse: "only the certificates in cacertfile are trusted; remove this option"},
+	{paths: within("listeners.*.*.ssl_options", "secure_renegotiate client_renegotiation"), note: "not needed: TLS renegotiation is always rejected"},
+	{paths: within("listeners.*.*.ssl_options", "reuse_sessions honor_cipher_order log_level hibernate_after handshake_timeout gc_after_handshake"), ignore: noTuning},
+	{paths: within("listeners.*.*.websocket", "proxy_address_header proxy_port_header"),
+		note: "forwarded addresses are trusted only from the proxies in the listener's forwarded_by setting; set it if your ACL rules match addresses"},
+	{paths: within("listeners.*.*.websocket", "mqtt_piggyback compress deflate_opts idle_timeout max_frame_size fail_if_no_subprotocol supported_subprotocols validate_utf8"), ignore: noTuning},
+	{paths: within("listeners.*.*", "acceptors tcp_options proxy_protocol_timeout parse_unit"), ignore: noTuning},
+	{paths: "limiter mqtt.limiter " + within("listeners.*.*", "limiter max_conn_rate max_conn_burst messages_rate messages_burst bytes_rate bytes_burst"),
+		ignore: "use quotas and limits.accept_rate for rate limits (docs/rate-limits.md)"},
+
+	{paths: "mqtt.exclusive_subscription", same: []string{"false"}, ignore: "$exclusive/ subscriptions are not supported"},
+	{paths: "mqtt.ignore_loop_deliver", same: []string{"false"}, ignore: "MQTT 5.0 clients can set the No Local subscription option instead"},
+	{paths: "mqtt.message_expiry_interval retainer.msg_expiry_interval", same: []string{"infinity", "0s"}, ignore: "publishers can set a Message Expiry Interval instead"},
+	{paths: "mqtt.keepalive_multiplier", same: []string{"1.5"}, ignore: "the keep alive multiplier is always 1.5"},
+	{paths: "mqtt.upgrade_qos", same: []string{"false"}, ignore: "a message is always delivered at the lower of the publish QoS and the subscription QoS"},
+	{paths: "mqtt.server_keepalive mqtt.response_information", same: []string{"disabled", ""}, ignore: "this value is not supported"},
+	{paths: "mqtt.shared_subscription_strategy", ignore: "this strategy is not supported; see mqtt.shared_strategy"},
+	{paths: within("mqtt", "strict_mode keepalive_backoff keepalive_check_interval retry_interval max_awaiting_rel await_rel_timeout mqueue_priorities "+
+		"mqueue_default_priority mqueue_store_qos0 shared_subscription_initial_sticky_pick"), ignore: noTuning},
+	{paths: "retainer.max_payload_size", ignore: "limits.max_packet_size applies to all messages"},
+	{paths: "delayed", ignore: "$delayed/ is not supported; durable queues can delay messages (docs/queues.md)"},
+	{paths: "node.data_dir", ignore: "Millrace uses its own data directory; see node.data_dir"},
+	{paths: "cluster rpc node.cookie", note: "the imported configuration is for a single node; to set up a cluster, see docs/clustering.md"},
+	{paths: "dashboard api_key", note: "the dashboard and admin API listen on loopback, and have their own tokens (docs/dashboard.md)"},
+	{paths: "gateway listeners.quic", note: "not opened: this protocol is not supported"},
+	{paths: "bridges connectors actions sources rule_engine", note: "not imported, so no data is forwarded; configure connectors instead (docs/connectors.md)"},
+	{paths: "prometheus", ignore: "Prometheus metrics are served at /metrics on admin.address"},
+	{paths: "opentelemetry", ignore: "see telemetry.endpoint"},
+	{paths: "alarm", ignore: "see the alarms in docs/troubleshooting.md"},
+	{paths: "flapping_detect", ignore: "see limits.refusal_delay"},
+	{paths: "node log retainer sys_topics sysmon force_shutdown force_gc conn_congestion overload_protection telemetry license durable_sessions " +
+		"durable_storage broker stats crl_cache trace slow_subs topic_metrics auto_subscribe file_transfer plugins.install_dir plugins.check_interval", ignore: noTuning},
+}
+
+// matches reports whether the rule applies to the option at a path.
+func (r *optionRule) matches(option string) bool {
+	keys := strings.Split(option, ".")
+	for pattern := range strings.FieldsSeq(r.paths) {
+		want := strings.Split(pattern, ".")
+		if len(want) <= len(keys) && slices.EqualFunc(want, keys[:len(want)], func(w, key string) bool { return w == "*" || w == key }) {
+			return true
+		}
+	}
+	return false
+}
+
+// reportRest applies optionRules to every option that has not been handled yet.
+func (c *converter) reportRest() {
+	for _, o := range c.active {
+		if o.Handled() {
+			continue
+		}
+		var rule optionRule
+		if i := slices.IndexFunc(optionRules, func(r optionRule) bool { return r.matches(o.Name) }); i >= 0 {
+			rule = optionRules[i]
+		}
+		switch {
+		case o.Value == emptyObject, slices.Contains(rule.same, o.Value):
+			o.Take("")
+		case rule.refuse != "":
+			o.Refuse("%s", rule.refuse)
+		case rule.note != "":
+			o.Note("%s", rule.note)
+		case rule.ignore != "":
+			o.Ignore(rule.ignore)
+		}
+	}
+}
+
+func replaceValue(word, other string) func(string) string {
+	return func(value string) string {
+		if value == word {
+			return other
+		}
+		return value
+	}
+}
+
+// mapValues returns a converter that translates values by the given from, to pairs. The converter
+// returns "" for any other value.
+func mapValues(pairs ...string) func(string) string {
+	return func(value string) string {
+		for i := 0; i < len(pairs); i += 2 {
+			if pairs[i] == value {
+				return pairs[i+1]
+			}
+		}
+		return ""
+	}
+}
+
+// convertSize rewrites the units KB, MB and GB as KiB, MiB and GiB, because they are powers of 1024
+// in EMQX.
+func convertSize(value string) string {
+	if number, ok := strings.CutSuffix(strings.ToUpper(value), "B"); ok {
+		return number + "iB"
+	}
+	return value
+}
+
+func convertSeconds(value string) string {
+	if _, err := strconv.Atoi(value); err != nil {
+		return ""
+	}
+	return value + "s"
+}
+
+// convertDuration rewrites a number of days as hours, and returns any other duration unchanged.
+func convertDuration(value string) string {
+	if days, err := strconv.Atoi(strings.TrimSuffix(value, "d")); err == nil && strings.HasSuffix(value, "d") {
+		return fmt.Sprintf("%dh", 24*days)
+	}
+	return value
+}

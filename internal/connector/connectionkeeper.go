@@ -1,0 +1,141 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/queues"
+)
+
+// ConnectionState is the state of one connection of a connector, as seen by this node.
+type ConnectionState struct {
+	Sends   bool // this node is responsible for the connection, whether outbound or inbound
+	Up      bool
+	Since   time.Time // when Up last changed
+	Error   string    // last error while the connection is down
+	Retries int
+}
+
+// connectionKeeper maintains one connection to the remote endpoint while this node leads a
+// partition, and reconnects with exponential backoff.
+type connectionKeeper struct {
+	c         *connector
+	p         *queues.Partition
+	direction string // "outbound" or "inbound"; used in log messages
+
+	wake    chan struct{} // signaled when there are messages to send; nil if inbound
+	stateMu sync.Mutex
+	state   ConnectionState // guarded by stateMu
+}
+
+func newConnectionKeeper(c *connector, p *queues.Partition, does string) connectionKeeper {
+	return connectionKeeper{c: c, p: p, direction: does, state: ConnectionState{Since: time.Now()}}
+}
+
+// run calls connect repeatedly until ctx is done. It does so only while the callback may returns
+// true. The callback done returns the number of messages transferred so far. The backoff is reset
+// after a connection that transferred messages or stayed up for a long time.
+func (k *connectionKeeper) run(ctx context.Context, may func() bool, done func() int64, connect func(context.Context) error) {
+	pause := time.Duration(0)
+	for follows := false; ; {
+		if follows {
+			k.waitAsFollower(ctx)
+		} else {
+			sleepWithJitter(ctx, pause)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if follows = !may(); follows {
+			k.stateMu.Lock()
+			k.state = ConnectionState{Since: k.state.Since}
+			k.stateMu.Unlock()
+			pause = 0
+			continue
+		}
+		before, began := done(), time.Now()
+		err := connect(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		// Reset the backoff after a useful or long-lived connection. The threshold includes the
+		// timeout, so that an attempt that timed out does not count as long-lived.
+		if done() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
+			pause = 0
+		}
+		pause = min(max(2*pause, minBackoff), maxBackoff)
+		if p, ok := errors.AsType[*retryAfterError](err); ok {
+			pause = max(pause, p.pause)
+		}
+		if !errors.Is(err, errNotLeader) {
+			k.recordFailure(err, pause)
+		}
+	}
+}
+
+// shouldReceive reports whether this node should run the inbound connection: it leads the partition
+// and the connector is not paused.
+func (k *connectionKeeper) shouldReceive() bool { return k.p.Leads() && !k.p.Queue().Settings().Paused }
+
+// leaderPollInterval is how often a follower checks whether it has become the leader.
+const leaderPollInterval = 100 * time.Millisecond
+
+// waitAsFollower blocks until it is time to check for leadership again.
+func (k *connectionKeeper) waitAsFollower(ctx context.Context) {
+	select {
+	case <-time.After(leaderPollInterval):
+	case <-k.wake:
+	case <-ctx.Done():
+	}
+}
+
+// sleepWithJitter sleeps for d plus or minus 25%. It returns false if ctx is done first.
+func sleepWithJitter(ctx context.Context, d time.Duration) bool {
+	if d > 0 {
+		d = d*3/4 + rand.N(d/2)
+	}
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// recordConnected marks the connection as up and logs the change.
+func (k *connectionKeeper) recordConnected() {
+	k.stateMu.Lock()
+	was := k.state
+	k.state = ConnectionState{Sends: true, Up: true, Since: time.Now()}
+	k.stateMu.Unlock()
+	if was.Error != "" {
+		k.c.set.o.Log.Info(k.direction+" connector reconnected", "connector", k.c.Name, "partition", k.p.Number, "after", time.Since(was.Since).Round(time.Millisecond))
+	} else if !was.Up {
+		k.c.set.o.Log.Info(k.direction+" connector connected", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.address())
+	}
+}
+
+// recordFailure marks the connection as down. It logs only the first of consecutive failures.
+func (k *connectionKeeper) recordFailure(err error, again time.Duration) {
+	k.stateMu.Lock()
+	first := k.state.Error == ""
+	if first {
+		k.state = ConnectionState{Since: time.Now()}
+	}
+	k.state.Sends, k.state.Up, k.state.Error = true, false, err.Error()
+	k.state.Retries++
+	k.stateMu.Unlock()
+	if first {
+		k.c.set.o.Log.Warn("connector unavailable, retrying", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.address(), "error", err, "again_in", again.Round(time.Millisecond))
+	}
+}
+
+// currentState returns a copy of the connection state.
+func (k *connectionKeeper) currentState() ConnectionState {
+	k.stateMu.Lock()
+	defer k.stateMu.Unlock()
+	return k.state
+}

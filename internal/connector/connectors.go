@@ -1,0 +1,378 @@
+package connector
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/url"
+	"os"
+	"os/exec"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+// QueueOf returns the name of the queue that buffers the outbound messages of the named connector.
+func QueueOf(name string) string { return "connector." + name }
+
+// Queue returns the settings for the queue of connector k, based on defaults.
+func Queue(k *config.Connector, defaults config.Queue) config.Queue {
+	q := defaults.Clone()
+	// Do not inherit the default capture filters, because the connector has no routes for them.
+	q.Capture = []string{}
+	routes, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
+	for _, r := range routes {
+		if r.Queue() == "" && !slices.Contains(q.Capture, r.Filter) {
+			q.Capture = append(q.Capture, r.Filter)
+		}
+	}
+	q.PartitionKey = k.PartitionKey
+	q.ReplicationFactor = 0 // follow cluster.replication_factor
+	q.Partitions, q.MaxBytes, q.MaxAge, q.Overflow, q.Paused = k.Partitions, k.MaxBytes, k.MaxAge, k.Overflow, k.Paused
+	q.Retention, q.Dispatch, q.MaxDeliveries, q.MaxMessageSize = "work", "shared", 0, 0
+	q.GroupExpiry = 0 // keep the backlog no matter how long the connector is down
+	return q
+}
+
+// Options holds the node services that connectors depend on.
+type Options struct {
+	Log      *slog.Logger
+	Queues   *queues.Set // contains the connectors' queues
+	Retained *retained.Store
+	Dir      *datadir.Dir // holds datadir.RoutesFile
+	Drops    *drop.Reporter
+	// Enter opens an in-process connection to the local broker, which the named connector uses to
+	// publish inbound messages.
+	Enter func(connector string) (net.Conn, error)
+	// Identity identifies the cluster, or the node if it is standalone.
+	Identity string
+}
+
+// Connectors runs the connectors of a node. It is safe for concurrent use.
+type Connectors struct {
+	o     Options
+	self  string // shortened identity of the local broker
+	began time.Time
+	all   atomic.Pointer[[]*connector] // sorted by name
+
+	changing sync.Mutex    // held while connectors are started or stopped
+	stopped  bool          // guarded by changing
+	routes   []routeRecord // guarded by changing
+}
+
+func (con *Connectors) list() []*connector { return *con.all.Load() }
+
+// shortIdentity returns the prefix of a broker identity that is recorded in forwarded messages. It
+// is long enough to distinguish brokers.
+func shortIdentity(identity string) string { return identity[:min(len(identity), 12)] }
+
+// Start starts the given connectors. They run until Stop is called.
+func Start(o Options, all map[string]config.Connector) *Connectors {
+	s := &Connectors{o: o, self: shortIdentity(o.Identity), began: time.Now()}
+	s.all.Store(new([]*connector))
+	s.loadRoutes()
+	s.Set(all)
+	return s
+}
+
+// Set replaces the running connectors with the given ones, whose queues must already exist.
+// Connectors with unchanged settings keep running. Changed connectors reconnect and resend their
+// unacknowledged messages.
+func (con *Connectors) Set(all map[string]config.Connector) {
+	con.changing.Lock()
+	defer con.changing.Unlock()
+	if con.stopped {
+		return
+	}
+	going := map[string]*connector{}
+	for _, c := range con.list() {
+		if k, ok := all[c.Name]; ok && reflect.DeepEqual(k, c.o) {
+			going[c.Name] = c
+		} else {
+			c.stop()
+		}
+	}
+	for _, c := range con.list() {
+		if going[c.Name] == nil {
+			c.running.Wait()
+		}
+	}
+	con.recordRoutes(all)
+	var next []*connector
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if going[name] == nil {
+			going[name] = con.start(name, all[name])
+		}
+		next = append(next, going[name])
+	}
+	con.all.Store(&next)
+}
+
+func (con *Connectors) start(name string, k config.Connector) *connector {
+	out, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
+	in, _ := config.ParseInRoutes(k.In, k.Kafka())
+	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name)}
+	c.stopped, c.stop = context.WithCancel(context.Background())
+	if !k.Kafka() {
+		c.receives = newTopicMappings(in, false)
+	}
+	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
+	c.sources = newSources(c, out)
+	for _, from := range c.sources {
+		c.running.Go(from.run)
+	}
+	return c
+}
+
+// Stop closes all connections and waits for the connectors to exit. Unacknowledged messages are
+// resent after a restart or by the next leader.
+func (con *Connectors) Stop() {
+	if con == nil {
+		return
+	}
+	con.changing.Lock()
+	defer con.changing.Unlock()
+	con.stopped = true
+	for _, c := range con.list() {
+		c.stop()
+	}
+	for _, c := range con.list() {
+		c.running.Wait()
+	}
+}
+
+// Status returns the status of all connectors, sorted by name.
+func (con *Connectors) Status() []ConnectorStatus {
+	all := []ConnectorStatus{}
+	if con != nil {
+		for _, c := range con.list() {
+			all = append(all, c.status())
+		}
+	}
+	return all
+}
+
+// ErrNotFound is returned if no connector has the given name.
+var ErrNotFound = errors.New("no such connector")
+
+// Try tests the named connector by opening a separate connection to its remote endpoint. It returns
+// a description of the result for display. Running connections are not affected.
+func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
+	for _, c := range con.list() {
+		if c.Name == name {
+			ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
+			defer cancel()
+			return c.try(ctx)
+		}
+	}
+	return "", ErrNotFound
+}
+
+// connector runs one entry of the connectors section of the configuration.
+type connector struct {
+	Name     string
+	o        config.Connector
+	set      *Connectors
+	sources  []*sourceQueue // queues to send from; the first is the connector's own queue
+	in       []config.ConnectorRoute
+	receives []topicMapping // inbound routes as topic mappings; nil for Kafka
+	removed  []routeRecord  // filters that were removed from the settings
+	key      config.PartitionKey
+
+	stopped context.Context
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	// receiver manages the inbound connection. It is nil if the connector has no inbound routes or
+	// its queue is not open yet.
+	receiver atomic.Pointer[connectionKeeper]
+
+	downgraded                   atomic.Bool // the remote broker does not support QoS 2
+	sent, received, deadLettered atomic.Int64
+	// rejections is the number of consecutive messages that the remote endpoint has rejected.
+	rejections atomic.Int64
+	// Time of the last dead letter, in nanoseconds since Start.
+	deadLetteredAt atomic.Int64
+}
+
+// reportDrop reports a message that the connector neither delivers nor dead-letters.
+func (c *connector) reportDrop(reason drop.Reason, topic []byte, detail string) {
+	c.set.o.Drops.Report(drop.Event{Reason: reason, To: drop.Connector(c.Name), Topic: string(topic), Detail: detail})
+}
+
+// recordDeadLetter records the time at which an outbound message was dead-lettered.
+func (c *connector) recordDeadLetter() { c.deadLetteredAt.Store(int64(time.Since(c.set.began))) }
+func (c *connector) sinceDeadLetter() time.Duration {
+	return time.Since(c.set.began) - time.Duration(c.deadLetteredAt.Load())
+}
+
+// clientID returns the client ID that the connection for partition p uses at the remote broker. It
+// is the same on all nodes, so that a new leader takes over the session of the previous leader.
+func (c *connector) clientID(p *queues.Partition) string {
+	q := p.Queue()
+	id := c.o.ClientID
+	if id == "" {
+		id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name)
+		// A recreated queue reuses packet identifiers, so it needs a new session.
+		if c.o.ExactlyOnce {
+			id = fmt.Sprintf("%s-q%d", id, q.ID)
+		}
+	}
+	if q.Name != QueueOf(c.Name) {
+		id += "-" + q.Name
+	}
+	if len(q.Partitions) > 1 {
+		id = fmt.Sprintf("%s-%d", id, p.Number)
+	}
+	return id
+}
+
+// receiverID returns the client ID of the inbound connection.
+func (c *connector) receiverID() string {
+	if c.o.ClientID != "" {
+		return c.o.ClientID + "-in"
+	}
+	return fmt.Sprintf("millrace-%s-%s-in", c.set.self, c.Name)
+}
+
+// address returns the address of the remote endpoint, without the parts of the URL that may contain
+// secrets.
+func (c *connector) address() string {
+	if c.o.Kafka() || c.o.Program() != "" {
+		return c.o.URL
+	}
+	u, _ := url.Parse(c.o.URL) // already validated
+	return u.Scheme + "://" + u.Host
+}
+
+// ConnectorStatus is the status of a connector on this node.
+type ConnectorStatus struct {
+	Name, Address string
+	Partitions    []ConnectionState
+	Receives      ConnectionState // the inbound connection; zero if there is none
+	// Number of messages that this node sent and that were acknowledged.
+	Sent     int64
+	Received int64 // messages that this node received from the remote endpoint
+	SetAside int64 // number of messages that were dead-lettered, in either direction
+}
+
+// Connections returns the states of the outbound connections, followed by the inbound connection if
+// there is one.
+func (s *ConnectorStatus) Connections() []ConnectionState {
+	if s.Receives.Since.IsZero() {
+		return s.Partitions
+	}
+	return append(s.Partitions[:len(s.Partitions):len(s.Partitions)], s.Receives)
+}
+
+func (c *connector) status() ConnectorStatus {
+	s := ConnectorStatus{Name: c.Name, Address: c.address(), Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load()}
+	for _, from := range c.sources {
+		if all := from.workers.Load(); all != nil {
+			for _, w := range *all {
+				s.Partitions = append(s.Partitions, w.currentState())
+			}
+		}
+	}
+	if r := c.receiver.Load(); r != nil {
+		s.Receives = r.currentState()
+	}
+	return s
+}
+
+// readSecret returns the first line of a file. An empty line is an error.
+func readSecret(file string) (string, error) {
+	text, err := os.ReadFile(file)
+	line, _, _ := strings.Cut(string(text), "\n")
+	if line = strings.TrimSuffix(line, "\r"); err == nil && line == "" {
+		err = fmt.Errorf("%s: the first line is empty; it must contain the password or secret", file)
+	}
+	return line, err
+}
+
+// tlsConfig returns the TLS configuration for a new connection. It reads the files on every call,
+// so that certificates can be renewed without a restart.
+func (c *connector) tlsConfig() (*tls.Config, error) {
+	t := &tls.Config{MinVersion: tls.VersionTLS12}
+	if c.o.TLS.CA != "" {
+		pem, err := readCACertificates(c.o.TLS.CA)
+		if err != nil {
+			return nil, err
+		}
+		if t.RootCAs = x509.NewCertPool(); !t.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("no PEM certificates found in %s", c.o.TLS.CA)
+		}
+	}
+	if c.o.TLS.Cert != "" {
+		own, err := tls.LoadX509KeyPair(c.o.TLS.Cert, c.o.TLS.Key)
+		if err != nil {
+			return nil, err
+		}
+		t.Certificates = []tls.Certificate{own}
+	}
+	return t, nil
+}
+
+// open connects to the remote endpoint and returns the sink for its connector type.
+func (c *connector) open(ctx context.Context, w *partitionSender) (sink, error) {
+	switch {
+	case c.o.Program() != "":
+		return c.openProgram(w)
+	case c.o.Webhook():
+		return c.openWebhook(w)
+	case c.o.Kafka():
+		return c.openKafka(ctx, w)
+	}
+	return c.openBroker(ctx, w)
+}
+
+// try implements Connectors.Try. For a webhook it only opens a connection, because a request would
+// have side effects.
+func (c *connector) try(ctx context.Context) (string, error) {
+	if c.o.Kafka() {
+		return c.tryKafka(ctx)
+	}
+	if program := c.o.Program(); program != "" {
+		_, err := exec.LookPath(program)
+		return "the program is executable; message delivery was not tested", err
+	}
+	if !c.o.Webhook() {
+		return c.tryBroker(ctx)
+	}
+	u, err := url.Parse(c.o.URL)
+	if err != nil {
+		return "", err
+	}
+	t, err := c.tlsConfig()
+	if err != nil {
+		return "", err
+	}
+	port := u.Port()
+	if port == "" {
+		port = u.Scheme // the dialer resolves "http" and "https" as service names
+	}
+	var conn net.Conn
+	if address := net.JoinHostPort(u.Hostname(), port); u.Scheme == "https" {
+		conn, err = (&tls.Dialer{Config: t}).DialContext(ctx, "tcp", address)
+	} else {
+		conn, err = new(net.Dialer).DialContext(ctx, "tcp", address)
+	}
+	if err != nil {
+		return "", err
+	}
+	return "the endpoint is reachable; message delivery was not tested", conn.Close()
+}

@@ -1,0 +1,243 @@
+package connector
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// exactlyOnceState tracks the packet identifiers of a QoS 2 connection. The identifier of a message
+// is derived from its offset, so the next leader of the partition resends it with the same
+// identifier and the remote broker discards the duplicate. A message is settled when its PUBREC
+// arrives. PUBREL, which lets the remote broker release the identifier, is sent only after the
+// settlement is on disk, when no node can resend the message.
+//
+// If an identifier were reused while the remote broker still holds it, the new message would be
+// discarded as a duplicate. Two rules prevent this. First, no message is sent that is a full window
+// ahead of an identifier that awaits PUBCOMP. Second, a connection starts by releasing the window
+// of identifiers before its first message, so it needs no state from the previous leader. If the
+// queue has dropped messages, that range extends further back by their number.
+type exactlyOnceState struct {
+	settling atomic.Int64  // batches of settlements that are not on disk yet
+	wake     chan struct{} // signaled when due is not empty
+	// dropped is an upper bound on the number of messages that the queue dropped before they were
+	// sent.
+	dropped uint64
+
+	mu sync.Mutex
+	// upto is the offset below which all messages were sent or had their packet identifier
+	// released. mu guards it and the fields below.
+	upto uint64
+	// known is the offset below which the open list is complete: it has every packet identifier
+	// that earlier connections left unreleased.
+	known    uint64
+	open     []qos2PacketID // identifiers that the remote broker may hold, sorted by offset
+	held     int            // number of entries in open at stepReceived or stepReleased
+	received []uint64       // offsets whose PUBREC has arrived but that are not settled yet
+	due      []uint64       // offsets whose PUBREL must be sent
+}
+
+// qos2PacketID is the state of the QoS 2 exchange for the message at an offset.
+type qos2PacketID struct {
+	offset uint64
+	step   qos2Step
+}
+
+type qos2Step byte
+
+const (
+	stepUnknown qos2Step = iota // an earlier connection may have sent the message
+	stepSent
+	stepReceived // PUBREC has arrived
+	stepReleased // the settlement is on disk; PUBREL is due or sent
+)
+
+// forNextConnection returns the initial state for the next connection. The receiver may be nil. The
+// open identifiers are carried over instead of being inferred from offsets, because the queue may
+// drop more than a window of messages while the connector is disconnected.
+func (o *exactlyOnceState) forNextConnection() *exactlyOnceState {
+	n := &exactlyOnceState{wake: make(chan struct{}, 1)}
+	if o == nil {
+		return n
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	n.known = max(o.known, o.upto)
+	for _, id := range o.open {
+		if id.step == stepReleased {
+			n.due, n.held = append(n.due, id.offset), n.held+1
+		} else {
+			id.step = stepUnknown
+		}
+		n.open = append(n.open, id)
+	}
+	n.wake <- struct{}{}
+	return n
+}
+
+// packetIDs is the number of valid MQTT packet identifiers.
+const packetIDs = 65535
+
+func packetID(offset uint64) uint16 { return uint16(offset%packetIDs) + 1 }
+
+// entryFor returns the entry for an offset, inserting one at stepUnknown if there is none. The
+// caller must hold mu.
+func (o *exactlyOnceState) entryFor(offset uint64) *qos2PacketID {
+	i, ok := slices.BinarySearchFunc(o.open, offset, func(id qos2PacketID, offset uint64) int { return cmp.Compare(id.offset, offset) })
+	if !ok {
+		o.open = slices.Insert(o.open, i, qos2PacketID{offset: offset})
+	}
+	return &o.open[i]
+}
+
+// advance records that the connection has reached the message at offset. sends is true if the
+// message is about to be sent, and false if it is skipped. advance appends to buf a PUBREL for each
+// earlier packet identifier that previous connections may have left unreleased.
+func (o *exactlyOnceState) advance(buf []byte, offset uint64, sends bool) []byte {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if offset > o.upto {
+		back := uint64(maxWindow)
+		// Nothing is known about earlier connections, so also release the packet identifiers of
+		// messages that the queue dropped. Stop short of wrapping around into the identifiers of
+		// the next window.
+		if o.upto == 0 && o.known == 0 {
+			back = min(back+o.dropped, packetIDs-maxWindow)
+		}
+		for from := max(o.known, o.upto, offset-min(offset, back)); from < offset; from++ {
+			o.entryFor(from)
+		}
+		for i := range o.open {
+			if id := &o.open[i]; id.step == stepUnknown && id.offset < offset {
+				id.step, o.held = stepReleased, o.held+1
+				buf = appendPubrel(buf, packetID(id.offset))
+			}
+		}
+	}
+	if o.upto = max(o.upto, offset+1); sends {
+		o.entryFor(offset).step = stepSent
+	}
+	return buf
+}
+
+func appendPubrel(buf []byte, id uint16) []byte {
+	return append(buf, byte(mqtt.PUBREL)<<4|2, 2, byte(id>>8), byte(id))
+}
+
+// bounds returns the first offset that must not be sent yet, and the number of packet identifiers
+// that await PUBCOMP. These still count against the remote broker's Receive Maximum. The receiver
+// may be nil.
+func (o *exactlyOnceState) bounds() (offset uint64, held int) {
+	if o == nil {
+		return math.MaxUint64, 0
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, id := range o.open {
+		if id.step != stepUnknown {
+			return id.offset + maxWindow, o.held
+		}
+	}
+	return math.MaxUint64, o.held
+}
+
+// find returns the index in open of the packet identifier at the given step, or -1. The caller must
+// hold mu.
+func (o *exactlyOnceState) find(packet uint16, at qos2Step) int {
+	return slices.IndexFunc(o.open, func(id qos2PacketID) bool { return id.step == at && packetID(id.offset) == packet })
+}
+
+// handleAck updates the state of a packet identifier for an acknowledgement from the remote broker.
+func (o *exactlyOnceState) handleAck(ack *mqtt.Ack) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	from := stepSent
+	if ack.Type == mqtt.PUBCOMP {
+		from = stepReleased
+	}
+	i := o.find(ack.PacketID, from)
+	switch {
+	case i < 0:
+		return
+	case ack.Type == mqtt.PUBREC && !ack.Code.IsError():
+		o.open[i].step, o.held = stepReceived, o.held+1
+		o.received = append(o.received, o.open[i].offset)
+		return
+	case from == stepReleased:
+		o.held--
+	}
+	copy(o.open[1:], o.open[:i]) // remove entry i, which is usually the first
+	o.open = o.open[1:]
+}
+
+// takeReleaseCallback returns a callback that schedules PUBREL for the messages whose PUBREC has
+// arrived since the last call, or nil if there are none. The callback must be called once their
+// settlement is on disk.
+func (o *exactlyOnceState) takeReleaseCallback() func() {
+	if o == nil {
+		return nil
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.received) == 0 {
+		return nil
+	}
+	offsets := o.received
+	o.received = nil
+	o.settling.Add(1)
+	return func() {
+		o.mu.Lock()
+		for _, offset := range offsets {
+			o.entryFor(offset).step = stepReleased
+		}
+		o.due = append(o.due, offsets...)
+		o.mu.Unlock()
+		o.settling.Add(-1)
+		select {
+		case o.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// waitForSettlements blocks until the settlements of this connection are on disk, because the next
+// connection releases their identifiers. After a leader change they may never commit, and the wait
+// then ends when ctx is done.
+func (o *exactlyOnceState) waitForSettlements(ctx context.Context) {
+	for o != nil && o.settling.Load() > 0 && sleepWithJitter(ctx, time.Millisecond) {
+	}
+}
+
+// releaseLoop sends the PUBREL packets that are due, until the connection closes.
+func (b *brokerSink) releaseLoop() {
+	for {
+		select {
+		case <-b.over:
+			return
+		case <-b.once.wake:
+		}
+		b.once.mu.Lock()
+		due := b.once.due
+		b.once.due = nil
+		b.once.mu.Unlock()
+		b.writing.Lock()
+		for _, offset := range due {
+			b.buf = appendPubrel(b.buf, packetID(offset))
+		}
+		_ = b.write() // the reader detects a broken connection
+		b.writing.Unlock()
+	}
+}
+
+// downgradeToQoS1 switches the connector to QoS 1 because the remote broker does not support QoS 2.
+func (c *connector) downgradeToQoS1(why string) {
+	if !c.downgraded.Swap(true) {
+		c.set.o.Log.Warn("exactly-once delivery is unavailable, using QoS 1; messages may be duplicated after a reconnect", "connector", c.Name, "at", c.address(), "error", why)
+	}
+}

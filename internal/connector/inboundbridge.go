@@ -1,0 +1,456 @@
+package connector
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// inboundBridge publishes messages from a remote broker on the local broker. It relays packets
+// between two persistent sessions, one on each broker. A message keeps its packet identifier in
+// both sessions, and is acknowledged to the remote broker only after the local broker has
+// acknowledged it. The bridge therefore needs no durable state, and after any failure a new bridge
+// can resume on this node or another.
+type inboundBridge struct {
+	connectionKeeper
+	local, remote *brokerConnection
+	handling      sync.Mutex // held while a packet from the remote broker is handled
+	subscribed    bool       // this node has subscribed in the current remote session
+	tenure        uint64     // value of Partition.Tenure at the last connect, to detect a failover
+	topic         []byte     // local topic of the current message
+	props         []byte     // properties of the current message
+
+	// After the local broker rejects a message, messages are published one at a time to identify
+	// the rejected one. serialRemaining is the number of messages still to publish that way, and
+	// serialResults carries the local broker's response to each.
+	serialRemaining atomic.Int64
+	serialResults   chan error // closed when the local connection ends
+}
+
+// serialMessageCount is the number of messages to publish one at a time after a rejection. It
+// exceeds the number that can be in flight, so it includes the rejected message.
+const serialMessageCount = 2 * maxWindow
+
+func (c *connector) newInboundBridge(p *queues.Partition) *inboundBridge {
+	return &inboundBridge{connectionKeeper: newConnectionKeeper(c, p, "inbound")}
+}
+
+// connect opens the local and the remote connection and relays packets until one of them ends.
+func (b *inboundBridge) connect(ctx context.Context) error {
+	if err := b.open(ctx); err != nil {
+		return err
+	}
+	if b.subscribed {
+		b.recordConnected()
+	}
+	b.serialResults = make(chan error, 1)
+	over := make(chan struct{})
+	why := make(chan error, 2)
+	var running sync.WaitGroup
+	// These goroutines exit when the connections close.
+	running.Go(func() { why <- b.relayFromRemote(ctx) })
+	running.Go(func() { why <- b.relayFromLocal() })
+	running.Go(func() { b.remote.pingLoop(over) })
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	var err error
+	for err == nil {
+		select {
+		case err = <-why:
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-tick.C:
+			if !b.shouldReceive() {
+				err = errNotLeader
+			}
+		}
+	}
+	close(over)
+	b.local.disconnect()
+	b.handling.Lock()
+	b.remote.disconnect()
+	b.handling.Unlock()
+	running.Wait()
+	return err
+}
+
+// open connects to both brokers. If the remote broker has no session, the local session is reset
+// too, because a packet identifier still held in it would make a new message look like a duplicate.
+func (b *inboundBridge) open(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, b.c.o.Timeout)
+	defer cancel()
+	if b.local, err = b.c.dialLocal(ctx, false); err != nil {
+		return err
+	}
+	o := client.Options{ClientID: b.c.receiverID()}
+	o.Properties.SessionExpiry, o.Properties.ReceiveMaximum = math.MaxUint32, uint16(min(b.local.receiveMaximum, maxWindow))
+	o.Properties.Has = o.Properties.Has.With(mqtt.PropSessionExpiry).With(mqtt.PropReceiveMaximum)
+	if b.remote, err = b.c.dial(ctx, &o); err != nil {
+		b.local.disconnect()
+		return err
+	}
+	// If another node was the leader in the meantime, it may have changed the subscriptions, so
+	// subscribe again.
+	if tenure := b.p.Tenure(); tenure != b.tenure {
+		b.tenure, b.subscribed = tenure, false
+	}
+	if !b.remote.resumed {
+		b.subscribed = false
+		b.local.disconnect()
+		b.local, err = b.c.dialLocal(ctx, true)
+	}
+	if err == nil && !b.subscribed {
+		err = b.subscribe()
+	}
+	if err != nil {
+		b.remote.disconnect()
+	}
+	return err
+}
+
+// dialLocal opens an in-process connection to the local broker.
+func (c *connector) dialLocal(ctx context.Context, clean bool) (*brokerConnection, error) {
+	o := client.Options{
+		URL: "mqtt://this", ClientID: "connector/" + c.Name, CleanStart: clean, Version: mqtt.V5, Timeout: c.o.Timeout,
+		Dial: func(context.Context, string, string) (net.Conn, error) { return c.set.o.Enter(c.Name) },
+	}
+	o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
+	c.addIdentity(&o)
+	l, _, err := openConnection(ctx, &o)
+	if err != nil {
+		return nil, fmt.Errorf("local broker: %w", err)
+	}
+	return l, nil
+}
+
+// subscribe subscribes to the configured filters, and then unsubscribes from removed filters that
+// a resumed session may still have.
+func (b *inboundBridge) subscribe() error {
+	s, qos := mqtt.Subscribe{PacketID: 1}, byte(1)
+	if b.c.o.ExactlyOnce {
+		qos = min(2, b.remote.qos)
+	}
+	for _, route := range b.c.receives {
+		s.Subscriptions = append(s.Subscriptions, mqtt.Subscription{
+			Filter: bytes.Join(route.filter, slash), QoS: qos, RetainAsPublished: true, RetainHandling: 1,
+		})
+	}
+	b.remote.buf = s.Append(b.remote.buf, b.remote.version)
+	for i, route := range b.c.removed {
+		if route.Inbound && b.remote.resumed {
+			u := mqtt.Unsubscribe{PacketID: uint16(2 + i), Filters: [][]byte{[]byte(route.Filter)}}
+			b.remote.buf = u.Append(b.remote.buf, b.remote.version)
+		}
+	}
+	return b.remote.flush()
+}
+
+// handleSuback returns an error unless the remote broker granted all subscriptions.
+func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
+	var s mqtt.Suback
+	if err := s.Decode(b.remote.version, head.Flags, body); err != nil {
+		return err
+	}
+	for i, code := range s.Codes {
+		if code.IsError() && i < len(b.c.receives) {
+			return fmt.Errorf("the remote broker rejected the subscription to %s: %w", bytes.Join(b.c.receives[i].filter, slash), &client.PublishError{Code: code})
+		}
+	}
+	b.subscribed = true
+	b.recordConnected()
+	return nil
+}
+
+// relayFromRemote relays packets from the remote broker until an error occurs. It flushes only when
+// no more input is buffered, so that packets are written in batches.
+func (b *inboundBridge) relayFromRemote(ctx context.Context) error {
+	var body []byte
+	for {
+		if b.remote.r.Buffered() == 0 {
+			if err := errors.Join(b.local.flush(), b.remote.flush()); err != nil {
+				return err
+			}
+		}
+		head, packet, err := b.remote.readPacket(body)
+		if err == nil {
+			body = packet
+			b.handling.Lock()
+			err = b.handleRemotePacket(ctx, head, packet)
+			b.handling.Unlock()
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// handleRemotePacket handles one packet from the remote broker.
+func (b *inboundBridge) handleRemotePacket(ctx context.Context, head mqtt.Header, body []byte) error {
+	switch head.Type {
+	case mqtt.PUBLISH:
+		return b.handlePublish(ctx, head, body)
+	case mqtt.PUBREL:
+		ack := mqtt.Ack{Type: mqtt.PUBREL}
+		err := ack.Decode(b.remote.version, head.Flags, body)
+		b.local.bufferAck(&ack)
+		return err
+	case mqtt.SUBACK:
+		return b.handleSuback(head, body)
+	case mqtt.UNSUBACK: // if unsubscribing failed, later messages for that filter are dead-lettered
+		return nil
+	}
+	return b.remote.handleControlPacket(head, body)
+}
+
+// bufferAck appends an acknowledgement to the output buffer. It copies only the type and packet
+// identifier of a, not its reason code or properties.
+func (c *brokerConnection) bufferAck(a *mqtt.Ack) {
+	plain := mqtt.Ack{Type: a.Type, PacketID: a.PacketID}
+	c.writing.Lock()
+	c.buf = plain.Append(c.buf, c.version)
+	c.writing.Unlock()
+}
+
+// errNoRoute is the reason for an inbound message that matches no filter of the connector.
+var errNoRoute = errors.New(partition.NoRoute.String())
+
+// verifyPath checks the list of brokers that p has passed through (its path) and returns it. It
+// copies the properties of p to b.props, without the path if that belongs to another message.
+// b.topic must be the local topic of p.
+func (b *inboundBridge) verifyPath(p *mqtt.Publish) (via [][]byte, hops int) {
+	var unsealed bool
+	b.props, unsealed = message.VerifyPath(p.Properties.AppendForward(b.props[:0]), p.Topic, b.topic, p.Payload)
+	via, hops = message.ReadPath(b.props)
+	// Earlier versions add no checksum (seal) to the path. Trust such a path that names this broker
+	// only if the message may have been sent from here before an upgrade. That requires a resumed
+	// remote session and routes that form a loop.
+	if unsealed && hasBroker(via, b.c.set.self) && (!b.remote.resumed || b.c.o.LoopingRoute() == "") {
+		b.props = message.AppendWithoutPath(b.props[:0], b.props)
+		return nil, 0
+	}
+	return via, hops
+}
+
+// handlePublish publishes a message from the remote broker on the local broker, or dead-letters it.
+func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, body []byte) error {
+	var p mqtt.Publish
+	if err := p.Decode(b.remote.version, head.Flags, body); err != nil {
+		return b.refuseInvalid(ctx, head, body, err)
+	}
+	if len(p.Topic) == 0 {
+		return b.refuseInvalid(ctx, head, body, errTopicAlias)
+	}
+	var fits bool
+	if b.topic, fits = appendTopic(b.topic[:0], b.c.receives, p.Topic); !fits {
+		// No route matches, so the message comes from a subscription made with earlier settings.
+		return b.deadLetter(ctx, &p, errNoRoute)
+	}
+	via, hops := b.verifyPath(&p)
+	// Drop a message that has already passed through the local broker, to prevent a loop. A
+	// retained message that comes straight back is passed on instead: the local broker may need it
+	// to resolve concurrent updates (see broker/publish_bridgeloop.go).
+	if hasBroker(via, b.c.set.self) && (len(via) > 1 || !p.Retain) {
+		b.c.reportDrop(drop.BridgeLoop, b.topic, "")
+		return b.ackRemote(&p)
+	}
+	if hops > maxHops {
+		return b.deadLetter(ctx, &p, newHopLimitError(hops))
+	}
+	b.props = message.AppendHop(b.props, b.remote.brokerID, p.Topic, b.topic, p.Payload)
+	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: p.Retain, PacketID: p.PacketID, Expiry: -1}
+	if p.Properties.Has.Contains(mqtt.PropMessageExpiry) {
+		h.Expiry = int64(p.Properties.MessageExpiry)
+	}
+	if size := mqtt.PublishSize(mqtt.V5, h, len(b.topic), len(b.props), len(p.Payload)); size > b.local.maxPacketSize {
+		return b.deadLetter(ctx, &p, fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, b.local.maxPacketSize))
+	}
+	if b.topic[0] == '$' {
+		return b.deadLetter(ctx, &p, errors.New("the message maps to a reserved local topic that starts with $"))
+	}
+	return b.publish(ctx, &p, h)
+}
+
+// publish sends a message to the local broker. While messages are published one at a time, it also
+// waits for the response.
+func (b *inboundBridge) publish(ctx context.Context, p *mqtt.Publish, h mqtt.PublishHead) error {
+	careful := b.serialRemaining.Load() > 0
+	b.local.writing.Lock()
+	b.local.buf = mqtt.AppendPublish(b.local.buf, mqtt.V5, h, b.topic, b.props, p.Payload)
+	if careful && p.QoS == 0 {
+		// QoS 0 has no acknowledgement, so wait for PINGRESP instead.
+		b.local.buf = new(mqtt.Pingreq).Append(b.local.buf, mqtt.V5)
+	}
+	var err error
+	if careful || len(b.local.buf) >= writeSize {
+		err = b.local.write()
+	}
+	b.local.writing.Unlock()
+	if p.QoS == 0 {
+		b.c.received.Add(1)
+	}
+	if err != nil || !careful {
+		return err
+	}
+	err, ok := <-b.serialResults
+	if !ok {
+		return errNoResponse // relayFromLocal has exited and reports the actual error
+	}
+	b.serialRemaining.Add(-1)
+	if _, never := errors.AsType[*messageRefusedError](err); never {
+		return b.deadLetter(ctx, p, err)
+	}
+	if err == nil {
+		err = b.ackRemote(p)
+	}
+	return err
+}
+
+// ackRemote acknowledges p to the remote broker.
+func (b *inboundBridge) ackRemote(p *mqtt.Publish) error {
+	switch p.QoS {
+	case 1:
+		b.remote.bufferAck(&mqtt.Ack{Type: mqtt.PUBACK, PacketID: p.PacketID})
+	case 2:
+		b.remote.bufferAck(&mqtt.Ack{Type: mqtt.PUBREC, PacketID: p.PacketID})
+	}
+	return nil
+}
+
+// relayFromLocal relays acknowledgements from the local broker to the remote broker until an error
+// occurs.
+func (b *inboundBridge) relayFromLocal() error {
+	defer close(b.serialResults)
+	var body []byte
+	for {
+		if b.local.r.Buffered() == 0 {
+			if err := b.remote.flush(); err != nil {
+				return err
+			}
+		}
+		head, packet, err := b.local.readPacket(body)
+		if err != nil {
+			return fmt.Errorf("local broker: %w", err)
+		}
+		body = packet
+		switch head.Type {
+		case mqtt.PUBACK, mqtt.PUBREC, mqtt.PUBCOMP:
+			ack := mqtt.Ack{Type: head.Type}
+			if err = ack.Decode(mqtt.V5, head.Flags, packet); err == nil {
+				err = b.handleLocalAck(&ack)
+			}
+		case mqtt.PINGRESP:
+			b.serialResults <- nil
+		default:
+			err = b.local.handleControlPacket(head, packet)
+			if d, ok := errors.AsType[*client.DisconnectError](err); ok && isPermanentRejection(d.Disconnect.Code) {
+				err = b.handleRejection(&messageRefusedError{err, 0})
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// handleLocalAck handles an acknowledgement from the local broker. A rejection is never relayed,
+// because other brokers treat any PUBACK as a successful delivery regardless of its reason code.
+func (b *inboundBridge) handleLocalAck(ack *mqtt.Ack) error {
+	if ack.Code.IsError() && ack.Type != mqtt.PUBCOMP {
+		why := &client.PublishError{Code: ack.Code, Properties: ack.Properties}
+		if isPermanentRejection(ack.Code) || message.RejectedForSize(ack) {
+			return b.handleRejection(&messageRefusedError{why, ack.PacketID})
+		}
+		return fmt.Errorf("the local broker is not accepting messages: %w", why)
+	}
+	if ack.Type != mqtt.PUBCOMP {
+		b.c.received.Add(1)
+		if b.serialRemaining.Load() > 0 {
+			b.serialResults <- nil
+			return nil
+		}
+	}
+	b.remote.bufferAck(ack)
+	return nil
+}
+
+// handleRejection handles a permanent rejection by the local broker. If messages are being
+// published one at a time, the current message is dead-lettered. Otherwise the connection ends, and
+// the next connection publishes messages one at a time to find the rejected one.
+func (b *inboundBridge) handleRejection(why *messageRefusedError) error {
+	if b.serialRemaining.Load() > 0 {
+		b.serialResults <- why
+		return nil
+	}
+	b.serialRemaining.Store(serialMessageCount)
+	return why
+}
+
+// isPermanentRejection reports whether code means that the local broker would reject the same
+// message again.
+func isPermanentRejection(code mqtt.ReasonCode) bool {
+	switch code {
+	case mqtt.TopicNameInvalid, mqtt.PayloadFormatInvalid, mqtt.NotAuthorized, mqtt.PacketTooLarge, mqtt.RetainNotSupported, mqtt.QoSNotSupported:
+		return true
+	}
+	return false
+}
+
+// RefusedQueue returns the name of the queue in which the named connector keeps inbound messages
+// that the local broker rejected, so that an operator can inspect them.
+func RefusedQueue(name string) string { return QueueOf(name) + ".refused" }
+
+// deadLetter stores a message that cannot be published locally in the RefusedQueue, and
+// acknowledges it to the remote broker.
+func (b *inboundBridge) deadLetter(ctx context.Context, p *mqtt.Publish, why error) error {
+	if !utf8.Valid(p.Payload) { // consumers may reject a payload that is wrongly declared as text
+		p.Properties.Has = p.Properties.Has.Without(mqtt.PropPayloadFormat)
+	}
+	if err := b.c.storeRefused(ctx, b.p, &partition.Message{Topic: p.Topic, Props: p.Properties.AppendForward(nil), Payload: p.Payload}, why); err != nil {
+		return err
+	}
+	return b.ackRemote(p)
+}
+
+// storeRefused stores an inbound message that cannot be published in the connector's RefusedQueue.
+// A message that is too large for any queue is reported as dropped. After an error, the caller must
+// not acknowledge the message.
+func (c *connector) storeRefused(ctx context.Context, of *queues.Partition, m *partition.Message, why error) error {
+	ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
+	defer cancel()
+	name := RefusedQueue(c.Name)
+	q := c.set.o.Queues.Find([]byte(name))
+	if q == nil {
+		var err error
+		s := of.Queue().Settings().ForDeadLetters()
+		// Limit the size, because a stale remote subscription could fill the queue indefinitely.
+		s.MaxBytes, s.Overflow = c.o.MaxBytes, c.o.Overflow
+		if q, err = c.set.o.Queues.Create(ctx, name, s); err != nil {
+			return fmt.Errorf("queue %s: %w", name, err)
+		}
+	}
+	m.Props = append(mqtt.UserProperties(nil).Append(queues.PropReason, why.Error()), m.Props...)
+	switch _, _, err := q.Publish(ctx, m); {
+	case errors.Is(err, partition.ErrTooLarge):
+		c.reportDrop(drop.TooLarge, m.Topic, fmt.Sprintf("the inbound message could not be published (%v) and is too large to store in the queue %s", why, name))
+		return nil
+	case err != nil:
+		return fmt.Errorf("queue %s: %w", name, err)
+	}
+	c.deadLettered.Add(1)
+	c.set.o.Log.Warn("connector dead-lettered a message", "connector", c.Name, "topic", string(m.Topic), "queue", name, "error", why)
+	return nil
+}

@@ -1,0 +1,196 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// kafkaConsumer publishes Kafka records on the local broker. It commits the Kafka offsets only
+// after the local broker has acknowledged the records, so it needs no state of its own and its
+// successor resumes from the committed offsets. All nodes use the same static member ID in the
+// Kafka consumer group, so a successor replaces its predecessor immediately.
+type kafkaConsumer struct {
+	connectionKeeper
+	topics map[string]string // maps Kafka topics to local topics
+	local  *brokerConnection
+	// serialRemaining is the number of records still to publish one at a time, to find the record
+	// that made a batch fail.
+	serialRemaining int
+}
+
+func (c *connector) newKafkaConsumer(p *queues.Partition) *kafkaConsumer {
+	k := &kafkaConsumer{connectionKeeper: newConnectionKeeper(c, p, "inbound"), topics: map[string]string{}}
+	for _, r := range c.in {
+		k.topics[r.Filter] = r.Topic
+	}
+	return k
+}
+
+// connect connects to Kafka and the local broker, and imports records until an error occurs or this
+// node should stop receiving.
+func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
+	o, err := k.c.kafkaOptions()
+	if err != nil {
+		return err
+	}
+	opening, cancel := context.WithTimeout(ctx, k.c.o.Timeout)
+	defer cancel()
+	if k.local, err = k.c.dialLocal(opening, true); err != nil {
+		return err
+	}
+	defer k.local.disconnect()
+	over := make(chan struct{})
+	defer close(over)
+	go k.local.pingLoop(over) // exits when connect returns
+	o = append(o, kgo.ConsumerGroup(k.c.receiverID()), kgo.InstanceID(k.c.receiverID()), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+	for name := range k.topics {
+		o = append(o, kgo.ConsumeTopics(name))
+	}
+	there, err := kgo.NewClient(o...)
+	if err != nil {
+		return err
+	}
+	defer there.Close()
+	if err := there.Ping(opening); err != nil {
+		return err
+	}
+	k.recordConnected()
+	for k.shouldReceive() {
+		polling, cancel := context.WithTimeout(ctx, time.Second)
+		fetched := there.PollRecords(polling, maxWindow)
+		cancel()
+		if err := fetched.Err0(); err != nil && !errors.Is(err, context.DeadlineExceeded) {
+			return err
+		}
+		if err := k.importRecords(ctx, there, fetched.Records()); err != nil {
+			return err
+		}
+	}
+	return errNotLeader
+}
+
+// importRecords publishes records in batches of up to the local broker's Receive Maximum, and
+// commits the offsets of each batch.
+func (k *kafkaConsumer) importRecords(ctx context.Context, there *kgo.Client, all []*kgo.Record) error {
+	for len(all) > 0 {
+		n := min(len(all), k.local.receiveMaximum, 1000)
+		if k.serialRemaining > 0 {
+			n = 1
+		}
+		err := k.publish(ctx, all[:n])
+		if err != nil && n > 1 {
+			k.serialRemaining = n
+		}
+		if _, bad := errors.AsType[*messageRefusedError](err); bad && n == 1 {
+			// The rejection ends the connection, but first dead-letter the record and commit its
+			// offset.
+			if e := k.deadLetter(ctx, all[0], err); e != nil {
+				return e
+			}
+		} else if err != nil {
+			return err
+		}
+		k.serialRemaining = max(0, k.serialRemaining-1)
+		if e := there.CommitRecords(ctx, all[:n]...); e != nil {
+			return fmt.Errorf("failed to commit Kafka offsets: %w", e)
+		}
+		if err != nil {
+			return err
+		}
+		k.c.received.Add(int64(n))
+		all = all[n:]
+	}
+	return nil
+}
+
+// publish publishes records on the local broker and waits for their acknowledgements. After a
+// rejection, the caller must close the connection.
+func (k *kafkaConsumer) publish(ctx context.Context, all []*kgo.Record) error {
+	wait := 0
+	k.local.writing.Lock()
+	for _, r := range all {
+		name := strings.ReplaceAll(k.topics[r.Topic], "%{key}", string(r.Key))
+		props := message.SanitizePath(propertiesOf(r), []byte(name), r.Value)
+		h := mqtt.PublishHead{QoS: 1, PacketID: uint16(wait + 1), Expiry: -1}
+		err := topic.ValidateName([]byte(name), 0)
+		if size := mqtt.PublishSize(mqtt.V5, h, len(name), len(props), len(r.Value)); err == nil && size > k.local.maxPacketSize {
+			err = fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, k.local.maxPacketSize)
+		}
+		if err == nil && name[0] == '$' {
+			err = errors.New("the message maps to a reserved local topic that starts with $")
+		}
+		if err != nil {
+			k.local.writing.Unlock()
+			if err = k.deadLetter(ctx, r, err); err != nil {
+				return err
+			}
+			k.local.writing.Lock()
+			continue
+		}
+		k.local.buf = mqtt.AppendPublish(k.local.buf, mqtt.V5, h, []byte(name), props, r.Value)
+		wait++
+	}
+	err := k.local.write()
+	k.local.writing.Unlock()
+	for ; wait > 0 && err == nil; wait-- {
+		err = k.waitForAck()
+	}
+	return err
+}
+
+// waitForAck waits for the local broker to acknowledge one record.
+func (k *kafkaConsumer) waitForAck() error {
+	for {
+		head, body, err := k.local.readPacket(nil)
+		if err != nil {
+			return fmt.Errorf("local broker: %w", err)
+		}
+		if head.Type != mqtt.PUBACK {
+			if err = k.local.handleControlPacket(head, body); err == nil {
+				continue
+			}
+			if d, ok := errors.AsType[*client.DisconnectError](err); ok && isPermanentRejection(d.Disconnect.Code) {
+				return &messageRefusedError{err, 0}
+			}
+			return err
+		}
+		ack := mqtt.Ack{Type: mqtt.PUBACK}
+		if err := ack.Decode(mqtt.V5, head.Flags, body); err != nil || !ack.Code.IsError() {
+			return err
+		}
+		why := &client.PublishError{Code: ack.Code, Properties: ack.Properties}
+		if isPermanentRejection(ack.Code) || message.RejectedForSize(&ack) {
+			return &messageRefusedError{why, 0}
+		}
+		return fmt.Errorf("the local broker is not accepting messages: %w", why)
+	}
+}
+
+func (k *kafkaConsumer) deadLetter(ctx context.Context, r *kgo.Record, why error) error {
+	return k.c.storeRefused(ctx, k.p, &partition.Message{Topic: []byte(r.Topic), Props: propertiesOf(r), Payload: r.Value}, why)
+}
+
+// propertiesOf encodes the headers of a record as MQTT user properties. It skips headers that are
+// not valid UTF-8 or are 32 KiB or larger.
+func propertiesOf(r *kgo.Record) []byte {
+	var p mqtt.UserProperties
+	for _, h := range r.Headers {
+		if utf8.ValidString(h.Key) && utf8.Valid(h.Value) && len(h.Key)+len(h.Value) < 1<<15 {
+			p = p.Append(h.Key, string(h.Value))
+		}
+	}
+	return p
+}

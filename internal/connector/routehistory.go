@@ -1,0 +1,111 @@
+package connector
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+// routeRecord is a current or former topic filter of a connector on this node. Records are kept in
+// the data directory, because two kinds of filter still matter after they are removed from the
+// settings:
+//   - An inbound filter stays subscribed at the remote broker.
+//   - An outbound filter on a queue other than the connector's own can leave a backlog. Those
+//     messages must be distinguished from messages that the connector was never meant to send.
+type routeRecord struct {
+	Connector string `json:"connector"`
+	Filter    string `json:"filter"`
+	Inbound   bool   `json:"inbound,omitempty"`
+	// Removed is when the filter was removed, in Unix milliseconds, or 0 while it is configured. If
+	// it was the connector's last filter for its queue, Removed is updated when a new filter for
+	// that queue is added.
+	Removed int64 `json:"removed,omitempty"`
+}
+
+// sharesGroup reports whether both records are outbound filters of one connector for the same
+// queue, and so use the same consumer group.
+func (r routeRecord) sharesGroup(other routeRecord) bool {
+	a, b := config.ConnectorRoute{Filter: r.Filter}, config.ConnectorRoute{Filter: other.Filter}
+	return !r.Inbound && !other.Inbound && r.Connector == other.Connector && a.Queue() == b.Queue()
+}
+
+// isReplacedNow reports whether the current filters replace r. That is the case if they include a
+// filter for the same connector and queue, and no previous filter for that queue outlasted r.
+// Messages accumulate for the connector's consumer group until such a replacement.
+func isReplacedNow(r routeRecord, previous, current []routeRecord) bool {
+	outlasted := func(other routeRecord) bool {
+		return (other.Removed == 0 || other.Removed > r.Removed) && r.sharesGroup(other)
+	}
+	return slices.ContainsFunc(current, r.sharesGroup) && !slices.ContainsFunc(previous, outlasted)
+}
+
+// maxRemovedRoutes limits the records of removed filters. The oldest are deleted first.
+const maxRemovedRoutes = 1000
+
+// listRoutes returns the records for the configured filters.
+func listRoutes(all map[string]config.Connector) (list []routeRecord) {
+	for name, k := range all {
+		out, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
+		for _, r := range out {
+			if r.Queue() != "" {
+				list = append(list, routeRecord{Connector: name, Filter: r.Filter})
+			}
+		}
+		if !k.Kafka() {
+			in, _ := config.ParseInRoutes(k.In, false)
+			for _, r := range in {
+				list = append(list, routeRecord{Connector: name, Filter: r.Filter, Inbound: true})
+			}
+		}
+	}
+	slices.SortFunc(list, func(a, b routeRecord) int {
+		return cmp.Or(cmp.Compare(a.Connector, b.Connector), cmp.Compare(a.Filter, b.Filter))
+	})
+	return list
+}
+
+// loadRoutes reads the records of the previous run.
+func (con *Connectors) loadRoutes() {
+	if err := con.o.Dir.ReadJSON(datadir.RoutesFile, &con.routes); err != nil {
+		con.o.Log.Error("failed to read the saved connector filters; cannot detect filters that were removed since the last run", "error", err)
+	}
+}
+
+// recordRoutes updates the filter records for new settings and saves them. The caller must hold the
+// changing mutex.
+func (con *Connectors) recordRoutes(all map[string]config.Connector) {
+	current := listRoutes(all)
+	var removed []routeRecord
+	now := con.o.Queues.Clock().Now()
+	for _, r := range con.routes {
+		at := r.Removed
+		if at == 0 || isReplacedNow(r, con.routes, current) {
+			at = now
+		}
+		if r.Removed = 0; !slices.Contains(current, r) {
+			r.Removed = at
+			removed = append(removed, r)
+		}
+	}
+	next := slices.Concat(removed[max(0, len(removed)-maxRemovedRoutes):], current)
+	if slices.Equal(next, con.routes) {
+		return
+	}
+	con.routes = next
+	text, err := json.Marshal(next)
+	if err == nil {
+		err = con.o.Dir.Write(datadir.RoutesFile, string(text)+"\n")
+	}
+	if err != nil {
+		con.o.Log.Error("failed to save the connector filters; removed filters will not be detected after a restart", "error", err)
+	}
+}
+
+// listRemovedRoutes returns the filters that a connector no longer has. The caller must hold the
+// changing mutex.
+func (con *Connectors) listRemovedRoutes(name string) []routeRecord {
+	return slices.DeleteFunc(slices.Clone(con.routes), func(r routeRecord) bool { return r.Connector != name || r.Removed == 0 })
+}

@@ -1,0 +1,258 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// sourceQueue is a queue whose messages a connector sends. It is either the connector's own queue
+// or a queue named in an outbound route, which may have other consumers too.
+type sourceQueue struct {
+	c      *connector
+	queue  string
+	group  string // the connector's consumer group in the queue
+	out    []config.ConnectorRoute
+	routes []topicMapping // the routes in out, converted to topic mappings
+
+	workers atomic.Pointer[[]*partitionSender] // nil until the queue is open
+	// Signaled when the queue or the consumer group is deleted.
+	lost chan struct{}
+
+	// A message without a route was held back since the last retry.
+	held atomic.Bool
+	// When handleUnrouted first held back a message; nil if never.
+	heldSince atomic.Pointer[time.Time]
+}
+
+// newSources returns the connector's own queue, followed by the queues named in the routes out.
+func newSources(c *connector, out []config.ConnectorRoute) []*sourceQueue {
+	all := []*sourceQueue{{c: c, queue: QueueOf(c.Name), group: "connector"}}
+	at := map[string]*sourceQueue{"": all[0]}
+	for _, r := range out {
+		name := r.Queue()
+		if at[name] == nil {
+			at[name] = &sourceQueue{c: c, queue: name, group: QueueOf(c.Name)}
+			all = append(all, at[name])
+		}
+		at[name].out = append(at[name].out, r)
+	}
+	for _, s := range all {
+		s.routes, s.lost = newTopicMappings(s.out, c.o.Kafka()), make(chan struct{}, 1)
+	}
+	return all
+}
+
+// isOwnQueue reports whether this is the connector's own queue.
+func (s *sourceQueue) isOwnQueue() bool { return s == s.c.sources[0] }
+
+// paused reports whether sending must stop because the connector is paused. It is always false for
+// the connector's own queue, which stops delivering by itself when paused.
+func (s *sourceQueue) paused() bool {
+	if s.isOwnQueue() {
+		return false
+	}
+	q := s.c.set.o.Queues.Find([]byte(QueueOf(s.c.Name)))
+	return q != nil && q.Settings().Paused
+}
+
+// queueRetryInterval is the delay between attempts to open a queue or to deliver held messages.
+const queueRetryInterval = 500 * time.Millisecond
+
+// run consumes from the queue until the connector stops. If the queue or the group is deleted, it
+// opens the queue again.
+func (s *sourceQueue) run() {
+	c, said := s.c, ""
+	for c.stopped.Err() == nil {
+		q, err := s.open()
+		if err == nil {
+			err = s.join(q)
+		}
+		if err == nil {
+			s.serve(q)
+			said = ""
+			continue
+		}
+		if text := err.Error(); text != said && !errors.Is(err, errNotLeader) && c.stopped.Err() == nil {
+			said = text
+			c.set.o.Log.Warn("connector queue is not available yet, retrying", "connector", c.Name, "queue", s.queue, "error", err)
+		}
+		sleepWithJitter(c.stopped, queueRetryInterval)
+	}
+}
+
+// open returns the queue. A missing queue that is named in a route is created automatically, as it
+// would be for a client.
+func (s *sourceQueue) open() (*queues.Queue, error) {
+	all := s.c.set.o.Queues
+	if q := all.Find([]byte(s.queue)); q != nil {
+		return q, nil
+	}
+	if s.isOwnQueue() { // the node creates the connector's own queue from the configuration
+		return nil, catalog.ErrNotFound
+	}
+	type answer struct {
+		q   *queues.Queue
+		err error
+	}
+	made := make(chan answer, 1)
+	all.FindOrCreate(s.queue, queues.AutoCreator{}, func(q *queues.Queue, err error) { made <- answer{q, err} })
+	select {
+	case a := <-made:
+		return a.q, a.err
+	case <-s.c.stopped.Done():
+		return nil, context.Canceled
+	}
+}
+
+// join creates the connector's consumer group if it does not exist, which means that the connector
+// is new. If the connector sends existing retained messages, the leader of the first partition
+// enqueues them first. A failed attempt is therefore repeated, because the group is still missing.
+func (s *sourceQueue) join(q *queues.Queue) error {
+	c := s.c
+	leads := q.Partitions[0].Leads() // only the leader has an up-to-date list of consumer groups
+	if c.o.Retained && s.isOwnQueue() && len(s.out) > 0 && !q.HasGroup(s.group) {
+		if !leads {
+			return errNotLeader
+		}
+		if _, err := c.sync(c.stopped, q); err != nil {
+			return err
+		}
+	}
+	made := make(chan error, 1)
+	q.EnsureGroup(&partition.GroupSpec{Name: s.group}, func(err error) { made <- err })
+	select {
+	case err := <-made:
+		return err
+	case <-c.stopped.Done():
+		return context.Canceled
+	}
+}
+
+// serve sends and receives messages until the queue or group is deleted or the connector stops.
+func (s *sourceQueue) serve(q *queues.Queue) {
+	c := s.c
+	ctx, cancel := context.WithCancel(c.stopped)
+	var running sync.WaitGroup
+	if s.isOwnQueue() && len(c.in) > 0 {
+		k, connect := c.newReceiver(q.Partitions[0])
+		c.receiver.Store(k)
+		running.Go(func() { k.run(ctx, k.shouldReceive, c.received.Load, connect) })
+	}
+	var all []*partitionSender
+	consumer := queues.NewConsumer(q, s.group, s)
+	consumer.SetWindow(maxWindow, true)
+	if len(s.routes) > 0 {
+		for _, p := range q.Partitions {
+			all = append(all, newPartitionSender(s, consumer, p))
+		}
+	}
+	s.workers.Store(&all)
+	consumer.Attach()
+	for _, w := range all {
+		running.Go(func() { w.run(ctx, w.shouldSend, c.sent.Load, w.connect) })
+	}
+	s.retryHeld(ctx, consumer)
+	cancel()
+	running.Wait()
+	consumer.Detach(false)
+}
+
+// newReceiver returns the connection keeper and the connect function for inbound messages.
+func (c *connector) newReceiver(p *queues.Partition) (*connectionKeeper, func(context.Context) error) {
+	if c.o.Kafka() {
+		k := c.newKafkaConsumer(p)
+		return &k.connectionKeeper, k.connect
+	}
+	r := c.newInboundBridge(p)
+	return &r.connectionKeeper, r.connect
+}
+
+// Deliver implements queues.DeliveryHandler.
+func (s *sourceQueue) Deliver(p *queues.Partition, d *partition.Delivery) partition.OfferResult {
+	if all := *s.workers.Load(); len(all) > 0 {
+		return all[p.Number].deliver(d)
+	}
+	return s.handleUnrouted(p, d) // the connector has no outbound routes
+}
+
+// reloadGrace is how long a message without a route is held back in case this node has not reloaded
+// its configuration yet.
+const reloadGrace = 30 * time.Second
+
+// handleUnrouted handles a message that matches no route. If the message was queued for this
+// connector, it is dead-lettered. The caller must hold the partition's lock.
+func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery) partition.OfferResult {
+	name := s.appendName(nil, d.Message.Topic)
+	matches := func(filter string) bool { return topic.Match([]byte(filter), name) }
+	if !s.isOwnQueue() {
+		wasRouted := func(r routeRecord) bool { return !r.Inbound && d.Time <= r.Removed && matches(r.Filter) }
+		if redriven := len(d.Message.Group) > 0; redriven || slices.ContainsFunc(s.c.removed, wasRouted) {
+			return partition.Unroutable
+		}
+		// No removed route matches either, so the message is not for this connector.
+		return partition.Excluded
+	}
+	// A reload updates the queue for the whole cluster before it updates the routes of each node.
+	// Hold the message for a while in case this node's routes are outdated.
+	if slices.ContainsFunc(p.Queue().Settings().Capture, matches) {
+		s.heldSince.CompareAndSwap(nil, new(time.Now()))
+		if time.Since(*s.heldSince.Load()) < reloadGrace {
+			s.held.Store(true)
+			return partition.NoRoom
+		}
+	}
+	return partition.Unroutable
+}
+
+// retryHeld periodically retries the messages that handleUnrouted has held back, until the queue is
+// lost or ctx is done.
+func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) {
+	tick := time.NewTicker(queueRetryInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-s.lost:
+			return
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if s.held.Swap(false) {
+			for _, p := range consumer.Queue.Partitions {
+				consumer.NotifyRoom(p)
+				p.Wake()
+			}
+		}
+	}
+}
+
+// Lost implements queues.DeliveryHandler.
+func (s *sourceQueue) Lost() {
+	select {
+	case s.lost <- struct{}{}:
+	default:
+	}
+}
+
+// appendName appends to dst the topic that a stored message was published to. Unless this is the
+// connector's own queue, that is $queue/<name> followed by the stored topic levels.
+func (s *sourceQueue) appendName(dst, stored []byte) []byte {
+	if s.isOwnQueue() {
+		return append(dst, stored...)
+	}
+	dst = append(append(dst, queues.Prefix...), s.queue...)
+	if len(stored) > 0 {
+		dst = append(append(dst, '/'), stored...)
+	}
+	return dst
+}

@@ -1,0 +1,81 @@
+package connector
+
+import (
+	"bytes"
+
+	"github.com/millrace-mq/millrace/internal/config"
+)
+
+// topicMapping rewrites the topics that match a filter, level by level.
+type topicMapping struct {
+	filter, topic [][]byte
+	fixed         []byte // Kafka topic; nil for other connector types
+}
+
+func newTopicMappings(all []config.ConnectorRoute, kafka bool) (list []topicMapping) {
+	for _, r := range all {
+		one := topicMapping{filter: bytes.Split([]byte(r.Filter), slash), topic: bytes.Split([]byte(r.Topic), slash)}
+		if kafka {
+			one.topic, one.fixed = one.filter, []byte(r.Topic)
+		}
+		list = append(list, one)
+	}
+	return list
+}
+
+var slash = []byte{'/'}
+
+// appendTopic maps the topic name with the first matching route and appends the result to dst. It
+// returns false if no route matches.
+func appendTopic(dst []byte, routes []topicMapping, name []byte) ([]byte, bool) {
+	for i := range routes {
+		if b, ok := routes[i].append(dst, name); ok {
+			if fixed := routes[i].fixed; fixed != nil {
+				b = append(b[:len(dst)], fixed...)
+			}
+			return b, true
+		}
+	}
+	return dst, false
+}
+
+// append matches name against the filter and appends the mapped topic to dst, substituting the
+// matched levels for the wildcards. It returns false if name does not match.
+func (m *topicMapping) append(dst, name []byte) ([]byte, bool) {
+	at, to, whole := len(dst), 0, false
+	// literal appends the levels of the target topic up to the next wildcard.
+	literal := func() {
+		for ; to < len(m.topic) && !isWildcard(m.topic[to]); to++ {
+			dst = append(append(dst, m.topic[to]...), '/')
+		}
+	}
+	literal()
+	rest, more := name, true
+	for _, f := range m.filter {
+		if len(f) == 1 && f[0] == '#' {
+			if more {
+				dst = append(append(dst, rest...), '/')
+			}
+			more, whole = false, true
+			break
+		}
+		if !more {
+			return dst[:at], false
+		}
+		var level []byte
+		level, rest, more = bytes.Cut(rest, slash)
+		if len(f) == 1 && f[0] == '+' {
+			dst = append(append(dst, level...), '/')
+			to++
+			literal()
+		} else if !bytes.Equal(f, level) {
+			return dst[:at], false
+		}
+	}
+	if more || !whole && to < len(m.topic) || len(dst) == at {
+		return dst[:at], false
+	}
+	return dst[:len(dst)-1], true
+}
+
+func isWildcard(level []byte) bool { return len(level) == 1 && (level[0] == '+' || level[0] == '#') }

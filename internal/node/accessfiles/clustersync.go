@@ -1,0 +1,381 @@
+package accessfiles
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+// ClusterSync keeps users, ACL rules and quotas identical on all nodes of a cluster. Each of them
+// is a document in the catalog, and the catalog is authoritative. A node's local files mirror the
+// documents. Local edits are replicated when the node reloads or starts.
+//
+// ClusterSync is not safe for concurrent use. A standalone node has no ClusterSync and uses its
+// files directly.
+type ClusterSync struct {
+	replicas  *replicas.Controller
+	dir       *datadir.Dir
+	root      string // path of the data directory
+	log       *slog.Logger
+	documents map[string]catalog.ConfigDocument // newest known version of each document, by name
+	// Path of the file that mirrors each document, by name.
+	files map[string]string
+	// Contents of each file when it was last synchronized, by path.
+	seen map[string]string
+
+	quotasVersion uint64 // version of the quotas last returned by NewQuotas
+}
+
+// quotasDocument names the document that holds the quotas section of the configuration, as JSON.
+// The users and rules documents are named after their files in the data directory.
+const quotasDocument = "quotas"
+
+// syncedFile is this node's local copy of a catalog document.
+type syncedFile struct {
+	name   string
+	path   string // file path; for quotas, the document name, and no file is written
+	text   string
+	exists bool
+	check  func(text, path string) error
+	// merge performs a three-way merge: it applies the local changes, from base to mine, to the
+	// cluster's text. It is nil if conflicts must be resolved by hand.
+	merge func(base, mine, text string) string
+}
+
+// pushTimeout is how long PushChanges waits for a quorum.
+const pushTimeout = 5 * time.Second
+
+var errNoMajority = errors.New("a majority of the nodes is unreachable; reload when they are available again")
+
+// Open returns a ClusterSync for the data directory at root, and loads the last synchronized
+// contents of the node's files.
+func Open(all *replicas.Controller, dir *datadir.Dir, root string, log *slog.Logger) (*ClusterSync, error) {
+	c := &ClusterSync{replicas: all, dir: dir, root: root, log: log, documents: map[string]catalog.ConfigDocument{}, files: map[string]string{}, seen: map[string]string{}}
+	text, err := dir.Read(datadir.AccessFile)
+	if errors.Is(err, vfs.ErrNotExist) {
+		return c, nil
+	}
+	if err == nil {
+		err = json.Unmarshal([]byte(text), &c.seen)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", datadir.AccessFile, err)
+	}
+	return c, nil
+}
+
+// PullChanges loads newer documents from the catalog and reports whether there were any.
+func (c *ClusterSync) PullChanges() (changed bool) {
+	for _, name := range []string{datadir.Users, datadir.Rules, quotasDocument} {
+		changed = c.storeIfNewer(name, c.replicas.Document(name)) || changed
+	}
+	return changed
+}
+
+func (c *ClusterSync) storeIfNewer(name string, d catalog.ConfigDocument) bool {
+	// The local catalog replica may lag behind a change made by this node.
+	if d.Version <= c.documents[name].Version {
+		return false
+	}
+	c.documents[name] = d
+	return true
+}
+
+// readLocalCopies reads this node's local copy of each document.
+func (c *ClusterSync) readLocalCopies(cfg *config.Config) ([]*syncedFile, error) {
+	users := &syncedFile{name: datadir.Users, path: Users(cfg, true), check: func(text, path string) error {
+		_, err := access.ParseUsers(text, path)
+		return err
+	}}
+	if formatOf(users.path) == "" {
+		users.merge = access.MergeUsers
+	}
+	rules := &syncedFile{name: datadir.Rules, path: Rules(cfg, true), check: func(text, path string) error {
+		_, err := access.ParseRules([]byte(text), path)
+		return err
+	}}
+	text, err := json.Marshal(cfg.Quotas)
+	if err != nil {
+		return nil, err
+	}
+	quotas := &syncedFile{name: quotasDocument, path: quotasDocument, text: string(text), exists: true, merge: mergeQuotas}
+	if _, known := c.seen[quotas.path]; !known && len(cfg.Quotas) == 0 {
+		quotas.exists = false
+	}
+	return []*syncedFile{users, rules, quotas}, errors.Join(c.selectFile(users), c.selectFile(rules))
+}
+
+// formatOf returns the format of a file as a normalized extension: ".yaml", ".json" or "". It must
+// agree with package access.
+func formatOf(path string) string {
+	switch form := strings.ToLower(filepath.Ext(path)); form {
+	case ".yaml", ".yml":
+		return ".yaml"
+	case ".json":
+		return form
+	}
+	return ""
+}
+
+// fallbackPath returns the path in the data directory for the local copy of a document. That path
+// is used if no file is configured, or if the configured file has a different format or is not
+// writable.
+func (c *ClusterSync) fallbackPath(name string) string {
+	return filepath.Join(c.root, name+c.documents[name].Form)
+}
+
+// selectFile loads either the configured file or the fallback file into p. It prefers a file that
+// was edited. Otherwise it takes the first one whose format matches the cluster's document.
+func (c *ClusterSync) selectFile(p *syncedFile) error {
+	d, paths := c.documents[p.name], []string{p.path}
+	if d.Version > 0 {
+		paths = append(paths, c.fallbackPath(p.name))
+	}
+	p.path = ""
+	for _, path := range paths {
+		if path == "" {
+			continue
+		}
+		text, err := os.ReadFile(path)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		one := *p
+		one.path, one.text, one.exists = path, string(text), err == nil
+		if edited := c.edited(&one); edited || p.path == "" && (d.Version == 0 || formatOf(path) == d.Form) {
+			if *p = one; edited {
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
+// edited reports whether the file has changed since it was last synchronized.
+func (c *ClusterSync) edited(p *syncedFile) bool {
+	seen, known := c.seen[p.path]
+	return p.exists && (!known || seen != p.text)
+}
+
+// Check validates the local files that have been edited.
+func (c *ClusterSync) Check(cfg *config.Config) error {
+	c.PullChanges()
+	own, err := c.readLocalCopies(cfg)
+	for _, p := range own {
+		if p.check != nil && c.edited(p) {
+			err = errors.Join(err, p.check(p.text, p.path))
+		}
+	}
+	return err
+}
+
+// PushChanges replicates local edits to the cluster, then updates the local files to match the
+// cluster. The error lists the edits that were not applied.
+//
+// The bool argument decides what happens to a local file that was never synchronized. If it is
+// true, as when an operator requests a reload, the file replaces the cluster's document. If it is
+// false, as at startup, the cluster's document wins.
+func (c *ClusterSync) PushChanges(ctx context.Context, cfg *config.Config, asked bool) error {
+	own, err := c.readLocalCopies(cfg)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, pushTimeout, errNoMajority)
+	defer cancel()
+	for _, p := range own {
+		if c.edited(p) {
+			err = errors.Join(err, c.pushFile(ctx, p, asked))
+		}
+	}
+	return errors.Join(err, c.UpdateFiles(cfg))
+}
+
+// pushFile proposes an edited file to the catalog, merging it with concurrent changes if possible.
+// On a conflict, the cluster's version wins and the local text is saved with the suffix .mine.
+func (c *ClusterSync) pushFile(ctx context.Context, p *syncedFile, asked bool) error {
+	base, known := c.seen[p.path]
+	mine, outdone := catalog.ConfigDocument{Form: formatOf(p.path), Text: p.text}, false
+	d, err := c.replicas.UpdateDocument(ctx, p.name, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
+		alike := now.Form == mine.Form
+		outdone = false
+		switch {
+		case now.Version == 0, alike && now.Text == mine.Text, asked && !known, known && alike && now.Text == base:
+			return mine, nil
+		case known && alike && p.merge != nil:
+			return catalog.ConfigDocument{Form: now.Form, Text: p.merge(base, mine.Text, now.Text)}, nil
+		}
+		outdone = true
+		return now, nil
+	})
+	if err != nil {
+		return fmt.Errorf("%s: the change was not applied because it could not be replicated to the other nodes: %w", p.path, err)
+	}
+	c.storeIfNewer(p.name, d)
+	c.seen[p.path] = p.text
+	if !outdone {
+		return nil
+	}
+	if p.path == quotasDocument {
+		return errors.New("this node is using the cluster's quotas, which differ from the quotas in its own configuration. To change the quotas on all nodes, edit them in this node's configuration and reload")
+	}
+	aside := p.path + ".mine"
+	err = access.EditFile(aside, func([]byte) ([]byte, error) { return []byte(p.text), nil })
+	return errors.Join(fmt.Errorf("%s conflicts with the cluster's %s, so the cluster's version is used. The local version was saved as %s. Merge it into %s and reload", p.path, p.name, aside, p.path), err)
+}
+
+// errEdited means that a file was edited after the node read it and before the node could update
+// it.
+var errEdited = errors.New("the file was modified concurrently")
+
+// UpdateFiles writes the cluster's documents to the local files. It skips files with local edits,
+// which are replicated at the next reload.
+func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
+	own, err := c.readLocalCopies(cfg)
+	if err != nil {
+		return err
+	}
+	for _, p := range own {
+		text, spare := c.documents[p.name].Text, c.fallbackPath(p.name)
+		if c.files[p.name] = p.path; formatOf(p.path) != c.documents[p.name].Form {
+			c.files[p.name] = spare
+		}
+		switch {
+		case c.edited(p), p.path == "":
+			continue
+		case p.path == quotasDocument:
+			c.seen[p.path] = p.text
+			continue
+		case c.documents[p.name].Version == 0:
+			// Record an empty merge base, so that the first users added on two different nodes can
+			// be merged.
+			c.seen[p.path] = ""
+			continue
+		}
+		if p.exists && p.text == text {
+			c.seen[p.path] = text
+			continue
+		}
+		err := c.write(p.path, p.text, text)
+		if err == nil || errors.Is(err, errEdited) {
+			continue
+		}
+		c.log.Warn("failed to update a local file with the cluster's version", "file", p.path, "error", err, "instead", spare)
+		if p.path == spare {
+			continue
+		}
+		old, _ := os.ReadFile(spare) // the file may not exist
+		if err := c.write(spare, string(old), text); err != nil {
+			return err
+		}
+		c.files[p.name] = spare
+	}
+	b, err := json.Marshal(c.seen)
+	if err == nil {
+		err = c.dir.Write(datadir.AccessFile, string(b))
+	}
+	return err
+}
+
+// write replaces the contents of a file with text. It returns errEdited if the file is not empty
+// and no longer contains old.
+func (c *ClusterSync) write(path, old, text string) error {
+	err := access.EditFile(path, func(now []byte) ([]byte, error) {
+		if len(now) > 0 && string(now) != old {
+			return nil, errEdited
+		}
+		return []byte(text), nil
+	})
+	if err == nil {
+		c.seen[path] = text
+	}
+	return err
+}
+
+// Text returns the cluster's version of a document and the path of the file that mirrors it. text
+// is nil if the cluster has no such document, in which case the local file applies. It may be
+// called on a nil ClusterSync.
+func (c *ClusterSync) Text(name string) (text *string, path string) {
+	if c == nil || c.documents[name].Version == 0 {
+		return nil, ""
+	}
+	d := c.documents[name]
+	return &d.Text, c.files[name]
+}
+
+// ForBackup returns a document and its file name in the data directory, for inclusion in a backup.
+// It uses the cluster's version if there is one, and otherwise the file at path. file is "" if
+// there is neither. It may be called on a nil ClusterSync.
+func (c *ClusterSync) ForBackup(name, path string) (file, text string, err error) {
+	if text, _ := c.Text(name); text != nil {
+		return name + c.documents[name].Form, *text, nil
+	}
+	if path == "" {
+		return "", "", nil
+	}
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return "", "", fmt.Errorf("failed to back up the %s file: %w", name, err)
+	}
+	return name + formatOf(path), string(b), nil
+}
+
+// NewQuotas returns a copy of cfg with the cluster's quotas, or nil if they have not changed since
+// the last call.
+func (c *ClusterSync) NewQuotas(cfg *config.Config) *config.Config {
+	d := c.documents[quotasDocument]
+	if c.quotasVersion == d.Version {
+		return nil
+	}
+	c.quotasVersion = d.Version
+	all := map[string]config.Quota{}
+	if err := json.Unmarshal([]byte(d.Text), &all); err != nil {
+		c.log.Error("failed to parse the cluster's quotas; using the locally configured quotas", "error", err)
+		return cfg
+	}
+	own := *cfg
+	own.Quotas = all
+	return &own
+}
+
+// mergeQuotas implements syncedFile.merge for quotas. Each named quota is merged as a unit.
+func mergeQuotas(base, mine, text string) string {
+	was, is, all := quotasIn(base), quotasIn(mine), quotasIn(text)
+	for name, q := range is {
+		if string(was[name]) != string(q) {
+			all[name] = q
+		}
+	}
+	for name := range was {
+		if is[name] == nil {
+			delete(all, name)
+		}
+	}
+	b, err := json.Marshal(all)
+	if err != nil {
+		return mine
+	}
+	return string(b)
+}
+
+func quotasIn(text string) map[string]json.RawMessage {
+	all := map[string]json.RawMessage{}
+	// Treat malformed or null JSON as no quotas.
+	if json.Unmarshal([]byte(text), &all) != nil || all == nil {
+		return map[string]json.RawMessage{}
+	}
+	return all
+}

@@ -1,0 +1,299 @@
+package admin
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"log/slog"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/admin/web"
+	"github.com/millrace-mq/millrace/internal/node/historyservice"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/node/monitor"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/transport/listener"
+)
+
+// Options configures the admin listener.
+type Options struct {
+	Address string // HOST:PORT
+	// Token grants the admin role. If it is set, protected endpoints require a token; /livez and
+	// /readyz never do.
+	Token string
+	// OperatorToken and ViewerToken grant the operator and viewer roles. An empty token is
+	// disabled.
+	OperatorToken, ViewerToken string
+	Pprof                      bool // serve profiles under /debug/pprof/
+	// TLS holds the certificate for HTTPS. If it is nil, the listener serves plain HTTP.
+	TLS *listener.TLS
+	// SignOn enables single sign-on with an OpenID Connect provider. It may be nil.
+	SignOn        *SingleSignOn
+	PublicMetrics bool // serve /metrics without authentication
+	// Metrics serves /metrics. It is nil while the node is starting. In that state the API responds
+	// with status 503, until Serve is called with complete options.
+	Metrics http.Handler
+	// Ready returns nil if the node is ready for clients, and otherwise the reason. It must be safe
+	// for concurrent use.
+	Ready func() error
+	// Backup writes a backup of the node; see storage.Storage.Backup. It is nil if backups are
+	// unavailable.
+	Backup func(ctx context.Context, w io.Writer, partial bool) error
+	// Reload reloads settings, users and certificates. It is nil if reloading is unavailable.
+	Reload func() error
+	// Access returns the paths of the password and ACL files. It must be set if Reload is set.
+	Access func() AccessInfo
+	// Enter opens an in-process broker connection that may publish to any topic without
+	// authenticating.
+	Enter func() (net.Conn, error)
+	Log   *slog.Logger
+	NodeComponents
+
+	logins  *loginSessions
+	guesses *access.GuessLimiter // rate-limits attempts with invalid tokens
+	conns   *listener.UnauthenticatedConns
+}
+
+// NodeComponents holds the components of a running node that the API inspects and controls.
+type NodeComponents struct {
+	Name, Version string // node name and binary version
+	Clock         *clock.Clock
+	Broker        *broker.Broker
+	Listeners     *listener.Set
+	Queues        *queues.Set
+	Replicas      *replicas.Controller
+	Connectors    *connector.Connectors
+	Monitor       *monitor.Monitor
+	Past          *historyservice.History // nil if message history is disabled
+	// Users authenticates password logins. It is nil if an embedding program replaced
+	// authentication; password login is then unavailable.
+	Users *access.Authenticator
+	// Member and Routing are nil on a standalone node.
+	Member  *membership.LocalMember
+	Routing *routing.PeerNodes
+}
+
+// Server is the running admin listener.
+type Server struct {
+	http         http.Server
+	conns        *listener.UnauthenticatedConns
+	logins       *loginSessions
+	handler      atomic.Pointer[http.Handler]
+	listener     net.Listener
+	certificates *listener.Certificates // nil for plain HTTP
+	profiles     bool
+	done         chan struct{} // closed when the serving goroutine exits
+}
+
+// maxBody is the maximum size of a request body in bytes, unless the endpoint sets its own limit.
+const maxBody = 64 << 10
+
+// Limits on concurrent connections. They keep the admin listener from using up file descriptors
+// that storage needs.
+const (
+	maxUnauthenticatedConns = 64 // connections without an authenticated request
+	maxAuthenticatedConns   = 64 // connections with an authenticated request
+)
+
+// Start opens the admin listener and serves requests until Stop is called.
+func Start(o Options) (*Server, error) {
+	l, err := net.Listen("tcp", o.Address)
+	if err != nil {
+		return nil, fmt.Errorf("admin: %w", err)
+	}
+	var secure *listener.Certificates
+	if o.TLS != nil {
+		if secure, err = listener.NewCertificates(*o.TLS); err != nil {
+			return nil, errors.Join(fmt.Errorf("admin: %w", err), l.Close())
+		}
+		l = tls.NewListener(l, secure.Config())
+	}
+	s := &Server{listener: l, certificates: secure, conns: listener.NewUnauthenticatedConns(maxUnauthenticatedConns, maxAuthenticatedConns), logins: new(loginSessions), profiles: o.Pprof, done: make(chan struct{})}
+	s.Serve(o)
+	s.http = http.Server{
+		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*s.handler.Load()).ServeHTTP(w, r) }),
+		ReadHeaderTimeout: 5 * time.Second,
+		ReadTimeout:       10 * time.Second,
+		WriteTimeout:      30 * time.Second, // the pprof handlers extend this deadline
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    16 << 10,
+		ConnState:         s.trackConnState,
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, connContextKey{}, c)
+		},
+		ErrorLog: log.New(serverErrorWriter{o.Log}, "", 0),
+	}
+	if o.Pprof {
+		setContentionProfiling(true)
+	}
+	if host, _, err := net.SplitHostPort(l.Addr().String()); err == nil && o.Token == "" && !net.ParseIP(host).IsLoopback() {
+		o.Log.Warn("admin listener is reachable from other machines but has no token", "address", l.Addr().String(), "setting", "admin.token")
+	}
+	go func() { // exits when Stop closes the listener
+		defer close(s.done)
+		if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+			o.Log.Error("admin listener failed", "error", err)
+		}
+	}()
+	return s, nil
+}
+
+// serverErrorWriter logs the errors of an http.Server with a constant message. The log is
+// rate-limited by message, and the error text includes the peer's port.
+type serverErrorWriter struct{ log *slog.Logger }
+
+// Write implements io.Writer.
+func (w serverErrorWriter) Write(text []byte) (int, error) {
+	w.log.Warn("admin HTTP server error", "error", strings.TrimSpace(string(text)))
+	return len(text), nil
+}
+
+// Serve replaces the handler with one built from o. The listening address does not change.
+func (s *Server) Serve(o Options) {
+	o.conns, o.logins = s.conns, s.logins
+	h := handler(o)
+	s.handler.Store(&h)
+}
+
+// trackConnState is the http.Server.ConnState callback. It counts connections against the
+// connection limits.
+func (s *Server) trackConnState(c net.Conn, now http.ConnState) {
+	switch now {
+	case http.StateNew:
+		s.conns.Add(c)
+	case http.StateClosed, http.StateHijacked:
+		s.conns.Remove(c)
+	}
+}
+
+// connContextKey is the context key for the net.Conn of a request.
+type connContextKey struct{}
+
+// ReloadCertificate reloads the TLS certificate, and reports whether the listener has one. On
+// error, the previous certificate stays in use.
+func (s *Server) ReloadCertificate() (there bool, err error) {
+	if s.certificates == nil {
+		return false, nil
+	}
+	if err := s.certificates.Reload(); err != nil {
+		return true, fmt.Errorf("admin listener: failed to reload certificate, keeping the previous one: %w", err)
+	}
+	return true, nil
+}
+
+// Addr returns the listening address.
+func (s *Server) Addr() net.Addr { return s.listener.Addr() }
+
+// Stop closes the listener, and closes each connection once its request has completed or ctx is
+// done.
+func (s *Server) Stop(ctx context.Context) error {
+	err := s.http.Shutdown(ctx)
+	if err != nil {
+		err = errors.Join(err, s.http.Close())
+	}
+	<-s.done
+	if s.profiles {
+		setContentionProfiling(false)
+	}
+	return err
+}
+
+func handler(o Options) http.Handler {
+	o.guesses = access.NewGuessLimiter()
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if err := o.Ready(); err != nil {
+			writeJSONField(w, http.StatusServiceUnavailable, "error", err.Error())
+			return
+		}
+		writeJSONField(w, http.StatusOK, "status", "ready")
+	})
+	web.Register(mux)
+	if o.Pprof {
+		mux.Handle("/debug/pprof/", o.requireRole(Admin, pprofHandler()))
+	}
+	if o.Metrics == nil {
+		mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+			writeJSONField(w, http.StatusServiceUnavailable, "error", "the node is starting; see /readyz for progress")
+		})
+		return jsonErrors(mux)
+	}
+	if o.PublicMetrics {
+		mux.Handle("GET /metrics", o.Metrics)
+	} else {
+		mux.Handle("GET /metrics", o.requireRole(Viewer, o.Metrics))
+	}
+	newAPI(o, mux)
+	return jsonErrors(mux)
+}
+
+// requireRole protects a handler outside the API, such as /metrics. If admin.token is set, the
+// caller must have at least the given role.
+func (o *Options) requireRole(least Role, next http.Handler) http.Handler {
+	return http.MaxBytesHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if o.Token != "" {
+			if _, err := o.authorize(r, least); err != nil {
+				err.(*Failure).write(w)
+				return
+			}
+		}
+		next.ServeHTTP(w, r)
+	}), maxBody)
+}
+
+// jsonErrors wraps mux so that its 404 and 405 responses are JSON instead of plain text.
+func jsonErrors(mux *http.ServeMux) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, pattern := mux.Handler(r); pattern != "" {
+			mux.ServeHTTP(w, r)
+			return
+		}
+		// Let the mux choose between 404 and 405, and list the allowed methods.
+		answer := &discardingResponseWriter{header: http.Header{}}
+		mux.ServeHTTP(answer, r)
+		if allow := answer.header.Get("Allow"); allow != "" {
+			w.Header().Set("Allow", allow)
+		}
+		code := answer.code
+		if code < 400 {
+			code = http.StatusNotFound // the mux would redirect a non-canonical path
+		}
+		writeJSONField(w, code, "error", strings.ToLower(http.StatusText(code)))
+	})
+}
+
+// discardingResponseWriter keeps the status and header of a response, and drops its body.
+type discardingResponseWriter struct {
+	header http.Header
+	code   int
+}
+
+func (d *discardingResponseWriter) Header() http.Header         { return d.header }
+func (d *discardingResponseWriter) WriteHeader(code int)        { d.code = code }
+func (d *discardingResponseWriter) Write(b []byte) (int, error) { return len(b), nil }
+
+// writeJSONField responds with a JSON object that has a single field.
+func writeJSONField(w http.ResponseWriter, code int, key, value string) {
+	writeJSON(w, code, map[string]string{key: value})
+}
+
+func writeJSON(w http.ResponseWriter, code int, body any) {
+	setJSONHeaders(w)
+	w.WriteHeader(code)
+	_ = json.NewEncoder(w).Encode(body) // the client may have disconnected
+}

@@ -1,0 +1,173 @@
+package admin
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+	"reflect"
+	"sort"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/queues"
+)
+
+// prefix is the common path prefix of all API endpoints.
+const prefix = "/api/v1/"
+
+// api serves the endpoints of the admin API.
+type api struct {
+	Options
+	huma           huma.API
+	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
+	audit          auditLog
+	mu             sync.Mutex // serializes read-modify-write updates
+}
+
+// Limits for publish requests, whose body is mostly a base64-encoded payload.
+const (
+	maxLargeBody       = queues.MaxMessage/3*4 + 1<<20 // maximum body size, in bytes
+	maxConcurrentLarge = 2                             // concurrent large bodies per role
+)
+
+// A Page is one page of a paginated list.
+type Page[T any] struct {
+	Items []T    `json:"items"`
+	Next  string `json:"next,omitempty" doc:"Cursor for the next page. Pass it as the 'after' parameter, or as 'offset' when you list queue messages. Omitted on the last page."`
+	// Missing is set only for lists that span all nodes of a cluster.
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their items are missing from the list."`
+}
+
+// Paging holds the query parameters of a paginated list.
+type Paging struct {
+	After string `query:"after" doc:"Pagination cursor: the value of 'next' in the previous page."`
+	LimitParam
+}
+
+// LimitParam holds the query parameter that limits the length of a list.
+type LimitParam struct {
+	Limit int `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"Maximum number of items to return."`
+}
+
+// paginate returns the requested page of all, which must be sorted by name.
+func paginate[T any](all []T, in *Paging, name func(T) string) Page[T] {
+	begin := sort.Search(len(all), func(i int) bool { return name(all[i]) > in.After })
+	end := min(len(all), begin+in.Limit)
+	page := Page[T]{Items: append([]T{}, all[begin:end]...)}
+	if end < len(all) {
+		page.Next = name(all[end-1])
+	}
+	return page
+}
+
+// newAPI creates the API and registers all its endpoints with mux.
+func newAPI(o Options, mux *http.ServeMux) *api {
+	a := &api{Options: o}
+	for role := range a.largeBodySlots {
+		a.largeBodySlots[role] = make(chan struct{}, maxConcurrentLarge)
+	}
+	a.huma = humago.New(mux, huma.Config{
+		OpenAPI: &huma.OpenAPI{
+			OpenAPI: "3.1.0",
+			Info:    &huma.Info{Title: "Millrace", Version: "1", Description: "The admin API of a Millrace node. See docs/admin-api.md for details."},
+			Components: &huma.Components{
+				Schemas:         huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
+				SecuritySchemes: map[string]*huma.SecurityScheme{"token": {Type: "http", Scheme: "bearer"}},
+			},
+		},
+		Formats:                      map[string]huma.Format{"application/json": {Marshal: encode, Unmarshal: decode}},
+		DefaultFormat:                "application/json",
+		RejectUnknownQueryParameters: true,
+	})
+	a.huma.OpenAPI().Components.Schemas.RegisterTypeAlias(reflect.TypeFor[catalog.QueueSettings](), reflect.TypeFor[settings]())
+	a.registerNodeEndpoints()
+	a.registerLoginEndpoints()
+	a.registerSignOnEndpoints(mux)
+	a.registerMonitorEndpoints()
+	a.registerClientEndpoints()
+	a.registerRetainedEndpoints()
+	a.registerHistoryEndpoints()
+	a.registerTopicEndpoints()
+	a.registerConnectorEndpoints()
+	a.registerTraceEndpoints()
+	a.registerAccountEndpoints()
+	a.registerQueueEndpoints()
+	a.registerQueueMessageEndpoints()
+	a.registerGroupEndpoints()
+	a.registerClusterEndpoints()
+	mux.HandleFunc("GET "+prefix+"openapi.json", a.openAPIHandler())
+	return a
+}
+
+// openAPIHandler returns a handler that serves the OpenAPI document generated from the registered
+// endpoints.
+func (a *api) openAPIHandler() http.HandlerFunc {
+	text := sync.OnceValues(func() ([]byte, error) { return json.Marshal(a.huma.OpenAPI()) })
+	return func(w http.ResponseWriter, r *http.Request) {
+		b, err := text()
+		if err != nil {
+			a.toFailure(r.Context(), err).write(w)
+			return
+		}
+		setJSONHeaders(w)
+		_, _ = w.Write(b) // the client may have disconnected
+	}
+}
+
+// encode writes v as a JSON response. It ignores write errors, because the client may have
+// disconnected.
+func encode(w io.Writer, v any) error {
+	e := json.NewEncoder(w)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(v)
+	return nil
+}
+
+// decode parses exactly one JSON value into v. It rejects unknown fields and trailing data.
+func decode(b []byte, v any) error {
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields()
+	err := d.Decode(v)
+	if err == nil {
+		if _, err = d.Token(); err == io.EOF {
+			return nil
+		} else if err == nil {
+			return Invalid("request body has extra data after the JSON value")
+		}
+	}
+	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		return Invalid("field %q cannot be a JSON %s", kind.Field, kind.Value)
+	}
+	return Invalid("invalid request body: %s", stripPackagePrefixes(strings.TrimPrefix(err.Error(), "json: ")))
+}
+
+// setJSONHeaders sets the headers that all JSON responses share.
+func setJSONHeaders(w http.ResponseWriter) {
+	h := w.Header()
+	h.Set("Content-Type", "application/json")
+	h.Set("Cache-Control", "no-store")
+	h.Set("X-Content-Type-Options", "nosniff")
+}
+
+// Date formats t as the API's timestamp: RFC 3339 in UTC with milliseconds.
+func Date(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z07:00") }
+
+// date formats a reading of the node's clock, in milliseconds, as an API timestamp.
+func (nc *NodeComponents) date(ms int64) string { return Date(nc.Clock.Date(ms)) }
+
+// PathOf appends each name to a base path as a percent-encoded path segment.
+func PathOf(above string, names ...string) string {
+	for _, n := range names {
+		// Escape dots too, because a name may be "..".
+		above += "/" + strings.ReplaceAll(url.PathEscape(n), ".", "%2E")
+	}
+	return above
+}

@@ -1,0 +1,73 @@
+package admin
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+)
+
+// backupWriteTimeout is how long a client may stop reading a backup before it is aborted. The node
+// cannot reclaim disk space while a backup is running.
+const backupWriteTimeout = time.Minute
+
+// backupConflictErrors are the errors that mean this node cannot make the backup now. They result
+// in status 409.
+var backupConflictErrors = []error{storage.ErrBackupRunning, storage.ErrBackupFull, storage.ErrBackupTables, replicas.ErrBehind}
+
+// CodePartialBackup is the Failure.Code of a backup request to a node that stores only part of the
+// cluster's data.
+const CodePartialBackup = "partial"
+
+// backup streams a backup. A failure after the first byte aborts the connection; the backup format
+// lets readers detect the truncation.
+func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
+	Partial bool `query:"partial" doc:"Allow a backup from a node that has replicas of only some queues and sessions. Restoring it also requires backups of other nodes."`
+}) {
+	s := &backupResponseWriter{w: w, c: http.NewResponseController(w)}
+	a.Log.Info("backup started", "peer", r.RemoteAddr)
+	began := time.Now()
+	err := a.Backup(r.Context(), s, in.Partial)
+	switch {
+	case err == nil:
+		a.Log.Info("backup completed", "peer", r.RemoteAddr, "bytes", s.bytes, "took", time.Since(began).Round(time.Millisecond).String())
+		return
+	case errors.Is(err, replicas.ErrPartial):
+		writeJSON(w, http.StatusConflict, &Failure{Message: err.Error(), Code: CodePartialBackup})
+		return
+	case slices.ContainsFunc(backupConflictErrors, func(r error) bool { return errors.Is(err, r) }):
+		writeJSONField(w, http.StatusConflict, "error", err.Error())
+		return
+	}
+	a.Log.Error("backup failed", "peer", r.RemoteAddr, "bytes", s.bytes, "error", err)
+	if s.bytes > 0 {
+		panic(http.ErrAbortHandler) // lets the client detect the truncation
+	}
+	writeJSONField(w, http.StatusInternalServerError, "error", err.Error())
+}
+
+// backupResponseWriter extends the write deadline before each write, so that a backup can take any
+// amount of time while the client keeps reading.
+type backupResponseWriter struct {
+	w     http.ResponseWriter
+	c     *http.ResponseController
+	bytes int64
+}
+
+func (w *backupResponseWriter) Write(b []byte) (int, error) {
+	if w.bytes == 0 {
+		h := w.w.Header()
+		h.Set("Content-Type", "application/zstd")
+		h.Set("Content-Disposition", `attachment; filename="millrace-backup.tar.zst"`)
+		h.Set("Cache-Control", "no-store")
+	}
+	if err := w.c.SetWriteDeadline(time.Now().Add(backupWriteTimeout)); err != nil && !errors.Is(err, http.ErrNotSupported) {
+		return 0, err
+	}
+	n, err := w.w.Write(b)
+	w.bytes += int64(n)
+	return n, err
+}

@@ -1,0 +1,203 @@
+package admin
+
+import (
+	"context"
+	"crypto/subtle"
+	"mime"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+)
+
+// Role is a permission level of the admin API. Each role includes the permissions of the lower
+// roles.
+type Role uint8
+
+// The roles, from least to most privileged.
+const (
+	Anyone   Role = iota // unauthenticated; may only log in
+	Viewer               // may read
+	Operator             // may also disconnect, pause, purge and redrive
+	Admin                // may also create, change and delete
+)
+
+var roleNames = [...]string{Anyone: "anyone", Viewer: "viewer", Operator: "operator", Admin: "admin"}
+
+func (r Role) String() string { return roleNames[r] }
+
+// caller identifies the sender of a request.
+type caller struct {
+	// name is the user name or the name of the token setting. It is empty for a local caller.
+	name       string
+	role       Role
+	authMethod string // "token", "login" or "local"
+	token      string // the bearer token, for logins only
+
+	method, path, remote string
+	auditFields          []any // key-value pairs for the audit log line
+}
+
+// address returns the remote address of the request, or nil if it cannot be parsed.
+func (c *caller) address() net.Addr {
+	at, err := netip.ParseAddrPort(c.remote)
+	if err != nil {
+		return nil
+	}
+	return net.TCPAddrFromAddrPort(at)
+}
+
+// host returns the IP address that the request is counted against for limits. For IPv6, that is the
+// /64 prefix; see fairshare.Origin.
+func (c *caller) host() string { return fairshare.Origin(c.address()).String() }
+
+// addAuditField adds a key-value pair to the audit log line of the request.
+func (c *caller) addAuditField(key string, value any) {
+	c.auditFields = append(c.auditFields, key, value)
+}
+
+// Me is the caller's own identity and role.
+type Me struct {
+	Name string `json:"name,omitempty" doc:"User name, or name of the token setting. Omitted for a local caller."`
+	Role string `json:"role" enum:"viewer,operator,admin"`
+	By   string `json:"by" enum:"token,login,local" doc:"How the caller was authenticated. The value 'local' means that the request came from the node's own machine, from root or the user that runs the node."`
+}
+
+func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {
+	c := callerFromContext(ctx)
+	return Me{c.name, c.role.String(), c.authMethod}, nil
+}
+
+type callerContextKey struct{}
+
+// callerFromContext returns the caller stored in a request context, or an empty caller if there is
+// none.
+func callerFromContext(ctx context.Context) *caller {
+	c, _ := ctx.Value(callerContextKey{}).(*caller)
+	if c == nil {
+		return new(caller)
+	}
+	return c
+}
+
+// authenticate identifies the sender of a request. If that fails, it returns a *Failure to send as
+// the response.
+func (o *Options) authenticate(r *http.Request) (*caller, error) {
+	c := &caller{method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
+	given, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+	if !ok && o.Token == "" {
+		if err := checkLocal(r); err != nil {
+			return c, &Failure{Message: err.Error() + "; log in or send a bearer token", Code: "login", status: http.StatusUnauthorized}
+		}
+		c.role, c.authMethod = Admin, "local"
+		return c, nil
+	}
+	if !ok {
+		return c, &Failure{Message: "a bearer token is required: send admin.token or a login token", Code: "login", status: http.StatusUnauthorized}
+	}
+	if o.applyLogin(c, given, o.logins.find(hashToken(given))) {
+		return c, nil
+	}
+	return c, o.authenticateToken(r.Context(), c, given)
+}
+
+// applyLogin fills in c from a login session and reports whether the session is still valid. It
+// returns false for a nil session.
+func (o *Options) applyLogin(c *caller, token string, in *loginSession) bool {
+	if in == nil {
+		return false
+	}
+	role := o.loginRole(in.proof)
+	if role > Anyone {
+		c.name, c.role, c.authMethod, c.token = in.user, role, "login", token
+	}
+	return role > Anyone
+}
+
+// authenticateToken checks a bearer token against the configured tokens, and then against the login
+// sessions of other nodes. Failed attempts are rate-limited to prevent guessing.
+func (o *Options) authenticateToken(ctx context.Context, c *caller, given string) error {
+	from, held := fairshare.Origin(c.address()), false
+	for _, t := range []struct {
+		token, name string
+		role        Role
+	}{{o.Token, "admin.token", Admin}, {o.OperatorToken, "admin.operator_token", Operator}, {o.ViewerToken, "admin.viewer_token", Viewer}} {
+		try := o.guesses.Attempt(from, t.name, []byte(given))
+		switch {
+		case t.token == "":
+		case !o.guesses.Allows(try):
+			held = true
+		case subtle.ConstantTimeCompare([]byte(given), []byte(t.token)) == 1:
+			o.guesses.RecordSuccess(try)
+			c.name, c.role, c.authMethod = t.name, t.role, "token"
+			return nil
+		}
+	}
+	if held {
+		return &Failure{Message: "too many invalid tokens from this address; try again later", Code: "busy", status: http.StatusTooManyRequests}
+	}
+	if o.applyLogin(c, given, o.fetchPeerLogin(ctx, c, given)) {
+		return nil
+	}
+	o.guesses.RecordFailure(o.guesses.Attempt(from, "", []byte(given)))
+	return &Failure{Message: "the token is invalid or has expired", Code: "login", status: http.StatusUnauthorized}
+}
+
+// checkCrossOrigin protects against cross-site request forgery. A web page can send simple requests
+// to any address without a CORS preflight, including to a node on the visitor's own machine. The
+// function therefore rejects cross-origin requests, and browser requests whose body is not JSON.
+func checkCrossOrigin(r *http.Request) error {
+	if err := http.NewCrossOriginProtection().Check(r); err != nil {
+		return &Failure{Message: "cross-origin requests are not allowed", status: http.StatusForbidden}
+	}
+	if r.Header.Get("Origin") == "" && r.Header.Get("Sec-Fetch-Site") == "" || r.ContentLength == 0 {
+		return nil
+	}
+	if kind, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || kind != "application/json" {
+		return &Failure{Message: "browser requests must use Content-Type application/json", status: http.StatusUnsupportedMediaType}
+	}
+	return nil
+}
+
+// authMiddleware returns middleware that requires at least the given role, and audits all requests
+// except GET. It does not read the body of an unauthorized request.
+func (a *api) authMiddleware(least Role) func(huma.Context, func(huma.Context)) {
+	return func(ctx huma.Context, next func(huma.Context)) {
+		r, w := humago.Unwrap(ctx)
+		c, err := a.authorize(r, least)
+		if err != nil {
+			a.toFailure(r.Context(), err).write(w)
+			return
+		}
+		// Treat every body as JSON, even if a client such as curl sends another type.
+		r.Header.Set("Content-Type", "application/json")
+		next(huma.WithValue(ctx, callerContextKey{}, c))
+		if r.Method != http.MethodGet {
+			a.recordAudit(c, ctx.Status())
+		}
+	}
+}
+
+// authorize authenticates a request and returns its caller. It returns a *Failure unless the caller
+// has at least the given role.
+func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
+	if err := checkCrossOrigin(r); err != nil {
+		return nil, err
+	}
+	c, err := o.authenticate(r)
+	if conn, ok := r.Context().Value(connContextKey{}).(net.Conn); ok && err == nil {
+		o.conns.MarkAuthenticated(conn)
+	}
+	if least == Anyone {
+		return &caller{method: c.method, path: c.path, remote: c.remote}, nil
+	}
+	if err == nil && c.role < least {
+		err = &Failure{Message: "this request requires the role " + least.String() + ", but your role is " + c.role.String(), Code: "role", status: http.StatusForbidden}
+	}
+	return c, err
+}

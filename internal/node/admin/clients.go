@@ -1,0 +1,216 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/access/rules"
+)
+
+// Client describes a connected or offline client and its session.
+type Client struct {
+	ID        string `json:"id"`
+	Connected bool   `json:"connected"`
+	User      string `json:"user,omitempty" doc:"User name that the client authenticated as."`
+	Address   string `json:"address,omitempty" doc:"Remote address and port."`
+	Listener  string `json:"listener,omitempty"`
+	Node      string `json:"node,omitempty" doc:"Node that holds the session. Only set in a cluster."`
+	Protocol  string `json:"protocol" enum:"3.1,3.1.1,5.0" doc:"MQTT version of the most recent connection."`
+	KeepAlive int    `json:"keep_alive,omitempty" doc:"Keep alive interval in seconds. Omitted if keep alive is disabled."`
+	Since     string `json:"since,omitempty" format:"date-time" doc:"Time when the client connected."`
+
+	SessionExpiry uint32 `json:"session_expiry" doc:"Session expiry interval in seconds. 4294967295 means that the session never expires."`
+	Ends          string `json:"ends,omitempty" format:"date-time" doc:"Time when the session of an offline client expires."`
+	Subscriptions int    `json:"subscriptions"`
+	InFlight      int    `json:"in_flight" doc:"Number of messages sent to the client and not yet acknowledged."`
+	Waiting       int    `json:"waiting" doc:"Number of queued messages not yet sent to the client."`
+}
+
+// ClientDetail extends Client with its subscriptions, pending messages and recent errors. Each list
+// has at most maxDetailItems entries.
+type ClientDetail struct {
+	Client
+	WaitingBytes        int             `json:"waiting_bytes" doc:"Memory used by the queued messages, in bytes."`
+	MaxInFlight         int             `json:"max_in_flight" doc:"Maximum number of unacknowledged messages: the client's Receive Maximum or limits.max_inflight."`
+	MaxWaiting          int             `json:"max_waiting" doc:"Maximum number of queued messages: limits.max_queued_messages or the client's quota."`
+	UnacknowledgedSince string          `json:"silent,omitempty" format:"date-time" doc:"Start of the current period in which the client has acknowledged none of its in-flight messages."`
+	Will                *ClientMessage  `json:"will,omitempty"`
+	Filters             []Subscription  `json:"filters" doc:"The first 100 subscriptions. Use /subscriptions to list all of them."`
+	Messages            []ClientMessage `json:"messages" doc:"The first 100 in-flight and queued messages, oldest first."`
+	Refusals            []Refusal       `json:"refusals" doc:"Recent errors and refusals for this client."`
+}
+
+// ClientMessage describes an in-flight or queued message of a client, or its will message.
+type ClientMessage struct {
+	State     string `json:"state,omitempty" enum:"in_flight,waiting"`
+	Topic     string `json:"topic,omitempty" doc:"Topic. Omitted if the client has received the message and only the QoS 2 handshake remains."`
+	QoS       int    `json:"qos"`
+	Bytes     int    `json:"bytes,omitempty" doc:"Size of the topic, properties and payload, in bytes."`
+	PacketID  int    `json:"packet_id,omitempty"`
+	Published string `json:"published,omitempty" format:"date-time" doc:"Timestamp of the message in the message history. Omitted if unknown."`
+}
+
+// Subscription is a subscription of a client.
+type Subscription struct {
+	Client            string `json:"client"`
+	Filter            string `json:"filter" doc:"Topic filter, as sent by the client."`
+	Group             string `json:"group,omitempty" doc:"Group name, for a shared subscription."`
+	QoS               int    `json:"qos"`
+	NoLocal           bool   `json:"no_local,omitempty"`
+	RetainAsPublished bool   `json:"retain_as_published,omitempty"`
+	RetainHandling    int    `json:"retain_handling,omitempty"`
+	Identifier        uint32 `json:"id,omitempty"`
+}
+
+// Refusal describes a client problem and how often it has occurred: a refused request, a session
+// takeover, or messages that were dropped or that the client rejected.
+type Refusal struct {
+	Client  string `json:"client,omitempty" doc:"Client ID. Omitted if the connection had not sent one."`
+	Address string `json:"address,omitempty" doc:"IP address. For IPv6, only the first 64 bits."`
+	What    string `json:"what" example:"publish refused" doc:"Type of event: connection refused, connect refused, publish refused, subscribe refused, session taken over, messages dropped, messages rejected or nothing acknowledged."`
+	Code    int    `json:"code" doc:"MQTT 5.0 reason code."`
+	Reason  string `json:"reason" doc:"Name of the reason code."`
+	Drop    string `json:"drop_reason,omitempty" doc:"Reason why messages were dropped. The values match the 'reason' label of millrace_messages_dropped_total. For a drop, the 'client' field holds the intended destination: a client ID, or a name such as $queue/jobs."`
+	About   string `json:"about,omitempty" doc:"Topic or topic filter of the most recent occurrence."`
+	Detail  string `json:"detail,omitempty" doc:"Additional details that were not sent to the client."`
+	Times   uint64 `json:"times"`
+	First   string `json:"first" format:"date-time"`
+	Last    string `json:"last" format:"date-time"`
+}
+
+// Usage is the quota usage of a client, a user, or all clients that a quota matches.
+type Usage struct {
+	Key         string `json:"key" doc:"Sort key of the entry, used for pagination."`
+	Quota       string `json:"quota" doc:"Name of the quota in the quotas section."`
+	Scope       string `json:"scope" enum:"client,user,together" doc:"Whether the entry covers one client, one user, or all clients of the quota together."`
+	Name        string `json:"name,omitempty" doc:"Client ID or user name. Omitted for anonymous clients."`
+	Connections int    `json:"connections"`
+	Behind      int64  `json:"behind" doc:"Time in milliseconds that publishing would have to pause to get back within the rate limit. While it is above 1000, the broker stops reading from the affected connections."`
+}
+
+// ClientQuery holds the filters of a client list.
+type ClientQuery struct {
+	Prefix    string `query:"id" doc:"Only clients whose client ID starts with this prefix."`
+	User      string `query:"user"`
+	Address   string `query:"address" doc:"Only clients from this IP address or network, such as 10.0.0.0/8."`
+	Filter    string `query:"filter" doc:"Only clients that subscribe to exactly this topic filter."`
+	Topic     string `query:"topic" doc:"Only clients with a subscription that matches this topic."`
+	Connected string `query:"connected" enum:"true,false"`
+	Waiting   int    `query:"waiting" minimum:"0" doc:"Only clients with at least this many queued messages. Use it to find slow subscribers."`
+
+	Network netip.Prefix // parsed form of Address
+	Lasting bool         // match only persistent sessions
+}
+
+// errNodeUnreachable is returned when a node that may hold the client does not respond.
+var errNodeUnreachable = errors.New("a cluster node did not respond")
+
+// ClientParams holds the path parameter that identifies a client.
+type ClientParams struct {
+	Client string `path:"client" doc:"Client ID, percent-encoded."`
+}
+
+func (a *api) registerClientEndpoints() {
+	const c, s = prefix + "clients", prefix + "sessions"
+	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connected clients and offline clients with a persistent session"}, a.clients(false))
+	registerJSON(a, endpoint{request: "GET " + c + "/{client}", role: Viewer, summary: "Get a client with its session, pending messages and recent errors"}, a.client)
+	registerAction(a, endpoint{request: "DELETE " + c + "/{client}", role: Operator, summary: "Disconnect a client and keep its session"}, a.disconnect(false))
+	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
+	registerAction(a, endpoint{request: "DELETE " + s + "/{client}", role: Operator, summary: "Delete a session with its queued messages, and disconnect the client"}, a.disconnect(true))
+	registerJSON(a, endpoint{request: "GET " + prefix + "subscriptions", role: Viewer, summary: "List subscriptions by client, topic filter or matching topic"}, a.subscriptions)
+	registerJSON(a, endpoint{request: "GET " + prefix + "usage", role: Viewer, summary: "List quota usage by client, by user and in total; entries with no usage are omitted"}, a.usage)
+	registerJSON(a, endpoint{request: "GET " + prefix + "refusals", role: Viewer, summary: "List recent client errors and refusals with their reasons, newest first"}, a.refusals)
+}
+
+func (a *api) clients(lasting bool) func(context.Context, *struct {
+	ClientQuery
+	Paging
+}) (Page[Client], error) {
+	return func(ctx context.Context, in *struct {
+		ClientQuery
+		Paging
+	}) (page Page[Client], err error) {
+		if in.Lasting = lasting; in.Address != "" {
+			if in.Network, err = parseNetworkParam(in.Address); err != nil {
+				return page, err
+			}
+		}
+		return a.findClients(ctx, &in.ClientQuery, in.After, in.Limit)
+	}
+}
+
+// parseNetworkParam parses an address parameter, which is an IP address or a network in CIDR
+// notation.
+func parseNetworkParam(text string) (netip.Prefix, error) {
+	p, err := rules.ParseNetwork(text)
+	if err != nil {
+		return p, Invalid("parameter address: %v", err)
+	}
+	return p, nil
+}
+
+func errNoClient(id string) error { return NotFound("client %q not found", id) }
+
+func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, err error) {
+	d := a.findClient(ctx, in.Client)
+	if d == nil {
+		return out, errNoClient(in.Client)
+	}
+	return *d, nil
+}
+
+func (a *api) disconnect(ends bool) func(context.Context, *ClientParams) error {
+	return func(ctx context.Context, in *ClientParams) error {
+		found, err := a.disconnectClient(ctx, in.Client, ends)
+		if err == nil && !found {
+			err = errNoClient(in.Client)
+		}
+		return err
+	}
+}
+
+func (a *api) subscriptions(ctx context.Context, in *struct {
+	Client string `query:"client"`
+	Filter string `query:"filter" doc:"Only subscriptions with exactly this topic filter."`
+	Topic  string `query:"topic" doc:"Only subscriptions that match this topic."`
+	Paging
+}) (Page[Subscription], error) {
+	return a.findSubscriptions(ctx, &subscriptionQuery{in.Client, in.Filter, in.Topic}, in.After, in.Limit)
+}
+
+// usage lists the quota usage on this node. It does not include other nodes, because each node
+// enforces quotas independently.
+func (a *api) usage(_ context.Context, in *struct {
+	Quota string `query:"quota" doc:"Only entries for the quota with this name."`
+	Paging
+}) (Page[Usage], error) {
+	var all []Usage
+	for _, u := range a.Broker.QuotaUsage() {
+		if in.Quota == "" || u.Quota == in.Quota {
+			all = append(all, Usage{
+				Key: u.Quota + "/" + string(u.Scope) + "/" + u.Name, Quota: u.Quota, Scope: string(u.Scope), Name: u.Name,
+				Connections: u.Connections, Behind: u.Behind.Milliseconds(),
+			})
+		}
+	}
+	slices.SortFunc(all, func(a, b Usage) int { return strings.Compare(a.Key, b.Key) })
+	return paginate(all, &in.Paging, func(u Usage) string { return u.Key }), nil
+}
+
+func (a *api) refusals(_ context.Context, in *struct {
+	Client  string `query:"client"`
+	Address string `query:"address"`
+	LimitParam
+}) (page Page[Refusal], err error) {
+	var from netip.Addr
+	if in.Address != "" {
+		if from, err = netip.ParseAddr(in.Address); err != nil {
+			return page, Invalid("parameter address: %q is not an IP address", in.Address)
+		}
+	}
+	page.Items = a.localRefusals(in.Client, from, in.Limit)
+	return page, nil
+}

@@ -1,0 +1,157 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+)
+
+// This file merges the clients and subscriptions of all nodes of a cluster.
+
+// clientsRPCRequest requests a page of a node's clients or subscriptions, or looks up or
+// disconnects one client.
+type clientsRPCRequest struct {
+	Clients       *ClientQuery       `json:",omitempty"`
+	Subscriptions *subscriptionQuery `json:",omitempty"`
+	After         string
+	Limit         int
+
+	Client     string
+	Disconnect bool
+	Ends       bool // if Disconnect is set, also delete the client's session
+}
+
+type subscriptionQuery struct{ Client, Filter, Topic string }
+
+type clientsRPCResponse struct {
+	Clients       Page[Client]
+	Subscriptions Page[Subscription]
+	Client        *ClientDetail
+	Found         bool
+}
+
+// handleClientsRPC executes a clientsRPCRequest on this node.
+func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
+	a = new(clientsRPCResponse)
+	switch s := q.Subscriptions; {
+	case q.Clients != nil:
+		a.Clients, err = nc.localClients(q.Clients, q.After, q.Limit)
+	case s != nil:
+		a.Subscriptions, err = nc.localSubscriptions(s.Client, s.Filter, s.Topic, q.After, q.Limit)
+	case q.Disconnect:
+		a.Found, err = nc.Broker.Disconnect(ctx, q.Client, q.Ends)
+	default:
+		a.Client = nc.localClient(q.Client)
+	}
+	return a, err
+}
+
+func (nc *NodeComponents) callClientsRPC(ctx context.Context, n *catalog.Node, q *clientsRPCRequest) (*clientsRPCResponse, error) {
+	limited, cancel := context.WithTimeout(ctx, peerRPCTimeout)
+	defer cancel()
+	return membership.Call(limited, nc.Member, n, "Clients", q, func() (*clientsRPCResponse, error) { return nc.handleClientsRPC(ctx, q) })
+}
+
+// paginateCluster builds a page by calling get for each node in turn. Its cursors have the form
+// NODE:CURSOR. Nodes that fail are listed in Page.Missing.
+func paginateCluster[T any](p *NodeComponents, after string, limit int, get func(n *catalog.Node, after string, limit int) (Page[T], error)) (page Page[T], err error) {
+	first, place, _ := strings.Cut(after, ":")
+	from := uint64(0)
+	if after != "" {
+		if from, err = strconv.ParseUint(first, 10, 64); err == nil {
+			_, err = parseCursor(place)
+		}
+		if err != nil {
+			return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, after)
+		}
+	}
+	page.Items = []T{}
+	for _, n := range p.Member.Nodes() {
+		if n.Number < from {
+			continue
+		}
+		if n.Number > from {
+			place = ""
+		}
+		if len(page.Items) == limit {
+			page.Next = strconv.FormatUint(n.Number, 10) + ":"
+			break
+		}
+		piece, err := get(&n, place, limit-len(page.Items))
+		if err != nil {
+			page.Missing = append(page.Missing, n.Name)
+			continue
+		}
+		page.Items = append(page.Items, piece.Items...)
+		if piece.Next != "" {
+			page.Next = strconv.FormatUint(n.Number, 10) + ":" + piece.Next
+			break
+		}
+	}
+	return page, nil
+}
+
+func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (Page[Client], error) {
+	if nc.Member == nil {
+		return nc.localClients(q, after, limit)
+	}
+	return paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Client], err error) {
+		a, err := nc.callClientsRPC(ctx, n, &clientsRPCRequest{Clients: q, After: after, Limit: limit})
+		if err == nil {
+			page = a.Clients
+		}
+		return page, err
+	})
+}
+
+func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
+	if nc.Member == nil {
+		return nc.localSubscriptions(q.Client, q.Filter, q.Topic, after, limit)
+	}
+	return paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Subscription], err error) {
+		a, err := nc.callClientsRPC(ctx, n, &clientsRPCRequest{Subscriptions: q, After: after, Limit: limit})
+		if err == nil {
+			page = a.Subscriptions
+		}
+		return page, err
+	})
+}
+
+func (nc *NodeComponents) findClient(ctx context.Context, id string) (found *ClientDetail) {
+	if nc.Member == nil {
+		return nc.localClient(id)
+	}
+	for _, n := range nc.Member.Nodes() {
+		a, err := nc.callClientsRPC(ctx, &n, &clientsRPCRequest{Client: id})
+		// Prefer the connected client: another node may still hold an old session that is about to
+		// be removed.
+		if err == nil && a.Client != nil && (found == nil || a.Client.Connected) {
+			found = a.Client
+		}
+	}
+	return found
+}
+
+// disconnectClient disconnects a client on any node, and also deletes its session if ends is true.
+// It reports whether the client was found.
+func (nc *NodeComponents) disconnectClient(ctx context.Context, id string, ends bool) (found bool, err error) {
+	if nc.Member == nil {
+		return nc.Broker.Disconnect(ctx, id, ends)
+	}
+	for _, n := range nc.Member.Nodes() {
+		a, failed := nc.callClientsRPC(ctx, &n, &clientsRPCRequest{Client: id, Disconnect: true, Ends: ends})
+		if failed != nil {
+			err = fmt.Errorf("%w: %s", errNodeUnreachable, n.Name)
+			continue
+		}
+		found = found || a.Found
+	}
+	if found {
+		err = nil // the client was found, so unreachable nodes do not matter
+	}
+	return found, err
+}

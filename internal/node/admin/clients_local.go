@@ -1,0 +1,165 @@
+package admin
+
+import (
+	"math"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// This file converts the local broker's client state to API types.
+
+// maxDetailItems is the maximum length of each list in a ClientDetail.
+const maxDetailItems = 100
+
+// localClients returns a page of this node's clients. A page may be short and still have a next
+// page, because each call scans only a bounded part of a registry that may hold millions of
+// clients.
+func (nc *NodeComponents) localClients(q *ClientQuery, after string, limit int) (page Page[Client], err error) {
+	from, err := parseCursor(after)
+	if err != nil {
+		return page, err
+	}
+	look := &broker.ClientQuery{Prefix: q.Prefix, User: q.User, Address: q.Network, Filter: q.Filter, Topic: q.Topic, Persistent: q.Lasting, Waiting: q.Waiting}
+	if q.Connected != "" {
+		connected := q.Connected == "true"
+		look.Connected = &connected
+	}
+	list, next := nc.Broker.Clients(look, from.Client, limit)
+	page.Items, page.Next = make([]Client, len(list)), formatCursor(broker.SubscriptionCursor{Client: next})
+	for i := range list {
+		page.Items[i] = nc.describeClient(&list[i])
+	}
+	return page, nil
+}
+
+func (nc *NodeComponents) describeClient(i *broker.ClientInfo) Client {
+	a := Client{
+		ID: i.ID, Connected: i.Connected, User: logging.Masked(i.User), Listener: i.Listener, Protocol: protocolName(i.Version), KeepAlive: int(i.KeepAlive),
+		SessionExpiry: i.Expiry, Subscriptions: i.Subscriptions, InFlight: i.InFlight, Waiting: i.Waiting,
+	}
+	if nc.Member != nil {
+		a.Node = nc.Name
+	}
+	switch {
+	case i.Connected:
+		a.Since = nc.date(i.Since)
+	case i.EndsIn >= 0:
+		a.Ends = nc.date(nc.Clock.Now() + i.EndsIn)
+	}
+	if i.Remote != nil {
+		a.Address = i.Remote.String()
+	}
+	return a
+}
+
+func protocolName(v mqtt.Version) string {
+	if v == mqtt.V5 {
+		return "5.0"
+	}
+	return "3.1.1"
+}
+
+// localClient returns the details of a client on this node, or nil if there is no such client.
+func (nc *NodeComponents) localClient(id string) *ClientDetail {
+	d := nc.Broker.Client(id, maxDetailItems)
+	if d == nil {
+		return nil
+	}
+	a := &ClientDetail{
+		Client: nc.describeClient(&d.ClientInfo), WaitingBytes: d.WaitingBytes, MaxInFlight: d.Window, MaxWaiting: d.MaxWaiting, Filters: describeSubscriptions(d.Subscriptions),
+		Messages: []ClientMessage{}, Refusals: nc.localRefusals(id, netip.Addr{}, maxDetailItems),
+	}
+	if d.Unacknowledged != 0 {
+		a.UnacknowledgedSince = nc.date(d.Unacknowledged)
+	}
+	if w := d.Will; w != nil {
+		a.Will = &ClientMessage{Topic: string(w.Topic), QoS: int(w.QoS), Bytes: len(w.Topic) + len(w.Payload)}
+	}
+	for _, m := range d.Messages {
+		state := "in_flight"
+		if m.PacketID == 0 {
+			state = "waiting"
+		}
+		one := ClientMessage{State: state, Topic: m.Topic, QoS: int(m.QoS), Bytes: m.Bytes, PacketID: int(m.PacketID)}
+		if m.Published != 0 {
+			one.Published = nc.date(m.Published)
+		}
+		a.Messages = append(a.Messages, one)
+	}
+	return a
+}
+
+func (nc *NodeComponents) localSubscriptions(client, filter, name, after string, limit int) (page Page[Subscription], err error) {
+	from, err := parseCursor(after)
+	if err != nil {
+		return page, err
+	}
+	list, next := nc.Broker.Subscriptions(&broker.ClientQuery{ID: client, Filter: filter, Topic: name}, from, limit)
+	page.Items, page.Next = describeSubscriptions(list), formatCursor(next)
+	return page, nil
+}
+
+func describeSubscriptions(list []broker.SubscriptionInfo) []Subscription {
+	all := make([]Subscription, len(list))
+	for i, s := range list {
+		group, _, _, _ := topic.ParseShared(s.Filter) // validated on subscribe
+		all[i] = Subscription{
+			Client: s.Client, Filter: s.Filter, Group: group, QoS: int(s.QoS), NoLocal: s.NoLocal,
+			RetainAsPublished: s.RetainAsPublished, RetainHandling: int(s.RetainHandling), Identifier: s.ID,
+		}
+	}
+	return all
+}
+
+func (nc *NodeComponents) localRefusals(client string, from netip.Addr, limit int) []Refusal {
+	if from.IsValid() {
+		// The broker records IPv6 refusals by /64 prefix, so convert the address in the same way.
+		from = fairshare.Origin(net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
+	}
+	all := []Refusal{}
+	for _, r := range nc.Broker.Refusals(client, from, limit) {
+		a := Refusal{
+			Client: r.Client, What: r.What, Code: int(r.Code), Reason: r.Code.String(), About: r.About, Detail: r.Why,
+			Times: r.Times, First: nc.date(r.First), Last: nc.date(r.Last),
+		}
+		if r.What == broker.MessagesDropped {
+			a.Drop = r.Drop.Label()
+		}
+		if r.Address.IsValid() {
+			a.Address = r.Address.String()
+		}
+		all = append(all, a)
+	}
+	return all
+}
+
+// formatCursor formats a cursor for the after parameter. It returns "" at the end of the list.
+func formatCursor(p broker.SubscriptionCursor) string {
+	if p.Client == 0 {
+		return ""
+	}
+	return strconv.FormatUint(p.Client, 36) + "." + strconv.Itoa(p.Skip)
+}
+
+// parseCursor is the inverse of formatCursor.
+func parseCursor(text string) (p broker.SubscriptionCursor, err error) {
+	if text == "" {
+		return p, nil
+	}
+	client, behind, _ := strings.Cut(text, ".")
+	if p.Client, err = strconv.ParseUint(client, 36, 64); err == nil {
+		p.Skip, err = strconv.Atoi(behind)
+	}
+	if err != nil || p.Skip < 0 || p.Skip > math.MaxInt32 {
+		return p, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, text)
+	}
+	return p, nil
+}

@@ -1,0 +1,196 @@
+package admin
+
+import (
+	"context"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/node/monitor"
+)
+
+// Cluster describes the cluster as seen by the responding node.
+type Cluster struct {
+	ID string `json:"id"`
+	// Node is the number of the responding node.
+	Node uint64 `json:"node"`
+	// Leaderless is the number of partitions with no known leader. Publishes to these partitions
+	// block.
+	Leaderless int           `json:"leaderless"`
+	Nodes      []ClusterNode `json:"nodes"`
+	// FeatureLevel is the feature level of the cluster. It rises when all nodes support a higher
+	// one.
+	FeatureLevel      int                      `json:"feature_level"`
+	ReplicationFactor int                      `json:"replication_factor" doc:"Replication factor in effect: the highest cluster.replication_factor of any node."`
+	WithoutQuorum     int                      `json:"groups_without_quorum" doc:"Number of Raft groups that have had no leader or no quorum for about three seconds."`
+	Tolerance         *replicas.FaultTolerance `json:"fault_tolerance,omitempty" doc:"Further failures that the cluster tolerates now. It is computed only on request."`
+	ToleranceError    string                   `json:"fault_tolerance_error,omitempty" doc:"Reason why the requested fault tolerance is unknown."`
+}
+
+// ClusterNode is a node of a cluster.
+type ClusterNode struct {
+	Number  uint64 `json:"number"`
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	Zone    string `json:"zone,omitempty"`
+	// Up reports whether the responding node has a link to this node.
+	Up bool `json:"up"`
+	// Replicas is the number of partition replicas on the node, and Leads is how many of them it
+	// leads.
+	Replicas int `json:"replicas"`
+	Leads    int `json:"leads"`
+	// Drained reports whether the node is excluded from leadership.
+	Drained bool `json:"drained,omitempty"`
+	// DiskLow reports whether the node is below storage.min_free, and Lagging whether its replicas
+	// have fallen behind their leaders.
+	DiskLow bool `json:"disk_low,omitempty"`
+	Lagging bool `json:"lagging,omitempty"`
+	// DiskSlow reports whether the node avoids leaderships because its disk is very slow.
+	DiskSlow bool `json:"disk_slow,omitempty"`
+	// OutOfSync is the number of the node's replicas that are out of sync, and Lag is the lag of
+	// the slowest one in milliseconds. Both cover only partitions that the responding node leads.
+	OutOfSync int   `json:"out_of_sync"`
+	Lag       int64 `json:"lag_ms"`
+	// RoundTrip is the round-trip time to the node in milliseconds. It is 0 for the responding
+	// node.
+	RoundTrip float64 `json:"round_trip_ms"`
+	// SupportedLevel is the highest feature level that the node is known to support.
+	SupportedLevel int `json:"supported_feature_level"`
+}
+
+func (a *api) registerClusterEndpoints() {
+	const c = prefix + "cluster"
+	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "Get the cluster's nodes with their replica and leader counts, as seen by this node"}, a.cluster)
+	registerJSON(a, endpoint{request: "GET " + c + "/moves", role: Viewer, summary: "Get the number of pending leader transfers and replica moves"}, a.moves)
+	registerJSON(a, endpoint{
+		request: "GET " + c + "/check", role: Operator, summary: "Check that the replicas of queues and sessions are identical by comparing their logs byte by byte", timeout: longTimeout,
+	}, a.compareReplicas)
+	registerJSON(a, endpoint{
+		request: "GET " + c + "/check/retained", role: Operator, summary: "Compare retained messages across all nodes and list the topics that differ", timeout: longTimeout,
+	}, a.compareRetained)
+	registerAction(a, endpoint{request: "POST " + c + "/rebalance", role: Admin, summary: "Rebalance replicas and leaders across nodes; poll `/api/v1/cluster/moves` for progress"}, a.rebalance)
+	registerAction(a, endpoint{request: "POST " + c + "/transfer", role: Admin, summary: "Transfer leadership of one partition, or of all partitions that a node leads, until the next rebalance"}, a.transfer)
+	registerAction(a, endpoint{request: "PUT " + c + "/nodes/{node}/drain", role: Admin, summary: "Drain a node: move its leaderships away and assign it no new replicas"}, a.drain)
+	registerAction(a, endpoint{request: "DELETE " + c + "/nodes/{node}/drain", role: Admin, summary: "Undrain a node"}, a.undrain)
+	registerAction(a, endpoint{
+		request: "DELETE " + c + "/nodes/{node}", role: Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to choose a preferred node for them", timeout: longTimeout,
+	}, a.removeNode)
+	registerJSON(a, endpoint{
+		request: "POST " + c + "/repair", role: Admin, summary: "List the Raft groups that lost their quorum with the given nodes. With `apply`, remove the nodes and rebuild these groups, which can lose data", timeout: longTimeout,
+	}, a.repairCluster)
+}
+
+var errNotClustered = NotFound("the node is not in a cluster: cluster.address is not set")
+
+func (a *api) cluster(_ context.Context, in *struct {
+	Tolerance bool `query:"fault_tolerance" doc:"Also compute the fault tolerance. This queries all nodes and takes up to two seconds."`
+}) (out Cluster, err error) {
+	if a.Member == nil {
+		return out, errNotClustered
+	}
+	out = Cluster{ID: a.Member.ID().Cluster, Node: a.Member.ID().Node, FeatureLevel: int(a.Replicas.Level())}
+	loads, drained, distances := a.Replicas.NodeLoads(), a.Replicas.Drained(), a.Replicas.RoundTrips()
+	following, leaderless := a.Replicas.FollowerLags()
+	table := a.Replicas.Table()
+	out.Leaderless, out.WithoutQuorum, out.ReplicationFactor = leaderless, len(a.Replicas.UnavailableLogs()), table.ReplicationFactor()
+	if in.Tolerance {
+		if t, err := a.Replicas.FaultTolerance(); err != nil {
+			out.ToleranceError = err.Error()
+		} else {
+			out.Tolerance = &t
+		}
+	}
+	for _, n := range table.Nodes {
+		diskLow, lagging := a.Replicas.NodeHealth(n.Number)
+		l, f := loads[n.Number], following[n.Number]
+		out.Nodes = append(out.Nodes, ClusterNode{
+			Number: n.Number, Name: n.Name, Address: n.Address, Up: a.Member.Mesh().Up(n.Number), Replicas: l.Replicas, Leads: l.Leads,
+			Drained: slices.Contains(drained, n.Number), OutOfSync: f.OutOfSync, Lag: f.LagTime.Milliseconds(), RoundTrip: monitor.Milliseconds(distances[n.Number].RoundTrip),
+			SupportedLevel: max(out.FeatureLevel, int(a.Replicas.SupportedLevel(n.Number))),
+			Zone:           table.NodeSettings[n.Number].Zone, DiskLow: diskLow, Lagging: lagging, DiskSlow: a.Replicas.HasSlowDisk(n.Number),
+		})
+	}
+	return out, nil
+}
+
+func (a *api) moves(context.Context, *struct{}) (out replicas.PendingMoves, err error) {
+	if a.Member == nil {
+		return out, errNotClustered
+	}
+	return a.Replicas.Moves()
+}
+
+func (a *api) compareReplicas(ctx context.Context, in *struct {
+	After string   `query:"after" doc:"Pagination cursor: the value of 'next' in the previous page."`
+	Since []string `query:"since" doc:"Positions where an earlier check stopped, one per Raft log. Only later entries are compared."`
+}) (page Page[replicas.ReplicaComparison], err error) {
+	if a.Member == nil {
+		return page, errNotClustered
+	}
+	page.Items, page.Next, err = a.Replicas.Compare(ctx, in.After, in.Since)
+	return page, err
+}
+
+func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Replicas.Rebalance(ctx) }
+
+// transfer is the body of a leadership transfer request.
+type transfer struct {
+	Queue     string `json:"queue,omitempty" doc:"Queue of the partition to transfer. Use it together with the 'partition' field."`
+	Partition int    `json:"partition,omitempty"`
+	From      uint64 `json:"from,omitempty" doc:"Number of the source node. Leadership of all partitions that it leads is transferred. Set either this field or 'queue'."`
+	Node      uint64 `json:"node,omitempty" doc:"Number of the target node. If 'from' is set, you can omit it to spread the leaderships over all other nodes."`
+}
+
+func (a *api) transfer(ctx context.Context, in *struct{ Body transfer }) error {
+	t := &in.Body
+	switch {
+	case (t.Queue == "") == (t.From == 0):
+		return Invalid(`set exactly one of the fields "queue" and "from"`)
+	case t.From != 0:
+		return a.Replicas.TransferAll(ctx, t.From, t.Node)
+	case t.Node == 0:
+		return Invalid(`field "node" is required: set it to the number of the target node`)
+	}
+	return a.Replicas.Transfer(ctx, t.Queue, t.Partition, t.Node)
+}
+
+// NodeParams holds the path parameter that identifies a node.
+type NodeParams struct {
+	Node uint64 `path:"node" doc:"Node number."`
+}
+
+func (a *api) drain(ctx context.Context, in *NodeParams) error { return a.Replicas.Drain(ctx, in.Node) }
+
+func (a *api) undrain(ctx context.Context, in *NodeParams) error {
+	return a.Replicas.Undrain(ctx, in.Node)
+}
+
+func (a *api) removeNode(ctx context.Context, in *struct {
+	NodeParams
+	Heir uint64 `query:"heir" doc:"Number of the preferred node to take over the replicas of the removed node."`
+}) error {
+	if a.Member == nil {
+		return errNotClustered
+	}
+	return a.Member.Remove(ctx, in.Node, in.Heir)
+}
+
+// RepairRequest is the body of a quorum repair request.
+type RepairRequest struct {
+	Nodes []uint64 `json:"nodes,omitempty" doc:"Numbers of the nodes that are lost permanently."`
+	Apply bool     `json:"apply,omitempty" doc:"Carry out the repair. By default, nothing is changed."`
+}
+
+// RepairResult is the plan or the result of a quorum repair.
+type RepairResult struct {
+	Applied bool                   `json:"applied" doc:"Whether the repair was carried out."`
+	Groups  []replicas.GroupRepair `json:"groups" doc:"Raft groups that are rebuilt."`
+}
+
+func (a *api) repairCluster(ctx context.Context, in *struct{ Body RepairRequest }) (out RepairResult, err error) {
+	run := a.Replicas.PlanRepair
+	if out.Applied = in.Body.Apply; out.Applied {
+		run = a.Replicas.Repair
+	}
+	out.Groups, err = run(ctx, in.Body.Nodes)
+	return out, err
+}

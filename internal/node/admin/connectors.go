@@ -1,0 +1,227 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+)
+
+// ConnectorState summarizes a connector across all nodes.
+type ConnectorState struct {
+	Name  string   `json:"name"`
+	To    string   `json:"to" doc:"Address of the remote endpoint."`
+	State string   `json:"state" enum:"sending,receiving,waiting,paused,starting" doc:"State of the connector. 'sending': connected. 'receiving': connected, with inbound routes only. 'waiting': not connected. 'paused': paused by an operator. 'starting': not yet running on any node."`
+	Nodes []string `json:"nodes" doc:"Nodes that run the connector. Each partition of its queue is handled by one node."`
+	Error string   `json:"error,omitempty" doc:"Connection error, if the state is 'waiting'."`
+	Since string   `json:"since,omitempty" format:"date-time" doc:"Time when the connector entered this state."`
+	// Waiting is the number of messages in the connector's queue, connector.<name>.
+	Waiting          uint64 `json:"waiting"`
+	Oldest           string `json:"oldest,omitempty" format:"date-time" doc:"Time when the oldest queued message was stored."`
+	SecondsUntilFull int64  `json:"room_seconds,omitempty" doc:"Estimated seconds until the connector's queue is full, if the backlog keeps growing at its average rate. Omitted if the backlog is empty or less than a second old."`
+	SetAside         uint64 `json:"set_aside" doc:"Number of messages that the remote endpoint rejected permanently (dead letters), plus inbound messages that could not be published locally."`
+	Dropped          uint64 `json:"dropped" doc:"Number of messages dropped because of max_bytes or max_age."`
+	Sent             int64  `json:"sent" doc:"Number of messages sent since the nodes started."`
+	Received         int64  `json:"received" doc:"Number of messages received since the nodes started."`
+}
+
+// ConnectorDetail is a connector with its connections.
+type ConnectorDetail struct {
+	ConnectorState
+	Connections []ConnectorLink `json:"connections"`
+}
+
+// ConnectorLink is one connection of a connector.
+type ConnectorLink struct {
+	Node      string `json:"node"`
+	Direction string `json:"direction" enum:"out,in"`
+	Partition int    `json:"partition" doc:"Queue partition that the connection serves. The partition's leader owns the connection."`
+	Up        bool   `json:"up"`
+	Since     string `json:"since" format:"date-time" doc:"Time when the connection last went up or down."`
+	Error     string `json:"error,omitempty" doc:"Reason why the connection is down."`
+	Retries   int    `json:"retries" doc:"Number of connection retries since the state last changed."`
+}
+
+// connectorParams holds the path parameter that identifies a connector.
+type connectorParams struct {
+	Connector string `path:"connector" doc:"Name of the connector."`
+}
+
+// Tried is the result of testing a connector.
+type Tried struct {
+	Answer string `json:"answer" doc:"Information that the remote endpoint returned about itself."`
+}
+
+// Synced is the result of sending the retained messages through a connector.
+type Synced struct {
+	Messages int `json:"messages" doc:"Number of retained messages that were queued for resending, including any that have already been delivered."`
+}
+
+func (a *api) registerConnectorEndpoints() {
+	const c = prefix + "connectors"
+	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connectors with their backlog, sorted by name"}, a.connectors)
+	registerJSON(a, endpoint{request: "GET " + c + "/{connector}", role: Viewer, summary: "Get a connector with its connections"}, a.connectorDetail)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try", role: Operator, summary: "Test a connector by opening a separate connection to its remote endpoint"}, a.testConnector)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/sync", role: Operator, summary: "Resend all matching retained messages through a connector"}, a.syncConnector)
+}
+
+// connectorsByNode returns the connector statuses of every node, keyed by node name. missing lists
+// the nodes that did not respond.
+func (nc *NodeComponents) connectorsByNode(ctx context.Context) (byNode map[string][]connector.ConnectorStatus, missing []string) {
+	byNode = map[string][]connector.ConnectorStatus{nc.Name: nc.Connectors.Status()}
+	if nc.Member == nil {
+		return byNode, nil
+	}
+	for _, n := range nc.Member.Nodes() {
+		if n.Number == nc.Member.ID().Node {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout)
+		list, err := membership.Call[[]connector.ConnectorStatus](limited, nc.Member, &n, "Connectors", &struct{}{}, nil)
+		cancel()
+		if err != nil {
+			missing = append(missing, n.Name)
+			continue
+		}
+		byNode[n.Name] = *list
+	}
+	return byNode, missing
+}
+
+// handleConnectorsRPC returns this node's connector statuses to a peer. The list is empty while the
+// node is starting.
+func (h *PeerRPCHandlers) handleConnectorsRPC(context.Context, *struct{}) (*[]connector.ConnectorStatus, error) {
+	list := []connector.ConnectorStatus{}
+	if p := h.components.Load(); p != nil {
+		list = p.Connectors.Status()
+	}
+	return &list, nil
+}
+
+func (a *api) connectors(ctx context.Context, in *Paging) (page Page[ConnectorState], err error) {
+	byNode, missing := a.connectorsByNode(ctx)
+	var all []ConnectorState
+	at := map[string]int{}
+	for node, list := range byNode {
+		for i := range list {
+			s := &list[i]
+			if _, known := at[s.Name]; !known {
+				at[s.Name] = len(all)
+				all = append(all, a.describeConnector(s))
+			}
+			all[at[s.Name]].add(node, s)
+		}
+	}
+	slices.SortFunc(all, func(a, b ConnectorState) int { return strings.Compare(a.Name, b.Name) })
+	page = paginate(all, in, func(c ConnectorState) string { return c.Name })
+	page.Missing = missing
+	return page, nil
+}
+
+// describeConnector returns a ConnectorState with the statistics of the connector's queue. The
+// caller merges each node's status into it with add.
+func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
+	c := ConnectorState{Name: s.Name, To: s.Address, State: "starting", Nodes: []string{}}
+	q := a.Queues.Find([]byte(connector.QueueOf(s.Name)))
+	if q == nil {
+		return c
+	}
+	sum := a.queueSummary(q)
+	if refused := a.Queues.Find([]byte(connector.RefusedQueue(s.Name))); refused != nil {
+		sum.DeadLetters += a.queueSummary(refused).Messages
+	}
+	c.Waiting, c.SetAside, c.Dropped, c.Oldest = sum.Messages, sum.DeadLetters, sum.Dropped, sum.Oldest
+	if oldest, err := time.Parse(time.RFC3339, sum.Oldest); err == nil {
+		c.SecondsUntilFull = secondsUntilFull(time.Since(oldest), float64(sum.Bytes), float64(q.Settings().MaxBytes))
+	}
+	if sum.Paused {
+		c.State = "paused"
+	}
+	return c
+}
+
+// secondsUntilFull estimates the time until a backlog reaches its size limit, assuming that it
+// keeps growing at the same average rate. The arguments are the backlog's age, size and limit. It
+// returns 0 if the backlog is empty or less than a second old.
+func secondsUntilFull(grown time.Duration, bytes, most float64) int64 {
+	if grown < time.Second || bytes == 0 {
+		return 0
+	}
+	return int64(min(grown.Seconds()*max(0, most/bytes-1), 1e9))
+}
+
+// add merges one node's status into c. A connection that is down takes precedence over connections
+// that are up.
+func (c *ConnectorState) add(node string, s *connector.ConnectorStatus) {
+	c.Sent += s.Sent
+	c.Received += s.Received
+	sends := false
+	for _, p := range s.Connections() {
+		if !p.Sends {
+			continue
+		}
+		sends = true
+		state := "waiting"
+		if p.Up {
+			state = "sending"
+			if len(s.Partitions) == 0 {
+				state = "receiving"
+			}
+		}
+		if c.State == "starting" || c.State != "paused" && c.Error == "" && !p.Up {
+			c.State, c.Error, c.Since = state, p.Error, p.Since.UTC().Format(time.RFC3339)
+		}
+	}
+	if sends {
+		c.Nodes = append(c.Nodes, node)
+	}
+}
+
+func (a *api) connectorDetail(ctx context.Context, in *connectorParams) (d ConnectorDetail, err error) {
+	byNode, _ := a.connectorsByNode(ctx)
+	known := false
+	d.Connections = []ConnectorLink{}
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		at := slices.IndexFunc(byNode[node], func(s connector.ConnectorStatus) bool { return s.Name == in.Connector })
+		if at < 0 {
+			continue
+		}
+		s := &byNode[node][at]
+		if !known {
+			d.ConnectorState, known = a.describeConnector(s), true
+		}
+		d.add(node, s)
+		for i, c := range s.Connections() {
+			if !c.Sends {
+				continue
+			}
+			l := ConnectorLink{Node: node, Direction: "out", Partition: i, Up: c.Up, Since: c.Since.UTC().Format(time.RFC3339), Error: c.Error, Retries: c.Retries}
+			if i == len(s.Partitions) {
+				l.Direction, l.Partition = "in", 0
+			}
+			d.Connections = append(d.Connections, l)
+		}
+	}
+	if !known {
+		return d, connector.ErrNotFound
+	}
+	return d, nil
+}
+
+func (a *api) testConnector(ctx context.Context, in *connectorParams) (out Tried, err error) {
+	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
+	if err != nil && !errors.Is(err, connector.ErrNotFound) {
+		return out, Conflict(err) // the failure is the test's result
+	}
+	return out, err
+}
+
+func (a *api) syncConnector(ctx context.Context, in *connectorParams) (out Synced, err error) {
+	out.Messages, err = a.Connectors.Sync(ctx, in.Connector)
+	return out, err
+}

@@ -1,0 +1,184 @@
+package admin
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+)
+
+// An endpoint describes one operation of the API.
+type endpoint struct {
+	request      string // method and path
+	role         Role   // minimum role required
+	summary      string // OpenAPI summary
+	status       int    // status on success; 0 means 200, or 204 without a body
+	maxBodyBytes int64  // body size limit; 0 means maxBody
+	timeout      time.Duration
+}
+
+// Request timeouts.
+const (
+	defaultTimeout = 20 * time.Second // unless the endpoint sets its own
+	longTimeout    = 2 * time.Minute  // for requests that work on many Raft logs
+)
+
+// bodyResponse wraps the body of a response for huma.
+type bodyResponse[T any] struct{ Body T }
+
+// registerJSON registers an endpoint that responds with the result of do as JSON. The input is
+// decoded from the path, query and body according to the struct tags of I.
+func registerJSON[I, O any](a *api, e endpoint, do func(context.Context, *I) (O, error)) {
+	huma.Register(a.huma, a.operation(e), func(ctx context.Context, in *I) (*bodyResponse[O], error) {
+		out, err := do(ctx, in)
+		if err != nil {
+			return nil, a.toFailure(ctx, err)
+		}
+		return &bodyResponse[O]{out}, nil
+	})
+}
+
+// registerAction registers an endpoint that has no response body.
+func registerAction[I any](a *api, e endpoint, do func(context.Context, *I) error) {
+	huma.Register(a.huma, a.operation(e), func(ctx context.Context, in *I) (*struct{}, error) {
+		if err := do(ctx, in); err != nil {
+			return nil, a.toFailure(ctx, err)
+		}
+		return nil, nil
+	})
+}
+
+// registerStream registers an endpoint whose response is streamed by write. kind is the media type
+// of the response.
+func registerStream[I any](a *api, e endpoint, kind string, write func(http.ResponseWriter, *http.Request, *I)) {
+	op := a.operation(e)
+	op.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{kind: {}}}}
+	huma.Register(a.huma, op, func(_ context.Context, in *I) (*huma.StreamResponse, error) {
+		return &huma.StreamResponse{Body: func(ctx huma.Context) {
+			r, w := humago.Unwrap(ctx)
+			write(w, r, in)
+		}}, nil
+	})
+}
+
+// noTimeout, as an endpoint's timeout, lets requests run for any length of time.
+const noTimeout = -1
+
+// operation builds the huma.Operation for an endpoint, including the middleware that enforces its
+// role and limits.
+func (a *api) operation(e endpoint) huma.Operation {
+	method, path, _ := strings.Cut(e.request, " ")
+	if e.maxBodyBytes == 0 {
+		e.maxBodyBytes = maxBody
+	}
+	if e.timeout == 0 {
+		e.timeout = defaultTimeout
+	}
+	section, _, _ := strings.Cut(strings.TrimPrefix(path, prefix), "/")
+	o := huma.Operation{
+		Method: method, Path: path, OperationID: operationID(method, path), Summary: e.summary, Tags: []string{section},
+		DefaultStatus: e.status, MaxBodyBytes: e.maxBodyBytes, BodyReadTimeout: max(e.timeout, defaultTimeout),
+		SkipValidateBody: true, // decode and the handlers validate the body
+		Security:         []map[string][]string{{"token": {e.role.String()}}},
+		Middlewares:      huma.Middlewares{a.authMiddleware(e.role), a.limitMiddleware(&e)},
+	}
+	if e.role == Anyone {
+		o.Security = []map[string][]string{}
+	}
+	return o
+}
+
+// operationID derives an OpenAPI operation ID, such as get-queues-queue-groups.
+func operationID(method, path string) string {
+	words := strings.FieldsFunc(strings.TrimPrefix(path, prefix), func(r rune) bool { return strings.ContainsRune("/{}", r) })
+	return strings.ToLower(method) + "-" + strings.Join(words, "-")
+}
+
+var errTooManyLargeBodies = &Failure{Message: "too many large requests are in progress; try again later", Code: "unavailable", status: http.StatusServiceUnavailable}
+
+// limitMiddleware returns middleware that validates a request, applies the endpoint's timeout, and
+// limits the number of concurrent large bodies.
+func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)) {
+	return func(ctx huma.Context, next func(huma.Context)) {
+		r, w := humago.Unwrap(ctx)
+		setJSONHeaders(w)
+		if err := validateRequest(ctx.Operation(), r); err != nil {
+			f := a.toFailure(r.Context(), err)
+			ctx.SetStatus(f.status) // record the status for the audit log
+			_ = encode(w, f)
+			return
+		}
+		control := http.NewResponseController(w)
+		if e.timeout == noTimeout {
+			// Clear the server's read deadline, which would cancel the request context. The error
+			// is ignored because it means that the connection has no deadline.
+			_ = control.SetReadDeadline(time.Time{})
+			next(ctx)
+			return
+		}
+		end := time.Now().Add(e.timeout + 10*time.Second)
+		_ = control.SetWriteDeadline(end)
+		_ = control.SetReadDeadline(end)
+		if e.maxBodyBytes > maxBody && (r.ContentLength < 0 || r.ContentLength > maxBody) {
+			// Each role has its own limit on concurrent large bodies, so slow uploads by one role
+			// cannot block the others.
+			room := a.largeBodySlots[callerFromContext(ctx.Context()).role]
+			select {
+			case room <- struct{}{}:
+				defer func() { <-room }()
+			case <-time.After(defaultTimeout / 2):
+				ctx.SetStatus(errTooManyLargeBodies.status)
+				_ = encode(w, errTooManyLargeBodies)
+				return
+			case <-r.Context().Done():
+				return
+			}
+		}
+		limited, cancel := context.WithTimeout(r.Context(), e.timeout)
+		defer cancel()
+		next(huma.WithContext(ctx, limited))
+	}
+}
+
+// validateRequest rejects empty or repeated query parameters, a missing required body, and a body
+// sent to an endpoint that takes none. An empty JSON object is accepted in place of no body.
+func validateRequest(o *huma.Operation, r *http.Request) error {
+	given, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return Invalid("invalid query string: %v", err)
+	}
+	for name, values := range given {
+		switch {
+		case len(values) > 1 && !isRepeatable(o, name):
+			return Invalid("parameter %s: specified %d times, but allowed only once", name, len(values))
+		case values[0] == "":
+			return Invalid("parameter %s: must not be empty", name)
+		}
+	}
+	switch {
+	case o.RequestBody != nil && o.RequestBody.Required && r.ContentLength == 0:
+		return Invalid("request body is empty; expected JSON")
+	case o.RequestBody == nil && r.ContentLength != 0:
+		b, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, maxBody))
+		if err != nil || len(b) == 0 {
+			return err
+		}
+		return decode(b, &struct{}{})
+	}
+	return nil
+}
+
+// isRepeatable reports whether a query parameter may appear more than once.
+func isRepeatable(o *huma.Operation, name string) bool {
+	for _, p := range o.Parameters {
+		if p.Name == name {
+			return p.Schema.Type == huma.TypeArray
+		}
+	}
+	return true // huma rejects unknown parameters later
+}

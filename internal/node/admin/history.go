@@ -1,0 +1,172 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/historyservice"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
+)
+
+// PastMessage is a message from the message history.
+type PastMessage struct {
+	Time          string      `json:"time,omitempty" format:"date-time"`
+	Topic         string      `json:"topic"`
+	Client        string      `json:"client,omitempty" doc:"Client ID of the publisher."`
+	QoS           int         `json:"qos"`
+	Retain        bool        `json:"retain,omitempty"`
+	Receivers     *int        `json:"receivers,omitempty" doc:"Number of destinations that the message was routed to. Each subscriber and each shared subscription group on the publisher's node counts as one, and so does each other node. The count is capped at 14. Omitted if unknown."`
+	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
+	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
+	Properties    *Properties `json:"properties,omitempty"`
+
+	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"Decoded payload, for Sparkplug B messages."`
+}
+
+// describeHistoryMessage converts a history message to its API form. The timestamp is omitted if at
+// is zero.
+func describeHistoryMessage(m *history.PastMessage, at time.Time) PastMessage {
+	a := PastMessage{Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain, Properties: PropertiesIn(m.Props)}
+	if !at.IsZero() {
+		a.Time = Date(at)
+	}
+	a.Payload, a.PayloadBase64 = PayloadOf(m.Payload)
+	return a
+}
+
+func (a *api) registerHistoryEndpoints() {
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/messages", role: Viewer, summary: "Query the message history by topic filter"}, a.listHistoryMessages)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/gaps", role: Viewer, summary: "List gaps in the message history with their causes. Before the response is sent, all nodes flush their buffered history"}, a.listHistoryGaps)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/events", role: Viewer, summary: "List events that may have affected the delivery of a message: subscriptions, disconnects, reconnects and drops. The list starts ten seconds before the message was published"}, a.listHistoryEvents)
+	registerAction(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, summary: "Remove the existing messages that match a topic filter from history queries"}, a.deleteHistory)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if it was published before the period that the history covers"}, a.retainedAt)
+}
+
+// Gap is a time range in which messages may be missing from the history.
+type Gap struct {
+	Since  string           `json:"since" format:"date-time"`
+	Until  string           `json:"until" format:"date-time"`
+	Cause  history.GapCause `json:"cause" doc:"Cause of the gap. See docs/history.md for the values."`
+	Detail string           `json:"detail" doc:"Human-readable description of the cause."`
+}
+
+func (a *api) listHistoryGaps(ctx context.Context, in *struct {
+	FilterParams
+	Since time.Time `query:"since" doc:"Start of the time range (inclusive)."`
+	Until time.Time `query:"until" doc:"End of the time range (exclusive)."`
+}) (page Page[Gap], err error) {
+	if err := in.check(); err != nil {
+		return page, err
+	}
+	if a.Past == nil {
+		return page, historyservice.ErrOff
+	}
+	q := a.historyQuery(in.Filter, in.Since, in.Until)
+	q.Cut = a.Past.Cut(ctx)
+	found, err := a.Past.Find(ctx, q)
+	if err != nil {
+		return page, err
+	}
+	page.Items = make([]Gap, len(found.Gaps))
+	for i, g := range found.Gaps {
+		page.Items[i] = Gap{Since: Date(a.Clock.Date(g.Since)), Until: Date(a.Clock.Date(g.Until)), Cause: g.Why, Detail: g.Why.Explain()}
+	}
+	return page, nil
+}
+
+func (a *api) deleteHistory(ctx context.Context, in *FilterParams) error {
+	if err := in.check(); err != nil {
+		return err
+	}
+	callerFromContext(ctx).addAuditField("filter", in.Filter)
+	if a.Past == nil {
+		return historyservice.ErrOff
+	}
+	return a.Past.Forget(ctx, in.Filter)
+}
+
+func (a *api) retainedAt(ctx context.Context, in *struct {
+	FilterParams
+	At time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
+}) (page Page[PastMessage], err error) {
+	if err := in.check(); err != nil {
+		return page, err
+	}
+	page.Items, err = a.retainedMessagesAt(ctx, in.Filter, in.At)
+	return page, err
+}
+
+func (a *api) listHistoryMessages(ctx context.Context, in *struct {
+	FilterParams
+	Since    time.Time `query:"since" doc:"Start of the time range (inclusive)."`
+	Until    time.Time `query:"until" doc:"End of the time range (exclusive)."`
+	Contains string    `query:"contains" maxLength:"1024" doc:"Only messages whose payload contains this text."`
+	Order    string    `query:"order" enum:"oldest,newest" default:"oldest" doc:"Sort order: oldest first or newest first."`
+	Paging
+}) (page Page[PastMessage], err error) {
+	if err := in.check(); err != nil {
+		return page, err
+	}
+	if !in.Since.IsZero() && !in.Until.IsZero() && in.Until.Before(in.Since) {
+		return page, Invalid(`parameter "until" must not be earlier than parameter "since"`)
+	}
+	if a.Past == nil {
+		return page, historyservice.ErrOff
+	}
+	q := a.historyQuery(in.Filter, in.Since, in.Until)
+	q.Contains, q.Newest, q.Limit = []byte(in.Contains), in.Order == "newest", in.Limit
+	if q.After, err = parseHistoryCursor(in.After); err != nil {
+		return page, err
+	}
+	found, err := a.Past.Find(ctx, q)
+	if err != nil {
+		return page, err
+	}
+	page.Items, page.Next = make([]PastMessage, len(found.List)), nextHistoryCursor(found)
+	for i := range found.List {
+		m := &found.List[i]
+		page.Items[i] = describeHistoryMessage(m, a.Clock.Date(m.Time))
+		if m.Receivers >= 0 {
+			page.Items[i].Receivers = &m.Receivers
+		}
+	}
+	a.decodeSparkplug(ctx, pointersTo(page.Items))
+	return page, nil
+}
+
+// historyQuery builds a query for the time range from since to until. A zero time leaves that end
+// of the range open.
+func (a *api) historyQuery(filter string, since, until time.Time) *history.Query {
+	q := &history.Query{Filter: filter, Until: a.Clock.Now() + 1}
+	if !until.IsZero() {
+		q.Until = min(q.Until, a.Clock.FromDate(until))
+	}
+	if !since.IsZero() {
+		q.Since = a.Clock.FromDate(since)
+	}
+	return q
+}
+
+// nextHistoryCursor returns the cursor for the page after p, or "" if p is the last page.
+func nextHistoryCursor(p *history.Page) string {
+	if !p.More || len(p.List) == 0 {
+		return ""
+	}
+	m := &p.List[len(p.List)-1]
+	return fmt.Sprintf("%d.%d.%d", m.Time, m.Block, m.Index)
+}
+
+// parseHistoryCursor parses a cursor from nextHistoryCursor. An empty cursor selects the first
+// page.
+func parseHistoryCursor(text string) (at history.MessagePosition, err error) {
+	if text == "" {
+		return at, nil
+	}
+	var rest string
+	if n, _ := fmt.Sscanf(text+" ", "%d.%d.%d%s", &at.Time, &at.Block, &at.Index, &rest); n != 3 {
+		err = Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, text)
+	}
+	return at, err
+}

@@ -1,0 +1,249 @@
+package admin
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// loginSessions holds the active admin API logins, including those fetched from other nodes. They
+// are kept only in memory.
+type loginSessions struct {
+	mu  sync.Mutex
+	all fairShareList[*loginSession] // guarded by mu
+}
+
+type loginSession struct {
+	key  loginTokenHash
+	user string
+	// An encoded passwordLoginProof or oidcLoginProof, for rechecking the user's role.
+	proof   []byte
+	expires time.Time
+}
+
+// loginTokenHash is the SHA-256 hash of a login token.
+type loginTokenHash [sha256.Size]byte
+
+func hashToken(token string) loginTokenHash { return sha256.Sum256([]byte(token)) }
+
+const loginLifetime = 12 * time.Hour
+
+// add stores a login that was made from the given address, and removes expired logins.
+func (l *loginSessions) add(role Role, from string, in *loginSession) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.all.remove(func(old *loginSession) bool { return old.key == in.key || time.Now().After(old.expires) })
+	l.all.add(role, in.user+" "+from, in)
+}
+
+// find returns the login with the given token hash, or nil if it is unknown or has expired.
+func (l *loginSessions) find(key loginTokenHash) *loginSession {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, e := range l.all.list {
+		if e.value.key == key && time.Now().Before(e.value.expires) {
+			return e.value
+		}
+	}
+	return nil
+}
+
+func (l *loginSessions) end(key loginTokenHash) (found bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.all.remove(func(in *loginSession) bool { return in.key == key })
+}
+
+// clusterLogin is a login as sent between nodes, so that one login is valid on the whole cluster.
+type clusterLogin struct {
+	User  string
+	Proof []byte
+	Left  time.Duration // remaining lifetime
+}
+
+// loginRPCRequest looks up a login on another node, or deletes it if Ends is set. Key is the hash
+// of the token, so it is not secret.
+type loginRPCRequest struct {
+	Key  []byte
+	Ends bool
+}
+
+// loginRPCResponse holds the requested login, or nil if the node does not have it.
+type loginRPCResponse struct{ Login *clusterLogin }
+
+// handleLoginRPC executes a loginRPCRequest from a peer.
+func (h *PeerRPCHandlers) handleLoginRPC(_ context.Context, q *loginRPCRequest) (*loginRPCResponse, error) {
+	switch {
+	case h.server == nil || len(q.Key) != len(loginTokenHash{}):
+	case q.Ends:
+		h.server.logins.end(loginTokenHash(q.Key))
+	default:
+		if in := h.server.logins.find(loginTokenHash(q.Key)); in != nil {
+			return &loginRPCResponse{&clusterLogin{in.user, in.proof, time.Until(in.expires)}}, nil
+		}
+	}
+	return new(loginRPCResponse), nil
+}
+
+// broadcastLoginRPC sends q to all peers concurrently. It returns the first login that a peer
+// returns, or nil.
+func (nc *NodeComponents) broadcastLoginRPC(ctx context.Context, q *loginRPCRequest) *clusterLogin {
+	ctx, cancel := context.WithTimeout(ctx, peerRPCTimeout)
+	defer cancel()
+	nodes := nc.Member.Nodes()
+	found := make(chan *clusterLogin, len(nodes))
+	for _, n := range nodes {
+		go func() { // exits when the RPC returns or ctx is done
+			a, err := membership.Call(ctx, nc.Member, &n, "Login", q, func() (*loginRPCResponse, error) { return new(loginRPCResponse), nil })
+			if err != nil { // the peer is down or runs an older version
+				a = new(loginRPCResponse)
+			}
+			found <- a.Login
+		}()
+	}
+	for range nodes {
+		if in := <-found; in != nil {
+			return in
+		}
+	}
+	return nil
+}
+
+// fetchPeerLogin looks up a token on the other nodes and caches the login. It returns nil if no
+// node has it. A token that has already failed is not looked up again.
+func (o *Options) fetchPeerLogin(ctx context.Context, c *caller, token string) *loginSession {
+	if o.Member == nil || len(token) != len(rand.Text()) || o.guesses.FailedBefore(o.guesses.Attempt(fairshare.Origin(c.address()), "", []byte(token))) {
+		return nil
+	}
+	key := hashToken(token)
+	told := o.broadcastLoginRPC(ctx, &loginRPCRequest{Key: key[:]})
+	if told == nil {
+		return nil
+	}
+	in := &loginSession{key, told.User, told.Proof, time.Now().Add(told.Left)}
+	o.logins.add(o.loginRole(in.proof), c.host(), in)
+	return in
+}
+
+// Credentials is the body of a login request.
+type Credentials struct {
+	User     string `json:"user"`
+	Password string `json:"password"`
+}
+
+// LoggedIn is the response to a login, with the token for further requests.
+type LoggedIn struct {
+	Token   string `json:"token" doc:"Login token. Send it in the header Authorization: Bearer TOKEN."`
+	Role    string `json:"role" enum:"viewer,operator,admin"`
+	Expires string `json:"expires" format:"date-time"`
+}
+
+func (a *api) registerLoginEndpoints() {
+	registerJSON(a, endpoint{request: "GET " + prefix + "login", role: Anyone, summary: "Get the available login methods"}, a.loginWays)
+	registerJSON(a, endpoint{request: "POST " + prefix + "login", role: Anyone, summary: "Log in as a user in the group millrace-viewer, millrace-operator or millrace-admin"}, a.login)
+	registerAction(a, endpoint{request: "DELETE " + prefix + "login", role: Viewer, summary: "Log out and invalidate the login token"}, a.logout)
+}
+
+// errBadCredentials is returned by verifyPassword for an unknown user or a wrong password.
+var errBadCredentials = errors.New("unknown user or wrong password")
+
+func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out LoggedIn, err error) {
+	c := callerFromContext(ctx)
+	c.name = in.Body.User
+	proof, err := a.verifyPassword(ctx, c.address(), in.Body.User, []byte(in.Body.Password))
+	if errors.Is(err, errBadCredentials) {
+		return out, &Failure{Message: err.Error(), Code: "login", status: http.StatusUnauthorized}
+	}
+	if err != nil {
+		return out, err
+	}
+	role := a.loginRole(proof)
+	if role == Anyone {
+		return out, &Failure{Message: in.Body.User + " must be in the group millrace-viewer, millrace-operator or millrace-admin to log in", Code: "role", status: http.StatusForbidden}
+	}
+	c.role, c.authMethod = role, "login"
+	token, ends := rand.Text(), time.Now().Add(loginLifetime)
+	a.logins.add(role, c.host(), &loginSession{hashToken(token), in.Body.User, proof, ends})
+	return LoggedIn{token, role.String(), Date(ends)}, nil
+}
+
+func (a *api) logout(ctx context.Context, _ *struct{}) error {
+	key := hashToken(callerFromContext(ctx).token)
+	if a.Member != nil {
+		a.broadcastLoginRPC(ctx, &loginRPCRequest{Key: key[:], Ends: true})
+	}
+	if !a.logins.end(key) {
+		return NotFound("cannot log out: this request did not use a login token. To revoke a token from the configuration, remove the setting and restart the node")
+	}
+	return nil
+}
+
+// roleGroups maps user groups to admin API roles, most privileged first.
+var roleGroups = []struct {
+	group string
+	role  Role
+}{{"millrace-admin", Admin}, {"millrace-operator", Operator}, {"millrace-viewer", Viewer}}
+
+// passwordLoginProof records the identity behind a password login, so that each request can check
+// that it is still valid. The admin API and MQTT clients share the same users.
+type passwordLoginProof struct {
+	Peer   []byte
+	Secret string // fingerprint of the password hash, to detect a password change
+}
+
+// verifyPassword authenticates a user and returns an encoded passwordLoginProof. It returns
+// errBadCredentials if authentication fails.
+func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, user string, password []byte) (proof []byte, err error) {
+	if nc.Users == nil || user == "" {
+		return nil, errBadCredentials
+	}
+	secret := nc.Users.PasswordFingerprint(user)
+	who := &broker.ClientIdentity{Listener: "admin", Remote: from, Version: mqtt.V5, ClientID: "admin", User: user}
+	err = nc.Users.Login(ctx, who, password)
+	if refused := new(mqtt.Error); errors.As(err, &refused) || err == nil && !who.IsAuthenticated() {
+		return nil, errBadCredentials
+	}
+	if err != nil {
+		return nil, err
+	}
+	if who.User != user { // a JWT can override the user name
+		secret = nc.Users.PasswordFingerprint(who.User)
+	}
+	peer, err := who.Encode()
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(passwordLoginProof{peer, secret})
+}
+
+// roleOfUser returns the current role of the user who logged in with proof. It returns Anyone if
+// the user was removed, the password has changed or the credentials have expired.
+func (nc *NodeComponents) roleOfUser(proof []byte) Role {
+	var in passwordLoginProof
+	if err := json.Unmarshal(proof, &in); err != nil || nc.Users == nil {
+		return Anyone
+	}
+	who, err := nc.Users.DecodeIdentity(in.Peer)
+	if err != nil || nc.Users.CheckStillValid(who) != nil || nc.Users.PasswordFingerprint(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(nc.Clock.Date(nc.Clock.Now())) {
+		return Anyone
+	}
+	groups := nc.Users.WithCurrentGroups(who).Groups
+	for _, r := range roleGroups {
+		if slices.Contains(groups, r.group) {
+			return r.role
+		}
+	}
+	return Anyone
+}

@@ -1,0 +1,153 @@
+package admin
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/node/monitor"
+)
+
+// Overview summarizes the health and activity of a node.
+type Overview struct {
+	Node           string `json:"node"`
+	Version        string `json:"version"`
+	Started        string `json:"started" format:"date-time"`
+	Now            string `json:"now" format:"date-time"`
+	Ready          bool   `json:"ready" doc:"Whether the node is ready for clients."`
+	NotReadyReason string `json:"trouble,omitempty" doc:"Reason why the node is not ready."`
+
+	Connections      uint64 `json:"connections" doc:"Number of open connections, including those that have not sent CONNECT yet."`
+	Clients          uint64 `json:"clients" doc:"Number of connected clients."`
+	Sessions         uint64 `json:"sessions" doc:"Number of sessions, including those of offline clients."`
+	Subscriptions    uint64 `json:"subscriptions"`
+	RetainedMessages uint64 `json:"retained_messages"`
+	RetainedBytes    uint64 `json:"retained_bytes"`
+
+	Queues  QueueTotals        `json:"queues"`
+	Rates   map[string]float64 `json:"rates" doc:"Rates per second over the last 10 seconds: messages_in, messages_out, bytes_in, bytes_out, connects, queue_in, queue_out, dropped, refused."`
+	Totals  map[string]uint64  `json:"totals" doc:"Totals since the node started, with the same keys as rates. Use them to compute rates over other intervals."`
+	Latency Latency            `json:"latency"`
+	Memory  Memory             `json:"memory"`
+	Disk    Disk               `json:"disk"`
+	Dropped map[string]uint64  `json:"dropped" doc:"Accepted messages that were discarded since the node started, by reason."`
+	Refused map[string]uint64  `json:"refused" doc:"Counts since the node started: refused connection attempts (by reason) and rejected publishes."`
+
+	Listeners []Listener `json:"listeners"`
+	Alarms    []Alarm    `json:"alarms"`
+}
+
+// QueueTotals holds totals over the durable queues on this node.
+type QueueTotals struct {
+	Count    uint64 `json:"count"`
+	Messages uint64 `json:"messages" doc:"Total backlog of all queues. A queue's backlog is the number of messages that its slowest consumer group has not finished processing."`
+	Bytes    uint64 `json:"bytes"`
+}
+
+// Latency holds the node's internal delays in milliseconds, averaged over the last 10 seconds.
+type Latency struct {
+	Loops float64 `json:"loops" doc:"Queueing delay of the busiest event loop, in milliseconds."`
+	Disk  float64 `json:"disk" doc:"Time that a disk sync takes, in milliseconds."`
+}
+
+// Memory describes the heap usage of the process, in bytes.
+type Memory struct {
+	Used  uint64 `json:"used" doc:"Heap in use at the last garbage collection, in bytes."`
+	Limit uint64 `json:"limit" doc:"Memory limit (node.memory_limit) in bytes. 0 means no limit."`
+}
+
+// Disk describes the free space on the disk of the data directory, in bytes.
+type Disk struct {
+	Free    uint64 `json:"free"`
+	MinFree uint64 `json:"min_free" doc:"Minimum free disk space (storage.min_free), in bytes."`
+	Full    bool   `json:"full" doc:"Whether the disk counts as full. Messages that need to be stored are then rejected."`
+}
+
+// Listener is an address that clients connect to.
+type Listener struct {
+	Name        string `json:"name"`
+	Type        string `json:"type" enum:"mqtt,mqtts,ws,wss,unix"`
+	Address     string `json:"address"`
+	Path        string `json:"path,omitempty" doc:"URL path, for WebSocket listeners."`
+	Connections int    `json:"connections"`
+}
+
+// Alarm is a condition that needs an operator's attention.
+type Alarm struct {
+	Code     string `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, queue_full, queue_grows, no_members, dead_letters, certificate, contested_client, denied_client, losing_client, stuck_client, connector_waits, node_down, node_lagging, no_quorum."`
+	Severity string `json:"severity" enum:"critical,warning"`
+	Subject  string `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
+	Text     string `json:"text"`
+	Since    string `json:"since" format:"date-time" doc:"Time when the condition began, accurate to about a minute."`
+}
+
+// History holds time series of the node's main metrics, sampled at a fixed interval.
+type History struct {
+	Start  string             `json:"start" format:"date-time"`
+	Step   int64              `json:"step" doc:"Interval between points, in seconds."`
+	Series map[string][]Point `json:"series" doc:"Time series by name: the rates from the overview, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A null point was not measured."`
+}
+
+// Point is one value of a time series: the mean over its interval, or NaN if nothing was measured.
+type Point float32
+
+// MarshalJSON implements json.Marshaler.
+func (p Point) MarshalJSON() ([]byte, error) {
+	if p != p {
+		return []byte("null"), nil
+	}
+	return strconv.AppendFloat(nil, float64(p), 'g', 6, 32), nil
+}
+
+func (a *api) registerMonitorEndpoints() {
+	registerJSON(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, summary: "Get the node's health, activity and active alarms"}, a.overview)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history", role: Viewer, summary: "Get metric time series"}, a.timeSeries)
+}
+
+func (a *api) overview(context.Context, *struct{}) (Overview, error) {
+	r, state := a.Monitor.Report(), a.Broker.State()
+	s := &r.Sample
+	o := Overview{
+		Node: a.Name, Version: a.Version, Started: a.date(r.Started), Now: a.date(a.Clock.Now()), Ready: true,
+		Connections: state.Connections, Clients: state.Clients, Sessions: state.Sessions, Subscriptions: state.Subscriptions,
+		RetainedMessages: state.RetainedMessages, RetainedBytes: state.RetainedBytes,
+		Rates: r.Rates, Totals: r.Totals, Dropped: s.ByReason("Dropped"), Refused: s.ByReason("ConnectsRefused"),
+		Queues:    QueueTotals{Count: s.Queues, Messages: s.QueueDepth, Bytes: s.QueueBytes},
+		Latency:   Latency{Loops: monitor.Milliseconds(r.LoopWait), Disk: monitor.Milliseconds(r.DiskWait)},
+		Memory:    Memory{Used: s.MemoryInUse, Limit: s.MemoryLimit},
+		Disk:      Disk{Free: s.DiskFree, MinFree: s.DiskMinFree, Full: s.LogFull == 1},
+		Listeners: []Listener{}, Alarms: []Alarm{},
+	}
+	o.Refused["publish"] = s.PublishRefused
+	if err := a.Ready(); err != nil {
+		o.Ready, o.NotReadyReason = false, err.Error()
+	}
+	for _, l := range a.Listeners.Listeners() {
+		o.Listeners = append(o.Listeners, Listener{
+			Name: l.Name(), Type: string(l.Type()), Address: l.Addr().String(), Path: l.Path(), Connections: l.Connections(),
+		})
+	}
+	for _, x := range r.Alarms {
+		o.Alarms = append(o.Alarms, Alarm{Code: x.Code, Severity: x.Severity, Subject: x.Subject, Text: x.Text, Since: a.date(x.Since)})
+	}
+	return o, nil
+}
+
+// timeRanges maps the allowed values of the last parameter to durations.
+var timeRanges = map[string]time.Duration{"10m": 10 * time.Minute, "1h": time.Hour, "6h": 6 * time.Hour, "24h": 24 * time.Hour, "7d": 7 * 24 * time.Hour}
+
+func (a *api) timeSeries(_ context.Context, in *struct {
+	Last   string `query:"last" enum:"10m,1h,6h,24h,7d" default:"1h"`
+	Points int    `query:"points" minimum:"1" maximum:"1500" default:"360" doc:"Maximum number of points per series."`
+}) (History, error) {
+	start, step, series := a.Monitor.Series(timeRanges[in.Last], in.Points)
+	h := History{Start: a.date(start), Step: step, Series: make(map[string][]Point, len(series))}
+	for name, values := range series {
+		points := make([]Point, len(values))
+		for i, v := range values {
+			points[i] = Point(v)
+		}
+		h.Series[name] = points
+	}
+	return h, nil
+}

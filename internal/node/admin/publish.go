@@ -1,0 +1,74 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// TopicMessage is a message to be published to an ordinary topic.
+type TopicMessage struct {
+	Topic         string      `json:"topic"`
+	Payload       *string     `json:"payload,omitempty"`
+	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
+	QoS           *byte       `json:"qos,omitempty" doc:"QoS level; the default is 1. With QoS 0, the response does not confirm that the message was accepted."`
+	Retain        bool        `json:"retain,omitempty"`
+	Properties    *Properties `json:"properties,omitempty"`
+}
+
+// publishToTopic publishes through an in-process MQTT client, so that the message takes the normal
+// path to other nodes, capturing queues and the history. The client ID names the caller, which
+// makes the caller visible in the history. The node reserves client IDs of this form.
+func (a *api) publishToTopic(ctx context.Context, in *struct{ Body TopicMessage }) error {
+	p, err := in.Body.packet()
+	if err != nil {
+		return err
+	}
+	who := callerFromContext(ctx)
+	who.addAuditField("topic", in.Body.Topic)
+	c, err := client.Dial(ctx, client.Options{
+		URL: "mqtt://this", CleanStart: true, ClientID: "admin/" + cmp.Or(who.name, "local") + "/" + strings.ToLower(rand.Text()[:6]),
+		Dial: func(context.Context, string, string) (net.Conn, error) { return a.Enter() },
+	})
+	if err == nil {
+		err = c.Publish(ctx, p)
+		_ = c.Disconnect(&mqtt.Disconnect{}) // the publish has already completed or failed
+	}
+	if err != nil && ctx.Err() == nil {
+		return Conflict(fmt.Errorf("the broker did not accept the message: %w", err))
+	}
+	return err
+}
+
+func (m *TopicMessage) packet() (*mqtt.Publish, error) {
+	p := &mqtt.Publish{Topic: []byte(m.Topic), Payload: m.PayloadBase64, QoS: *cmp.Or(m.QoS, new(byte(1))), Retain: m.Retain}
+	switch err := topic.ValidateName(p.Topic, 0); {
+	case err != nil:
+		return nil, Invalid(`invalid field "topic": %v`, err)
+	case message.Reserved(p.Topic):
+		return nil, Invalid("topic %q is reserved; to publish to a queue, use the endpoint queues/NAME/messages", m.Topic)
+	case p.QoS > 2:
+		return nil, Invalid(`field "qos" must be 0, 1 or 2, not %d`, p.QoS)
+	case m.Payload != nil && m.PayloadBase64 != nil:
+		return nil, Invalid("set only one of payload and payload_base64")
+	case m.Payload != nil:
+		p.Payload = []byte(*m.Payload)
+	}
+	props, err := cmp.Or(m.Properties, new(Properties)).encode()
+	if err == nil {
+		_, err = decodeProperties(props.AppendForward(nil))
+	}
+	if err != nil {
+		return nil, Invalid("invalid message properties: %v", err)
+	}
+	p.Properties = *props
+	return p, nil
+}

@@ -1,0 +1,314 @@
+package admin
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/queues"
+)
+
+// Queue describes a queue, summed over its partitions.
+type Queue struct {
+	Name       string `json:"name"`
+	Partitions int    `json:"partitions"`
+	Groups     int    `json:"groups"`   // consumer groups, excluding stream cursors
+	Messages   uint64 `json:"messages"` // messages currently stored
+	// Depth is the number of messages that the slowest consumer group has not settled. The setting
+	// max_depth limits it.
+	Depth        uint64 `json:"depth"`
+	Bytes        uint64 `json:"bytes"`
+	PendingBytes uint64 `json:"pending_bytes" doc:"Size of the messages that count against the max_bytes limit, in bytes."`
+	// Delivered and not settled, summed over all consumer groups.
+	InFlight    int    `json:"in_flight"`
+	DeadLetters uint64 `json:"dead_letters"`
+	Dropped     uint64 `json:"dropped"` // messages removed by limits and purges
+	Paused      bool   `json:"paused"`
+	Leaderless  int    `json:"leaderless_partitions,omitempty" doc:"Number of partitions without a leader. The other fields may omit their messages."`
+	// Oldest is the time when the oldest remaining message was stored.
+	Oldest string `json:"oldest,omitempty"`
+	// Settings is set only in responses about a single queue. It is nil in lists.
+	Settings *catalog.QueueSettings `json:"settings,omitempty"`
+}
+
+// Partition is a partition of a queue.
+type Partition struct {
+	Partition int  `json:"partition"`
+	Leads     bool `json:"leads"` // whether the responding node is the leader
+	// Leader is the node number of the leader, and Replicas is the leader's view of the replicas.
+	// Both are set only in a cluster.
+	Leader   uint64                   `json:"leader,omitempty"`
+	Replicas []replicas.ReplicaStatus `json:"replicas,omitempty"`
+
+	Start    uint64 `json:"start"` // offset of the oldest stored message
+	End      uint64 `json:"end"`   // offset that the next message will get
+	Depth    uint64 `json:"depth"`
+	Bytes    uint64 `json:"bytes"`
+	InFlight int    `json:"in_flight"`
+	Dropped  uint64 `json:"dropped"`
+}
+
+// newQueue is the body of a request to create a queue.
+type newQueue struct {
+	Name     string   `json:"name"`
+	Settings settings `json:"settings,omitempty"`
+}
+
+// settings is a partial set of queue settings from a request. It is kept as raw JSON so that
+// applyTo changes only the fields that are present.
+type settings struct{ raw []byte }
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (s *settings) UnmarshalJSON(b []byte) error {
+	s.raw = slices.Clone(b)
+	return nil
+}
+
+// applyTo overwrites the queue settings that are present in the request, and leaves the rest
+// unchanged.
+func (s *settings) applyTo(all *catalog.QueueSettings) error {
+	if s.raw == nil {
+		return nil
+	}
+	return decode(s.raw, all)
+}
+
+// Schema implements huma.SchemaProvider.
+func (settings) Schema(huma.Registry) *huma.Schema {
+	s := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
+	for _, one := range config.QueueSettings() {
+		p := &huma.Schema{Type: huma.TypeString, Description: one.Help}
+		switch one.Kind {
+		case "number", "size":
+			p.Type = huma.TypeInteger
+		case "true|false":
+			p.Type = huma.TypeBoolean
+		case "list":
+			p.Type, p.Items = huma.TypeArray, &huma.Schema{Type: huma.TypeString}
+		}
+		s.Properties[one.Key] = p
+	}
+	return s
+}
+
+// QueueParams holds the path parameter that identifies a queue.
+type QueueParams struct {
+	Queue string `path:"queue" doc:"Name of the queue."`
+}
+
+func (a *api) registerQueueEndpoints() {
+	const q = prefix + "queues"
+	registerJSON(a, endpoint{request: "GET " + q, role: Viewer, summary: "List queues, sorted by name"}, a.listQueues)
+	registerJSON(a, endpoint{request: "POST " + q, role: Admin, summary: "Create a queue; omitted settings default to queues.defaults", status: http.StatusCreated, timeout: longTimeout}, a.createQueue)
+	registerJSON(a, endpoint{request: "GET " + q + "/{queue}", role: Viewer, summary: "Get a queue with its settings"}, a.getQueue)
+	registerJSON(a, endpoint{request: "PATCH " + q + "/{queue}", role: Admin, summary: "Update the queue settings given in the body; the number of partitions cannot be changed"}, a.alterQueue)
+	registerAction(a, endpoint{request: "DELETE " + q + "/{queue}", role: Admin, summary: "Delete a queue and all its messages"}, a.deleteQueue)
+	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/pause", role: Operator, summary: "Pause delivery from a queue; publishes are still accepted"}, a.pause(true))
+	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/resume", role: Operator, summary: "Resume delivery from a queue"}, a.pause(false))
+	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/purge", role: Operator, summary: "Purge all messages currently in a queue"}, a.purge)
+	registerJSON(a, endpoint{request: "GET " + q + "/{queue}/partitions", role: Viewer, summary: "List the partitions of a queue with their offsets, depth and size"}, a.partitions)
+}
+
+// findQueue returns the named queue, or an error if the name is invalid or unknown.
+func (a *api) findQueue(name string) (*queues.Queue, error) {
+	if err := catalog.CheckName(name); err != nil {
+		return nil, err
+	}
+	if q := a.Queues.Find([]byte(name)); q != nil {
+		return q, nil
+	}
+	return nil, catalog.ErrNotFound
+}
+
+// queueSummary sums the status of a queue over its partitions.
+func (a *api) queueSummary(q *queues.Queue) Queue {
+	s := Queue{Name: q.Name, Partitions: len(q.Partitions), Paused: q.Settings().Paused}
+	oldest := int64(0)
+	for _, p := range q.Partitions {
+		if p.LacksLeader() {
+			s.Leaderless++
+		}
+		ps := p.Status()
+		s.Messages += ps.Messages
+		s.Depth += ps.Depth
+		s.Bytes += ps.Bytes
+		s.PendingBytes += ps.PendingBytes
+		s.Dropped += ps.Dropped
+		oldest = earlier(oldest, ps.Oldest)
+		groups := 0
+		for _, g := range ps.Groups {
+			s.InFlight += g.Leased
+			if !g.Stream {
+				groups++
+			}
+		}
+		s.Groups = max(s.Groups, groups)
+	}
+	s.Oldest = a.optionalDate(oldest)
+	if letters := a.Queues.Find([]byte(q.Name + catalog.DeadLetterSuffix)); letters != nil && !catalog.IsDeadLetterQueue(q.Name) {
+		for _, p := range letters.Partitions {
+			ps := p.Status()
+			s.DeadLetters += ps.Messages
+		}
+	}
+	return s
+}
+
+func (a *api) listQueues(_ context.Context, in *Paging) (Page[Queue], error) {
+	some := paginate(a.Queues.Queues(), in, func(q *queues.Queue) string { return q.Name })
+	page := Page[Queue]{Items: make([]Queue, 0, len(some.Items)), Next: some.Next}
+	for _, q := range some.Items {
+		page.Items = append(page.Items, a.queueSummary(q))
+	}
+	return page, nil
+}
+
+// queueDetail returns the summary of a queue together with its settings.
+func (a *api) queueDetail(q *queues.Queue) Queue {
+	s := a.queueSummary(q)
+	settings := *q.Settings()
+	s.Settings = &settings
+	return s
+}
+
+func (a *api) getQueue(_ context.Context, in *QueueParams) (out Queue, err error) {
+	q, err := a.findQueue(in.Queue)
+	if err != nil {
+		return out, err
+	}
+	return a.queueDetail(q), nil
+}
+
+func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out Queue, err error) {
+	if err := catalog.CheckName(in.Body.Name); err != nil {
+		return out, err
+	}
+	s := a.Queues.Defaults()
+	if err := in.Body.Settings.applyTo(&s); err != nil {
+		return out, err
+	}
+	if err := s.Check(); err != nil {
+		return out, Invalid("%s", stripPackagePrefixes(err.Error()))
+	}
+	q, err := a.Queues.Create(ctx, in.Body.Name, s)
+	if err != nil {
+		return out, err
+	}
+	return a.queueDetail(q), nil
+}
+
+func (a *api) alterQueue(ctx context.Context, in *struct {
+	QueueParams
+	Body settings
+}) (Queue, error) {
+	return a.updateQueueSettings(ctx, in.Queue, in.Body.applyTo)
+}
+
+func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, error) {
+	return func(ctx context.Context, in *QueueParams) (Queue, error) {
+		return a.updateQueueSettings(ctx, in.Queue, func(s *catalog.QueueSettings) error {
+			s.Paused = paused
+			return nil
+		})
+	}
+}
+
+// updateQueueSettings passes a copy of the queue's settings to the callback for modification. It
+// then validates and applies the result.
+func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	q, err := a.findQueue(name)
+	if err != nil {
+		return out, err
+	}
+	s := catalog.QueueSettings{Queue: q.Settings().Clone()}
+	if err := lay(&s); err != nil {
+		return out, err
+	}
+	if s.Partitions != len(q.Partitions) {
+		return out, catalog.ErrPartitions
+	}
+	if err := s.Check(); err != nil {
+		return out, Invalid("%s", stripPackagePrefixes(err.Error()))
+	}
+	if err := a.Queues.Alter(ctx, q.Name, s); err != nil {
+		return out, err
+	}
+	return a.queueDetail(q), nil
+}
+
+func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
+	q, err := a.findQueue(in.Queue)
+	if err != nil {
+		return err
+	}
+	if err := a.Queues.Delete(ctx, q.Name); err != nil {
+		return err
+	}
+	for a.Queues.Find([]byte(q.Name)) == q { // wait until this node has applied the deletion
+		select {
+		case <-time.After(time.Millisecond):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// Purged is the response to a purge request.
+type Purged struct {
+	Dropped uint64 `json:"dropped"`
+}
+
+func (a *api) purge(ctx context.Context, in *QueueParams) (out Purged, err error) {
+	q, err := a.findQueue(in.Queue)
+	if err != nil {
+		return out, err
+	}
+	type outcome struct {
+		dropped uint64
+		err     error
+	}
+	outcomes := make(chan outcome, 1)
+	q.Purge(func(dropped uint64, err error) { outcomes <- outcome{dropped, err} })
+	select {
+	case o := <-outcomes:
+		callerFromContext(ctx).addAuditField("messages", o.dropped)
+		return Purged{o.dropped}, o.err
+	case <-ctx.Done():
+		return out, context.Cause(ctx)
+	}
+}
+
+func (a *api) partitions(_ context.Context, in *struct {
+	QueueParams
+	After int `query:"after" minimum:"-1" maximum:"2147483647" default:"-1" doc:"Pagination cursor: the last partition of the previous page."`
+	LimitParam
+}) (page Page[Partition], err error) {
+	q, err := a.findQueue(in.Queue)
+	if err != nil {
+		return page, err
+	}
+	page.Items = []Partition{}
+	for n := in.After + 1; n < len(q.Partitions); n++ {
+		if len(page.Items) == in.Limit {
+			page.Next = strconv.Itoa(n - 1)
+			break
+		}
+		s := q.Partitions[n].Status()
+		p := Partition{Partition: s.Partition, Leads: q.Partitions[n].Leads(), Leader: s.Leader, Replicas: s.Replicas, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
+		for _, g := range s.Groups {
+			p.InFlight += g.Leased
+		}
+		page.Items = append(page.Items, p)
+	}
+	return page, nil
+}

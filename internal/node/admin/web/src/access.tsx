@@ -1,0 +1,199 @@
+// Access control: the permission test, users, ACL rules and the audit log of the admin API.
+import { useEffect, useRef } from 'preact/hooks'
+import { callApi, pathOf, withQuery } from './client'
+import { useData, useList } from './data'
+import { sentence } from './format'
+import { useHasRole } from './me'
+import { Pagination } from './queues'
+import { ReasonText } from './refusals'
+import { href, type Route } from './route'
+import { DialogButton, ErrorMessage, Field, Head, Table, Tabs, text, Time } from './ui'
+
+export function Access({ route }: { route: Route }) {
+  const tab = route.path[1] ?? 'test'
+  const hasRole = useHasRole()
+  const names: [string, string][] = [['test', 'Test permissions'], ['users', 'Users'], ['rules', 'ACL rules']]
+  if (hasRole('admin')) names.push(['audit', 'Audit log'])
+  return (
+    <>
+      <Head title="Access control" />
+      <div>
+        <Tabs label="Access control sections" current={tab} items={names.map(([name, title]) => [name, title, href(name === 'test' ? ['access'] : ['access', name])])} />
+        {tab === 'test' && <Test route={route} />}
+        {tab === 'users' && <Users route={route} />}
+        {tab === 'rules' && <Rules line={Number(route.query.get('line'))} />}
+        {tab === 'audit' && <Audit route={route} />}
+      </div>
+    </>
+  )
+}
+
+interface Verdict {
+  allowed: boolean
+  part: boolean // true if only some topics of a subscription's filter are allowed
+  rule: string
+  why: string
+}
+
+const verbs: [string, string][] = [['publish', 'Publish'], ['subscribe', 'Subscribe'], ['receive', 'Receive']]
+
+function Test({ route }: { route: Route }) {
+  const q = route.query
+  const verb = verbs.find(([name]) => q.has(name))?.[0] ?? 'publish'
+  const asked = q.has(verb)
+  const { data: v, failure } = useData<Verdict>(asked ? 'access/test?' + q : undefined)
+  return (
+    <>
+      <form
+        class="filters bar" key={String(q)}
+        onSubmit={(e) => {
+          e.preventDefault()
+          const form = new FormData(e.currentTarget)
+          location.hash = href(['access'], { user: text(form, 'user'), client: text(form, 'client'), address: text(form, 'address'), [text(form, 'verb')]: text(form, 'topic') })
+        }}
+      >
+        <Field label="Username"><input name="user" defaultValue={q.get('user') ?? ''} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <Field label="Client ID"><input name="client" defaultValue={q.get('client') ?? ''} placeholder="any" autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <Field label="IP address"><input name="address" defaultValue={q.get('address') ?? ''} placeholder="any" autocomplete="off" /></Field>
+        <Field label="Action"><select name="verb">{verbs.map(([name, words]) => <option key={name} value={name} selected={name === verb}>{words}</option>)}</select></Field>
+        <Field label="Topic"><input name="topic" required defaultValue={q.get(verb) ?? ''} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <button class="main">Run test</button>
+      </form>
+      <ErrorMessage failure={failure} />
+      {!asked && <p class="quiet">The result shows which ACL rule allows or denies the action. To share the result, copy the URL of this page.</p>}
+      {v && (
+        <p class="verdict" role="status">
+          <b class={v.allowed ? '' : 'bad'}>{v.allowed ? (v.part ? 'Partially allowed.' : 'Allowed.') : 'Denied.'}</b> {v.why && <ReasonText text={sentence(v.why)} />}
+        </p>
+      )}
+    </>
+  )
+}
+
+interface User {
+  name: string
+  groups: string[]
+  superuser: boolean
+}
+
+function Users({ route }: { route: Route }) {
+  const hasRole = useHasRole()
+  const after = route.query.get('after') ?? ''
+  const { data, failure } = useList<User>(withQuery('users', { limit: 100, after }), 100)
+  return (
+    <>
+      {hasRole('admin') && <div class="actions bar"><EditUser /></div>}
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <Table
+          label="Users" rows={data?.items} id={(u) => u.name}
+          columns={[
+            { head: 'Username', cell: (u) => u.name },
+            { head: 'Groups', cell: (u) => u.groups?.join(', ') || <span class="zero">–</span> },
+            { head: 'Superuser', wide: true, cell: (u) => (u.superuser ? 'yes' : 'no') },
+            ...(hasRole('admin') ? [{ head: 'Actions', cell: (u: User) => <div class="actions"><EditUser user={u} /><RemoveUser name={u.name} /></div> }] : []),
+          ]}
+          empty={<>No users. By default, only local clients can connect until you create a user: <code>millrace user add anna</code></>}
+        />
+      )}
+      <Pagination after={after} next={data?.next} path={['access', 'users']} />
+    </>
+  )
+}
+
+function EditUser({ user }: { user?: User }) {
+  return (
+    <DialogButton
+      label={user ? 'Edit…' : 'New user'} title={user ? `Edit user ${user.name}` : 'New user'} verb="Save"
+      run={async (form) => {
+        const name = user?.name ?? text(form, 'name')
+        const password = String(form.get('password') ?? '')
+        await callApi('PUT', pathOf('users', name), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), ...(password && { password }) })
+        return `User ${name} saved.`
+      }}
+    >
+      {!user && <Field label="Username"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>}
+      <Field label="Password" hint={user && 'Leave empty to keep the current password.'}><input name="password" type="password" required={!user} autocomplete="new-password" /></Field>
+      <Field label="Groups" hint="Separate with commas."><input name="groups" defaultValue={user?.groups?.join(', ')} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <label class="check"><input type="checkbox" name="superuser" defaultChecked={user?.superuser} /> Superuser (bypasses all ACL rules)</label>
+    </DialogButton>
+  )
+}
+
+function RemoveUser({ name }: { name: string }) {
+  return (
+    <DialogButton label="Delete…" title={`Delete user ${name}`} verb="Delete user" typed={name} danger run={async () => { await callApi('DELETE', pathOf('users', name)); return `User ${name} deleted.` }}>
+      <p>This user will no longer be able to connect.</p>
+    </DialogButton>
+  )
+}
+
+interface RuleFile {
+  path: string
+  text: string
+  version: string
+}
+
+/** Shows text with line numbers and highlights the rule that starts at the given line. */
+function Numbered({ text, line }: { text: string; line: number }) {
+  const lines = text.replace(/\n$/, '').split('\n')
+  const indent = (s = '') => s.search(/\S|$/)
+  let end = line // index of the first line after the rule
+  while (end < lines.length && indent(lines[end]) > indent(lines[line - 1])) end++
+  const chosen = useRef<HTMLLIElement>(null)
+  useEffect(() => chosen.current?.scrollIntoView({ block: 'center' }), [line])
+  return <ol class="lines mono">{lines.map((s, i) => <li key={i} ref={i === line - 1 ? chosen : undefined} class={i >= line - 1 && i < end ? 'chosen' : undefined}>{s || ' '}</li>)}</ol>
+}
+
+function Rules({ line }: { line: number }) {
+  const hasRole = useHasRole()
+  const { data: r, failure } = useData<RuleFile>('access/rules')
+  if (!r) return failure?.status === 404 ? <div class="empty">No ACL rules are configured, so every connected client can publish and subscribe to any topic. To add rules, set <code>access.rules</code> to the path of an ACL file.</div> : <ErrorMessage failure={failure} />
+  return (
+    <>
+      <div class="actions bar">
+        <span class="mono">{r.path}</span>
+        {hasRole('admin') && (
+          <DialogButton label="Edit…" title="Edit ACL rules" verb="Validate and apply" main run={async (form) => { await callApi('PUT', 'access/rules', { text: String(form.get('text')), version: r.version }); return 'ACL rules applied.' }}>
+            <Field label={r.path}><textarea class="tall" name="text" defaultValue={r.text} spellcheck={false} /></Field>
+          </DialogButton>
+        )}
+      </div>
+      <Numbered text={r.text} line={line} />
+    </>
+  )
+}
+
+interface AuditEntry {
+  time: string
+  who: string
+  role: string
+  address: string
+  method: string
+  path: string
+  status: number
+}
+
+function Audit({ route }: { route: Route }) {
+  const after = route.query.get('after') ?? ''
+  const { data, failure } = useList<AuditEntry>(withQuery('audit', { limit: 100, after }), 100, after ? 0 : 5)
+  return (
+    <>
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <Table
+          label="Audit log" rows={data?.items.map((d, i) => ({ ...d, i }))} id={(d) => d.i}
+          columns={[
+            { head: 'Time', cell: (d) => <Time at={d.time} /> },
+            { head: 'User', cell: (d) => <>{d.who} <small>{d.role}</small></> },
+            { head: 'Address', wide: true, cell: (d) => <span class="mono">{d.address}</span> },
+            { head: 'Request', cell: (d) => <span class="mono">{d.method} {d.path}</span> },
+            { head: 'Status', num: true, cell: (d) => <span class={d.status < 400 ? '' : 'bad'}>{d.status}</span> },
+          ]}
+          empty="No changes have been made through the admin API since the node started."
+        />
+      )}
+      <Pagination after={after} next={data?.next} path={['access', 'audit']} />
+    </>
+  )
+}

@@ -1,0 +1,51 @@
+// The list of active alarms.
+import { useData } from './data'
+import type { Overview } from './overview'
+import { ReasonText } from './refusals'
+import { href } from './route'
+import { Time } from './ui'
+
+export interface Alarm {
+  code: string
+  severity: 'critical' | 'warning'
+  subject?: string
+  text: string
+  since: string
+}
+
+const queueAlarm = /queue|members|letters/
+const clientAlarm = /client/
+
+/** Returns the URL of the view that shows the cause of an alarm, if there is one. */
+function alarmLink(a: Alarm): string | undefined {
+  if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
+  if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
+  if (['node_down', 'node_lagging', 'no_quorum'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])
+  return undefined
+}
+
+/** Lists alarms. Set own to omit their subject when the current view already names it. */
+export function Alarms({ list, own }: { list: Alarm[]; own?: boolean }) {
+  if (list.length === 0) return null
+  return (
+    <ul class="alarms" aria-label="Alarms">
+      {[...list].sort((a, b) => a.severity.localeCompare(b.severity)).map((a) => { // critical before warning
+        const to = alarmLink(a)
+        return (
+          <li key={a.code + a.subject}>
+            <span class={a.severity === 'critical' ? 'bad' : 'warn'}>{a.severity}</span>
+            <span>{a.subject && !own && <>{to ? <a href={to}>{a.subject}</a> : <b>{a.subject}</b>}: </>}<ReasonText text={a.text} />{!a.subject && to && <> (<a href={to}>details</a>)</>}</span>
+            <small>since <Time at={a.since} /></small>
+          </li>
+        )
+      })}
+    </ul>
+  )
+}
+
+/** Lists the alarms of one client or queue on its detail view. */
+export function AlarmsOf({ client, queue }: { client?: string; queue?: string }) {
+  const { data: o } = useData<Overview>('overview', 5)
+  const kind = client === undefined ? queueAlarm : clientAlarm
+  return <Alarms own list={o?.alarms.filter((a) => kind.test(a.code) && a.subject === (client ?? queue)) ?? []} />
+}

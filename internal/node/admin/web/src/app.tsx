@@ -1,0 +1,95 @@
+// The dashboard layout: navigation, the signed-in user and the connection status banner.
+import { type ComponentChildren, render } from 'preact'
+import { useEffect, useRef, useState } from 'preact/hooks'
+import { callApi, hasToken, signOut } from './client'
+import { Access } from './access'
+import { Clients } from './clients'
+import { ClusterView } from './cluster'
+import { Connectors, ConnectorView } from './connectors'
+import { useData, useLink } from './data'
+import { Explain, TraceView } from './explain'
+import { shortTime } from './format'
+import { Login } from './login'
+import type { Me } from './me'
+import { onDemand } from './on-demand'
+import { ClientView } from './one-client'
+import { OverviewPage } from './overview'
+import { QueueView } from './queue'
+import { Queues } from './queues'
+import { type Route, useRoute } from './route'
+import { Announcements, Head } from './ui'
+
+const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
+const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
+
+const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
+  overview: ['Overview', (route) => <OverviewPage route={route} />],
+  clients: ['Clients', (route) => (route.path[1] ? <ClientView id={route.path[1]} key={route.path[1]} /> : <Clients route={route} />)],
+  queues: ['Queues', (route) => (route.path[1] ? <QueueView route={route} key={route.path[1]} /> : <Queues route={route} />)],
+  connectors: ['Connectors', (route) => (route.path[1] ? <ConnectorView name={route.path[1]} key={route.path[1]} /> : <Connectors route={route} />)],
+  topics: ['Topics', (route) => <Topics route={route} />],
+  access: ['Access control', (route) => <Access route={route} />],
+  cluster: ['Cluster', () => <ClusterView />],
+  try: ['Test client', (route) => <TryIt route={route} />],
+  explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView id={route.path[1]} key={route.path[1]} /> : <Explain route={route} />)],
+}
+
+/** Signs out, and revokes the token if it was issued by a login. */
+async function logOut(me?: Me) {
+  if (me?.by === 'login') await callApi('DELETE', 'login').catch(() => {}) // the token expires even if this request fails
+  signOut()
+  location.reload()
+}
+
+function App() {
+  const route = useRoute()
+  const link = useLink()
+  const { data: me } = useData<Me>('me')
+  const here = route.path[0] ?? 'overview'
+  const view = pages[here]
+  const first = useRef(true)
+  useEffect(() => { // After navigation, focus the heading so that screen readers announce the new view.
+    if (!first.current) {
+      scrollTo(0, 0)
+      document.querySelector<HTMLElement>('h1')?.focus({ preventScroll: true })
+    }
+    first.current = false
+  }, [route.path.join('/')])
+  if (link.loginReason !== undefined) return <Login why={link.loginReason} />
+  return (
+    <div class="frame">
+      <header class="side">
+        <a class="brand" href="#/"><img src="assets/icon.svg" alt="" />Millrace</a>
+        <nav class="pages" aria-label="Main navigation">
+          {Object.entries(pages).map(([name, [title]]) => <a key={name} href={name === 'overview' ? '#/' : '#/' + name} aria-current={name === here ? 'page' : undefined}>{title}</a>)}
+        </nav>
+        <div class="about">
+          {me && <span class="version">{me.name || 'local user'}, {me.role}</span>}
+          <Theme />
+          {hasToken() && <button type="button" onClick={() => void logOut(me)}>Sign out</button>}
+        </div>
+      </header>
+      <main>
+        {link.lost && <p class="lost" role="alert">The node has been unreachable since {shortTime(link.lost)}. The data shown may be out of date. Reconnecting automatically.</p>}
+        {view ? view[1](route) : <><Head title="Page not found" /><p>This page does not exist. <a href="#/">Go to the overview.</a></p></>}
+      </main>
+      <Announcements />
+    </div>
+  )
+}
+
+const schemes = ['light dark', 'light', 'dark']
+
+/** A button that cycles through the system, light and dark themes. */
+function Theme() {
+  const [scheme, set] = useState(() => localStorage.getItem('millrace-theme') ?? schemes[0])
+  useEffect(() => {
+    document.documentElement.style.colorScheme = scheme
+    localStorage.setItem('millrace-theme', scheme)
+    dispatchEvent(new Event('theme'))
+  }, [scheme])
+  const name = scheme === schemes[0] ? 'auto' : scheme
+  return <button type="button" onClick={() => set(schemes[(schemes.indexOf(scheme) + 1) % 3])}>Theme: {name}</button>
+}
+
+render(<App />, document.body)

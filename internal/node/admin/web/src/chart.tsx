@@ -1,0 +1,83 @@
+// A time series chart with one or two lines. The legend shows the values at the cursor, or the current values.
+import { useEffect, useRef, useState } from 'preact/hooks'
+import uPlot from 'uplot'
+
+export interface Line {
+  name: string
+  values: (number | null)[]
+  now: number
+}
+
+export interface Span {
+  start: number // Unix time in seconds
+  step: number // seconds
+}
+
+const hour = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digit' })
+const day = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' })
+const height = 132
+const minutes = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440] // allowed intervals between ticks on the time axis
+
+/** Resolves a CSS custom property on an element to a color value that a canvas accepts. */
+export function colour(at: HTMLElement, name: string): string {
+  at.style.color = `var(${name})`
+  const c = getComputedStyle(at).color
+  at.style.color = ''
+  return c
+}
+
+/** Returns a counter that increases when the theme changes, so that canvases can be redrawn. */
+export function useThemeVersion(): number {
+  const [themeVersion, setThemeVersion] = useState(0)
+  useEffect(() => {
+    const changed = () => setThemeVersion((n) => n + 1)
+    const dark = matchMedia('(prefers-color-scheme: dark)')
+    dark.addEventListener('change', changed)
+    addEventListener('theme', changed)
+    return () => { dark.removeEventListener('change', changed); removeEventListener('theme', changed) }
+  }, [])
+  return themeVersion
+}
+
+function options(at: HTMLElement, lines: Line[], show: (n: number) => string, moved: (index?: number) => void): uPlot.Options {
+  const line = colour(at, '--line'), quiet = colour(at, '--quiet'), accent = colour(at, '--accent')
+  const font = '11px system-ui, sans-serif'
+  return {
+    width: at.clientWidth, height, legend: { show: false }, padding: [8, 16, null, 0],
+    cursor: { y: false, drag: { x: false, y: false }, sync: { key: 'time' }, points: { size: 5 } },
+    scales: { y: { range: (_, __, most) => [0, Math.max(most * 1.08, 1)] } },
+    axes: [
+      { stroke: quiet, font, size: 24, gap: 4, grid: { show: false }, ticks: { show: false }, space: 64, incrs: minutes.map((m) => m * 60), values: (_, at) => at.map((s) => (new Date(s * 1000).getHours() + new Date(s * 1000).getMinutes() ? hour : day).format(s * 1000)) },
+      { stroke: quiet, font, size: 58, gap: 6, grid: { stroke: line, width: 1 }, ticks: { show: false }, space: 34, values: (_, at) => at.map(show) },
+    ],
+    series: [{}, ...lines.map((_, i) => ({ stroke: i ? quiet : accent, width: 1.5, points: { show: false }, fill: i || lines.length > 1 ? undefined : accent.replace(/^rgb\((.*)\)$/, 'rgba($1, .08)') }))],
+    hooks: { setCursor: [(u) => moved(u.cursor.idx ?? undefined)] },
+  }
+}
+
+export function Chart({ title, span, lines, show }: { title: string; span: Span; lines: Line[]; show: (n: number) => string }) {
+  const box = useRef<HTMLDivElement>(null)
+  const plot = useRef<uPlot>(undefined)
+  const [index, setIndex] = useState<number>()
+  const themeVersion = useThemeVersion()
+  const data = () => [lines[0].values.map((_, i) => span.start + i * span.step), ...lines.map((l) => l.values)] as uPlot.AlignedData
+  useEffect(() => {
+    const at = box.current!
+    const u = (plot.current = new uPlot(options(at, lines, show, setIndex), data(), at))
+    const resized = new ResizeObserver(() => u.setSize({ width: at.clientWidth, height }))
+    resized.observe(at)
+    return () => { resized.disconnect(); u.destroy() }
+  }, [themeVersion, lines.length])
+  useEffect(() => plot.current?.setData(data()), [span, lines[0].values])
+  const value = (l: Line) => (index !== undefined ? l.values[index] : l.now)
+  const legend = lines.map((l) => `${l.name} ${show(value(l) ?? 0)}`)
+  return (
+    <figure class="chart">
+      <figcaption>
+        <b>{title}{index !== undefined && <small> {hour.format((span.start + index * span.step) * 1000)}</small>}</b>
+        {legend.map((s, i) => <span class={i ? 'second' : undefined} key={i}>{s}</span>)}
+      </figcaption>
+      <div ref={box} role="img" aria-label={`${title} over time. Current values: ${legend.join(', ')}`} />
+    </figure>
+  )
+}

@@ -1,0 +1,123 @@
+// The admin API client (docs/admin-api.md): requests, authentication and connection status. Paths are relative to the dashboard URL,
+// so the dashboard works behind a reverse proxy under any path prefix.
+
+/** An error from a failed API request. The status is 0 if there was no HTTP response. */
+export class Failure extends Error {
+  constructor(message: string, readonly status: number, readonly code = '') {
+    super(message)
+  }
+}
+
+export interface Page<T> {
+  items: T[]
+  next?: string
+}
+
+/** The connection and login status, shared by all requests. Each change creates a new object. */
+export interface Link {
+  lost?: Date // time when the node became unreachable
+  loginReason?: string // set when a login is required; holds the error to show, which may be empty
+}
+
+let link: Link = {}
+const linkWatchers = new Set<(l: Link) => void>()
+
+export const currentLink = () => link
+export function watchLink(f: (l: Link) => void): () => void {
+  linkWatchers.add(f)
+  return () => { linkWatchers.delete(f) }
+}
+
+function setLink(next: Link) {
+  if (next.lost?.getTime() === link.lost?.getTime() && next.loginReason === link.loginReason) return
+  link = next
+  for (const f of [...linkWatchers]) f(link)
+}
+
+const key = 'millrace-token'
+
+const token = () => sessionStorage.getItem(key) ?? localStorage.getItem(key)
+
+/** Stores the token for this tab, or across browser sessions if stay is true. */
+export function signIn(given: string, stay: boolean) {
+  signOut()
+  ;(stay ? localStorage : sessionStorage).setItem(key, given)
+  setLink({})
+}
+
+export function signOut() {
+  sessionStorage.removeItem(key)
+  localStorage.removeItem(key)
+}
+
+/** Reads the single sign-on result from the URL fragment. Stores the token on success, and returns the error message or ''. */
+export function completeSignOn(): string {
+  const [path, query] = location.hash.split('?')
+  if (path !== '#sign-on') return ''
+  const v = new URLSearchParams(query)
+  history.replaceState(null, '', '#/')
+  const given = v.get('token')
+  if (given) signIn(given, false)
+  return v.get('error') ?? ''
+}
+
+export const hasToken = () => token() !== null
+
+async function request(method: string, path: string, body: unknown, signal?: AbortSignal): Promise<Response> {
+  const headers: Record<string, string> = {}
+  const given = token()
+  if (given) headers.Authorization = 'Bearer ' + given
+  if (body !== undefined) headers['Content-Type'] = 'application/json'
+  let r: Response
+  try {
+    r = await fetch('api/v1/' + path, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body), cache: 'no-store' })
+  } catch (e) {
+    if (signal?.aborted) throw e
+    setLink({ ...link, lost: link.lost ?? new Date() })
+    throw new Failure('The node is unreachable.', 0, 'lost')
+  }
+  setLink({ ...link, lost: undefined })
+  if (r.ok) return r
+  const answer = await r.json().catch(() => undefined)
+  if (r.status === 401) setLink({ ...link, loginReason: given ? 'The token is invalid or has expired.' : '' })
+  throw new Failure(answer?.error ?? `Received ${r.status} ${r.statusText} without a JSON body. Check any proxy between the browser and the node.`, r.status, answer?.code)
+}
+
+/** Sends an API request and returns the decoded response. The path is relative to /api/v1/. Throws a Failure on error. */
+export async function callApi<T>(method: string, path: string, body?: unknown, signal?: AbortSignal): Promise<T> {
+  const r = await request(method, path, body, signal)
+  if (r.status === 204) return undefined as T
+  try {
+    return (await r.json()) as T
+  } catch (e) {
+    if (signal?.aborted) throw e
+    throw new Failure('The response is incomplete or is not valid JSON. Check any proxy between the browser and the node.', r.status)
+  }
+}
+
+/** Fetches pages until it has the wanted number of items or the list ends. A short page is not necessarily the last page. */
+export async function collect<T>(path: string, want: number, signal?: AbortSignal): Promise<Page<T>> {
+  const cursor = /^queues\/[^/]+\/messages/.test(path) ? 'offset' : 'after'
+  const items: T[] = []
+  for (;;) {
+    const page = await callApi<Page<T>>('GET', path, undefined, signal)
+    items.push(...page.items)
+    if (!page.next || items.length >= want) return { items, next: page.next }
+    path = withQuery(path, { [cursor]: page.next, limit: want - items.length })
+  }
+}
+
+/** Sets query parameters on a path. An empty or undefined value removes the parameter. */
+export function withQuery(path: string, set: Record<string, string | number | undefined>): string {
+  const [bare, query] = path.split('?')
+  const v = new URLSearchParams(query)
+  for (const [name, value] of Object.entries(set)) {
+    if (value === undefined || value === '') v.delete(name)
+    else v.set(name, String(value))
+  }
+  const text = v.toString()
+  return text ? `${bare}?${text}` : bare
+}
+
+/** Joins URL-encoded segments into a path. */
+export const pathOf = (...segments: (string | number)[]) => segments.map((s) => encodeURIComponent(s)).join('/')

@@ -1,0 +1,79 @@
+// The list of connected clients and offline sessions, with server-side search.
+import { withQuery } from './client'
+import { useList } from './data'
+import { countCell, Pagination } from './queues'
+import { href, type Route } from './route'
+import { ErrorMessage, Field, Head, Table, text, Time } from './ui'
+
+export interface Client {
+  id: string
+  connected: boolean
+  user: string
+  address: string
+  listener: string
+  protocol: string
+  keep_alive: number
+  since: string
+  session_expiry: number
+  ends?: string
+  subscriptions: number
+  in_flight: number
+  waiting: number
+  waiting_bytes: number
+}
+
+const fields: [string, string, string][] = [
+  ['id', 'Client ID prefix', 'sensor-'],
+  ['user', 'Username', ''],
+  ['address', 'IP address', '10.0.0.0/8'],
+  ['topic', 'Receives topic', 'plant/7/state'],
+  ['filter', 'Subscription filter', 'plant/#'],
+  ['waiting', 'Min. queued', '100'],
+]
+
+export function Clients({ route }: { route: Route }) {
+  const keep = Object.fromEntries([...fields.map(([name]) => name), 'connected'].map((name) => [name, route.query.get(name) ?? '']).filter(([, v]) => v))
+  const after = route.query.get('after') ?? ''
+  const searched = Object.keys(keep).length > 0
+  const { data, failure } = useList<Client>(withQuery('clients', { ...keep, limit: 50, after }), 50, searched ? 0 : 5) // a search may scan every client, so it is not polled
+  return (
+    <>
+      <Head title="Clients" />
+      <form
+        class="filters" role="search" key={JSON.stringify(keep)}
+        onSubmit={(e) => {
+          e.preventDefault()
+          const form = new FormData(e.currentTarget)
+          location.hash = href(['clients'], Object.fromEntries([...form.keys()].map((name) => [name, text(form, name)])))
+        }}
+      >
+        {fields.map(([name, label, example]) => (
+          <Field label={label} key={name}><input name={name} defaultValue={keep[name]} placeholder={example} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        ))}
+        <Field label="Status"><select name="connected"><option value="">any</option><option value="true" selected={keep.connected === 'true'}>connected</option><option value="false" selected={keep.connected === 'false'}>offline</option></select></Field>
+        <button class="main">Search</button>
+        {searched && <a class="reset" href={href(['clients'])}>Reset</a>}
+      </form>
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <div>
+          <Table
+            label="Clients" rows={data && [...data.items].sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }))} id={(c) => c.id}
+            columns={[
+              { head: 'Client ID', cell: (c) => <a href={href(['clients', c.id])}>{c.id}</a> },
+              { head: 'Username', wide: true, cell: (c) => c.user || <span class="zero">–</span> },
+              { head: 'Address', wide: true, cell: (c) => <span class="mono">{c.address}</span> },
+              { head: 'Status', cell: (c) => (c.connected ? <>connected since <Time at={c.since} /></> : <span class="warn">offline</span>) },
+              { head: 'Subscriptions', num: true, wide: true, cell: (c) => countCell(c.subscriptions) },
+              { head: 'In flight', num: true, wide: true, cell: (c) => countCell(c.in_flight) },
+              { head: 'Queued', num: true, cell: (c) => countCell(c.waiting) },
+              { head: 'MQTT version', num: true, wide: true, cell: (c) => c.protocol },
+            ]}
+            empty={searched ? 'No clients match these filters. Refused connections are listed under Diagnostics.' : <>No clients. To connect one, run <code>millrace sub '#'</code> on the broker host.</>}
+          />
+          <Pagination after={after} next={data?.next} path={['clients']} keep={keep} />
+        </div>
+      )}
+    </>
+  )
+}

@@ -1,0 +1,111 @@
+// The cluster's nodes, as seen by the node that serves the dashboard.
+import { callApi, pathOf, withQuery } from './client'
+import { useData } from './data'
+import { count, wait } from './format'
+import { useHasRole } from './me'
+import { countCell } from './queues'
+import { ActionButton, DialogButton, ErrorMessage, Field, Head, Table, text } from './ui'
+
+interface Cluster {
+  id: string
+  node: number
+  replication_factor: number
+  groups_without_quorum: number
+  fault_tolerance?: { nodes: number; zones: number; limited_by: string }
+  fault_tolerance_error?: string
+  nodes: Node[]
+}
+
+interface Node {
+  number: number
+  name: string
+  address: string
+  up: boolean
+  replicas: number
+  leads: number
+  zone?: string
+  drained?: boolean
+  disk_low?: boolean
+  lagging?: boolean
+  out_of_sync: number
+  lag_ms: number
+  round_trip_ms: number
+}
+
+interface Moves {
+  leaderships: number
+  replicas: number
+}
+
+const nameOf = (n: Node) => n.name || String(n.number)
+const hasZones = (c: Cluster) => c.nodes.some((n) => n.zone)
+
+function Tolerance({ cluster }: { cluster: Cluster }) {
+  const t = cluster.fault_tolerance
+  const figure = (n: number) => <strong class={n ? undefined : 'bad'}>{n}</strong>
+  return (
+    <p>
+      Replication factor: <strong>{cluster.replication_factor}</strong>.
+      Node failures tolerated now: {t ? figure(t.nodes) : `unknown (${cluster.fault_tolerance_error})`}
+      {t && 2 * t.nodes + 1 < cluster.replication_factor && ` (limited by ${t.limited_by})`}.
+      {t && hasZones(cluster) && <> Zone failures tolerated now: {figure(t.zones)}.</>}
+    </p>
+  )
+}
+
+export function ClusterView() {
+  const hasRole = useHasRole()
+  const { data, failure } = useData<Cluster>('cluster?fault_tolerance=true', 2)
+  const { data: moves } = useData<Moves>(data && 'cluster/moves', 10)
+  const alone = failure?.status === 404
+  return (
+    <>
+      <Head title="Cluster">
+        {data && hasRole('admin') && <ActionButton label="Rebalance" run={async () => { await callApi('POST', 'cluster/rebalance'); return 'Rebalancing replicas and partition leaders.' }} />}
+      </Head>
+      {alone
+        ? <div class="empty">This node is standalone, so its data is not replicated. To form a cluster, set <code>cluster.address</code> and <code>cluster.join</code>, or run <code>millrace serve --cluster ADDRESS --join ADDRESS,…</code>. With three nodes, queues survive the failure of one node.</div>
+        : <ErrorMessage failure={failure} />}
+      {data && <Tolerance cluster={data} />}
+      {moves && moves.leaderships + moves.replicas > 0 && <p role="status">In progress: {count(moves.replicas)} replica moves and {count(moves.leaderships)} leadership transfers.</p>}
+      {data !== undefined && data.groups_without_quorum > 0 && <p class="trouble" role="alert">Raft groups without a quorum: {count(data.groups_without_quorum)}. Their queues and persistent sessions are unavailable. Start the nodes that are down, or free their disk space.</p>}
+      {(data || !failure) && (
+        <Table
+          label="Nodes" rows={data?.nodes} id={(n) => n.number} empty="No nodes."
+          columns={[
+            { head: 'Node', cell: (n) => <>{nameOf(n)} <small>ID {n.number}{n.number === data?.node && ', this node'}</small></> },
+            { head: 'State', cell: (n) => (!n.up && n.number !== data?.node ? <span class="bad">down</span> : n.disk_low ? <span class="bad">low disk</span> : n.lagging ? <span class="warn">lagging</span> : n.drained ? <span class="warn">drained</span> : 'up') },
+            ...(data && hasZones(data) ? [{ head: 'Zone', wide: true, cell: (n: Node) => n.zone ?? '' }] : []),
+            { head: 'Replicas', num: true, wide: true, cell: (n) => countCell(n.replicas) },
+            { head: 'Partition leaders', num: true, wide: true, cell: (n) => countCell(n.leads) },
+            { head: 'Out of sync', num: true, cell: (n) => (n.out_of_sync ? <span class="bad">{count(n.out_of_sync)}</span> : countCell(0)) },
+            { head: 'Lag', num: true, wide: true, cell: (n) => countCell(n.lag_ms, wait) },
+            { head: 'Round-trip time', num: true, wide: true, cell: (n) => countCell(n.round_trip_ms, wait) },
+            { head: 'Address', wide: true, cell: (n) => <span class="mono">{n.address}</span> },
+            ...(hasRole('admin') ? [{ head: 'Actions', cell: (n: Node) => <NodeActions n={n} all={data!.nodes} here={n.number === data!.node} /> }] : []),
+          ]}
+        />
+      )}
+    </>
+  )
+}
+
+function NodeActions({ n, all, here }: { n: Node; all: Node[]; here: boolean }) {
+  const name = nameOf(n), path = pathOf('cluster', 'nodes', n.number)
+  return (
+    <div class="actions">
+      {n.drained
+        ? <ActionButton label="Undrain" run={async () => { await callApi('DELETE', path + '/drain'); return `Node ${name} undrained. It can lead partitions again.` }} />
+        : <ActionButton label="Drain" run={async () => { await callApi('PUT', path + '/drain'); return `Draining node ${name}. Partition leadership is moving to other nodes.` }} />}
+      {!here && (
+        <DialogButton
+          label="Remove…" title={`Remove node ${name}`} verb="Remove node" typed={name} danger
+          run={async (form) => { await callApi('DELETE', withQuery(path, { heir: text(form, 'heir') })); return `Node ${name} removed from the cluster.` }}
+        >
+          <p>Use this to decommission a node or to remove a permanently failed node. Removal completes when its replicas have moved to other nodes.</p>
+          <Field label="Move replicas to"><select name="heir"><option value="">all other nodes</option>{all.filter((o) => o !== n).map((o) => <option key={o.number} value={o.number}>{nameOf(o)}</option>)}</select></Field>
+        </DialogButton>
+      )}
+    </div>
+  )
+}

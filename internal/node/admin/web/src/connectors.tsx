@@ -1,0 +1,124 @@
+// Connectors, which exchange messages with remote brokers and endpoints.
+import { callApi, pathOf, withQuery } from './client'
+import { useData, useList } from './data'
+import { count, duration } from './format'
+import { useHasRole } from './me'
+import { countCell } from './queues'
+import { href, type Route } from './route'
+import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
+
+interface Connector {
+  name: string
+  to: string
+  state: string
+  nodes: string[]
+  error?: string
+  waiting: number
+  oldest?: string
+  room_seconds?: number
+  set_aside: number
+  dropped: number
+  sent: number
+  received: number
+}
+
+interface Connection {
+  node: string
+  direction: string
+  partition: number
+  up: boolean
+  since: string
+  error?: string
+  retries: number
+}
+
+const queueOf = (name: string) => 'connector.' + name
+
+const tone: Record<string, string> = { waiting: 'bad', paused: 'warn' }
+
+const State = ({ c }: { c: Connector }) => <span class={tone[c.state]} title={c.error}>{c.state}</span>
+
+/** Shows the number of permanently rejected messages, linked to the dead letters of the connector's queue. */
+const DeadLetterCount = ({ c }: { c: Connector }) => (c.set_aside ? <a class="bad" href={href(['queues', queueOf(c.name), 'letters'])}>{count(c.set_aside)}</a> : countCell(0))
+
+const TimeUntilFull = ({ c }: { c: Connector }) => (c.waiting && c.room_seconds ? <>{duration(c.room_seconds)}</> : <span class="zero">–</span>)
+
+export function Connectors({ route }: { route: Route }) {
+  const after = route.query.get('after') ?? ''
+  const { data, failure } = useList<Connector>(withQuery('connectors', { limit: 100, after }), 100, 3)
+  return (
+    <>
+      <Head title="Connectors" />
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <Table
+          label="Connectors" rows={data?.items} id={(c) => c.name}
+          columns={[
+            { head: 'Connector', cell: (c) => <a href={href(['connectors', c.name])}>{c.name}</a> },
+            { head: 'Remote endpoint', wide: true, cell: (c) => c.to },
+            { head: 'State', cell: (c) => <State c={c} /> },
+            { head: 'Delay', num: true, cell: (c) => (c.waiting ? <Age of={c.oldest} /> : <span class="zero">–</span>) },
+            { head: 'Backlog', num: true, cell: (c) => countCell(c.waiting) },
+            { head: 'Time until full', num: true, wide: true, cell: (c) => <TimeUntilFull c={c} /> },
+            { head: 'Dead letters', num: true, cell: (c) => <DeadLetterCount c={c} /> },
+            { head: 'Dropped', num: true, wide: true, cell: (c) => countCell(c.dropped) },
+          ]}
+          empty="No connectors are configured."
+        />
+      )}
+    </>
+  )
+}
+
+export function ConnectorView({ name }: { name: string }) {
+  const hasRole = useHasRole()
+  const path = pathOf('connectors', name)
+  const { data: c, failure } = useData<Connector & { connections: Connection[] }>(path, 2)
+  return (
+    <>
+      <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}</Head>
+      <ErrorMessage failure={failure} />
+      {c && (
+        <>
+          <p>{c.to}: <State c={c} />{c.error && <>, {c.error}</>}</p>
+          <Figures>
+            <Figure name="Backlog" alarm={c.state === 'waiting' && c.waiting > 0}><a href={href(['queues', queueOf(name)])}>{count(c.waiting)}</a></Figure>
+            <Figure name="Delay">{c.waiting ? <Age of={c.oldest} /> : '–'}</Figure>
+            <Figure name="Time until full"><TimeUntilFull c={c} /></Figure>
+            <Figure name="Dead letters" alarm={c.set_aside > 0}><DeadLetterCount c={c} /></Figure>
+            <Figure name="Sent">{count(c.sent)}</Figure>
+            <Figure name="Received">{count(c.received)}</Figure>
+          </Figures>
+          <Section title="Connections">
+            <Table
+              label="Connections" rows={c.connections} id={(l) => l.direction + l.partition} empty="No connections."
+              columns={[
+                { head: 'Direction', cell: (l) => l.direction },
+                { head: 'Partition', num: true, cell: (l) => l.partition },
+                { head: 'Node', cell: (l) => l.node },
+                { head: 'State', cell: (l) => (l.up ? 'up' : <span class="bad">down</span>) },
+                { head: 'Since', cell: (l) => <Time at={l.since} /> },
+                { head: 'Error', cell: (l) => l.error ?? '–' },
+              ]}
+            />
+          </Section>
+        </>
+      )}
+    </>
+  )
+}
+
+function Actions({ c, path }: { c: Connector; path: string }) {
+  const queue = pathOf('queues', queueOf(c.name))
+  return (
+    <>
+      <ActionButton label="Test connection" run={async () => (await callApi<{ answer: string }>('POST', path + '/try')).answer} />
+      {c.state === 'paused'
+        ? <ActionButton label="Resume" run={async () => { await callApi('POST', queue + '/resume'); return `Connector ${c.name} resumed.` }} />
+        : <ActionButton label="Pause" run={async () => { await callApi('POST', queue + '/pause'); return `Connector ${c.name} paused.` }} />}
+      <DialogButton label="Send retained…" title="Send retained messages" verb="Send" run={async () => `${count((await callApi<{ messages: number }>('POST', path + '/sync')).messages)} retained messages sent.`}>
+        <p>Resends retained messages to the remote endpoint. Use this if the endpoint has lost them.</p>
+      </DialogButton>
+    </>
+  )
+}

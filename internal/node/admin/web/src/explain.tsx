@@ -1,0 +1,169 @@
+// Diagnostics: recent client errors, and time-limited traces of the broker's decisions.
+import { useEffect, useState } from 'preact/hooks'
+import { callApi, Failure, pathOf, withQuery } from './client'
+import { useList } from './data'
+import { count } from './format'
+import { useHasRole } from './me'
+import { type Refusal, Refusals } from './refusals'
+import { href, type Route } from './route'
+import { ActionButton, ErrorMessage, Field, Head, Section, Table, text, Time } from './ui'
+
+interface Trace {
+  id: number
+  client?: string
+  topic?: string
+  address?: string
+  ends: string
+  ended: boolean
+  records: number
+  lost: number
+}
+
+interface Decision {
+  seq: number
+  time: string
+  event: string
+  client?: string
+  address?: string
+  topic?: string
+  qos: number
+  packet_id?: number
+  code: number
+  reason?: string
+  detail?: string
+}
+
+const subject = (t: Trace) => (t.client ? `client ${t.client}` : t.topic ? `topic ${t.topic}` : `address ${t.address}`)
+
+export function Explain({ route }: { route: Route }) {
+  const hasRole = useHasRole()
+  const { data: refusals, failure } = useList<Refusal>('refusals?limit=100', 100, 3)
+  const { data: traces, failure: traceFailure } = useList<Trace>('traces', 100, 3)
+  return (
+    <>
+      <Head title="Diagnostics" />
+      <Section title="Traces" note="record broker events for a client, topic or IP address">
+        {hasRole('operator') && <StartTrace route={route} key={String(route.query)} />}
+        <ErrorMessage failure={traceFailure} />
+        {(traces || !traceFailure) && (
+          <Table
+            label="Traces" rows={traces?.items} id={(t) => t.id}
+            columns={[
+              { head: 'Target', cell: (t) => <a href={href(['explain', t.id])}>{subject(t)}</a> },
+              { head: 'Events', num: true, cell: (t) => count(t.records) },
+              { head: 'End time', cell: (t) => (t.ended ? 'ended' : <Time at={t.ends} />) },
+            ]}
+            empty="No traces. Start a trace, then reproduce the problem to see how the broker handles it."
+          />
+        )}
+      </Section>
+      <Section title="Recent errors" note="refused requests, dropped or rejected messages, and session takeovers">
+        <ErrorMessage failure={failure} />
+        {(refusals || !failure) && <Refusals rows={refusals?.items} />}
+      </Section>
+    </>
+  )
+}
+
+const kinds: [string, string, string][] = [['client', 'Client ID', 'sensor-7'], ['topic', 'Topic filter', 'plant/7/#'], ['address', 'IP address', '10.0.0.5']]
+
+function StartTrace({ route }: { route: Route }) {
+  const [kind, choose] = useState(kinds.find(([name]) => route.query.has(name)) ?? kinds[0])
+  const [failure, setFailure] = useState<Failure>()
+  return (
+    <form
+      class="filters"
+      onSubmit={async (e) => {
+        e.preventDefault()
+        const form = new FormData(e.currentTarget)
+        try {
+          const t = await callApi<Trace>('POST', 'traces', { [kind[0]]: text(form, 'subject'), lasting: text(form, 'lasting') })
+          location.hash = href(['explain', t.id])
+        } catch (e) {
+          setFailure(e as Failure)
+        }
+      }}
+    >
+      <Field label="Trace by"><select name="kind" onChange={(e) => choose(kinds[e.currentTarget.selectedIndex])}>{kinds.map((k) => <option key={k[0]} selected={k === kind}>{k[0]}</option>)}</select></Field>
+      <Field label={kind[1]}><input name="subject" required placeholder={kind[2]} defaultValue={route.query.get(kind[0]) ?? ''} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label="Duration"><select name="lasting"><option value="1m">1 minute</option><option value="5m" selected>5 minutes</option><option value="1h">1 hour</option></select></Field>
+      <button class="main">Start trace</button>
+      <ErrorMessage failure={failure} />
+    </form>
+  )
+}
+
+const maxEvents = 500 // maximum number of events shown
+
+interface Decisions {
+  items: Decision[]
+  next: number
+  ended: boolean
+}
+
+/** Long-polls the events of a trace and returns them newest first. */
+function useDecisions(id: string): { list: Decision[]; failure?: Failure } {
+  const [state, set] = useState<{ list: Decision[]; failure?: Failure }>({ list: [] })
+  useEffect(() => {
+    const left = new AbortController()
+    let timer = 0
+    const follow = async (after: number) => {
+      try {
+        const got = await callApi<Decisions>('GET', withQuery(pathOf('traces', id, 'records'), { after, wait: 10, limit: maxEvents }), undefined, left.signal)
+        set(({ list }) => ({ list: [...got.items.reverse(), ...list].slice(0, maxEvents) }))
+        if (!got.ended) void follow(got.next)
+      } catch (e) {
+        if (left.signal.aborted) return
+        set(({ list }) => ({ list, failure: e as Failure }))
+        if ((e as Failure).status !== 404) timer = window.setTimeout(() => void follow(after), 2000)
+      }
+    }
+    void follow(0)
+    return () => { left.abort(); clearTimeout(timer) }
+  }, [id])
+  return state
+}
+
+const events: Record<string, string> = {
+  connect_refused: 'connect refused',
+  connection_refused: 'connection refused',
+  subscribe_refused: 'subscribe refused',
+  publish: 'publish received',
+  publish_refused: 'publish refused',
+  matched: 'matched subscriptions',
+  denied: 'delivery not authorized',
+  queued: 'queued for the client',
+  acknowledged: 'acknowledged by the client',
+  answered: 'response sent to the publisher',
+}
+
+const isError = (d: Decision) => /refused|denied|dropped/.test(d.event) || d.code >= 0x80
+
+export function TraceView({ id }: { id: string }) {
+  const hasRole = useHasRole()
+  const { data: traces } = useList<Trace>('traces', 100, 3)
+  const t = traces?.items.find((t) => String(t.id) === id)
+  const { list, failure } = useDecisions(id)
+  return (
+    <>
+      <Head title={t ? `Trace of ${subject(t)}` : 'Trace'} trail={['Diagnostics', href(['explain'])]}>
+        {t && <small>{t.ended ? 'ended' : <>until <Time at={t.ends} /></>}{t.lost > 0 && `, ${count(t.lost)} oldest events discarded`}</small>}
+        {t && hasRole('operator') && <ActionButton label="Delete trace" run={async () => { await callApi('DELETE', pathOf('traces', id)); location.hash = href(['explain']); return 'Trace deleted.' }} />}
+      </Head>
+      <ErrorMessage failure={failure} />
+      {failure?.status !== 404 && (
+        <Table
+          log label="Trace events, newest first" rows={list} id={(d) => d.seq}
+          columns={[
+            { head: 'Time', cell: (d) => <Time at={d.time} exact /> },
+            { head: 'Event', cell: (d) => <span class={isError(d) ? 'bad' : undefined}>{events[d.event] ?? d.event}</span> },
+            { head: 'Client ID', cell: (d) => (d.client ? <a class="name" href={href(['clients', d.client])}>{d.client}</a> : '–') },
+            { head: 'Topic', cell: (d) => d.topic && <span class="mono">{d.topic}</span> },
+            { head: 'Details', cell: (d) => (d.detail || d.code ? <>{d.detail ?? d.reason} {d.code > 0 && <small>0x{d.code.toString(16)}{d.detail && ' ' + d.reason}</small>}</> : null) },
+          ]}
+          empty="No events yet. Events appear here in real time when a matching client connects, publishes or subscribes."
+        />
+      )}
+    </>
+  )
+}

@@ -1,0 +1,177 @@
+// Queue messages: browse without consuming, publish, and redrive dead letters.
+import { useState } from 'preact/hooks'
+import { callApi, pathOf } from './client'
+import { useData, useList } from './data'
+import { count } from './format'
+import { useHasRole } from './me'
+import { type Queue } from './queues'
+import { href, type Route, setQuery } from './route'
+import { DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
+
+export interface Properties {
+  content_type?: string
+  message_expiry?: number
+  response_topic?: string
+  user?: { key: string; value: string }[]
+}
+
+interface Message {
+  partition: number
+  offset: number
+  time: string
+  levels: string
+  captured?: boolean
+  settled?: boolean
+  expires?: string
+  not_before?: string
+  payload?: string
+  payload_base64?: string
+  properties?: Properties
+}
+
+/** Shows a payload as text, or as hex if it is binary. Long payloads are truncated. */
+export function Payload({ m }: { m: { payload?: string; payload_base64?: string } }) {
+  const most = 4000
+  if (m.payload_base64 !== undefined) {
+    const b = atob(m.payload_base64)
+    const hex = [...b.slice(0, 64)].map((c) => c.charCodeAt(0).toString(16).padStart(2, '0')).join(' ')
+    return <pre>{hex}{b.length > 64 && ' …'} <small>{count(b.length)} bytes (binary)</small></pre>
+  }
+  const p = m.payload ?? ''
+  if (p === '') return <small>empty</small>
+  return <pre>{p.slice(0, most)}{p.length > most && <small> … {count(p.length)} characters</small>}</pre>
+}
+
+export function UserProperties({ list = [] }: { list?: { key: string; value: string }[] }) {
+  return <>{list.map((u, i) => <div class="mono" key={i}><small>{u.key}</small> {u.value}</div>)}</>
+}
+
+export function Messages({ name, partitions, route }: { name: string; partitions: number; route: Route }) {
+  const partition = route.query.get('partition') ?? '0'
+  const offset = route.query.get('offset') ?? '0'
+  const { data, failure } = useList<Message>(`${pathOf('queues', name, 'messages')}?limit=25&partition=${partition}&offset=${offset}`, 25, 5)
+  const here = ['queues', name, 'messages']
+  return (
+    <div class="messages">
+      <form class="filters" onSubmit={(e) => e.preventDefault()}>
+        {partitions > 1 && (
+          <Field label={`Partition (0 to ${partitions - 1})`}>
+            <input type="number" min={0} max={partitions - 1} value={partition} onChange={(e) => setQuery({ partition: e.currentTarget.value, offset: undefined })} />
+          </Field>
+        )}
+        <Field label="Start offset"><input type="number" min={0} value={offset} onChange={(e) => setQuery({ offset: e.currentTarget.value })} /></Field>
+      </form>
+      <ErrorMessage failure={failure} />
+      <Table
+        label="Messages" rows={data?.items} id={(m) => m.offset}
+        columns={[
+          { head: 'Offset', num: true, cell: (m) => m.offset },
+          { head: 'Stored at', cell: (m) => <Time at={m.time} /> },
+          { head: hasCaptured(data?.items) ? 'Topic' : 'Subtopic', wide: true, cell: (m) => <span class="mono">{m.levels || '–'}</span> },
+          { head: 'Payload', cell: (m) => <Payload m={m} /> },
+          { head: 'Properties', wide: true, cell: (m) => <UserProperties list={m.properties?.user} /> },
+          { head: 'State', wide: true, cell: (m) => (m.settled ? <span class="zero">processed</span> : m.not_before && new Date(m.not_before) > new Date() ? <>delayed until <Time at={m.not_before} /></> : 'pending') },
+        ]}
+        empty="No messages found."
+      />
+      <p class="more">
+        {offset !== '0' && <a href={href(here, { partition })}>First page</a>}
+        {data?.next && <a href={href(here, { partition, offset: data.next })}>Next page</a>}
+      </p>
+    </div>
+  )
+}
+
+const hasCaptured = (list?: Message[]) => list?.some((m) => m.captured)
+
+const property = (m: Message, key: string) => m.properties?.user?.find((u) => u.key === key)?.value ?? ''
+
+const reasons: Record<string, string> = {
+  max_deliveries: 'delivery limit reached (max_deliveries)',
+  rejected: 'rejected by a consumer',
+}
+
+/** Lists the dead letters of a queue with the reason for each. */
+export function DeadLetters({ name, total, route }: { name: string; total: number; route: Route }) {
+  const hasRole = useHasRole()
+  const dead = name + '.dlq'
+  const partition = route.query.get('partition') ?? '0'
+  const offset = route.query.get('offset') ?? '0'
+  const { data: q } = useData<Queue>(total ? pathOf('queues', dead) : undefined)
+  const { data, failure } = useList<Message>(total ? `${pathOf('queues', dead, 'messages')}?limit=50&partition=${partition}&offset=${offset}` : undefined, 50, 5)
+  const [chosen, choose] = useState<ReadonlySet<string>>(new Set())
+  const place = (m: Message) => `${m.partition}:${m.offset}`
+  const toggle = (id: string) => choose((old) => { const next = new Set(old); if (!next.delete(id)) next.add(id); return next })
+  if (total === 0) return <div class="empty">No dead letters. A message is dead-lettered when a consumer rejects it or when it reaches the <code>max_deliveries</code> limit.</div>
+  const letters = (data?.items ?? []).filter((m) => !m.settled)
+  const selected = letters.filter((m) => chosen.has(place(m)))
+  return (
+    <>
+      {hasRole('operator') && (
+        <div class="actions bar">
+          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length || 'all'} dead letters to ${name}`} verb="Redrive" main run={async () => { const result = await redrive(dead, selected); choose(new Set()); return result }}>
+            <p>Each message is redelivered to the consumer group that failed to process it. If processing fails again, the message is dead-lettered again.</p>
+          </DialogButton>
+          <a href={href(['queues', dead])}>{dead}</a>
+        </div>
+      )}
+      <ErrorMessage failure={failure} />
+      <Table
+        label="Dead letters" rows={data && letters} id={place}
+        columns={[
+          ...(hasRole('operator') ? [{ head: 'Select', cell: (m: Message) => <input type="checkbox" aria-label={`Select offset ${m.offset}`} checked={chosen.has(place(m))} onChange={() => toggle(place(m))} /> }] : []),
+          { head: 'Time', cell: (m) => <Time at={m.time} /> },
+          { head: 'Reason', cell: (m) => reasons[property(m, 'dlq-reason')] ?? property(m, 'dlq-reason') },
+          { head: 'Group', cell: (m) => property(m, 'dlq-group') },
+          { head: 'Source', wide: true, cell: (m) => `partition ${property(m, 'source-partition')}, offset ${property(m, 'source-offset')}` },
+          { head: 'Payload', cell: (m) => <Payload m={m} /> },
+        ]}
+        empty="No dead letters on this page."
+      />
+      <p class="more">
+        {offset !== '0' && <a href={href(['queues', name, 'letters'], { partition })}>First page</a>}
+        {data?.next && <a href={href(['queues', name, 'letters'], { partition, offset: data.next })}>Next page</a>}
+        {(q?.partitions ?? 1) > 1 && Array.from({ length: q!.partitions }, (_, i) => <a key={i} href={href(['queues', name, 'letters'], { partition: i })} aria-current={String(i) === partition || undefined}>Partition {i}</a>)}
+      </p>
+    </>
+  )
+}
+
+interface Redriven {
+  moved: number
+  dropped: number
+  stuck: number
+  left: number
+}
+
+async function redrive(dead: string, chosen: Message[]): Promise<string> {
+  const path = pathOf('queues', dead, 'redrive')
+  const body = chosen.length ? { letters: chosen.map(({ partition, offset }) => ({ partition, offset })) } : {}
+  let moved = 0
+  for (;;) {
+    const r = await callApi<Redriven>('POST', path, body)
+    moved += r.moved
+    if (chosen.length || r.left <= r.stuck || r.moved + r.dropped === 0) {
+      return `${count(moved)} messages redriven.` + (r.stuck ? ` ${count(r.stuck)} skipped because their consumer group no longer exists.` : '')
+    }
+  }
+}
+
+export function PublishMessage({ name }: { name: string }) {
+  return (
+    <DialogButton
+      label="Publish…" title={`Publish to ${name}`} verb="Publish"
+      run={async (form) => {
+        const at = await callApi<{ partition: number; offset: number }>('POST', pathOf('queues', name, 'messages'), {
+          payload: String(form.get('payload') ?? ''), levels: text(form, 'levels'), partition_key: text(form, 'key'), delay: text(form, 'delay'),
+        })
+        return `Stored in partition ${at.partition} at offset ${at.offset}.`
+      }}
+    >
+      <Field label="Payload"><textarea name="payload" spellcheck={false} /></Field>
+      <Field label="Subtopic" hint={`Optional. Topic levels after $queue/${name}/, such as eu/paris.`}><input name="levels" autocomplete="off" spellcheck={false} /></Field>
+      <Field label="Partition key" hint="Messages with the same key stay in order."><input name="key" autocomplete="off" spellcheck={false} /></Field>
+      <Field label="Delay" hint="Optional. Delivery delay, such as 5s or 2h."><input name="delay" autocomplete="off" /></Field>
+    </DialogButton>
+  )
+}

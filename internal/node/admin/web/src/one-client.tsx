@@ -1,0 +1,129 @@
+// Client details: session, subscriptions, queued messages and recent errors.
+import { AlarmsOf } from './alarms'
+import { callApi, pathOf } from './client'
+import type { Client } from './clients'
+import { useData, useList } from './data'
+import { brief, bytes, count, duration } from './format'
+import { useHasRole } from './me'
+import { type Refusal, Refusals } from './refusals'
+import { href } from './route'
+import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
+
+interface Subscription {
+  client: string
+  filter: string
+  group?: string
+  qos: number
+  no_local?: boolean
+  retain_as_published?: boolean
+  retain_handling?: number
+  id?: number
+}
+
+interface PendingMessage {
+  state: 'in_flight' | 'waiting'
+  topic: string
+  qos: number
+  bytes: number
+  packet_id?: number
+}
+
+interface Detail extends Client {
+  max_in_flight: number
+  max_waiting: number
+  silent?: string
+  filters: Subscription[]
+  messages: PendingMessage[]
+  will?: { topic: string; qos: number; bytes: number }
+  refusals: Refusal[]
+}
+
+const neverExpires = 4294967295
+
+/** Merges consecutive messages with the same topic, state and QoS into one row. */
+function groupMessages(list: PendingMessage[]) {
+  const rows: (PendingMessage & { i: number; times: number })[] = []
+  for (const m of list) {
+    const last = rows.at(-1)
+    if (last && last.topic === m.topic && last.state === m.state && last.qos === m.qos) {
+      last.times++
+      last.bytes += m.bytes
+    } else rows.push({ ...m, i: rows.length, times: 1 })
+  }
+  return rows
+}
+
+export function ClientView({ id }: { id: string }) {
+  const hasRole = useHasRole()
+  const path = pathOf('clients', id)
+  const { data: c, failure } = useData<Detail>(path, 2)
+  const gone = failure?.status === 404
+  const drops = c?.refusals.filter((r) => r.what === 'messages dropped') ?? []
+  const { data: refusals } = useList<Refusal>(gone ? 'refusals?limit=20&client=' + encodeURIComponent(id) : undefined, 20, 5)
+  return (
+    <>
+      <Head title={id} trail={['Clients', href(['clients'])]}>
+        {hasRole('operator') && <a href={href(['explain'], { client: id })}>Trace client</a>}
+        {c?.connected && hasRole('operator') && <ActionButton label="Disconnect" run={async () => { await callApi('DELETE', path); return `Client ${id} was disconnected. A persistent session is not deleted.` }} />}
+        {c && hasRole('operator') && (
+          <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={id} danger run={async () => { await callApi('DELETE', pathOf('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
+            <p>Disconnects the client and deletes its {c.subscriptions} subscriptions and {count(c.waiting + c.in_flight)} queued and in-flight messages.</p>
+          </DialogButton>
+        )}
+      </Head>
+      <AlarmsOf client={id} />
+      {gone
+        ? <>
+          <p>No connected client or persistent session has this client ID.</p>
+          <Section title="Recent errors"><Refusals rows={refusals?.items} one /></Section>
+        </>
+        : <ErrorMessage failure={failure} />}
+      {c && (
+        <>
+          <Figures>
+            <Figure name="Status" note={c.connected ? <>since <Time at={c.since} /></> : c.ends && <>session expires <Time at={c.ends} /></>}>{c.connected ? 'connected' : <span class="warn">offline</span>}</Figure>
+            <Figure name="In flight" note={c.silent ? <>limit {brief(c.max_in_flight)}, no acknowledgment for <Age of={c.silent} /></> : `limit ${brief(c.max_in_flight)}`} alarm={c.in_flight >= c.max_in_flight}>{brief(c.in_flight)}</Figure>
+            <Figure name="Queued" note={`${bytes(c.waiting_bytes)}; limit ${brief(c.max_waiting)} messages`} alarm={c.waiting > 0 && c.connected}>{brief(c.waiting)}</Figure>
+            <Figure name="Dropped" note={drops.length ? <>since <Time at={drops.map((r) => r.first).sort()[0]} /></> : 'in the last hour'} alarm={drops.length > 0}>{brief(drops.reduce((n, r) => n + r.times, 0))}</Figure>
+            <Figure name="Subscriptions">{brief(c.subscriptions)}</Figure>
+          </Figures>
+          <dl class="pairs">
+            <div><dt>Username</dt><dd>{c.user || '–'}</dd></div>
+            <div><dt>Address</dt><dd class="mono">{c.address || '–'}</dd></div>
+            <div><dt>Listener</dt><dd>{c.listener || '–'}</dd></div>
+            <div><dt>MQTT version</dt><dd>{c.protocol}</dd></div>
+            <div><dt>Keep alive</dt><dd>{c.keep_alive ? duration(c.keep_alive) : 'none'}</dd></div>
+            <div><dt>Session expiry</dt><dd>{c.session_expiry === neverExpires ? 'never' : c.session_expiry ? duration(c.session_expiry) : 'on disconnect'}</dd></div>
+            {c.will && <div><dt>Will topic</dt><dd class="mono">{c.will.topic}</dd></div>}
+          </dl>
+          <Section title="Subscriptions" note={c.filters.length < c.subscriptions ? `showing the first ${c.filters.length}` : undefined}>
+            <Table
+              label="Subscriptions" rows={c.filters} id={(s) => `${s.group} ${s.filter}`} empty="This client has no subscriptions."
+              columns={[
+                { head: 'Topic filter', cell: (s) => <span class="mono">{s.filter}</span> },
+                { head: 'Shared subscription group', wide: true, cell: (s) => s.group || <span class="zero">–</span> },
+                { head: 'QoS', num: true, cell: (s) => s.qos },
+                { head: 'Options', wide: true, cell: (s) => [s.no_local && 'no local', s.retain_as_published && 'retain as published', s.id && `identifier ${s.id}`].filter(Boolean).join(', ') },
+              ]}
+            />
+          </Section>
+          {c.messages.length > 0 && (
+            <Section title="Queued and in-flight messages" note={c.messages.length < c.waiting + c.in_flight ? `showing the first ${c.messages.length}` : undefined}>
+              <Table
+                label="Messages" rows={groupMessages(c.messages)} id={(m) => m.i} empty=""
+                columns={[
+                  { head: 'Topic', cell: (m) => <span class="mono">{m.topic}</span> },
+                  { head: 'State', cell: (m) => (m.state === 'in_flight' ? 'in flight' : 'queued') },
+                  { head: 'QoS', num: true, wide: true, cell: (m) => m.qos },
+                  { head: 'Messages', num: true, cell: (m) => count(m.times) },
+                  { head: 'Size', num: true, cell: (m) => bytes(m.bytes) },
+                ]}
+              />
+            </Section>
+          )}
+          <Section title="Recent errors"><Refusals rows={c.refusals} one /></Section>
+        </>
+      )}
+    </>
+  )
+}

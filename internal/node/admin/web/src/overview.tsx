@@ -1,0 +1,151 @@
+// The overview: node health, throughput and recent errors.
+import { type Alarm, Alarms } from './alarms'
+import { useData, useList } from './data'
+import { Chart, type Span } from './chart'
+import { brief, byteRate, bytes, count, duration, rate, wait } from './format'
+import { type Refusal, Refusals } from './refusals'
+import { href, type Route } from './route'
+import { ErrorMessage, Figure, Figures, Head, Section, Table, Tabs } from './ui'
+
+export interface Listener {
+  name: string
+  type: string
+  address: string
+  path?: string
+  connections: number
+}
+
+export interface Overview {
+  node: string
+  version: string
+  started: string
+  now: string
+  ready: boolean
+  trouble?: string
+  connections: number
+  clients: number
+  sessions: number
+  subscriptions: number
+  retained_messages: number
+  retained_bytes: number
+  queues: { count: number; messages: number; bytes: number }
+  rates: Record<string, number>
+  latency: { loops: number; disk: number }
+  memory: { used: number; limit: number }
+  disk: { free: number; min_free: number; full: boolean }
+  dropped: Record<string, number>
+  refused: Record<string, number>
+  listeners: Listener[]
+  alarms: Alarm[]
+}
+
+interface History extends Omit<Span, 'start'> {
+  start: string
+  series: Record<string, (number | null)[]>
+}
+
+export function OverviewPage({ route }: { route: Route }) {
+  const { data: o, failure } = useData<Overview>('overview', 2)
+  const { data: refusals } = useList<Refusal>('refusals?limit=5', 5, 5)
+  if (!o) return <><Head title="Overview" /><ErrorMessage failure={failure} /></>
+  return (
+    <>
+      <Head title={o.node || 'Overview'}>
+        <small>{o.version}, uptime {duration((Date.parse(o.now) - Date.parse(o.started)) / 1000)}</small>
+      </Head>
+      {!o.ready && <p class="trouble" role="alert">This node is not accepting connections: {o.trouble}</p>}
+      <Alarms list={o.alarms} />
+      <Figures>
+        <Figure name="Messages in" note={byteRate(o.rates.bytes_in)}>{rate(o.rates.messages_in)}</Figure>
+        <Figure name="Messages out" note={byteRate(o.rates.bytes_out)}>{rate(o.rates.messages_out)}</Figure>
+        <Figure name="Broker latency" note={`disk ${wait(o.latency.disk)}`}>{wait(o.latency.loops)}</Figure>
+        <Figure name="Clients" note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(o.clients)}</a></Figure>
+        <Figure name="Queue depth" note={`in ${brief(o.queues.count)} ${o.queues.count === 1 ? 'queue' : 'queues'}`}><a href={href(['queues'])}>{brief(o.queues.messages)}</a></Figure>
+        <Figure name="Memory" note={o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}>{bytes(o.memory.used)}</Figure>
+        <Figure name="Free disk space" note={`minimum ${bytes(o.disk.min_free)}`} alarm={o.disk.full}>{bytes(o.disk.free)}</Figure>
+      </Figures>
+      <Charts last={route.query.get('last') ?? '1h'} now={o} />
+      <Section title="Recent errors" note={refusals?.items.length ? <a href={href(['explain'])}>View all</a> : undefined}>
+        <Refusals rows={refusals?.items} />
+      </Section>
+      <div class="columns">
+        <Section title="Dropped messages" note={<a href={href(['clients'], { waiting: 1, connected: 'true' })}>View slow subscribers</a>}><Reasons label="Dropped messages" of={o.dropped} words={drops} /></Section>
+        <Section title="Refused requests" note="since node start"><Reasons label="Refused requests" of={o.refused} words={refusalLabels} /></Section>
+        <Section title="Listeners">
+          <Table
+            label="Listeners" rows={o.listeners} id={(l) => l.name} empty="No listeners are configured, so clients cannot connect."
+            columns={[
+              { head: 'Name', cell: (l) => l.name },
+              { head: 'Address', cell: (l) => <span class="mono">{l.type} {l.address}{l.path}</span> },
+              { head: 'Connections', num: true, cell: (l) => count(l.connections) },
+            ]}
+          />
+        </Section>
+      </div>
+    </>
+  )
+}
+
+const spans: [string, string][] = [['10m', '10 minutes'], ['1h', '1 hour'], ['6h', '6 hours'], ['24h', '24 hours'], ['7d', '7 days']]
+
+/** Charts of the metric time series. The legends take current values from the overview, so that they match the tiles above. */
+function Charts({ last, now }: { last: string; now: Overview }) {
+  const { data: h, failure } = useData<History>(`history?points=240&last=${encodeURIComponent(last)}`, last === '10m' ? 5 : 15)
+  const s = h?.series
+  const span = h && { start: Date.parse(h.start) / 1000, step: h.step }
+  return (
+    <section aria-label="Metric charts">
+      <Tabs label="Time range" current={last} items={spans.map(([name, text]) => [name, text, href([], { last: name })])} />
+      <ErrorMessage failure={failure} />
+      {s && span && (
+        <div class="charts">
+          <Chart title="Messages per second" span={span} show={brief} lines={[{ name: 'out', values: s.messages_out, now: now.rates.messages_out }, { name: 'in', values: s.messages_in, now: now.rates.messages_in }]} />
+          <Chart title="Clients" span={span} show={brief} lines={[{ name: 'connected', values: s.clients, now: now.clients }]} />
+          <Chart title="Queue depth" span={span} show={brief} lines={[{ name: 'messages', values: s.queue_messages, now: now.queues.messages }]} />
+          <Chart title="Latency" span={span} show={wait} lines={[{ name: 'disk', values: s.disk_latency, now: now.latency.disk }, { name: 'broker', values: s.loop_latency, now: now.latency.loops }]} />
+          <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'used', values: s.memory_used, now: now.memory.used }]} />
+          <Chart title="Dropped and refused per second" span={span} show={brief} lines={[{ name: 'dropped', values: s.dropped, now: now.rates.dropped }, { name: 'refused', values: s.refused, now: now.rates.refused }]} />
+        </div>
+      )}
+    </section>
+  )
+}
+
+const drops: Record<string, string> = {
+  slow_consumer: 'slow subscriber',
+  queue_full: 'session queue full',
+  expired: 'message expired',
+  too_large: 'message too large',
+  slow_node: 'slow cluster node',
+  offline: 'QoS 0 message for an offline subscriber',
+  memory_pressure: 'memory pressure',
+  not_authorized: 'authorization revoked',
+  rejected: 'rejected by the subscriber',
+  session_ended: 'session ended with queued messages',
+  unacknowledged: 'session ended with unacknowledged messages',
+  replay_overflow: 'buffer full during history replay',
+  no_group_member: 'shared subscription has no members',
+  retained_full: 'retained store full',
+  storage_error: 'disk write failed',
+  node_unreachable: 'cluster node unreachable',
+  bridge_loop: 'bridge loop',
+  queue_overflow: 'durable queue full',
+  queue_expired: 'message expired in a durable queue',
+  queue_purged: 'durable queue or consumer group purged or deleted',
+  queue_filtered: 'excluded by all consumer group filters',
+  undeliverable: 'undeliverable dead letter',
+}
+
+const refusalLabels: Record<string, string> = {
+  password: 'invalid username, password or token',
+  not_authorized: 'connection not authorized',
+  client_id: 'invalid client ID',
+  no_answer: 'authentication timed out',
+  publish: 'publish refused',
+  other: 'connection refused for another reason',
+}
+
+function Reasons({ label, of, words }: { label: string; of: Record<string, number>; words: Record<string, string> }) {
+  const rows = Object.entries(of).filter(([, n]) => n > 0).sort((a, b) => b[1] - a[1])
+  return <Table label={label + ' by reason'} rows={rows} id={([reason]) => reason} empty="None." columns={[{ head: 'Reason', cell: ([reason]) => words[reason] ?? reason }, { head: 'Count', num: true, cell: ([, n]) => count(n) }]} />
+}

@@ -1,0 +1,200 @@
+// Details of a durable queue: metrics, and tabs for consumers, messages, dead letters, partitions and settings.
+import { AlarmsOf } from './alarms'
+import { callApi, pathOf, withQuery } from './client'
+import { useData, useList } from './data'
+import { brief, bytes, count } from './format'
+import { useHasRole } from './me'
+import { DeadLetters, Messages, PublishMessage } from './messages'
+import { countCell, Pagination, type Queue } from './queues'
+import { href, type Route } from './route'
+import { Settings } from './settings'
+import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Table, Tabs, text, Time } from './ui'
+
+export function QueueView({ route }: { route: Route }) {
+  const [, name, tab = 'groups'] = route.path
+  const hasRole = useHasRole()
+  const path = pathOf('queues', name)
+  const { data: q, failure } = useData<Queue>(path, 2)
+  const letters = name.endsWith('.dlq')
+  const most = Number(q?.settings?.max_depth ?? 0)
+  const tabs: [string, string, string][] = [
+    ['groups', 'Consumers', href(['queues', name])],
+    ['messages', 'Messages', href(['queues', name, 'messages'])],
+    ['partitions', 'Partitions', href(['queues', name, 'partitions'])],
+    ['settings', 'Settings', href(['queues', name, 'settings'])],
+  ]
+  if (!letters) tabs.splice(2, 0, ['letters', q?.dead_letters ? `Dead letters (${brief(q.dead_letters)})` : 'Dead letters', href(['queues', name, 'letters'])])
+  return (
+    <>
+      <Head title={name} trail={['Queues', href(['queues'])]}>
+        {q && <Actions q={q} hasRole={hasRole} />}
+      </Head>
+      <ErrorMessage failure={failure} />
+      <AlarmsOf queue={name} />
+      {q && (
+        <>
+          <Figures>
+            <Figure name="Depth" note={most ? `limit ${brief(most)}` : 'pending messages'} alarm={most > 0 && q.depth >= 0.9 * most}>{brief(q.depth)}</Figure>
+            <Figure name="In flight" note="awaiting acknowledgment">{brief(q.in_flight)}</Figure>
+            {!letters && <Figure name="Dead letters" alarm={q.dead_letters > 0}>{brief(q.dead_letters)}</Figure>}
+            <Figure name="Stored messages" note={q.oldest ? <>{bytes(q.bytes)}, oldest <Age of={q.oldest} /></> : bytes(q.bytes)}>{brief(q.messages)}</Figure>
+            <Figure name="Dropped" note="by limits and purges">{brief(q.dropped)}</Figure>
+            <Figure name="Delivery" note={q.paused ? 'messages stay queued' : undefined}>{q.paused ? <span class="warn">paused</span> : 'active'}</Figure>
+          </Figures>
+          <div>
+            <Tabs label={'Sections of queue ' + name} items={tabs} current={tab} />
+            {tab === 'groups' && <Groups name={name} route={route} />}
+            {tab === 'messages' && <Messages name={name} partitions={q.partitions} route={route} />}
+            {tab === 'letters' && <DeadLetters name={name} total={q.dead_letters} route={route} />}
+            {tab === 'partitions' && <Partitions name={name} route={route} />}
+            {tab === 'settings' && <Settings q={q} />}
+          </div>
+        </>
+      )}
+    </>
+  )
+}
+
+function Actions({ q, hasRole }: { q: Queue; hasRole: ReturnType<typeof useHasRole> }) {
+  const path = pathOf('queues', q.name)
+  return (
+    <>
+      {hasRole('operator') && (
+        <>
+          <PublishMessage name={q.name} />
+          {q.paused
+            ? <ActionButton label="Resume" run={async () => { await callApi('POST', path + '/resume'); return `Queue ${q.name} resumed.` }} />
+            : <ActionButton label="Pause" run={async () => { await callApi('POST', path + '/pause'); return `Queue ${q.name} paused. It still accepts new messages.` }} />}
+          <DialogButton
+            label="Purge…" title={`Purge queue ${q.name}`} verb="Purge queue" typed={q.name} danger
+            run={async () => `${count((await callApi<{ dropped: number }>('POST', path + '/purge')).dropped)} messages purged.`}
+          >
+            <p>Deletes all {count(q.messages)} messages ({bytes(q.bytes)}) for every consumer group. This cannot be undone.</p>
+          </DialogButton>
+        </>
+      )}
+      {hasRole('admin') && (
+        <DialogButton
+          label="Delete…" title={`Delete queue ${q.name}`} verb="Delete queue" typed={q.name} danger
+          run={async () => { await callApi('DELETE', path); location.hash = href(['queues']); return `Queue ${q.name} deleted.` }}
+        >
+          <p>Deletes the queue, its {count(q.messages)} messages ({bytes(q.bytes)}) and its consumer group offsets. This cannot be undone.</p>
+        </DialogButton>
+      )}
+    </>
+  )
+}
+
+interface Group {
+  name: string
+  filter: string
+  stream: boolean
+  members: number
+  lag: number
+  in_flight: number
+  waiting: number
+  settled: number
+  expired: number
+  dead_letters: number
+  oldest?: string
+  expires?: string
+}
+
+function Groups({ name, route }: { name: string; route: Route }) {
+  const hasRole = useHasRole()
+  const after = route.query.get('after') ?? ''
+  const path = pathOf('queues', name, 'groups')
+  const { data, failure } = useList<Group>(withQuery(path, { limit: 100, after }), 100, 2)
+  return (
+    <>
+      <ErrorMessage failure={failure} />
+      <Table
+        label="Consumer groups" rows={data?.items} id={(g) => g.name}
+        columns={[
+          { head: 'Group', cell: (g) => <>{g.name}{g.stream && <small> stream</small>}{g.filter !== '#' && <small> {g.filter}</small>}</> },
+          { head: 'Consumers', num: true, cell: (g) => (g.members ? <a href={href(['clients'], { topic: '$queue/' + name })} title="View consumers">{count(g.members)}</a> : <span class={g.lag ? 'warn' : 'zero'}>none</span>) },
+          { head: 'Lag', num: true, cell: (g) => countCell(g.lag) },
+          { head: 'Oldest message', num: true, wide: true, cell: (g) => <Age of={g.oldest} /> },
+          { head: 'In flight', num: true, wide: true, cell: (g) => countCell(g.in_flight) },
+          { head: 'Deferred', num: true, wide: true, cell: (g) => countCell(g.waiting) },
+          { head: 'Processed', num: true, wide: true, cell: (g) => countCell(g.settled) },
+          { head: 'Dead letters', num: true, cell: (g) => (g.dead_letters ? <span class="bad">{count(g.dead_letters)}</span> : countCell(0)) },
+          { head: 'Expires', wide: true, cell: (g) => <Time at={g.expires} /> },
+          ...(hasRole('operator') ? [{ head: 'Actions', cell: (g: Group) => <GroupActions path={pathOf('queues', name, 'groups', g.name)} g={g} /> }] : []),
+        ]}
+        empty={<>No consumer groups. Messages stay queued until a consumer subscribes: <code>millrace sub -g workers '$queue/{name}'</code></>}
+      />
+      <Pagination after={after} next={data?.next} path={['queues', name]} />
+    </>
+  )
+}
+
+function GroupActions({ path, g }: { path: string; g: Group }) {
+  return (
+    <div class="actions">
+      <DialogButton
+        label="Reset offset…" title={`Reset offset of ${g.name}`} verb="Reset offset"
+        run={async (form) => {
+          const place = text(form, 'place')
+          const to = place === 'offset' ? 'offset:' + text(form, 'offset') : place === 'time' ? 'time:' + new Date(text(form, 'time')).toISOString() : place
+          const moved = await callApi<Group>('POST', path + '/seek', { to })
+          return `Offset of ${g.name} reset. The lag is now ${count(moved.lag)} messages.`
+        }}
+      >
+        <p>Select the next message for this consumer group. Earlier messages are marked as processed. Later messages are delivered, even if they were delivered before.</p>
+        <label class="check"><input type="radio" name="place" value="earliest" required /> Earliest (oldest stored message)</label>
+        <label class="check"><input type="radio" name="place" value="latest" /> Latest (new messages only)</label>
+        <label class="check"><input type="radio" name="place" value="time" /> Time <input type="datetime-local" name="time" aria-label="Time" /></label>
+        <label class="check"><input type="radio" name="place" value="offset" /> Offset <input type="number" name="offset" min={0} aria-label="Offset" /></label>
+      </DialogButton>
+      {g.members === 0 && (
+        <DialogButton label="Delete group…" title={`Delete consumer group ${g.name}`} verb="Delete group" danger run={async () => { await callApi('DELETE', path); return `Consumer group ${g.name} deleted.` }}>
+          <p>The queue no longer stores messages for this group. If a consumer subscribes again, the group is recreated and starts at the oldest stored message.</p>
+        </DialogButton>
+      )}
+    </div>
+  )
+}
+
+interface Partition {
+  partition: number
+  leads: boolean
+  leader?: number
+  replicas?: { node: number; in_sync: boolean; lag: number }[]
+  start: number
+  end: number
+  depth: number
+  bytes: number
+  in_flight: number
+  dropped: number
+}
+
+/** Lists the nodes that hold a replica of the partition and highlights the replicas that are out of sync. */
+function InSync({ p }: { p: Partition }) {
+  if (!p.replicas?.length) return <>this node</>
+  return <>{p.replicas.map((r, i) => <span key={r.node}>{i > 0 && ', '}{r.in_sync ? r.node : <span class="bad" title={`${count(r.lag)} entries behind the leader`}>{r.node} (out of sync)</span>}</span>)}</>
+}
+
+function Partitions({ name, route }: { name: string; route: Route }) {
+  const after = route.query.get('after') ?? ''
+  const { data, failure } = useList<Partition>(withQuery(pathOf('queues', name, 'partitions'), { limit: 100, after }), 100, 3)
+  return (
+    <>
+      <ErrorMessage failure={failure} />
+      <Table
+        label="Partitions" rows={data?.items} id={(p) => p.partition} empty="No partitions."
+        columns={[
+          { head: 'Partition', cell: (p) => <a href={href(['queues', name, 'messages'], { partition: p.partition })}>{p.partition}</a> },
+          { head: 'Depth', num: true, cell: (p) => countCell(p.depth) },
+          { head: 'In flight', num: true, wide: true, cell: (p) => countCell(p.in_flight) },
+          { head: 'Size', num: true, cell: (p) => countCell(p.bytes, bytes) },
+          { head: 'Dropped', num: true, wide: true, cell: (p) => countCell(p.dropped) },
+          { head: 'Offsets', num: true, wide: true, cell: (p) => `${p.start} to ${p.end}` },
+          { head: 'Replicas', num: true, wide: true, cell: (p) => <InSync p={p} /> },
+          { head: 'Leader', num: true, cell: (p) => (p.leader ? `node ${p.leader}` : p.leads ? 'this node' : <span class="bad">none</span>) },
+        ]}
+      />
+      <Pagination after={after} next={data?.next} path={['queues', name, 'partitions']} />
+    </>
+  )
+}

@@ -1,0 +1,40 @@
+// The table of recent client errors and their reasons.
+import { count } from './format'
+import { href } from './route'
+import { Table, Time } from './ui'
+
+export interface Refusal {
+  client?: string
+  address?: string
+  what: string
+  code: number
+  reason: string
+  about?: string
+  detail?: string
+  times: number
+  first: string
+  last: string
+}
+
+/** Shows a reason text. If the text cites an ACL rule as file:line, the citation links to that rule. */
+export function ReasonText({ text }: { text: string }) {
+  const [, before, at, line, rest] = /^(.*?)(\S+:(\d+))( (?:denies|allows) it.*)$/.exec(text) ?? []
+  return at ? <>{before}<a class="within" href={href(['access', 'rules'], { line })}>{at}</a>{rest}</> : <>{text}</>
+}
+
+/** Lists client errors. Set one to omit the client column when all rows belong to the same client. */
+export function Refusals({ rows, one }: { rows?: Refusal[]; one?: boolean }) {
+  return (
+    <Table
+      log label="Client errors" rows={rows} id={(r) => [r.client, r.address, r.what, r.code, r.first].join('\n')} empty="No errors in the last hour."
+      columns={[
+        { head: 'Last seen', cell: (r) => <Time at={r.last} /> },
+        ...(one ? [] : [{ head: 'Client ID', cell: (r: Refusal) => (r.client ? <a class="name" href={href(['clients', r.client])}>{r.client}</a> : '–') }]),
+        { head: 'Address', wide: true, cell: (r) => <span class="mono whole">{r.address}</span> },
+        { head: 'Event', cell: (r) => <span class="bad whole">{r.what}</span> },
+        { head: 'Reason', cell: (r) => <>{r.about && <span class="mono">{r.about} </span>}{r.detail ? <ReasonText text={r.detail} /> : r.reason} <small>0x{r.code.toString(16)}{r.detail && ' ' + r.reason}</small></> },
+        { head: 'Count', num: true, cell: (r) => <>{count(r.times)}<span class="narrow">{r.times === 1 ? ' time' : ' times'}</span></> },
+      ]}
+    />
+  )
+}

@@ -1,0 +1,198 @@
+// UI components shared by all views.
+import type { ComponentChildren } from 'preact'
+import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { Failure } from './client'
+import { refresh } from './data'
+import { duration, fullTime, sentence, shortTime } from './format'
+
+type Children = { children?: ComponentChildren }
+
+/** The heading of a view, with an optional back link and action buttons on the right. */
+export function Head({ title, trail, children }: Children & { title: string; trail?: [string, string] }) {
+  useEffect(() => { document.title = `${title} · Millrace` }, [title])
+  return (
+    <header class="head">
+      <div>
+        {trail && <a class="trail" href={trail[1]}>{trail[0]}</a>}
+        <h1 tabIndex={-1}>{title}</h1>
+      </div>
+      {children && <div class="actions">{children}</div>}
+    </header>
+  )
+}
+
+export function Section({ title, note, children }: Children & { title: string; note?: ComponentChildren }) {
+  const id = useId()
+  return (
+    <section aria-labelledby={id}>
+      <h2 id={id}>{title}{note && <small>{note}</small>}</h2>
+      {children}
+    </section>
+  )
+}
+
+export interface Column<T> {
+  head: string
+  cell: (row: T) => ComponentChildren
+  num?: boolean // numeric column, aligned right
+  wide?: boolean // hidden on narrow screens
+}
+
+/** A data table. Set log for lists of events, whose rows wrap onto several lines on narrow screens. */
+export function Table<T>({ label, columns, rows, id, empty, log }: {
+  label: string; columns: Column<T>[]; rows?: T[]; id: (row: T) => string | number; empty: ComponentChildren; log?: boolean
+}) {
+  if (!rows) return <Loading />
+  if (rows.length === 0) return <div class="empty">{empty}</div>
+  const kind = (c: Column<T>) => [c.num && 'num', c.wide && 'wide'].filter(Boolean).join(' ') || undefined
+  return (
+    <div class="scroll" tabIndex={0} role="region" aria-label={label}>
+      <table class={log ? 'log' : undefined}>
+        <thead><tr>{columns.map((c) => <th scope="col" class={kind(c)} key={c.head}>{c.head}</th>)}</tr></thead>
+        <tbody>
+          {rows.map((row) => <tr key={id(row)}>{columns.map((c) => <td class={kind(c)} key={c.head}>{c.cell(row)}</td>)}</tr>)}
+        </tbody>
+      </table>
+    </div>
+  )
+}
+
+/** A row of metric tiles. */
+export function Figures({ children }: Children) {
+  return <dl class="figures">{children}</dl>
+}
+
+export function Figure({ name, note, alarm, children }: Children & { name: string; note?: ComponentChildren; alarm?: boolean }) {
+  return <div class={alarm ? 'alarm' : undefined}><dt>{name}</dt><dd>{children}{note && <small>{note}</small>}</dd></div>
+}
+
+export function Time({ at, exact }: { at?: string; exact?: boolean }) {
+  if (!at) return <>–</>
+  const t = new Date(at)
+  return <time dateTime={at} title={fullTime(t)}>{shortTime(t)}{exact && '.' + String(t.getMilliseconds()).padStart(3, '0')}</time>
+}
+
+/** Shows the time elapsed since a timestamp. */
+export function Age({ of }: { of?: string }) {
+  if (!of) return <span class="zero">–</span>
+  const t = new Date(of)
+  return <time dateTime={of} title={fullTime(t)}>{duration((Date.now() - t.getTime()) / 1000)}</time>
+}
+
+/** A loading indicator. CSS delays its appearance, so that fast responses do not cause flicker. */
+export function Loading() {
+  return <p class="waiting" role="status">Loading…</p>
+}
+
+const advice: Record<string, string> = {
+  lost: 'Reconnecting automatically.',
+  disk_full: 'Free up space on the disk that holds node.data_dir, or enlarge the disk.',
+  unavailable: 'Try again in a moment. The Cluster page shows which nodes are down.',
+  unknown: 'Check whether the operation succeeded before you retry.',
+  full: 'Consume from the queue, or raise its max_depth or max_bytes.',
+  quota: 'Delete unused queues, or raise queues.max_queues.',
+  conflict: 'Reload the page to see the current state.',
+  too_large: 'Reduce the size of the request.',
+}
+
+export function ErrorMessage({ failure }: { failure?: Failure }) {
+  if (!failure) return null
+  return <p class="trouble" role="alert">{sentence(failure.message)} {advice[failure.code]}</p>
+}
+
+let showAnnouncement = (_: string) => {}
+
+/** Shows a notification for a few seconds. Screen readers announce it. */
+export const announce = (text: string) => showAnnouncement(text)
+
+export function Announcements() {
+  const [text, set] = useState('')
+  showAnnouncement = set
+  useEffect(() => {
+    const timer = text && setTimeout(() => set(''), 6000)
+    return () => clearTimeout(timer || undefined)
+  }, [text])
+  return <div class="announcement" role="status">{text && <p>{text}</p>}</div>
+}
+
+/** Runs an action and tracks its busy and error state. Announces the message that the action returns, then reloads the visible data. */
+export function useAction() {
+  const [busy, setBusy] = useState(false)
+  const [failure, setFailure] = useState<Failure>()
+  const act = async (f: () => Promise<string>) => {
+    setBusy(true)
+    setFailure(undefined)
+    try {
+      announce(await f())
+      return true
+    } catch (e) {
+      setFailure(e instanceof Failure ? e : new Failure(String(e), 0))
+      return false
+    } finally {
+      setBusy(false)
+      refresh()
+    }
+  }
+  return { busy, failure, act }
+}
+
+type DialogProps = Children & { title: string; verb: string; typed?: string; danger?: boolean; run: (form: FormData) => Promise<string> }
+
+/** A button that opens a dialog. */
+export function DialogButton({ label, main, disabled, ...question }: DialogProps & { label: string; main?: boolean; disabled?: boolean }) {
+  const [open, setOpen] = useState(false)
+  return (
+    <>
+      <button type="button" class={main ? 'main' : undefined} disabled={disabled} onClick={() => setOpen(true)}>{label}</button>
+      {open && <Dialog {...question} closed={() => setOpen(false)} />}
+    </>
+  )
+}
+
+/**
+ * A modal form. verb labels the submit button, and run performs the action and returns the message to announce.
+ * For destructive actions, set typed to the text that the user must enter to confirm.
+ */
+export function Dialog({ title, verb, typed, danger, run, closed, children }: DialogProps & { closed: () => void }) {
+  const dialog = useRef<HTMLDialogElement>(null)
+  const [text, setText] = useState('')
+  const { busy, failure, act } = useAction()
+  const id = useId()
+  useLayoutEffect(() => dialog.current?.showModal(), []) // open before paint, so that the next keystroke goes to the dialog
+  const submit = async (e: SubmitEvent) => {
+    e.preventDefault()
+    const form = new FormData(e.currentTarget as HTMLFormElement)
+    if (await act(() => run(form))) dialog.current?.close()
+  }
+  return (
+    <dialog ref={dialog} aria-labelledby={id} onClose={closed}>
+      <form onSubmit={submit}>
+        <h2 id={id}>{title}</h2>
+        {children}
+        {typed && <Field label={<>Type <b>{typed}</b> to confirm</>}><input name="typed" autocomplete="off" spellcheck={false} value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
+        <ErrorMessage failure={failure} />
+        <footer>
+          <button type="button" onClick={() => dialog.current?.close()}>Cancel</button>
+          <button class={danger ? 'danger' : 'main'} disabled={busy || (typed !== undefined && text !== typed)}>{verb}</button>
+        </footer>
+      </form>
+    </dialog>
+  )
+}
+
+/** A button that runs an action without confirmation and shows any error next to it. */
+export function ActionButton({ label, disabled, run }: { label: string; disabled?: boolean; run: () => Promise<string> }) {
+  const { busy, failure, act } = useAction()
+  return <><button type="button" disabled={busy || disabled} onClick={() => void act(run)}>{label}</button><ErrorMessage failure={failure} /></>
+}
+
+export function Field({ label, hint, few, children }: Children & { label: ComponentChildren; hint?: ComponentChildren; few?: boolean }) {
+  return <label class={few ? 'field few' : 'field'}><span>{label}</span>{children}{hint && <small>{hint}</small>}</label>
+}
+
+/** Tab navigation in which each tab has its own URL. */
+export function Tabs({ label, items, current }: { label: string; items: [string, string, string][]; current: string }) {
+  return <nav class="tabs" aria-label={label}>{items.map(([name, text, to]) => <a key={name} href={to} aria-current={name === current ? 'page' : undefined}>{text}</a>)}</nav>
+}
+
+export const text = (form: FormData, name: string) => String(form.get(name) ?? '').trim()

@@ -1,0 +1,73 @@
+package node
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+)
+
+// drainOptions selects the clients of the network listeners, at node.drain_rate.
+func (n *Node) drainOptions(within time.Duration) broker.DrainOptions {
+	isNetwork := func(listener string) bool { return listener != InProcessListener && !isOwnListener(listener) }
+	return broker.DrainOptions{Includes: isNetwork, Rate: n.drainRate, Within: within}
+}
+
+// drainForStop moves clients to the other nodes while this node still serves its sessions and
+// queues. Of the time until the deadline of ctx, it spends at most half on disconnects, and leaves
+// a quarter for the rest of the shutdown. It does nothing if no other node could serve the clients.
+func (n *Node) drainForStop(ctx context.Context) {
+	if n.listeners == nil || n.Err() != nil || !n.routing.HasLinkedMajority() {
+		return
+	}
+	began, budget := time.Now(), time.Duration(math.MaxInt64)
+	if deadline, ok := ctx.Deadline(); ok {
+		budget = deadline.Sub(began)
+	}
+	if budget > 0 {
+		n.broker.Drain(ctx, n.drainOptions(budget/2))
+		n.broker.AwaitHeldWills(ctx, budget/4*3-time.Since(began))
+	}
+}
+
+// shedsClients reports whether the node is drained and is configured to disconnect its clients.
+func (n *Node) shedsClients() bool {
+	return n.drainRate > 0 && slices.Contains(n.store.Replicas.Drained(), n.store.Member.ID().Node)
+}
+
+const (
+	drainPollInterval = time.Second
+	// drainDelay gives load balancers time to notice that a drained node is not ready.
+	drainDelay = 3 * time.Second
+	// drainRepeat is the pause before clients that have returned to a drained node are disconnected
+	// again.
+	drainRepeat = 30 * time.Second
+)
+
+// watchDrainedState disconnects the node's clients while it is drained. It returns when the node
+// stops.
+func (n *Node) watchDrainedState() {
+	for n.awaitShedding(true) {
+		ctx, cancel := context.WithCancel(n.watchCtx)
+		n.watchers.Go(func() {
+			for pause := drainDelay; clock.Sleep(ctx, pause); pause = drainRepeat {
+				n.broker.Drain(ctx, n.drainOptions(0))
+			}
+		})
+		n.awaitShedding(false)
+		cancel()
+	}
+}
+
+// awaitShedding blocks until shedsClients returns want. It returns false if the node stops first.
+func (n *Node) awaitShedding(want bool) bool {
+	for clock.Sleep(n.watchCtx, drainPollInterval) {
+		if n.shedsClients() == want {
+			return true
+		}
+	}
+	return false
+}

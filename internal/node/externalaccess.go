@@ -1,0 +1,156 @@
+package node
+
+import (
+	"context"
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+var errNoForwardedRights = errors.New("cluster.address is set, but the Access passed to WithAccess cannot authorize clients that were authenticated on other nodes; implement millrace.ClusterAccess")
+
+// externalAccess combines the configured authentication and ACL with those of an embedding program.
+// Both must accept a client and allow each operation. The program is not consulted for listeners
+// that skip authentication.
+//
+// It does not implement broker.EnhancedAuthAccess, because the built-in SCRAM exchange completes on
+// an event loop, where the program's Connect must not run.
+type externalAccess struct {
+	builtin   defaultAccess
+	program   broker.Access
+	forwarded func(*broker.ClientIdentity) (broker.Rights, error) // may be nil on a standalone node
+}
+
+// Connect implements broker.Access.
+func (a *externalAccess) Connect(ctx context.Context, p *broker.ClientIdentity, password []byte) (broker.Rights, error) {
+	err := a.builtin.LoginExternal(ctx, p, password, func() (err error) {
+		p.ExternalRights, err = a.program.Connect(ctx, p, password)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return withExternalRights(a.builtin.rights(p), p), a.builtin.listeners.check(p)
+}
+
+// Recall implements broker.CachingAccess. It accepts the clients that skip authentication, so the
+// broker never calls Connect for them.
+func (a *externalAccess) Recall(p *broker.ClientIdentity, _ []byte) (r broker.Rights, known bool, err error) {
+	return a.builtin.skipLogin(p)
+}
+
+// Review implements broker.RightsRechecker. The program's rights stay in effect.
+func (a *externalAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
+	r, err := a.builtin.Review(p)
+	return withExternalRights(r, p), err
+}
+
+// Encode implements broker.IdentityCodec.
+func (a *externalAccess) Encode(p *broker.ClientIdentity) ([]byte, error) { return a.builtin.Encode(p) }
+
+// Decode implements broker.IdentityCodec.
+func (a *externalAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rights, error) {
+	p, r, err := a.builtin.Decode(peer)
+	if err != nil || p.IsExempt() {
+		return p, r, err
+	}
+	if p.ExternalRights, err = a.forwarded(p); err != nil {
+		return nil, nil, err
+	}
+	return p, withExternalRights(r, p), nil
+}
+
+// Author implements broker.RetainedAuthorCheck.
+func (a *externalAccess) Author(p *broker.ClientIdentity) string { return a.builtin.Author(p) }
+
+// StillMay implements broker.RetainedAuthorCheck. It checks only the ACL rules, because the
+// program's rights cannot be derived from a stored author.
+func (a *externalAccess) StillMay(author string, topic []byte, qos byte, retain bool) bool {
+	return a.builtin.StillMay(author, topic, qos, retain)
+}
+
+// withExternalRights restricts acl by the rights that the embedding program granted to p. Nil
+// rights allow everything.
+func withExternalRights(acl broker.Rights, p *broker.ClientIdentity) broker.Rights {
+	external, _ := p.ExternalRights.(broker.Rights)
+	switch {
+	case external == nil:
+		return acl
+	case acl == nil:
+		return external
+	}
+	return combinedRights{acl, external}
+}
+
+// combinedRights allows an operation only if all of its elements do.
+type combinedRights []broker.Rights
+
+func (c combinedRights) Publish(topic []byte, qos byte, retain bool) error {
+	return c.firstError(func(r broker.Rights) error { return r.Publish(topic, qos, retain) })
+}
+
+func (c combinedRights) Subscribe(filter string, qos byte) (whole bool, err error) {
+	return c.subscribe(func(r broker.Rights) (bool, error) { return r.Subscribe(filter, qos) })
+}
+
+func (c combinedRights) SubscribeShared(group, filter string, qos byte) (whole bool, err error) {
+	return c.subscribe(func(r broker.Rights) (bool, error) {
+		if shared, ok := r.(broker.SharedRights); ok {
+			return shared.SubscribeShared(group, filter, qos)
+		}
+		return r.Subscribe(filter, qos)
+	})
+}
+
+func (c combinedRights) Consume(filter, group string) error {
+	return c.firstError(func(r broker.Rights) error { return r.Consume(filter, group) })
+}
+
+func (c combinedRights) Receive(topic []byte) bool {
+	for _, r := range c {
+		if !r.Receive(topic) {
+			return false
+		}
+	}
+	return true
+}
+
+func (c combinedRights) Rewind(filter string) error {
+	return c.firstError(func(r broker.Rights) error {
+		if history, ok := r.(broker.HistoryRights); ok {
+			return history.Rewind(filter)
+		}
+		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client's permissions do not include the message history"}
+	})
+}
+
+func (c combinedRights) ReceivePast(topic []byte) bool {
+	for _, r := range c {
+		if history, ok := r.(broker.HistoryRights); !ok || !history.ReceivePast(topic) {
+			return false
+		}
+	}
+	return true
+}
+
+func (c combinedRights) firstError(check func(broker.Rights) error) error {
+	for _, r := range c {
+		if err := check(r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c combinedRights) subscribe(check func(broker.Rights) (bool, error)) (whole bool, err error) {
+	whole = true
+	for _, r := range c {
+		all, err := check(r)
+		if err != nil {
+			return false, err
+		}
+		whole = whole && all
+	}
+	return whole, nil
+}

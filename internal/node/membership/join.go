@@ -1,0 +1,114 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+)
+
+// The requests and responses of the RPCs for joining a cluster.
+type (
+	identityRequest  struct{}
+	identityResponse struct {
+		Cluster string `json:"cluster,omitempty"` // empty if the node is not in a cluster yet
+		Folder  string `json:"folder"`
+	}
+	joinRequest struct {
+		Node catalog.Node `json:"node"`
+		// Supports is the highest feature level of the node's version.
+		Supports feature.Level        `json:"supports,omitempty"`
+		Settings catalog.NodeSettings `json:"settings,omitzero"`
+		Replaces []uint64             `json:"replaces,omitempty"` // see catalog.JoinNode
+	}
+	joinResponse struct {
+		Cluster string         `json:"cluster"`
+		Number  uint64         `json:"number"`
+		Nodes   []catalog.Node `json:"nodes"`
+		Now     int64          `json:"now"` // the responding node's clock, in milliseconds
+	}
+)
+
+// handleJoin handles a Join RPC by adding the requesting node to the catalog.
+func (m *LocalMember) handleJoin(ctx context.Context, q *joinRequest) (*joinResponse, error) {
+	all := m.replicas.Load()
+	if all == nil {
+		return nil, ErrStarting
+	}
+	number, err := all.AddNode(ctx, &q.Node, q.Supports, q.Settings, q.Replaces...)
+	if err != nil {
+		return nil, err
+	}
+	return &joinResponse{Cluster: m.sharedID.Load().Cluster, Number: number, Nodes: all.Nodes(), Now: m.clock.Now()}, nil
+}
+
+// joinPause is the delay between attempts to contact the nodes in cluster.join.
+const joinPause = 200 * time.Millisecond
+
+// join retries until this new node has joined the cluster of the nodes in cluster.join, or ctx is
+// done. If all of those nodes are new, one of them bootstraps the cluster: the node whose random
+// data directory ID is the lowest.
+func (m *LocalMember) join(ctx context.Context) error {
+	said := ""
+	for {
+		joined, err := m.tryJoin(ctx)
+		if joined || ctx.Err() != nil {
+			return errors.Join(err, context.Cause(ctx))
+		}
+		if err != nil && err.Error() != said {
+			said = err.Error()
+			m.log.Info("waiting to join a cluster", "waiting for", said)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(joinPause):
+		}
+	}
+}
+
+// tryJoin makes one attempt to join or bootstrap a cluster. The error lists the nodes that were
+// unreachable or refused the request.
+func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
+	first, contacts := true, m.cfg.Join
+	if m.rebuild.Cluster != "" { // a node that is being rebuilt may join only its former cluster
+		first, contacts = false, listContacts(m.nodes, contacts)
+	}
+	var missing []error
+	for _, address := range contacts {
+		who, err := callWithTimeout[identityResponse](ctx, &m.caller, address, "Who", &identityRequest{})
+		switch {
+		case err != nil:
+			missing = append(missing, err)
+		case who.Cluster != "" && m.rebuild.Cluster != "" && who.Cluster != m.rebuild.Cluster:
+			missing = append(missing, fmt.Errorf("%s: %w", address, errOtherCluster))
+		case who.Cluster != "":
+			a, err := callWithTimeout[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self, feature.Supported(), m.settings, m.rebuild.Predecessors})
+			if err == nil {
+				return true, m.completeJoin(a)
+			}
+			missing = append(missing, err)
+		case who.Folder < m.id.Folder:
+			first = false
+		}
+	}
+	if first && len(missing) == 0 {
+		return true, m.bootstrap()
+	}
+	return false, errors.Join(missing...)
+}
+
+// completeJoin adopts and saves the identity and node list from a join response.
+func (m *LocalMember) completeJoin(a *joinResponse) error {
+	// Adopt the cluster's time, because timestamps in queues are shared by all nodes.
+	m.clock.Continue(clock.SavedTime{Node: a.Now, Date: m.clock.Date(m.clock.Now()).UnixMilli()})
+	m.id.Cluster, m.id.Node, m.nodes, m.justJoined = a.Cluster, a.Number, a.Nodes, true
+	if err := m.writeNodes(a.Nodes); err != nil {
+		return err
+	}
+	m.log.Info("joined a cluster", "cluster", a.Cluster, "node", a.Number, "nodes", len(a.Nodes))
+	return m.saveIdentity()
+}

@@ -1,0 +1,320 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+// Options configure Open.
+type Options struct {
+	Config  *config.Config
+	Log     *slog.Logger
+	Clock   *clock.Clock
+	Network mesh.Network // nil means TCP
+	// Answers are the RPC methods that this node serves, in addition to the methods for joining.
+	Answers []mesh.RPCMethod
+	// Step is called with the current startup phase. Halt is called with the reason if the node
+	// cannot become ready without operator action.
+	Step, Halt func(text string)
+}
+
+// LocalMember is this node as a member of its cluster. Its methods are safe for concurrent use
+// after Serve has returned.
+type LocalMember struct {
+	cfg        *config.Cluster
+	log        *slog.Logger
+	dir        *datadir.Dir
+	wal        *wal.Log
+	rebuild    datadir.Rebuild  // as read at startup
+	id         datadir.Identity // as stored on disk
+	sharedID   atomic.Pointer[datadir.Identity]
+	self       catalog.Node
+	settings   catalog.NodeSettings // as configured at startup
+	nodes      []catalog.Node       // cluster members as known at startup
+	justJoined bool                 // the node joined the cluster during this startup
+	caller     mesh.RPCClient
+	network    mesh.Network // nil means TCP
+	clock      *clock.Clock
+	logEnds    *savedLogEnds // nil on a standalone node
+	listener   *mesh.PeerListener
+	mesh       *mesh.Mesh
+	// Handles client connections forwarded by peers; nil without durable sessions.
+	visit    func(node uint64, c net.Conn)
+	replicas atomic.Pointer[replicas.Controller] // nil until Serve is called
+}
+
+// ErrStarting is returned for an RPC that arrives before the component that handles it has started.
+var ErrStarting = errors.New("the node is starting")
+
+// errMissingAddress means that the data directory of a cluster member was opened without cluster
+// settings.
+var errMissingAddress = errors.New("the data directory belongs to a member of a multi-node cluster, but cluster.address is not set")
+
+// Open loads the node's cluster membership. A new node bootstraps or joins a cluster, and Open
+// blocks until it has a node number or ctx is done. The caller must call Close on the result, even
+// after an error.
+func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*LocalMember, error) {
+	cfg := o.Config
+	m := &LocalMember{cfg: &cfg.Cluster, settings: PlacementSettings(cfg), log: o.Log, dir: dir, wal: w, id: id, clock: o.Clock, network: o.Network}
+	err := dir.ReadJSON(datadir.NodesFile, &m.nodes)
+	if err == nil {
+		m.rebuild, err = dir.ReadRebuild(id)
+	}
+	if err != nil {
+		return m, err
+	}
+	if cfg.Cluster.Address == "" {
+		if len(m.nodes) > 1 {
+			return m, errMissingAddress
+		}
+		return m, m.bootstrap()
+	}
+	if err := m.listen(cfg.Node.Name, o.Answers); err != nil {
+		return m, fmt.Errorf("cluster.address: %w", err)
+	}
+	switch {
+	case m.id.IsMember():
+	case len(m.cfg.Join) == 0 && m.rebuild.Cluster == "":
+		err = m.bootstrap()
+	default:
+		o.Step("contacting the nodes in cluster.join")
+		err = m.join(ctx)
+	}
+	if err != nil {
+		return m, err
+	}
+	m.self.Number = m.id.Node
+	if m.logEnds, err = openSavedLogEnds(o, dir, w); err != nil {
+		return m, err
+	}
+	m.mesh = mesh.New(mesh.Options{
+		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: m.cfg.Token, TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
+		OnRemoved: func() {
+			o.Halt("this node was removed from the cluster; stop it, or start it with an empty data directory to join as a new node")
+		},
+		Clock: m.clock, ServeConn: func(node uint64, c net.Conn) {
+			if m.visit != nil {
+				m.visit(node, c)
+			}
+		},
+	})
+	return m, nil
+}
+
+// PlacementSettings returns the settings of cfg that affect the placement of replicas.
+func PlacementSettings(cfg *config.Config) catalog.NodeSettings {
+	s := catalog.NodeSettings{Zone: cfg.Node.Zone}
+	// A queue default is rounded up to an odd number. A low one must not reduce the replicas of
+	// sessions.
+	if factor := cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1); factor > catalog.DefaultReplicationFactor {
+		s.ReplicationFactor = factor
+	}
+	return s
+}
+
+// ID returns the node's identity, including the cluster ID and the node number.
+func (m *LocalMember) ID() datadir.Identity { return m.id }
+
+// Rejoins reports whether the node was a member of a multi-node cluster before this start.
+func (m *LocalMember) Rejoins() bool { return len(m.nodes) > 1 && !m.justJoined }
+
+// Mesh returns the links to the peers, or nil if cluster.address is not set.
+func (m *LocalMember) Mesh() *mesh.Mesh { return m.mesh }
+
+// Nodes returns the members of the cluster, sorted by node number.
+func (m *LocalMember) Nodes() []catalog.Node {
+	list := slices.Clone(m.replicas.Load().Nodes())
+	slices.SortFunc(list, func(a, b catalog.Node) int { return cmp.Compare(a.Number, b.Number) })
+	return list
+}
+
+// bootstrap makes this node the first node of a new cluster. It does nothing if the node is already
+// a member of one.
+func (m *LocalMember) bootstrap() error {
+	if m.id.IsMember() {
+		return nil
+	}
+	m.id.Bootstrap()
+	return m.saveIdentity()
+}
+
+func (m *LocalMember) saveIdentity() error {
+	id := m.id
+	m.sharedID.Store(&id)
+	return m.dir.SetIdentity(id)
+}
+
+func newRPCClient(cfg *config.Cluster, network mesh.Network) (c mesh.RPCClient, err error) {
+	c = mesh.RPCClient{Token: cfg.Token, Network: network}
+	if t := &cfg.TLS; t.Cert != "" {
+		c.TLS, err = (&mesh.TLSFiles{Cert: t.Cert, Key: t.Key, CA: t.CA}).TLS()
+	}
+	return c, err
+}
+
+// listen starts the listener for peer connections and RPCs.
+func (m *LocalMember) listen(name string, answers []mesh.RPCMethod) (err error) {
+	if m.caller, err = newRPCClient(m.cfg, m.network); err != nil {
+		return err
+	}
+	id := m.id
+	m.sharedID.Store(&id)
+	who := mesh.NewRPCMethod("Who", func(context.Context, *identityRequest) (*identityResponse, error) {
+		id := m.sharedID.Load()
+		return &identityResponse{id.Cluster, id.Folder}, nil
+	})
+	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin)}, answers...)
+	answers = append(answers, mesh.NewRPCMethod("ReadEntry", m.handleReadEntry), mesh.NewRPCMethod("CheckRebuild", m.handleCheckRebuild))
+	m.listener, err = mesh.Listen(m.network, m.cfg.Address, m.caller.TLS, m.cfg.Token, m.log, answers...)
+	if err != nil {
+		return err
+	}
+	m.self = catalog.Node{Name: name, Folder: m.id.Folder}
+	m.self.Address = m.advertisedAddress()
+	return nil
+}
+
+// advertisedAddress returns the address at which peers can currently reach this node. The machine's
+// addresses may change while the node runs.
+func (m *LocalMember) advertisedAddress() string {
+	if m.cfg.Advertise != "" {
+		return m.cfg.Advertise
+	}
+	return dialableAddress(m.listener.Addr(), m.self.Address)
+}
+
+// dialableAddress converts a listen address to one that peers can dial. A specific address is
+// returned unchanged. For a wildcard address, it returns its previous result (the second argument)
+// if the machine still has that address, and otherwise the first global unicast address.
+func dialableAddress(a net.Addr, before string) string {
+	host, port, err := net.SplitHostPort(a.String())
+	if ip := net.ParseIP(host); err != nil || !ip.IsUnspecified() {
+		return a.String()
+	}
+	all, _ := net.InterfaceAddrs() // on error, fall back to localhost
+	var now []string
+	for _, one := range all {
+		if n, ok := one.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {
+			now = append(now, net.JoinHostPort(n.IP.String(), port))
+		}
+	}
+	if slices.Contains(now, before) {
+		return before
+	}
+	return append(now, net.JoinHostPort("localhost", port))[0]
+}
+
+func (m *LocalMember) writeNodes(list []catalog.Node) error {
+	b, err := json.Marshal(list)
+	if err != nil {
+		return err
+	}
+	return m.dir.Write(datadir.NodesFile, string(b)+"\n")
+}
+
+// updateNodes passes a changed list of cluster members to the mesh and saves it for the next start.
+func (m *LocalMember) updateNodes(list []catalog.Node) {
+	all := make([]mesh.Node, len(list))
+	for i, n := range list {
+		all[i] = mesh.Node(n)
+	}
+	m.mesh.SetNodes(all)
+	if err := m.writeNodes(list); err != nil {
+		m.log.Warn("failed to save the list of cluster nodes", "file", datadir.NodesFile, "error", err)
+	}
+}
+
+// Transport returns the transport for Raft messages, or nil on a standalone node.
+func (m *LocalMember) Transport() replog.Transport {
+	if m.mesh == nil {
+		return nil
+	}
+	return m.mesh
+}
+
+// Connect starts the links to the peers and fills in the cluster-related fields of o. visit handles
+// client connections forwarded by peers, and is nil if the node has no durable sessions.
+func (m *LocalMember) Connect(host *replog.Host, nodes *routing.PeerNodes, visit func(uint64, net.Conn), o *replicas.Options) {
+	if m.mesh == nil {
+		o.Logs = replicas.NewStandaloneLogs(host, m.id.Node)
+		return
+	}
+	o.Peers = replicas.NewPeers(m.id.Node, m.mesh.Post, m.mesh.PauseCount)
+	m.visit, o.Settings = visit, m.settings
+	o.Logs = replicas.NewClusterLogs(host, o.Peers)
+	o.Self, o.Nodes, o.Successor, o.PeerLevel = &m.self, m.updateNodes, nodes, m.mesh.PeerLevel
+	all := make([]mesh.Node, len(m.nodes))
+	for i, n := range m.nodes {
+		all[i] = mesh.Node(n)
+	}
+	nodes.Use(m.id.Node, visit != nil)
+	nodes.SetPeerLister(m.mesh.PeerNumbers)
+	m.mesh.HandleStreams("publish", nodes)
+	m.mesh.Start(m.listener, all, host, o.Peers)
+}
+
+// Serve starts accepting join requests. From then on, the node also refuses peers whose version
+// does not support the cluster's feature level.
+func (m *LocalMember) Serve(all *replicas.Controller) {
+	m.replicas.Store(all)
+	if m.mesh != nil {
+		m.mesh.RequireLevel(all.Level)
+		m.mesh.ReportRemovals(all.IsRemoved)
+	}
+}
+
+// Close closes all links and the peer listener. It may be called on a nil LocalMember.
+func (m *LocalMember) Close() error {
+	if m == nil || m.listener == nil {
+		return nil
+	}
+	if m.mesh != nil {
+		m.mesh.Close()
+		m.logEnds.save()
+	}
+	return m.listener.Close()
+}
+
+// errRemoveSelf is returned when a node is told to remove itself. The departing node cannot verify
+// that the remaining nodes have all data.
+var errRemoveSelf = fmt.Errorf("%w: a node cannot remove itself; send the request to another node", replicas.ErrNodeInUse)
+
+// Remove removes a node from the cluster. Its replicas move to the node successor, or are spread
+// over all remaining nodes if successor is 0.
+func (m *LocalMember) Remove(ctx context.Context, number, successor uint64) error {
+	if number == m.id.Node {
+		return errRemoveSelf
+	}
+	return m.replicas.Load().RemoveNode(ctx, number, successor)
+}
+
+var errDown = errors.New("the node is not connected")
+
+// Call invokes an RPC method on node n. If n is this node, it calls the given function instead. It
+// fails immediately if there is no link to n.
+func Call[A, Q any](ctx context.Context, m *LocalMember, n *catalog.Node, method string, q *Q, own func() (*A, error)) (*A, error) {
+	switch {
+	case n.Number == m.id.Node:
+		return own()
+	case !m.mesh.Up(n.Number):
+		return nil, errDown
+	}
+	return mesh.Call[A](ctx, m.mesh.RPCClientFor(n.Number), n.Address, method, q)
+}

@@ -1,0 +1,64 @@
+package membership
+
+import (
+	"encoding/json"
+	"errors"
+	"log/slog"
+
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+// Instructions for the operator when the data directory is an outdated copy. See
+// mesh.RollbackDetector.
+const (
+	outdated = "node.data_dir is an old copy of this node's data: peers have seen a newer state, and using the copy could lose acknowledged writes. "
+	// startEmpty applies when the other nodes have a quorum without this node.
+	startEmpty = outdated + "Start the node with an empty data directory. If its name and address are unchanged, it automatically takes its former place in the cluster. Otherwise, run millrace cluster replace OLD NEW"
+	// keepNewest applies when there is no quorum, for example because all nodes were rolled back to
+	// different points in time.
+	keepNewest = outdated + "The cluster has no quorum without this node. If this persists, do not delete any data: the node that does not report this error has the newest copy. " +
+		"Stop all nodes, recover that node (millrace cluster recover --data DIR) and start it, and only then start the other nodes with empty data directories"
+)
+
+// savedLogEnds persists the last known log position of each peer in the data directory, for
+// mesh.RollbackDetector.
+type savedLogEnds struct {
+	*mesh.RollbackDetector
+	dir *datadir.Dir
+	log *slog.Logger
+}
+
+func openSavedLogEnds(o *Options, dir *datadir.Dir, w *wal.Log) (*savedLogEnds, error) {
+	p := &savedLogEnds{RollbackDetector: mesh.NewRollbackDetector(logEndOf(w.End())), dir: dir, log: o.Log}
+	p.SyncedEnd, p.Save = func() mesh.LogEnd { return logEndOf(w.Reached()) }, p.save
+	p.OnOutdated = func(without bool) {
+		why := keepNewest
+		if without {
+			why = startEmpty
+		}
+		o.Halt(why)
+	}
+	if err := dir.ReadJSON(datadir.PeersFile, p.RollbackDetector); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// save writes the log positions for the next start. A full disk is ignored, because the previously
+// saved positions are still valid lower bounds.
+func (e *savedLogEnds) save() {
+	b, err := json.Marshal(e.RollbackDetector)
+	if err == nil {
+		err = e.dir.Write(datadir.PeersFile, string(b)+"\n")
+	}
+	if err != nil && !errors.Is(err, vfs.ErrNoSpace) {
+		e.log.Warn("failed to save the log positions of peers", "file", datadir.PeersFile, "error", err)
+	}
+}
+
+func logEndOf(p wal.Position) mesh.LogEnd {
+	return mesh.LogEnd{Log: p.Log, Segment: p.Epoch, Offset: p.Offset}
+}

@@ -1,0 +1,133 @@
+package metrics
+
+import "github.com/millrace-mq/millrace/internal/protocol/drop"
+
+// Sample holds the state of a node at one moment and its totals since startup. Each field is one
+// metric. The struct tags give the metric's name and help text and, for arrays and maps, its labels
+// and their values. A name that ends in _total is a counter; any other is a gauge.
+type Sample struct {
+	Connections uint64 `metric:"connections" help:"Open connections, including those that have not sent CONNECT yet."`
+	Clients     uint64 `metric:"clients_connected" help:"Connected clients."`
+	Sessions    uint64 `metric:"sessions" help:"Sessions, including those of offline clients."`
+
+	ListenerConnections map[string]uint64 `metric:"listener_connections" label:"listener" help:"Open connections per listener."`
+	ListenerRefused     map[string]uint64 `metric:"listener_refused_total" label:"listener" help:"Connections that a listener closed before receiving CONNECT."`
+	CertificateLeft     map[string]uint64 `metric:"listener_certificate_seconds_left" label:"listener" help:"Seconds until the listener's TLS certificate expires; 0 if it has expired. Reported only for TLS listeners."`
+	Refused             [6]uint64         `metric:"connections_refused_total" label:"reason" values:"limit,descriptors,proxy_header,tls,websocket,timeout" help:"Connections closed before CONNECT, by reason. limit: limits.max_connections or the listener's limit was reached. descriptors: out of file descriptors or memory. proxy_header: invalid PROXY protocol header. tls: TLS handshake failed. websocket: invalid WebSocket request. timeout: the handshake timed out."`
+
+	TLSHandshakes [2]uint64 `metric:"tls_handshakes_total" label:"kind" values:"full,resumed" help:"Completed TLS handshakes of clients, by whether a TLS session was resumed."`
+	ConnectQueue  uint64    `metric:"connect_queue_length" help:"TLS handshakes and password checks that are queued for a CPU core."`
+	LoginsPending uint64    `metric:"logins_pending" help:"Clients whose authentication is queued or in progress. At 4,096, further clients must retry."`
+
+	Connects        [2]uint64            `metric:"connects_total" label:"result" values:"accepted,refused" help:"CONNECT packets processed, by result."`
+	ConnectsRefused [5]uint64            `metric:"connects_refused_total" label:"reason" values:"password,not_authorized,client_id,no_answer,other" help:"CONNECT packets refused, by reason. password: unknown user, or wrong password or token. not_authorized: user name required, will message not allowed, or certificate revoked. client_id: client ID invalid or owned by another user. no_answer: authentication did not complete in time; the client should retry."`
+	Disconnects     [10]uint64           `metric:"disconnects_total" label:"cause" values:"lost,disconnect,taken_over,keep_alive_timeout,protocol_error,over_limit,server_shutdown,kicked,redirected,removed" help:"Client disconnections, by cause. lost: network failure, or the client closed the connection without DISCONNECT. kicked: disconnected by an operator. removed: the session was deleted because its subscriptions used too much memory."`
+	Takeovers       uint64               `metric:"takeovers_total" help:"Connections closed because another connection took over their session."`
+	QuotasMet       map[[2]string]uint64 `metric:"quotas_met_total" label:"quota,limit" help:"Times that a client reached a quota limit, by quota name and limit. max_connections and max_queues: the request was refused. connect_rate: the connection was delayed or had to retry. message_rate and byte_rate: reading from the client was paused."`
+
+	ProtocolErrors    uint64 `metric:"protocol_errors_total" help:"Connections closed because the client violated the protocol."`
+	KeepAliveTimeouts uint64 `metric:"keep_alive_timeouts_total" help:"Connections closed because the client sent nothing for 1.5 times its keep alive interval."`
+
+	SessionsCreated  uint64 `metric:"sessions_created_total" help:"Sessions created."`
+	SessionsResumed  uint64 `metric:"sessions_resumed_total" help:"Sessions resumed by a reconnecting client."`
+	Reattached       uint64 `metric:"reattached_total" help:"Connections to this node that stayed open when their session moved to another node."`
+	ReattachFailures uint64 `metric:"reattach_failures_total" help:"Connections to this node that closed while their session moved to another node."`
+	SessionsExpired  uint64 `metric:"sessions_expired_total" help:"Sessions deleted because their expiry interval elapsed."`
+
+	Bytes   [2]uint64 `metric:"bytes_total" label:"direction" values:"received,sent" help:"Bytes of MQTT packets received and sent."`
+	Packets [2]uint64 `metric:"packets_total" label:"direction" values:"received,sent" help:"MQTT packets of all types received and sent."`
+
+	NetworkCalls [2]uint64 `metric:"network_calls_total" label:"call" values:"read,write" help:"Read and write system calls on connections. Divide millrace_packets_total by this to get packets per call. The ratio is low under light load and rises with load."`
+
+	CoalescedWakeups uint64 `metric:"coalesced_wakeups_total" help:"Event loop wake-ups that were delayed by up to network.coalesce_interval, so that the packets of many clients could share them."`
+
+	PublishesReceived [3]uint64 `metric:"publishes_received_total" label:"qos" values:"0,1,2" help:"PUBLISH packets received from clients."`
+	PublishesSent     [3]uint64 `metric:"publishes_sent_total" label:"qos" values:"0,1,2" help:"PUBLISH packets sent to clients."`
+	PublishBytes      [2]uint64 `metric:"publish_payload_bytes_total" label:"direction" values:"received,sent" help:"Payload bytes in PUBLISH packets."`
+	PublishUnmatched  uint64    `metric:"publishes_unmatched_total" help:"Published messages that matched no subscription."`
+	PublishRefused    uint64    `metric:"publishes_refused_total" help:"Publishes rejected by the broker, for example because of an ACL rule, a quota or an invalid topic."`
+
+	Dropped [drop.Reasons]uint64 `metric:"messages_dropped_total" label:"reason" help:"Accepted messages that were discarded, counted once for each destination that lost them. The section Drop reasons of the metrics reference explains each reason."`
+
+	AwaitingOwner uint64 `metric:"messages_awaiting_home" help:"QoS 1 and 2 messages published on this node that are waiting for a persistent session to fail over. They are delivered once a cluster node takes over the session. If that takes more than five seconds, the publisher is disconnected without an acknowledgement."`
+
+	MemoryLimit   uint64    `metric:"memory_limit_bytes" help:"Memory limit of the process (node.memory_limit); 0 means no limit."`
+	MemoryInUse   uint64    `metric:"memory_in_use_bytes" help:"Heap in use at the last garbage collection. Above three quarters of the limit, the broker reclaims memory from the clients that use the most."`
+	MemoryReclaim [5]uint64 `metric:"memory_reclaimed_total" label:"from" values:"unread_output,unfinished_packets,unacknowledged_messages,waiting_messages,subscriptions" help:"Times that memory was reclaimed from a client under memory pressure. The label names the client's largest category of memory use. The log names the affected clients."`
+
+	Subscriptions  uint64 `metric:"subscriptions" help:"Current subscriptions across all sessions."`
+	Subscribes     uint64 `metric:"subscribes_total" help:"Topic filters subscribed to."`
+	Unsubscribes   uint64 `metric:"unsubscribes_total" help:"Topic filters unsubscribed from."`
+	SharedMoved    uint64 `metric:"shared_moved_total" help:"Shared subscription messages reassigned to another group member because the original member left."`
+	WillsPublished uint64 `metric:"wills_published_total" help:"Will messages published."`
+
+	RetainedMessages uint64 `metric:"retained_messages" help:"Retained messages currently stored."`
+	RetainedBytes    uint64 `metric:"retained_bytes" help:"Total size of the retained messages, including topics, properties and payloads."`
+	RetainedSent     uint64 `metric:"retained_sent_total" help:"Retained messages sent to new subscriptions."`
+	RetainedRefused  uint64 `metric:"retained_refused_total" help:"Messages not retained because limits.max_retained_messages or limits.max_retained_bytes was reached."`
+
+	Queues          uint64 `metric:"queues" help:"Durable queues, including dead-letter queues."`
+	QueuePartitions uint64 `metric:"queue_partitions" help:"Partitions of all durable queues on this node."`
+	QueueDepth      uint64 `metric:"queue_depth" help:"Total depth of all durable queues: the messages that count against max_depth."`
+	QueueBytes      uint64 `metric:"queue_bytes" help:"Total size of the messages in all durable queues."`
+	QueueDropped    uint64 `metric:"queue_dropped_total" help:"Messages removed from durable queues by retention, overflow or purge since the queues were created."`
+	// The per-queue and per-consumer-group metrics cover only the largest backlogs, because there
+	// may be thousands of queues.
+	OneQueueDepth       map[string]uint64    `metric:"one_queue_depth" label:"queue" help:"Depth of a durable queue: the messages that count against max_depth. Per-queue metrics cover the 100 queues with the most messages. Within those queues, per-group metrics cover the 1000 consumer groups with the highest lag."`
+	OneQueueBytes       map[string]uint64    `metric:"one_queue_bytes" label:"queue" help:"Size of the messages in a durable queue."`
+	OneQueueOldest      map[string]uint64    `metric:"one_queue_oldest_seconds" label:"queue" help:"Age of the oldest message in a durable queue; 0 if the queue is empty."`
+	OneQueueDeadLetters map[string]uint64    `metric:"one_queue_dead_letters" label:"queue" help:"Messages in the dead-letter queue of a durable queue."`
+	GroupLag            map[[2]string]uint64 `metric:"queue_group_lag" label:"queue,group" help:"Messages that a consumer group has not finished processing."`
+	GroupOldest         map[[2]string]uint64 `metric:"queue_group_oldest_seconds" label:"queue,group" help:"Age of the oldest message that a consumer group has not finished processing; 0 if there is none."`
+	GroupMembers        map[[2]string]uint64 `metric:"queue_group_members" label:"queue,group" help:"Connected consumers in a consumer group."`
+	GroupDeadLetters    map[[2]string]uint64 `metric:"queue_group_dead_letters_total" label:"queue,group" help:"Messages that a consumer group has dead-lettered since it was created or its position was last moved."`
+
+	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published on this node that were stored in the message history or dropped from it. A message is dropped if the disk cannot keep up, if history.max_rate or history.topics excludes it, or if it is too large."`
+
+	QueueStored    uint64 `metric:"queue_stored_total" help:"Messages stored in durable queues, including duplicates detected by dedup-id."`
+	QueueDelivered uint64 `metric:"queue_delivered_total" help:"Messages delivered from durable queues to consumers, including redeliveries."`
+	QueueSettled   uint64 `metric:"queue_settled_total" help:"Messages from durable queues that consumers acknowledged, with any reason code."`
+
+	ConnectorUp       map[string]uint64 `metric:"connector_up" label:"connector" help:"1 if all of the connector's connections on this node are up, otherwise 0. Not reported by nodes that lead no partition of the connector's queue. For the backlog, see the metrics of the queue connector.NAME."`
+	ConnectorSent     map[string]uint64 `metric:"connector_sent_total" label:"connector" help:"Messages that this node sent through a connector and that the remote endpoint acknowledged."`
+	ConnectorReceived map[string]uint64 `metric:"connector_received_total" label:"connector" help:"Messages that this node received through a connector and published locally."`
+	ConnectorSetAside map[string]uint64 `metric:"connector_set_aside_total" label:"connector" help:"Messages that the remote endpoint rejected permanently (moved to connector.NAME.dlq), plus inbound messages that could not be published locally (moved to connector.NAME.refused)."`
+
+	ClusterNodes         [2]uint64            `metric:"cluster_nodes" label:"state" values:"up,down" help:"Cluster nodes, by whether this node has a link to them. This node counts as up. All cluster metrics are 0 or absent on a standalone node. In cluster metrics that have a node label, it holds the peer's number as shown by millrace cluster status."`
+	PartitionsLed        uint64               `metric:"cluster_partitions_led" help:"Partitions of durable queues that this node leads."`
+	PartitionsLeaderless uint64               `metric:"cluster_partitions_without_leader" help:"Partitions of durable queues with no leader known to this node. Publishes to them wait for up to five seconds and are then rejected."`
+	GroupsWithoutQuorum  uint64               `metric:"cluster_groups_without_quorum" help:"Raft groups (queue partitions, session shards and the catalog) that have had no leader or no quorum for about three seconds, as seen by this node."`
+	Elections            uint64               `metric:"cluster_elections_total" help:"Times that this node became the leader of a partition or the catalog, by election or leadership transfer."`
+	ReplicasOutOfSync    map[string]uint64    `metric:"cluster_replicas_out_of_sync" label:"node" help:"Out-of-sync replicas on a peer, among the partitions that this node leads."`
+	ReplicaLag           map[string]uint64    `metric:"cluster_replica_lag_entries" label:"node" help:"Replication lag of the slowest replica on a peer, in log entries."`
+	ReplicaLagBytes      map[string]uint64    `metric:"cluster_replica_lag_bytes" label:"node" help:"Replication lag of the slowest replica on a peer, in bytes."`
+	ReplicaLagTime       map[string]uint64    `metric:"cluster_replica_lag_milliseconds" label:"node" help:"Replication lag of the slowest replica on a peer, as the age of the oldest entry that it is missing."`
+	NodeBytes            map[[2]string]uint64 `metric:"cluster_bytes_total" label:"node,direction" help:"Bytes sent to and received from a peer, excluding heartbeats and snapshots."`
+	NodeFrames           uint64               `metric:"cluster_frames_total" help:"Frames sent to peers for replication and routing, excluding heartbeats, snapshots and proxied client connections."`
+	NodeRoundTrip        map[string]uint64    `metric:"cluster_round_trip_microseconds" label:"node" help:"Round-trip time to a peer, including time in the send queue. Measured every five seconds."`
+	NodeSkew             map[string]uint64    `metric:"cluster_clock_skew_milliseconds" label:"node" help:"Clock skew between this node and a peer, accurate to half a round trip. Each node timestamps stored messages with its own clock, so skew affects max_age, delays and expiry."`
+
+	LogLinesDropped [2]uint64 `metric:"log_lines_dropped_total" label:"reason" values:"repeated,unwritten" help:"Log lines that were not written to standard error. repeated: the same message occurred too often. unwritten: the log output was not read fast enough."`
+
+	LogBytes    uint64    `metric:"log_written_bytes_total" help:"Bytes written to the write-ahead log."`
+	LogRecords  uint64    `metric:"log_records_total" help:"Records appended to the write-ahead log."`
+	LogSyncs    uint64    `metric:"log_syncs_total" help:"Syncs (fsync) of the write-ahead log."`
+	LogSyncTime uint64    `metric:"log_sync_microseconds_total" help:"Total time spent syncing the write-ahead log. Divide by millrace_log_syncs_total to get the mean sync latency."`
+	LogSegments [3]uint64 `metric:"log_segments" label:"kind" values:"hot,cold,free" help:"Segment files of the write-ahead log. hot: in active use. cold: holding long-lived backlog. free: ready for reuse."`
+	DiskFree    uint64    `metric:"disk_free_bytes" help:"Free space on the disk of node.data_dir, including reusable log segments."`
+	DiskMinFree uint64    `metric:"disk_min_free_bytes" help:"Value of storage.min_free. With less free disk space, messages that need to be stored are rejected."`
+	LogFull     uint64    `metric:"log_full" help:"Becomes 1 when free disk space falls below storage.min_free, and returns to 0 when it reaches storage.resume_free. While it is 1, messages that need to be stored are rejected."`
+
+	DamagedFiles    uint64 `metric:"damaged_files" help:"Log segments and session state tables that are known to be corrupt and have not been repaired."`
+	QuarantinedDirs uint64 `metric:"quarantined_directories" help:"Directories with corrupt data that remain in node.data_dir after the node was rebuilt from its peers."`
+	LogRepairs      uint64 `metric:"log_repairs_total" help:"Times that corruption in the write-ahead log was repaired while the node was running."`
+	Scrubs          uint64 `metric:"scrubs_total" help:"Completed background checks of all stored data; see storage.scrub_interval."`
+
+	TablesFailing uint64 `metric:"tables_failing" help:"1 while session state tables cannot be written to disk, otherwise 0. The node retries until the write succeeds."`
+	TableFailures uint64 `metric:"table_failures_total" help:"Failed attempts to write session state tables to disk."`
+
+	Loops       uint64 `metric:"loops" help:"Number of event loops."`
+	LoopWait    uint64 `metric:"loop_wait_microseconds" help:"Event loop lag: the time that a packet waits for the slowest event loop, averaged over the last 10 seconds."`
+	LongestTurn uint64 `metric:"loop_longest_turn_microseconds" help:"Elapsed time of the longest event loop turn in the last minute, updated every second. A loop reads no new packets during a turn."`
+	Broadcasts  uint64 `metric:"broadcasts_pending" help:"Messages with 128 or more subscribers whose delivery is in progress."`
+}

@@ -1,0 +1,323 @@
+package monitor
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/metrics"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// alarms holds the active alarms and the state needed to detect new ones.
+type alarms struct {
+	active []Alarm
+	depths map[string][]uint64 // per-minute depths of growing queues, oldest first
+	minute int64               // the minute when depths was last updated
+}
+
+// Alarm is a condition that needs an operator's attention.
+type Alarm struct {
+	Code     string // machine-readable identifier
+	Severity string // critical or warning
+	Subject  string // name of the affected resource; "" for this node
+	Text     string
+	Since    int64 // when the condition began, in milliseconds on the node's clock
+}
+
+// Alarm thresholds.
+const (
+	// Fraction of max_depth at which a queue raises an alarm.
+	nearlyFullRatio = 0.9
+	growthMinDepth  = 1000 // shorter queues never raise a growth alarm
+	// Consecutive minutes of queue growth that raise an alarm.
+	growthMinutes = 5
+	// How long before a certificate expires its alarm is raised.
+	certificateWarningPeriod = 21 * 24 * time.Hour
+	// Repeats of one client error that raise an alarm.
+	repeatMinCount = 5
+	// How long a client alarm lasts after the last error.
+	repeatAlarmMillis = 120_000
+	// Errors that are further apart on average raise no alarm.
+	repeatMaxIntervalMillis = 60_000
+	// maxClientsPerCode limits the individual client alarms with one code. Further clients are
+	// counted in a summary alarm.
+	maxClientsPerCode = 10
+	maxAlarms         = 100
+)
+
+// update recomputes the active alarms. An alarm that was already active keeps its start time.
+func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
+	before := a.active
+	a.active = nil
+	a.checkDiskAndMemory(p, s)
+	a.checkLoopLag(s)
+	a.checkDamage(p.Store.ReportDamage())
+	troubles := p.Broker.Refusals("", netip.Addr{}, 1000)
+	a.checkQueues(p, s, now, troubles)
+	a.checkCertificates(p, p.Poller.Clock().Date(now))
+	a.checkClients(now, troubles)
+	a.checkConnectors(p.Connectors.Status())
+	a.checkCluster(p)
+	for i := range a.active {
+		x := &a.active[i]
+		if x.Since != 0 {
+			continue
+		}
+		x.Since = now
+		for _, old := range before {
+			if old.Code == x.Code && old.Subject == x.Subject {
+				x.Since = old.Since
+			}
+		}
+	}
+}
+
+func (a *alarms) add(code, severity, subject, format string, args ...any) {
+	a.active = append(a.active, Alarm{Code: code, Severity: severity, Subject: subject, Text: fmt.Sprintf(format, args...)})
+}
+
+func (a *alarms) checkCluster(p *Sources) {
+	m := p.Store.Member
+	if m.Mesh() == nil {
+		return
+	}
+	for _, n := range m.Nodes() {
+		if !m.Mesh().Up(n.Number) {
+			a.add("node_down", "critical", n.Name, "the node is unreachable")
+		}
+		diskLow, lagging := p.Store.Replicas.NodeHealth(n.Number)
+		if diskLow && n.Number != m.ID().Node {
+			a.add("disk_full", "critical", n.Name, "free disk space is below storage.min_free; the node has stopped replicating")
+		}
+		if p.Store.Replicas.HasSlowDisk(n.Number) {
+			a.add("disk_slow", "warning", n.Name, "disk writes are very slow; the node transfers its leaderships to other nodes")
+		}
+		if lagging {
+			a.add("node_lagging", "warning", n.Name, "the node's replicas are behind their leaders; do not stop another node until they have caught up")
+		}
+	}
+	if logs := p.Store.Replicas.UnavailableLogs(); len(logs) > 0 {
+		a.add("no_quorum", "critical", "", "Raft groups without a quorum: %d, including %s; start the nodes that are down, or free their disk space", len(logs), logs[0])
+	}
+}
+
+func (a *alarms) checkDiskAndMemory(p *Sources, s *metrics.Sample) {
+	switch {
+	case p.Store.Err() != nil:
+		a.add("disk_failed", "critical", "", "the disk failed and no more data can be stored; see the log for details")
+	case s.LogFull == 1:
+		a.add("disk_full", "critical", "", "free disk space is below storage.min_free; messages that need to be stored are rejected")
+	case s.DiskFree < 2*s.DiskMinFree:
+		a.add("disk_low", "warning", "", "free disk space is low: less than twice storage.min_free")
+	}
+	if s.TablesFailing == 1 {
+		a.add("tables_failing", "critical", "", "failed to write session state to disk; retrying")
+	}
+	if s.MemoryLimit > 0 && s.MemoryInUse > s.MemoryLimit/4*3 {
+		a.add("memory", "critical", "", "memory use is above three quarters of node.memory_limit; the broker is reclaiming memory from the clients that use the most")
+	}
+}
+
+// loopLagThreshold is the mean event loop lag that raises an alarm.
+const loopLagThreshold = 250 * time.Millisecond
+
+func (a *alarms) checkLoopLag(s *metrics.Sample) {
+	if lag := time.Duration(s.LoopWait) * time.Microsecond; lag >= loopLagThreshold {
+		a.add("loop_lag", "warning", "", "packets wait %s for an event loop; check the node's CPU use and CPU limit, or add nodes", lag.Round(time.Millisecond))
+	}
+}
+
+// repairAlarmPeriod is how long the alarm about repaired damage lasts.
+const repairAlarmPeriod = 24 * time.Hour
+
+func (a *alarms) checkDamage(r storage.DamageReport) {
+	switch {
+	case len(r.Problems) > 0 && len(r.Logs) > 0:
+		a.add("data_damaged", "critical", "", "stored data is corrupt, and no intact copy of %s is available: %v", r.Logs[0], r.Problems[0])
+	case len(r.Problems) > 0:
+		a.add("data_damaged", "critical", "", "stored data is corrupt and has not been repaired yet: %v", r.Problems[0])
+	case r.Repairs > 0 && time.Since(r.LastRepair) < repairAlarmPeriod:
+		a.add("data_repaired", "warning", "", "corrupt data was repaired without loss; check the disk")
+	}
+	if len(r.Quarantined) > 0 {
+		a.add("data_quarantined", "warning", "", "corrupt data was quarantined to rebuild the node from its peers; check the disk, and once the node is ready, delete %s from node.data_dir; if the disk is low, move them elsewhere now", strings.Join(r.Quarantined, ", "))
+	}
+}
+
+func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles []broker.Refusal) {
+	a.trackGrowth(s.OneQueueDepth, now/60_000)
+	for name, depth := range s.OneQueueDepth {
+		q := p.Store.Queues.Find([]byte(name))
+		if q == nil {
+			continue
+		}
+		if most := q.Settings().MaxDepth; most > 0 && float64(depth) >= nearlyFullRatio*float64(most) {
+			a.add("queue_full", "critical", name, "%s", describeFullQueue(q, s, depth))
+		}
+		if d := a.depths[name]; len(d) > growthMinutes && !catalog.IsDeadLetterQueue(name) {
+			a.add("queue_grows", "warning", name, "the backlog is %d messages and has grown by %d in the last %d minutes", depth, d[len(d)-1]-d[0], len(d)-1)
+		}
+		if letters := s.OneQueueDeadLetters[name]; letters > 0 {
+			unit := "dead letters"
+			if letters == 1 {
+				unit = "dead letter"
+			}
+			a.add("dead_letters", "warning", name, "%d %s%s", letters, unit, describeLastRejection(name, troubles))
+		}
+	}
+	for group, members := range s.GroupMembers {
+		q := p.Store.Queues.Find([]byte(group[0]))
+		// Only a node that leads one of the queue's partitions has the consumer group's member
+		// count.
+		leads := q != nil && slices.ContainsFunc(q.Partitions, (*queues.Partition).Leads)
+		if lag := s.GroupLag[group]; members == 0 && lag > 0 && leads && !catalog.IsDeadLetterQueue(group[0]) {
+			a.add("no_members", "warning", group[0], "consumer group %s has no consumers and a backlog of %d messages", group[1], lag)
+		}
+	}
+}
+
+// describeFullQueue returns the alarm text for a queue that is at or near max_depth.
+func describeFullQueue(q *queues.Queue, s *metrics.Sample, depth uint64) string {
+	settings, members := q.Settings(), uint64(0)
+	for group, n := range s.GroupMembers {
+		if group[0] == q.Name {
+			members += n
+		}
+	}
+	then := "new messages are rejected"
+	if settings.Overflow == "drop_oldest" || settings.Retention == "log" {
+		then = "new messages displace the oldest ones"
+	}
+	if depth < uint64(settings.MaxDepth) {
+		then = "at the limit, " + then
+	}
+	text := fmt.Sprintf("the queue holds %d of at most %d messages; %s", depth, settings.MaxDepth, then)
+	if members == 0 {
+		text += "; no consumers are connected"
+	}
+	return text
+}
+
+// describeLastRejection returns an alarm text suffix that names the last consumer on this node to
+// reject a message from the queue. It returns "" if no rejection is recorded.
+func describeLastRejection(queue string, troubles []broker.Refusal) string {
+	for _, r := range troubles {
+		if r.What == broker.MessagesRejected && r.About == queues.Prefix+queue {
+			return fmt.Sprintf("; client %s rejected %d messages with reason code 0x%x (%s)", r.Client, r.Times, int(r.Code), r.Code)
+		}
+	}
+	return ""
+}
+
+// trackGrowth records queue depths once a minute. A queue's record is reset when the queue stops
+// growing.
+func (a *alarms) trackGrowth(depths map[string]uint64, minute int64) {
+	if minute == a.minute {
+		return
+	}
+	a.minute = minute
+	next := make(map[string][]uint64)
+	for name, depth := range depths {
+		if depth < growthMinDepth {
+			continue
+		}
+		d := a.depths[name]
+		if len(d) > 0 && d[len(d)-1] >= depth {
+			d = nil
+		}
+		if len(d) > growthMinutes {
+			d = d[1:]
+		}
+		next[name] = append(d, depth)
+	}
+	a.depths = next
+}
+
+func (a *alarms) checkCertificates(p *Sources, today time.Time) {
+	for _, l := range p.Listeners.Listeners() {
+		ends := l.CertificateExpiry()
+		if left := ends.Sub(today); !ends.IsZero() && left < certificateWarningPeriod {
+			severity, verb := "warning", "expires"
+			if left < 0 {
+				severity, verb = "critical", "expired"
+			}
+			a.add("certificate", severity, l.Name(), "the TLS certificate %s on %s", verb, ends.UTC().Format(time.DateOnly))
+		}
+	}
+}
+
+// checkClients raises alarms for clients that hit the same error repeatedly.
+func (a *alarms) checkClients(now int64, troubles []broker.Refusal) {
+	type about struct{ code, client string }
+	seen, named := map[about]bool{}, map[string]int{}
+	for _, r := range troubles {
+		code, text := clientAlarm(&r)
+		often := r.Times >= repeatMinCount && r.Last-r.First < int64(r.Times)*repeatMaxIntervalMillis || r.What == broker.NotAcknowledged
+		if code == "" || r.Client == "" || !often || now-r.Last >= repeatAlarmMillis || seen[about{code, r.Client}] {
+			continue
+		}
+		seen[about{code, r.Client}] = true
+		if named[code]++; named[code] <= maxClientsPerCode {
+			a.add(code, "warning", r.Client, "%s", text)
+			a.active[len(a.active)-1].Since = r.First
+		}
+	}
+	for code, n := range named {
+		if n > maxClientsPerCode {
+			a.add(code, "warning", "", "%d more clients have the same problem", n-maxClientsPerCode)
+		}
+	}
+}
+
+// clientAlarm returns the alarm code and text for a repeated client error. The code is "" if the
+// error does not warrant an alarm.
+func clientAlarm(r *broker.Refusal) (code, text string) {
+	switch {
+	case r.What == broker.TakenOver:
+		return "contested_client", fmt.Sprintf("two clients share this client ID and have disconnected each other %d times; most recently, %s", r.Times, r.Why)
+	case r.What == broker.NotAcknowledged:
+		return "stuck_client", fmt.Sprintf("the client is connected but has stopped acknowledging messages (%s); it must reconnect. Set limits.ack_timeout to disconnect such clients automatically", r.Why)
+	case r.What == broker.MessagesDropped && (r.Drop.Routine() || !r.To.IsClient()):
+		return "", ""
+	case r.What == broker.MessagesDropped:
+		return "losing_client", fmt.Sprintf("%d messages for this client were dropped: %s", r.Times, r.Why)
+	case r.Code == mqtt.NotAuthorized || r.Code == mqtt.BadUserNameOrPassword:
+		text = fmt.Sprintf("%s %d times", r.What, r.Times)
+		if r.About != "" {
+			text += ", most recently for " + r.About
+		}
+		return "denied_client", text + ": " + cmp.Or(r.Why, r.Code.String())
+	}
+	return "", ""
+}
+
+// list returns up to maxAlarms active alarms, most severe first.
+func (a *alarms) list() []Alarm {
+	slices.SortFunc(a.active, func(x, y Alarm) int {
+		return cmp.Or(cmp.Compare(x.Severity, y.Severity), cmp.Compare(x.Code, y.Code), cmp.Compare(x.Subject, y.Subject))
+	})
+	return slices.Clone(a.active[:min(maxAlarms, len(a.active))])
+}
+
+// connectorDownThreshold is how long a connector may be disconnected before an alarm is raised.
+const connectorDownThreshold = time.Minute
+
+func (a *alarms) checkConnectors(all []connector.ConnectorStatus) {
+	for _, c := range all {
+		for _, p := range c.Connections() {
+			if p.Sends && !p.Up && time.Since(p.Since) > connectorDownThreshold {
+				a.add("connector_waits", "warning", c.Name, "no connection to %s for %s: %s", c.Address, time.Since(p.Since).Round(time.Minute), p.Error)
+				break
+			}
+		}
+	}
+}

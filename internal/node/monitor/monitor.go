@@ -1,0 +1,193 @@
+package monitor
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/metrics"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
+	"github.com/millrace-mq/millrace/internal/transport/listener"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// Sources holds the node components that a Monitor reads.
+type Sources struct {
+	Poller     *netpoll.Poller
+	Broker     *broker.Broker
+	Listeners  *listener.Set
+	Store      *storage.Storage
+	Connectors *connector.Connectors
+	Log        *logging.Log
+	Routing    *routing.PeerNodes // nil on a standalone node
+	Recorder   *history.Recorder  // nil if message history is disabled
+	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit.
+	MemoryLimit int64
+}
+
+// Monitor observes a node. Every 10 seconds it reads a few counters into its time series. It takes
+// a full sample, which includes the queues, once a minute and on demand. Its methods are safe for
+// concurrent use.
+type Monitor struct {
+	sources  Sources
+	clock    *clock.Clock
+	started  int64 // in milliseconds on the node's clock, like all timestamps here
+	series   *metrics.TimeSeries
+	loopWait atomic.Uint64 // latest event loop delay, in microseconds
+	// longestTurn is the longest event loop turn of the last minute, in microseconds.
+	longestTurn atomic.Uint64
+
+	mu struct {
+		sync.Mutex
+		measured int64 // when totals was last updated
+		totals   [numCounters]uint64
+		rates    [numCounters]float64
+		latency  latencyMeans
+		looked   int64 // when sample was taken
+		sample   metrics.Sample
+		alarms   alarms
+	}
+}
+
+// seriesNames lists the time series. The first numCounters entries are rates, and the rest are
+// gauges.
+var seriesNames = [...]string{
+	"messages_in", "messages_out", "bytes_in", "bytes_out", "connects", "queue_in", "queue_out", "dropped", "refused",
+	"connections", "clients", "memory_used", "disk_free", "queue_messages", "loop_latency", "disk_latency",
+}
+
+const (
+	numCounters          = 9                // number of series derived from counters
+	measureInterval      = 10 * time.Second // time between points of the time series
+	sampleCacheMillis    = 2_000            // how long a sample is reused
+	sampleIntervalMillis = 60_000           // how often to take a full sample if none is requested
+)
+
+// New returns a Monitor for a node that has finished starting.
+func New(p Sources) *Monitor {
+	c := p.Poller.Clock()
+	m := &Monitor{sources: p, clock: c, started: c.Now(), series: metrics.NewTimeSeries(len(seriesNames))}
+	m.mu.measured = m.started
+	return m
+}
+
+// Run takes periodic measurements until stop is closed.
+func (m *Monitor) Run(stop <-chan struct{}) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	var probes []time.Duration
+	var turns [60]time.Duration // the longest turn of each second, newest first
+	for next := time.Now(); ; { // measure on the first tick
+		select {
+		case <-stop:
+			return
+		case <-tick.C:
+		}
+		probes = append(probes, m.measureLoops(stop))
+		copy(turns[1:], turns[:])
+		turns[0] = m.sources.Poller.TakeLongestTurn()
+		m.longestTurn.Store(uint64(slices.Max(turns[:]).Microseconds()))
+		if now := time.Now(); !now.Before(next) {
+			next = now.Add(measureInterval - time.Second/2)
+			m.measure(probes)
+			probes = probes[:0]
+		}
+	}
+}
+
+// readCounters returns the current counter totals, in the order of seriesNames.
+func (m *Monitor) readCounters() [numCounters]uint64 {
+	c := m.sources.Broker.Count
+	return [numCounters]uint64{
+		c(broker.PublishReceived0) + c(broker.PublishReceived1) + c(broker.PublishReceived2),
+		c(broker.PublishSent0) + c(broker.PublishSent1) + c(broker.PublishSent2),
+		c(broker.BytesReceived), c(broker.BytesSent), c(broker.ConnectsAccepted), c(broker.QueueStored), c(broker.QueueDelivered),
+		m.sources.Broker.Drops().Total(),
+		c(broker.ConnectsRefused) + c(broker.PublishRefused),
+	}
+}
+
+// measure adds a point to the time series. probes holds the event loop delays measured since the
+// previous point.
+func (m *Monitor) measure(probes []time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now, totals := m.clock.Now(), m.readCounters()
+	if now <= m.mu.measured {
+		return
+	}
+	if now-m.mu.looked >= sampleIntervalMillis {
+		m.refreshSample(now)
+	}
+	values := make([]float64, len(seriesNames))
+	for i, n := range totals {
+		m.mu.rates[i] = float64(n-m.mu.totals[i]) * 1000 / float64(now-m.mu.measured)
+		values[i] = m.mu.rates[i]
+	}
+	m.mu.totals, m.mu.measured = totals, now
+	m.mu.latency.measure(probes, m.sources.Store.WAL.Stats())
+	m.loopWait.Store(uint64(m.mu.latency.loops.Microseconds()))
+	links, connected := m.sources.Broker.Connected()
+	copy(values[numCounters:], []float64{
+		float64(links), float64(connected), float64(memory.InUse()), float64(max(0, m.sources.Store.WAL.FreeBytes())), float64(m.mu.sample.QueueDepth),
+		Milliseconds(m.mu.latency.loops), Milliseconds(m.mu.latency.disk),
+	})
+	m.series.Add(now/1000, values)
+}
+
+// refreshSample takes a full sample and updates the alarms, unless the last sample is still fresh.
+// The caller must hold mu.
+func (m *Monitor) refreshSample(now int64) {
+	if m.mu.looked != 0 && now-m.mu.looked < sampleCacheMillis {
+		return
+	}
+	m.mu.looked, m.mu.sample = now, metrics.Sample{}
+	m.Sample(&m.mu.sample)
+	m.mu.alarms.update(&m.sources, &m.mu.sample, now)
+}
+
+// Series returns each time series by name, covering the given period up to now with at most points
+// values. start is the node time of the first value, and step is the interval in seconds. Values
+// that were not measured are NaN.
+func (m *Monitor) Series(last time.Duration, points int) (start, step int64, series map[string][]float32) {
+	start, step, values := m.series.Last(int64(last/time.Second), points)
+	series = make(map[string][]float32, len(seriesNames))
+	for i, name := range seriesNames {
+		series[name] = values[i]
+	}
+	return start * 1000, step, series
+}
+
+// Report is a summary of the node's present state.
+type Report struct {
+	Started int64              // when the node started, in milliseconds on its clock
+	Rates   map[string]float64 // per second over the last 10 seconds, by series name
+	Totals  map[string]uint64  // totals since startup, by series name
+	// LoopWait and DiskWait are the mean event loop delay and sync time over the last 10 seconds.
+	LoopWait, DiskWait time.Duration
+	Sample             metrics.Sample // at most two seconds old; do not modify its maps
+	Alarms             []Alarm        // most severe first
+}
+
+// Report returns a summary of the node's current state.
+func (m *Monitor) Report() *Report {
+	r := &Report{Started: m.started, Rates: make(map[string]float64, numCounters), Totals: make(map[string]uint64, numCounters)}
+	totals := m.readCounters()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.refreshSample(m.clock.Now())
+	for i := range numCounters {
+		r.Rates[seriesNames[i]], r.Totals[seriesNames[i]] = m.mu.rates[i], totals[i]
+	}
+	r.LoopWait, r.DiskWait = m.mu.latency.loops, m.mu.latency.disk
+	r.Sample, r.Alarms = m.mu.sample, m.mu.alarms.list()
+	return r
+}

@@ -1,0 +1,46 @@
+package monitor
+
+import (
+	"strconv"
+
+	"github.com/millrace-mq/millrace/internal/node/metrics"
+)
+
+// sampleCluster fills in the cluster metrics. They stay empty on a standalone node.
+func (m *Monitor) sampleCluster(s *metrics.Sample) {
+	s.NodeBytes, s.NodeRoundTrip, s.NodeSkew = map[[2]string]uint64{}, map[string]uint64{}, map[string]uint64{}
+	s.ReplicasOutOfSync, s.ReplicaLag = map[string]uint64{}, map[string]uint64{}
+	s.ReplicaLagBytes, s.ReplicaLagTime = map[string]uint64{}, map[string]uint64{}
+	mesh, self := m.sources.Store.Member.Mesh(), m.sources.Store.Member.ID().Node
+	if mesh == nil {
+		return
+	}
+	logs := m.sources.Store.Replicas
+	for _, n := range logs.Nodes() {
+		if mesh.Up(n.Number) {
+			s.ClusterNodes[0]++
+		} else {
+			s.ClusterNodes[1]++
+		}
+	}
+	label := func(node uint64) string { return strconv.FormatUint(node, 10) }
+	s.PartitionsLed = uint64(logs.NodeLoads()[self].Leads)
+	s.GroupsWithoutQuorum = uint64(len(logs.UnavailableLogs()))
+	s.Elections = logs.Elections()
+	following, leaderless := logs.FollowerLags()
+	s.PartitionsLeaderless = uint64(leaderless)
+	for node, f := range following {
+		if node == self {
+			continue
+		}
+		s.ReplicasOutOfSync[label(node)], s.ReplicaLag[label(node)] = uint64(f.OutOfSync), f.Lag
+		s.ReplicaLagBytes[label(node)], s.ReplicaLagTime[label(node)] = uint64(max(0, f.LagBytes)), uint64(f.LagTime.Milliseconds())
+	}
+	for node, t := range mesh.Traffic() {
+		s.NodeBytes[[2]string{label(node), "sent"}], s.NodeBytes[[2]string{label(node), "received"}] = t.Sent, t.Received
+		s.NodeFrames += t.Frames
+	}
+	for node, d := range logs.RoundTrips() {
+		s.NodeRoundTrip[label(node)], s.NodeSkew[label(node)] = uint64(d.RoundTrip.Microseconds()), uint64(d.Skew.Abs().Milliseconds())
+	}
+}

@@ -1,0 +1,173 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/ownership"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+// ErrIncomplete means that some queues or sessions had replicas only on other nodes.
+var ErrIncomplete = errors.New("the data is incomplete")
+
+// Recover converts the data directory of a stopped node into the first node of a new cluster. Use
+// it when the node's peers are permanently lost. Writes that the peers acknowledged but this node
+// had not received are lost.
+//
+// If the node lacks any queues or sessions, Recover returns ErrIncomplete and changes nothing,
+// unless incomplete is set to accept their loss.
+func Recover(dir string, incomplete bool) error {
+	folder, _, err := datadir.OpenReadOnly(vfs.OS{}, dir)
+	if err != nil {
+		return err
+	}
+	id, err := folder.Identity()
+	var known wal.ExpectedEnd
+	if err == nil {
+		// Do not compare the log with the session store: state copied from a peer can be ahead of
+		// the local log.
+		known, err = expectedLogEnd(folder, func(int) uint64 { return 0 })
+	}
+	if err == nil {
+		err = convertToSingleNode(vfs.OS{}, dir, nil, known, incomplete, func() error {
+			// Change the identity first. The old peers may still be running, and must no longer
+			// recognize this node.
+			id.Reset()
+			return folder.SetIdentity(id)
+		})
+	}
+	if err == nil {
+		err = folder.Remove(datadir.NodesFile)
+	}
+	return errors.Join(err, folder.Close())
+}
+
+// convertToSingleNode rewrites the data of a cluster member for a single-node cluster. Raft logs
+// that are missing from dir are copied from the other given data directories. The begin callback
+// runs before the logs are converted. An interrupted conversion can be repeated.
+func convertToSingleNode(fs vfs.FS, dir string, others []string, known wal.ExpectedEnd, incomplete bool, begin func() error) error {
+	e, err := openForRecovery(fs, dir, known)
+	if err != nil {
+		return err
+	}
+	all, err := e.survey()
+	for i := 0; i < len(others) && err == nil && len(e.missing) > 0; i++ {
+		if err = e.copyMissing(fs, others[i]); err == nil {
+			all, err = e.survey()
+		}
+	}
+	if err == nil && len(e.missing) > 0 && (!incomplete || e.missing[0].Group == catalog.Group) {
+		err = fmt.Errorf("%w: %d logs were stored only on other nodes, for example the log of %s", ErrIncomplete, len(e.missing), e.missing[0].Name)
+	}
+	if err == nil {
+		err = begin()
+	}
+	if err == nil {
+		err = e.bootstrap(all)
+	}
+	return errors.Join(err, e.close())
+}
+
+// disasterRecovery holds the open log and session store of a node whose peers are lost.
+type disasterRecovery struct {
+	wal     *wal.Log
+	state   *sessionstore.Store
+	missing []replicas.MissingLog
+}
+
+func openForRecovery(fs vfs.FS, dir string, known wal.ExpectedEnd) (*disasterRecovery, error) {
+	log := slog.New(slog.DiscardHandler)
+	state, err := sessionstore.OpenStore(sessionstore.StoreOptions{Dir: filepath.Join(dir, datadir.State), Log: log})
+	if err != nil {
+		return nil, err
+	}
+	w, err := wal.Open(wal.Options{FS: fs, Dir: filepath.Join(dir, datadir.Log), Logger: log, ExpectedEnd: known})
+	if err != nil {
+		return nil, errors.Join(err, state.Close())
+	}
+	return &disasterRecovery{wal: w, state: state}, nil
+}
+
+func (d *disasterRecovery) close() error { return errors.Join(d.state.Close(), d.wal.Close()) }
+
+// survey inspects the local Raft logs, and records in the missing field which of the cluster's logs
+// this node lacks.
+func (d *disasterRecovery) survey() (*replog.DisasterRecovery, error) {
+	q := replicas.NewDisasterRecovery()
+	all, err := replog.PrepareRecovery(d.wal, catalog.Group, func(group uint64) replog.StateMachine {
+		if m := q.Machine(group); m != nil {
+			return m
+		}
+		shard, _ := isShard(group)
+		return ownership.NewShardMachine(d.state, shard)
+	})
+	if err == nil {
+		d.missing = q.Missing(slices.DeleteFunc(d.wal.Groups(), func(g uint64) bool { return slices.Contains(all.Partial, g) }))
+	}
+	return all, err
+}
+
+// isShard reports whether a Raft group belongs to a session shard, and returns the shard number.
+func isShard(group uint64) (shard int, ok bool) {
+	return int(group - catalog.FirstShard), group >= catalog.FirstShard && group < catalog.FirstShard+catalog.SessionShards
+}
+
+// copyMissing copies the missing logs that are present in another node's data directory.
+func (d *disasterRecovery) copyMissing(fs vfs.FS, dir string) error {
+	from, err := openForRecovery(fs, dir, wal.ExpectedEnd{})
+	if err != nil {
+		return err
+	}
+	for _, m := range d.missing {
+		var ok bool
+		if ok, err = replog.Copy(from.wal, d.wal, m.Group); ok {
+			if shard, is := isShard(m.Group); is {
+				err = d.copyShardState(from, shard)
+			}
+		}
+		if err != nil {
+			break
+		}
+	}
+	return errors.Join(err, from.close())
+}
+
+func (d *disasterRecovery) copyShardState(from *disasterRecovery, shard int) error {
+	if err := d.state.Clear(shard); err != nil { // remove the state of any former replica
+		return err
+	}
+	r, err := from.state.Export(shard)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.state.Import(shard, r), r.Close())
+}
+
+// bootstrap discards the state of missing shards, applies all logs, and makes this node the only
+// member of every Raft group.
+func (d *disasterRecovery) bootstrap(all *replog.DisasterRecovery) error {
+	for _, m := range d.missing {
+		if shard, is := isShard(m.Group); is {
+			if err := d.state.Clear(shard); err != nil {
+				return err
+			}
+		}
+	}
+	if err := all.Replay(); err != nil {
+		return err
+	}
+	if err := d.state.Sync(); err != nil {
+		return err
+	}
+	return all.Commit()
+}

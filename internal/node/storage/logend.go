@@ -1,0 +1,63 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+// logEndText is the on-disk format of the datadir.LogEnd file: the log's ID, and the segment and
+// offset of its end.
+const logEndText = "log %016x reached segment %d, offset %d\n"
+
+// expectedLogEnd returns how far the log must reach, so that truncation can be detected. It
+// combines the position in the LOG-END file with the applied index of each session shard.
+func expectedLogEnd(d *datadir.Dir, applied func(shard int) uint64) (wal.ExpectedEnd, error) {
+	known := wal.ExpectedEnd{Applied: make(map[uint64]uint64, sessionstore.Machines)}
+	first := 0
+	if _, err := d.Read(datadir.NodesFile); err == nil {
+		// In a cluster, skip the replicated session shards: state copied from a peer can be ahead
+		// of the local log.
+		first = sessionstore.Shards
+	}
+	for i := first; i < sessionstore.Machines; i++ {
+		known.Applied[catalog.FirstShard+uint64(i)] = applied(i)
+	}
+	text, err := d.Read(datadir.LogEnd)
+	if errors.Is(err, vfs.ErrNotExist) {
+		return known, nil // the directory is new, restored, or from an earlier version
+	}
+	if err != nil {
+		return known, err
+	}
+	end := &known.End
+	if _, err := fmt.Sscanf(text, logEndText, &end.Log, &end.Epoch, &end.Offset); err != nil {
+		return known, fmt.Errorf("%s is damaged: unexpected contents %q", datadir.LogEnd, text)
+	}
+	return known, nil
+}
+
+// saveLogEnd records the end of the log for the next start. A full disk is not an error, because
+// the previously saved position is still a valid lower bound.
+func saveLogEnd(d *datadir.Dir, end wal.Position) error {
+	err := d.Write(datadir.LogEnd, fmt.Sprintf(logEndText, end.Log, end.Epoch, end.Offset))
+	if errors.Is(err, vfs.ErrNoSpace) {
+		return nil
+	}
+	return err
+}
+
+// WithRecoveryHint appends recovery instructions to a wal.ErrCorrupt. It returns other errors
+// unchanged.
+func WithRecoveryHint(err error) error {
+	if errors.Is(err, wal.ErrCorrupt) {
+		return fmt.Errorf("%w\nThe node does not start on damaged data, and has changed nothing. Do not modify the data directory; run `millrace data check` to list all damage. "+
+			"Replace the missing or outdated file if you have a copy, or restore a backup to a new directory", err)
+	}
+	return err
+}

@@ -1,0 +1,198 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/backup"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+// placeholderUsersFile is the password file written when restoring a backup from a version that did
+// not save users. It has no users, so the node refuses all clients that no other setting accepts.
+const placeholderUsersFile = "# The restored backup was made by a version that did not save users or ACL rules.\n# Clients are refused until you add a user: millrace user add NAME\n"
+
+// BackupInfo describes a backup.
+type BackupInfo struct {
+	Node     string    `json:"node"`
+	Millrace string    `json:"millrace"` // Millrace version that wrote the backup
+	Time     time.Time `json:"time"`
+	Files    int       `json:"files"`
+	Bytes    int64     `json:"bytes"` // total size of the restored files
+	// Lacks is the number of the cluster's Raft logs that are missing from this backup. Backups of
+	// other nodes contain them.
+	Lacks int `json:"lacks,omitempty"`
+	// Unconfirmed is the number of logs that had no quorum, and may lack their latest writes.
+	Unconfirmed int `json:"unconfirmed,omitempty"`
+	// Access reports whether the backup includes the node's users and ACL rules, if it had any.
+	// Backups from older versions do not; a node restored from one refuses clients until a user is
+	// added.
+	Access bool `json:"access"`
+}
+
+func backupInfo(m *backup.Manifest) *BackupInfo {
+	return &BackupInfo{Node: m.Node, Millrace: m.Millrace, Time: m.Time, Files: len(m.Files), Bytes: m.Size(), Lacks: m.MissingLogs, Unconfirmed: m.Unconfirmed, Access: m.HasAccess()}
+}
+
+// VerifyBackup reads and verifies an entire backup as Restore does, but writes nothing. If progress
+// is not nil, it is called repeatedly with the bytes processed so far and the total.
+func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, error) {
+	t := &restoreTarget{progress: progress}
+	m, err := backup.Read(r, t)
+	if err != nil {
+		return nil, err
+	}
+	return backupInfo(m), nil
+}
+
+// Restore extracts a backup into dir, which can then be used as node.data_dir. The directory must
+// be empty or not exist. No node can use it until all files are verified and synced. After an
+// error, it is left empty. progress is as for VerifyBackup.
+//
+// The backup of a cluster member is restored as the first node of a new cluster. Raft logs that are
+// missing from it are taken from the remaining arguments, which are backups of other members.
+// Restore returns ErrIncomplete if a log is in none of the backups.
+func Restore(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
+	return restore(vfs.OS{}, r, dir, progress, others...)
+}
+
+func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
+	folder, err := datadir.BeginRestore(fs, dir)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", dir, err)
+	}
+	targets := make([]*restoreTarget, 1+len(others))
+	var m *backup.Manifest // manifest of the first backup
+	for i, r := range append([]io.Reader{first}, others...) {
+		t := &restoreTarget{fs: fs, dir: dir, progress: progress}
+		if targets[i] = t; i > 0 {
+			t.dir = path.Join(dir, fmt.Sprint("of-other-", i))
+			defer os.RemoveAll(t.dir) // best effort: leftovers only waste disk space
+			err = fs.MkdirAll(t.dir)
+		}
+		var now *backup.Manifest
+		if err == nil {
+			now, err = backup.Read(r, t)
+		}
+		if err == nil {
+			err = t.sync()
+		}
+		if i == 0 {
+			m = now
+		} else if err == nil && (m.Cluster == "" || now.Cluster != m.Cluster) {
+			err = fmt.Errorf("backup %d is not from the same cluster as the first backup", i+1)
+		}
+		if err != nil {
+			break
+		}
+	}
+	if err == nil && m.Cluster != "" {
+		err = mergeBackups(fs, targets)
+	}
+	if err == nil && !m.HasAccess() {
+		err = folder.Write(datadir.Users, placeholderUsersFile)
+	}
+	if err == nil {
+		err = folder.FinishRestore()
+	}
+	if err != nil {
+		return nil, errors.Join(err, folder.AbortRestore(), folder.Close())
+	}
+	return backupInfo(m), folder.Close()
+}
+
+// mergeBackups merges the restored data of several cluster members into the first target's
+// directory, as a single-node cluster.
+func mergeBackups(fs vfs.FS, targets []*restoreTarget) error {
+	var others []string
+	for _, t := range targets[1:] {
+		others = append(others, t.dir)
+	}
+	return convertToSingleNode(fs, targets[0].dir, others, wal.ExpectedEnd{}, false, func() error { return nil })
+}
+
+// restoreTarget writes the files of a backup to a directory. If fs is nil, it discards them.
+type restoreTarget struct {
+	fs       vfs.FS
+	dir      string
+	progress func(done, total int64)
+
+	folders     []string
+	done, total int64
+}
+
+// Begin implements backup.RestoreTarget.
+func (t *restoreTarget) Begin(m *backup.Manifest) error {
+	t.total = m.Size()
+	if m.DataFormat > datadir.Format {
+		return fmt.Errorf("the backup has data format %d, and this version supports formats up to %d: use a newer version of Millrace", m.DataFormat, datadir.Format)
+	}
+	if t.fs == nil {
+		return nil
+	}
+	space, err := t.fs.Space(t.dir)
+	if err == nil && space.Free < t.total {
+		err = fmt.Errorf("the backup needs %d bytes, but the disk of %s has only %d bytes free: %w", t.total, t.dir, space.Free, vfs.ErrNoSpace)
+	}
+	for _, f := range m.Files {
+		if folder := path.Dir(f.Name); err == nil && folder != "." && !slices.Contains(t.folders, folder) {
+			t.folders = append(t.folders, folder)
+			err = t.fs.MkdirAll(path.Join(t.dir, folder))
+		}
+	}
+	return err
+}
+
+// Create implements backup.RestoreTarget.
+func (t *restoreTarget) Create(f backup.ManifestEntry) (io.WriteCloser, error) {
+	if t.fs == nil {
+		return &restoredFile{t: t}, nil
+	}
+	file, err := t.fs.Create(path.Join(t.dir, f.Name))
+	if err != nil {
+		return nil, err
+	}
+	return &restoredFile{t: t, file: file}, nil
+}
+
+// sync syncs the subdirectories, so that the entries of the restored files are durable.
+func (t *restoreTarget) sync() error {
+	for _, folder := range t.folders {
+		if err := t.fs.SyncDir(path.Join(t.dir, folder)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoredFile writes one restored file sequentially and reports progress.
+type restoredFile struct {
+	t    *restoreTarget
+	file vfs.File // nil if the data is discarded
+	off  int64
+}
+
+func (f *restoredFile) Write(b []byte) (n int, err error) {
+	if n = len(b); f.file != nil {
+		n, err = f.file.WriteAt(b, f.off)
+	}
+	f.off += int64(n)
+	if f.t.done += int64(n); f.t.progress != nil {
+		f.t.progress(f.t.done, f.t.total)
+	}
+	return n, err
+}
+
+func (f *restoredFile) Close() error {
+	if f.file == nil {
+		return nil
+	}
+	return errors.Join(f.file.Sync(), f.file.Close())
+}

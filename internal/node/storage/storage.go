@@ -1,0 +1,399 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/ownership"
+	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// Options configure Open.
+type Options struct {
+	membership.Options
+	Disk *Disk
+	// Runner schedules the tasks that deliver messages from queue partitions to consumers.
+	Runner queues.PumpScheduler
+	// Drops records the messages that queues discard.
+	Drops *drop.Reporter
+	// Routing exchanges non-queue messages with peers. It is nil if cluster.address is not set.
+	Routing *routing.PeerNodes
+	// Reading is called with the progress of reading the log, in bytes. If it returns an error,
+	// Open fails.
+	Reading func(done, total int64) error
+	// MustRebuild is set if the node has just failed to start with ErrRebuildRequested. Open then
+	// waits until the peers allow the rebuild, instead of trying the damaged data again.
+	MustRebuild bool
+}
+
+// Storage is the persistent state of a node. Its exported fields do not change after Open, and its
+// methods are safe for concurrent use.
+type Storage struct {
+	Dir      *datadir.Dir
+	WAL      *wal.Log
+	Member   *membership.LocalMember
+	Replicas *replicas.Controller
+	Queues   *queues.Set
+	Sessions *Sessions // nil if sessions are not durable
+
+	identity datadir.Identity // does not change after Open
+	ballast  *datadir.Ballast
+	time     *clockFileWriter
+	fs       vfs.FS
+	root     string // path of the data directory
+	minFree  int64
+	logs     *replog.Host
+	backup   sync.Mutex // held during a backup
+	// failed is closed on a fatal storage error. stopped is closed by Close.
+	failed, stopped chan struct{}
+	// fatal is canceled by fail, with a reason to stop that neither store reports itself: data that
+	// this version cannot apply, damage found by a scrub, or a failed startup.
+	fatal context.Context
+	fail  context.CancelCauseFunc
+
+	clustered bool // cluster.address is set
+	healer    healer
+}
+
+// Open opens the node's storage and blocks until all state is recovered or ctx is done. If it
+// returns an error, nothing is left open.
+func Open(ctx context.Context, o *Options) (*Storage, error) {
+	cfg, log := o.Config, o.Log
+	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, minFree: int64(cfg.Storage.MinFree), clustered: cfg.Cluster.Address != ""}
+	s.healer.ctx, s.healer.stop = context.WithCancel(context.Background())
+	s.fatal, s.fail = context.WithCancelCause(context.Background())
+	if err := s.openFiles(ctx, o); err != nil {
+		s.fail(err)
+		return nil, errors.Join(fmt.Errorf("node.data_dir: %w", WithRecoveryHint(err)), s.Close())
+	}
+	var err error
+	if s.Member, err = membership.Open(ctx, &o.Options, s.Dir, s.identity, s.WAL); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	s.identity = s.Member.ID()
+	if mesh := s.Member.Mesh(); mesh != nil && s.Sessions != nil {
+		s.Sessions.Owners = ownership.New(log, s.Sessions.Tables, s.Member.ID().Node, mesh.Connect)
+	}
+	continueTime(o.Clock, s.Dir, log, s.Member.Rejoins())
+	if err := s.openLogs(ctx, o); err != nil {
+		s.fail(err)
+		return nil, errors.Join(err, s.Close())
+	}
+	s.WAL.OnSpaceAvailable(func() {
+		go s.reserveBallast(log) // exits after one attempt
+	})
+	if !s.WAL.Full() {
+		s.reserveBallast(log)
+	}
+	s.watchFailures()
+	if settings := cfg.Storage; settings.ScrubInterval > 0 {
+		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
+	}
+	return s, nil
+}
+
+// openFiles opens the data directory, the session store and the write-ahead log. The log is opened
+// last, to verify that it does not end before the session store.
+func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
+	cfg, d := o.Config, o.Disk
+	o.Step("opening the data directory")
+	if s.Dir, err = datadir.Open(s.fs, s.root); err != nil {
+		return err
+	}
+	// Read the node's identity before creating the write-ahead log. Otherwise a new directory would
+	// have a log but no identity, and would be mistaken for existing data.
+	if s.identity, err = s.Dir.Identity(); err != nil {
+		return err
+	}
+	s.ballast = s.Dir.Ballast(d.Ballast)
+	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release}
+	// Request the rebuild at once, in case the process crashes. Close repeats it and reports
+	// errors.
+	so.OnCorruption = func(err *sessionstore.CorruptError) { _ = s.requestRebuild(err) }
+	if err := sessionstore.RemoveCheckpoint(so, filepath.Join(s.root, datadir.Checkpoint)); err != nil {
+		return err
+	}
+	if err := s.quarantineIfRequested(ctx, o, so); err != nil {
+		return err
+	}
+	applied := func(int) uint64 { return 0 }
+	if cfg.Sessions.Durable {
+		tables, err := sessionstore.OpenStore(so)
+		if err != nil {
+			return err
+		}
+		s.Sessions = &Sessions{Tables: tables}
+		applied = func(shard int) uint64 { return tables.Machine(shard).Index() }
+	}
+	known, err := expectedLogEnd(s.Dir, applied)
+	if err != nil {
+		return err
+	}
+	o.Step("reading the log")
+	s.WAL, err = wal.Open(wal.Options{
+		FS: s.fs, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
+		Reserve: s.minFree, Resume: resumeAt(&cfg.Storage), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
+		Repairable: s.clustered,
+	})
+	if err != nil {
+		return err
+	}
+	return saveLogEnd(s.Dir, s.WAL.End())
+}
+
+// openLogs opens the replicated logs of sessions and queues, and blocks until they are usable.
+func (s *Storage) openLogs(ctx context.Context, o *Options) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() { // exits when openLogs returns
+		select {
+		case <-s.WAL.Failed():
+			cancel(s.WAL.Err()) // the waits below can no longer succeed
+		case <-ctx.Done():
+		}
+	}()
+	node := s.Member.ID().Node
+	s.logs = replog.New(replog.Options{
+		Log: s.WAL, Node: node, Transport: s.Member.Transport(), MaxUncommitted: 2 * int(o.Config.Queues.MaxUnsynced), Logger: o.Log,
+		// A failed replica aborts startup. After startup, a failure stops the node only if this
+		// version is too old for the data. For any other failure, the node's remaining replicas
+		// keep running.
+		Broken: func(err error) {
+			cancel(err)
+			if errors.Is(err, feature.ErrUnsupported) {
+				s.fail(err)
+			}
+		},
+	})
+	o.Step("applying the log")
+	// Open the session shards first, so that all Raft groups start together.
+	if err := s.Sessions.open(s.logs, node); err != nil {
+		return err
+	}
+	qo, err := s.queuesOptions(o)
+	if err != nil {
+		return err
+	}
+	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL}
+	var visit func(uint64, net.Conn)
+	if owners := s.Owners(); owners != nil {
+		ro.Sessions, visit = owners.Machines(), owners.Visit
+	}
+	majority := "waiting for a majority of the nodes" + s.explainLowDisk()
+	if s.Member.Connect(s.logs, o.Routing, visit, &ro); ro.Peers != nil {
+		o.Step(majority)
+	}
+	// Repair during startup too: a quorum may depend on a follower that needs a damaged entry.
+	s.healer.running.Go(func() { s.keepRepairingLog(o.Log, ro.Peers) })
+	if s.Replicas, err = replicas.Open(ctx, ro); err != nil {
+		return err
+	}
+	qo.Replicas = s.Replicas
+	o.Step("applying the log")
+	if s.Queues, err = queues.Open(ctx, qo); err != nil {
+		return err
+	}
+	if ro.Peers != nil {
+		o.Step(majority)
+	}
+	if err := s.Replicas.StartEpoch(ctx); err != nil {
+		return err
+	}
+	s.time = startClockWriter(o.Clock, s.Dir, o.Log)
+	s.Member.Serve(s.Replicas)
+	return s.Sessions.awaitLeaders(ctx, o.Log, s.WAL, s.Replicas.Allows)
+}
+
+// Owners returns the component that tracks which node owns each session shard. It returns nil if
+// sessions are not durable or cluster.address is not set.
+func (s *Storage) Owners() *ownership.Owners {
+	if s.Sessions == nil {
+		return nil
+	}
+	return s.Sessions.Owners
+}
+
+// MinFree returns storage.min_free, in bytes.
+func (s *Storage) MinFree() int64 { return s.minFree }
+
+func (s *Storage) reserveBallast(log *slog.Logger) {
+	if err := s.ballast.Reserve(); err != nil {
+		log.Warn("failed to reserve emergency disk space", "err", err)
+	}
+}
+
+// resumeAt returns the free disk space, in bytes, at which the node accepts messages again after
+// the disk was full.
+func resumeAt(s *config.Storage) int64 {
+	if s.ResumeFree > 0 {
+		return int64(s.ResumeFree)
+	}
+	return int64(s.MinFree + s.MinFree/4)
+}
+
+// watchFailures starts a goroutine that closes the failed channel on a fatal storage error.
+func (s *Storage) watchFailures() {
+	var tablesFailed <-chan struct{}
+	if s.Sessions != nil {
+		tablesFailed = s.Sessions.Tables.Failed()
+	}
+	s.failed = make(chan struct{})
+	s.stopped = make(chan struct{})
+	go func() { // exits on the first failure or on Close
+		select {
+		case <-s.WAL.Failed():
+		case <-tablesFailed:
+		case <-s.fatal.Done():
+		case <-s.stopped:
+			return
+		}
+		close(s.failed)
+	}()
+}
+
+// Failed returns a channel that is closed when the node must stop: its disk failed, its data is
+// damaged (IsDamage), or a log has data that this version cannot apply (feature.ErrUnsupported).
+func (s *Storage) Failed() <-chan struct{} { return s.failed }
+
+// Err returns the reason why the node must stop, or nil.
+func (s *Storage) Err() error {
+	err := context.Cause(s.fatal)
+	if s.WAL != nil {
+		err = errors.Join(s.WAL.Err(), err)
+	}
+	if s.Sessions == nil {
+		return err
+	}
+	return errors.Join(err, s.Sessions.Tables.Err())
+}
+
+// Degraded returns the error that temporarily prevents the session store from working, or nil. A
+// full disk is not reported, because consumers must still reach the node to free up space.
+func (s *Storage) Degraded() error {
+	if s.Sessions == nil {
+		return nil
+	}
+	if err := s.Sessions.Tables.WriteError(); err != nil && !sessionstore.DiskFull(err) {
+		return err
+	}
+	return nil
+}
+
+// Close stops and closes everything that Open started. It may be called on a nil Storage.
+func (s *Storage) Close() error {
+	if s == nil {
+		return nil
+	}
+	s.healer.stop()
+	if s.Queues != nil {
+		s.Queues.Stop()
+	}
+	if s.Replicas != nil {
+		s.Replicas.Stop()
+	}
+	err := s.Member.Close()
+	if s.stopped != nil {
+		close(s.stopped)
+	}
+	if s.Sessions != nil {
+		s.Sessions.Tables.Quit() // unblock goroutines that are applying log entries
+	}
+	if s.WAL != nil {
+		s.WAL.CancelSpaceWaits() // unblock appends that are waiting for disk space
+	}
+	s.healer.running.Wait()
+	if s.logs != nil {
+		s.logs.Close()
+	}
+	err = errors.Join(err, s.Sessions.close())
+	if s.WAL != nil {
+		closed := s.WAL.Close()
+		if closed == nil {
+			closed = saveLogEnd(s.Dir, s.WAL.End())
+		}
+		err = errors.Join(err, closed)
+	}
+	if s.time != nil {
+		s.time.stop()
+	}
+	if s.Dir != nil {
+		err = errors.Join(err, s.requestRebuild(s.Err()), s.Dir.Close())
+	}
+	return err
+}
+
+func (s *Storage) queuesOptions(from *Options) (queues.Options, error) {
+	cfg := from.Config
+	q := &cfg.Queues
+	o := queues.Options{
+		Log: from.Log, Clock: from.Clock, Runner: from.Runner, AutoCreate: q.AutoCreate != "false", Defaults: catalog.QueueSettings{Queue: q.Defaults},
+		Declared: map[string]catalog.QueueSettings{}, MaxQueues: q.MaxQueues, MaxPartitions: q.MaxPartitions, Memory: int64(q.ReadCache),
+		SetQuota: s.WAL.SetQuota, Drops: from.Drops,
+	}
+	for name, d := range q.Declared {
+		o.Declared[name] = catalog.QueueSettings{Queue: d}
+	}
+	for name, k := range cfg.Connectors {
+		o.Declared[connector.QueueOf(name)] = catalog.QueueSettings{Queue: connector.Queue(&k, q.Defaults)}
+	}
+	var err error
+	if cfg.History.Enabled {
+		o.Declared[catalog.History], err = s.historyQueue(&cfg.History)
+	}
+	return o, err
+}
+
+// Upper limits for the default size of the message history, on disk and on an in-memory Disk. They
+// apply if history.max_bytes is not set.
+const (
+	maxHistory         = config.GiB
+	maxHistoryInMemory = 16 * config.MiB
+)
+
+// historyQueue validates the history filters and returns the settings of the internal queue that
+// stores the message history.
+func (s *Storage) historyQueue(h *config.PublishHistory) (catalog.QueueSettings, error) {
+	filters := map[string][]string{"exclude": h.Exclude}
+	for name, t := range h.Topics {
+		filters["topics."+name+".filters"] = t.Filters
+	}
+	for key, list := range filters {
+		for _, f := range list {
+			if err := topic.ValidateFilter([]byte(f), 0); err != nil {
+				return catalog.QueueSettings{}, fmt.Errorf("history.%s: %q: %w", key, f, err)
+			}
+		}
+	}
+	q := catalog.DefaultSettings()
+	q.Retention, q.MaxAge, q.MaxBytes, q.MaxMessageSize, q.DedupWindow = "log", h.MaxAge, h.MaxBytes, 0, 0
+	if q.MaxBytes > 0 {
+		return q, nil
+	}
+	if _, inMemory := s.fs.(*memdisk.Memory); inMemory {
+		q.MaxBytes = maxHistoryInMemory
+		return q, nil
+	}
+	disk, err := s.fs.Space(s.root)
+	q.MaxBytes = max(1, min(maxHistory, config.Size(disk.Total/100)))
+	return q, err
+}

@@ -1,0 +1,166 @@
+package clock
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Clock provides a node's two clocks: node time, which ignores changes of the system date, and
+// awake time, which also stops while the process is paused. It is safe for concurrent use.
+type Clock struct {
+	source  TimeSource
+	start   time.Time // monotonic reference point for all elapsed times
+	offsets atomic.Pointer[clockOffsets]
+	// lastPoll is when the process was last seen running, in milliseconds since start. It is 0
+	// while Run is not polling.
+	lastPoll   atomic.Int64
+	dateOffset atomic.Int64 // system date minus node time, in milliseconds
+	// floorLimit is the latest node time that NotBefore accepts. It is 0 unless the machine has
+	// rebooted since the time was saved.
+	floorLimit atomic.Int64
+
+	mu          sync.Mutex // serializes updates of offsets, and guards the fields below
+	unconfirmed *SavedTime // saved time from ContinueAmongPeers; nil once SyncWithPeer has run
+	overruled   int64      // milliseconds by which the local date was ahead of the peer's time
+	floor       int64      // lower bound for node time; see NotBefore
+}
+
+// clockOffsets converts elapsed time, the milliseconds since Clock.start, to node time and awake
+// time.
+type clockOffsets struct {
+	node  int64 // node time minus elapsed time
+	awake int64 // awake time minus elapsed time
+	since int64 // elapsed time of the last update; earlier instants are clamped to it
+	up    int64 // machine uptime minus elapsed time
+}
+
+// TimeSource provides the system clocks that a Clock reads.
+type TimeSource struct {
+	// Wall returns the system date. Its monotonic reading is ignored.
+	Wall func() time.Time
+	// Up returns the machine's uptime, including time spent suspended, or 0 if it is unknown.
+	Up func() time.Duration
+	// Boot identifies the machine boot that Up counts from. It is "" if unknown.
+	Boot string
+}
+
+const (
+	// pollInterval is how often Run checks for pauses and date changes.
+	pollInterval = 500 * time.Millisecond
+	// pollsPerSave is the number of polls between periodic saves of the time.
+	pollsPerSave = int(10 * time.Minute / pollInterval)
+	// pauseThreshold is the time without a poll, in milliseconds, above which the process is
+	// considered to have been paused.
+	pauseThreshold = 1000
+	// maxGrace limits the extra time that timeouts get after the process was paused, in
+	// milliseconds. Below this limit, the extra time equals the length of the pause. Data sent
+	// during a pause is retransmitted after about that long.
+	maxGrace = 10_000
+	// dateStepThreshold is the smallest jump of the system date, in milliseconds, that is treated
+	// as a clock change rather than measurement jitter.
+	dateStepThreshold = 1000
+)
+
+// New returns a Clock whose node time starts at the system date.
+func New(s TimeSource) *Clock {
+	c := &Clock{source: s, start: time.Now()}
+	now := s.Wall().UnixMilli()
+	c.offsets.Store(&clockOffsets{node: now, awake: now, up: s.Up().Milliseconds()})
+	return c
+}
+
+// Now returns the current node time, in milliseconds.
+func (c *Clock) Now() int64 {
+	now, _ := c.At(time.Now())
+	return now
+}
+
+// At returns the node time and awake time at t, in milliseconds. t must come from time.Now.
+func (c *Clock) At(t time.Time) (now, awake int64) {
+	ms := t.Sub(c.start).Milliseconds()
+	if seen := c.lastPoll.Load(); seen != 0 && ms-seen > pauseThreshold {
+		c.recordPause(ms)
+	}
+	n := c.offsets.Load()
+	return ms + n.node, max(ms, n.since) + n.awake
+}
+
+// Lag returns node time minus awake time, in milliseconds, for converting between the two. It
+// changes with each pause.
+func (c *Clock) Lag() int64 {
+	n := c.offsets.Load()
+	return n.node - n.awake
+}
+
+// recordPause adjusts awake time for a pause that lasted from the last poll until the elapsed time
+// ms.
+func (c *Clock) recordPause(ms int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if missed := ms - c.lastPoll.Load() - pollInterval.Milliseconds(); missed > 0 {
+		c.updateOffsets(ms, func(n *clockOffsets) { n.awake -= missed + min(missed, maxGrace) })
+		c.lastPoll.Store(ms)
+	}
+}
+
+// updateOffsets atomically applies change to the offsets, at the elapsed time ms. The caller must
+// hold mu.
+func (c *Clock) updateOffsets(ms int64, change func(*clockOffsets)) {
+	n := *c.offsets.Load()
+	n.since = ms
+	change(&n)
+	c.offsets.Store(&n)
+}
+
+// Run detects process pauses and changes of the system date until stop is closed. Pauses are
+// detected only while Run is running.
+//
+// Run calls save every ten minutes and whenever the system date changes. The callback receives the
+// size of the change, must store the result of Mark, and reports whether it succeeded. A failed
+// save is retried twice a second, because an outdated saved time can make node time go back after a
+// power loss. Pass false for saved if the last save before Run failed.
+func (c *Clock) Run(stop <-chan struct{}, saved bool, save func(set time.Duration) bool) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for n := 1; ; n++ {
+		if set := c.poll(); set != 0 || n%pollsPerSave == 0 || !saved {
+			c.lastPoll.Store(0) // do not mistake a slow save for a pause
+			saved = save(set)
+			c.poll()
+		}
+		select {
+		case <-stop:
+			c.lastPoll.Store(0)
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// poll records that the process is running, and accounts for any time that the machine was
+// suspended. It returns the amount by which the system date was changed since the last poll, or 0.
+func (c *Clock) poll() (set time.Duration) {
+	moment := time.Now()
+	now, _ := c.At(moment)
+	ms := moment.Sub(c.start).Milliseconds()
+	c.lastPoll.Store(max(1, ms))
+	if up := c.source.Up().Milliseconds(); up != 0 {
+		c.mu.Lock()
+		if slept := up - ms - c.offsets.Load().up; slept >= pauseThreshold {
+			c.updateOffsets(ms, func(n *clockOffsets) {
+				n.node, n.up = n.node+slept, n.up+slept
+				n.awake -= min(slept, maxGrace)
+			})
+			now += slept
+		}
+		c.mu.Unlock()
+	}
+	ahead := c.source.Wall().UnixMilli() - now
+	by := ahead - c.dateOffset.Load()
+	if -dateStepThreshold < by && by < dateStepThreshold {
+		return 0
+	}
+	c.dateOffset.Store(ahead)
+	return time.Duration(by) * time.Millisecond
+}

@@ -1,0 +1,77 @@
+package clock
+
+import "time"
+
+// Reading is the time that a node reports to its peers. The zero value means that the time is
+// unknown.
+type Reading struct {
+	Node int64 `json:"node"` // node time
+	// Guess is true if Node is based only on the system date after a reboot.
+	Guess bool `json:"guess,omitempty"`
+}
+
+// tolerance is how far a peer's Reading may differ from the local estimate of node time and still
+// confirm it, in milliseconds. It is far larger than the network delay.
+const tolerance = 30_000
+
+// ContinueAmongPeers is like Continue, for a cluster node. After a reboot, the downtime can only be
+// derived from the system date. A date in the future would expire data on all nodes, so the
+// downtime is not added until SyncWithPeer or Settle is called. If m is zero, the clock uses the
+// system date until then.
+func (c *Clock) ContinueAmongPeers(m SavedTime) {
+	if c.sameBoot(m) {
+		c.Continue(m)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.allowFloor(m)
+	if c.unconfirmed = &m; m.Node != 0 {
+		c.moveTo(m.Node, m)
+	}
+}
+
+// Reading returns the current time, to be sent to a peer.
+func (c *Clock) Reading() Reading {
+	c.mu.Lock()
+	m := c.unconfirmed
+	c.mu.Unlock()
+	if m != nil {
+		return Reading{Node: c.estimateNodeTime(*m), Guess: true}
+	}
+	return Reading{Node: c.Now()}
+}
+
+// SyncWithPeer confirms or corrects the local estimate of node time with a peer's Reading. Only the
+// first call after ContinueAmongPeers has an effect.
+//
+//   - If the two times are within tolerance, the local estimate is used.
+//   - Otherwise, if the peer's time is confirmed, the peer's time is used.
+//   - Otherwise both are guesses, and the earlier one is used.
+//
+// Node time is never set earlier than the saved time.
+func (c *Clock) SyncWithPeer(r Reading) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m := c.unconfirmed
+	if m == nil {
+		return
+	}
+	own := c.estimateNodeTime(*m)
+	now := own
+	if r.Node != 0 && (r.Node < own-tolerance || r.Node > own+tolerance && !r.Guess) {
+		now = max(r.Node, m.Node)
+	}
+	c.moveTo(now, *m)
+	c.unconfirmed, c.overruled = nil, own-now
+}
+
+// Settle stops waiting for a peer's time, and accepts the system date if no peer has reported one.
+// It returns how far the local estimate was ahead of the peer's time, or 0 if the estimate was
+// used.
+func (c *Clock) Settle() time.Duration {
+	c.SyncWithPeer(Reading{})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Duration(c.overruled) * time.Millisecond
+}

@@ -1,0 +1,91 @@
+package clock
+
+import "time"
+
+// SavedTime is an instant that a node stores so that it can resume its clock after a restart.
+type SavedTime struct {
+	Node int64  `json:"node"`           // node time
+	Date int64  `json:"date"`           // system date, in Unix milliseconds
+	Up   int64  `json:"up,omitempty"`   // machine uptime, in milliseconds
+	Boot string `json:"boot,omitempty"` // boot ID that Up refers to
+}
+
+// Mark returns the current instant as a SavedTime.
+func (c *Clock) Mark() SavedTime {
+	now := c.Now()
+	return SavedTime{Node: now, Date: now + c.dateOffset.Load(), Up: c.source.Up().Milliseconds(), Boot: c.source.Boot}
+}
+
+// Continue resumes node time from a time that was saved before the process restarted. It must be
+// called before node time is used.
+func (c *Clock) Continue(m SavedTime) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.allowFloor(m)
+	c.moveTo(c.estimateNodeTime(m), m)
+}
+
+// maxMarkAge is the longest that a process can have run after it last saved its time, in
+// milliseconds.
+const maxMarkAge = int64(pollsPerSave)*int64(pollInterval/time.Millisecond) + 60_000
+
+// allowFloor enables NotBefore if the machine may have rebooted since m was saved. The downtime is
+// then known only from the system date.
+func (c *Clock) allowFloor(m SavedTime) {
+	if m.Node != 0 && !c.sameBoot(m) {
+		c.floorLimit.Store(m.Node + maxMarkAge)
+	}
+}
+
+// NotBefore advances node time past stored, a timestamp that was found in stored data.
+//
+// After a power loss, a machine that boots with a date in the past resumes at its last saved time.
+// New messages would then get earlier timestamps than messages stored after that save.
+//
+// NotBefore has no effect if the machine was not rebooted. It also ignores a timestamp that is too
+// far after the saved time, because such a timestamp comes from a wrong clock.
+func (c *Clock) NotBefore(stored int64) {
+	if stored <= 0 || stored > c.floorLimit.Load() {
+		return
+	}
+	m := c.Mark()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.floor = max(c.floor, stored)
+	if stored > time.Since(c.start).Milliseconds()+c.offsets.Load().node {
+		c.moveTo(stored+1, m)
+	}
+}
+
+// sameBoot reports whether the machine is known not to have rebooted since m was saved.
+func (c *Clock) sameBoot(m SavedTime) bool { return m.Boot != "" && m.Boot == c.source.Boot }
+
+// estimateNodeTime returns the node time of m plus the time elapsed since, measured by uptime if
+// possible and otherwise by the system date.
+func (c *Clock) estimateNodeTime(m SavedTime) int64 {
+	passed := c.source.Wall().UnixMilli() - m.Date
+	if c.sameBoot(m) {
+		passed = c.source.Up().Milliseconds() - m.Up
+	}
+	return m.Node + max(0, passed)
+}
+
+// moveTo sets node time to now, but not earlier than c.floor. It keeps the offset between date and
+// node time that m recorded, unless the system date has been changed since. The caller must hold
+// mu.
+func (c *Clock) moveTo(now int64, m SavedTime) {
+	now = max(now, c.floor)
+	ms := time.Since(c.start).Milliseconds()
+	c.updateOffsets(ms, func(n *clockOffsets) { n.node = now - ms })
+	ahead := m.Date - m.Node
+	if by := c.source.Wall().UnixMilli() - now - ahead; by <= -dateStepThreshold || by >= dateStepThreshold {
+		ahead += by
+	}
+	c.dateOffset.Store(ahead)
+}
+
+// Date converts a node time to a UTC date for display.
+func (c *Clock) Date(node int64) time.Time { return time.UnixMilli(node + c.dateOffset.Load()).UTC() }
+
+// FromDate converts a date, such as one entered by a user, to node time.
+func (c *Clock) FromDate(t time.Time) int64 { return t.UnixMilli() - c.dateOffset.Load() }

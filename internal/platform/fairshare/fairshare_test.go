@@ -1,0 +1,34 @@
+package fairshare
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+// EvictionOrder returns the same order as evicting one entry at a time.
+func TestLargestOwnerIsEvictedFirst(t *testing.T) {
+	for range 200 {
+		list := make([]int, rand.IntN(60))
+		for i := range list {
+			list[i] = min(rand.IntN(9), rand.IntN(9))
+		}
+		left := make([]int, len(list)) // indexes of the entries not yet evicted
+		for i := range left {
+			left[i] = i
+		}
+		for n, got := range EvictionOrder(list, func(who int) int { return who }) {
+			held := map[int]int{}
+			most := 0
+			for _, i := range left {
+				held[list[i]]++
+				most = max(most, held[list[i]])
+			}
+			at := slices.IndexFunc(left, func(i int) bool { return held[list[i]] == most })
+			if got != left[at] {
+				t.Fatalf("%v: place %d makes way as number %d, want %d", list, got, n, left[at])
+			}
+			left = slices.Delete(left, at, at+1)
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package logging
+
+import (
+	"context"
+	"log/slog"
+	"time"
+)
+
+// Rate limits for repeated messages.
+const (
+	// Burst is the number of records with the same message and level that are written before the
+	// limit of one per second applies.
+	Burst       = 100
+	reportEvery = 10 * time.Second // maximum delay before suppressed records are reported
+	// maxMessages is the number of distinct messages that get their own rate limit. Any further
+	// messages share one limit.
+	maxMessages = 1000
+)
+
+// repeatLimiter rate-limits each distinct log message.
+type repeatLimiter struct {
+	seen  map[repeatKey]*tokenBucket
+	timer bool // whether a call to reportRepeated is scheduled
+}
+
+// repeatKey identifies records with the same level and message, regardless of their attributes.
+type repeatKey struct {
+	level   slog.Level
+	message string
+}
+
+// tokenBucket holds up to Burst tokens and gains one per second.
+type tokenBucket struct {
+	tokens  float64
+	last    time.Time
+	dropped uint64 // records suppressed since the last report
+}
+
+func (b *tokenBucket) fill(now time.Time) {
+	b.tokens = min(Burst, b.tokens+now.Sub(b.last).Seconds())
+	b.last = now
+}
+
+// allow reports whether a record is within its rate limit. Suppressed records are reported in the
+// log within reportEvery.
+func (l *Log) allow(level slog.Level, message string) bool {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	m := &l.limiter
+	key := repeatKey{level, truncate(message, MaxValue)}
+	b := m.seen[key]
+	if b == nil && len(m.seen) >= maxMessages {
+		key.message = "(others)"
+		b = m.seen[key]
+	}
+	if b == nil {
+		if m.seen == nil {
+			m.seen = make(map[repeatKey]*tokenBucket)
+		}
+		b = &tokenBucket{tokens: Burst, last: now}
+		m.seen[key] = b
+	}
+	b.fill(now)
+	if b.tokens >= 1 {
+		b.tokens--
+		return true
+	}
+	b.dropped++
+	l.dropped.Repeated++
+	if !m.timer {
+		m.timer = true
+		time.AfterFunc(reportEvery, l.reportRepeated)
+	}
+	return false
+}
+
+// reportRepeated logs the number of suppressed records for each message, and deletes the buckets of
+// messages that are no longer frequent.
+func (l *Log) reportRepeated() {
+	var reports []slog.Record
+	now := time.Now()
+	l.mu.Lock()
+	l.limiter.timer = false
+	for key, b := range l.limiter.seen {
+		if b.dropped > 0 {
+			r := slog.NewRecord(now, key.level, "log lines suppressed: the same message was repeated too often", 0)
+			r.AddAttrs(slog.String("message", key.message), slog.Uint64("lines", b.dropped))
+			reports = append(reports, r)
+			b.dropped = 0
+		}
+		if b.fill(now); b.tokens == Burst {
+			delete(l.limiter.seen, key)
+		}
+	}
+	l.mu.Unlock()
+	for _, r := range reports {
+		l.enqueue(queuedRecord{func() error { return l.next.Handle(context.Background(), r) }, 512})
+	}
+}

@@ -1,0 +1,59 @@
+package memory
+
+import (
+	"os"
+	"runtime/debug"
+	"sync/atomic"
+)
+
+// The headroom is the amount by which the heap may grow between garbage collections. By default it
+// equals the live heap, which doubles the memory of a node whose heap is mostly the state of quiet
+// connections. Releasing that memory later recovers only part of it, because the surviving objects
+// are spread over all pages. Long-lived memory therefore gets less headroom from the start.
+const (
+	// Headroom in percent of long-lived memory, and of the rest of the live heap.
+	longLivedPercent = 15
+	defaultPercent   = 100
+	// minHeadroom, in bytes, keeps a small heap from being collected very often.
+	minHeadroom = 8 << 20
+)
+
+// longLived is the sum of the arguments of AddLongLived. Like the heap, it belongs to the process.
+var longLived atomic.Int64
+
+// AddLongLived adds bytes, which may be negative, to the estimate of the heap memory that rarely
+// becomes garbage; see LimitHeadroom. It is safe for concurrent use.
+func AddLongLived(bytes int64) { longLived.Add(bytes) }
+
+// LimitHeadroom makes the garbage collector run earlier while much of the heap is long-lived, until
+// stop is closed. It affects the whole process, so only a main program should call it. It does
+// nothing if the environment variable GOGC is set.
+func LimitHeadroom(stop <-chan struct{}) {
+	if os.Getenv("GOGC") != "" {
+		return
+	}
+	defer debug.SetGCPercent(defaultPercent)
+	collections := Collections(stop)
+	for current := defaultPercent; ; {
+		select {
+		case <-stop:
+			return
+		case <-collections:
+		}
+		if percent := chooseGCPercent(InUse(), longLived.Load()); percent != current {
+			debug.SetGCPercent(percent)
+			current = percent
+		}
+	}
+}
+
+// chooseGCPercent returns the GOGC value for a heap of live bytes, of which about lasting bytes are
+// long-lived. It rounds to a multiple of 5, because each change briefly stops all goroutines.
+func chooseGCPercent(live, lasting int64) int {
+	if live <= minHeadroom {
+		return defaultPercent
+	}
+	lasting = min(lasting, live)
+	percent := max(lasting*longLivedPercent+(live-lasting)*defaultPercent, minHeadroom*100) / live
+	return int(percent+2) / 5 * 5
+}

@@ -1,0 +1,22 @@
+//go:build linux || darwin || freebsd
+
+package vfs
+
+import (
+	"errors"
+	"os"
+	"syscall"
+)
+
+func diskSpace(dir string) (Space, error) {
+	var st syscall.Statfs_t
+	err := syscall.Statfs(dir, &st)
+	for errors.Is(err, syscall.EINTR) {
+		err = syscall.Statfs(dir, &st)
+	}
+	if err != nil {
+		return Space{}, &os.PathError{Op: "statfs", Path: dir, Err: err}
+	}
+	unit := int64(st.Bsize) // the type of Bsize varies by platform
+	return Space{Free: int64(st.Bavail) * unit, Total: int64(st.Blocks) * unit}, nil
+}

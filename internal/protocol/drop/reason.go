@@ -1,0 +1,120 @@
+package drop
+
+import "strings"
+
+// Reason is the cause of a drop. Its numeric values are neither stored nor sent to other nodes.
+type Reason uint8
+
+// The drop reasons. To add one, add a constant and a row in the reasons table, and run "make docs".
+const (
+	SlowConsumer Reason = iota
+	SessionQueueFull
+	Expired
+	TooLarge
+	SlowNode
+	Offline
+	MemoryPressure
+	NotAuthorized
+	Rejected
+	SessionEnded
+	Unacknowledged
+	ReplayOverflow
+	NoGroupMember
+	RetainedFull
+	StorageError
+	NodeUnreachable
+	BridgeLoop
+	QueueOverflow
+	QueueExpired
+	QueuePurged
+	Undeliverable
+	QueueFiltered
+
+	// Reasons is the number of reasons.
+	Reasons
+)
+
+// reasons describes each Reason. It is the single source for metrics, traces, the message history,
+// "millrace explain" and the table in docs/metrics.md.
+var reasons = [Reasons]struct {
+	label       string
+	phrase      string
+	routine     bool
+	description string
+}{
+	SlowConsumer: {"slow_consumer", "slow consumer", false,
+		"The subscriber did not read fast enough to receive a QoS 0 message (limits.max_outbound_buffer)."},
+	SessionQueueFull: {"queue_full", "queue full", false,
+		"The subscriber's session queue was full (limits.max_queued_messages, limits.max_queued_bytes)."},
+	Expired: {"expired", "expired", true,
+		"The Message Expiry Interval passed before the message was sent to the subscriber."},
+	TooLarge: {"too_large", "too large", false,
+		"The message is larger than the subscriber's Maximum Packet Size or a queue's max_message_size."},
+	SlowNode: {"slow_node", "slow node", false,
+		"Another node did not read fast enough to receive a QoS 0 message."},
+	Offline: {"offline", "offline", true,
+		"The subscriber was offline, and QoS 0 messages are not queued."},
+	MemoryPressure: {"memory_pressure", "no room", false,
+		"The node was low on memory and dropped messages from the largest session queues (node.memory_limit)."},
+	NotAuthorized: {"not_authorized", "denied", true,
+		"The subscriber or the publisher lost its authorization before the message was sent."},
+	Rejected: {"rejected", "rejected", true,
+		"The subscriber acknowledged the message with an error reason code."},
+	SessionEnded: {"session_ended", "unsent", true,
+		"The session expired, was replaced by a clean start or was deleted while the message was queued."},
+	Unacknowledged: {"unacknowledged", "unacknowledged", true,
+		"The session ended after the message was sent and before the subscriber acknowledged it."},
+	ReplayOverflow: {"replay_overflow", "replay overflow", true,
+		"A live QoS 0 message could not be buffered during a history replay. If the message is in the history, the subscriber receives it from there instead."},
+	NoGroupMember: {"no_group_member", "no group member", true,
+		"No member of the shared subscription was left to receive the message."},
+	RetainedFull: {"retained_full", "retained store full", false,
+		"The retained store was full. The message was delivered to current subscribers but not retained."},
+	StorageError: {"storage_error", "refused", false,
+		"The message could not be written to disk."},
+	NodeUnreachable: {"node_unreachable", "node unreachable", false,
+		"The node that serves the subscribers was down or unreachable."},
+	BridgeLoop: {"bridge_loop", "bridge loop", true,
+		"The message came back over a bridge to a broker that had already delivered it."},
+	QueueOverflow: {"queue_overflow", "queue overflow", false,
+		"The message was dropped because a durable queue was full (max_depth, max_bytes)."},
+	QueueExpired: {"queue_expired", "expired in queue", true,
+		"A pending message in a durable queue reached max_age or its Message Expiry Interval."},
+	QueuePurged: {"queue_purged", "queue purged", true,
+		"The message was discarded before it was consumed: its durable queue was purged or deleted, or its consumer group was deleted or skipped it."},
+	Undeliverable: {"undeliverable", "undeliverable", false,
+		"The message was already in a dead-letter queue, and a consumer rejected it or could not receive it. It cannot be dead-lettered again."},
+	QueueFiltered: {"queue_filtered", "excluded by filter", true,
+		"A pending message in a work queue did not match the filter of any consumer group."},
+}
+
+// Label returns the value of the reason label of millrace_messages_dropped_total.
+func (r Reason) Label() string { return reasons[r].label }
+
+// String returns the short phrase that names the reason in logs, traces and history events. The
+// history stores it, so it must not change.
+func (r Reason) String() string { return reasons[r].phrase }
+
+// Description returns one or two sentences that explain the reason to an operator.
+func (r Reason) Description() string { return reasons[r].description }
+
+// Clause returns Description in a form that can follow a colon: in lower case and without the
+// final period.
+func (r Reason) Clause() string {
+	text := strings.TrimSuffix(r.Description(), ".")
+	return strings.ToLower(text[:1]) + text[1:]
+}
+
+// Routine reports whether this kind of drop is an expected result of a client's or operator's
+// request, such as an expiry interval. Routine drops are not logged and raise no alarm.
+func (r Reason) Routine() bool { return reasons[r].routine }
+
+// ParseReason returns the reason whose String is phrase, and whether there is one.
+func ParseReason(phrase string) (Reason, bool) {
+	for r := range Reasons {
+		if r.String() == phrase {
+			return r, true
+		}
+	}
+	return 0, false
+}

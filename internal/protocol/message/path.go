@@ -1,0 +1,187 @@
+package message
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/hex"
+	"hash/crc32"
+	"iter"
+
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// A message's path records the brokers that it has passed through, so that connectors can detect
+// loops. It consists of two user properties per hop, because other brokers forward only user
+// properties.
+//
+// Clients of those brokers can see the path, and some copy all user properties of a request into
+// the reply. Each hop therefore has a seal, a checksum that ties the path to the original message.
+// A seal is not a signature, but forging one affects only the forger's own message.
+const (
+	// ViaProperty names a broker from which a connector forwarded the message. Its value is a
+	// prefix of the broker's identity, or a name if the broker reports no identity. The properties
+	// are in hop order.
+	ViaProperty = pathPrefix + "via"
+	// SealProperty holds the CRC-32C of the payload and of the topic before and after a hop, as 24
+	// hexadecimal digits. Earlier versions add no seal and forward it like any user property.
+	SealProperty = pathPrefix + "seal"
+
+	pathPrefix = "millrace-"
+	sumDigits  = 8
+)
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// encodedProperty is one property of Message.Props. Only a user property has a key and a value.
+type encodedProperty struct{ whole, key, value []byte }
+
+func (p *encodedProperty) isVia() bool  { return string(p.key) == ViaProperty }
+func (p *encodedProperty) isSeal() bool { return string(p.key) == SealProperty }
+
+// splitProperties returns an iterator over encoded properties. Malformed trailing bytes are yielded
+// as one property.
+func splitProperties(props []byte) iter.Seq[encodedProperty] {
+	return func(yield func(encodedProperty) bool) {
+		for rest := props; len(rest) > 0; {
+			var p encodedProperty
+			after := rest[1:]
+			switch mqtt.Property(rest[0]) {
+			case mqtt.PropPayloadFormat:
+				after = after[min(1, len(after)):]
+			case mqtt.PropUser:
+				p.key, after = cutString(after)
+				p.value, after = cutString(after)
+			default: // Content Type, Response Topic and Correlation Data
+				_, after = cutString(after)
+			}
+			p.whole, rest = rest[:len(rest)-len(after)], after
+			if !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+// cutString splits a length-prefixed string from the start of b. Both results are nil if b is too
+// short.
+func cutString(b []byte) (s, rest []byte) {
+	if len(b) < 2 {
+		return nil, nil
+	}
+	end := 2 + int(binary.BigEndian.Uint16(b))
+	if end > len(b) {
+		return nil, nil
+	}
+	return b[2:end], b[end:]
+}
+
+// PathSize returns the number of bytes that the loop-detection path (ViaProperty and SealProperty)
+// occupies in the encoded properties, or 0 if they have no path.
+func PathSize(props []byte) (size int) {
+	if !bytes.Contains(props, []byte(pathPrefix)) {
+		return 0
+	}
+	for p := range splitProperties(props) {
+		if p.isVia() || p.isSeal() {
+			size += len(p.whole)
+		}
+	}
+	return size
+}
+
+// ReadPath returns the brokers listed in the path in props, in order, and the number of hops. The
+// count includes hops for which only the seal remains. The returned slices alias props.
+func ReadPath(props []byte) (brokers [][]byte, hops int) {
+	if !bytes.Contains(props, []byte(pathPrefix)) {
+		return nil, 0
+	}
+	for p := range splitProperties(props) {
+		if p.isVia() {
+			brokers = append(brokers, p.value)
+		} else if p.isSeal() {
+			hops++
+		}
+	}
+	return brokers, max(hops, len(brokers))
+}
+
+// AppendWithoutPath appends the encoded properties to dst, omitting the loop-detection path. dst
+// may be props[:0].
+func AppendWithoutPath(dst, props []byte) []byte { return appendWithoutVia(dst, props, false) }
+
+func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
+	for p := range splitProperties(props) {
+		if !p.isVia() && (keepSeals || !p.isSeal()) {
+			dst = append(dst, p.whole...)
+		}
+	}
+	return dst
+}
+
+// AppendHop appends one hop to the path in props. broker is the broker that the message is leaving,
+// and from and to are its topics before and after the hop.
+func AppendHop(props []byte, broker string, from, to, payload []byte) []byte {
+	return appendSeal(mqtt.UserProperties(props).Append(ViaProperty, broker), from, to, payload)
+}
+
+func appendSeal(props, from, to, payload []byte) []byte {
+	var seal [3 * sumDigits]byte
+	for i, b := range [...][]byte{payload, from, to} {
+		sum := computeSum(b)
+		copy(seal[i*sumDigits:], sum[:])
+	}
+	return mqtt.UserProperties(props).Append(SealProperty, string(seal[:]))
+}
+
+func computeSum(b []byte) (digits [sumDigits]byte) {
+	var sum [4]byte
+	binary.BigEndian.PutUint32(sum[:], crc32.Checksum(b, castagnoli))
+	hex.Encode(digits[:], sum[:])
+	return digits
+}
+
+// VerifyPath checks the path in props against a message that was received on topic from and is
+// published on topic to. It modifies props in place and returns the result:
+//   - If a seal matches the payload and either topic, the path is kept.
+//   - If seals match only the payload, the message is a reply or another broker has rewritten its
+//     topic. The broker names are removed so that the message is forwarded. The seals are kept so
+//     that a real loop is detected on its next round or reaches the hop limit.
+//   - If no seal matches the payload, the message is new and the path is removed.
+//
+// A path without any seal is returned unchanged, with unsealed set.
+func VerifyPath(props, from, to, payload []byte) (verified []byte, unsealed bool) {
+	if PathSize(props) == 0 {
+		return props, false
+	}
+	payloadSum, fromSum, toSum := computeSum(payload), computeSum(from), computeSum(to)
+	sealed, samePayload := false, false
+	for p := range splitProperties(props) {
+		if !p.isSeal() {
+			continue
+		}
+		if sealed = true; len(p.value) != 3*sumDigits || [sumDigits]byte(p.value) != payloadSum {
+			continue
+		}
+		samePayload = true
+		for at := sumDigits; at < len(p.value); at += sumDigits {
+			if sum := [sumDigits]byte(p.value[at:]); sum == fromSum || sum == toSum {
+				return props, false
+			}
+		}
+	}
+	if !sealed {
+		return props, true
+	}
+	return appendWithoutVia(props[:0], props, samePayload), false
+}
+
+// SanitizePath is like VerifyPath for a message whose publisher is not a connector. Earlier
+// Millrace versions produce paths without a seal (checksum). SanitizePath replaces such a path with
+// a single seal, so that a loop is detected when the message next comes around.
+func SanitizePath(props, topic, payload []byte) []byte {
+	props, unsealed := VerifyPath(props, topic, topic, payload)
+	if unsealed {
+		return appendSeal(AppendWithoutPath(props[:0], props), topic, topic, payload)
+	}
+	return props
+}

@@ -1,0 +1,44 @@
+package message
+
+import "sync"
+
+// classes lists the sizes of the pooled buffers. Each fits a common payload size (64 B, 256 B, 1
+// KiB, 4 KiB, 16 KiB, 64 KiB) plus a topic and properties, and is a size that the Go allocator
+// provides without waste.
+var classes = [...]int{128, 384, 1280, 4864, 18432, 73728}
+
+const noClass = -1
+
+var pools [len(classes)]sync.Pool
+
+// classOf returns the smallest size class that holds n bytes, or noClass.
+func classOf(n int) int8 {
+	for i, size := range classes {
+		if n <= size {
+			return int8(i)
+		}
+	}
+	return noClass
+}
+
+// acquire returns a message whose buffer has a capacity of at least n bytes.
+func acquire(n int) *Message {
+	c := classOf(n)
+	if c == noClass {
+		return &Message{class: noClass, buf: make([]byte, 0, n)}
+	}
+	if m, _ := pools[c].Get().(*Message); m != nil {
+		return m
+	}
+	return &Message{class: c, buf: make([]byte, 0, classes[c])}
+}
+
+// recycle returns a message with no remaining references to its pool.
+func recycle(m *Message) {
+	m.Topic, m.Props, m.Payload, m.Author = nil, nil, nil, ""
+	if m.class == noClass {
+		m.buf = nil
+		return
+	}
+	pools[m.class].Put(m)
+}

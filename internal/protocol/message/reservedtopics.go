@@ -1,0 +1,22 @@
+package message
+
+import "bytes"
+
+// Reserved reports whether a topic name or filter is in a namespace reserved by the server: $SYS,
+// $share, $queue, $stream, $history or $CONTROL (to which Mosquitto's tools send commands that can
+// contain passwords). Clients may publish there only to topics that the server defines. Other
+// topics starting with '$' are ordinary topics, because devices built for cloud services publish to
+// $aws/... and $iothub/...
+func Reserved(topic []byte) bool {
+	// Keep this function short enough to be inlined.
+	return len(topic) > 0 && topic[0] == '$' && hasReservedPrefix(topic)
+}
+
+func hasReservedPrefix(topic []byte) bool {
+	first, _, _ := bytes.Cut(topic, []byte{'/'})
+	switch string(first) {
+	case "$SYS", "$share", "$queue", "$stream", "$history", "$CONTROL":
+		return true
+	}
+	return false
+}

@@ -1,0 +1,78 @@
+package retained
+
+import "sync"
+
+// expirySweep holds the position at which the next Sweep resumes. mu serializes sweeps.
+type expirySweep struct {
+	mu       sync.Mutex
+	onRemove func(topic []byte) // optional callback; set before the first sweep
+	removed  []record           // records removed by the last call to sweepShard
+	shard    int
+	from     []byte
+}
+
+// OnSweep registers f to be called with the topic of each message that Sweep removes. It must be
+// called before the first Sweep. Only the sweep lock is held while f runs, so f may call any method
+// of the store except Sweep. f may retain the topic.
+func (s *Store) OnSweep(f func(topic []byte)) { s.sweep.onRemove = f }
+
+// Sweep removes messages that have expired at now (Unix milliseconds) and returns how many it
+// removed. It examines at most limit records, resuming where the previous call stopped, so a full
+// pass takes about Len()/limit calls. Shards with no expiring messages are skipped.
+//
+// Get and WalkResult.Lend never return expired messages, so sweeping only reclaims space.
+func (s *Store) Sweep(now int64, limit int) (removed int) {
+	w := &s.sweep
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	// Visit the starting shard twice, because this call may have resumed in the middle of it.
+	for range shardCount + 1 {
+		sh := &s.shards[w.shard]
+		for done := sh.expiring.Load() == 0; !done; {
+			if limit <= 0 {
+				return removed
+			}
+			var looked int
+			looked, done = s.sweepShard(sh, now, min(limit, recordsPerLock))
+			limit -= looked
+			removed += len(w.removed)
+			for _, r := range w.removed {
+				if w.onRemove != nil {
+					w.onRemove(r.topic())
+				}
+			}
+		}
+		w.shard = (w.shard + 1) % shardCount
+		w.from = w.from[:0]
+	}
+	return removed
+}
+
+// sweepShard locks one shard and removes the expired messages among its next limit records. done
+// reports whether it reached the end of the shard.
+func (s *Store) sweepShard(sh *shard, now int64, limit int) (looked int, done bool) {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	w := &s.sweep
+	clear(w.removed)
+	w.removed = w.removed[:0]
+	var last record
+	leaf, i := sh.tree.seek(w.from)
+	for ; leaf != nil && looked < limit; leaf, i = leaf.next, 0 {
+		for ; i < len(leaf.records) && looked < limit; i++ {
+			last = leaf.records[i]
+			looked++
+			if last.expired(now) {
+				w.removed = append(w.removed, last)
+			}
+		}
+	}
+	for _, r := range w.removed {
+		s.accountRemoval(sh, sh.tree.remove(r.topic()))
+	}
+	if looked < limit {
+		return looked, true
+	}
+	w.from = append(append(w.from[:0], last.topic()...), '/')
+	return looked, false
+}

@@ -1,0 +1,133 @@
+package session
+
+import (
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// Never is the session expiry interval of a session that does not expire, in seconds (3.1.2.11.2).
+const Never = 1<<32 - 1
+
+// OverflowPolicy selects the message to drop when a session's queue is full.
+type OverflowPolicy uint8
+
+// The overflow policies. A dropped message is always reported to the caller, either by the verdict
+// Dropped or in Delivery.Evicted.
+const (
+	DropOldest OverflowPolicy = iota // evict the oldest queued messages
+	DropNewest                       // drop the new message
+)
+
+// Limits holds the settings shared by all sessions of a server. Sessions refer to it by pointer and
+// never modify it.
+type Limits struct {
+	// ReceiveMaximum is the maximum number of unacknowledged QoS 1 and 2 messages from an MQTT 5.0
+	// client; 0 means the protocol limit of 65,535. It does not apply to MQTT 3.1.1, which cannot
+	// announce it.
+	ReceiveMaximum uint16
+	// MaxPacketSize is the size in bytes of the largest packet that a client may send; 0 means the
+	// protocol limit. The session only announces it; the code that reads packets enforces it.
+	MaxPacketSize uint32
+	// TopicAliasMaximum is the highest topic alias that a client may use; 0 disables inbound
+	// aliases. Each alias in use stores a copy of its topic.
+	TopicAliasMaximum uint16
+	// TopicAliasMaximumOut is the maximum number of topic aliases that the server assigns per
+	// client, if the client allows that many; 0 disables outbound aliases. Each uses about 40 bytes
+	// plus a copy of the topic.
+	TopicAliasMaximumOut uint16
+	// MaximumQoS is the highest QoS accepted in a PUBLISH or granted to a subscription.
+	MaximumQoS byte
+
+	RetainAvailable         bool // clients may publish retained messages and wills
+	WildcardAvailable       bool // filters may contain + and #
+	SubscriptionIDAvailable bool // subscriptions may have an identifier
+	SharedAvailable         bool // $share/... is allowed
+
+	// MaxInflight is the maximum number of unacknowledged messages sent to a client. The client's
+	// Receive Maximum applies if it is lower, or if MaxInflight is 0.
+	MaxInflight uint16
+	// MaxQueued is the maximum number of QoS 1 and 2 messages queued for a client that is offline
+	// or whose in-flight window is full; 0 disables queuing.
+	MaxQueued int
+	// MaxBurst is the number of messages by which the queue may briefly exceed MaxQueued while the
+	// client is connected and keeps acknowledging.
+	MaxBurst int
+	// BurstMemory holds the number of bytes that all queues together may still allocate to exceed
+	// MaxQueued. Sessions subtract from it, and the caller replenishes it. Nil means no limit.
+	BurstMemory *atomic.Int64
+	// MaxQueuedBytes limits the total size of the topics, properties and payloads in the queue; 0
+	// means no limit. The same limit applies separately to in-flight messages, which may exceed it
+	// by one message.
+	MaxQueuedBytes int
+	// Overflow selects the message to drop when MaxQueued or MaxQueuedBytes is reached.
+	Overflow OverflowPolicy
+
+	// MaxSessionExpiry is the longest session expiry interval granted, in seconds. It is also the
+	// interval for persistent MQTT 3.1.1 sessions, which cannot request one.
+	MaxSessionExpiry uint32
+	// KeepAliveMax is the longest keep alive interval in seconds; 0 means no limit. It is assigned
+	// to MQTT 5.0 clients that request a longer interval or disable keep alive. It does not apply
+	// to MQTT 3.1.1, which has no Server Keep Alive.
+	KeepAliveMax uint16
+	// KeepAliveServer, if not 0, overrides the keep alive interval of every MQTT 5.0 client. It is
+	// in seconds.
+	KeepAliveServer uint16
+	// MaxSubscriptions is the maximum number of subscriptions per session; 0 means no limit.
+	MaxSubscriptions int
+	// MaxSubscriptionBytes is the maximum total length of a session's filters, in bytes; 0 means no
+	// limit.
+	MaxSubscriptionBytes int
+	// MaxGroups is the maximum number of shared subscription groups that a session may join on the
+	// same filter; 0 means no limit. Each group can deliver its own copy of a message.
+	MaxGroups int
+	// MaxFilterForms limits the number of distinct wildcard patterns among a session's filters; 0
+	// means no limit. Each prefix of a pattern counts too (see wildcardPatternCounts). The limit is
+	// enforced only for sessions with more than subIndexFrom subscriptions.
+	MaxFilterForms int
+
+	// Observer, if not nil, is notified of discarded messages.
+	Observer DropObserver
+}
+
+// DropObserver is notified of each message that a session accepts and later discards, except in
+// End. Messages that Deliver or Lease do not accept must be reported by their caller.
+type DropObserver interface {
+	// Dropped is called from a method of s. It may read s, but must not modify it or retain m.
+	Dropped(s *Session, m *message.Message, reason drop.Reason)
+}
+
+// receiveMaximum returns the effective limit on unacknowledged messages from a client.
+func (l *Limits) receiveMaximum() int {
+	if l.ReceiveMaximum == 0 {
+		return maxPacketID
+	}
+	return int(l.ReceiveMaximum)
+}
+
+// window returns the size of the in-flight window for a client with the given Receive Maximum.
+func (l *Limits) window(client uint16) uint16 {
+	if l.MaxInflight != 0 {
+		client = min(client, l.MaxInflight)
+	}
+	return client
+}
+
+// maxPacketID is the highest packet identifier, and therefore the protocol's limit on in-flight
+// messages.
+const maxPacketID = 1<<16 - 1
+
+func newMQTTError(code mqtt.ReasonCode, reason string) *mqtt.Error {
+	return &mqtt.Error{Code: code, Reason: reason}
+}
+
+// Window returns the maximum number of unacknowledged QoS 1 and 2 messages sent to the client: its
+// Receive Maximum, capped by Limits.MaxInflight. For an offline session, it returns the value of
+// the last connection.
+func (s *Session) Window() int { return int(s.window) }
+
+// HasReceiveMaximum reports whether the client set a Receive Maximum in CONNECT, which only MQTT
+// 5.0 clients can do.
+func (s *Session) HasReceiveMaximum() bool { return s.flags&hasReceiveMaximum != 0 }

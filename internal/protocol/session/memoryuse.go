@@ -1,0 +1,40 @@
+package session
+
+import "github.com/millrace-mq/millrace/internal/protocol/drop"
+
+// Footprint estimates the memory, in bytes, used by the session's queued and in-flight messages.
+// The size of a shared message is divided among its references.
+func (s *Session) Footprint() (waiting, inflight int) {
+	o := s.out
+	if o == nil {
+		return 0, 0
+	}
+	for i := range o.queue.n {
+		waiting += o.queue.at(i).m.Share() + entryBytes
+	}
+	for id := o.first; id != 0; id = o.slots[id-1].next {
+		if m := o.slots[id-1].m; m != nil {
+			inflight += m.Share()
+		}
+	}
+	return waiting, inflight
+}
+
+// entryBytes is the approximate memory overhead of one queue entry.
+const entryBytes = 64
+
+// Shed drops queued messages, oldest first, until about n bytes are freed, and returns the number
+// dropped. The broker calls it under memory pressure. The client never receives these messages.
+func (s *Session) Shed(n int) (dropped int) {
+	if s.out == nil {
+		return 0
+	}
+	for q := &s.out.queue; q.n > 0 && n > 0; dropped++ {
+		e := q.pop()
+		n -= e.m.Share() + entryBytes
+		s.reportDrop(&e, 0, drop.MemoryPressure)
+		e.m.Release()
+	}
+	s.updateLoad()
+	return dropped
+}

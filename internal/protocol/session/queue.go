@@ -1,0 +1,125 @@
+package session
+
+import "github.com/millrace-mq/millrace/internal/protocol/message"
+
+// queue is a FIFO of messages waiting to be sent to the client. It is a ring buffer that doubles
+// when full and, if large, is freed when empty.
+type queue struct {
+	ring  []outboundMessage // length is a power of two
+	head  int
+	n     int
+	bytes int // total size of topics, properties and payloads
+	// stored is the part of n and bytes used by retained messages for new subscriptions, which have
+	// separate limits.
+	stored struct{ n, bytes int }
+	// deferred is the number of entries that wait for Session.Resume.
+	deferred int
+	// extra is the amount by which the queue limits are raised while a backlog of deferred messages
+	// drains; see Session.Defer.
+	extra struct{ n, bytes int }
+	// expires is a lower bound on the earliest expiry time of a queued message, or 0 if no message
+	// expires. purged is the time of the last scan for expired messages.
+	expires, purged int64
+	// burstUntil is when the current burst must stop growing, or 0; see Session.chooseQueueLimit.
+	burstUntil int64
+}
+
+// maxIdleQueueSlots is the largest ring that is kept allocated when the queue becomes empty. This
+// avoids repeated allocation for a client whose window fills occasionally.
+const maxIdleQueueSlots = 64
+
+func (q *queue) push(e outboundMessage) {
+	if q.n == len(q.ring) {
+		q.resizeRing(max(4, 2*len(q.ring)))
+	}
+	q.n++
+	*q.at(q.n - 1) = e
+	q.count(&e, 1)
+	q.trackExpiry(e.m)
+}
+
+// resizeRing moves the entries to a ring of the given size, which must be a power of two.
+func (q *queue) resizeRing(size int) {
+	ring := make([]outboundMessage, size)
+	for i := range q.n {
+		ring[i] = *q.at(i)
+	}
+	q.ring, q.head = ring, 0
+}
+
+func (q *queue) trackExpiry(m *message.Message) {
+	if m.Expires != 0 && (q.expires == 0 || m.Expires < q.expires) {
+		q.expires = m.Expires
+	}
+}
+
+// count adds an entry to the totals if n is 1, or subtracts it if n is -1.
+func (q *queue) count(e *outboundMessage, n int) {
+	size := n * e.m.Size()
+	q.bytes += size
+	if e.deferred {
+		q.deferred += n
+	}
+	if e.stored {
+		q.stored.n += n
+		q.stored.bytes += size
+	}
+}
+
+// evict removes and returns the oldest entry that is not a retained message for a new subscription.
+// Such an entry must exist.
+func (q *queue) evict() outboundMessage {
+	i := 0
+	for q.at(i).stored {
+		i++
+	}
+	old := *q.at(i)
+	for ; i > 0; i-- {
+		*q.at(i) = *q.at(i - 1)
+	}
+	*q.at(0) = old
+	return q.pop()
+}
+
+// at returns the entry at position i, where 0 is the oldest.
+func (q *queue) at(i int) *outboundMessage { return &q.ring[(q.head+i)&(len(q.ring)-1)] }
+
+// pop removes the oldest entry and transfers its message reference to the caller.
+func (q *queue) pop() outboundMessage {
+	p := q.at(0)
+	e := *p
+	*p = outboundMessage{}
+	q.head = (q.head + 1) & (len(q.ring) - 1)
+	q.n--
+	q.count(&e, -1)
+	q.shrink()
+	return e
+}
+
+func (q *queue) shrink() {
+	if q.n == 0 && len(q.ring) > maxIdleQueueSlots {
+		q.ring, q.head = nil, 0
+	}
+}
+
+// filter removes the entries for which keep returns false, preserving the order of the rest. keep
+// must release or transfer the message references of the entries that it rejects.
+func (q *queue) filter(keep func(*outboundMessage) bool) {
+	kept := 0
+	for i := range q.n {
+		e := q.at(i)
+		q.count(e, -1)
+		if keep(e) {
+			q.count(e, 1)
+			if kept != i {
+				*q.at(kept) = *e
+			}
+			kept++
+		}
+	}
+	for i := kept; i < q.n; i++ {
+		*q.at(i) = outboundMessage{}
+	}
+	q.n = kept
+	q.shrink()
+}

@@ -1,0 +1,106 @@
+package session
+
+import "github.com/millrace-mq/millrace/internal/protocol/message"
+
+// ReturnedMessage is a message that TakeShared removed from the session, to be returned to its
+// source.
+type ReturnedMessage struct {
+	// Message carries the session's reference, which the caller must release. It is nil if the
+	// client has already sent PUBREC, in which case only the lease remains to be settled.
+	Message *message.Message
+	Source  any
+	Token   uint64 // token passed to Lease; 0 if not leased or the lease expired
+	QoS     byte
+	Sent    bool // the message was sent, so the client may have received it
+	// Oldest reports that this was the client's oldest leased message, and so the one it was most
+	// likely processing.
+	Oldest bool
+}
+
+// TakeShared removes and returns, in order, the messages that can be redelivered to another client
+// now that this client has disconnected. Only messages from a shared subscription group or durable
+// queue (RareSubOptions.Source) qualify. ended specifies whether the session has ended; otherwise
+// the client may reconnect.
+//   - Queued messages are removed. The exception is a QoS 2 message if the optional callback stays
+//     returns true for its source.
+//   - In-flight QoS 1 messages are removed if they are leased or the session has ended
+//     ([MQTT-4.8.2-3]).
+//   - In-flight QoS 2 messages must be completed by this client and are never passed to another
+//     member of a shared subscription group ([MQTT-4.8.2-4], [MQTT-4.8.2-5]). A leased message is
+//     removed, but only once the session has ended. Until then, the client may have stored the
+//     packet identifier and would treat another message with that identifier as a duplicate.
+func (s *Session) TakeShared(ended bool, stays func(source any) bool) []ReturnedMessage {
+	o := s.out
+	if o == nil {
+		return nil
+	}
+	var taken []ReturnedMessage
+	oldest := o.oldestLease()
+	for id := o.first; id != 0; {
+		sl := &o.slots[id-1]
+		next := sl.next
+		if source := sl.more.source(); source != nil && returnsToSource(sl, ended) {
+			taken = append(taken, ReturnedMessage{Message: sl.m, Source: source, Token: sl.lease(), QoS: sl.qos, Sent: true, Oldest: id == oldest})
+			s.journalDrop(&sl.outboundMessage, id)
+			o.detachMessage(sl)
+			o.remove(id)
+		}
+		id = next
+	}
+	o.queue.filter(func(e *outboundMessage) bool {
+		source := e.more.source()
+		if source == nil || e.qos == 2 && stays != nil && stays(source) {
+			return true
+		}
+		taken = append(taken, ReturnedMessage{Message: e.m, Source: source, QoS: e.qos})
+		s.journalDrop(e, 0)
+		return false
+	})
+	s.updateLoad()
+	return taken
+}
+
+// oldestLease returns the packet identifier of the oldest message with an active lease, or 0 if
+// there is none.
+func (o *outboundWindow) oldestLease() uint16 {
+	for o.leaseScanFrom != 0 && o.slots[o.leaseScanFrom-1].lease() == 0 {
+		o.leaseScanFrom = o.slots[o.leaseScanFrom-1].next
+	}
+	return o.leaseScanFrom
+}
+
+// lease returns the message's lease token, or 0 if the message is not leased or the lease has
+// expired.
+func (sl *inflightSlot) lease() uint64 {
+	if sl.leaseExpired {
+		return 0
+	}
+	return sl.token
+}
+
+// ExpireLease records that the lease of a message has expired. The message stays in flight, but its
+// acknowledgement no longer returns the token. oldest reports whether it was the client's oldest
+// leased message. known is false if no in-flight message has an active lease with this source and
+// token.
+func (s *Session) ExpireLease(source any, token uint64) (oldest, known bool) {
+	if s.out == nil {
+		return false, false
+	}
+	first := s.out.oldestLease()
+	for id := first; id != 0 && token != 0; id = s.out.slots[id-1].next {
+		if sl := &s.out.slots[id-1]; sl.lease() == token && sl.more.source() == source {
+			sl.leaseExpired = true
+			return id == first, true
+		}
+	}
+	return false, false
+}
+
+// returnsToSource reports whether TakeShared returns an in-flight message to its source.
+func returnsToSource(sl *inflightSlot, ended bool) bool {
+	leased := sl.token != 0
+	if sl.qos == 1 {
+		return ended || leased
+	}
+	return ended && leased
+}

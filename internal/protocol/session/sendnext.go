@@ -1,0 +1,119 @@
+package session
+
+import (
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+)
+
+// Next returns the next packet to send, or false if there is none. Call it until it returns false
+// after Connect, after an acknowledgement frees space in the window, and when a blocked connection
+// becomes ready.
+//
+// After a reconnect, it first returns the in-flight messages in their original order, as PUBLISH
+// with DUP set or as PUBREL ([MQTT-4.4.0-1], [MQTT-4.6.0-1], [MQTT-3.3.1-1]). It then returns
+// queued messages until the window is full.
+//
+// A message that expired in the queue or is too large for the client is reported to the
+// DropObserver and returned as Dropped with a nil message. For Send, the session owns the message,
+// which stays valid until the client acknowledges it.
+func (s *Session) Next(now int64) (Delivery, *message.Message, bool) {
+	o := s.out
+	if o == nil || s.state != online {
+		return Delivery{}, nil, false
+	}
+	if o.unackedSince == 0 {
+		o.unackedSince = now
+	}
+	if o.resend != 0 {
+		return s.retransmit(now)
+	}
+	if o.queue.n == 0 || o.queue.blocked() || o.full(s.window, s.limits.MaxQueuedBytes) {
+		return Delivery{}, nil, false
+	}
+	e := o.queue.pop()
+	if e.m.Expired(now) {
+		s.reportDrop(&e, 0, drop.Expired)
+		e.m.Release()
+		s.updateLoad()
+		return Delivery{Reason: Expired, QoS: e.qos}, nil, true
+	}
+	var d Delivery
+	if s.mustHold(&e) {
+		s.hold(now, &e, 0, &d)
+		return d, e.m, true
+	}
+	if !s.preparePublish(now, &e, 1, &d) {
+		s.reportDrop(&e, 0, drop.TooLarge)
+		e.m.Release()
+		s.updateLoad()
+		return d, nil, true
+	}
+	d.PacketID = s.assignPacketID(now, &e, 0)
+	return d, e.m, true
+}
+
+// retransmit returns the next message that was already in flight when the connection began. Expired
+// messages are retransmitted too, because expiry applies only before delivery starts
+// ([MQTT-3.3.2-5]).
+func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
+	o := s.out
+	id := o.resend
+	sl := &o.slots[id-1]
+	if sl.state == received {
+		o.markSent(id, sl)
+		return Delivery{Verdict: SendPubrel, PacketID: id, QoS: 2}, nil, true
+	}
+	if o.used >= s.window {
+		return Delivery{}, nil, false
+	}
+	var d Delivery
+	if !s.preparePublish(now, &sl.outboundMessage, id, &d) {
+		s.discard(id, sl, drop.TooLarge)
+		return d, nil, true
+	}
+	o.markSent(id, sl)
+	d.Dup = !o.reattached
+	return d, sl.m, true
+}
+
+// purgeInterval is the minimum time between scans for expired messages, in milliseconds. It avoids
+// scanning a long queue for every new message.
+const purgeInterval = 1000
+
+// purge drops the expired messages from the queue and returns how many it dropped.
+func (s *Session) purge(now int64) (n int) {
+	q := &s.out.queue
+	q.expires, q.purged = 0, now
+	return s.filterQueue(drop.Expired, func(m *message.Message) bool {
+		if m.Expired(now) {
+			return false
+		}
+		q.trackExpiry(m)
+		return true
+	})
+}
+
+// DropUnauthorized drops each queued message that the callback rejects by returning false, with the
+// reason drop.NotAuthorized. It returns the number of messages dropped.
+func (s *Session) DropUnauthorized(may func(*message.Message) bool) int {
+	if s.out == nil || s.out.queue.n == 0 {
+		return 0
+	}
+	return s.filterQueue(drop.NotAuthorized, may)
+}
+
+// filterQueue drops the queued messages for which keep returns false and returns how many it
+// dropped.
+func (s *Session) filterQueue(why drop.Reason, keep func(*message.Message) bool) (n int) {
+	s.out.queue.filter(func(e *outboundMessage) bool {
+		if keep(e.m) {
+			return true
+		}
+		s.reportDrop(e, 0, why)
+		e.m.Release()
+		n++
+		return false
+	})
+	s.updateLoad()
+	return n
+}

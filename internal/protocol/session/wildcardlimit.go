@@ -1,0 +1,76 @@
+package session
+
+import (
+	"iter"
+	"strconv"
+	"strings"
+)
+
+// wildcardPatternCounts counts the distinct wildcard patterns in one session's filters, in order to
+// limit the matching cost that the session imposes on publishers.
+//
+// The pattern, or form, of a filter records which levels are wildcards, so a/+/c and b/+/d have the
+// same pattern. A topic matches at most one filter per pattern. The router therefore visits at most
+// one node per pattern prefix, regardless of the number of filters. Without a limit, a client could
+// subscribe to all 65,536 filters that have + or w at each of 16 levels, and a publish to w/w/w/...
+// would visit every one.
+//
+// The keys are pattern prefixes, with 'x' for a literal level and '+' or '#' for a wildcard; the
+// values are reference counts. A shared filter has an additional key for each group, because each
+// group receives a copy of the message.
+type wildcardPatternCounts map[string]*int32
+
+// eachForm returns an iterator over the pattern keys of filter, which is empty if the filter has no
+// wildcard. group is the 1-based position of a shared subscription among the session's groups on
+// this filter, or 0 if it is not shared. Each key is valid only until the next iteration.
+func eachForm(filter string, group int) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		if !strings.ContainsAny(filter, "+#") {
+			return
+		}
+		form := make([]byte, 0, 64)
+		for level := range strings.SplitSeq(filter, "/") {
+			kind := byte('x')
+			if level == "+" || level == "#" {
+				kind = level[0]
+			}
+			if form = append(form, kind); !yield(form) {
+				return
+			}
+		}
+		if group > 0 {
+			yield(strconv.AppendInt(form, int64(group), 10))
+		}
+	}
+}
+
+// lenWith returns the number of keys that the map would have after adding filter.
+func (c wildcardPatternCounts) lenWith(filter string, group int) int {
+	n := len(c)
+	for key := range eachForm(filter, group) {
+		if c[string(key)] == nil {
+			n++
+		}
+	}
+	return n
+}
+
+func (c wildcardPatternCounts) add(filter string, group int) {
+	for key := range eachForm(filter, group) {
+		if n := c[string(key)]; n != nil {
+			*n++
+		} else {
+			c[string(key)] = new(int32(1))
+		}
+	}
+}
+
+func (c wildcardPatternCounts) remove(filter string, group int) {
+	for key := range eachForm(filter, group) {
+		if n := c[string(key)]; *n > 1 {
+			*n--
+		} else {
+			delete(c, string(key))
+		}
+	}
+}

@@ -1,0 +1,334 @@
+// Package sparkplug decodes Sparkplug B payloads (Eclipse Sparkplug 3.0, chapter 6) into values
+// that can be displayed or encoded as JSON. It is used only to inspect messages; the broker
+// forwards payloads unchanged.
+package sparkplug
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// Payload is a decoded Sparkplug B payload.
+type Payload struct {
+	Time    string   `json:"time,omitempty" format:"date-time" doc:"Timestamp of the payload, from the device's clock."`
+	Seq     *uint64  `json:"seq,omitempty"`
+	UUID    string   `json:"uuid,omitempty"`
+	Body    []byte   `json:"body,omitempty"`
+	Metrics []Metric `json:"metrics"`
+}
+
+// Metric is a named value. The members of a template are flattened into separate metrics that
+// follow it, named "template/member".
+type Metric struct {
+	Name       string  `json:"name,omitempty" doc:"Metric name. If the metric has only an alias, the name is looked up in the Sparkplug birth certificate in the message history."`
+	Alias      *uint64 `json:"alias,omitempty"`
+	Type       string  `json:"type,omitempty"`
+	Time       string  `json:"time,omitempty" format:"date-time"`
+	Unit       string  `json:"unit,omitempty" doc:"Engineering unit, from the engUnit property."`
+	Historical bool    `json:"historical,omitempty"`
+	Value      any     `json:"value" doc:"Metric value. Integers beyond 2^53, NaN and infinities are encoded as strings. A data set is an array of rows."`
+	kind       uint64
+}
+
+// String formats the metrics on one line, such as "Heat=21.5 Pump=true".
+func (p *Payload) String() string {
+	words := make([]string, len(p.Metrics))
+	for i, m := range p.Metrics {
+		value, _ := json.Marshal(m.Value) // decoded values are always valid JSON
+		words[i] = m.label() + "=" + string(value)
+	}
+	return strings.Join(words, " ")
+}
+
+func (m *Metric) label() string {
+	if m.Name == "" && m.Alias != nil {
+		return fmt.Sprint("alias ", *m.Alias)
+	}
+	return m.Name
+}
+
+// BirthTopic reports whether topic carries Sparkplug B payloads. It also returns the topic of the
+// birth certificate that defines the aliases in those payloads, or "" if none is needed.
+func BirthTopic(topic string) (birth string, ok bool) {
+	if !strings.HasPrefix(topic, "spBv1.0/") {
+		return "", false
+	}
+	levels := strings.Split(topic, "/") // namespace, group, message type, edge node, device
+	if len(levels) < 4 || len(levels) > 5 {
+		return "", false
+	}
+	switch levels[2] {
+	case "NBIRTH", "DBIRTH", "NDEATH", "DDEATH":
+		return "", true
+	case "NDATA", "DDATA", "NCMD", "DCMD":
+		levels[2] = levels[2][:1] + "BIRTH"
+		return strings.Join(levels, "/"), true
+	}
+	return "", false
+}
+
+// Birth holds the metrics declared by a birth certificate. It supplies the names and types that
+// later messages omit. The zero value declares no metrics.
+type Birth struct {
+	byAlias map[uint64]*Metric
+	byName  map[string]*Metric
+}
+
+// Birth interprets the payload as a birth certificate and returns its declarations.
+func (p *Payload) Birth() Birth {
+	b := Birth{map[uint64]*Metric{}, map[string]*Metric{}}
+	for i := range p.Metrics {
+		m := &p.Metrics[i]
+		if b.byName[m.Name] = m; m.Alias != nil {
+			b.byAlias[*m.Alias] = m
+		}
+	}
+	return b
+}
+
+// complete fills in the metric's name, and its unit and type if missing, from the birth
+// certificate.
+func (b Birth) complete(m *Metric) {
+	declared := b.byName[m.Name]
+	if m.Name == "" && m.Alias != nil {
+		declared = b.byAlias[*m.Alias]
+	}
+	if declared != nil {
+		m.Name, m.Unit, m.kind = declared.Name, cmp.Or(m.Unit, declared.Unit), cmp.Or(m.kind, declared.kind)
+	}
+}
+
+// A Decoder decodes payloads. It produces at most 250,000 values in total over all calls, because a
+// small payload can expand greatly in memory. The zero value is ready to use. A Decoder is not safe
+// for concurrent use.
+type Decoder struct {
+	values int
+	err    error
+}
+
+const (
+	maxValues = 250_000
+	maxDepth  = 16 // maximum nesting of templates
+)
+
+var (
+	errMalformed = errors.New("sparkplug: not a valid Sparkplug B payload")
+	errTooMuch   = errors.New("sparkplug: too many values")
+)
+
+// Decode decodes the payload b, using birth to resolve aliases. The result aliases b. It returns an
+// error if b is not a Sparkplug B Protocol Buffers message or exceeds the decoder's limits.
+func (d *Decoder) Decode(b []byte, birth Birth) (*Payload, error) {
+	d.err = nil
+	p := &Payload{Metrics: []Metric{}}
+	for f := range d.fields(b) {
+		switch f.number {
+		case 1:
+			p.Time = date(f.bits)
+		case 2:
+			p.Metrics = d.metric(p.Metrics, f.bytes, birth, "", 0)
+		case 3:
+			p.Seq = &f.bits
+		case 4:
+			p.UUID = string(f.bytes)
+		case 5:
+			p.Body = f.bytes
+		}
+	}
+	if d.err == nil && p.Time == "" && p.Seq == nil && len(p.Metrics) == 0 {
+		d.err = errMalformed // plain text often parses as a sequence of unknown fields
+	}
+	if d.err != nil {
+		return nil, d.err
+	}
+	return p, nil
+}
+
+// countValues adds n to the number of decoded values and reports whether decoding may continue.
+func (d *Decoder) countValues(n int) bool {
+	if d.values += n; d.values > maxValues {
+		d.err = errTooMuch
+	}
+	return d.err == nil
+}
+
+// protobufField is one field of a Protocol Buffers message.
+type protobufField struct {
+	number protowire.Number
+	bits   uint64 // value of a numeric field
+	bytes  []byte // value of a length-delimited field; nil for a numeric field
+}
+
+// fields returns an iterator over the fields of the message b. It stops once the decoder has an
+// error.
+func (d *Decoder) fields(b []byte) iter.Seq[protobufField] {
+	return func(yield func(protobufField) bool) {
+		for len(b) > 0 && d.err == nil {
+			number, form, size := protowire.ConsumeField(b)
+			if size < 0 {
+				d.err = errMalformed
+				return
+			}
+			_, _, tag := protowire.ConsumeTag(b)
+			f, value := protobufField{number: number}, b[tag:size]
+			switch b = b[size:]; form {
+			case protowire.VarintType:
+				f.bits, _ = protowire.ConsumeVarint(value)
+			case protowire.BytesType:
+				f.bytes, _ = protowire.ConsumeBytes(value)
+			case protowire.Fixed32Type, protowire.Fixed64Type:
+				f.bits = littleEndian(value)
+			}
+			if !yield(f) {
+				return
+			}
+		}
+	}
+}
+
+// Field numbers of a metric's value. The six scalar fields start at metricScalar.
+const (
+	metricScalar   = 10
+	metricBytes    = 16
+	metricDataSet  = 17
+	metricTemplate = 18
+)
+
+// metric decodes a metric and appends it to list, followed by its members if it is a template.
+func (d *Decoder) metric(list []Metric, b []byte, birth Birth, parent string, depth int) []Metric {
+	var m Metric
+	var value protobufField
+	null := false
+	for f := range d.fields(b) {
+		switch n := f.number; {
+		case n == 1 && len(f.bytes) > 0:
+			m.Name = parent + string(f.bytes)
+		case n == 2:
+			m.Alias = &f.bits
+		case n == 3:
+			m.Time = date(f.bits)
+		case n == 4:
+			m.kind = f.bits
+		case n == 5:
+			m.Historical = f.bits != 0
+		case n == 7:
+			null = f.bits != 0
+		case n == 9:
+			m.Unit = d.unit(f.bytes)
+		case n >= metricScalar && n <= metricTemplate:
+			value = f
+		}
+	}
+	birth.complete(&m)
+	if m.kind < uint64(len(typeNames)) {
+		m.Type = typeNames[m.kind]
+	}
+	if !d.countValues(1+(len(m.Name)+len(m.Unit))/64) || null {
+		return append(list, m)
+	}
+	switch value.number {
+	case metricTemplate:
+		return d.template(append(list, m), value.bytes, birth, depth)
+	case metricDataSet:
+		m.Value = d.dataSet(value.bytes)
+	case metricBytes:
+		m.Value = d.array(m.kind, value.bytes)
+	default:
+		m.Value = scalar(m.kind, value, metricScalar)
+	}
+	return append(list, m)
+}
+
+// template decodes the template b, which belongs to the last metric in list, and appends its
+// members. It sets that metric's value to the name of the template definition.
+func (d *Decoder) template(list []Metric, b []byte, birth Birth, depth int) []Metric {
+	if depth == maxDepth {
+		d.err = errTooMuch
+	}
+	own := len(list) - 1
+	parent := list[own].label() + "/"
+	for f := range d.fields(b) {
+		switch f.number {
+		case 2:
+			list = d.metric(list, f.bytes, birth, parent, depth+1)
+		case 4:
+			list[own].Value = string(f.bytes)
+		}
+	}
+	return list
+}
+
+// unit returns the engineering unit from a property set, which stores keys and values in parallel
+// lists.
+func (d *Decoder) unit(b []byte) (unit string) {
+	keys, values, at := 0, 0, -1
+	for f := range d.fields(b) {
+		if f.number != 1 {
+			continue
+		}
+		if keys++; string(f.bytes) == "engUnit" {
+			at = keys
+		}
+	}
+	for f := range d.fields(b) {
+		if f.number != 2 {
+			continue
+		}
+		if values++; values != at {
+			continue
+		}
+		for v := range d.fields(f.bytes) {
+			if v.number == 8 {
+				unit = string(v.bytes)
+			}
+		}
+	}
+	return unit
+}
+
+// dataSet decodes a data set into rows, each a map keyed by column name.
+func (d *Decoder) dataSet(b []byte) []map[string]any {
+	var names []string
+	var kinds []uint64
+	for f := range d.fields(b) {
+		switch {
+		case f.number == 2 && d.countValues(1):
+			names = append(names, string(f.bytes))
+		case f.number == 3 && f.bytes == nil && d.countValues(1):
+			kinds = append(kinds, f.bits)
+		// Packed varints, one byte each because types are below 128.
+		case f.number == 3 && d.countValues(len(f.bytes)):
+			for _, kind := range f.bytes {
+				kinds = append(kinds, uint64(kind))
+			}
+		}
+	}
+	rows := []map[string]any{}
+	for f := range d.fields(b) {
+		if f.number == 4 && d.countValues(1) {
+			rows = append(rows, d.row(f.bytes, names[:min(len(names), len(kinds))], kinds))
+		}
+	}
+	return rows
+}
+
+func (d *Decoder) row(b []byte, names []string, kinds []uint64) map[string]any {
+	row, column := map[string]any{}, 0
+	for cell := range d.fields(b) {
+		if cell.number != 1 || column == len(names) || !d.countValues(1+len(names[column])/64) {
+			continue
+		}
+		row[names[column]] = nil
+		for f := range d.fields(cell.bytes) {
+			row[names[column]] = scalar(kinds[column], f, 1)
+		}
+		column++
+	}
+	return row
+}

@@ -1,0 +1,320 @@
+package queues
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
+
+// A message that a queue captures from an ordinary topic is also delivered to subscribers. The
+// publisher's node must therefore decide whether the queue accepts the message before it reaches
+// the partition's log. This decision is called admission. CheckRoom bases it on the newest
+// partition state that the node has seen, minus the messages that the node has sent to the
+// partition since. The state comes from the local replica or from a query to the leader. Because it
+// can be stale, a batch of admitted messages is exempt from the queue's limits (see
+// ProposeAdmitted).
+
+// Intervals at which a node asks a partition's leader for its free capacity, in milliseconds.
+const (
+	queryPause      = 100  // while messages are being admitted
+	tightQueryPause = 2    // while reservations use at least half of the free capacity
+	maxQueryPause   = 1000 // upper limit of the backoff in watchLeader
+)
+
+// admission is this node's view of the free capacity of a partition.
+type admission struct {
+	room     atomicRoom            // free capacity as of the log entry at mu.index
+	reserved atomicRoom            // reserved for messages in flight, not yet subtracted from room
+	refusal  atomic.Pointer[error] // why the remote leader rejects messages; nil if it accepts them
+	needed   atomic.Int64          // size in bytes of the last message that did not fit, or 0
+
+	querying  atomic.Bool
+	queriedAt atomic.Int64 // time of the last capacity query to the leader, in milliseconds
+
+	mu struct {
+		sync.Mutex
+		index     uint64              // index of the newest log entry that room reflects
+		committed []committedMessages // reservations to release once index reaches their log entry
+		repairs   uint64              // number of quorum repairs that index reflects
+		watching  bool                // watchLeader is running
+	}
+}
+
+type atomicRoom struct{ messages, bytes atomic.Int64 }
+
+// committedMessages is a reservation whose messages were committed in the log entry at index.
+type committedMessages struct {
+	index           uint64
+	messages, bytes int64
+}
+
+// roomResponse is the leader's response to queryKindRoom.
+type roomResponse struct {
+	Leads, DiskFull, TooFewInSync bool
+	Index                         uint64
+	Room                          partition.Room
+}
+
+// CheckRoom returns nil if the partition can store m now, according to this node's view. Otherwise
+// it returns partition.ErrTooLarge, partition.ErrFull or an error from package replog. It does not
+// block and does not reserve capacity.
+func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
+	a, limits, leads := &p.admission, p.queue.limits.Load(), p.Leads()
+	switch refusal := a.refusal.Load(); {
+	case int64(m.Size()) > limits.MaxMessageSize:
+		return partition.ErrTooLarge
+	case p.queue.settingsPending.Load():
+		return replog.ErrTooFewInSync
+	case leads:
+		if err := p.log.CheckWritable(); err != nil {
+			return err
+		}
+	case refusal != nil:
+		return *refusal
+	}
+	size := m.StoredSize()
+	fits, tight := a.fits(limits, size)
+	if since := now - a.queriedAt.Load(); !leads && (since >= queryPause || tight && since >= tightQueryPause) && !a.querying.Swap(true) {
+		go func() { // exits when the query returns
+			defer a.querying.Store(false)
+			p.queryRoom()
+		}()
+	}
+	if fits {
+		return nil
+	}
+	if !leads {
+		a.needed.Store(size)
+		p.startWatching()
+		return partition.ErrFull
+	}
+	if p.settleAhead(); p.makeRoom() {
+		return nil
+	}
+	return partition.ErrFull
+}
+
+// fits reports whether one more message of size bytes fits, and whether reservations would then use
+// at least half of the free capacity.
+func (a *admission) fits(limits *partition.Settings, size int64) (fits, tight bool) {
+	most := limits.Capacity()
+	if most == partition.Unlimited {
+		return true, false
+	}
+	// Read the reservations before the free capacity. setRoom updates them in the opposite order,
+	// so every message is counted in at least one of the two.
+	messages, bytes := a.reserved.messages.Load()+1, a.reserved.bytes.Load()+size
+	most.Messages, most.Bytes = min(most.Messages, a.room.messages.Load()), min(most.Bytes, a.room.bytes.Load())
+	return messages <= most.Messages && bytes <= most.Bytes, messages > most.Messages/2 || bytes > most.Bytes/2
+}
+
+// Reserve reserves capacity for messages that are in flight to the partition. Negative arguments
+// release a reservation.
+func (p *Partition) Reserve(messages, bytes int64) {
+	p.admission.reserved.messages.Add(messages)
+	p.admission.reserved.bytes.Add(bytes)
+}
+
+// EndReservation releases the capacity reserved for messages whose proposal completed with outcome
+// o. If the messages were committed, the release is delayed until this node's view of the free
+// capacity includes them.
+func (p *Partition) EndReservation(messages, bytes int64, o *replog.Outcome) {
+	a := &p.admission
+	a.mu.Lock()
+	pending := o.Err == nil && o.Index > a.mu.index && p.queue.limits.Load().Capacity() != partition.Unlimited
+	if pending {
+		a.mu.committed = append(a.mu.committed, committedMessages{o.Index, messages, bytes})
+	}
+	a.mu.Unlock()
+	if !pending {
+		p.Reserve(-messages, -bytes)
+	} else if !p.Leads() {
+		p.startWatching()
+	}
+}
+
+// setRoom records the free capacity as of the log entry at index, unless a newer state is already
+// recorded.
+func (p *Partition) setRoom(index uint64, room partition.Room) {
+	a := &p.admission
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if index < a.mu.index {
+		return
+	}
+	a.mu.index = index
+	a.room.messages.Store(room.Messages)
+	a.room.bytes.Store(room.Bytes)
+	a.mu.committed = slices.DeleteFunc(a.mu.committed, func(c committedMessages) bool {
+		if c.index <= index {
+			p.Reserve(-c.messages, -c.bytes)
+		}
+		return c.index <= index
+	})
+}
+
+// resetRoomAfterRepair lets setRoom accept lower indexes if the number of quorum repairs has risen,
+// because a repair can shorten the log.
+func (p *Partition) resetRoomAfterRepair(repairs uint64) {
+	a := &p.admission
+	a.mu.Lock()
+	repaired := repairs > a.mu.repairs
+	if repaired {
+		a.mu.repairs, a.mu.index = repairs, 0
+	}
+	a.mu.Unlock()
+	if repaired {
+		p.releaseCommitted()
+	}
+}
+
+// RecordRejection records that admitted messages were rejected with err. If the cause is likely to
+// persist, CheckRoom returns err until the remote leader reports that it accepts messages again.
+func (p *Partition) RecordRejection(err error) {
+	for _, lasting := range [...]error{replog.ErrNotLeader, replog.ErrFull, replog.ErrTooFewInSync, partition.ErrFull} {
+		if errors.Is(err, lasting) && !p.Leads() {
+			p.admission.refusal.Store(&lasting)
+			p.startWatching()
+		}
+	}
+}
+
+// ExemptsAdmitted reports whether all replicas support batches that are exempt from the queue's
+// limits (partition.Batch.ExemptFromLimits). During a rolling upgrade, some may not.
+func (p *Partition) ExemptsAdmitted() bool { return p.set.o.Replicas.Allows(feature.ExemptBatches) }
+
+// FencesOrigins reports whether batches of outbox messages need partition.Batch.FenceOrigins, and
+// all replicas support it.
+func (p *Partition) FencesOrigins() bool {
+	return p.set.IsClustered() && p.set.o.Replicas.Allows(feature.FencedBatches)
+}
+
+// ProposeAdmitted proposes a batch that is exempt from the queue's limits. The batch is stored even
+// if free disk space is low.
+func (p *Partition) ProposeAdmitted(batch []byte, to replog.Proposer) error {
+	return p.log.Propose(batch, true, to)
+}
+
+// startWatching starts watchLeader unless it is already running.
+func (p *Partition) startWatching() {
+	a := &p.admission
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.mu.watching {
+		a.mu.watching = true
+		go p.watchLeader() // exits at the latest when the queue is deleted or the Set stops
+	}
+}
+
+// watchLeader polls the leader for the partition's free capacity until isCurrent returns true.
+// Without it, the next publish could be rejected for a reason that no longer applies.
+func (p *Partition) watchLeader() {
+	a := &p.admission
+	for pause := int64(queryPause); ; pause = min(pause+pause/4, maxQueryPause) {
+		select {
+		case <-time.After(time.Duration(pause) * time.Millisecond):
+		case <-p.set.stopping.Done():
+			return
+		}
+		if p.queue.IsDeleted() {
+			return
+		}
+		if p.Leads() {
+			a.refusal.Store(nil)
+			a.needed.Store(0)
+		} else if !p.isCurrent() {
+			p.queryRoom()
+		}
+		a.mu.Lock()
+		done := p.isCurrentLocked()
+		a.mu.watching = !done
+		a.mu.Unlock()
+		if done {
+			return
+		}
+	}
+}
+
+// isCurrent reports whether this node's view of the partition needs no refresh: it would accept a
+// message, and it includes all messages that this node has committed.
+func (p *Partition) isCurrent() bool {
+	p.admission.mu.Lock()
+	defer p.admission.mu.Unlock()
+	return p.isCurrentLocked()
+}
+
+// isCurrentLocked is isCurrent for a caller that holds admission.mu.
+func (p *Partition) isCurrentLocked() bool {
+	a := &p.admission
+	if size := a.needed.Load(); size != 0 {
+		if fits, _ := a.fits(p.queue.limits.Load(), size); !fits {
+			return false
+		}
+		a.needed.CompareAndSwap(size, 0)
+	}
+	return a.refusal.Load() == nil && len(a.mu.committed) == 0
+}
+
+// queryRoom requests the partition's free capacity from the remote leader. It blocks for up to two
+// seconds.
+func (p *Partition) queryRoom() {
+	a := &p.admission
+	defer func() { a.queriedAt.Store(p.set.clock.Now()) }()
+	var r *roomResponse
+	if asked, err := p.query(&r, queryKindRoom); !asked || err != nil {
+		return
+	}
+	if r == nil { // the leader is too old to support this query; assume that there is room
+		a.refusal.Store(nil)
+		p.releaseCommitted()
+		return
+	}
+	if !r.Leads {
+		return
+	}
+	p.setRoom(r.Index, r.Room)
+	switch {
+	case r.DiskFull:
+		a.refusal.Store(&replog.ErrFull)
+	case r.TooFewInSync:
+		a.refusal.Store(&replog.ErrTooFewInSync)
+	default:
+		a.refusal.Store(nil)
+		return
+	}
+	p.startWatching()
+}
+
+// releaseCommitted releases the reservations of committed messages without waiting for a newer
+// state.
+func (p *Partition) releaseCommitted() {
+	a := &p.admission
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, c := range a.mu.committed {
+		p.Reserve(-c.messages, -c.bytes)
+	}
+	a.mu.committed = nil
+}
+
+// reportRoom builds the response to queryKindRoom.
+func (p *Partition) reportRoom() roomResponse {
+	if !p.Leads() {
+		return roomResponse{}
+	}
+	p.settleAhead()
+	p.mu.Lock()
+	log, r := p.log, roomResponse{Leads: true, Index: p.mu.machine.Applied(), Room: p.mu.machine.Room()}
+	p.mu.Unlock()
+	if log != nil {
+		err := log.CheckWritable()
+		r.DiskFull, r.TooFewInSync = errors.Is(err, replog.ErrFull), errors.Is(err, replog.ErrTooFewInSync)
+	}
+	return r
+}

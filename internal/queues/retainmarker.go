@@ -1,0 +1,41 @@
+package queues
+
+import (
+	"bytes"
+
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// A message stored in a queue has no retain flag. For a message captured from an ordinary topic,
+// one of these user properties is appended to record the flag.
+var (
+	markerRetained    = mqtt.UserProperties(nil).Append("retain", "1")
+	markerNotRetained = mqtt.UserProperties(nil).Append("retain", "0")
+)
+
+// RetainMarker returns the bytes to append to the encoded properties of a captured message to
+// record its retain flag, or nil if none are needed. A message that is not retained needs a marker
+// only if the publisher's own properties end with bytes that look like a marker. The caller must
+// not modify the result.
+func RetainMarker(props []byte, retain bool) []byte {
+	switch {
+	case retain:
+		return markerRetained
+	case bytes.HasSuffix(props, markerRetained), bytes.HasSuffix(props, markerNotRetained):
+		return markerNotRetained
+	}
+	return nil
+}
+
+// CutRetainMarker returns the properties and the retain flag that m was published with. A message
+// that was addressed to a queue is never retained.
+func CutRetainMarker(m *partition.Message) (props []byte, retain bool) {
+	if !m.Captured {
+		return m.Props, false
+	}
+	if props, retain = bytes.CutSuffix(m.Props, markerRetained); !retain {
+		props = bytes.TrimSuffix(props, markerNotRetained)
+	}
+	return props, retain
+}

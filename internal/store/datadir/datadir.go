@@ -1,0 +1,335 @@
+package datadir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/store/feature"
+)
+
+// The names of the files and subdirectories in a data directory.
+const (
+	Log   = "log"
+	State = "state"
+	// Checkpoint holds a temporary copy of the session tables while a backup is running.
+	Checkpoint = "checkpoint"
+	// LogEnd records the end position of the log, so that a truncated log is detected.
+	LogEnd = "LOG-END"
+
+	// NodesFile lists the last known cluster members, so that a node can contact its peers before
+	// the catalog is available.
+	NodesFile = "NODES"
+	// AccessFile records the contents of the users and rules files when they were last in sync with
+	// the cluster.
+	AccessFile = "ACCESS"
+
+	// PeersFile records the last known log position of each peer.
+	PeersFile = "PEERS"
+	// UnsentFile lists peer nodes. This node may hold undelivered messages in memory for the
+	// clients of these peers.
+	UnsentFile = "UNSENT"
+	// RoutesFile lists current and removed topic filters of connectors.
+	RoutesFile = "ROUTES"
+	// TicketsFile holds the secrets for TLS session tickets.
+	TicketsFile = "TICKETS"
+
+	FormatFile = "FORMAT"
+	ClockFile  = "CLOCK"
+	LockFile   = "LOCK"
+
+	// Users and Rules are files that operators may edit. FileNames returns their possible names.
+	Users = "users"
+	Rules = "rules"
+
+	restoring  = "RESTORING"
+	formatText = "millrace data directory, format %d\n"
+	levelText  = "feature level %d\n" // the second line of FORMAT, from format 5 on
+	tempSuffix = ".new"               // suffix of a temporary file that is being written
+)
+
+// Format is the data directory format that this version writes; it also reads all lower formats.
+// Increase it whenever this version writes data that an earlier version cannot read, so that the
+// earlier version refuses to start before it changes anything.
+//
+// A new feature level needs no new format: FORMAT also records the highest level that the node has
+// supported, and a version with a lower level refuses the directory. Other nodes rely on that when
+// they raise the level of the cluster.
+const Format = 5
+
+// FileNames returns the possible names of the Users or Rules file, one for each file format.
+func FileNames(name string) []string { return []string{name, name + ".yaml", name + ".json"} }
+
+var (
+	// ErrFormat means that this version does not support the directory's format.
+	ErrFormat = errors.New("unknown format")
+	// ErrRestoring means that a restore into the directory was interrupted or is still running.
+	ErrRestoring = errors.New("a restore from backup did not complete")
+	// ErrNotEmpty is returned by BeginRestore if the directory is not empty.
+	ErrNotEmpty = errors.New("the directory is not empty: restore the backup to a new or empty directory")
+)
+
+// Dir is a data directory that this process has locked exclusively until Close.
+type Dir struct {
+	fs   vfs.FS
+	path string
+	lock io.Closer
+}
+
+// Open locks a data directory for a node, creating it if necessary. It durably updates the FORMAT
+// file to this version's format and feature level. It returns vfs.ErrLocked while another process
+// uses the directory. Other possible errors are ErrFormat and ErrRestoring.
+func Open(fs vfs.FS, dir string) (*Dir, error) {
+	if err := fs.MkdirAll(dir); err != nil {
+		return nil, err
+	}
+	d, err := lockUnlessRestoring(fs, dir)
+	if err != nil {
+		return nil, err
+	}
+	n, level, err := d.readFormat()
+	if err == nil {
+		err = checkFormat(n, level)
+	}
+	if errors.Is(err, vfs.ErrNotExist) || err == nil && (n < Format || level < feature.Supported()) {
+		err = d.Write(FormatFile, FormatText())
+	}
+	return d.closeOnError(err)
+}
+
+// OpenReadOnly locks an existing data directory without upgrading it. It creates only the lock
+// file. found is the directory's format, or 0 if it predates the FORMAT file. The errors are the
+// same as for Open, plus vfs.ErrNotExist if the directory does not exist.
+func OpenReadOnly(fs vfs.FS, dir string) (d *Dir, found int, err error) {
+	names, err := fs.List(dir)
+	if err != nil {
+		return nil, 0, err
+	}
+	if !slices.Contains(names, FormatFile) && !slices.Contains(names, Log) && !slices.Contains(names, restoring) {
+		return nil, 0, fmt.Errorf("%w: not a Millrace data directory", ErrFormat)
+	}
+	if d, err = lockUnlessRestoring(fs, dir); err != nil {
+		return nil, 0, err
+	}
+	found, level, err := d.readFormat()
+	if errors.Is(err, vfs.ErrNotExist) {
+		found, err = 0, nil
+	}
+	if err == nil && found != 0 {
+		err = checkFormat(found, level)
+	}
+	d, err = d.closeOnError(err)
+	return d, found, err
+}
+
+// BeginRestore locks an empty directory for a restore, creating it if necessary. No node can start
+// on it until FinishRestore is called. Errors: ErrNotEmpty, vfs.ErrLocked.
+func BeginRestore(fs vfs.FS, dir string) (*Dir, error) {
+	if err := fs.MkdirAll(dir); err != nil {
+		return nil, err
+	}
+	d, err := lock(fs, dir)
+	if err != nil {
+		return nil, err
+	}
+	names, err := fs.List(dir)
+	if err == nil && slices.ContainsFunc(names, countsAsContent) {
+		err = ErrNotEmpty
+	}
+	if err == nil {
+		err = d.Write(restoring, "A backup is being restored to this directory. If no restore is running, it was interrupted: empty the directory.\n")
+	}
+	return d.closeOnError(err)
+}
+
+// countsAsContent reports whether an entry makes a directory nonempty. The lock file and the
+// lost+found directory of a new file system do not.
+func countsAsContent(name string) bool { return name != LockFile && name != "lost+found" }
+
+// FinishRestore removes the restore marker, so that a node can start on the directory. All restored
+// files must already be synced.
+func (d *Dir) FinishRestore() error {
+	// BeginRestore may have created the parent directories too.
+	for at := d.path; ; at = path.Dir(at) {
+		if err := d.fs.SyncDir(at); err != nil {
+			return err
+		}
+		if at == path.Dir(at) || at == "." {
+			break
+		}
+	}
+	if err := d.fs.Remove(path.Join(d.path, restoring)); err != nil {
+		return err
+	}
+	return d.fs.SyncDir(d.path)
+}
+
+// AbortRestore removes the files of a failed restore. The restore marker is removed last, so the
+// directory stays unusable if the cleanup fails.
+func (d *Dir) AbortRestore() error {
+	var files []string
+	for _, c := range Contents {
+		if c.Saved && !strings.HasSuffix(c.Name, "/") {
+			files = append(files, FileNames(c.Name)...)
+		}
+	}
+	for _, folder := range []string{Log, State} {
+		names, err := d.fs.List(path.Join(d.path, folder))
+		if err != nil && !errors.Is(err, vfs.ErrNotExist) {
+			return err
+		}
+		for _, name := range names {
+			files = append(files, path.Join(folder, name))
+		}
+	}
+	for _, name := range files {
+		if err := d.fs.Remove(path.Join(d.path, name)); err != nil && !errors.Is(err, vfs.ErrNotExist) {
+			return err
+		}
+	}
+	if err := d.fs.SyncDir(d.path); err != nil {
+		return err
+	}
+	if err := d.fs.Remove(path.Join(d.path, restoring)); err != nil {
+		return err
+	}
+	for _, folder := range []string{Log, State} {
+		_ = d.fs.Remove(path.Join(d.path, folder)) // best effort: an empty directory is harmless
+	}
+	return nil
+}
+
+// Close releases the lock on the directory.
+func (d *Dir) Close() error { return d.lock.Close() }
+
+func lock(fs vfs.FS, dir string) (*Dir, error) {
+	l, err := fs.Lock(path.Join(dir, LockFile))
+	if err != nil {
+		return nil, err
+	}
+	return &Dir{fs: fs, path: dir, lock: l}, nil
+}
+
+// lockUnlessRestoring locks a directory. It returns ErrRestoring if the directory has a restore
+// marker.
+func lockUnlessRestoring(fs vfs.FS, dir string) (*Dir, error) {
+	d, err := lock(fs, dir)
+	if err != nil {
+		return nil, err
+	}
+	f, err := fs.Open(path.Join(dir, restoring))
+	switch {
+	case errors.Is(err, vfs.ErrNotExist):
+		return d, nil
+	case err == nil:
+		err = errors.Join(fmt.Errorf("%w: empty the directory and restore again", ErrRestoring), f.Close())
+	}
+	return d.closeOnError(err)
+}
+
+// closeOnError returns the receiver if err is nil. Otherwise it closes the directory and returns
+// the error.
+func (d *Dir) closeOnError(err error) (*Dir, error) {
+	if err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return d, nil
+}
+
+// checkFormat returns an ErrFormat if this version must not use a directory with the given FORMAT.
+func checkFormat(format int, level feature.Level) error {
+	switch {
+	case format < 1 || format > Format:
+		return fmt.Errorf("%w: the data directory has format %d, and this version supports formats up to %d: use the version that wrote it, or a newer one", ErrFormat, format, Format)
+	case level > feature.Supported():
+		return fmt.Errorf("%w: the data directory needs feature level %d, and this version supports level %d: use the version that wrote it, or a newer one",
+			ErrFormat, level, feature.Supported())
+	}
+	return nil
+}
+
+// ReadJSON decodes a JSON file in the directory into v. If the file does not exist, v is unchanged
+// and the error is nil. Errors include the file name.
+func (d *Dir) ReadJSON(name string, v any) error {
+	text, err := d.Read(name)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), v)
+	}
+	if err != nil && !errors.Is(err, vfs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}
+
+// Read returns the contents of a file in the directory, up to 64 MiB. It returns vfs.ErrNotExist if
+// the file does not exist.
+func (d *Dir) Read(name string) (string, error) {
+	f, err := d.fs.Open(path.Join(d.path, name))
+	if err != nil {
+		return "", err
+	}
+	size, err := f.Size()
+	b := make([]byte, min(size, 64<<20))
+	n := 0
+	if err == nil {
+		n, err = f.ReadAt(b, 0)
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return string(b[:n]), errors.Join(err, f.Close())
+}
+
+// readFormat returns the format and the feature level that FORMAT records.
+func (d *Dir) readFormat() (format int, level feature.Level, err error) {
+	text, err := d.Read(FormatFile)
+	if err != nil {
+		return 0, 0, err
+	}
+	_, err = fmt.Sscanf(text, formatText, &format)
+	if _, rest, _ := strings.Cut(text, "\n"); err == nil && rest != "" && format <= Format {
+		_, err = fmt.Sscanf(rest, levelText, &level)
+	}
+	if err != nil {
+		return 0, 0, fmt.Errorf("%w: the %s file is malformed", ErrFormat, FormatFile)
+	}
+	return format, level, nil
+}
+
+// Write atomically and durably creates or replaces a file in the directory.
+func (d *Dir) Write(name, text string) error {
+	whole := path.Join(d.path, name)
+	if err := d.fs.Remove(whole + tempSuffix); err != nil && !errors.Is(err, vfs.ErrNotExist) {
+		return err
+	}
+	f, err := d.fs.Create(whole + tempSuffix)
+	if err != nil {
+		return err
+	}
+	if _, err = f.WriteAt([]byte(text), 0); err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	if err := d.fs.Rename(whole+tempSuffix, whole); err != nil {
+		return err
+	}
+	return d.fs.SyncDir(d.path)
+}
+
+// Remove durably removes a file from the directory. A missing file is not an error.
+func (d *Dir) Remove(name string) error {
+	if err := d.fs.Remove(path.Join(d.path, name)); err != nil && !errors.Is(err, vfs.ErrNotExist) {
+		return err
+	}
+	return d.fs.SyncDir(d.path)
+}
+
+// FormatText returns the contents of FORMAT for this version.
+func FormatText() string { return fmt.Sprintf(formatText+levelText, Format, feature.Supported()) }

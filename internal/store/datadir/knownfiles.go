@@ -1,0 +1,35 @@
+package datadir
+
+// KnownFile describes a file or subdirectory of a data directory.
+type KnownFile struct {
+	Name string // ends in a slash for a directory
+	What string // description, in Markdown
+	// Saved reports whether backups include the file. The other files are temporary or specific to
+	// one node.
+	Saved bool
+}
+
+// Contents lists everything that a node stores. The table in docs/operating.md is generated from
+// it.
+var Contents = []KnownFile{
+	{Log + "/", "write-ahead log ([format](format-wal.md)): queues and streams with their messages, consumer groups and positions; in a cluster, also the replicated users, ACL rules and quotas", true},
+	{State + "/", "session store ([format](format-state.md)): sessions with their subscriptions and messages, and retained messages", true},
+	{Users, "password file, managed with `millrace user`, the dashboard or the admin API; `access.users` can set another location", true},
+	{Rules, "ACL rules; `access.rules` can set another location. Named `" + Rules + ".yaml` or `" + Rules + ".json` in those formats", true},
+	{ClockFile, "last saved node time, from which the clock resumes after a restart", true},
+	{FormatFile, "format version and feature level of the data directory", true},
+	{IdentityFile, "cluster ID, node number and data directory ID", false},
+	{NodesFile, "last known list of cluster members", false},
+	{PeersFile, "last known log position of each peer", false},
+	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
+	{RoutesFile, "current and removed topic filters of connectors, as JSON", false},
+	{AccessFile, "copy of the password file and ACL rules as last synchronized with the cluster", false},
+	{TicketsFile, "secrets for [TLS session tickets](tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
+	{LogEnd, "end position of the log when the node last started or stopped", false},
+	{rebuildFile, "cause and progress of the last [rebuild from peers](data-corruption.md#rebuild-of-a-node), as JSON", false},
+	{"*" + quarantineInfix + "N/", "quarantined log and session store from before a rebuild; N is the former node number", false},
+	{BallastFile, "reserved disk space that is released when the disk is full", false},
+	{LockFile, "lock file, held by the process that uses the data directory", false},
+	{restoring, "marker of an unfinished restore; a node cannot start while it exists", false},
+	{Checkpoint + "/", "temporary copy of the session store while a backup is running", false},
+}

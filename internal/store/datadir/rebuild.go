@@ -1,0 +1,68 @@
+package datadir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+)
+
+const (
+	rebuildFile     = "REBUILD"
+	quarantineInfix = ".damaged-"
+)
+
+// Rebuild records that a cluster member found damaged data and replaces itself with a new, empty
+// member. The zero value means that this has never happened.
+type Rebuild struct {
+	Cluster string `json:"cluster"` // ID of the cluster that the node must rejoin
+	// Folder is the Identity.Folder of the damaged data. The quarantine is pending for as long as
+	// the directory has this ID.
+	Folder string `json:"folder"`
+	Cause  string `json:"cause"`
+	// Predecessors lists the node numbers that this directory has given up. Adding a number commits
+	// the node to the rebuild.
+	Predecessors []uint64 `json:"predecessors,omitempty"`
+}
+
+// ReadRebuild returns the stored Rebuild. It returns the zero value if there is none, or if the
+// directory, whose identity is id, has since become part of another cluster.
+func (d *Dir) ReadRebuild(id Identity) (r Rebuild, err error) {
+	if err = d.ReadJSON(rebuildFile, &r); id.IsMember() && id.Cluster != r.Cluster {
+		r = Rebuild{}
+	}
+	return r, err
+}
+
+// WriteRebuild durably replaces the stored Rebuild.
+func (d *Dir) WriteRebuild(r Rebuild) error {
+	b, _ := json.Marshal(r) // cannot fail: only numbers and strings
+	return d.Write(rebuildFile, string(b)+"\n")
+}
+
+// QuarantineName returns the name under which the Log or State directory of a former node is kept.
+func QuarantineName(name string, node uint64) string { return fmt.Sprint(name, quarantineInfix, node) }
+
+// QuarantineLog renames the log of the given node, and then gives the directory a new identity that
+// belongs to no cluster. An interrupted call must be repeated before the log is opened.
+func (d *Dir) QuarantineLog(node uint64) (Identity, error) {
+	err := d.fs.Rename(path.Join(d.path, Log), path.Join(d.path, QuarantineName(Log, node)))
+	if err == nil || errors.Is(err, vfs.ErrNotExist) {
+		err = d.Remove(LogEnd) // also syncs the rename
+	}
+	if err != nil {
+		return Identity{}, err
+	}
+	id := Identity{Folder: newID()}
+	return id, d.SetIdentity(id)
+}
+
+// ListQuarantined returns the sorted names of the quarantined directories.
+func (d *Dir) ListQuarantined() ([]string, error) {
+	names, err := d.fs.List(d.path)
+	return slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, quarantineInfix) }), err
+}

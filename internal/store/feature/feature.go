@@ -1,0 +1,101 @@
+// Package feature defines feature levels, which keep nodes of different versions from writing
+// replicated commands that some of them cannot apply.
+//
+// Every binary supports the levels up to Supported. The catalog stores the level of the cluster,
+// which rises when every node supports a higher one and never falls. Code that proposes a new kind
+// of command, flag or setting must first check replicas.Controller.Allows.
+package feature
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/config"
+)
+
+// Level identifies a set of replicated commands and settings. Each level includes the lower ones.
+// The numbers are stored, so their meaning never changes.
+type Level int
+
+// The levels. Several features may share a level until a release has shipped it.
+const (
+	// Base is the level of versions that have no feature levels.
+	Base Level = 0
+	// ExemptBatches allows batches that a partition stores even if it is full.
+	ExemptBatches Level = 1
+	// PendingBytes allows the command that makes a partition count only pending messages against
+	// max_bytes.
+	PendingBytes Level = 1
+	// OutboxStamps allows a message in the QoS 2 outbox of a session shard to carry its publish
+	// time.
+	OutboxStamps Level = 1
+	// FencedBatches allows batches with which a partition detects late copies of outbox messages.
+	FencedBatches Level = 2
+	// Reattach allows a connection token in a session's header, with which the connection follows
+	// the session to its next owner.
+	Reattach Level = 2
+	// ReserveReplication allows followers to use their disk reserve. It requires leaders that then
+	// reject new messages, and that report the size of their logs.
+	ReserveReplication Level = 2
+	// QuorumRepair allows the queries that rebuild a Raft group from one of its replicas.
+	QuorumRepair Level = 2
+	// NodeSettings allows zones and a replication factor for the whole cluster in the catalog.
+	NodeSettings Level = 2
+	// NodeRebuild allows a damaged node to give up its data, and to replace itself as it joins.
+	NodeRebuild Level = 2
+	// TicketSecrets allows the exchange of TLS session ticket secrets with a peer.
+	TicketSecrets Level = 2
+	// WillOrigins allows a session shard to record the arrival of a will that is in no outbox.
+	WillOrigins Level = 2
+
+	// latest is the highest of the levels above.
+	latest Level = 2
+)
+
+// supported is constant after initialization.
+var supported = func() Level {
+	level := latest
+	for _, key := range config.QueueKeys() {
+		level = max(level, ofQueueSetting(key))
+	}
+	return level
+}()
+
+// Supported returns the highest level that this binary can apply.
+func Supported() Level { return supported }
+
+// ofQueueSetting returns the level that introduced a queue setting. If no level was assigned to the
+// setting, it returns a level above latest, so that the setting is never sent to a node that does
+// not support it.
+func ofQueueSetting(key string) Level {
+	if level, ok := config.QueueSettingLevel(key); ok {
+		return Level(level)
+	}
+	return latest + 1
+}
+
+// OfQueue returns the level that is needed to store q, and the key of a setting that needs it.
+// Settings at their zero value need no level. The key is empty for Base.
+func OfQueue(q *config.Queue) (level Level, key string) {
+	for _, k := range q.NonZeroKeys() {
+		if l := ofQueueSetting(k); l > level {
+			level, key = l, k
+		}
+	}
+	return level, key
+}
+
+var (
+	// ErrNotEnabled means that a command was not proposed because the cluster's level is too low.
+	ErrNotEnabled = errors.New("feature not enabled")
+	// ErrUnsupported means that this binary cannot apply committed data. The replica must stop,
+	// because skipping the data would make it diverge from the other replicas.
+	ErrUnsupported = errors.New("unsupported replicated data")
+)
+
+// Unsupported returns an ErrUnsupported that wraps cause and names the version to run. needed is
+// the level that the data declares, or Base if it declares none.
+func Unsupported(needed Level, cause error) error {
+	return fmt.Errorf("%w: %w: this version supports feature level %d; run a version of Millrace that supports level %d or higher (see millrace version)",
+		ErrUnsupported, cause, supported, max(needed, supported+1))
+}

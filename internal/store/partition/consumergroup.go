@@ -1,0 +1,92 @@
+package partition
+
+import "github.com/millrace-mq/millrace/topic"
+
+// consumerGroup is the replicated state of a consumer group or of a stream's cursor.
+type consumerGroup struct {
+	// id is never reused. A seek assigns a new ID, so that settle commands from before the seek are
+	// ignored.
+	id     uint64
+	name   string
+	filter []byte
+	stream bool
+	settledOffsets
+	// active is the log time at which the group was last created, moved by a seek, or named in a
+	// settle command.
+	active int64
+	// done counts the settled messages by cause.
+	done [causes]uint64
+	// excluded holds the offsets of messages that this group skipped and that no other group
+	// accepts; see recordExcluded. It may be nil. It is not replicated and affects only Losses.
+	excluded *settledOffsets
+}
+
+// GroupInfo describes the replicated state of a consumer group.
+type GroupInfo struct {
+	ID     uint64
+	Name   string
+	Filter string
+	Stream bool
+	// Floor is the lowest unsettled offset. Unsettled is the number of unsettled messages from
+	// Floor on, whether or not they match the filter.
+	Floor     uint64
+	Unsettled uint64
+	// Active is the last time the group was created, was moved by a seek, or settled a message, in
+	// Unix milliseconds.
+	Active int64
+	// Settled counts the messages that members acknowledged or the filter excluded. Expired counts
+	// the messages that expired unacknowledged, and DeadLetters counts the dead-lettered messages.
+	Settled, Expired, DeadLetters uint64
+}
+
+func (g *consumerGroup) info(end uint64) GroupInfo {
+	return GroupInfo{
+		ID: g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
+		Settled: g.done[causeSettled], Expired: g.done[causeExpired], DeadLetters: g.done[causeDeadLetter],
+	}
+}
+
+func (g *consumerGroup) unsettled(end uint64) uint64 { return end - g.floor - g.n }
+
+// accepts reports whether the group should receive m, based on the message's target group and the
+// group's filter.
+func (g *consumerGroup) accepts(m *Message) bool {
+	return (len(m.Group) == 0 || string(m.Group) == g.name) && g.matches(m.Topic)
+}
+
+// matches reports whether the group's filter matches the topic name. The filter is never empty,
+// because it comes from normalFilter.
+func (g *consumerGroup) matches(name []byte) bool {
+	return string(g.filter) == matchAllFilter || len(name) > 0 && topic.Match(g.filter, name)
+}
+
+// hasFilter reports whether the group has a filter that can exclude messages. It returns false for
+// a stream cursor.
+func (g *consumerGroup) hasFilter() bool { return !g.stream && string(g.filter) != matchAllFilter }
+
+// matchAllFilter is the filter that matches every message, including messages with an empty
+// Message.Topic.
+const matchAllFilter = "#"
+
+func normalFilter(filter []byte) []byte {
+	if len(filter) == 0 {
+		return []byte(matchAllFilter)
+	}
+	return filter
+}
+
+// Settled reports whether every consumer group has settled the message at offset. Stream cursors
+// are ignored. It returns false if there is no consumer group.
+func (m *Machine) Settled(offset uint64) bool {
+	any := false
+	for _, g := range m.groups {
+		if g.stream {
+			continue
+		}
+		if !g.contains(offset) {
+			return false
+		}
+		any = true
+	}
+	return any
+}

@@ -1,0 +1,195 @@
+package partition
+
+import (
+	"cmp"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// DedupOrigin identifies a message that its sender retries when the outcome of storing it is
+// unknown, such as a QoS 2 message from a session shard's outbox. The partition stores such a
+// message only once, regardless of Settings.DedupWindow. The zero value means that the message has
+// no origin.
+type DedupOrigin struct {
+	// Lane identifies the sender, for example one event loop of a session shard. Seq is the
+	// sender's sequence number for the message, starting at 1. Together they identify a message
+	// uniquely.
+	Lane uint32
+	Seq  uint64
+	// Floor is the lowest sequence number that the sender may still retry. It is at most Seq.
+	Floor uint64
+}
+
+// key derives a partition key from the origin, so that retries of a message without a key go to the
+// same partition.
+func (o *DedupOrigin) key() KeyHash {
+	b := binary.AppendUvarint(binary.AppendUvarint(nil, uint64(o.Lane)), o.Seq)
+	return KeyOf(b)
+}
+
+// PartitionKey returns the key that selects the message's partition. If the message has no key, it
+// derives one from the deduplication ID or the origin, so that duplicates reach the same partition.
+// It returns 0 if any partition may be used.
+func (m *Message) PartitionKey() KeyHash {
+	switch {
+	case m.Key != 0:
+		return m.Key
+	case m.Dedup != (DedupID{}):
+		return KeyOf(m.Dedup[:])
+	case m.Origin.Seq != 0:
+		return m.Origin.key()
+	}
+	return 0
+}
+
+// batchDedupOrigin is a DedupOrigin with the position of its message in a batch.
+type batchDedupOrigin struct {
+	at uint32
+	DedupOrigin
+}
+
+// appendOrigins encodes the list of origins that follows the messages in a batch with the flag
+// batchOrigins.
+func appendOrigins(dst []byte, list []batchDedupOrigin) []byte {
+	dst = binary.AppendUvarint(dst, uint64(len(list)))
+	at := uint32(0)
+	for i := range list {
+		o := &list[i]
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(o.at-at)), uint64(o.Lane))
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, o.Seq), o.Seq-o.Floor)
+		at = o.at
+	}
+	return dst
+}
+
+// decodeOrigins decodes the output of appendOrigins. messages is the number of messages in the
+// batch.
+func decodeOrigins(b []byte, messages uint32) ([]batchDedupOrigin, bool) {
+	d := wire.Decoder{Rest: b}
+	list := make([]batchDedupOrigin, 0, d.Count(4))
+	at := uint64(0)
+	for i := range cap(list) {
+		ahead, lane, seq, above := d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+		if d.Bad || i > 0 && ahead == 0 || ahead >= uint64(messages)-at || lane > maxLane || seq == 0 || seq > maxSetting || above > seq {
+			return nil, false
+		}
+		at += ahead
+		list = append(list, batchDedupOrigin{uint32(at), DedupOrigin{uint32(lane), seq, seq - above}})
+	}
+	return list, d.Done() && len(list) > 0
+}
+
+const maxLane = 1<<32 - 1
+
+// dedupOriginTable detects retried messages. It maps each sender (DedupOrigin.Lane) to the sender's
+// messages that are already stored. An entry is kept for as long as the sender may retry the
+// message.
+type dedupOriginTable map[uint32][]storedDedupOrigin
+
+// storedDedupOrigin is the sender's sequence number for a stored message, and the message's offset.
+// The entries of each sender are sorted by seq.
+type storedDedupOrigin struct{ seq, offset uint64 }
+
+// find returns the offset of the stored message with the origin g, if there is one.
+func (o dedupOriginTable) find(g *DedupOrigin) (offset uint64, ok bool) {
+	lane := o[g.Lane]
+	i, ok := searchLane(lane, g.Seq)
+	if ok {
+		offset = lane[i].offset
+	}
+	return offset, ok
+}
+
+func searchLane(lane []storedDedupOrigin, seq uint64) (int, bool) {
+	if n := len(lane); n > 0 && lane[n-1].seq < seq { // fast path: messages usually arrive in order
+		return n, false
+	}
+	return slices.BinarySearchFunc(lane, seq, func(a storedDedupOrigin, seq uint64) int { return cmp.Compare(a.seq, seq) })
+}
+
+// add records a message that is not in the table yet. It also removes the sender's entries with a
+// sequence number below g.Floor, because they will not be retried.
+func (o dedupOriginTable) add(g *DedupOrigin, offset uint64) {
+	lane := o[g.Lane]
+	gone := 0
+	for gone < len(lane) && lane[gone].seq < g.Floor {
+		gone++
+	}
+	switch {
+	case gone == len(lane) && cap(lane) > 1024:
+		lane = nil
+	case gone > 0:
+		lane = lane[:copy(lane, lane[gone:])]
+	}
+	i, _ := searchLane(lane, g.Seq)
+	o[g.Lane] = slices.Insert(lane, i, storedDedupOrigin{g.Seq, offset})
+}
+
+// FenceOrigins makes the partition treat a message as a duplicate if its sequence number is below
+// the floor of an earlier fenced message. A stalled sender can still deliver such a message after
+// its successor has completed it. The sender must never reuse a sequence number, and its lanes must
+// be below 2^30. It requires feature.FencedBatches.
+func (b *Batch) FenceOrigins() { b.b[2] |= batchFenced }
+
+// floorLane is added to a lane to form the key under which the table stores the lane's highest
+// floor, as a single entry.
+const floorLane = 1 << 30
+
+// floor returns the highest floor of the lane of g, or 0.
+func (o dedupOriginTable) floor(g *DedupOrigin) uint64 {
+	if entry := o[g.Lane|floorLane]; len(entry) > 0 {
+		return entry[0].seq
+	}
+	return 0
+}
+
+// raiseFloor records the floor of g, whose message has the given offset.
+func (o dedupOriginTable) raiseFloor(g *DedupOrigin, offset uint64) {
+	if key := g.Lane | floorLane; g.Floor > o.floor(g) {
+		o[key] = append(o[key][:0], storedDedupOrigin{g.Floor, offset})
+	}
+}
+
+// append encodes the table for a snapshot.
+func (o dedupOriginTable) append(dst []byte) []byte {
+	dst = binary.AppendUvarint(dst, uint64(len(o)))
+	for _, number := range slices.Sorted(maps.Keys(o)) {
+		lane := o[number]
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(number)), uint64(len(lane)))
+		last := uint64(0)
+		for _, a := range lane {
+			dst = binary.AppendUvarint(binary.AppendUvarint(dst, a.seq-last), a.offset)
+			last = a.seq
+		}
+	}
+	return dst
+}
+
+// decode decodes the output of append. end is the partition's end offset.
+func (o dedupOriginTable) decode(d *wire.Decoder, end uint64) {
+	before := -1
+	for n := d.Count(4); n > 0 && !d.Bad; n-- {
+		number := d.Uvarint()
+		messages := d.Count(2)
+		if number > maxLane || int(number) <= before || messages == 0 {
+			d.Fail()
+			return
+		}
+		before = int(number)
+		lane := make([]storedDedupOrigin, 0, messages)
+		last := uint64(0)
+		for range messages {
+			ahead, offset := d.Uvarint(), d.Uvarint()
+			if ahead == 0 || ahead > maxSetting-last || offset >= end {
+				d.Fail()
+				return
+			}
+			last += ahead
+			lane = append(lane, storedDedupOrigin{last, offset})
+		}
+		o[uint32(number)] = lane
+	}
+}

@@ -1,0 +1,394 @@
+package partition
+
+import "slices"
+
+// OfferResult is the result of offering a message to a group member with DispatchSink.Deliver.
+type OfferResult uint8
+
+// OfferResult values.
+const (
+	// NoRoom means that the message was not sent. The member is offered no more messages until
+	// Dispatcher.Unblock is called.
+	NoRoom OfferResult = iota
+	// Leased means that the message was sent. The caller reports the outcome later with Ack, Nack,
+	// Reject, Release or Fail.
+	Leased
+	// Done means that the message was sent without acknowledgement (QoS 0) and is settled
+	// immediately.
+	Done
+	// Unfit means that the member can never receive the message, because it is too large. The
+	// message is dead-lettered.
+	Unfit
+	// Unroutable means that the member is a connector with no route for the message. The message is
+	// dead-lettered. If maxPendingDeadLetters dead letters are already being stored, it is offered
+	// again later instead.
+	Unroutable
+	// Excluded means that the member applies the group's filter itself and the message does not
+	// match. The message is settled, and counts as lost if no other group accepts it.
+	Excluded
+)
+
+// Delivery is a message that is offered to a group member.
+type Delivery struct {
+	// Member is the ID that was passed to Dispatcher.Join.
+	Member uint64
+	Token  LeaseToken
+	Offset uint64
+	// Time is when the message was stored, in Unix milliseconds.
+	Time int64
+	// Count is the delivery count within the group; it is 1 for the first delivery.
+	Count   uint32
+	Message Message
+}
+
+// DeadLetterReason is the reason why a message was dead-lettered.
+type DeadLetterReason uint8
+
+// DeadLetterReason values.
+const (
+	MaxDeliveries DeadLetterReason = iota
+	Rejected
+	TooLarge
+	NoRoute
+)
+
+// String returns the value of the dead letter's dlq-reason property.
+func (r DeadLetterReason) String() string {
+	switch r {
+	case Rejected:
+		return "rejected"
+	case TooLarge:
+		return "too_large"
+	case NoRoute:
+		return "no_route"
+	}
+	return "max_deliveries"
+}
+
+// DeadLetter is a message to be published to the dead-letter queue.
+type DeadLetter struct {
+	Token  LeaseToken
+	Group  string
+	Offset uint64
+	Time   int64
+	// Count is the number of times the message was delivered to the group.
+	Count   uint32
+	Reason  DeadLetterReason
+	Message Message
+}
+
+// ExpiringLease describes a lease that has reached its deadline.
+type ExpiringLease struct {
+	Member uint64
+	Token  LeaseToken
+	Offset uint64
+	// Lease is the configured lease duration in milliseconds. Last is true if counting this
+	// delivery would dead-letter the message.
+	Lease int64
+	Last  bool
+}
+
+// DispatchSink receives the deliveries and dead letters of a Dispatcher. Its methods are called
+// from Pump and must not call the Dispatcher. Their arguments, including the message bytes, are
+// valid only during the call.
+type DispatchSink interface {
+	Deliver(d *Delivery) OfferResult
+	// Overdue is called when a lease reaches its deadline. To extend the lease, for example because
+	// the member was busy with earlier messages, it returns a deadline after now. Otherwise the
+	// lease ends, and begun reports whether the member had started processing the message. Only
+	// then does the delivery count toward MaxDeliveries. Both times use the lease clock; see
+	// Dispatcher.SetLag.
+	Overdue(o *ExpiringLease, now int64) (until int64, begun bool)
+	// DeadLetter publishes l to the dead-letter queue. The caller must later report the outcome
+	// with Dispatcher.DeadLetterStored, which settles the message, or Dispatcher.DeadLetterFailed.
+	DeadLetter(l *DeadLetter)
+}
+
+// pumpBudget is the maximum number of messages that one Pump call examines. readAhead is the
+// maximum number of blocked messages per consumer group that key-ordered dispatch skips while it
+// searches for a deliverable message.
+const (
+	pumpBudget = 4096
+	readAhead  = 8192
+
+	// maxWaiting is the maximum number of messages per group that wait for a backoff or a delivery
+	// delay. At the limit, deliveries to the group pause until one of them is due.
+	maxWaiting = 1 << 20
+)
+
+// Dispatcher delivers the messages of a partition to consumers. It runs only on the leader. Its
+// state, such as leases and delivery counts, is not replicated and is lost when leadership ends.
+type Dispatcher struct {
+	m             *Machine
+	log           BatchSource
+	sink          DispatchSink
+	configVersion uint64
+	groups        []*groupDispatchState // in the same order as Machine.groups
+	leases        leaseTable
+	ahead         int // set to readAhead; tests lower it
+	budget        int // set to pumpBudget; tests lower it
+	first         int // index of the group that Pump serves first
+
+	removedMembers []uint64 // members of deleted consumer groups; see DrainRemovedMembers
+	batch          lastReadBatch
+	delivery       Delivery
+	deadLetter     DeadLetter
+	lag            int64 // in milliseconds; see SetLag
+	trimmed        int64 // time of the last proposal that triggered MaxAge retention
+	held           bool  // deliveries are suspended; see Hold
+}
+
+// NewDispatcher returns a Dispatcher for the messages in m, with no members and no leases.
+func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
+	d := &Dispatcher{m: m, log: log, sink: sink, ahead: readAhead, budget: pumpBudget}
+	d.sync()
+	return d
+}
+
+// SetLag sets how many milliseconds the lease clock is behind the time passed to the Dispatcher's
+// methods. The lag grows with every pause during which the node could not receive acknowledgements,
+// which extends all leases by the length of the pause.
+func (d *Dispatcher) SetLag(ms int64) { d.lag = ms }
+
+// Hold suspends deliveries if on is true, and resumes them if it is false.
+func (d *Dispatcher) Hold(on bool) { d.held = on }
+
+// Held reports whether deliveries are suspended by Hold.
+func (d *Dispatcher) Held() bool { return d.held }
+
+// Idle reports whether no message is leased and Proposal has included every settled message in a
+// command.
+func (d *Dispatcher) Idle() bool {
+	for _, c := range d.groups {
+		if c.deadLetterHolder.leased > 0 || slices.ContainsFunc(c.members, func(m *GroupMember) bool { return m.leased > 0 }) {
+			return false
+		}
+	}
+	return !d.Unproposed()
+}
+
+// Unproposed reports whether any messages were settled that Proposal has not yet included in a
+// command.
+func (d *Dispatcher) Unproposed() bool {
+	for _, c := range d.groups {
+		for why := range c.done {
+			if len(c.done[why]) > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Join adds a consumer to a group. window is the maximum number of messages that the consumer may
+// have in flight. The caller chooses id, which identifies the member in deliveries, and must ensure
+// that a consumer joins only once. Join returns ErrNoGroup if the group does not exist.
+func (d *Dispatcher) Join(group string, id uint64, window int) (*GroupMember, error) {
+	c := d.findGroup(group)
+	if c == nil {
+		return nil, ErrNoGroup
+	}
+	m := &GroupMember{id: id, window: window}
+	c.addMember(m)
+	return m, nil
+}
+
+func (s *groupDispatchState) addMember(m *GroupMember) {
+	m.groupState, m.openIndex = s, -1
+	s.members = append(s.members, m)
+	s.update(m)
+	if s.keys != nil {
+		s.keys.join(m, s.members)
+	}
+}
+
+// Leave removes a member from its group and releases its leases without counting them as
+// deliveries. If the consumer lost its connection while processing a message, call Fail for that
+// message first.
+func (d *Dispatcher) Leave(m *GroupMember) {
+	d.sync()
+	c := m.groupState
+	if c == nil {
+		return
+	}
+	m.window = 0
+	c.update(m)
+	for i, o := range c.members {
+		if o == m {
+			c.members = append(c.members[:i], c.members[i+1:]...)
+			break
+		}
+	}
+	if c.keys != nil {
+		c.keys.leave(m, c.members)
+	}
+	for m.first != 0 {
+		d.release(c, m.first, false)
+	}
+	m.groupState = nil
+}
+
+// Unblock resumes offering messages to a member for which Deliver returned NoRoom.
+func (d *Dispatcher) Unblock(m *GroupMember) {
+	m.blocked = false
+	if m.groupState != nil {
+		m.groupState.update(m)
+	}
+}
+
+// Resize sets the maximum number of messages that a member may have in flight. With a window of 0,
+// the member keeps its leases but receives no new messages.
+func (d *Dispatcher) Resize(m *GroupMember, window int) {
+	m.window = window
+	if m.groupState != nil {
+		m.groupState.update(m)
+	}
+}
+
+// sync updates the dispatch state after the Machine has created or deleted consumer groups, applied
+// a seek, or changed its settings.
+func (d *Dispatcher) sync() {
+	if d.configVersion == d.m.configVersion {
+		return
+	}
+	d.configVersion = d.m.configVersion
+	old := d.groups
+	d.groups = make([]*groupDispatchState, 0, len(d.m.groups))
+	hint := 0
+	for _, g := range d.m.groups {
+		var c *groupDispatchState
+		// Most groups keep their order, so start the search after the previous match.
+		for n := range old {
+			if i := (hint + n) % len(old); old[i] != nil && old[i].consumerGroup == g {
+				c, old[i], hint = old[i], nil, i+1
+				break
+			}
+		}
+		switch {
+		case c == nil:
+			c = d.newGroupState(g)
+		case c.number != g.id: // a seek gave the group a new ID
+			members := c.members
+			d.closeGroup(c)
+			c = d.newGroupState(g)
+			for _, m := range members {
+				c.addMember(m)
+			}
+		case (c.keys != nil) != d.isKeyOrdered(g):
+			d.toggleKeyOrdering(c)
+		}
+		d.groups = append(d.groups, c)
+	}
+	for _, c := range old {
+		if c != nil {
+			for _, m := range c.members {
+				d.removedMembers = append(d.removedMembers, m.id)
+			}
+			d.closeGroup(c)
+		}
+	}
+}
+
+// DrainRemovedMembers appends to dst the IDs of the members whose group was deleted. Each ID is
+// returned only once. Call it after Pump, which detects deleted groups.
+func (d *Dispatcher) DrainRemovedMembers(dst []uint64) []uint64 {
+	dst = append(dst, d.removedMembers...)
+	d.removedMembers = d.removedMembers[:0]
+	return dst
+}
+
+// findGroup returns the dispatch state of the named group, or nil if the group does not exist.
+func (d *Dispatcher) findGroup(group string) *groupDispatchState {
+	d.sync()
+	for _, c := range d.groups {
+		if c.name == group {
+			return c
+		}
+	}
+	return nil
+}
+
+func (d *Dispatcher) newGroupState(g *consumerGroup) *groupDispatchState {
+	c := &groupDispatchState{consumerGroup: g, number: g.id, next: g.floor}
+	if d.isKeyOrdered(g) {
+		c.keys = newKeys()
+	}
+	return c
+}
+
+func (d *Dispatcher) isKeyOrdered(g *consumerGroup) bool {
+	return d.m.settings.Dispatch == KeyOrdered && !g.stream
+}
+
+// toggleKeyOrdering switches a group between shared and key-ordered dispatch. Existing leases stay
+// valid, but are not subject to key ordering.
+func (d *Dispatcher) toggleKeyOrdering(c *groupDispatchState) {
+	if c.keys == nil {
+		c.keys = newKeys()
+		for i, m := range c.members {
+			c.keys.join(m, c.members[:i+1])
+		}
+		return
+	}
+	k := c.keys
+	c.keys = nil
+	for i := range c.waiting {
+		if w := &c.waiting[i]; w.kind == waitKey {
+			k.unpark(w.ref)
+			w.kind, w.ref = waitMessage, 0
+		}
+	}
+	for i := range k.states {
+		for s := &k.states[i]; s.first != 0; k.unpark(uint32(i + 1)) {
+			c.ready.push(k.head(uint32(i + 1)))
+		}
+	}
+	for _, m := range append(c.members[:len(c.members):len(c.members)], &c.deadLetterHolder) {
+		m.slots, m.runFirst, m.runLast = 0, 0, 0
+		for n := m.first; n != 0; n = d.leases.at(n).down {
+			d.leases.at(n).key = 0
+		}
+	}
+}
+
+// closeGroup frees all leases of a group, which invalidates their tokens, and detaches its members.
+func (d *Dispatcher) closeGroup(c *groupDispatchState) {
+	for _, m := range append(c.members[:len(c.members):len(c.members)], &c.deadLetterHolder) {
+		for m.first != 0 {
+			n := m.first
+			d.leases.clearDeadline(n)
+			d.leases.unlink(n)
+			d.leases.put(n)
+		}
+		*m = GroupMember{id: m.id, window: m.window, openIndex: -1}
+	}
+}
+
+// GroupStatus describes the dispatch state of a consumer group on the leader.
+type GroupStatus struct {
+	Members int
+	// These fields count messages. Leased messages are in flight. Waiting messages wait for a
+	// backoff or a delivery delay. Ready messages can be delivered as soon as a member has
+	// capacity. Parked messages are blocked by key ordering or by a member whose window is full.
+	// Dying messages are being dead-lettered.
+	Leased, Waiting, Ready, Parked, Dying int
+}
+
+// Status returns the status of a group. ok is false if the group does not exist.
+func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
+	c := d.findGroup(group)
+	if c == nil {
+		return s, false
+	}
+	s = GroupStatus{Members: len(c.members), Waiting: len(c.waiting), Ready: len(c.ready), Dying: c.deadLetterHolder.leased}
+	for _, m := range c.members {
+		s.Leased += m.leased
+	}
+	if c.keys != nil {
+		s.Parked = c.keys.parked.used
+	}
+	return s, true
+}
+
+// Removed reports whether the member has left or its group was deleted.
+func (m *GroupMember) Removed() bool { return m.groupState == nil }

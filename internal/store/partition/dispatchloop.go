@@ -1,0 +1,251 @@
+package partition
+
+import "errors"
+
+// Pump expires overdue leases and delivers the available messages. Call it after Apply, after a
+// member joins, leaves or gains capacity, after a message is settled or released, and at the time
+// returned by NextDue.
+//
+// Each call does a bounded amount of work, so that one partition cannot starve the others; more is
+// true if Pump must be called again. err reports a message that could not be read. Delivery to that
+// message's group stops there, and other groups continue.
+func (d *Dispatcher) Pump(now int64) (more bool, err error) {
+	d.sync()
+	budget := d.budget
+	d.expireLeases(now, &budget)
+	n := len(d.groups)
+	if n == 0 {
+		return false, nil
+	}
+	d.first = (d.first + 1) % n
+	for i := range n {
+		c := d.groups[(d.first+i)%n]
+		if e := d.serve(c, now, &budget); e != nil && !errors.Is(e, ErrLater) {
+			err = e
+		}
+	}
+	d.batch = lastReadBatch{} // the BatchSource may reuse the bytes after Pump returns
+	return budget <= 0, err
+}
+
+// serve fires a group's due timers, sends its dead letters and delivers its messages.
+func (d *Dispatcher) serve(c *groupDispatchState, now int64, budget *int) error {
+	c.fireTimers(now)
+	if err := d.sendDeadLetters(c); err != nil {
+		return err
+	}
+	if !d.m.settings.Paused && !d.held {
+		if err := d.deliver(c, now, budget); err != nil {
+			return err
+		}
+	}
+	return d.sendDeadLetters(c) // the deliveries above may have produced more dead letters
+}
+
+// deliver offers messages to a group while at least one member has capacity.
+func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) error {
+	if c.keys != nil {
+		if err := d.serveRunQueues(c, now, budget); err != nil {
+			return err
+		}
+	}
+	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < maxWaiting &&
+		(c.keys == nil || c.keys.parked.used < d.ahead) {
+		it, fresh, ok := c.peekNext(d.m.end)
+		if !ok {
+			return nil
+		}
+		*budget--
+		if err := d.serveNext(c, it, fresh, now); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// serveNext delivers, defers or skips one message. fresh is true if the consumer group examines the
+// message for the first time, and false for a redelivery or a delayed message that is now due.
+func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh bool, now int64) error {
+	p := &c.retryLocation
+	if fresh {
+		p = &c.nextLocation
+	}
+	msg := &d.delivery.Message
+	time, err := d.read(p, it.offset, msg)
+	switch {
+	case err != nil:
+		return err
+	case fresh && !c.accepts(msg):
+		d.m.recordExcluded(c.consumerGroup, it.offset, msg)
+		c.consumeNext(fresh)
+		c.recordSettled(it.offset, causeSettled)
+		return nil
+	case d.isExpired(msg, time, now):
+		c.consumeNext(fresh)
+		c.recordSettled(it.offset, causeExpired)
+		return nil
+	case msg.NotBefore > now:
+		c.consumeNext(fresh)
+		c.waiting.push(dispatchTimer{due: msg.NotBefore, item: it})
+		return nil
+	case c.keys == nil || msg.Key == 0:
+		if d.offer(c, c.pick(), it, time, now, 0) {
+			c.consumeNext(fresh)
+		}
+		return nil
+	}
+	d.serveKey(c, it, fresh, time, now)
+	return nil
+}
+
+// isExpired reports whether a message must no longer be delivered, because it has passed its expiry
+// time or is older than MaxAge. stored is the time at which it was stored.
+func (d *Dispatcher) isExpired(msg *Message, stored, now int64) bool {
+	most := d.m.settings.MaxAge
+	return msg.Expires != 0 && now >= msg.Expires || most > 0 && stored < now-most
+}
+
+// serveKey delivers a message that has a partition key. It queues (parks) the message instead if an
+// earlier message with that key is unsettled, or the member that owns the key has no capacity.
+func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh bool, time, now int64) {
+	k := c.keys
+	key := d.delivery.Message.Key
+	c.consumeNext(fresh)
+	if n := k.lookup(key); n != 0 {
+		k.park(n, it)
+		return
+	}
+	n := k.add(key, keyInFlight)
+	m := k.memberOf(key)
+	if m.openIndex >= 0 && d.offer(c, m, it, time, now, n) {
+		return
+	}
+	k.park(n, it)
+	k.makeRunnable(n)
+}
+
+// serveRunQueues delivers the messages that key ordering had blocked and that are now deliverable,
+// to each member that has capacity.
+func (d *Dispatcher) serveRunQueues(c *groupDispatchState, now int64, budget *int) error {
+	for i := 0; i < len(c.open); {
+		m := c.open[i]
+		for m.runFirst != 0 && m.openIndex >= 0 && *budget > 0 && d.leases.used < MaxLeases {
+			*budget--
+			if err := d.serveRunnableKey(c, m, now); err != nil {
+				return err
+			}
+		}
+		if m.openIndex >= 0 {
+			i++ // otherwise m was removed from the list, and index i holds another member
+		}
+	}
+	return nil
+}
+
+// serveRunnableKey delivers the oldest blocked message of the first key that is ready for member m.
+func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now int64) error {
+	k := c.keys
+	n := m.runFirst
+	it := k.head(n)
+	if c.contains(it.offset) { // purged, or dropped by retention
+		k.popRunnable(m)
+		k.unpark(n)
+		k.settle(n)
+		return nil
+	}
+	msg := &d.delivery.Message
+	time, err := d.read(&c.retryLocation, it.offset, msg)
+	if err != nil {
+		return err
+	}
+	k.popRunnable(m)
+	k.unpark(n)
+	if d.isExpired(msg, time, now) {
+		c.recordSettled(it.offset, causeExpired)
+		k.settle(n)
+		return nil
+	}
+	k.at(n).mode = keyInFlight
+	if !d.offer(c, m, it, time, now, n) {
+		k.parkFirst(n, it)
+		k.makeRunnable(n)
+	}
+	return nil
+}
+
+// offer passes the message in Dispatcher.delivery to the sink for member m and handles the result.
+// It returns false, and blocks the member, if the member has no capacity.
+func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDelivery, time, now int64, key uint32) bool {
+	n := d.leases.allocate()
+	l := &d.delivery
+	l.Member, l.Token, l.Offset, l.Time, l.Count = m.id, d.leases.token(n), it.offset, time, it.count+1
+	verdict := d.sink.Deliver(l)
+	if verdict == Unroutable && c.deadLetterHolder.leased >= maxPendingDeadLetters {
+		verdict, c.throttled = NoRoom, true
+	}
+	if verdict == NoRoom {
+		d.leases.put(n)
+		m.blocked = true
+		c.update(m)
+		return false
+	}
+	s := d.leases.at(n)
+	s.pendingDelivery, s.key, s.state = pendingDelivery{it.offset, it.count + 1}, key, leaseInFlight
+	d.leases.link(n, m)
+	switch verdict {
+	case Done:
+		d.settleLease(c, n, causeSettled)
+	case Excluded:
+		d.m.recordExcluded(c.consumerGroup, it.offset, &l.Message)
+		d.settleLease(c, n, causeSettled)
+	case Unfit:
+		s.count-- // the message was not sent, so this is not a delivery
+		d.makeDeadLetter(c, n, TooLarge)
+	case Unroutable:
+		s.count--
+		d.makeDeadLetter(c, n, NoRoute)
+	default:
+		if lease := d.m.settings.Lease; lease > 0 && !c.stream {
+			d.leases.setDeadline(n, now-d.lag+lease)
+		}
+		c.update(m)
+	}
+	return true
+}
+
+// fireTimers handles the group's backoff, delay and dead-letter retry timers that are due.
+func (s *groupDispatchState) fireTimers(now int64) {
+	for len(s.waiting) > 0 && s.waiting[0].due <= now {
+		switch w := s.waiting.pop(); w.kind {
+		case waitMessage:
+			s.ready.push(w.item)
+		case waitKey:
+			s.keys.makeRunnable(w.ref)
+		case waitDeadLetter:
+			s.deadLetters = append(s.deadLetters, w.ref)
+		}
+	}
+}
+
+// NextDue returns the time, in Unix milliseconds, of the next lease deadline, timer or MaxAge
+// expiry. The caller must call Pump and Proposal at that time. ok is false if nothing is scheduled.
+func (d *Dispatcher) NextDue() (due int64, ok bool) {
+	d.sync()
+	earlier := func(t int64) {
+		if !ok || t < due {
+			due, ok = t, true
+		}
+	}
+	if n := d.leases.first(); n != 0 {
+		earlier(d.leases.at(n).deadline + d.lag)
+	}
+	for _, c := range d.groups {
+		if len(c.waiting) > 0 {
+			earlier(c.waiting[0].due)
+		}
+	}
+	if t, some := d.m.retentionDue(); some {
+		earlier(max(t, d.trimmed+trimPause))
+	}
+	return due, ok
+}

@@ -1,0 +1,105 @@
+package partition
+
+// GroupMember is one consumer in a consumer group of one partition. Dispatcher.Join creates it.
+type GroupMember struct {
+	id         uint64
+	groupState *groupDispatchState // nil after the member has left or its group was deleted
+	window     int
+	leased     int
+	first      uint32 // head of the member's list of leases; 0 if empty
+	blocked    bool   // the last offer returned NoRoom
+	openIndex  int    // index in groupDispatchState.open, or -1 if absent
+
+	// These fields are used by key-ordered dispatch. slots is the number of key hash slots that the
+	// member owns; see keySlots. runFirst and runLast are the ends of its run queue, the list of
+	// keys that have a message ready for it.
+	slots             int
+	runFirst, runLast uint32
+}
+
+// Leased returns the number of messages that the member has in flight.
+func (m *GroupMember) Leased() int { return m.leased }
+
+// groupDispatchState is the unreplicated state that the leader holds for a consumer group.
+type groupDispatchState struct {
+	*consumerGroup
+	number        uint64          // group ID when this state was created; differs after a seek
+	next          uint64          // lowest offset that has not been examined yet
+	nextLocation  messageLocation // read position for first deliveries
+	retryLocation messageLocation // read position for redeliveries and dead letters
+	ready         offsetHeap      // deliverable messages with offsets below next
+	waiting       timerHeap
+	members       []*GroupMember
+	open          []*GroupMember      // members that can accept another message
+	turn          int                 // round-robin position in the open list
+	keys          *keyOrderedDispatch // nil unless dispatch is key-ordered
+	// Pseudo-member that holds the leases of pending dead letters.
+	deadLetterHolder GroupMember
+	throttled        bool     // a member is blocked by maxPendingDeadLetters
+	deadLetters      []uint32 // leases of dead letters not yet passed to the sink
+
+	done [causes][]offsetRange // settled offsets, by cause, that Proposal has not returned yet
+}
+
+// update adds m to the open list if it can accept another message, and removes it otherwise.
+func (s *groupDispatchState) update(m *GroupMember) {
+	open := !m.blocked && m.leased < m.window
+	switch {
+	case open && m.openIndex < 0:
+		m.openIndex = len(s.open)
+		s.open = append(s.open, m)
+	case !open && m.openIndex >= 0:
+		last := s.open[len(s.open)-1]
+		s.open[m.openIndex], last.openIndex = last, m.openIndex
+		s.open[len(s.open)-1] = nil
+		s.open = s.open[:len(s.open)-1]
+		m.openIndex = -1
+	}
+}
+
+// pick returns the next member with capacity, in round-robin order. There must be at least one.
+func (s *groupDispatchState) pick() *GroupMember {
+	if s.turn++; s.turn >= len(s.open) {
+		s.turn = 0
+	}
+	return s.open[s.turn]
+}
+
+// recordSettled records that the message at offset is settled, so that the next call to Proposal
+// includes it.
+func (s *groupDispatchState) recordSettled(offset uint64, why settleCause) {
+	spans := s.done[why]
+	if n := len(spans); n > 0 {
+		switch last := &spans[n-1]; offset {
+		case last.hi:
+			last.hi++
+			return
+		case last.lo - 1:
+			last.lo--
+			return
+		}
+	}
+	s.done[why] = append(spans, offsetRange{offset, offset + 1})
+}
+
+// peekNext returns the next message to deliver without consuming it. fresh is true if the group has
+// not examined the message before. ok is false if there is no message.
+func (s *groupDispatchState) peekNext(end uint64) (it pendingDelivery, fresh, ok bool) {
+	for len(s.ready) > 0 {
+		if it = s.ready[0]; !s.contains(it.offset) {
+			return it, false, true
+		}
+		s.ready.pop() // purged, or dropped by retention
+	}
+	s.next = s.consumerGroup.next(s.next, end, false)
+	return pendingDelivery{offset: s.next}, true, s.next < end
+}
+
+// consumeNext advances past the message that peekNext returned.
+func (s *groupDispatchState) consumeNext(fresh bool) {
+	if fresh {
+		s.next++
+	} else {
+		s.ready.pop()
+	}
+}

@@ -1,0 +1,223 @@
+package partition
+
+// keySlots is the number of hash slots used to assign keys to the members of a group. In a group
+// with more members than slots, some members receive no keyed messages.
+const keySlots = 1024
+
+// keyOrderedDispatch is the state of key-ordered dispatch for one consumer group. It tracks a key
+// while one of its messages is in flight, awaits redelivery, or could not be delivered yet. Later
+// messages with that key are parked: they wait in a list, in delivery order. A key is runnable if
+// it has a parked message and none in flight. Runnable keys wait in the run queue of the member
+// that owns the key's hash slot.
+type keyOrderedDispatch struct {
+	byKey  map[KeyHash]uint32
+	states []keyState // key number n is at index n-1
+	free   uint32
+	parked parkedMessages
+	owner  [keySlots]*GroupMember // owner of each hash slot; all nil if the group has no members
+}
+
+type keyPhase uint8
+
+const (
+	keyFree     keyPhase = iota
+	keyInFlight          // a message is leased or is being dead-lettered
+	keyWaiting           // the first parked message is in backoff
+	keyRunnable          // the first parked message can be delivered
+)
+
+type keyState struct {
+	key         KeyHash
+	first, last uint32       // ends of the key's list of parked messages
+	queuedOn    *GroupMember // member whose run queue holds the key, or nil
+	next        uint32       // next key in the run queue or the free list
+	mode        keyPhase
+}
+
+// parkedMessages stores the nodes of every key's linked list of parked messages.
+type parkedMessages struct {
+	nodes []parkedMessage // node number n is at index n-1
+	free  uint32
+	used  int
+}
+
+type parkedMessage struct {
+	pendingDelivery
+	next uint32
+}
+
+func (p *parkedMessages) put(it pendingDelivery, next uint32) uint32 {
+	p.used++
+	if n := p.free; n != 0 {
+		s := &p.nodes[n-1]
+		p.free = s.next
+		*s = parkedMessage{it, next}
+		return n
+	}
+	p.nodes = append(p.nodes, parkedMessage{it, next})
+	return uint32(len(p.nodes))
+}
+
+func (p *parkedMessages) clear(n uint32) (next uint32) {
+	s := &p.nodes[n-1]
+	next, s.next, p.free = s.next, p.free, n
+	p.used--
+	return next
+}
+
+func newKeys() *keyOrderedDispatch { return &keyOrderedDispatch{byKey: map[KeyHash]uint32{}} }
+
+func (k *keyOrderedDispatch) at(n uint32) *keyState { return &k.states[n-1] }
+
+// lookup returns the number of a tracked key, or 0 if the key is not tracked.
+func (k *keyOrderedDispatch) lookup(key KeyHash) uint32 { return k.byKey[key] }
+
+func (k *keyOrderedDispatch) add(key KeyHash, mode keyPhase) uint32 {
+	n := k.free
+	if n != 0 {
+		k.free = k.at(n).next
+	} else {
+		k.states = append(k.states, keyState{})
+		n = uint32(len(k.states))
+	}
+	*k.at(n) = keyState{key: key, mode: mode}
+	k.byKey[key] = n
+	return n
+}
+
+// memberOf returns the member that owns the key's hash slot, or nil if the group has no members.
+func (k *keyOrderedDispatch) memberOf(key KeyHash) *GroupMember { return k.owner[key%keySlots] }
+
+// park appends a message to the parked messages of key number n.
+func (k *keyOrderedDispatch) park(n uint32, it pendingDelivery) {
+	s := k.at(n)
+	p := k.parked.put(it, 0)
+	if s.first == 0 {
+		s.first = p
+	} else {
+		k.parked.nodes[s.last-1].next = p
+	}
+	s.last = p
+}
+
+func (k *keyOrderedDispatch) parkFirst(n uint32, it pendingDelivery) {
+	s := k.at(n)
+	s.first = k.parked.put(it, s.first)
+	if s.last == 0 {
+		s.last = s.first
+	}
+}
+
+// head returns the first parked message of key number n, which must have one.
+func (k *keyOrderedDispatch) head(n uint32) pendingDelivery {
+	return k.parked.nodes[k.at(n).first-1].pendingDelivery
+}
+
+// unpark removes the first parked message of key number n.
+func (k *keyOrderedDispatch) unpark(n uint32) {
+	s := k.at(n)
+	if s.first = k.parked.clear(s.first); s.first == 0 {
+		s.last = 0
+	}
+}
+
+// settle is called when the current message of key number n is settled. It makes the key runnable
+// if another message is parked, and stops tracking the key otherwise.
+func (k *keyOrderedDispatch) settle(n uint32) {
+	s := k.at(n)
+	if s.first != 0 {
+		k.makeRunnable(n)
+		return
+	}
+	delete(k.byKey, s.key)
+	*s = keyState{next: k.free}
+	k.free = n
+}
+
+// makeRunnable marks key number n as ready for delivery and appends it to the run queue of the
+// member that owns it.
+func (k *keyOrderedDispatch) makeRunnable(n uint32) {
+	s := k.at(n)
+	s.mode, s.next = keyRunnable, 0
+	s.queuedOn = k.memberOf(s.key)
+	m := s.queuedOn
+	if m == nil {
+		return
+	}
+	if m.runFirst == 0 {
+		m.runFirst = n
+	} else {
+		k.at(m.runLast).next = n
+	}
+	m.runLast = n
+}
+
+// popRunnable removes the first key from a member's run queue and returns its number.
+func (k *keyOrderedDispatch) popRunnable(m *GroupMember) uint32 {
+	n := m.runFirst
+	s := k.at(n)
+	if m.runFirst = s.next; m.runFirst == 0 {
+		m.runLast = 0
+	}
+	s.next, s.queuedOn = 0, nil
+	return n
+}
+
+// join assigns a new member an equal part of the key hash slots. It takes them from the members
+// that own more than an equal part.
+func (k *keyOrderedDispatch) join(m *GroupMember, members []*GroupMember) {
+	share := keySlots / len(members)
+	for i := range k.owner {
+		switch o := k.owner[i]; {
+		case o == nil:
+		case m.slots == share:
+			k.rebuildRunQueues(members)
+			return
+		case o == m || o.slots <= share:
+			continue
+		default:
+			o.slots--
+		}
+		k.owner[i] = m
+		m.slots++
+	}
+	k.rebuildRunQueues(members)
+}
+
+// leave distributes the key hash slots of a departed member among the remaining members.
+func (k *keyOrderedDispatch) leave(m *GroupMember, members []*GroupMember) {
+	n := len(members)
+	share, to := 0, 0
+	if n > 0 {
+		share = (keySlots + n - 1) / n
+	}
+	for i := range k.owner {
+		if k.owner[i] != m {
+			continue
+		}
+		for to < n && members[to].slots >= share {
+			to++
+		}
+		if n == 0 {
+			k.owner[i] = nil
+			continue
+		}
+		k.owner[i] = members[to]
+		members[to].slots++
+	}
+	m.slots, m.runFirst, m.runLast = 0, 0, 0
+	k.rebuildRunQueues(members)
+}
+
+// rebuildRunQueues rebuilds each member's queue of deliverable keys after hash slots have been
+// reassigned.
+func (k *keyOrderedDispatch) rebuildRunQueues(members []*GroupMember) {
+	for _, m := range members {
+		m.runFirst, m.runLast = 0, 0
+	}
+	for i := range k.states {
+		if k.states[i].mode == keyRunnable {
+			k.makeRunnable(uint32(i + 1))
+		}
+	}
+}

@@ -1,0 +1,461 @@
+package partition
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// Machine is the replicated state of one partition. It is not safe for concurrent use: the caller
+// guards it and its Dispatcher with one mutex.
+type Machine struct {
+	settings Settings
+	// now is the latest timestamp of any applied command, in Unix milliseconds.
+	now int64
+	// The partition stores the offsets in [start, end). If that range is not empty, head points to
+	// the offsetRun that contains start. bytes is the total size of that offsetRun and all later
+	// ones.
+	start, end uint64
+	head       indexCursor
+	index      offsetIndex
+	bytes      uint64
+	// groups are in ascending order of their ids.
+	groups []*consumerGroup
+	names  map[string]*consumerGroup
+	// removed holds the offsets that were dropped individually by AppendRemove. Its floor equals
+	// start. Every group treats these offsets as settled.
+	removed settledOffsets
+	nextID  uint64
+	dedup   dedupWindow
+	// origins deduplicates retried messages. Unlike entries in dedup, its entries do not expire
+	// over time.
+	origins dedupOriginTable
+	// dropped counts the messages dropped by retention, overflow, purge or removal.
+	dropped uint64
+	pending pendingState
+
+	// The remaining fields are not part of a snapshot.
+	applied uint64 // log index of the last applied entry
+	filters int    // number of groups for which hasFilter is true
+	// configVersion is incremented when a consumer group is added, deleted or moved by a seek, or
+	// the settings change.
+	configVersion uint64
+	pool          bitmapBlockPool
+	losses        Losses
+}
+
+// New returns the Machine of an empty partition with no limits.
+func New() *Machine {
+	return &Machine{nextID: 1, names: map[string]*consumerGroup{}, origins: dedupOriginTable{}}
+}
+
+// CommandResult is the result of applying one command.
+type CommandResult struct {
+	// Value depends on the command. It is the offset of a batch's first message, a group ID, or a
+	// number of messages.
+	Value uint64
+	// Err is nil or one of this package's errors. Rejected messages in a batch are reported in
+	// Outcomes, not in Err, even if every message was rejected.
+	Err error
+	// Outcomes has one element per message of a batch. It is nil if all messages were stored, at
+	// consecutive offsets starting at Value.
+	Outcomes []AppendOutcome
+}
+
+// AppendOutcome is the result of appending one message of a batch.
+type AppendOutcome struct {
+	Status AppendStatus
+	// Offset is the offset of the stored message or, for a duplicate, of the original.
+	Offset uint64
+}
+
+// AppendStatus indicates whether a message was stored, was a duplicate, or was rejected because the
+// partition is full.
+type AppendStatus uint8
+
+// AppendStatus values.
+const (
+	Stored AppendStatus = iota
+	Duplicate
+	Full
+)
+
+// Outcome returns the result for the message at the given position of a batch. Err must be nil.
+func (r *CommandResult) Outcome(position int) AppendOutcome {
+	if r.Outcomes == nil {
+		return AppendOutcome{Stored, r.Value + uint64(position)}
+	}
+	return r.Outcomes[position]
+}
+
+// Apply applies command number n, counted from 0, of the log entry at index. Commands must be
+// applied in log order. Apply does not retain data and does not panic on any input. A command that
+// fails changes nothing except the machine's time.
+//
+// ErrUnknown means that the command is from a newer version. The caller must not apply any later
+// command.
+func (m *Machine) Apply(index uint64, n int, data []byte) CommandResult {
+	r := m.applyCommand(index, n, data)
+	if r.Err != nil && errors.Is(r.Err, ErrMalformed) && usesUnknownEncoding(data) {
+		r.Err = ErrUnknown
+	}
+	return r
+}
+
+func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
+	m.applied = index
+	if len(data) < 2 || data[0] != commandVersion {
+		return CommandResult{Err: ErrUnknown}
+	}
+	d := wire.Decoder{Rest: data[2:]}
+	switch data[1] {
+	case kindAppend:
+		return m.appendBatch(index, uint32(n), data)
+	case kindSettle:
+		return m.settle(d)
+	case kindCreateGroup:
+		return m.createGroup(&d)
+	case kindDeleteGroup:
+		return m.deleteGroup(&d)
+	case kindSeek:
+		return m.seek(&d)
+	case kindPurge:
+		return m.purge(&d)
+	case kindConfigure:
+		return m.configure(&d)
+	case kindRemove:
+		return m.remove(d)
+	case kindCountPending:
+		return m.enableCountPending(&d)
+	}
+	return CommandResult{Err: ErrUnknown}
+}
+
+// Applied returns the log index of the last applied entry.
+func (m *Machine) Applied() uint64 { return m.applied }
+
+// Floor returns the lowest log index that is still needed. Earlier entries may be deleted.
+func (m *Machine) Floor() uint64 {
+	if m.start == m.end {
+		return m.applied + 1
+	}
+	return m.head.run.index
+}
+
+// Settings returns the current settings.
+func (m *Machine) Settings() Settings { return m.settings }
+
+// Offsets returns the offset of the oldest stored message and the offset that the next message will
+// get.
+func (m *Machine) Offsets() (start, end uint64) { return m.start, m.end }
+
+// Messages returns the number of stored messages.
+func (m *Machine) Messages() uint64 { return m.end - m.start - m.removed.n }
+
+// Bytes returns the encoded size of all stored messages, settled or not. PendingBytes returns the
+// size that counts against MaxBytes.
+func (m *Machine) Bytes() uint64 { return m.bytes }
+
+// Dropped returns the number of messages dropped by retention, overflow, purge or removal.
+func (m *Machine) Dropped() uint64 { return m.dropped }
+
+// Groups appends a GroupInfo for every group to dst, in ascending order of group ID.
+func (m *Machine) Groups(dst []GroupInfo) []GroupInfo {
+	for _, g := range m.groups {
+		dst = append(dst, g.info(m.end))
+	}
+	return dst
+}
+
+// GroupCount returns the number of groups, including stream cursors.
+func (m *Machine) GroupCount() int { return len(m.groups) }
+
+// Group returns the group with the given name and reports whether it exists.
+func (m *Machine) Group(name string) (GroupInfo, bool) {
+	if g := m.names[name]; g != nil {
+		return g.info(m.end), true
+	}
+	return GroupInfo{}, false
+}
+
+// LogPosition is the location of a message in the log.
+type LogPosition struct {
+	Index   uint64 // log index of the entry
+	Command int    // position of the command in the entry
+	Message int    // position of the message in the batch
+	Time    int64  // when the message was stored, in Unix milliseconds
+}
+
+// Next returns the offset of the first stored message at or after from, or the end offset if there
+// is no such message.
+func (m *Machine) Next(from uint64) uint64 { return min(m.removed.next(from, m.end, false), m.end) }
+
+// Locate returns the log position of the message at offset. It returns false if that message is not
+// stored.
+func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
+	if offset >= m.end || m.removed.contains(offset) {
+		return LogPosition{}, false
+	}
+	r := &m.head.run
+	if offset >= r.end() {
+		c := m.index.find(offset)
+		r = &c.run
+	}
+	return LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
+}
+
+// Resolve returns the offset at which a group created now with the start position f would start.
+func (m *Machine) Resolve(f StartPosition) uint64 {
+	switch f.Kind {
+	case Latest:
+		return m.end
+	case AtOffset:
+		return min(max(f.Value, m.start), m.end)
+	case AtTime:
+		if m.start == m.end || int64(f.Value) <= m.head.run.time {
+			return m.start
+		}
+		return m.index.findByTime(int64(f.Value), m.start)
+	}
+	return m.start
+}
+
+// searchGroup returns the index in groups at which the ID is or would be inserted, and whether it
+// was found.
+func (m *Machine) searchGroup(id uint64) (int, bool) {
+	return slices.BinarySearchFunc(m.groups, id, func(g *consumerGroup, id uint64) int { return cmp.Compare(g.id, id) })
+}
+
+// byID returns the group with the given ID, or nil if it does not exist.
+func (m *Machine) byID(id uint64) *consumerGroup {
+	if i, ok := m.searchGroup(id); ok {
+		return m.groups[i]
+	}
+	return nil
+}
+
+// Time returns the latest node time of the applied commands, in milliseconds.
+func (m *Machine) Time() int64 { return m.now }
+
+func (m *Machine) tick(now int64) { m.now = max(m.now, now) }
+
+func (m *Machine) settle(d wire.Decoder) CommandResult {
+	if !checkSettle(d) {
+		return CommandResult{Err: ErrMalformed}
+	}
+	m.tick(d.Number())
+	done := uint64(0)
+	m.eachSpan(d, func(g *consumerGroup, c settleCause, s offsetRange) {
+		m.countExcluded(g, s)
+		fresh := g.set(s, &m.pool)
+		g.done[c] += fresh
+		done += fresh
+		m.countSettleLoss(c, fresh)
+	})
+	m.expire()
+	m.collect()
+	if m.tracksPending() { // done last, to skip the messages that collect has dropped
+		m.eachSpan(d, func(_ *consumerGroup, _ settleCause, s offsetRange) { m.markSettled(s.lo, s.hi) })
+	}
+	return CommandResult{Value: done}
+}
+
+// eachSpan calls f for each offset range of a well-formed settle command, and marks the range's
+// consumer group as active. It skips ranges whose group does not exist. d is positioned after the
+// command's time.
+func (m *Machine) eachSpan(d wire.Decoder, f func(*consumerGroup, settleCause, offsetRange)) {
+	for sections := d.Uvarint(); sections > 0; sections-- {
+		g := m.byID(d.Uvarint())
+		if g != nil {
+			g.active = m.now
+		}
+		c := settleCause(d.Byte())
+		end := uint64(0)
+		for spans := d.Uvarint(); spans > 0; spans-- {
+			s := offsetRange{lo: end + d.Uvarint()}
+			s.hi = s.lo + d.Uvarint()
+			if end = s.hi; g != nil && s.lo < m.end {
+				f(g, c, offsetRange{s.lo, min(s.hi, m.end)})
+			}
+		}
+	}
+}
+
+func (m *Machine) createGroup(d *wire.Decoder) CommandResult {
+	g := &consumerGroup{}
+	stream := d.Byte()
+	g.stream, g.name, g.filter = stream == 1, d.Text(), []byte(d.Text())
+	var from StartPosition
+	from.decode(d)
+	if !d.Done() || stream > 1 || len(g.name) == 0 || len(g.name) > maxGroupName || !validFilter(g.filter) {
+		return CommandResult{Err: ErrMalformed}
+	}
+	g.filter = normalFilter(g.filter)
+	if old := m.names[g.name]; old != nil {
+		if !bytes.Equal(old.filter, g.filter) || old.stream != g.stream {
+			return CommandResult{Value: old.id, Err: ErrFilter}
+		}
+		return CommandResult{Value: old.id}
+	}
+	if len(m.groups) >= m.settings.maxGroups() {
+		return CommandResult{Err: ErrTooManyGroups}
+	}
+	g.floor = m.Resolve(from)
+	if !g.stream && m.settings.Retention == RetainWork && !m.hasHolder() {
+		// The queue's first consumer group starts after these pending messages, so they are lost.
+		m.losses[LostToSeek] += m.countPending(m.start, g.floor)
+	}
+	m.registerGroup(g)
+	m.groupChanged(g)
+	return CommandResult{Value: g.id}
+}
+
+// groupChanged drops the messages that no consumer group needs any more and recomputes the pending
+// bytes. It is called after g was created, moved by a seek, or deleted.
+func (m *Machine) groupChanged(g *consumerGroup) {
+	m.collect()
+	if !g.stream {
+		m.recountPending()
+	}
+}
+
+// registerGroup assigns g a new ID, marks removed messages as settled for it, and appends it to the
+// groups.
+func (m *Machine) registerGroup(g *consumerGroup) {
+	for at := m.removed.next(g.floor, m.end, true); at < m.end; {
+		to := m.removed.next(at, m.end, false)
+		g.set(offsetRange{at, to}, &m.pool)
+		at = m.removed.next(to, m.end, true)
+	}
+	g.id, g.active = m.nextID, m.now
+	m.nextID++
+	m.add(g)
+}
+
+func (m *Machine) add(g *consumerGroup) {
+	m.groups = append(m.groups, g)
+	m.names[g.name] = g
+	if g.hasFilter() {
+		m.filters++
+	}
+	m.configVersion++
+}
+
+// unregisterGroup removes g from the machine's groups.
+func (m *Machine) unregisterGroup(g *consumerGroup) {
+	i, _ := m.searchGroup(g.id)
+	m.groups = slices.Delete(m.groups, i, i+1)
+	delete(m.names, g.name)
+	if g.hasFilter() {
+		m.filters--
+	}
+	m.configVersion++
+}
+
+func (m *Machine) deleteGroup(d *wire.Decoder) CommandResult {
+	name := d.Text()
+	if !d.Done() {
+		return CommandResult{Err: ErrMalformed}
+	}
+	g := m.names[name]
+	if g == nil {
+		return CommandResult{Err: ErrNoGroup}
+	}
+	m.unregisterGroup(g)
+	// If no other group exists, the backlog is not lost: it is retained for the next group.
+	if !g.stream && m.settings.Retention == RetainWork && m.hasHolder() {
+		m.losses[LostToGroupDeletion] += g.unsettled(m.end)
+	}
+	m.groupChanged(g)
+	return CommandResult{Value: g.id}
+}
+
+func (m *Machine) seek(d *wire.Decoder) CommandResult {
+	name := d.Text()
+	var to StartPosition
+	to.decode(d)
+	if !d.Done() {
+		return CommandResult{Err: ErrMalformed}
+	}
+	g := m.names[name]
+	if g == nil {
+		return CommandResult{Err: ErrNoGroup}
+	}
+	floor := m.Resolve(to)
+	if !g.stream && m.settings.Retention == RetainWork && floor > g.floor {
+		m.losses[LostToSeek] += floor - g.floor - g.count(g.floor, floor)
+	}
+	m.unregisterGroup(g)
+	g.settledOffsets, g.excluded = settledOffsets{floor: floor}, nil
+	m.registerGroup(g)
+	m.groupChanged(g)
+	return CommandResult{Value: g.id}
+}
+
+func (m *Machine) purge(d *wire.Decoder) CommandResult {
+	before := d.Uvarint()
+	if !d.Done() {
+		return CommandResult{Err: ErrMalformed}
+	}
+	had := m.dropped
+	m.discard(min(before, m.end), LostToPurge)
+	return CommandResult{Value: m.dropped - had}
+}
+
+// remove applies a command from AppendRemove. It validates the whole command with a copy of the
+// decoder before it changes any state.
+func (m *Machine) remove(d wire.Decoder) CommandResult {
+	check := d
+	at := uint64(0)
+	for n := check.Count(1); n > 0 && at < maxSetting; n-- {
+		at += check.Uvarint() + 1
+	}
+	if at >= maxSetting || !check.Done() {
+		return CommandResult{Err: ErrMalformed}
+	}
+	had := m.dropped
+	at = 0
+	for n := d.Count(1); n > 0; n-- {
+		at += d.Uvarint()
+		if at >= m.end {
+			break
+		}
+		m.dropped += m.removed.set(offsetRange{at, at + 1}, &m.pool)
+		for _, g := range m.groups {
+			g.set(offsetRange{at, at + 1}, &m.pool)
+		}
+		m.markSettled(at, at+1)
+		at++
+	}
+	m.advance(m.start)
+	m.collect()
+	return CommandResult{Value: m.dropped - had}
+}
+
+func (m *Machine) configure(d *wire.Decoder) CommandResult {
+	var s Settings
+	s.decode(d)
+	s.decodeMore(d)
+	if !d.Done() {
+		return CommandResult{Err: ErrMalformed}
+	}
+	m.settings = s
+	m.configVersion++
+	m.recountPending()
+	m.collect()
+	m.expire()
+	m.enforceLimits()
+	return CommandResult{}
+}
+
+func (m *Machine) enableCountPending(d *wire.Decoder) CommandResult {
+	if !d.Done() {
+		return CommandResult{Err: ErrMalformed}
+	}
+	m.pending.enabled = true
+	m.recountPending()
+	return CommandResult{}
+}

@@ -1,0 +1,238 @@
+package partition
+
+import (
+	"encoding/binary"
+	"slices"
+	"sort"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// offsetRun is a range of consecutive offsets whose messages are adjacent in one command of the
+// log.
+type offsetRun struct {
+	first   uint64 // offset of the first message
+	count   uint32
+	index   uint64 // log index of the entry
+	command uint32 // position of the command in the entry
+	pos     uint32 // position of the run's first message in the batch
+	time    int64  // timestamp of the batch; never earlier than in the previous offsetRun
+	bytes   uint64 // total size of the encoded messages
+}
+
+func (r *offsetRun) end() uint64 { return r.first + uint64(r.count) }
+
+// The index maps offsets to log positions. Random lookups are rare, so it favors compactness: each
+// run is delta-encoded against the previous run, typically in 4 to 6 bytes. Runs are stored in
+// pages that record their starting values. A lookup is a binary search over the pages, followed by
+// a scan of one page. A run is encoded as:
+//
+//	flags  count?  index? command?  pos?  time  bytes   (uvarints; ? depends on a flag)
+const (
+	pageSize = 480
+	maxRun   = 1 + 5 + 10 + 5 + 5 + 10 + 10
+
+	runMany = 1 << 0 // count is present; the default is 1
+	// runApart means that the index delta and command are present. The default is the first command
+	// of the next entry.
+	runApart = 1 << 1
+	runInner = 1 << 2 // pos is present; the default is 0
+)
+
+// indexPage holds encoded runs. It is 512 bytes long and has no pointers for the garbage collector
+// to scan.
+type indexPage struct {
+	first uint64 // first, index and time are the base for decoding the page's first offsetRun
+	index uint64
+	time  int64
+	used  uint16
+	data  [pageSize]byte
+}
+
+// offsetIndex maps the offsets of all stored messages to log positions, as a sequence of offsetRun
+// values, oldest first. Pages are numbered consecutively, and front is the number of pages[head].
+type offsetIndex struct {
+	pages []*indexPage
+	head  int
+	front uint64
+	last  offsetRun    // newest offsetRun; the base for encoding the next one
+	free  []*indexPage // spare pages for reuse
+}
+
+// indexCursor is a position in the index. It stays valid until its page is dropped, even when runs
+// are added.
+type indexCursor struct {
+	page uint64
+	at   uint16    // byte offset of the next offsetRun in the page
+	run  offsetRun // current run, decoded
+}
+
+// append appends the run to dst, delta-encoded against prev.
+func (r *offsetRun) append(dst []byte, prev *offsetRun) []byte {
+	var flags byte
+	if r.count != 1 {
+		flags |= runMany
+	}
+	if r.index != prev.index+1 || r.command != 0 {
+		flags |= runApart
+	}
+	if r.pos != 0 {
+		flags |= runInner
+	}
+	dst = append(dst, flags)
+	if flags&runMany != 0 {
+		dst = binary.AppendUvarint(dst, uint64(r.count))
+	}
+	if flags&runApart != 0 {
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.index-prev.index), uint64(r.command))
+	}
+	if flags&runInner != 0 {
+		dst = binary.AppendUvarint(dst, uint64(r.pos))
+	}
+	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(r.time-prev.time)), r.bytes)
+}
+
+// decode decodes the run that follows prev and returns its encoded length. It does not validate b,
+// which must come from append or have been checked by readNext.
+func (r *offsetRun) decode(b []byte, prev offsetRun) int {
+	r.first, r.count, r.index, r.command, r.pos = prev.end(), 1, prev.index+1, 0, 0
+	flags, at := b[0], 1
+	next := func() uint64 {
+		if v := b[at]; v < 0x80 {
+			at++
+			return uint64(v)
+		}
+		v, n := wire.Uvarint(b[at:])
+		at += n
+		return v
+	}
+	if flags&runMany != 0 {
+		r.count = uint32(next())
+	}
+	if flags&runApart != 0 {
+		r.index = prev.index + next()
+		r.command = uint32(next())
+	}
+	if flags&runInner != 0 {
+		r.pos = uint32(next())
+	}
+	r.time = prev.time + int64(next())
+	r.bytes = next()
+	return at
+}
+
+// reset empties the index. The next message that is added must have the offset first.
+func (o *offsetIndex) reset(first uint64) { *o = offsetIndex{last: offsetRun{first: first}} }
+
+func (o *offsetIndex) tail() *indexPage {
+	if o.head == len(o.pages) {
+		return nil
+	}
+	return o.pages[len(o.pages)-1]
+}
+
+// add appends a run. Its first offset, log position and time must not be lower than the previous
+// run's.
+func (o *offsetIndex) add(r *offsetRun) {
+	p := o.tail()
+	if p == nil || int(p.used)+maxRun > pageSize {
+		p = o.grow()
+	}
+	n := len(r.append(p.data[p.used:p.used], &o.last))
+	p.used += uint16(n)
+	o.last = *r
+}
+
+func (o *offsetIndex) grow() *indexPage {
+	var p *indexPage
+	if n := len(o.free); n > 0 {
+		p, o.free = o.free[n-1], o.free[:n-1]
+	} else {
+		p = new(indexPage)
+	}
+	p.first, p.index, p.time, p.used = o.last.end(), o.last.index, o.last.time, 0
+	if o.head > 32 && o.head > len(o.pages)/2 {
+		n := copy(o.pages, o.pages[o.head:])
+		clear(o.pages[n:])
+		o.pages, o.head = o.pages[:n], 0
+	}
+	o.pages = append(o.pages, p)
+	return p
+}
+
+// clear empties the index, but keeps the base values for delta-encoding the next offsetRun.
+func (o *offsetIndex) clear() { o.dropTo(o.front + uint64(len(o.pages)-o.head)) }
+
+// dropTo drops the pages with numbers below the given one.
+func (o *offsetIndex) dropTo(number uint64) {
+	for ; o.front < number; o.front++ {
+		if len(o.free) < 4 {
+			o.free = append(o.free, o.pages[o.head])
+		}
+		o.pages[o.head] = nil
+		o.head++
+	}
+}
+
+// pageStart returns a cursor positioned before the first run of the given page.
+func (o *offsetIndex) pageStart(number uint64) indexCursor {
+	p := o.pages[o.head+int(number-o.front)]
+	return indexCursor{page: number, run: offsetRun{first: p.first, index: p.index, time: p.time}}
+}
+
+// isValid reports whether the page that c points to is still in the index.
+func (o *offsetIndex) isValid(c *indexCursor) bool {
+	return c.page >= o.front && c.page-o.front < uint64(len(o.pages)-o.head)
+}
+
+// next advances c to the next run and reports whether there was one. c must be valid.
+func (o *offsetIndex) next(c *indexCursor) bool {
+	p := o.pages[o.head+int(c.page-o.front)]
+	if c.at == p.used {
+		if c.page-o.front+1 == uint64(len(o.pages)-o.head) {
+			return false
+		}
+		c.page, c.at = c.page+1, 0
+		p = o.pages[o.head+int(c.page-o.front)]
+	}
+	c.at += uint16(c.run.decode(p.data[c.at:p.used], c.run))
+	return true
+}
+
+// appendAfter appends the encoded runs after c to dst. The bytes can be copied unchanged, because
+// the delta encoding continues across page boundaries. c must be valid.
+func (o *offsetIndex) appendAfter(dst []byte, c *indexCursor) []byte {
+	pages, at := o.pages[o.head+int(c.page-o.front):], c.at
+	dst = slices.Grow(dst, len(pages)*pageSize)
+	for _, p := range pages {
+		dst, at = append(dst, p.data[at:p.used]...), 0
+	}
+	return dst
+}
+
+// find returns a cursor at the offsetRun that contains offset, which must be in the index.
+func (o *offsetIndex) find(offset uint64) indexCursor {
+	kept := o.pages[o.head:]
+	n := sort.Search(len(kept), func(i int) bool { return kept[i].first > offset }) - 1
+	c := o.pageStart(o.front + uint64(n))
+	for o.next(&c) && c.run.end() <= offset {
+	}
+	return c
+}
+
+// findByTime returns the first offset, no lower than start, that was stored at or after time. It
+// returns the end offset if there is no such message.
+func (o *offsetIndex) findByTime(time int64, start uint64) uint64 {
+	kept := o.pages[o.head:]
+	if len(kept) == 0 {
+		return o.last.end()
+	}
+	n := sort.Search(len(kept), func(i int) bool { return kept[i].time >= time }) - 1
+	c := o.pageStart(o.front + uint64(max(0, n)))
+	for o.next(&c) {
+		if c.run.time >= time {
+			return max(start, c.run.first)
+		}
+	}
+	return o.last.end()
+}

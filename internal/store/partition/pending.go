@@ -1,0 +1,221 @@
+package partition
+
+import "math"
+
+// A message is pending until every consumer group has settled it. The log can be truncated only up
+// to the oldest pending message, so settled messages stay in the log while an older message is
+// delayed, leased or retried. The code in this file excludes such settled messages from MaxBytes.
+//
+// This affects which messages a partition rejects or drops, so all replicas must switch to it at
+// the same log entry, the AppendCountPending command. Before that entry, all stored messages count
+// against MaxBytes.
+
+// pendingState tracks the messages that are stored but no longer pending. It is derived from the
+// groups and the index, so a snapshot contains only the enabled flag.
+type pendingState struct {
+	enabled      bool
+	settled      settledOffsets // offsets that are not pending; its floor is at least Machine.start
+	settledBytes uint64         // size of the settled messages that are still stored
+	location     messageLocation
+}
+
+// With the overflow policy Reject, a partition also rejects messages when its total stored size
+// exceeds MaxBytes by more than max(settledFactor*MaxBytes, minSettledBytes). Otherwise one delayed
+// message would let a publisher fill the disk despite the quota.
+const (
+	settledFactor   = 4
+	minSettledBytes = 1 << 30
+)
+
+// CountsPending reports whether the machine has applied AppendCountPending.
+func (m *Machine) CountsPending() bool { return m.pending.enabled }
+
+// tracksPending reports whether settled messages are exempt from MaxBytes now.
+func (m *Machine) tracksPending() bool {
+	return m.pending.enabled && m.settings.Retention == RetainWork
+}
+
+// PendingBytes returns the size that counts against MaxBytes. Under RetainLog, and before
+// AppendCountPending, it equals Bytes.
+func (m *Machine) PendingBytes() uint64 { return m.bytes - m.pending.settledBytes }
+
+// Pending returns the number of pending messages. Its cost is proportional to the number of stored
+// messages.
+func (m *Machine) Pending() uint64 { return m.countPending(m.start, m.end) }
+
+// freeBytes returns how many more bytes fit under MaxBytes. It is negative if the limit is
+// exceeded. Settling a message never reduces it, which Succeeds relies on.
+func (m *Machine) freeBytes() int64 {
+	limit := m.settings.MaxBytes
+	if limit == 0 {
+		return math.MaxInt64
+	}
+	return min(limit-int64(m.PendingBytes()), limit+max(settledFactor*limit, minSettledBytes)-int64(m.bytes))
+}
+
+// holds reports whether messages stay pending until g settles them. That is always true for a
+// consumer group. For a stream cursor, it is true only under RetainLog, where streams are the
+// regular readers.
+func (m *Machine) holds(g *consumerGroup) bool { return !g.stream || m.settings.Retention == RetainLog }
+
+// hasHolder reports whether any group keeps messages pending; see holds.
+func (m *Machine) hasHolder() bool {
+	for _, g := range m.groups {
+		if m.holds(g) {
+			return true
+		}
+	}
+	return false
+}
+
+// nextSettled returns the first contiguous range of offsets in [lo, hi) that are not pending, or an
+// empty range if there is none. To bound the work per call, the range is cut off after blockBits
+// offsets if any group keeps messages pending.
+func (m *Machine) nextSettled(lo, hi uint64) offsetRange {
+	if !m.hasHolder() {
+		lo = m.removed.next(lo, hi, true)
+		return offsetRange{lo, m.removed.next(lo, hi, false)}
+	}
+	for from := hi; from != lo && lo < hi; {
+		from = lo
+		for _, g := range m.groups {
+			if m.holds(g) {
+				lo = g.next(lo, hi, true)
+			}
+		}
+	}
+	hi = min(hi, lo+blockBits)
+	for _, g := range m.groups {
+		if m.holds(g) {
+			hi = g.next(lo, hi, false)
+		}
+	}
+	return offsetRange{lo, hi}
+}
+
+// countPending returns the number of pending messages in [lo, hi). Without a group, all messages
+// are pending under RetainWork and none are under RetainLog.
+func (m *Machine) countPending(lo, hi uint64) uint64 {
+	if m.settings.Retention == RetainLog && !m.hasHolder() {
+		return 0
+	}
+	n := hi - lo
+	for lo < hi {
+		s := m.nextSettled(lo, hi)
+		n, lo = n-(s.hi-s.lo), s.hi
+	}
+	return n
+}
+
+// markSettled updates the pending bytes after a group has settled offsets in [lo, hi).
+func (m *Machine) markSettled(lo, hi uint64) {
+	if !m.tracksPending() {
+		return
+	}
+	p := &m.pending
+	for lo = max(lo, m.start); lo < hi; {
+		s := m.nextSettled(lo, hi)
+		for at := p.settled.next(s.lo, s.hi, false); at < s.hi; {
+			to := p.settled.next(at, s.hi, true)
+			p.settledBytes += m.sizeOf(at, to)
+			p.settled.set(offsetRange{at, to}, &m.pool)
+			at = p.settled.next(to, s.hi, false)
+		}
+		lo = s.hi
+	}
+}
+
+// forgetSettled removes the offsets below to from the pending state. It is called before the start
+// offset advances to that offset.
+func (m *Machine) forgetSettled(to uint64) {
+	p := &m.pending
+	for at := m.start; at < to && p.settledBytes > 0; {
+		lo := p.settled.next(at, to, true)
+		at = p.settled.next(lo, to, false)
+		p.settledBytes -= m.sizeOf(lo, at)
+	}
+	p.settled.raise(to, &m.pool)
+}
+
+// recountPending recomputes the pending state after the groups or the settings have changed.
+func (m *Machine) recountPending() {
+	m.pending.settled, m.pending.settledBytes = settledOffsets{floor: m.start}, 0
+	if m.tracksPending() && m.start < m.end {
+		m.head.run.trim(m.start) // match Snapshot, so that restored replicas compute the same sizes
+		m.markSettled(m.start, m.end)
+	}
+}
+
+// sizeOf returns the size in bytes of the stored messages in [lo, hi).
+func (m *Machine) sizeOf(lo, hi uint64) (bytes uint64) {
+	for lo < hi {
+		r := &m.head.run
+		if lo >= r.end() {
+			r = m.locate(&m.pending.location, lo)
+		}
+		to := min(hi, r.end())
+		bytes += r.bytesBefore(to) - r.bytesBefore(lo)
+		lo = to
+	}
+	return bytes
+}
+
+// bytesBefore estimates the size of the messages below offset in this offsetRun. The index stores
+// only their total size, so it is divided equally, and the first messages get one extra byte each
+// for the remainder. A message's estimate does not change when earlier messages and their bytes are
+// removed.
+func (r *offsetRun) bytesBefore(offset uint64) uint64 {
+	n, count := offset-r.first, uint64(r.count)
+	return r.bytes/count*n + min(n, r.bytes%count)
+}
+
+// trim removes the offsets below first from the offsetRun, which must contain that offset. It does
+// not change the bytes field.
+func (r *offsetRun) trim(first uint64) {
+	gone := uint32(first - r.first)
+	r.first, r.count, r.pos = first, r.count-gone, r.pos+gone
+}
+
+// These constants limit how much the sizes of the messages in one offsetRun may differ: by one byte
+// per MiB of MaxBytes, and by at most maxSizeSpread bytes. One offsetRun per message would give
+// exact sizes, but would cost 8 bytes of memory per message.
+const (
+	sizeSpreadShift = 20
+	maxSizeSpread   = 256
+)
+
+// storeBySize adds the messages in r to the index; b starts at the first of them. If pending bytes
+// count against MaxBytes, it splits r into ranges of similarly sized messages, so that size
+// estimates stay accurate.
+func (m *Machine) storeBySize(r offsetRun, b []byte) {
+	if m.tracksPending() && m.settings.MaxBytes > 0 && r.count > 1 {
+		spread := int(min(m.settings.MaxBytes>>sizeSpreadShift, maxSizeSpread))
+		part, least, most := r, math.MaxInt, 0
+		part.count, part.bytes = 0, 0
+		for part.count < r.count {
+			_, _, n, ok := frame(b)
+			if !ok {
+				break // the dispatcher reports the malformed message
+			}
+			if least, most = min(least, n), max(most, n); most-least > spread {
+				m.store(&part)
+				r.trim(part.end())
+				r.bytes -= part.bytes
+				part, least, most = r, n, n
+				part.count, part.bytes = 0, 0
+			}
+			part.count, part.bytes, b = part.count+1, part.bytes+uint64(n), b[n:]
+		}
+	}
+	m.store(&r)
+}
+
+// dropPendingBytes drops the oldest messages until the pending messages fit within MaxBytes. It
+// never drops the newest message.
+func (m *Machine) dropPendingBytes() {
+	for limit := uint64(m.settings.MaxBytes); m.PendingBytes() > limit && m.start+1 < m.end; {
+		r := &m.head.run
+		needed := max(1, (m.PendingBytes()-limit)/max(1, r.bytesBefore(m.start+1)))
+		m.discard(min(m.start+needed, r.end(), m.end-1), LostToOverflow)
+	}
+}

@@ -1,0 +1,146 @@
+package partition
+
+import "math"
+
+// advance raises the start offset to the given offset, or further if the messages there were
+// removed. It drops the earlier messages from the index.
+func (m *Machine) advance(to uint64) {
+	m.removed.raise(to, &m.pool)
+	if to = m.removed.floor; to <= m.start {
+		return
+	}
+	m.forgetSettled(to)
+	m.start = to
+	if to == m.end {
+		m.bytes = 0
+		m.index.clear()
+		return
+	}
+	page := m.head.page
+	for m.head.run.end() <= to {
+		m.bytes -= m.head.run.bytes
+		m.index.next(&m.head)
+	}
+	if r := &m.head.run; m.tracksPending() && r.first < to {
+		gone := r.bytesBefore(to)
+		m.bytes, r.bytes = m.bytes-gone, r.bytes-gone
+		r.trim(to)
+	}
+	if m.head.page != page {
+		m.index.dropTo(m.head.page)
+	}
+}
+
+// discard drops all messages below the offset before, for every group, and counts the pending ones
+// as lost.
+func (m *Machine) discard(before uint64, why LossCause) {
+	if before <= m.start {
+		return
+	}
+	lost := m.countPending(m.start, before)
+	m.losses[why] += lost
+	if m.tracksPending() {
+		m.dropped += lost
+	} else {
+		m.dropped += before - m.start - m.removed.count(m.start, before)
+	}
+	for _, g := range m.groups {
+		g.raise(before, &m.pool)
+	}
+	m.advance(before)
+	m.collect() // the messages that follow may already be settled
+}
+
+// collect drops the oldest messages that every consumer group has settled. It does nothing unless
+// retention is RetainWork.
+func (m *Machine) collect() {
+	if m.settings.Retention != RetainWork {
+		return
+	}
+	floor, any := uint64(math.MaxUint64), false
+	for _, g := range m.groups {
+		if !g.stream {
+			floor, any = min(floor, g.floor), true
+		}
+	}
+	if !any || floor <= m.start {
+		return
+	}
+	for _, g := range m.groups {
+		if g.stream {
+			g.raise(floor, &m.pool)
+		}
+	}
+	m.advance(floor)
+}
+
+// expire drops the messages older than MaxAge and the deduplication IDs older than DedupWindow.
+func (m *Machine) expire() {
+	m.dedup.expire(m.now - m.settings.DedupWindow)
+	if m.settings.MaxAge == 0 {
+		return
+	}
+	oldest := m.now - m.settings.MaxAge
+	for m.start < m.end && m.head.run.time < oldest {
+		m.discard(m.head.run.end(), LostToMaxAge)
+	}
+}
+
+// retentionDue returns the time at which the oldest message exceeds MaxAge. ok is false if the
+// partition is empty or MaxAge is not set.
+func (m *Machine) retentionDue() (due int64, ok bool) {
+	if m.settings.MaxAge == 0 || m.start == m.end {
+		return 0, false
+	}
+	return m.head.run.time + m.settings.MaxAge + 1, true
+}
+
+// trimAfterAppend runs after a batch is stored. It drops messages that no group needs and enforces
+// the size limits.
+func (m *Machine) trimAfterAppend(info *decodedBatchHeader) {
+	if m.filters > 0 || info.group != nil {
+		m.collect()
+	}
+	m.enforceLimits()
+}
+
+// enforceLimits drops the oldest messages until the partition is within MaxDepth and MaxBytes. It
+// applies only under RetainLog or DropOldest. The newest message is never dropped because of
+// MaxBytes.
+func (m *Machine) enforceLimits() {
+	s := &m.settings
+	if s.Retention != RetainLog && s.Overflow != DropOldest {
+		return
+	}
+	if s.MaxDepth > 0 {
+		if most := uint64(s.MaxDepth); m.depth() > most {
+			m.discard(m.startForDepth(most), LostToOverflow)
+		}
+	}
+	if s.MaxBytes > 0 && m.tracksPending() {
+		m.dropPendingBytes()
+	} else if s.MaxBytes > 0 {
+		for m.bytes > uint64(s.MaxBytes) && m.head.run.end() < m.end {
+			m.discard(m.head.run.end(), LostToOverflow)
+		}
+	}
+}
+
+// startForDepth returns the lowest start offset at which the depth does not exceed most.
+func (m *Machine) startForDepth(most uint64) uint64 {
+	start, any := m.start, false
+	if m.settings.Retention == RetainWork {
+		for _, g := range m.groups {
+			if !g.stream {
+				any = true
+				if n := g.unsettled(m.end); n > most {
+					start = max(start, g.nth(n-most, m.end))
+				}
+			}
+		}
+	}
+	if !any {
+		return m.removed.nth(m.Messages()-most, m.end)
+	}
+	return start
+}

@@ -1,0 +1,314 @@
+package partition
+
+import "slices"
+
+// Ack settles a leased message for its consumer group. The member can then receive another message,
+// but nothing is delivered until the next Pump. Like the other methods that take a token, Ack does
+// nothing and returns false if the token is no longer valid.
+func (d *Dispatcher) Ack(t LeaseToken) bool {
+	n := d.lookup(t, leaseInFlight)
+	if n == 0 {
+		return false
+	}
+	d.settleLease(d.leases.at(n).member.groupState, n, causeSettled)
+	return true
+}
+
+// Nack ends a lease and schedules the message for redelivery after the backoff. If the message has
+// reached MaxDeliveries, it is dead-lettered instead. For a stream cursor, it is settled.
+func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
+	n := d.lookup(t, leaseInFlight)
+	if n == 0 {
+		return false
+	}
+	s := d.leases.at(n)
+	c := s.member.groupState
+	switch {
+	case c.stream:
+		d.settleLease(c, n, causeSettled)
+	case d.exhausted(s.count):
+		d.makeDeadLetter(c, n, MaxDeliveries)
+	default:
+		w := dispatchTimer{due: now + d.m.settings.backoff(s.count), item: s.pendingDelivery}
+		if s.key != 0 {
+			c.keys.parkFirst(s.key, s.pendingDelivery)
+			c.keys.at(s.key).mode = keyWaiting
+			w.kind, w.ref = waitKey, s.key
+		}
+		c.waiting.push(w)
+		d.free(c, n)
+	}
+	return true
+}
+
+// Reject dead-letters a leased message immediately.
+func (d *Dispatcher) Reject(t LeaseToken) bool {
+	n := d.lookup(t, leaseInFlight)
+	if n == 0 {
+		return false
+	}
+	d.makeDeadLetter(d.leases.at(n).member.groupState, n, Rejected)
+	return true
+}
+
+// Release ends the lease of a message that the member has not started processing, and makes the
+// message available again. The delivery does not count toward MaxDeliveries. Leave does the same
+// for all of a member's leases.
+func (d *Dispatcher) Release(t LeaseToken) bool {
+	n := d.lookup(t, leaseInFlight)
+	if n == 0 {
+		return false
+	}
+	d.release(d.leases.at(n).member.groupState, n, false)
+	return true
+}
+
+// Fail ends the lease of a message that the member was processing when it lost its connection. The
+// delivery counts toward MaxDeliveries, and the message is available again without a backoff.
+func (d *Dispatcher) Fail(t LeaseToken) bool {
+	n := d.lookup(t, leaseInFlight)
+	if n == 0 {
+		return false
+	}
+	d.release(d.leases.at(n).member.groupState, n, true)
+	return true
+}
+
+// lookup returns the lease number for a token, or 0 if the token is invalid or the lease is not in
+// the given state.
+func (d *Dispatcher) lookup(t LeaseToken, state leaseState) uint32 {
+	d.sync()
+	return d.leases.lookup(t, state)
+}
+
+// exhausted reports whether a delivery count has reached MaxDeliveries.
+func (d *Dispatcher) exhausted(deliveries uint32) bool {
+	most := d.m.settings.MaxDeliveries
+	return most > 0 && int64(deliveries) >= most
+}
+
+// settleLease settles the message of lease n and frees the lease.
+func (d *Dispatcher) settleLease(c *groupDispatchState, n uint32, why settleCause) {
+	s := d.leases.at(n)
+	c.recordSettled(s.offset, why)
+	if s.key != 0 {
+		c.keys.settle(s.key)
+	}
+	d.free(c, n)
+}
+
+// free ends lease n and updates the capacity of its member. If members were blocked by
+// maxPendingDeadLetters, it unblocks them once half of the dead letters have been stored.
+func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
+	m := d.leases.at(n).member
+	d.leases.clearDeadline(n)
+	d.leases.unlink(n)
+	d.leases.put(n)
+	if m != &c.deadLetterHolder {
+		c.update(m)
+	} else if c.throttled && m.leased <= maxPendingDeadLetters/2 {
+		c.throttled = false
+		for _, member := range c.members {
+			d.Unblock(member)
+		}
+	}
+}
+
+// maxPendingDeadLetters limits the unroutable messages of a group that are being stored as dead
+// letters. Each is a copy in memory, and a whole backlog can become unroutable at once.
+const maxPendingDeadLetters = 128
+
+// release ends lease n without settling the message. If begun is true, the delivery counts toward
+// MaxDeliveries, which may dead-letter the message.
+func (d *Dispatcher) release(c *groupDispatchState, n uint32, begun bool) {
+	switch s := d.leases.at(n); {
+	case !begun:
+		s.count--
+	case d.exhausted(s.count) && !c.stream:
+		d.makeDeadLetter(c, n, MaxDeliveries)
+		return
+	}
+	d.requeue(c, n)
+}
+
+// requeue frees lease n and makes its message available for redelivery.
+func (d *Dispatcher) requeue(c *groupDispatchState, n uint32) {
+	s := d.leases.at(n)
+	if s.key != 0 {
+		c.keys.parkFirst(s.key, s.pendingDelivery)
+		c.keys.makeRunnable(s.key)
+	} else {
+		c.ready.push(s.pendingDelivery)
+	}
+	d.free(c, n)
+}
+
+// expireLeases releases the leases that have passed their deadline, unless the sink extends them.
+func (d *Dispatcher) expireLeases(now int64, budget *int) {
+	now -= d.lag
+	for n := d.leases.first(); n != 0 && *budget > 0; n = d.leases.first() {
+		s := d.leases.at(n)
+		if s.deadline > now {
+			return
+		}
+		*budget--
+		until, begun := d.sink.Overdue(&ExpiringLease{
+			Member: s.member.id, Token: d.leases.token(n), Offset: s.offset, Lease: d.m.settings.Lease, Last: d.exhausted(s.count),
+		}, now)
+		if until > now {
+			d.leases.clearDeadline(n)
+			d.leases.setDeadline(n, until)
+			continue
+		}
+		d.release(s.member.groupState, n, begun)
+	}
+}
+
+// deadLetterPause is the minimum time between two attempts to store a dead letter, in milliseconds.
+const deadLetterPause = 1000
+
+// makeDeadLetter starts dead-lettering the message of lease n. The message's key stays blocked
+// until the dead letter is stored, so that later messages cannot overtake it.
+func (d *Dispatcher) makeDeadLetter(c *groupDispatchState, n uint32, why DeadLetterReason) {
+	switch {
+	case c.stream:
+		d.settleLease(c, n, causeSettled)
+		return
+	case !d.m.settings.DeadLetters:
+		d.settleLease(c, n, causeDeadLetter)
+		return
+	}
+	s := d.leases.at(n)
+	m := s.member
+	d.leases.clearDeadline(n)
+	d.leases.unlink(n)
+	c.update(m)
+	c.deadLetterHolder.groupState = c
+	d.leases.link(n, &c.deadLetterHolder)
+	s.state, s.reason = leaseDeadLettering, why
+	c.deadLetters = append(c.deadLetters, n)
+}
+
+// sendDeadLetters passes the queued dead letters of a group to the sink.
+func (d *Dispatcher) sendDeadLetters(c *groupDispatchState) error {
+	for i, n := range c.deadLetters {
+		s := d.leases.at(n)
+		s.state = leaseDeadLettering
+		if c.contains(s.offset) { // purged, or dropped by retention
+			d.settleLease(c, n, causeDeadLetter)
+			continue
+		}
+		l := &d.deadLetter
+		time, err := d.read(&c.retryLocation, s.offset, &l.Message)
+		if err != nil {
+			c.deadLetters = c.deadLetters[:copy(c.deadLetters, c.deadLetters[i:])]
+			return err
+		}
+		l.Token, l.Group, l.Offset, l.Time, l.Count, l.Reason = d.leases.token(n), c.name, s.offset, time, s.count, s.reason
+		d.sink.DeadLetter(l)
+	}
+	c.deadLetters = c.deadLetters[:0]
+	return nil
+}
+
+// DeadLetterStored records that a dead letter was stored, and settles the original message.
+func (d *Dispatcher) DeadLetterStored(t LeaseToken) bool {
+	n := d.lookup(t, leaseDeadLettering)
+	if n == 0 {
+		return false
+	}
+	d.settleLease(d.leases.at(n).member.groupState, n, causeDeadLetter)
+	return true
+}
+
+// DeadLetterFailed records that a dead letter could not be stored. It is retried after the backoff,
+// or after one second if that is longer.
+func (d *Dispatcher) DeadLetterFailed(t LeaseToken, now int64) bool {
+	n := d.lookup(t, leaseDeadLettering)
+	if n == 0 {
+		return false
+	}
+	s := d.leases.at(n)
+	s.state = leaseStalled
+	due := now + max(deadLetterPause, d.m.settings.backoff(s.count))
+	s.member.groupState.waiting.push(dispatchTimer{due: due, item: s.pendingDelivery, ref: n, kind: waitDeadLetter})
+	return true
+}
+
+const (
+	// maxSpans is the maximum number of offset ranges in a settle command. Further ranges go into
+	// the next command.
+	maxSpans = 8192
+	// trimPause is the minimum time, in milliseconds, between two proposals that only trigger
+	// MaxAge retention.
+	trimPause = 1000
+)
+
+// Proposal appends to dst a settle command for the messages settled since the previous call. It
+// returns nil if there is nothing to propose. more is true if further settlements remain for
+// another call.
+//
+// The Dispatcher already treats these messages as settled, so the caller must retry the command
+// until it is committed or leadership ends. The command is idempotent.
+func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool) {
+	d.sync()
+	sections, room := 0, maxSpans
+	for _, c := range d.groups {
+		for why := range c.done {
+			if len(c.done[why]) > 0 && room > 0 {
+				c.done[why] = mergeSpans(c.done[why])
+				room -= min(room, len(c.done[why]))
+				sections++
+			}
+		}
+	}
+	if due, ok := d.m.retentionDue(); sections == 0 && (!ok || due > now || now < d.trimmed+trimPause) {
+		return nil, false
+	} else if ok && due <= now {
+		d.trimmed = now
+	}
+	dst = appendSettleHead(dst, now, sections)
+	room = maxSpans
+	for _, c := range d.groups {
+		for why := range c.done {
+			spans := c.done[why]
+			if len(spans) == 0 {
+				continue
+			}
+			if room == 0 {
+				return dst, true
+			}
+			n := min(room, len(spans))
+			dst = appendSettleSection(dst, c.number, settleCause(why), spans[:n])
+			room -= n
+			c.done[why] = spans[:copy(spans, spans[n:])]
+			more = more || n < len(spans)
+		}
+	}
+	return dst, more
+}
+
+// mergeSpans sorts spans and merges adjacent or overlapping ones, in place.
+func mergeSpans(spans []offsetRange) []offsetRange {
+	if len(spans) < 2 {
+		return spans
+	}
+	slices.SortFunc(spans, func(a, b offsetRange) int {
+		switch {
+		case a.lo < b.lo:
+			return -1
+		case a.lo > b.lo:
+			return 1
+		}
+		return 0
+	})
+	out := spans[:1]
+	for _, s := range spans[1:] {
+		if last := &out[len(out)-1]; s.lo <= last.hi {
+			last.hi = max(last.hi, s.hi)
+		} else {
+			out = append(out, s)
+		}
+	}
+	return out
+}

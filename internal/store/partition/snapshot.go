@@ -1,0 +1,299 @@
+package partition
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// snapshotVersion is the format version that Snapshot writes. Restore also reads the earlier
+// versions: version 1 has no dedupOriginTable, and versions 1 and 2 have no set of removed
+// messages.
+const snapshotVersion = 3
+
+// snapshotVersionPending has the layout of version 3, and is written after AppendCountPending.
+const snapshotVersionPending = 4
+
+// ErrSnapshot is returned by Restore for data that is not a valid snapshot.
+var ErrSnapshot = errors.New("queue: malformed snapshot")
+
+// ErrNewerSnapshot is returned by Restore for a snapshot that a newer version wrote. It wraps
+// ErrSnapshot.
+var ErrNewerSnapshot = fmt.Errorf("%w: it was written by a newer version of Millrace", ErrSnapshot)
+
+// Snapshot appends the encoded state to dst. The encoding is deterministic: machines that applied
+// the same commands produce the same bytes, even if one of them was restored from a snapshot along
+// the way.
+//
+// The format, described in docs/format-queue.md, is independent of the in-memory layout. For
+// example, a partially dropped run is encoded from its first remaining message.
+func (m *Machine) Snapshot(dst []byte) []byte {
+	if m.pending.enabled {
+		dst = append(dst, snapshotVersionPending)
+	} else {
+		dst = append(dst, snapshotVersion)
+	}
+	dst = m.settings.append(dst)
+	for _, n := range []uint64{uint64(m.now), m.start, m.end - m.start, m.nextID, m.dropped} {
+		dst = binary.AppendUvarint(dst, n)
+	}
+	dst = m.appendRuns(dst)
+	dst = binary.AppendUvarint(dst, uint64(len(m.groups)))
+	for _, g := range m.groups {
+		dst = g.append(dst, m.end)
+	}
+	dst = binary.AppendUvarint(dst, uint64(m.dedup.len()))
+	last := int64(0)
+	for i := range m.dedup.len() {
+		e := m.dedup.at(i)
+		dst = append(dst, e.id[:]...)
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, e.offset), uint64(e.time-last))
+		last = e.time
+	}
+	dst = m.origins.append(dst)
+	dst = m.removed.append(dst, m.end)
+	for _, g := range m.groups {
+		dst = binary.AppendUvarint(dst, uint64(m.now-g.active))
+	}
+	return m.settings.appendMore(dst)
+}
+
+// appendRuns encodes the offset index from the start offset on. It writes no count of offsetRun
+// values, because the decoder reads them until they cover all messages.
+func (m *Machine) appendRuns(dst []byte) []byte {
+	if m.start == m.end {
+		return dst
+	}
+	r := m.head.run
+	r.trim(m.start)
+	dst = r.append(dst, &offsetRun{first: m.start})
+	return m.index.appendAfter(dst, &m.head)
+}
+
+func (g *consumerGroup) append(dst []byte, end uint64) []byte {
+	stream := byte(0)
+	if g.stream {
+		stream = 1
+	}
+	dst = append(binary.AppendUvarint(dst, g.id), stream)
+	dst = wire.AppendBytes(wire.AppendBytes(dst, g.name), string(g.filter))
+	dst = binary.AppendUvarint(dst, g.floor)
+	for _, n := range g.done {
+		dst = binary.AppendUvarint(dst, n)
+	}
+	return g.settledOffsets.append(dst, end)
+}
+
+// append encodes the number of settled offsets above the floor, followed by a (gap, length) pair
+// for each settled range.
+func (s *settledOffsets) append(dst []byte, end uint64) []byte {
+	dst = binary.AppendUvarint(dst, s.n)
+	at := s.floor
+	for left := s.n; left > 0; {
+		lo := s.next(at, end, true)
+		hi := s.next(lo, end, false)
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, lo-at), hi-lo)
+		left -= hi - lo
+		at = hi
+	}
+	return dst
+}
+
+// Restore replaces the state with a snapshot that was taken after the log entry at index was
+// applied. Empty data restores the empty state. If data is invalid, Restore returns ErrSnapshot or
+// ErrNewerSnapshot and leaves the state unchanged. It does not retain data.
+func (m *Machine) Restore(index uint64, data []byte) error {
+	fresh := New()
+	if len(data) > 0 {
+		d := wire.Decoder{Rest: data}
+		version := d.Byte()
+		if version > snapshotVersionPending {
+			return ErrNewerSnapshot
+		}
+		if version == 0 {
+			return ErrSnapshot
+		}
+		fresh.decode(&d)
+		if version > 1 {
+			fresh.origins.decode(&d, fresh.end)
+		}
+		if version > 2 {
+			fresh.removed.decode(&d, fresh)
+			fresh.checkRemoved(&d)
+		}
+		for _, g := range fresh.groups {
+			g.active = fresh.now
+			if version > 2 {
+				g.active -= d.Number()
+			}
+			if g.active < 0 {
+				d.Fail()
+			}
+		}
+		if version > 2 { // earlier snapshot versions have no additional settings
+			fresh.settings.decodeMore(&d)
+		}
+		if !d.Done() {
+			return ErrSnapshot
+		}
+		fresh.pending.enabled = version >= snapshotVersionPending
+		fresh.recountPending()
+	}
+	fresh.applied = index
+	fresh.configVersion = m.configVersion + 1
+	*m = *fresh
+	return nil
+}
+
+func (m *Machine) decode(d *wire.Decoder) {
+	m.settings.decode(d)
+	m.now, m.start = d.Number(), uint64(d.Number())
+	messages := uint64(d.Number())
+	m.nextID, m.dropped = d.Uvarint(), d.Uvarint()
+	m.removed.floor = m.start
+	if m.now > maxTime || m.start > maxSetting || messages > maxSetting || m.nextID == 0 {
+		d.Fail()
+	}
+	m.decodeRuns(d, messages)
+	for n := d.Count(8 + int(causes)); n > 0 && !d.Bad; n-- {
+		g := &consumerGroup{}
+		g.decode(d, m)
+		if len(m.groups) > 0 && m.groups[len(m.groups)-1].id >= g.id || m.names[g.name] != nil {
+			d.Fail()
+		}
+		m.add(g)
+	}
+	last := int64(0)
+	for n := d.Count(18); n > 0 && !d.Bad; n-- {
+		var id DedupID
+		copy(id[:], d.Take(16))
+		offset := d.Uvarint()
+		last += d.Number()
+		if _, known := m.dedup.find(id); known || last < 0 || last > m.now || offset >= m.end || id == (DedupID{}) {
+			d.Fail()
+			return
+		}
+		m.dedup.add(id, offset, last)
+	}
+}
+
+// checkRemoved fails the decoder unless every group has settled every removed message.
+func (m *Machine) checkRemoved(d *wire.Decoder) {
+	for at := m.removed.next(m.start, m.end, true); at < m.end && !d.Bad; {
+		to := m.removed.next(at, m.end, false)
+		for _, g := range m.groups {
+			if g.settledOffsets.next(at, to, false) != to {
+				d.Fail()
+			}
+		}
+		at = m.removed.next(to, m.end, true)
+	}
+}
+
+// decodeRuns validates the encoded offset index and copies its bytes into memory, one page at a
+// time.
+func (m *Machine) decodeRuns(d *wire.Decoder, messages uint64) {
+	x := &m.index
+	x.reset(m.start)
+	m.end = m.start // the partition stays empty until the whole index is decoded
+	end := m.start + messages
+	for r := &x.last; r.end() < end && !d.Bad; {
+		p, used := x.grow(), 0
+		for r.end() < end && used+maxRun <= pageSize {
+			n := r.readNext(d.Rest[used:])
+			if n == 0 || r.end() > end || r.time > m.now {
+				d.Fail()
+				return
+			}
+			used += n
+			m.bytes += r.bytes
+		}
+		p.used = uint16(copy(p.data[:], d.Take(uint64(used))))
+	}
+	if messages > 0 && !d.Bad {
+		m.head, m.end = x.find(m.start), end
+	}
+}
+
+// readNext is like decode, but validates b. It replaces the run with its successor and returns the
+// encoded length, or 0 if b does not start with a valid run.
+func (r *offsetRun) readNext(b []byte) int {
+	if len(b) == 0 || b[0]&^(runMany|runApart|runInner) != 0 {
+		return 0
+	}
+	flags, at, bad := b[0], 1, false
+	// Called often at startup, so one- and two-byte values are decoded inline.
+	next := func() uint64 {
+		if at+1 < len(b) {
+			if v := uint64(b[at]); v < 0x80 {
+				at++
+				return v
+			} else if w := uint64(b[at+1]); w-1 < 0x7f {
+				at += 2
+				return v&0x7f | w<<7
+			}
+		}
+		v, n := wire.Uvarint(b[at:])
+		at, bad = at+n, bad || n == 0
+		return v
+	}
+	var count, apart, command, pos uint64 = 1, 1, 0, 0
+	if flags&runMany != 0 {
+		count = next()
+	}
+	if flags&runApart != 0 {
+		apart, command = next(), next()
+	}
+	if flags&runInner != 0 {
+		pos = next()
+	}
+	later, bytes := next(), next()
+	switch {
+	case bad, count == 0, count > MaxBatch, pos > MaxBatch-count, command > math.MaxUint32, bytes > maxSetting:
+		return 0
+	case flags&runMany != 0 && count == 1, flags&runInner != 0 && pos == 0, flags&runApart != 0 && apart == 1 && command == 0:
+		return 0
+	case apart > maxSetting, r.index > maxSetting, later > maxTime:
+		return 0
+	case apart == 0 && (command < uint64(r.command) || command == uint64(r.command) && pos < uint64(r.pos)+uint64(r.count)):
+		return 0 // these messages do not come after the previous ones in the log
+	}
+	r.first, r.count, r.index, r.command, r.pos = r.end(), uint32(count), r.index+apart, uint32(command), uint32(pos)
+	r.time, r.bytes = r.time+int64(later), bytes
+	return at
+}
+
+func (g *consumerGroup) decode(d *wire.Decoder, m *Machine) {
+	g.id = d.Uvarint()
+	stream := d.Byte()
+	g.stream = stream == 1
+	g.name, g.filter, g.floor = d.Text(), []byte(d.Text()), d.Uvarint()
+	for i := range g.done {
+		g.done[i] = d.Uvarint()
+	}
+	if d.Bad || g.id == 0 || g.id >= m.nextID || stream > 1 || g.name == "" || len(g.name) > maxGroupName ||
+		!validFilter(g.filter) || len(g.filter) == 0 || g.floor < m.start || g.floor > m.end {
+		d.Fail()
+		return
+	}
+	g.settledOffsets.decode(d, m)
+}
+
+// decode decodes the output of append. The floor must already be set.
+func (s *settledOffsets) decode(d *wire.Decoder, m *Machine) {
+	at := s.floor
+	for left := d.Uvarint(); left > 0; {
+		gap, size := d.Uvarint(), d.Uvarint()
+		if d.Bad || gap == 0 || size == 0 || size > left || gap > m.end-at || size > m.end-at-gap {
+			d.Fail()
+			return
+		}
+		lo := at + gap
+		at = lo + size
+		s.set(offsetRange{lo, at}, &m.pool)
+		left -= size
+	}
+}

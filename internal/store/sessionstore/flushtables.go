@@ -1,0 +1,177 @@
+package sessionstore
+
+import (
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Writing tables.
+//
+// An applied command is already durable in the log, so it does not have to reach Pebble promptly.
+// Machines buffer their commands. Once StoreOptions.FlushThreshold bytes are buffered, a goroutine
+// writes the commands of all shards to tables, one shard at a time. The batches are large enough
+// that Pebble sorts and writes each one as a table, without inserting its keys into a memtable. A
+// shard's commands and its applied index go into the same batch, so a crash between two batches is
+// safe.
+
+const (
+	// memTable is the size of Pebble's memtable in bytes. Batches of at least half this size bypass
+	// the memtable.
+	memTable = 4 << 20
+	// batchSize is the size in bytes at which a batch is committed to Pebble.
+	batchSize = memTable / 2
+	// maxBufferFactor is the multiple of StoreOptions.FlushThreshold at which Machine.Commit
+	// blocks.
+	maxBufferFactor = 4
+)
+
+// addBuffered accounts for size bytes of newly applied commands. It starts writing tables when the
+// flush threshold is reached, and blocks while the buffer is full.
+func (s *Store) addBuffered(size int64) error {
+	g := &s.buffer
+	g.Lock()
+	defer g.Unlock()
+	g.size += size
+	if g.size >= s.flushThreshold && !g.writing && s.Err() == nil {
+		g.writing = true
+		// The goroutine exits when the buffer is below the threshold or the store fails.
+		s.writers.Go(s.writeTables)
+	}
+	for g.size >= maxBufferFactor*s.flushThreshold && s.Err() == nil && !s.writeFailure.isStopped() {
+		g.less.Wait()
+	}
+	return s.Err()
+}
+
+// isBacklogged reports whether table writes are failing and the buffer is at least half full. New
+// messages should then be rejected.
+func (s *Store) isBacklogged() bool {
+	if !s.writeFailure.isFailing() {
+		return false
+	}
+	s.buffer.Lock()
+	defer s.buffer.Unlock()
+	return s.buffer.size >= maxBufferFactor/2*s.flushThreshold
+}
+
+// writeTables calls Sync until the buffer is below the flush threshold or the store fails. It must
+// not return earlier, because Machine.Commit may be blocked on a full buffer.
+func (s *Store) writeTables() {
+	for enough := false; !enough; {
+		err := s.Sync()
+		s.buffer.Lock()
+		enough = err != nil || s.buffer.size < s.flushThreshold
+		s.buffer.writing = !enough
+		s.buffer.Unlock()
+	}
+}
+
+// batchCapacity returns the number of bytes to preallocate for the next batch.
+func (s *Store) batchCapacity() int {
+	s.buffer.Lock()
+	defer s.buffer.Unlock()
+	return int(min(s.buffer.size, batchSize)) * 5 / 4
+}
+
+// releaseBuffered subtracts size bytes of written commands from the buffer size and wakes blocked
+// callers of addBuffered.
+func (s *Store) releaseBuffered(size int64) {
+	s.buffer.Lock()
+	defer s.buffer.Unlock()
+	s.buffer.size -= size
+	s.buffer.less.Broadcast()
+}
+
+// Durable returns the index of the shard's last log entry whose effects are in tables on disk.
+// Entries up to that index may be deleted from the log.
+func (s *Store) Durable(shard int) uint64 { return s.flushed[shard].Load() }
+
+// Sync writes all applied commands to tables. When it returns nil, Durable covers at least the
+// entries applied before the call. An error is fatal for the store.
+func (s *Store) Sync() error {
+	s.flush.Lock()
+	defer s.flush.Unlock()
+	if err := s.Err(); err != nil {
+		return err
+	}
+	w := tableWriter{store: s}
+	s.machines[blobShard].unreferenced = s.blobs.drainUnreferenced()
+	// The state machine for blobs comes after the shards in this list, so every blob that a shard
+	// refers to is written too.
+	for _, m := range s.machines {
+		if err := w.add(m); err != nil {
+			return w.abort(err)
+		}
+	}
+	if err := w.commit(); err != nil {
+		return w.abort(err)
+	}
+	if !w.any {
+		return nil
+	}
+	if err := s.db.Flush(); err != nil {
+		return w.abort(fmt.Errorf("session store: failed to flush tables: %w", err))
+	}
+	for i, m := range s.machines {
+		s.flushed[i].Store(m.written)
+	}
+	return nil
+}
+
+// tableWriter holds the state of one Sync call, which writes the machines' buffered commands to
+// tables.
+type tableWriter struct {
+	store *Store
+	batch *pebble.Batch // nil if there is nothing to commit
+	size  int64         // bytes of buffered commands that batch covers
+	any   bool
+}
+
+// add writes the buffered commands of m to the batch, and commits the batch if it is large enough.
+func (w *tableWriter) add(m *Machine) error {
+	commands, size, index := m.drainApplied()
+	if index <= m.written && len(m.unreferenced) == 0 {
+		w.store.releaseBuffered(size) // an imported snapshot already covers these commands
+		return nil
+	}
+	if w.batch == nil {
+		w.batch = w.store.db.NewBatchWithSize(w.store.batchCapacity())
+	}
+	w.any = true
+	w.size += size
+	if err := m.write(w.batch, commands, index); err != nil {
+		return err
+	}
+	if w.batch.Len() >= batchSize {
+		return w.commit()
+	}
+	return nil
+}
+
+// commit commits the current batch to Pebble.
+func (w *tableWriter) commit() error {
+	if w.batch == nil {
+		return nil
+	}
+	err := w.batch.Commit(pebble.NoSync)
+	if e := w.batch.Close(); err == nil {
+		err = e
+	}
+	w.batch = nil
+	w.store.releaseBuffered(w.size)
+	w.size = 0
+	if err != nil {
+		return fmt.Errorf("session store: failed to commit a batch: %w", err)
+	}
+	return nil
+}
+
+// abort discards the current batch, marks the store as failed, and returns err.
+func (w *tableWriter) abort(err error) error {
+	if w.batch != nil {
+		_ = w.batch.Close() // the batch is being discarded
+	}
+	w.store.fail(err)
+	return err
+}

@@ -1,0 +1,312 @@
+package sessionstore
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"unique"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+)
+
+// LoadVisitor receives the contents of a shard when it is loaded.
+type LoadVisitor interface {
+	// Session receives one session. The visitor must call Keep on any message that it uses after
+	// the call. For a message delivered through a shared subscription,
+	// session.RareSubOptions.Source is the subscription's filter as a string.
+	Session(sid uint64, n *session.Snapshot) error
+	// Retained receives a retained message, which is valid only during the call. A message without
+	// a payload is a tombstone for a cleared topic. version is the version stored by Shard.Retain.
+	Retained(m *message.Message, version uint64) error
+	// Posted receives a message from the QoS 2 outbox, with its publisher's session number and
+	// packet identifier. The visitor must release the message. Messages with the same
+	// OutboxOrigin.Lane arrive in sequence order.
+	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message)
+}
+
+// Load passes the whole contents of the shard to v. It must be called once, before any caller other
+// than v appends to the shard. Call ShardSet.Loaded after loading the last shard.
+func (s *Shard) Load(v LoadVisitor) error {
+	l := &loader{shard: s, store: s.set.store, v: v}
+	steps := []struct {
+		kind  byte
+		visit func(key, value []byte) error
+	}{
+		{kindMessage, l.loadSharedMessage}, {kindSession, l.loadSessionPart}, {kindRetained, l.loadRetained},
+		{kindOrigin, l.loadDedupState}, {kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage},
+	}
+	for _, step := range steps {
+		if err := l.store.scan(s.machine, step.kind, step.visit); err != nil {
+			return fmt.Errorf("session store: failed to load shard %d (key kind %c): %w", s.index, step.kind, err)
+		}
+		if step.kind == kindSession {
+			if err := l.finish(); err != nil {
+				return fmt.Errorf("session store: failed to load shard %d: %w", s.index, err)
+			}
+		}
+	}
+	for _, m := range l.messages {
+		m.Release()
+	}
+	return nil
+}
+
+// loader reassembles the sessions and other contents of a shard from their keys.
+type loader struct {
+	shard    *Shard
+	store    *Store
+	v        LoadVisitor
+	messages map[uint64]*message.Message // messages shared by several sessions, by number
+
+	sid     uint64
+	current *session.Snapshot // session being loaded, or nil
+	items   []loadedMessage   // messages of the current session, sorted by number
+}
+
+// loadedMessage is an in-flight or queued message of the session being loaded.
+type loadedMessage struct {
+	session.SnapshotMessage
+	hint bool // the QoS 1 packet ID is only a hint, because it may have been reused
+}
+
+func decodeOwnedMessage(record []byte) (*message.Message, error) {
+	var m message.Message
+	if err := decodeRecord(record, &m); err != nil {
+		return nil, err
+	}
+	m.Author = unique.Make(m.Author).Value() // interned, since many messages have the same author
+	kept := m.Keep()
+	m.Return()
+	return kept, nil
+}
+
+func (l *loader) loadSharedMessage(key, value []byte) (err error) {
+	r := recordDecoder{wire.Decoder{Rest: key}}
+	n := r.uint64()
+	if err := r.end(); err != nil {
+		return err
+	}
+	var m *message.Message
+	if blob, ok := blobOf(value); ok {
+		m, err = l.shard.set.loadBlob(blob)
+	} else {
+		m, err = decodeOwnedMessage(value)
+	}
+	if err != nil {
+		return err
+	}
+	if l.messages == nil {
+		l.messages = map[uint64]*message.Message{}
+	}
+	l.messages[n] = m
+	return nil
+}
+
+func (l *loader) loadSessionPart(key, value []byte) error {
+	r := recordDecoder{wire.Decoder{Rest: key}}
+	sid, part := r.uint64(), r.Byte()
+	if r.Bad {
+		return errMalformed
+	}
+	if l.current == nil || sid != l.sid {
+		if err := l.finish(); err != nil {
+			return err
+		}
+		if part != partHead {
+			return fmt.Errorf("session %d has no header record: %w", sid, errMalformed)
+		}
+		l.sid = sid
+	}
+	switch part {
+	case partHead:
+		n, err := decodeHead(value)
+		l.current = n
+		return err
+	case partFilter:
+		sub := &session.Subscription{Filter: string(r.Rest)}
+		group, err := decodeOptions(value, &sub.SubOptions)
+		if err != nil {
+			return err
+		}
+		if group != "" {
+			sub.More = &session.RareSubOptions{Source: group}
+		}
+		l.current.Subscriptions = append(l.current.Subscriptions, sub)
+		return nil
+	case partReceived:
+		id := r.uint16()
+		l.current.Received = append(l.current.Received, id)
+		return r.end()
+	}
+	number := r.uint64()
+	if err := r.end(); err != nil {
+		return err
+	}
+	switch part {
+	case partAssigned:
+		return l.loadPacketID(number, value)
+	case partItem:
+		return l.loadItem(number, value)
+	}
+	return errMalformed
+}
+
+// loadPacketID loads the packet identifier and state of an outbound QoS 2 message. If the client
+// has not received the message yet, the message itself follows in a later key.
+func (l *loader) loadPacketID(number uint64, value []byte) error {
+	r := recordDecoder{wire.Decoder{Rest: value}}
+	o := session.SnapshotMessage{QoS: 2, Number: number, PacketID: r.uint16(), Released: r.Byte() == 1}
+	l.items = append(l.items, loadedMessage{SnapshotMessage: o})
+	return r.end()
+}
+
+func (l *loader) loadItem(number uint64, value []byte) error {
+	var o session.SnapshotMessage
+	record, shared, err := decodeItem(value, &o)
+	if err != nil {
+		return err
+	}
+	o.Number = number
+	if shared {
+		m, ok := l.messages[number]
+		if !ok {
+			return fmt.Errorf("message %d is referenced by a session but is missing", number)
+		}
+		o.Message = m.Keep()
+	} else if o.Message, err = decodeOwnedMessage(record); err != nil {
+		return err
+	}
+	i, ok := slices.BinarySearchFunc(l.items, number, func(e loadedMessage, n uint64) int {
+		return cmp.Compare(e.Number, n)
+	})
+	if ok { // a packet ID was assigned after the message was queued
+		o.PacketID = l.items[i].PacketID
+		l.items[i].SnapshotMessage = o
+		return nil
+	}
+	l.items = slices.Insert(l.items, i, loadedMessage{o, o.QoS == 1 && o.PacketID != 0})
+	return nil
+}
+
+// finish passes the current session, if there is one, to the visitor.
+func (l *loader) finish() error {
+	n := l.current
+	if n == nil {
+		return nil
+	}
+	l.splitMessages(n)
+	l.current, l.items = nil, l.items[:0]
+	if err := l.v.Session(l.sid, n); err != nil {
+		return fmt.Errorf("session %d: %w", l.sid, err)
+	}
+	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
+		for i := range list {
+			if m := list[i].Message; m != nil {
+				m.Release() // the visitor has its own reference if it needs one
+			}
+		}
+	}
+	return nil
+}
+
+// splitMessages sorts the session's messages into n.Inflight and n.Waiting. Stored QoS 2 packet
+// identifiers are always kept. A QoS 1 message has a stored identifier only if it was sent without
+// being queued first. It loses that identifier, and is queued, if an earlier QoS 1 message is still
+// queued or another message uses the identifier.
+func (l *loader) splitMessages(n *session.Snapshot) {
+	var used [1 << 10]uint64
+	taken := func(id uint16) bool { return used[id>>6]&(1<<(id&63)) != 0 }
+	take := func(id uint16) { used[id>>6] |= 1 << (id & 63) }
+	for i := range l.items {
+		if o := &l.items[i]; o.QoS == 2 && o.PacketID != 0 {
+			take(o.PacketID)
+		}
+	}
+	waits := false
+	for i := range l.items {
+		o := &l.items[i]
+		switch {
+		case o.Message == nil && !o.Released:
+			continue // the proposal that contained the message was rejected
+		case o.hint && (waits || taken(o.PacketID)):
+			o.PacketID = 0
+		case o.hint:
+			take(o.PacketID)
+		}
+		if o.PacketID != 0 {
+			n.Inflight = append(n.Inflight, o.SnapshotMessage)
+			continue
+		}
+		waits = waits || o.QoS == 1
+		n.Waiting = append(n.Waiting, o.SnapshotMessage)
+	}
+}
+
+func (l *loader) loadRetained(key, value []byte) error {
+	var m message.Message
+	version, err := decodeRetained(key, value, &m)
+	if err != nil {
+		return err
+	}
+	return l.v.Retained(&m, version)
+}
+
+func (l *loader) loadDedupState(key, value []byte) error {
+	r, q := recordDecoder{wire.Decoder{Rest: key}}, recordDecoder{wire.Decoder{Rest: value}}
+	from := outboxLaneID{int(r.Byte()), r.uint16()}
+	r.Check(from.shard < Shards)
+	l.shard.mu.Lock()
+	defer l.shard.mu.Unlock()
+	was := l.shard.mu.arrived.getOrCreate(from)
+	if len(r.Rest) > 0 {
+		was.seqs = append(was.seqs, r.uint64())
+	} else {
+		was.upTo = q.uint64()
+	}
+	r.Check(len(q.Rest) == 0 && !q.Bad)
+	return r.end()
+}
+
+func (l *loader) loadLane(key, value []byte) error {
+	r, q := recordDecoder{wire.Decoder{Rest: key}}, recordDecoder{wire.Decoder{Rest: value}}
+	number, last := r.uint16(), q.uint64()
+	l.shard.mu.Lock()
+	l.shard.lane(number).last = last
+	l.shard.mu.posted = max(l.shard.mu.posted, last)
+	l.shard.mu.Unlock()
+	r.Check(len(q.Rest) == 0 && !q.Bad)
+	return r.end()
+}
+
+func (l *loader) loadOutboxMessage(key, value []byte) error {
+	r := recordDecoder{wire.Decoder{Rest: key}}
+	p := l.shard.Origin(r.uint16(), r.uint64())
+	if err := r.end(); err != nil {
+		return err
+	}
+	if len(value) < outboxHead {
+		return errMalformed
+	}
+	m, err := decodeOutboxRecord(value[outboxHead:])
+	if err != nil {
+		return err
+	}
+	l.shard.mu.Lock()
+	lane := l.shard.lane(p.Lane)
+	lane.open = append(lane.open, p.Seq)
+	l.shard.mu.Unlock()
+	l.v.Posted(p, binary.BigEndian.Uint64(value), binary.BigEndian.Uint16(value[8:]), m)
+	return nil
+}
+
+// outboxHead is the size in bytes of the session number and packet identifier that precede a
+// message in the outbox.
+const outboxHead = 8 + 2
+
+func putOutboxHead(dst *[outboxHead]byte, c *command) {
+	binary.BigEndian.PutUint64(dst[:8], c.session)
+	binary.BigEndian.PutUint16(dst[8:], c.id)
+}

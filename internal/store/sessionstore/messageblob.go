@@ -1,0 +1,283 @@
+package sessionstore
+
+import (
+	"encoding/binary"
+	"fmt"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+)
+
+// Blobs.
+//
+// A message that is large, or that goes to sessions in many shards, is written once to a separate
+// blob log. The shards store only a reference to it.
+//
+//   - A reference is proposed only after the blob is on disk, so a crash never leaves a dangling
+//     reference in a log or a table.
+//   - References are counted in memory. Each copy of the reference in a shard counts until no
+//     session of that shard has the message. Each holder of a MessageBlob also counts, because it
+//     may store further references. The blob is deleted from the tables when the count reaches
+//     zero.
+//   - A blob is proposed in chunks, one or two at a time, so that a large message does not delay
+//     other writes.
+//   - Blobs are local to one node. Export inlines them, and any code that sends a shard's log to
+//     another node must do the same.
+
+// Logs is the number of logs on a standalone node: one per shard, followed by the blob log.
+const Logs = Shards + 1
+
+const (
+	// LocalMachine is the index of the first state machine used by the shards that NewLocal
+	// creates.
+	LocalMachine = Logs
+	// Machines is the total number of state machines in a Store, including the ones for NewLocal.
+	Machines = LocalMachine + topicShards
+)
+
+const (
+	blobShard = Shards
+	// chunkSize is the maximum size of a blob chunk in bytes.
+	chunkSize = 256 << 10
+)
+
+// MessageBlob is a reference-counted message that is stored once and shared by all shards. It is
+// safe for concurrent use.
+type MessageBlob struct {
+	set        *ShardSet
+	number     uint64
+	generation uint64 // sequence number of the blob log's proposal that holds the last chunk
+}
+
+// Blob stores m as a blob that any number of sessions can refer to. The caller must release the
+// result. Blob returns nil in a cluster, where each shard's log must be self-contained.
+func (ss *ShardSet) Blob(m *message.Message) *MessageBlob {
+	if ss.shared {
+		return nil
+	}
+	record := appendRecord(make([]byte, 0, m.Size()+64), m, 0)
+	s := ss.Shard(blobShard)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b := &MessageBlob{set: ss, number: s.mu.next}
+	s.mu.next++
+	ss.store.blobs.hold(b.number)
+	for part := uint64(0); b.generation == 0; part++ {
+		n := min(len(record), chunkSize)
+		p := s.mu.open
+		p.essential = true // must not be rejected, because shards will refer to the blob
+		p.data = appendOp(p.data, opBlob, b.number, part)
+		p.data = appendSized(p.data, func(dst []byte) []byte { return append(dst, record[:n]...) })
+		var w CommitWaiters
+		if record = record[n:]; len(record) == 0 {
+			b.generation, w.First = p.generation, b
+		}
+		s.afterAppend(p, w)
+	}
+	s.flushLocked()
+	return b
+}
+
+// Expect implements CommitWaiter. It holds a reference to the blob until the last chunk has been
+// applied.
+func (b *MessageBlob) Expect() { b.Hold() }
+
+// Done implements CommitWaiter.
+func (b *MessageBlob) Done(uint64, error) (again bool) {
+	b.Release()
+	return false
+}
+
+// Hold adds a reference to the blob. It does nothing if the blob is nil.
+func (b *MessageBlob) Hold() {
+	if b != nil {
+		b.set.store.blobs.hold(b.number)
+	}
+}
+
+// Release drops a reference to the blob. It does nothing if the blob is nil.
+func (b *MessageBlob) Release() {
+	if b != nil {
+		b.set.store.blobs.release(b.number)
+	}
+}
+
+// appendReference appends a message record that refers to a blob.
+func appendReference(dst []byte, blob uint64) []byte {
+	return binary.AppendUvarint(append(dst, recordBlob), blob)
+}
+
+// blobOf returns the number of the blob that a record refers to. ok is false if the record is not a
+// blob reference.
+func blobOf(record []byte) (blob uint64, ok bool) {
+	if len(record) == 0 || record[0] != recordBlob {
+		return 0, false
+	}
+	r := recordDecoder{wire.Decoder{Rest: record[1:]}}
+	blob = r.Uvarint()
+	return blob, r.end() == nil
+}
+
+// messageBlobRefCounts holds the reference count of each blob.
+type messageBlobRefCounts struct {
+	mu sync.Mutex
+	// count is nil until startup has found all references, so that no blob is deleted too early.
+	count        map[uint64]int32
+	unreferenced map[uint64]struct{} // blobs with no references that may still be in tables
+}
+
+func (r *messageBlobRefCounts) hold(blob uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.count[blob]++
+}
+
+func (r *messageBlobRefCounts) release(blob uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.count == nil {
+		return
+	}
+	if r.count[blob]--; r.count[blob] == 0 {
+		delete(r.count, blob)
+		r.unreferenced[blob] = struct{}{}
+	}
+}
+
+// releaseAll drops the blob references of a rejected proposal.
+func (r *messageBlobRefCounts) releaseAll(proposal []byte) {
+	s, err := parse(proposal)
+	var c command
+	for ok := err == nil; ok; {
+		if _, ok, err = s.next(&c); ok && err == nil && c.op == opMessage {
+			if blob, is := blobOf(c.body); is {
+				r.release(blob)
+			}
+		}
+	}
+}
+
+// drainUnreferenced removes and returns the set of blobs that can be deleted. All of their chunks
+// have been applied.
+func (r *messageBlobRefCounts) drainUnreferenced() map[uint64]struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.unreferenced) == 0 {
+		return nil
+	}
+	gone := r.unreferenced
+	r.unreferenced = map[uint64]struct{}{}
+	return gone
+}
+
+// countBlobs initializes the blob reference counts from the shards' state machines. Every log must
+// have been applied and written to tables.
+func (s *Store) countBlobs() {
+	r := &s.blobs
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.count, r.unreferenced = map[uint64]int32{}, map[uint64]struct{}{}
+	for _, m := range s.machines[:Shards] {
+		for _, blob := range m.blobs {
+			r.count[blob]++
+		}
+	}
+	for blob := range s.machines[blobShard].refs {
+		if r.count[blob] == 0 {
+			r.unreferenced[blob] = struct{}{}
+		}
+	}
+}
+
+func appendChunkKey(dst []byte, blob uint64, part uint16) []byte {
+	dst = appendNumber(append(dst, blobShard, kindMessage), blob)
+	return binary.BigEndian.AppendUint16(dst, part)
+}
+
+// storeChunk stores one chunk of a blob, unless the blob is already unreferenced.
+func (m *Machine) storeChunk(c *command, buf []byte) {
+	m.highest = max(m.highest, c.number)
+	if _, gone := m.unreferenced[c.number]; !gone {
+		m.refs[c.number]++
+		m.set(appendChunkKey(buf, c.number, c.id), c.body)
+	}
+}
+
+// removeBlobs deletes the unreferenced blobs from the tables.
+func (m *Machine) removeBlobs() {
+	for blob := range m.unreferenced {
+		for part := range m.refs[blob] {
+			m.remove(appendChunkKey(m.key[:0], blob, uint16(part)))
+		}
+		delete(m.refs, blob)
+	}
+	m.unreferenced = nil
+}
+
+// readBlob reads the chunks of a blob and returns the reassembled message record.
+func readBlob(db pebble.Reader, blob uint64) (record []byte, err error) {
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: appendChunkKey(nil, blob, 0), UpperBound: appendChunkKey(nil, blob+1, 0)})
+	if err != nil {
+		return nil, err
+	}
+	for it.First(); it.Valid() && err == nil; it.Next() {
+		var v []byte
+		v, err = it.ValueAndErr()
+		record = append(record, v...)
+	}
+	if e := it.Error(); err == nil {
+		err = e
+	}
+	if e := it.Close(); err == nil {
+		err = e
+	}
+	if err == nil && len(record) == 0 {
+		err = fmt.Errorf("message blob %d is missing", blob)
+	}
+	return record, err
+}
+
+// loadedMessageBlobs caches the blobs read during startup, so that sessions in all shards share one
+// copy of each message.
+type loadedMessageBlobs struct {
+	mu       sync.Mutex
+	messages map[uint64]*message.Message
+}
+
+// loadBlob returns the message stored in a blob. The caller must release it.
+func (ss *ShardSet) loadBlob(number uint64) (*message.Message, error) {
+	l := &ss.loading
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if m := l.messages[number]; m != nil {
+		return m.Keep(), nil
+	}
+	record, err := readBlob(ss.store.db, number)
+	if err != nil {
+		return nil, err
+	}
+	m, err := decodeOwnedMessage(record)
+	if err != nil {
+		return nil, err
+	}
+	if l.messages == nil {
+		l.messages = map[uint64]*message.Message{}
+	}
+	l.messages[number] = m
+	return m.Keep(), nil
+}
+
+// Loaded must be called after all shards are loaded. It releases the blob cache; sessions keep
+// their own references to the messages.
+func (ss *ShardSet) Loaded() {
+	l := &ss.loading
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, m := range l.messages {
+		m.Release()
+	}
+	l.messages = nil
+}

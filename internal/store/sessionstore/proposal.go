@@ -1,0 +1,131 @@
+package sessionstore
+
+import (
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// CommitWaiter is notified when commands are on disk or have failed.
+type CommitWaiter interface {
+	// Expect is called when the waiter is added to a proposal. Each call is followed by one call to
+	// Done. Expect runs under the shard's lock and must only update a counter.
+	Expect()
+	// Done reports the outcome of a proposal: nil, ErrFull or another error. generation is the
+	// proposal's sequence number in its shard. Done is called once per Expect on a goroutine of the
+	// log, and must not block.
+	//
+	// Essential commands, such as deletions, are retried after a rejection. To be notified of the
+	// retry's outcome, return true; Done is then called again without another Expect.
+	Done(generation uint64, err error) (again bool)
+}
+
+// CommitWaiters holds up to two waiters for one command. Either may be nil.
+type CommitWaiters struct {
+	First, Second CommitWaiter
+	// MayDelay is true if no acknowledgement depends on the command being durable, or if the caller
+	// flushes it later. The command may then be delayed for up to lingerTime to be batched with
+	// other commands, which saves the fixed cost of a proposal.
+	MayDelay bool
+	// Interleaved tells Shard.Keep that further sessions may receive the message after other
+	// messages have been stored. They then still share one copy per proposal.
+	Interleaved bool
+}
+
+// proposal is a batch of a shard's commands that is proposed to the log as a unit. The proposals of
+// a shard are numbered consecutively by generation.
+type proposal struct {
+	shard      *Shard
+	generation uint64
+	data       []byte
+	waiters    []CommitWaiter
+	essential  bool // if true, accepted on a full disk and retried after a rejection
+	// The blob log's proposal that must be on disk first; 0 if no blob is needed.
+	blobGeneration uint64
+
+	last        storedMessage // the most recently appended message
+	interleaved interleavedMessages
+}
+
+// proposals is a pool of completed proposals, shared by all shards.
+var proposals = sync.Pool{New: func() any { return new(proposal) }}
+
+// recycle returns the proposal to the pool, unless its buffers have grown large.
+func (p *proposal) recycle() {
+	if cap(p.data) > 64<<10 || cap(p.waiters) > 1024 {
+		return
+	}
+	clear(p.waiters)
+	*p = proposal{data: p.data[:0], waiters: p.waiters[:0]}
+	proposals.Put(p)
+}
+
+// headerSize is the length of an empty proposal.
+const headerSize = 1
+
+func (p *proposal) empty() bool { return len(p.data) == headerSize && len(p.waiters) == 0 }
+
+// releaseLast drops the proposal's reference to the most recently appended message.
+func (p *proposal) releaseLast() {
+	if p.last.m != nil {
+		p.last.m.Release()
+		p.last.m = nil
+	}
+}
+
+// clear appends a command that clears the retained message of a topic; see Shard.Clear.
+func (p *proposal) clear(topic []byte, version uint64) {
+	if version == 0 {
+		p.data = append(p.data, opClear)
+	} else {
+		p.data = appendOp(p.data, opCleared, version)
+	}
+	p.data = wire.AppendBytes(p.data, topic)
+}
+
+// addWaiter registers w with the proposal, unless w is nil or is one of the last two registered
+// waiters.
+func (p *proposal) addWaiter(w CommitWaiter) {
+	if w == nil {
+		return
+	}
+	for _, last := range p.waiters[max(0, len(p.waiters)-2):] {
+		if last == w {
+			return
+		}
+	}
+	w.Expect()
+	p.waiters = append(p.waiters, w)
+}
+
+// Proposed implements ProposalWaiter.
+func (p *proposal) Proposed(err error) { p.shard.handleOutcome(p, err) }
+
+// failAsLost reports ErrLost to the proposal's waiters. It does not recycle the proposal, because
+// the last goroutine that appended to it may still read it.
+func (p *proposal) failAsLost() {
+	p.shard.set.pending.Add(-int64(len(p.data)))
+	for _, w := range p.waiters {
+		w.Done(p.generation, ErrLost)
+	}
+}
+
+// essentialCommands returns the encoded commands that must be retried after the proposal was
+// rejected; see command.isEssential.
+func (p *proposal) essentialCommands() []byte {
+	s, err := parse(p.data)
+	if err != nil {
+		return nil
+	}
+	var kept []byte
+	var c command
+	for {
+		raw, ok, err := s.next(&c)
+		if err != nil || !ok {
+			return kept
+		}
+		if c.isEssential() {
+			kept = append(kept, raw...)
+		}
+	}
+}

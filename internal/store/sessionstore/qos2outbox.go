@@ -1,0 +1,467 @@
+package sessionstore
+
+import (
+	"encoding/binary"
+	"hash/fnv"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+)
+
+// OutboxOrigin is the position of a QoS 2 message in the outbox of its publisher's shard. The
+// outbox is divided into lanes: ordered sequences of messages, one for each event loop. The
+// position accompanies the message during routing, so that destinations can detect duplicates. It
+// is not safe for concurrent use.
+type OutboxOrigin struct {
+	Shard int
+	Lane  uint16
+	Seq   uint64 // sequence number, starting at 1
+	Floor uint64 // lowest sequence number that may be routed again; see Shard.Floor
+	Term  uint64 // Raft term of the shard's owner; see Shard.Term
+
+	outbox *Shard         // local shard that has the outbox; nil if it is on another node
+	pinned []heldProposal // shards whose proposals stay open until Arrive
+}
+
+// Origin returns the position of a message in this shard's outbox. lane identifies the event loop
+// that routes the message, and seq is its sequence number.
+func (s *Shard) Origin(lane uint16, seq uint64) OutboxOrigin {
+	return OutboxOrigin{Shard: s.index, Lane: lane, Seq: seq, Term: s.Term, outbox: s}
+}
+
+// Closed reports whether the message's outbox is in a local shard that has been closed. The next
+// node to open the shard routes the message again. That can be this node in the same Raft term, for
+// example after a failed handover.
+func (o *OutboxOrigin) Closed() bool { return o.outbox != nil && o.outbox.Closed() }
+
+// Copy returns the same outbox position, without the proposals that the original holds open. It
+// returns the zero value for a nil receiver.
+func (o *OutboxOrigin) Copy() OutboxOrigin {
+	if o == nil {
+		return OutboxOrigin{}
+	}
+	return OutboxOrigin{Shard: o.Shard, Lane: o.Lane, Seq: o.Seq, Floor: o.Floor, Term: o.Term, outbox: o.outbox}
+}
+
+// OfGroup returns the position that deduplicates the message's delivery to a shared subscription
+// group, identified by its full filter. It differs from the original position because a session can
+// receive the message both directly and through the group. The new Lane is a hash of the filter and
+// the original Lane. The original Lane is included because Floor is only valid within one lane.
+func (o *OutboxOrigin) OfGroup(filter string) OutboxOrigin {
+	h := fnv.New32a()
+	_, _ = h.Write([]byte{byte(o.Lane), byte(o.Lane >> 8)})
+	_, _ = h.Write([]byte(filter))
+	of := o.Copy()
+	of.Lane = groupLanes | uint16(h.Sum32()%groupLanes)
+	return of
+}
+
+// groupLanes is the lowest OutboxOrigin.Lane value used for deliveries to shared subscription
+// groups; see OfGroup. Values below willLane identify event loops.
+const groupLanes = 1 << 15
+
+// willLane is the OutboxOrigin.Lane of the wills that are in no outbox; see NewWillOrigin.
+const willLane = groupLanes - 1
+
+// NewWillOrigin returns a position for a will message that is in no outbox, so that each shard
+// accepts the will once, even across a change of owner. number must be unique in the cluster and
+// not 0. Shards may forget the wills with numbers below floor. Unlike an outbox message, a will
+// that arrives below the floor is accepted.
+//
+// The position requires feature.WillOrigins.
+func NewWillOrigin(number, floor uint64) OutboxOrigin {
+	return OutboxOrigin{Lane: willLane, Seq: number, Floor: floor}
+}
+
+// InOutbox reports whether the position belongs to a message that an outbox routes again after a
+// failure. It returns false for the zero value and for a result of NewWillOrigin.
+func (o *OutboxOrigin) InOutbox() bool { return o.Seq != 0 && o.Lane != willLane }
+
+// heldProposal is a shard whose proposal is held open while a message is being added to it.
+type heldProposal struct {
+	s         *Shard
+	written   bool // the message is written to this shard, now or earlier
+	duplicate bool // the shard has seen the message before
+}
+
+// Post stores an inbound QoS 2 message and its packet identifier in the outbox, from which the
+// message is routed. lane identifies the event loop that routes it. Post returns the message's
+// sequence number and the proposal's generation. All lanes share one counter, so sequence numbers
+// reflect the publish order even if a client moves between event loops.
+func (s *Shard) Post(w CommitWaiters, sid uint64, id uint16, lane uint16, m *message.Message) (seq, generation uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	seq = s.post(sid, id, lane, m)
+	p := s.mu.open
+	s.markEssential(p, m, true)
+	s.afterAppend(p, w)
+	return seq, p.generation
+}
+
+// post appends the command for Post. The caller must hold mu and must call afterAppend next.
+func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message) (seq uint64) {
+	s.sealIfNoSpace(m)
+	l := s.lane(lane)
+	s.mu.posted++
+	seq = s.mu.posted
+	l.last, l.open = seq, append(l.open, seq)
+	p := s.mu.open
+	p.data = appendOp(p.data, opOutbox, uint64(lane), seq, sid, uint64(id))
+	stamped := s.set.stampsAllowed != nil && s.set.stampsAllowed()
+	p.data = appendSized(p.data, func(b []byte) []byte { return appendOutboxRecord(b, m, stamped) })
+	return seq
+}
+
+// SkipLostSequences moves the outbox to a new range of 2^48 sequence numbers for each quorum repair
+// of the shard. A repair can lose messages that destinations have already seen. If their numbers
+// were reused, new messages would be discarded as duplicates.
+func (s *Shard) SkipLostSequences(repairs uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.posted = max(s.mu.posted, repairs<<48)
+}
+
+// AllowStamps makes outboxes store each message's publish time (Message.Stamp) whenever allowed
+// returns true. Without that time, a message recovered from the outbox would be delivered again to
+// a subscription that has already replayed it from the history. AllowStamps must be called before
+// the set is used.
+func (ss *ShardSet) AllowStamps(allowed func() bool) { ss.stampsAllowed = allowed }
+
+// appendOutboxRecord encodes an outbox message, preceded by its publish time (Message.Stamp) if
+// stamped is true.
+func appendOutboxRecord(dst []byte, m *message.Message, stamped bool) []byte {
+	if stamped && m.Stamp != 0 {
+		dst = binary.AppendUvarint(append(dst, versioned), uint64(m.Stamp))
+	}
+	return appendRecord(dst, m, m.Sender)
+}
+
+// decodeOutboxRecord decodes the output of appendOutboxRecord. The message does not alias b, and
+// the caller must release it.
+func decodeOutboxRecord(b []byte) (*message.Message, error) {
+	var stamp message.NodeTimestamp
+	if len(b) > 0 && b[0] == versioned {
+		r := recordDecoder{wire.Decoder{Rest: b[1:]}}
+		if stamp = message.NodeTimestamp(r.Uvarint()); r.Bad || stamp == 0 {
+			return nil, errMalformed
+		}
+		b = r.Rest
+	}
+	m, err := decodeOwnedMessage(b)
+	if err == nil {
+		m.Stamp = stamp
+	}
+	return m, err
+}
+
+// WillID is the packet identifier used for will messages in the outbox.
+const WillID = 1
+
+// PostWill atomically moves a session's will message to the outbox, so the next shard owner finds
+// it either in the session or in the outbox. head is the session header without the will. An outbox
+// entry needs a session and a packet identifier, so PostWill uses WillID and a new, otherwise
+// unused session number, which it returns as from.
+func (s *Shard) PostWill(w CommitWaiters, sid uint64, head *session.Snapshot, lane uint16, m *message.Message) (from, seq, generation uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	from = s.mu.next
+	s.mu.next++
+	seq = s.post(from, WillID, lane, m)
+	p := s.mu.open
+	s.markEssential(p, m, true) // a will cannot be rejected
+	p.data = appendOp(p.data, opReleasePacketID, from, WillID)
+	p.data = appendHeadOf(p.data, sid, head)
+	s.afterAppend(p, w)
+	return from, seq, p.generation
+}
+
+// outboxLane is the part of a shard's outbox that one event loop routes, in sequence order.
+type outboxLane struct {
+	last uint64 // last sequence number used in this lane
+	// open lists, in ascending order, the sequence numbers of the messages that may still be in the
+	// outbox and so may be routed again.
+	open []uint64
+}
+
+// lane returns the outboxLane with the given number, creating it if needed. The caller must hold
+// mu.
+func (s *Shard) lane(number uint16) *outboxLane {
+	l := s.mu.lanes[number]
+	if l == nil {
+		l = new(outboxLane)
+		s.mu.lanes[number] = l
+	}
+	return l
+}
+
+// SkipEarlierSequences advances the outbox past the sequence numbers that it could have used before
+// now, in Unix milliseconds, at 64 messages per millisecond. A shard that was restored from a
+// backup or recovered may not know all of them, and destinations would discard a reused number as a
+// duplicate. It leaves the top 16 bits unchanged.
+func (s *Shard) SkipEarlierSequences(now int64) {
+	const low = 1<<48 - 1
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.posted = max(s.mu.posted, s.mu.posted&^low|uint64(max(0, now))<<6&low)
+}
+
+// Sent removes a message from the outbox. Call it once the message is on disk at all of its
+// destinations.
+func (s *Shard) Sent(p *OutboxOrigin) {
+	w := &outboxRemovalWaiter{s, p.Lane, p.Seq}
+	s.appendCommand(CommitWaiters{First: w}, func(q *proposal) { q.data = appendOp(q.data, opSent, uint64(p.Lane), p.Seq) })
+}
+
+// Reject removes a message from the outbox and frees its packet identifier atomically. This
+// prevents a later shard owner from routing a message that its publisher may consider rejected. The
+// caller must call Sent afterward.
+func (s *Shard) Reject(w CommitWaiters, at *OutboxOrigin, sid uint64, id uint16) {
+	s.appendCommand(w, func(p *proposal) {
+		p.data = appendOp(appendOp(p.data, opSent, uint64(at.Lane), at.Seq), opReleasePacketID, sid, uint64(id))
+	})
+}
+
+// outboxRemovalWaiter calls Vacate once the removal of a message from the outbox is on disk.
+type outboxRemovalWaiter struct {
+	s    *Shard
+	lane uint16
+	seq  uint64
+}
+
+// Expect implements CommitWaiter.
+func (w *outboxRemovalWaiter) Expect() {}
+
+// Done implements CommitWaiter.
+func (w *outboxRemovalWaiter) Done(_ uint64, err error) (again bool) {
+	if err == nil {
+		w.s.Vacate(w.lane, w.seq)
+	}
+	return err != nil
+}
+
+// Vacate records that the outbox message at the given position will not be routed again, which lets
+// Floor advance. Call it if the log rejected the command from Post.
+func (s *Shard) Vacate(lane uint16, seq uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l := s.lane(lane)
+	if i, ok := slices.BinarySearch(l.open, seq); ok {
+		l.open = slices.Delete(l.open, i, i+1)
+	}
+}
+
+// Floor returns the lowest sequence number that may be routed again, including after a crash. It
+// covers one lane of the outbox, that is, the messages of one event loop.
+func (s *Shard) Floor(lane uint16) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l := s.lane(lane)
+	if len(l.open) > 0 {
+		return l.open[0]
+	}
+	return l.last + 1
+}
+
+// pin keeps the open proposal from being sealed until at.Arrive is called, and records that the
+// message is written to this shard. It does nothing if at is nil. The caller must hold mu.
+func (s *Shard) pin(at *OutboxOrigin) {
+	if at != nil {
+		at.pin(s).written = true
+		s.mu.open.essential = true // the node has already accepted the message for delivery
+	}
+}
+
+// pin returns the heldProposal for shard s, and pins the shard's open proposal on first use. The
+// caller must hold the shard's mutex.
+func (o *OutboxOrigin) pin(s *Shard) *heldProposal {
+	i := slices.IndexFunc(o.pinned, func(p heldProposal) bool { return p.s == s })
+	if i < 0 {
+		i = len(o.pinned)
+		o.pinned = append(o.pinned, heldProposal{s: s})
+		s.mu.pins++
+	}
+	return &o.pinned[i]
+}
+
+// outboxLaneID identifies one ordered sequence of outbox messages: a shard and an
+// OutboxOrigin.Lane.
+type outboxLaneID struct {
+	shard int
+	lane  uint16
+}
+
+// laneDedupState records which messages of one outboxLaneID a shard has already seen or does not
+// need.
+type laneDedupState struct {
+	upTo   uint64   // all sequence numbers up to and including this one are seen
+	seqs   []uint64 // further sequence numbers seen, in ascending order
+	pruned int      // number of entries pruned from seqs but not yet from the tables
+}
+
+// pruneBatchSize is the number of pruned sequence numbers that triggers their deletion from the
+// tables.
+const pruneBatchSize = 256
+
+// dedupByLane holds the deduplication state for each sequence of outbox messages. A nil map is
+// valid for lookups.
+type dedupByLane map[outboxLaneID]*laneDedupState
+
+// getOrCreate returns the deduplication state for the given outboxLaneID, creating it if needed.
+func (l dedupByLane) getOrCreate(lane outboxLaneID) *laneDedupState {
+	a := l[lane]
+	if a == nil {
+		a = new(laneDedupState)
+		l[lane] = a
+	}
+	return a
+}
+
+// contains reports whether the message at the given position has been seen.
+func (l dedupByLane) contains(at *OutboxOrigin) bool {
+	a := l[outboxLaneID{at.Shard, at.Lane}]
+	return a != nil && a.contains(at)
+}
+
+// containsLater reports whether a message with the same Shard and Lane and a higher sequence number
+// has been seen.
+func (l dedupByLane) containsLater(at *OutboxOrigin) bool {
+	a := l[outboxLaneID{at.Shard, at.Lane}]
+	return a != nil && len(a.seqs) > 0 && at.Seq < a.seqs[len(a.seqs)-1]
+}
+
+// contains reports whether the message at the given position has been seen. Messages below the
+// highest OutboxOrigin.Floor received count as seen, because they have reached all destinations.
+// Such a message can still arrive from a failed or stalled node after the new shard owner has sent
+// it. This does not apply to wills that are in no outbox, whose floor is only an estimate.
+func (s *laneDedupState) contains(at *OutboxOrigin) bool {
+	_, here := slices.BinarySearch(s.seqs, at.Seq)
+	return here || at.Seq <= s.upTo && at.InOutbox()
+}
+
+// add records a message that has not been seen before, and prunes the sequence numbers below
+// at.Floor.
+func (s *laneDedupState) add(at *OutboxOrigin) {
+	i, _ := slices.BinarySearch(s.seqs, at.Seq)
+	s.seqs = slices.Insert(s.seqs, i, at.Seq)
+	if at.Floor > s.upTo+1 {
+		below, _ := slices.BinarySearch(s.seqs, at.Floor)
+		s.seqs = slices.Delete(s.seqs, 0, below)
+		s.upTo, s.pruned = at.Floor-1, s.pruned+below
+	}
+}
+
+// appendSeen appends the command that marks an outbox position as seen by this shard. The caller
+// must hold mu.
+func (s *Shard) appendSeen(at *OutboxOrigin) {
+	p, from := s.mu.open, outboxLaneID{at.Shard, at.Lane}
+	if !s.set.exact {
+		upTo := at.Seq
+		if was := s.mu.arrived[from]; was != nil {
+			upTo = max(upTo, was.upTo)
+		}
+		p.data = appendOp(p.data, opOrigin, uint64(at.Shard), uint64(at.Lane), upTo)
+		return
+	}
+	was, floor := s.mu.arrived.getOrCreate(from), uint64(0)
+	if was.pruned >= pruneBatchSize {
+		was.pruned, floor = 0, was.upTo+1
+	}
+	p.data = appendOp(p.data, opPassed, uint64(at.Shard), uint64(at.Lane), at.Seq, floor)
+}
+
+// Repeated reports whether the shard has already seen the message, or is receiving another copy of
+// it right now. If so, the waiter passed to Arrive is notified once that copy is on disk. In a
+// cluster, returning false also marks the message as seen, so that concurrent copies count as
+// duplicates.
+func (s *Shard) Repeated(at *OutboxOrigin) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.IndexFunc(at.pinned, func(p heldProposal) bool { return p.s == s }); i >= 0 {
+		return at.pinned[i].duplicate
+	}
+	if s.deliveredLocked(at) {
+		return true
+	}
+	if s.set.exact {
+		s.mu.arrived.getOrCreate(outboxLaneID{at.Shard, at.Lane}).add(at)
+		at.pin(s) // concurrent duplicates must wait until this copy is on disk
+	}
+	return false
+}
+
+// QoS2DedupCache records in memory which outbox messages were delivered, for as long as they may be
+// sent again. It serves subscribers whose state does not survive a restart. It is safe for
+// concurrent use.
+type QoS2DedupCache struct {
+	mu    sync.Mutex
+	lanes dedupByLane // guarded by mu
+}
+
+// Add records a message. It returns false if the message is a duplicate or is stale.
+//
+// A message is stale if a later message with the same Shard and Lane has been recorded. Every shard
+// owner sends such messages in order, starting with the oldest one that may be undelivered. A
+// message that arrives after a later one was therefore published before the current subscribers
+// subscribed.
+func (s *QoS2DedupCache) Add(at *OutboxOrigin) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.lanes.contains(at) || at.Lane < groupLanes && s.lanes.containsLater(at) {
+		return false
+	}
+	if s.lanes == nil {
+		s.lanes = dedupByLane{}
+	}
+	s.lanes.getOrCreate(outboxLaneID{at.Shard, at.Lane}).add(at)
+	return true
+}
+
+// Has reports whether Add has recorded the message.
+func (s *QoS2DedupCache) Has(at *OutboxOrigin) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lanes.contains(at)
+}
+
+// Delivered reports whether the shard has already seen the message. Unlike Repeated, it never marks
+// the message as seen. If it returns true, the waiter passed to Arrive is notified once the earlier
+// copy is on disk.
+func (s *Shard) Delivered(at *OutboxOrigin) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.deliveredLocked(at)
+}
+
+// deliveredLocked implements Delivered. The caller must hold mu.
+func (s *Shard) deliveredLocked(at *OutboxOrigin) bool {
+	if !s.mu.arrived.contains(at) {
+		return false
+	}
+	s.pin(at)
+	at.pin(s).duplicate = true
+	return true
+}
+
+// Arrive finishes routing the message and releases the proposals that were held open for it. Each
+// shard that received the message records the outbox position in the same proposal as the message.
+// For each such shard, Arrive calls waiter to get the CommitWaiter to notify when that proposal is
+// on disk. That CommitWaiter must not be in use elsewhere yet.
+func (o *OutboxOrigin) Arrive(waiter func(*Shard) CommitWaiter) {
+	for _, p := range o.pinned {
+		s := p.s
+		s.mu.Lock()
+		s.mu.pins--
+		if p.written {
+			s.appendSeen(o)
+			s.afterAppend(s.mu.open, CommitWaiters{First: waiter(s)})
+		} else {
+			// Holding the proposal open may have delayed other commands.
+			s.set.markDirty(s.index, false)
+		}
+		s.mu.Unlock()
+	}
+	o.pinned = nil
+}

@@ -1,0 +1,407 @@
+package sessionstore
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// errMalformed is returned by every decoder for invalid input.
+var errMalformed = errors.New("session store: malformed record")
+
+// Flags of a message record.
+const (
+	recordQoS     = 0x03
+	recordRetain  = 0x04
+	recordExpires = 0x08
+	recordProps   = 0x10
+	recordSender  = 0x20
+	recordBlob    = 0x40 // the record is a blob reference; the blob number follows
+	recordAuthor  = 0x80 // an author follows; valid only with recordSender
+)
+
+// appendRecord encodes a message. Pass m.Sender as sender if the message has yet to be routed or
+// may be delivered to new subscriptions, which need it for No Local. Otherwise pass 0. A message
+// with an author is always stored with its sender.
+func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
+	if sender == 0 && m.Author != "" {
+		sender = m.Sender
+	}
+	flags := m.QoS & recordQoS
+	if m.Retain {
+		flags |= recordRetain
+	}
+	if m.Expires != 0 {
+		flags |= recordExpires
+	}
+	if len(m.Props) > 0 {
+		flags |= recordProps
+	}
+	if sender != 0 {
+		flags |= recordSender
+	}
+	if sender != 0 && m.Author != "" {
+		flags |= recordAuthor
+	}
+	dst = append(dst, flags)
+	if m.Expires != 0 {
+		dst = binary.AppendUvarint(dst, uint64(m.Expires))
+	}
+	if sender != 0 {
+		dst = binary.AppendUvarint(dst, sender)
+	}
+	if flags&recordAuthor != 0 {
+		dst = wire.AppendBytes(dst, m.Author)
+	}
+	dst = wire.AppendBytes(dst, m.Topic)
+	if len(m.Props) > 0 {
+		dst = wire.AppendBytes(dst, m.Props)
+	}
+	return append(dst, m.Payload...)
+}
+
+// decodeRecord decodes a message record into m. The slices of m point into b.
+func decodeRecord(b []byte, m *message.Message) error {
+	r := recordDecoder{wire.Decoder{Rest: b}}
+	flags := r.Byte()
+	m.QoS, m.Retain, m.Expires, m.Props, m.Sender, m.Author = flags&recordQoS, flags&recordRetain != 0, 0, nil, 0, ""
+	if flags&recordExpires != 0 {
+		at := r.Uvarint()
+		r.Check(at != 0 && at <= math.MaxInt64)
+		m.Expires = int64(at)
+	}
+	if flags&recordSender != 0 {
+		m.Sender = r.Limited(1<<message.SenderBits - 1)
+		r.Check(m.Sender != 0)
+	}
+	if flags&recordAuthor != 0 {
+		m.Author = r.Text()
+		r.Check(m.Author != "" && m.Sender != 0)
+	}
+	m.Topic = r.Bytes()
+	if flags&recordProps != 0 {
+		m.Props = r.Bytes()
+		r.Check(len(m.Props) > 0)
+	}
+	r.Check(len(m.Topic) > 0 && m.QoS < 3 && flags&recordBlob == 0)
+	if r.Bad {
+		return errMalformed
+	}
+	m.Payload = r.Rest
+	return nil
+}
+
+// versioned is the marker byte before the version of a retained message or the publish time of an
+// outbox message. It cannot be confused with the start of a record, because it encodes the invalid
+// QoS 3.
+const versioned = recordQoS
+
+// versionHead returns the version prefix for a retained message's record. A prefix without a record
+// is a tombstone. On a standalone node, the version is 0 and the prefix is empty.
+func versionHead(version uint64) []byte {
+	if version == 0 {
+		return nil
+	}
+	return binary.AppendUvarint([]byte{versioned}, version)
+}
+
+// decodeRetained decodes a retained message into m and returns its version. The slices of m point
+// into topic and b. For a tombstone, m has no payload.
+func decodeRetained(topic, b []byte, m *message.Message) (version uint64, err error) {
+	if len(b) > 0 && b[0] == versioned {
+		r := recordDecoder{wire.Decoder{Rest: b[1:]}}
+		version = r.Uvarint()
+		if r.Bad || version == 0 {
+			return 0, errMalformed
+		}
+		if b = r.Rest; len(b) == 0 {
+			*m = message.Message{Topic: topic, Retain: true}
+			return version, nil
+		}
+	}
+	if err = decodeRecord(b, m); err == nil && string(m.Topic) != string(topic) {
+		err = fmt.Errorf("retained message is stored under the wrong topic: %w", errMalformed)
+	}
+	return version, err
+}
+
+// Flags in the first byte of an item. An item is a session's entry for one in-flight or queued
+// message.
+const (
+	itemQoS    = 0x03
+	itemRetain = 0x04
+	itemShared = 0x08 // the message is stored separately, under its message number
+	itemID     = 0x10 // a packet identifier follows
+	itemIDs    = 0x20 // subscription identifiers follow
+	itemSource = 0x40 // the filter of a shared subscription follows
+)
+
+// appendItem encodes the delivery options of a message. source is the filter of the shared
+// subscription through which the message was delivered, or "".
+func appendItem(dst []byte, o *session.SnapshotMessage, source string) []byte {
+	at := len(dst)
+	dst = append(dst, o.QoS&itemQoS)
+	if o.Retain {
+		dst[at] |= itemRetain
+	}
+	if o.PacketID != 0 {
+		dst[at] |= itemID
+		dst = binary.BigEndian.AppendUint16(dst, o.PacketID)
+	}
+	switch {
+	case o.More != nil && len(o.More.IDs) > 0:
+		dst[at] |= itemIDs
+		dst = binary.AppendUvarint(dst, uint64(len(o.More.IDs)))
+		for _, id := range o.More.IDs {
+			dst = binary.AppendUvarint(dst, uint64(id))
+		}
+	case o.ID != 0:
+		dst[at] |= itemIDs
+		dst = binary.AppendUvarint(append(dst, 1), uint64(o.ID))
+	}
+	if source != "" {
+		dst[at] |= itemSource
+		dst = wire.AppendBytes(dst, source)
+	}
+	return dst
+}
+
+// decodeItem decodes the delivery options of an item into o and returns the remaining bytes. These
+// are the message record, unless shared is true.
+func decodeItem(b []byte, o *session.SnapshotMessage) (rest []byte, shared bool, err error) {
+	r := recordDecoder{wire.Decoder{Rest: b}}
+	flags := r.Byte()
+	*o = session.SnapshotMessage{QoS: flags & itemQoS, Retain: flags&itemRetain != 0}
+	if flags&itemID != 0 {
+		o.PacketID = r.uint16()
+		r.Check(o.PacketID != 0)
+	}
+	var ids []uint32
+	if flags&itemIDs != 0 {
+		ids = r.identifiers()
+	}
+	var source string
+	if flags&itemSource != 0 {
+		source = r.Text()
+		r.Check(source != "")
+	}
+	r.Check(o.QoS == 1 || o.QoS == 2)
+	r.Check(flags&^(itemQoS|itemRetain|itemShared|itemID|itemIDs|itemSource) == 0)
+	if r.Bad {
+		return nil, false, errMalformed
+	}
+	if len(ids) == 1 {
+		o.ID, ids = ids[0], nil
+	}
+	if ids != nil || source != "" {
+		o.More = &session.RareSubOptions{IDs: ids}
+		if source != "" {
+			o.More.Source = source
+		}
+	}
+	return r.Rest, flags&itemShared != 0, nil
+}
+
+// identifiers reads a non-empty list of subscription identifiers.
+func (r *recordDecoder) identifiers() []uint32 {
+	n := r.Uvarint()
+	if r.Check(n > 0 && n <= uint64(len(r.Rest))); r.Bad {
+		return nil
+	}
+	ids := make([]uint32, 0, n)
+	for range n {
+		id := r.Uvarint()
+		r.Check(id > 0 && id <= maxSubscriptionID)
+		ids = append(ids, uint32(id))
+	}
+	return ids
+}
+
+// maxSubscriptionID is the largest subscription identifier that MQTT 5.0 allows (section
+// 3.8.2.1.2).
+const maxSubscriptionID = 268_435_455
+
+// Bits of subscription options.
+const (
+	optQoS             = 0x03
+	optNoLocal         = 0x04
+	optAsPublished     = 0x08
+	optHandling        = 0x30
+	optHandlingShift   = 4
+	optRetainedPending = 0x40 // some retained messages have not been sent to the subscription yet
+)
+
+// appendOptions encodes the options of a subscription. group is the consumer group of a queue
+// subscription, or "". o.Retained is true if some retained messages have not been sent to the
+// subscription yet.
+func appendOptions(dst []byte, o *session.SubOptions, group string) []byte {
+	b := o.QoS&optQoS | o.RetainHandling<<optHandlingShift&optHandling
+	if o.NoLocal {
+		b |= optNoLocal
+	}
+	if o.RetainAsPublished {
+		b |= optAsPublished
+	}
+	if o.Retained {
+		b |= optRetainedPending
+	}
+	return append(binary.AppendUvarint(append(dst, b), uint64(o.ID)), group...)
+}
+
+func decodeOptions(b []byte, o *session.SubOptions) (group string, err error) {
+	r := recordDecoder{wire.Decoder{Rest: b}}
+	bits := r.Byte()
+	id := r.Uvarint()
+	*o = session.SubOptions{
+		QoS: bits & optQoS, RetainHandling: bits & optHandling >> optHandlingShift, NoLocal: bits&optNoLocal != 0,
+		RetainAsPublished: bits&optAsPublished != 0, Retained: bits&optRetainedPending != 0, ID: uint32(id),
+	}
+	r.Check(o.QoS < 3 && o.RetainHandling < 3 && bits < 2*optRetainedPending && id <= maxSubscriptionID)
+	if r.Bad {
+		return "", errMalformed
+	}
+	return string(r.Rest), nil
+}
+
+// Flags of a session header.
+const (
+	headWill      = 0x01
+	headRetain    = 0x02 // the will message's retain flag
+	headHasExpiry = 0x04 // the will message has an expiry interval
+	headQoS       = 0x18 // the will message's QoS
+	headQoSShift  = 3
+	headAuthor    = 0x20 // the will message's author follows
+)
+
+// levelBridge is the bit in the protocol level byte that marks a bridge, as in CONNECT.
+const levelBridge = 0x80
+
+// levelUser is the bit in the protocol level byte that indicates a username after the client
+// identifier.
+const levelUser = 0x40
+
+// levelToken is the bit in the protocol level byte that indicates a connection token after the
+// username. It requires feature.Reattach.
+const levelToken = 0x20
+
+// appendHead encodes a session header, which is the session without its subscriptions, messages and
+// packet identifiers.
+func appendHead(dst []byte, n *session.Snapshot) []byte {
+	w := n.Will
+	var flags byte
+	if w != nil {
+		flags = headWill | w.QoS<<headQoSShift&headQoS
+		if w.Retain {
+			flags |= headRetain
+		}
+		if w.HasExpiry {
+			flags |= headHasExpiry
+		}
+		if w.Author != "" {
+			flags |= headAuthor
+		}
+	}
+	level := byte(n.Version)
+	if n.Bridge {
+		level |= levelBridge
+	}
+	if n.User != "" {
+		level |= levelUser
+	}
+	if n.Token != 0 {
+		level |= levelToken
+	}
+	dst = append(dst, flags, level)
+	dst = binary.AppendUvarint(dst, uint64(n.Expiry))
+	dst = binary.AppendUvarint(dst, uint64(n.EndsAt))
+	dst = wire.AppendBytes(dst, n.ClientID)
+	if n.User != "" {
+		dst = wire.AppendBytes(dst, n.User)
+	}
+	if n.Token != 0 {
+		dst = binary.BigEndian.AppendUint64(dst, n.Token)
+	}
+	if w == nil {
+		return dst
+	}
+	dst = binary.AppendUvarint(dst, uint64(n.WillAt))
+	dst = binary.AppendUvarint(dst, uint64(w.Delay))
+	dst = binary.AppendUvarint(dst, uint64(w.Expiry))
+	if w.Author != "" {
+		dst = wire.AppendBytes(dst, w.Author)
+	}
+	dst = wire.AppendBytes(dst, w.Topic)
+	dst = wire.AppendBytes(dst, w.Props)
+	return append(dst, w.Payload...)
+}
+
+// decodeHead decodes a session header. The result does not alias b.
+func decodeHead(b []byte) (*session.Snapshot, error) {
+	r := recordDecoder{wire.Decoder{Rest: b}}
+	flags, level := r.Byte(), r.Byte()
+	version := mqtt.Version(level &^ (levelBridge | levelUser | levelToken))
+	n := &session.Snapshot{Version: version, Bridge: level&levelBridge != 0, Expiry: uint32(r.Limited(session.Never)), EndsAt: r.Number()}
+	n.ClientID = r.Text()
+	if level&levelUser != 0 {
+		n.User = r.Text()
+		r.Check(n.User != "")
+	}
+	if level&levelToken != 0 {
+		n.Token = r.uint64()
+		r.Check(n.Token != 0)
+	}
+	r.Check(version >= mqtt.V31 && version <= mqtt.V5)
+	if flags&headWill == 0 {
+		r.Check(flags == 0)
+		return n, r.end()
+	}
+	w := &session.Will{
+		QoS: flags & headQoS >> headQoSShift, Retain: flags&headRetain != 0, HasExpiry: flags&headHasExpiry != 0,
+	}
+	n.WillAt = r.Number()
+	w.Delay, w.Expiry = uint32(r.Limited(math.MaxUint32)), uint32(r.Limited(math.MaxUint32))
+	if flags&headAuthor != 0 {
+		w.Author = r.Text()
+		r.Check(w.Author != "")
+	}
+	w.Topic, w.Props = slices.Clone(r.Bytes()), slices.Clone(r.Bytes())
+	r.Check(len(w.Topic) > 0 && w.QoS < 3 && flags < 2*headAuthor)
+	if r.Bad {
+		return nil, errMalformed
+	}
+	w.Payload = slices.Clone(r.Rest)
+	n.Will = w
+	return n, nil
+}
+
+// recordDecoder decodes stored keys and values.
+type recordDecoder struct{ wire.Decoder }
+
+// end returns errMalformed if decoding failed or unread bytes remain.
+func (r *recordDecoder) end() error {
+	if !r.Done() {
+		return errMalformed
+	}
+	return nil
+}
+
+func (r *recordDecoder) uint16() uint16 {
+	if b := r.Take(2); b != nil {
+		return binary.BigEndian.Uint16(b)
+	}
+	return 0
+}
+
+func (r *recordDecoder) uint64() uint64 {
+	if b := r.Take(8); b != nil {
+		return binary.BigEndian.Uint64(b)
+	}
+	return 0
+}

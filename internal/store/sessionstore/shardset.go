@@ -1,0 +1,306 @@
+package sessionstore
+
+import (
+	"context"
+	"log/slog"
+	"math/bits"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// ShardSet holds the shards of a node. It is safe for concurrent use.
+type ShardSet struct {
+	store  *Store
+	log    *slog.Logger
+	logs   func(shard int) ShardLog
+	first  int             // index of the Machine of shard 0
+	shared bool            // the shards are replicated in a cluster; see NewShared
+	lost   func(shard int) // called when a shard closes because a proposal's outcome is unknown
+	// exact is true if outbox messages can arrive from other nodes, out of order or repeatedly.
+	// Shards then record every sequence number that they have seen, not only the highest.
+	exact  bool
+	shards [Logs]atomic.Pointer[Shard] // nil if not open on this node; the last is the blob log
+	// Most recent result of Prepare for each shard, open or not.
+	latest [Shards]atomic.Pointer[Shard]
+
+	dirty     atomic.Uint64 // bit mask of the shards with commands in their open proposal
+	due       atomic.Uint64 // bit mask of the dirty shards that must be flushed without delay
+	aged      atomic.Uint64 // bit mask of the shards that have been dirty since the last flushAged
+	lingering atomic.Bool   // the timer for flushAged is running
+	blocked   atomic.Uint64 // bit mask of the shards that wait for a blob
+	loading   loadedMessageBlobs
+	pending   atomic.Int64 // bytes in sealed proposals that have not completed
+	full      func() bool  // see WatchDisk; nil if the disk is not watched
+	// longest is the maximum proposal size, or 0 for no limit. sealSize is the size at which a
+	// proposal is sealed. Both are in bytes; see LimitProposals.
+	longest, sealSize int
+	scarce            func() bool  // reports whether disk space is low; see LimitGrowth
+	growth            int64        // bytes that Grow allows while disk space is low
+	grown             atomic.Int64 // bytes requested from Grow since disk space became low
+
+	stampsAllowed func() bool // see AllowStamps; nil means never
+}
+
+// NewShardSet returns the shards of a standalone node. All logs must have been applied, and the
+// store must have been synced. logs returns the log of a shard; logs(Shards) returns the blob log.
+func NewShardSet(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *ShardSet {
+	t := &ShardSet{store: store, log: log, logs: logs, sealSize: maxSealSize}
+	store.countBlobs()
+	for i := range t.shards {
+		t.open(i)
+	}
+	return t
+}
+
+// NewLocal returns the shards for the retained messages that a cluster node stores only locally, in
+// addition to the replicated shards from NewShared. They use the state machines starting at
+// LocalMachine.
+func NewLocal(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *ShardSet {
+	t := &ShardSet{store: store, log: log, logs: logs, first: LocalMachine, exact: true, sealSize: maxSealSize}
+	for i := range topicShards {
+		t.open(i)
+	}
+	return t
+}
+
+// NewShared returns the shard set of a cluster node. No shard is open initially; each is served by
+// the node that leads its log. The callback lost is called when a shard is closed because a
+// proposal's outcome is unknown. It runs before that proposal's waiters are notified, and must not
+// block.
+func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lost func(shard int)) *ShardSet {
+	return &ShardSet{store: store, log: log, logs: logs, shared: true, exact: true, lost: lost, sealSize: maxSealSize}
+}
+
+// Prepare creates the given shards in a set from NewShared. This node must lead their logs and have
+// applied them. The caller then calls Shard.Load and Shard.Open on each.
+//
+// If one of the shards was closed recently, its log may still commit proposals that Load must see,
+// so Prepare waits for them to complete. Prepare must not be called concurrently.
+func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error) {
+	tick := time.NewTicker(time.Millisecond)
+	defer tick.Stop()
+	for slices.ContainsFunc(numbers, func(i int) bool { return !ss.latest[i].Load().Ended() }) {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+	if err := ss.store.Sync(); err != nil {
+		return nil, err
+	}
+	shards := make([]*Shard, len(numbers))
+	for k, i := range numbers {
+		shards[k] = ss.newShard(i)
+		ss.latest[i].Store(shards[k])
+	}
+	return shards, nil
+}
+
+// Open makes a shard from Prepare available through ShardSet.Shard. It returns false if the shard
+// has been closed in the meantime.
+func (s *Shard) Open() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.lost {
+		return false
+	}
+	s.set.shards[s.index].Store(s)
+	s.flushLocked() // propose the commands appended during Load
+	return true
+}
+
+func (ss *ShardSet) open(i int) { ss.shards[i].Store(ss.newShard(i)) }
+
+func (ss *ShardSet) newShard(i int) *Shard {
+	m := ss.store.machines[ss.first+i]
+	s := &Shard{set: ss, index: i, machine: ss.first + i, log: ss.logs(i)}
+	ss.store.flush.Lock()
+	s.mu.next, s.mu.lanes, s.mu.arrived = m.highest+1, map[uint16]*outboxLane{}, dedupByLane{}
+	ss.store.flush.Unlock()
+	s.openProposal(1, 0)
+	return s
+}
+
+// Shard returns shard number i, or nil if it is not open on this node. Use ShardOf or TopicShard to
+// compute the number.
+func (ss *ShardSet) Shard(i int) *Shard { return ss.shards[i].Load() }
+
+// Latest returns the most recent instance of shard i from Prepare, whether it is loading, open or
+// closed. It returns nil if the shard was never prepared.
+func (ss *ShardSet) Latest(i int) *Shard { return ss.latest[i].Load() }
+
+// Shards returns the shards that are open on this node.
+func (ss *ShardSet) Shards() (list []*Shard) {
+	for i := range Shards {
+		if s := ss.Shard(i); s != nil {
+			list = append(list, s)
+		}
+	}
+	return list
+}
+
+// Restored frees the deduplication state once the outbox messages recovered at startup have been
+// routed. It does nothing in a cluster, where duplicates can arrive at any time.
+func (ss *ShardSet) Restored() {
+	for i := range ss.shards {
+		if s := ss.Shard(i); s != nil && !ss.exact {
+			s.mu.Lock()
+			s.mu.arrived = nil
+			s.mu.Unlock()
+		}
+	}
+}
+
+// Shared reports whether the shards are replicated in a cluster; see NewShared.
+func (ss *ShardSet) Shared() bool { return ss.shared }
+
+// lingerTime is the maximum delay of a command with CommitWaiters.MayDelay set. It is long enough
+// that a client that connects, receives its queued messages and disconnects causes one proposal
+// instead of three.
+const lingerTime = 50 * time.Millisecond
+
+// markDirty records that a shard has commands to propose. If rests is true, they are flushed within
+// lingerTime; otherwise the next FlushDue flushes them.
+func (ss *ShardSet) markDirty(shard int, rests bool) {
+	bit := uint64(1) << shard
+	if ss.dirty.Load()&bit == 0 {
+		ss.dirty.Or(bit)
+	}
+	if !rests {
+		if ss.due.Load()&bit == 0 {
+			ss.due.Or(bit)
+		}
+	} else {
+		ss.startLingerTimer()
+	}
+}
+
+// startLingerTimer schedules a call to flushAged, unless one is already scheduled.
+func (ss *ShardSet) startLingerTimer() {
+	if !ss.lingering.Load() && !ss.lingering.Swap(true) {
+		time.AfterFunc(lingerTime/2, func() { // flushes once, then returns
+			ss.flushAged()
+			if ss.lingering.Store(false); ss.dirty.Load() != 0 {
+				ss.startLingerTimer()
+			}
+		})
+	}
+}
+
+// flushAged proposes the commands of the shards that have stayed dirty since the previous call. A
+// shard with regular traffic thus needs no extra proposals for its delayed commands.
+func (ss *ShardSet) flushAged() {
+	mask := ss.aged.Load()
+	ss.aged.Store(ss.dirty.And(^mask) &^ mask)
+	ss.flush(mask)
+}
+
+// FlushDue proposes the commands of every shard that has at least one command that must not be
+// delayed.
+func (ss *ShardSet) FlushDue() {
+	if ss.due.Load() == 0 {
+		return
+	}
+	mask := ss.due.Swap(0)
+	ss.dirty.And(^mask)
+	ss.aged.And(^mask)
+	ss.flush(mask)
+}
+
+// FlushDirty proposes the appended commands of all shards, including commands that may be delayed.
+func (ss *ShardSet) FlushDirty() {
+	if ss.dirty.Load() != 0 {
+		ss.flush(ss.dirty.Swap(0))
+	}
+}
+
+func (ss *ShardSet) flush(mask uint64) {
+	for ; mask != 0; mask &= mask - 1 {
+		if s := ss.Shard(bits.TrailingZeros64(mask)); s != nil {
+			s.flush()
+		}
+	}
+}
+
+// unblock flushes the shards that were waiting for a blob to reach the disk.
+func (ss *ShardSet) unblock() {
+	for mask := ss.blocked.Swap(0); mask != 0; mask &= mask - 1 {
+		ss.Shard(bits.TrailingZeros64(mask)).flush()
+	}
+}
+
+// Pending returns the total size in bytes of the sealed proposals that are not on disk yet.
+func (ss *ShardSet) Pending() int64 { return ss.pending.Load() }
+
+// LimitProposals sets the maximum size in bytes of a proposal that the logs accept. It must be
+// called before the set is used.
+func (ss *ShardSet) LimitProposals(most int) {
+	ss.longest = most - most/300 // leave a margin for encoding overhead
+	ss.sealSize = min(maxSealSize, most/2)
+}
+
+// Fits reports whether a message of the given size in bytes fits in one proposal.
+func (ss *ShardSet) Fits(size int) bool {
+	return ss.longest == 0 || size <= ss.longest
+}
+
+// LimitGrowth limits the new data that Grow allows while disk space is low. most is the total limit
+// in bytes. scarce reports whether the remaining disk space is reserved for operations that free
+// space. LimitGrowth must be called before the set is used.
+func (ss *ShardSet) LimitGrowth(scarce func() bool, most int) {
+	ss.scarce, ss.growth = scarce, int64(most)
+}
+
+// Grow reports whether a new session, subscription or admitted message of about the given size may
+// be stored, and counts it against the limit from LimitGrowth. Some growth is allowed on a full
+// disk, because consumers must connect in order to free space. The limit leaves enough space for
+// acknowledgements and deletions.
+func (ss *ShardSet) Grow(bytes int) bool {
+	if ss.scarce == nil || !ss.scarce() {
+		if ss.grown.Load() != 0 {
+			ss.grown.Store(0)
+		}
+		return true
+	}
+	return ss.grown.Add(int64(bytes)+recordOverhead) <= ss.growth
+}
+
+// recordOverhead is the approximate size in bytes of a session or subscription in the log,
+// excluding its client ID or filter.
+const recordOverhead = 200
+
+// WatchDisk sets the function that reports whether the disk is below its reserve. It must be called
+// before the set is used.
+func (ss *ShardSet) WatchDisk(full func() bool) { ss.full = full }
+
+// Full reports whether new messages must be rejected, because the disk is below its reserve or
+// tables could not be written for a long time. Messages that were admitted before are still stored.
+func (ss *ShardSet) Full() bool { return ss.full != nil && ss.full() || ss.store.isBacklogged() }
+
+// Failed returns a channel that is closed when the store fails permanently. The node must then
+// stop. Err returns the cause.
+func (ss *ShardSet) Failed() <-chan struct{} { return ss.store.Failed() }
+
+// Err returns the error that made the store fail, or nil if it has not failed.
+func (ss *ShardSet) Err() error { return ss.store.Err() }
+
+func (ss *ShardSet) fail(err error) { ss.store.fail(err) }
+
+// Idle reports whether all appended commands have completed.
+func (ss *ShardSet) Idle() bool {
+	for i := range ss.shards {
+		s := ss.Shard(i)
+		if s == nil {
+			continue
+		}
+		s.mu.Lock()
+		idle := s.mu.open.empty() && len(s.mu.ready) == 0 && s.mu.flying == nil
+		s.mu.Unlock()
+		if !idle {
+			return false
+		}
+	}
+	return true
+}

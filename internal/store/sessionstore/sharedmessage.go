@@ -1,0 +1,84 @@
+package sessionstore
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+)
+
+// storedMessage describes an opMessage command of an open proposal. Further sessions can refer to
+// it without another copy.
+type storedMessage struct {
+	m      *message.Message // referenced until the proposal is sealed or no longer tracks it
+	number uint64
+	refsAt int // byte offset of the reference count
+	end    int // byte offset after the command
+}
+
+// addReference increments the message's reference count in the proposal's data.
+func (s *storedMessage) addReference(data []byte) {
+	refs := data[s.refsAt:]
+	binary.LittleEndian.PutUint32(refs, binary.LittleEndian.Uint32(refs)+1)
+}
+
+// byteRange is the position of a command in a proposal.
+type byteRange struct{ from, to int }
+
+// interleavedMessages lets sessions share messages that are delivered session by session, as in a
+// broadcast pass, instead of message by message.
+//
+// An opKeep refers to the opMessage before it. The opKeep commands for earlier messages are
+// therefore moved when the proposal is sealed. This does not change the proposal's effect: it is
+// applied atomically, and no command before an opKeep affects the key that it writes.
+type interleavedMessages struct {
+	all    []*interleavedMessage // in the order of their commands
+	newest map[*message.Message]*interleavedMessage
+	moved  []byteRange // the keeps of all messages, in ascending order
+}
+
+type interleavedMessage struct {
+	storedMessage
+	keeps []byteRange // opKeep commands that must be moved behind the opMessage
+}
+
+// addMessage starts tracking s, and takes a reference to its message.
+func (x *interleavedMessages) addMessage(s storedMessage) {
+	if x.newest == nil {
+		x.newest = map[*message.Message]*interleavedMessage{}
+	}
+	e := &interleavedMessage{storedMessage: s}
+	x.all, x.newest[s.m.Keep()] = append(x.all, e), e
+}
+
+// addKeep records that the opKeep command at r belongs to e.
+func (x *interleavedMessages) addKeep(e *interleavedMessage, r byteRange) {
+	e.keeps, x.moved = append(e.keeps, r), append(x.moved, r)
+}
+
+// regroupCommands returns data with each recorded opKeep behind its opMessage. It releases the
+// messages and resets x.
+func (x *interleavedMessages) regroupCommands(data []byte) []byte {
+	all, moved := x.all, x.moved
+	*x = interleavedMessages{}
+	for _, e := range all {
+		e.m.Release()
+	}
+	if len(moved) == 0 {
+		return data
+	}
+	out, at := make([]byte, 0, len(data)), 0
+	copyUnmoved := func(end int) {
+		for ; len(moved) > 0 && moved[0].from < end; moved = moved[1:] {
+			out, at = append(out, data[at:moved[0].from]...), moved[0].to
+		}
+		out, at = append(out, data[at:end]...), end
+	}
+	for _, e := range all {
+		copyUnmoved(e.end)
+		for _, r := range e.keeps {
+			out = append(out, data[r.from:r.to]...)
+		}
+	}
+	copyUnmoved(len(data))
+	return out
+}

@@ -1,0 +1,391 @@
+package sessionstore
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// Store holds the applied state of all shards in one Pebble instance, with Pebble's write-ahead log
+// disabled. It is safe for concurrent use.
+type Store struct {
+	db       *pebble.DB
+	fs       vfs.FS
+	dir      string
+	log      *slog.Logger
+	machines [Machines]*Machine
+	blobs    messageBlobRefCounts
+	// For each state machine, the last log index that is in tables on disk.
+	flushed  [Machines]atomic.Uint64
+	imported atomic.Uint64 // counter for the names of temporary import tables
+	// flushThreshold is the size in bytes of buffered commands at which tables are written.
+	flushThreshold int64
+	writeFailure   *tableWriteFailure
+
+	flush   sync.Mutex     // serializes writing tables
+	writers sync.WaitGroup // tracks the writeTables goroutines
+	buffer  struct {
+		sync.Mutex
+		less    sync.Cond // broadcast when size decreases or the store fails
+		size    int64     // bytes of applied commands that are not in tables yet
+		writing bool      // a writeTables goroutine is running
+	}
+	failure struct {
+		once sync.Once
+		err  error
+		c    chan struct{}
+	}
+}
+
+// StoreOptions configures a Store.
+type StoreOptions struct {
+	// FS is the file system that contains Dir; nil means the operating system's. Use Pebble's
+	// vfs.NewMem for an in-memory store.
+	FS  vfs.FS
+	Dir string
+	Log *slog.Logger
+	// FlushThreshold is the size in bytes of applied commands that are buffered in memory before
+	// they are written to tables; 0 means 16 MiB. The buffer can grow to four times this size while
+	// the disk is slow.
+	FlushThreshold int64
+	// Cache is the size in bytes of Pebble's block cache, which is used for compactions and at
+	// startup; 0 means 8 MiB.
+	Cache int64
+	// OnFull, if not nil, is called to free disk space when the disk is full. It may be called from
+	// any goroutine, and is called repeatedly while the disk stays full.
+	OnFull func() error
+	// OnCorruption, if not nil, is called once, before the first read of a corrupt table returns.
+	// It may block, but must not use the store.
+	OnCorruption func(*CorruptError)
+}
+
+// OpenStore opens the store in o.Dir, creating an empty one if none exists.
+func OpenStore(o StoreOptions) (*Store, error) {
+	po := o.pebbleOptions()
+	s := newStore(&o)
+	po.EventListener = s.writeFailure.eventListener()
+	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
+	db, err := pebble.Open(o.Dir, po)
+	if err != nil {
+		return nil, fmt.Errorf("session store: failed to open the database: %w", classifyOpenError(err))
+	}
+	s.db, s.fs, s.dir = db, po.FS, o.Dir
+	if err := removeImports(s.fs, s.dir); err != nil {
+		return nil, errors.Join(fmt.Errorf("session store: failed to remove temporary import files: %w", err), db.Close())
+	}
+	if err := s.initialize(); err != nil {
+		return nil, errors.Join(cmp.Or(s.Err(), err), db.Close())
+	}
+	return s, nil
+}
+
+func newStore(o *StoreOptions) *Store {
+	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o)}
+	s.failure.c = make(chan struct{})
+	s.buffer.less.L = &s.buffer
+	return s
+}
+
+// pebbleOptions fills in the defaults for unset options and returns the corresponding Pebble
+// options.
+func (o *StoreOptions) pebbleOptions() *pebble.Options {
+	if o.FlushThreshold == 0 {
+		o.FlushThreshold = 16 << 20
+	}
+	if o.Cache == 0 {
+		o.Cache = 8 << 20
+	}
+	if o.OnFull == nil {
+		o.OnFull = func() error { return nil }
+	}
+	if o.FS == nil {
+		o.FS = ownerOnlyFS{vfs.Default}
+	}
+	return &pebble.Options{
+		FS: &retryFS{syncOrderingFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, CacheSize: o.Cache, MaxOpenFiles: 500,
+		FormatMajorVersion: pebble.FormatNewest, Logger: quietLogger{o.Log},
+		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
+		// threshold before it is compacted.
+		L0CompactionThreshold: 16, L0StopWritesThreshold: 48,
+	}
+}
+
+// initialize checks the format version, or writes it to a new store, and loads the machines.
+func (s *Store) initialize() error {
+	err := s.checkFormat()
+	if errors.Is(err, pebble.ErrNotFound) {
+		err = s.db.Set(formatKey, []byte{formatVersion}, pebble.NoSync)
+	}
+	if err != nil {
+		return fmt.Errorf("session store: %w", err)
+	}
+	for i := range s.machines {
+		if err := s.loadMachine(i); err != nil {
+			return fmt.Errorf("session store: shard %d: %w", i, err)
+		}
+	}
+	return nil
+}
+
+// checkFormat returns an error if the stored format version is not formatVersion. For an empty
+// store, it returns pebble.ErrNotFound.
+func (s *Store) checkFormat() error {
+	v, closer, err := s.db.Get(formatKey)
+	if err != nil {
+		return err
+	}
+	version := byte(0)
+	if len(v) == 1 {
+		version = v[0]
+	}
+	if err := closer.Close(); err != nil {
+		return err
+	}
+	if version != formatVersion {
+		return fmt.Errorf("unsupported data format version %d; this version of Millrace supports format version %d", version, formatVersion)
+	}
+	return nil
+}
+
+// loadMachine creates machine number i and restores its state from the tables.
+func (s *Store) loadMachine(i int) error {
+	m := &Machine{store: s, shard: i, refs: map[uint64]uint32{}, blobs: map[uint64]uint64{}}
+	err := m.load()
+	s.machines[i] = m
+	m.index, m.applied.index = m.written, m.written
+	s.flushed[i].Store(m.written)
+	return err
+}
+
+// Clear deletes all data of a shard, including its applied index. It must be called before any log
+// entry is applied.
+func (s *Store) Clear(shard int) error {
+	s.flush.Lock()
+	defer s.flush.Unlock()
+	err := s.db.DeleteRange([]byte{byte(shard)}, []byte{byte(shard + 1)}, pebble.NoSync)
+	if err == nil {
+		err = s.db.Flush()
+	}
+	if err == nil {
+		err = s.loadMachine(shard)
+	}
+	if err != nil {
+		return fmt.Errorf("session store: failed to clear shard %d: %w", shard, err)
+	}
+	return nil
+}
+
+// load reads the applied log index and the highest session or message number from the tables, and
+// rebuilds the reference counts.
+func (m *Machine) load() error {
+	v, closer, err := m.store.db.Get(keyOf(m.shard, kindApplied))
+	if errors.Is(err, pebble.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer closer.Close()
+	r := recordDecoder{wire.Decoder{Rest: v}}
+	m.written, m.highest = r.uint64(), r.uint64()
+	if err := r.end(); err != nil {
+		return err
+	}
+	clear(m.refs)
+	clear(m.blobs)
+	return m.countReferences()
+}
+
+// countReferences scans the tables to count the sessions that refer to each shared message. For the
+// blob machine, it counts the chunks of each blob.
+func (m *Machine) countReferences() error {
+	err := m.store.scan(m.shard, kindMessage, func(key, value []byte) error {
+		r := recordDecoder{wire.Decoder{Rest: key}}
+		number := r.uint64()
+		if m.shard == blobShard {
+			m.refs[number]++
+			r.uint16()
+			return r.end()
+		}
+		m.refs[number] = 0
+		if blob, ok := blobOf(value); ok {
+			m.blobs[number] = blob
+		}
+		return r.end()
+	})
+	if err != nil || len(m.refs) == 0 || m.shard == blobShard {
+		return err
+	}
+	err = m.store.scan(m.shard, kindSession, func(key, value []byte) error {
+		if len(key) != 17 || key[8] != partItem || len(value) == 0 || value[0]&itemShared == 0 {
+			return nil
+		}
+		number := binary.BigEndian.Uint64(key[9:])
+		if _, ok := m.refs[number]; !ok {
+			return fmt.Errorf("message %d is referenced by a session but is missing", number)
+		}
+		m.refs[number]++
+		return nil
+	})
+	return err
+}
+
+// scan calls visit for every key of the given kind in a shard. The keys are passed without the
+// shard and kind bytes.
+func (s *Store) scan(shard int, kind byte, visit func(key, value []byte) error) error {
+	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: keyOf(shard, kind), UpperBound: keyOf(shard, kind+1)})
+	if err != nil {
+		return err
+	}
+	for it.First(); it.Valid(); it.Next() {
+		v, err := it.ValueAndErr()
+		if err == nil {
+			err = visit(it.Key()[2:], v)
+		}
+		if err != nil {
+			return errors.Join(err, it.Close())
+		}
+	}
+	return errors.Join(it.Error(), it.Close())
+}
+
+// Machine returns the state machine of a shard.
+func (s *Store) Machine(shard int) *Machine { return s.machines[shard] }
+
+// Failed returns a channel that is closed when the store fails permanently. Err returns the cause.
+func (s *Store) Failed() <-chan struct{} { return s.failure.c }
+
+// Err returns the error that made the store fail, or nil if it has not failed.
+func (s *Store) Err() error {
+	select {
+	case <-s.failure.c:
+		return s.failure.err
+	default:
+		return nil
+	}
+}
+
+// WriteError returns the error that currently prevents tables from being written, or nil. Writes
+// are retried until they succeed, and no data is lost, because the log still has the unwritten
+// commands.
+func (s *Store) WriteError() error { return s.writeFailure.err() }
+
+// Failures returns the number of failed attempts to write tables.
+func (s *Store) Failures() int64 { return s.writeFailure.errors.Load() }
+
+func (s *Store) fail(err error) {
+	s.failure.once.Do(func() {
+		s.failure.err = err
+		s.log.Error("session store failed permanently", "error", err)
+		close(s.failure.c)
+	})
+	s.buffer.Lock()
+	s.buffer.less.Broadcast()
+	s.buffer.Unlock()
+}
+
+// Quit unblocks the Machine.Commit calls that wait for buffer space, and keeps later calls from
+// blocking. Call it before stopping the goroutines that apply log entries.
+func (s *Store) Quit() {
+	s.writeFailure.stop()
+	s.buffer.Lock()
+	s.buffer.less.Broadcast()
+	s.buffer.Unlock()
+}
+
+// closeTimeout is how long Close waits for the final flush if table writes are failing.
+const closeTimeout = 3 * time.Second
+
+// Close writes all buffered commands to tables and closes the store, which must not be used
+// afterward. If tables cannot be written, Close gives up after a few seconds and leaves Pebble open
+// until the process exits. The next start recovers the unwritten commands from the log.
+func (s *Store) Close() error {
+	s.Quit()
+	closed := make(chan error, 1)
+	go func() { // exits when the final flush completes, or with the process
+		s.writers.Wait()
+		closed <- errors.Join(s.Sync(), s.db.Close())
+	}()
+	for {
+		select {
+		case err := <-closed:
+			return err
+		case <-time.After(closeTimeout):
+			if err := s.WriteError(); err != nil {
+				s.log.Warn("session store closed without its final flush; the next start will recover the data from the log", "error", err.Error())
+				return nil
+			}
+		}
+	}
+}
+
+// quietLogger adapts slog to Pebble's logger interface. It discards informational messages.
+type quietLogger struct{ log *slog.Logger }
+
+func (q quietLogger) Infof(format string, args ...any) {}
+
+func (q quietLogger) Errorf(format string, args ...any) {
+	q.log.Error("session store database reported an error", "error", fmt.Sprintf(format, args...))
+}
+
+// Fatalf logs the error and exits the process. Pebble calls it on an unrecoverable error, such as a
+// failed fsync, and requires that it does not return.
+func (q quietLogger) Fatalf(format string, args ...any) {
+	// At this level (logging.Fatal), Log returns only after the record has been written.
+	q.log.Log(context.Background(), slog.LevelError+4, "session store failed permanently", "error", fmt.Sprintf(format, args...))
+	os.Exit(1)
+}
+
+// ownerOnlyFS creates files and directories that only their owner can access.
+type ownerOnlyFS struct{ vfs.FS }
+
+func (oof ownerOnlyFS) MkdirAll(dir string, _ os.FileMode) error { return oof.FS.MkdirAll(dir, 0o700) }
+
+func (oof ownerOnlyFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := oof.FS.Create(name, c)
+	if err == nil {
+		err = os.Chmod(name, 0o600)
+	}
+	return f, err
+}
+
+func (oof ownerOnlyFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, o ...vfs.OpenOption) (vfs.File, error) {
+	f, err := oof.FS.OpenReadWrite(name, c, o...)
+	if err == nil {
+		err = os.Chmod(name, 0o600)
+	}
+	return f, err
+}
+
+func (oof ownerOnlyFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := oof.FS.ReuseForWrite(from, to, c)
+	if err == nil {
+		err = os.Chmod(to, 0o600)
+	}
+	return f, err
+}
+
+// Lock restricts the permissions of the lock file, which the underlying file system creates without
+// calling Create.
+func (oof ownerOnlyFS) Lock(name string) (io.Closer, error) {
+	c, err := oof.FS.Lock(name)
+	if err == nil {
+		err = os.Chmod(name, 0o600)
+	}
+	return c, err
+}
+
+func (oof ownerOnlyFS) Unwrap() vfs.FS { return oof.FS }

@@ -1,0 +1,230 @@
+package wal
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Damage in an open log.
+//
+// A read or a scrub that finds damage marks the segment. The mark is removed in one of two ways:
+//
+//   - RepairEntry has rewritten the damaged entries, and the whole segment is valid again.
+//   - All live entries and snapshots in the segment are readable, and the reclaimer evacuates it:
+//     it copies them, rewrites the segment's hard states and bases from memory, and deletes it.
+//
+// Neither drops any state, so a replica's votes and acknowledgements remain valid.
+
+// DamagedRecord identifies live data that cannot be read.
+type DamagedRecord struct {
+	Group, Index uint64
+	Term         uint64 // 0 for a snapshot
+	Snapshot     bool
+}
+
+// maxDamagedRecords limits the entries that ResolveDamage lists for one group and segment.
+const maxDamagedRecords = 256
+
+// recordDamage marks the segment that err refers to, if err is a CorruptError. It returns err.
+func (l *Log) recordDamage(err error) error {
+	damage, ok := errors.AsType[*CorruptError](err)
+	if !ok {
+		return err
+	}
+	for _, s := range l.listUsedSegments() {
+		if s.name != damage.File {
+			continue
+		}
+		if s.evacuating.Store(false); s.damage.CompareAndSwap(nil, damage) {
+			l.opt.Logger.Error("write-ahead log segment is damaged", "segment", s.name, "offset", damage.Offset, "error", damage.What)
+			notify(l.damageFound)
+		}
+	}
+	return err
+}
+
+// IsRepairable reports whether err is damage that the log's owner will try to repair, so that the
+// failed read should be retried later. See Options.Repairable.
+func (l *Log) IsRepairable(err error) bool { return l.opt.Repairable && errors.Is(err, ErrCorrupt) }
+
+// DamageFound returns a channel that is signaled when a segment is found to be damaged. It supports
+// only one receiver.
+func (l *Log) DamageFound() <-chan struct{} { return l.damageFound }
+
+// ListDamage returns one CorruptError for each segment that is known to be damaged.
+func (l *Log) ListDamage() (list []error) {
+	for _, s := range l.listUsedSegments() {
+		if damage := s.damage.Load(); damage != nil {
+			list = append(list, damage)
+		}
+	}
+	return list
+}
+
+// ResolveDamage reads the damaged segments again, and replaces those whose live data is intact. It
+// returns the live data that is unreadable. The caller must repair or drop that data, and repeat
+// the call until ListDamage is empty. An error means that the log is closed or has failed.
+func (l *Log) ResolveDamage() (unreadable []DamagedRecord, err error) {
+	err = l.runOnReclaimer(func() error {
+		if err := l.sync(); err != nil { // snapshots and bases take effect once they are on disk
+			return err
+		}
+		var view segmentReadBuffer
+		for _, s := range l.listUsedSegments() {
+			if s.damage.Load() == nil {
+				continue
+			}
+			if list := l.findUnreadable(s); len(list) > 0 {
+				unreadable = append(unreadable, list...)
+			} else if _, damage := l.verifyRange(&view, s, 0, s.end.Load()); damage == nil {
+				s.damage.Store(nil)
+				s.indexed = false // the damage may have prevented an index file
+			} else if err := l.startEvacuation(s); err != nil {
+				return err
+			}
+		}
+		notify(l.reclaimWanted) // writes missing index files
+		return l.reclaimSegments()
+	})
+	return unreadable, err
+}
+
+// findUnreadable reads all live entries and snapshots in s, and lists the damaged ones.
+func (l *Log) findUnreadable(s *segment) (list []DamagedRecord) {
+	var r Reader
+	usage, _ := l.segmentUsage(s)
+	for _, u := range usage {
+		runs, _ := u.g.cloneRuns(s)
+		limit := len(list) + maxDamagedRecords
+		for i := range runs {
+			run := &runs[i]
+			for index := run.first; index < run.end() && len(list) < limit; index += uint64(max(1, len(r.entries))) {
+				// After an I/O error, only a read of one entry shows whether it is affected.
+				if l.readRun(&r, u.g.id, run, index, run.end()) != nil && len(r.entries) == 0 && l.readRun(&r, u.g.id, run, index, index+1) != nil {
+					list = append(list, DamagedRecord{Group: u.g.id, Index: index, Term: run.termAt(index)})
+				}
+			}
+		}
+		if u.hasSnapshot {
+			snap, _ := u.g.pinSnapshot()
+			if _, err := r.readSnapshot(l.salt, u.g.id, snap); err != nil {
+				list = append(list, DamagedRecord{Group: u.g.id, Index: snap.index, Snapshot: true})
+			}
+			snap.unpin()
+		}
+	}
+	return list
+}
+
+// startEvacuation makes the reclaimer move the live data out of s and delete it. It does nothing
+// while the disk is low on space or a snapshot is half written.
+func (l *Log) startEvacuation(s *segment) error {
+	l.mu.Lock()
+	if s == l.mu.active && l.mu.next != nil && !l.Full() && l.checkOpen() == nil {
+		l.rotate()
+	}
+	if s == l.mu.coldOpen {
+		l.closeCold()
+	}
+	active := s == l.mu.active
+	l.mu.Unlock()
+	if active || l.Full() {
+		return nil
+	}
+	err := l.sync() // afterwards, the index lists all records of s
+	s.evacuating.Store(err == nil && !slices.ContainsFunc(l.allGroups(), (*groupLog).isWritingSnapshot))
+	return err
+}
+
+func (g *groupLog) isWritingSnapshot() bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	return len(g.mu.partial.parts) > 0
+}
+
+func (s *segment) isEvacuating() bool { return s.evacuating.Load() }
+
+// isAwaitingRepair reports whether live data in s may be unreadable, so that it cannot be copied.
+func (s *segment) isAwaitingRepair() bool { return s.damage.Load() != nil && !s.isEvacuating() }
+
+// RepairEntry overwrites a damaged entry with a copy from another replica, and syncs it. It does
+// nothing if the entry is readable or was dropped. It returns an error if the copy does not match
+// the stored entry. If the write fails, the log stops with a CorruptError.
+//
+// Only the damaged record is written, so an interrupted repair cannot damage anything else.
+func (l *Log) RepairEntry(group uint64, e *Entry) error {
+	g := l.lookup(group)
+	if g == nil {
+		return nil
+	}
+	var mismatch error
+	err := l.runOnReclaimer(func() error {
+		var r Reader
+		run, found := g.findEntry(e.Index)
+		if !found || l.readRun(&r, group, &run, e.Index, e.Index+1) == nil {
+			return nil
+		}
+		s, off := run.seg, run.offset(e.Index)
+		b := l.rebuildRecord(s, off, group, e)
+		if b == nil || run.term != e.Term {
+			mismatch = fmt.Errorf("wal: the copy of entry %d of Raft group %d does not match the damaged record", e.Index, group)
+			return nil
+		}
+		if err := s.overwrite(b, off); err != nil {
+			return s.corrupt(off, "cannot be repaired: "+err.Error())
+		}
+		return l.readRun(&r, group, &run, e.Index, e.Index+1)
+	})
+	return errors.Join(err, mismatch)
+}
+
+// findEntry returns a run that consists of the entry at index.
+func (g *groupLog) findEntry(index uint64) (run entryRun, found bool) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if n := g.mu.find(index); n < len(g.mu.runs) {
+		return g.mu.runs[n].slice(index, index+1), true
+	}
+	return run, false
+}
+
+// rebuildRecord encodes e as the record at off, and takes the remaining header fields from the
+// damaged record. It returns nil if the damaged record evidently held different data.
+func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byte {
+	old := make([]byte, padded(len(e.Data)))
+	if off+int64(len(old)) > s.end.Load() {
+		return nil
+	}
+	_, _ = s.file.ReadAt(old, off) // unreadable bytes stay zero, which counts as damage
+	rec := record{
+		kind: kindEntry, tag: e.Tag, first: old[14]&firstOfBatch != 0, batch: binary.LittleEndian.Uint16(old[12:]),
+		epoch: s.epoch32(), group: group, term: e.Term, index: e.Index, payload: e.Data,
+	}
+	// Recovery would drop the group's later entries if a carry record became a plain entry.
+	if s.isCarry(off) {
+		rec.kind = kindCarry
+	}
+	b := appendRecord(nil, l.salt, &rec)
+	sameChecksum, samePayload := bytes.Equal(old[:4], b[:4]), bytes.Equal(old[recordHeader:], b[recordHeader:])
+	if headerIntact := bytes.Equal(old[8:recordHeader], b[8:recordHeader]); headerIntact && !sameChecksum && !samePayload {
+		return nil
+	}
+	return b
+}
+
+// addCarry records that the records at offs, in units of align, are carry records.
+func (s *segment) addCarry(offs ...uint32) {
+	s.carries.Lock()
+	defer s.carries.Unlock()
+	s.carries.offs = append(s.carries.offs, offs...)
+}
+
+// isCarry reports whether the record at the given byte offset is a carry record.
+func (s *segment) isCarry(off int64) bool {
+	s.carries.Lock()
+	defer s.carries.Unlock()
+	return slices.Contains(s.carries.offs, uint32(off/align))
+}

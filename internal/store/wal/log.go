@@ -1,0 +1,429 @@
+package wal
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+)
+
+// HardState is the state that a Raft replica must persist across restarts.
+type HardState struct {
+	Term, Vote, Commit uint64
+}
+
+// Entry is one entry of a Raft group's log. Tag is an opaque value that the log stores for the
+// caller.
+type Entry struct {
+	Index, Term uint64
+	Tag         byte
+	Data        []byte
+}
+
+// CompactionPoint identifies the last entry dropped from the front of a group's log. It is also
+// called the group's base.
+type CompactionPoint struct {
+	Index, Term uint64
+	// Reset also drops all entries after Index. It is set when the replica has received a snapshot
+	// and continues from there.
+	Reset bool
+}
+
+// Snapshot is the state of a state machine with all entries up to Index applied. The log keeps only
+// the newest snapshot of each group, and ignores a snapshot whose index is not higher than that of
+// the current one.
+type Snapshot struct {
+	Index uint64
+	Data  []byte
+}
+
+// GroupUpdate is a set of changes to one Raft group, for Append. All parts are optional, and they
+// are written in field order. Entries replace any existing entries at or after the index of the
+// first new entry. After a crash, only the first few parts may be on disk.
+type GroupUpdate struct {
+	Group    uint64
+	Snapshot *Snapshot
+	Base     *CompactionPoint
+	Entries  []Entry
+	State    *HardState
+	Admitted int64 // bytes that Admit reserved for Entries
+}
+
+// SyncWaiter is notified when an update is on disk.
+type SyncWaiter interface {
+	// Durable is called once per update, in append order, on one of the log's goroutines. It must
+	// not block or call Append. err is nil on success. Otherwise it wraps ErrFailed, and the update
+	// may or may not be on disk.
+	Durable(err error)
+}
+
+// Options configures a Log. FS and Dir are required.
+type Options struct {
+	FS  vfs.FS
+	Dir string // created if it does not exist
+	// SegmentSize is the maximum size of a segment file, in bytes. The default is 65 MiB, so that a
+	// quarter of a segment holds a 16 MiB packet plus overhead. FirstSegment is the initial segment
+	// size; the default is 128 KiB.
+	SegmentSize, FirstSegment int64
+	// HotSegments is the number of hot segments (the segments replayed during recovery) above which
+	// live entries are moved out of the oldest one. The default is 8.
+	HotSegments int
+	// SpareSegments is the number of free segments that are preallocated for a new log and kept
+	// while the log is idle. Excess free segments are deleted. The default and minimum is 2: one
+	// for the log to continue in, and one reserved for the reclaimer on a full disk.
+	SpareSegments int
+	// MaxEntry limits Entry.Data, in bytes. The default and maximum is a quarter of SegmentSize.
+	MaxEntry int
+	// MaxPending is the number of unwritten bytes above which Append blocks. The default is 8 MiB.
+	MaxPending int
+	// MaxBytes limits the total size of all segments; 0 means no limit.
+	MaxBytes int64
+	// Reserve is the number of bytes of the disk (or of MaxBytes) reserved for updates that free
+	// space. Full reports true while less than this is free. The default is 4 times SegmentSize.
+	Reserve int64
+	// Resume is the number of free bytes at which Full becomes false again. The default and minimum
+	// is Reserve.
+	Resume int64
+	// OnFull, if not nil, is called to free disk space when a segment cannot be created because the
+	// disk is full. The log then retries with a small segment. It may be called from any goroutine,
+	// and is called repeatedly while the disk stays full.
+	OnFull func() error
+	// ExpectedEnd describes how far the log must reach, as recorded outside of it. Open fails if
+	// the log is shorter.
+	ExpectedEnd ExpectedEnd
+	// Progress, if not nil, is called about once per MiB while Open or Replay reads the log, with
+	// the number of bytes read so far and the total. Returning an error aborts the operation.
+	Progress func(done, total int64) error
+	// Repairable declares that the caller can repair damaged entries; see DamageFound. Damage then
+	// does not stop the log, and does not make the next Open scan the segment.
+	Repairable bool
+	// Manual disables the log's background goroutines, so that Flush does all the work. It is used
+	// by the simulator and by tests that count disk operations.
+	Manual bool
+	// indexFrom lets tests override the indexFrom constant.
+	indexFrom int64
+	// Salt seeds the record checksums; 0 selects a random salt. It is set by the simulator.
+	Salt uint64
+	// Logger receives messages for the operator; nil disables logging.
+	Logger *slog.Logger
+}
+
+func (o *Options) setDefaults() {
+	set := func(p *int64, v int64) {
+		if *p <= 0 {
+			*p = v
+		}
+	}
+	setInt := func(p *int, v int) {
+		if *p <= 0 {
+			*p = v
+		}
+	}
+	set(&o.SegmentSize, 65<<20)
+	set(&o.FirstSegment, 128<<10)
+	set(&o.indexFrom, indexFrom)
+	o.SegmentSize = max(o.SegmentSize, 4*headerPage) &^ (headerPage - 1)
+	o.FirstSegment = min(max(o.FirstSegment, 4*headerPage)&^(headerPage-1), o.SegmentSize)
+	set(&o.Reserve, 4*o.SegmentSize)
+	o.Resume = max(o.Resume, o.Reserve)
+	setInt(&o.HotSegments, 8)
+	o.SpareSegments = max(o.SpareSegments, 2)
+	setInt(&o.MaxPending, 8<<20)
+	if limit := int(o.SegmentSize / 4); o.MaxEntry <= 0 || o.MaxEntry > limit {
+		o.MaxEntry = limit
+	}
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
+}
+
+// Log is the write-ahead log of a node. It is safe for concurrent use, but the updates of a single
+// group must not be appended concurrently.
+type Log struct {
+	opt  Options
+	salt uint32
+	seed uint64
+	lock io.Closer
+
+	tab struct {
+		sync.RWMutex
+		groups map[uint64]*groupLog
+	}
+
+	// mu guards the append state and the segment lists. Lock order: reclaim, mu, groupLog.mu.
+	mu struct {
+		sync.Mutex
+		cur      *writeBatch
+		spare    []*writeBatch // empty batches, for reuse
+		bufs     [][]byte      // buffers of written batches, for reuse
+		active   *segment
+		next     *segment // next hot segment; nil until prepareNext has one ready
+		hot      []*segment
+		cold     []*segment
+		free     []*segment
+		coldOpen *segment  // the cold segment that receives copies, or nil
+		epoch    uint64    // last segment epoch assigned
+		num      uint64    // last file number assigned
+		size     int64     // size of new segments in bytes; see segmentsize.go
+		began    time.Time // when the active segment became active
+		syncs    int64     // sync count when the active segment became active
+		small    bool      // whether the mean write size is below smallWrite
+		oldest   uint64    // epoch of the oldest hot segment, as recorded in the log
+		stuck    bool      // whether the last attempt to prepare a segment failed
+		admitted int64     // bytes reserved by Admit and not yet appended
+		urgent   bool      // cur must be written now, because it has a waiter or is large
+		closed   bool
+		leaving  bool  // set by CancelSpaceWaits
+		err      error // the error that stopped the log; never cleared
+		end      Position
+		moved    bool   // whether a compaction point has advanced since the last reclaim check
+		waits    uint64 // number of times an append released mu in awaitSpace
+		dirty    []*groupLog
+		quota    groupQuota
+	}
+	quotaGroup atomic.Uint64 // ID of the group with the quota, or 0; written with mu held
+
+	full          atomic.Bool  // see Full; set by updateFreeSpace
+	spaceCritical atomic.Bool  // see SpaceCritical; set by updateFreeSpace
+	free          atomic.Int64 // free bytes; set by updateFreeSpace
+	workCond      *sync.Cond   // wakes the writer; uses mu
+	// spaceCond wakes Append calls that are blocked by MaxPending or are waiting for a segment. It
+	// uses mu.
+	spaceCond        *sync.Cond
+	onSpaceAvailable atomic.Pointer[func()]
+
+	reclaim struct{ sync.Mutex } // serializes reclaim passes and the creation of backup images
+
+	// Passes batches from the writer to the notifier; closed by the writer.
+	notify        chan *writeBatch
+	inFlight      atomic.Int32
+	prepare       chan struct{} // wakes runPreparer
+	reclaimWanted chan struct{} // wakes runReclaimer
+	rotated       chan struct{} // see SegmentFilled
+	damageFound   chan struct{} // see DamageFound
+	tasks         chan func()   // see runOnReclaimer
+	stop          chan struct{} // closed by Close
+	failed        chan struct{} // closed by the first disk error
+	done          sync.WaitGroup
+	stats         statCounters
+	writeTimer    writeTimer
+}
+
+// statCounters holds the counters behind Stats.
+type statCounters struct {
+	records, payload, written, syncs, syncTime, copied, recycled atomic.Int64
+}
+
+// Stats holds counters since Open, and the current number of segments.
+type Stats struct {
+	Records      int64 // entries appended
+	Payload      int64 // bytes of entry data appended
+	Written      int64 // bytes written to segments, cold copies included
+	Copied       int64 // the part of Written that was copied to cold segments
+	Syncs        int64
+	SyncTime     time.Duration // total time spent in syncs
+	Recycled     int64         // number of times a free segment was reused
+	HotSegments  int
+	ColdSegments int
+	FreeSegments int
+}
+
+// Stats returns the current statistics.
+func (l *Log) Stats() Stats {
+	l.mu.Lock()
+	hot, cold, free := len(l.mu.hot), len(l.mu.cold), len(l.mu.free)
+	l.mu.Unlock()
+	return Stats{
+		Records: l.stats.records.Load(), Payload: l.stats.payload.Load(),
+		Written: l.stats.written.Load(), Copied: l.stats.copied.Load(),
+		Syncs: l.stats.syncs.Load(), SyncTime: time.Duration(l.stats.syncTime.Load()), Recycled: l.stats.recycled.Load(),
+		HotSegments: hot, ColdSegments: cold, FreeSegments: free,
+	}
+}
+
+// Full reports whether free disk space is below the reserve. Appends still succeed, so that
+// operations that free space can continue, but callers should reject new data.
+func (l *Log) Full() bool { return l.full.Load() }
+
+// SpaceCritical reports whether less than half of the reserve is free, or the next segment cannot
+// be created. The remaining space is needed for operations that free space, so callers should
+// reject every change that adds persistent data, not only messages.
+func (l *Log) SpaceCritical() bool { return l.spaceCritical.Load() }
+
+// FreeBytes returns the free space on the disk (or within MaxBytes), including free segments. The
+// value is at most one second old.
+func (l *Log) FreeBytes() int64 { return l.free.Load() }
+
+// Failed returns a channel that is closed when a disk error has stopped the log. Err returns the
+// error.
+func (l *Log) Failed() <-chan struct{} { return l.failed }
+
+// Err returns the error that stopped the log, or nil.
+func (l *Log) Err() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.err
+}
+
+// Fail stops the log as if it had hit a disk error. It is for callers that cannot continue after a
+// failed Read.
+func (l *Log) Fail(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.fail(err)
+}
+
+// CancelSpaceWaits makes current and future appends fail with ErrClosed instead of waiting for disk
+// space. Call it during shutdown, so that the log's users can be stopped before Close.
+func (l *Log) CancelSpaceWaits() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.leaving = true
+	l.spaceCond.Broadcast()
+}
+
+// fail stops the log permanently. l.mu must be held.
+func (l *Log) fail(err error) {
+	if l.mu.err != nil {
+		return
+	}
+	l.mu.err = errors.Join(ErrFailed, err)
+	l.opt.Logger.Error("write-ahead log stopped after a disk error", "err", err)
+	close(l.failed)
+	l.workCond.Broadcast()
+	l.spaceCond.Broadcast()
+}
+
+// lookup returns the group with the given ID, or nil.
+func (l *Log) lookup(id uint64) *groupLog {
+	l.tab.RLock()
+	defer l.tab.RUnlock()
+	return l.tab.groups[id]
+}
+
+// lookupOrCreate returns the group with the given ID, and creates it if necessary.
+func (l *Log) lookupOrCreate(id uint64) *groupLog {
+	if g := l.lookup(id); g != nil {
+		return g
+	}
+	l.tab.Lock()
+	defer l.tab.Unlock()
+	g := l.tab.groups[id]
+	if g == nil {
+		g = &groupLog{id: id}
+		l.tab.groups[id] = g
+	}
+	return g
+}
+
+// allGroups returns all groups, including removed ones, sorted by ID.
+func (l *Log) allGroups() []*groupLog {
+	l.tab.RLock()
+	defer l.tab.RUnlock()
+	gs := make([]*groupLog, 0, len(l.tab.groups))
+	for _, g := range l.tab.groups {
+		gs = append(gs, g)
+	}
+	slices.SortFunc(gs, func(a, b *groupLog) int { return cmp.Compare(a.id, b.id) })
+	return gs
+}
+
+// Close writes pending updates, seals the log and releases the directory lock. Later appends fail
+// with ErrClosed. Reads are allowed only until Close returns.
+func (l *Log) Close() error {
+	l.mu.Lock()
+	if l.mu.closed {
+		l.mu.Unlock()
+		return ErrClosed
+	}
+	l.mu.closed = true
+	close(l.stop)
+	l.workCond.Broadcast()
+	l.spaceCond.Broadcast()
+	l.mu.Unlock()
+	if l.opt.Manual {
+		l.flush()
+	}
+	l.done.Wait()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	err := l.mu.err
+	if err == nil {
+		l.mu.end.Epoch, l.mu.end.Offset = l.mu.active.epoch, l.mu.active.off
+		err = l.seal(l.mu.active, 0)
+	}
+	if err == nil && l.mu.coldOpen != nil {
+		err = l.seal(l.mu.coldOpen, 0)
+	}
+	return errors.Join(err, l.closeFiles(), l.lock.Close())
+}
+
+// End returns a position that the log is known to have reached on disk: the recovered end after
+// Open, and the final end after Close. Store it outside of the log directory and pass it in
+// Options.ExpectedEnd to detect that the log has lost data.
+func (l *Log) End() Position {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.end
+}
+
+// Reached returns the current end of the synced data. After a restart, End never returns an earlier
+// position.
+func (l *Log) Reached() Position {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := l.mu.end
+	for _, s := range slices.Backward(l.mu.hot) {
+		end := s.end.Load()
+		if s != l.mu.active {
+			end -= endSize // exclude the End record, which a restart may overwrite
+		}
+		if end > headerPage {
+			if s.epoch > p.Epoch || s.epoch == p.Epoch && end > p.Offset {
+				p.Epoch, p.Offset = s.epoch, end
+			}
+			break
+		}
+	}
+	return p
+}
+
+// closeFiles closes all segment files. l.mu must be held once the log is in use.
+func (l *Log) closeFiles() error {
+	var err error
+	for _, list := range [][]*segment{l.mu.hot, l.mu.cold, l.mu.free, {l.mu.next}} {
+		for _, s := range list {
+			if s != nil {
+				err = errors.Join(err, s.file.Close())
+			}
+		}
+	}
+	return err
+}
+
+// seal writes and syncs the End record of a segment. next is the epoch of the following segment, or
+// 0 if there is none. The segment must not be written to afterwards.
+func (l *Log) seal(s *segment, next uint64) error {
+	s.batch++
+	end := record{kind: kindEnd, first: true, epoch: s.epoch32(), batch: s.batch, index: uint64(s.off), term: next}
+	b := appendRecord(make([]byte, 0, endSize), l.salt, &end)
+	if _, err := s.file.WriteAt(b, s.off); err != nil {
+		return err
+	}
+	l.stats.written.Add(int64(len(b)))
+	s.off += int64(len(b))
+	if err := s.file.Sync(); err != nil {
+		return err
+	}
+	s.end.Store(s.off)
+	return nil
+}
+
+// MaxEntry returns the maximum size of Entry.Data, in bytes.
+func (l *Log) MaxEntry() int { return l.opt.MaxEntry }

@@ -1,0 +1,62 @@
+package wal
+
+// Admit reserves space for the given number of entries and total bytes before they are appended.
+// Pass the returned amount to Append as GroupUpdate.Admitted. That Append then does not wait for
+// space even if the disk fills up, so a goroutine that appends for many groups is not blocked by
+// one of them. ok is false if there is not enough space.
+//
+// Half of the last available segment is reserved for essential entries, which free space, and half
+// of that reserve is kept for the log's own records. Admit blocks while the next segment is being
+// created. It returns ok without a reservation if the log is closed or has failed, or if the
+// entries need more than two segments; Append handles these cases.
+func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int64, ok bool) {
+	room = int64(bytes) + int64(entries)*(recordHeader+align)
+	left := int64(2)
+	if essential {
+		left = 4
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for grown := 0; l.checkOpen() == nil; {
+		last := l.mu.active
+		free := last.size - endSize - last.off - l.mu.admitted
+		if next := l.mu.next; next != nil {
+			last = next
+			free += next.size - endSize - headerPage
+		}
+		switch {
+		case !essential && l.full.Load():
+			return 0, false
+		case free >= 2*room+last.size/left:
+			// Require twice the size, because a record that does not fit leaves the rest of a
+			// segment unused.
+			l.mu.admitted += room
+			return room, true
+		case l.mu.next == nil && l.mu.stuck, l.mu.next != nil && grown > 0 && l.full.Load():
+			// No further segment, or no larger one, can be created.
+			return 0, false
+		case l.mu.next != nil && (grown == 3 || l.HasQuota(group) && l.mu.next.size >= l.mu.quota.segment):
+			return 0, true
+		case l.mu.next != nil: // the prepared segment is too small for these entries
+			if l.HasQuota(group) {
+				l.growTo(min(4*room, l.mu.quota.segment))
+			} else {
+				l.growTo(4 * room)
+			}
+			l.rotate()
+			grown++
+		default:
+			if l.awaitSpace() != nil && !l.mu.stuck {
+				return 0, true
+			}
+		}
+	}
+	return 0, true
+}
+
+// ReleaseSpace returns space that Admit reserved and that was not passed to Append.
+func (l *Log) ReleaseSpace(room int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.admitted -= room
+}

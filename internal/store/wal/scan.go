@@ -1,0 +1,102 @@
+package wal
+
+import (
+	"encoding/binary"
+	"fmt"
+)
+
+func leUint32(b []byte) uint32 { return binary.LittleEndian.Uint32(b) }
+
+// segmentScanner iterates over the records of a segment.
+type segmentScanner struct {
+	salt uint32
+}
+
+// scanResult describes where a scan stopped: at an End record, or at bytes that are not a valid
+// record.
+type scanResult struct {
+	end     int64 // end offset of the last valid record
+	sealed  bool
+	next    uint64        // epoch of the next segment, from the End record; 0 if no segment follows
+	fault   decodeFailure // why the scan stopped, if the segment is not sealed
+	batch   uint16        // batch number of the last valid record
+	written int64         // start offset of the last write; 0 if the segment has no records
+	records int
+	writes  int64 // number of writes; unlike batch, it does not wrap at 65536
+}
+
+// scan passes the records of the current segment of v to the callback each. It starts at offset
+// from, and stops at the End record or the first invalid record. r is valid only during the call.
+// scan returns an error only if the callback fails or the file cannot be read.
+func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off int64, r *record) error) (scanResult, error) {
+	res := scanResult{end: from}
+	var r record
+	for {
+		var n int
+		var err error
+		if r, n, res.fault, err = v.record(res.end, sc.salt, v.epochAt(res.end)); err != nil || res.fault != decodeOK {
+			return res, err
+		}
+		if r.kind == kindEnd {
+			if r.index != uint64(res.end) {
+				res.fault = "end record is at the wrong offset"
+				return res, nil
+			}
+			res.sealed, res.next = true, r.term
+		} else if err := each(res.end, &r); err != nil {
+			return res, err
+		}
+		if r.first {
+			res.written = res.end
+			res.writes++
+		}
+		res.end += int64(n)
+		res.batch = r.batch
+		res.records++
+		if res.sealed {
+			return res, nil
+		}
+	}
+}
+
+// checkTail returns a CorruptError unless a power loss explains the invalid record that ended the
+// scan of the newest segment. The writer starts a batch only after the previous batch is on disk,
+// so a power loss can damage only the last batch. The log is therefore corrupt if one of these
+// follows the invalid record:
+//
+//   - a valid record whose batch number is at least two higher than that of the last valid record;
+//   - the first record of the next batch, which proves that the invalid record belongs to the batch
+//     before it.
+func (sc segmentScanner) checkTail(v *segmentReadBuffer, res scanResult) error {
+	epoch := v.seg.epoch32()
+	for at, end := res.end+align, v.dataEnd(); at < end; {
+		b, err := v.at(at, recordHeader)
+		if err != nil {
+			return err
+		}
+		if len(b) < recordHeader {
+			return nil
+		}
+		// Most of the remaining data has a different epoch. Skip it quickly within the buffer.
+		next := at
+		for ; len(b) >= recordHeader; b = b[align:] {
+			if leUint32(b[8:]) == epoch {
+				break
+			}
+			next += align
+		}
+		if len(b) < recordHeader {
+			at = next
+			continue
+		}
+		r, _, f, err := v.record(next, sc.salt, epoch)
+		if err != nil {
+			return err
+		}
+		if ahead := r.batch - res.batch; f == decodeOK && (ahead >= 2 || ahead == 1 && r.first) {
+			return v.seg.corrupt(res.end, fmt.Sprintf("%s; this is not an interrupted write, because valid data follows at offset %d", res.fault, next))
+		}
+		at = next + align
+	}
+	return nil
+}

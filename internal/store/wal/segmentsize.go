@@ -1,0 +1,149 @@
+package wal
+
+import (
+	"errors"
+	"slices"
+	"time"
+)
+
+// The segment size grows with the load. An idle node should not allocate or write hundreds of
+// megabytes on a small disk, and a busy node should not have to switch segments constantly. A log
+// starts with segments of Options.FirstSegment bytes. Whenever a segment fills up in less than
+// fillTime, the size of new segments is multiplied by growthFactor, up to Options.SegmentSize.
+const (
+	growthFactor = 2
+	fillTime     = 10 * time.Second
+	// smallWrite is the mean write size, in bytes, below which new segments are zeroed before use.
+	// The extra cost of the first write to a block is significant for many small writes, but not
+	// for a few large ones.
+	smallWrite = 4 << 10
+	// shortZeroPiece is the size in bytes of each write that zeroes a new segment under light load.
+	// It takes only slightly longer than a small write.
+	shortZeroPiece = 32 << 10
+	// lightLoadBytes defines light load: the log writes at most this many bytes during one zeroing
+	// write of shortZeroPiece bytes. At a higher rate, the next segment and a spare would not be
+	// ready before the active segment is full.
+	lightLoadBytes = shortZeroPiece / (2 * growthFactor)
+	// targetMaxSegments limits the file count of a large log: segments grow to at least the total
+	// size divided by this number, however slowly the log fills.
+	targetMaxSegments = 32
+)
+
+// initSegmentSize sets the size of new segments after recovery. They are at least as large as the
+// segments in use, whose records may have to be copied into them. Zeroing delays startup, so new
+// segments are zeroed only if the recovered writes were small on average.
+func (l *Log) initSegmentSize(writes int64) {
+	l.mu.size = l.opt.FirstSegment
+	for _, s := range slices.Concat(l.mu.hot, l.mu.cold) {
+		l.mu.size = max(l.mu.size, s.size)
+	}
+	l.mu.size = min(l.mu.size, l.opt.SegmentSize)
+	var bytes int64
+	for _, s := range l.mu.hot {
+		bytes += s.off
+	}
+	l.mu.began, l.mu.small = time.Now(), bytes <= smallWrite*writes
+}
+
+// growTo raises the size of new segments to at least size, up to Options.SegmentSize. l.mu must be
+// held.
+func (l *Log) growTo(size int64) {
+	for l.mu.size < min(size, l.opt.SegmentSize) {
+		l.mu.size = min(l.mu.size*growthFactor, l.opt.SegmentSize)
+	}
+}
+
+// recordSegmentFilled adjusts the segment size and the write statistics when the active segment is
+// full. l.mu must be held.
+func (l *Log) recordSegmentFilled() {
+	// A Manual log ignores the clock, so that the same seed gives the same behavior.
+	soon := l.opt.Manual || time.Since(l.mu.began) < fillTime
+	size := l.usedBytes() / targetMaxSegments
+	if soon && l.mu.active.size >= l.mu.size {
+		size = max(size, l.mu.size+1)
+	}
+	l.growTo(min(size, l.maxSegmentSize()))
+	syncs := l.stats.syncs.Load()
+	l.mu.small = l.mu.active.off < smallWrite*(syncs-l.mu.syncs)
+	l.mu.began, l.mu.syncs = time.Now(), syncs
+}
+
+// zeroPieces returns a function that yields the size, in bytes, of each write used to zero a new
+// segment. It returns nil if new segments should not be zeroed.
+//
+// A concurrent batch sync has to wait for the current zeroing write, which determines the tail
+// latency of a single publisher. So these writes are short while the log is under light load.
+// Otherwise they grow: a busy log needs the segment soon, and an idle log may be waiting for the
+// segment, as it does during startup.
+//
+// l.mu must be held, but the returned function does not need it.
+func (l *Log) zeroPieces() func() int {
+	if !l.mu.small {
+		return nil
+	}
+	piece, before := shortZeroPiece, l.stats.written.Load()
+	if l.mu.syncs == 0 { // no segment has been filled since Open
+		piece = len(zeros)
+	}
+	return func() int {
+		now := l.stats.written.Load()
+		if piece = min(2*piece, len(zeros)); now > before && now-before <= lightLoadBytes {
+			piece = shortZeroPiece
+		}
+		before = now
+		return piece
+	}
+}
+
+// spareCount returns the number of free segments to keep. It is higher while segments fill up
+// quickly, because overwriting used blocks costs half as much as writing new ones. l.mu must be
+// held.
+func (l *Log) spareCount() int {
+	if !l.opt.Manual && l.mu.size == l.opt.SegmentSize && time.Since(l.mu.began) < fillTime {
+		return max(l.opt.SpareSegments, l.opt.HotSegments)
+	}
+	return l.opt.SpareSegments
+}
+
+// fitsPayload reports whether a payload is at most a quarter of the size of s, which is the limit
+// for a record. If not, it raises the size of new segments to fit the payload. l.mu must be held.
+func (l *Log) fitsPayload(s *segment, payload int) bool {
+	if int64(payload) <= s.size/4 {
+		return true
+	}
+	l.growTo(4 * int64(payload))
+	return false
+}
+
+// replaceSmall replaces free segments that are smaller than the current segment size. Once the disk
+// is full, the free segments are the only ones available.
+func (l *Log) replaceSmall() error {
+	for {
+		l.mu.Lock()
+		i := slices.IndexFunc(l.mu.free, func(s *segment) bool { return s.size < l.mu.size && s.refs.Load() == 0 })
+		l.mu.Unlock()
+		if i < 0 {
+			return nil
+		}
+		s, err := l.newSegment(l.opt.SegmentSize)
+		if errors.Is(err, errNoSegmentSpace) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		l.mu.Lock()
+		i = slices.IndexFunc(l.mu.free, func(s *segment) bool { return s.size < l.mu.size && s.refs.Load() == 0 })
+		if i < 0 { // the small segment was reused in the meantime
+			l.mu.free = append(l.mu.free, s)
+			l.mu.Unlock()
+			return nil
+		}
+		small := l.mu.free[i]
+		l.mu.free[i] = s
+		l.mu.Unlock()
+		if err := l.discard(small); err != nil {
+			return err
+		}
+	}
+}

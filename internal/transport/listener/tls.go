@@ -1,0 +1,123 @@
+package listener
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
+)
+
+// TLS configures a listener's server certificate and optional client certificate authentication
+// (mTLS).
+type TLS struct {
+	// CertFile and KeyFile are the paths of PEM files. CertFile holds the certificate chain, leaf
+	// first.
+	CertFile, KeyFile string
+	// ClientCAFile is a PEM file of the CAs that client certificates are verified against. If it is
+	// empty, no client certificate is requested.
+	ClientCAFile string
+	// ClientOptional also accepts clients without a certificate. A certificate that is presented
+	// must still be valid.
+	ClientOptional bool
+	// MinVersion is "1.2" or "1.3"; empty means 1.2.
+	MinVersion string
+	// MaxRecord is the maximum size in bytes of TLS records sent after the handshake; 0 means the
+	// protocol maximum of 16 KiB.
+	MaxRecord int
+	// TicketSecrets returns the secrets from which session ticket keys are derived: at least one,
+	// beginning with the one for new tickets. It is called for each handshake and must not block.
+	// If it is nil, the keys are random and exist only in memory.
+	TicketSecrets func() [][32]byte
+	// TicketScope keeps the tickets of listeners with the same secrets apart.
+	TicketScope string
+}
+
+// load reads the certificate, key and CA files and builds a TLS configuration. It also returns the
+// contents of the client CA file.
+func (t *TLS) load() (*tls.Config, []byte, error) {
+	cert, err := tls.LoadX509KeyPair(t.CertFile, t.KeyFile)
+	if err != nil {
+		return nil, nil, fmt.Errorf("failed to load certificate %s: %w", t.CertFile, err)
+	}
+	cfg := &tls.Config{
+		Certificates: []tls.Certificate{cert},
+		MinVersion:   tls.VersionTLS12,
+	}
+	switch t.MinVersion {
+	case "", "1.2":
+	case "1.3":
+		cfg.MinVersion = tls.VersionTLS13
+	default:
+		return nil, nil, fmt.Errorf("unsupported minimum TLS version %q; use 1.2 or 1.3", t.MinVersion)
+	}
+	if t.ClientCAFile == "" {
+		if t.ClientOptional {
+			return nil, nil, errors.New("optional client certificates require a client CA file")
+		}
+		return cfg, nil, nil
+	}
+	pem, err := os.ReadFile(t.ClientCAFile)
+	if err != nil {
+		return nil, nil, fmt.Errorf("failed to read client CA file: %w", err)
+	}
+	cfg.ClientCAs = x509.NewCertPool()
+	if !cfg.ClientCAs.AppendCertsFromPEM(pem) {
+		return nil, nil, fmt.Errorf("client CA file %s contains no PEM certificates", t.ClientCAFile)
+	}
+	cfg.ClientAuth = tls.RequireAndVerifyClientCert
+	if t.ClientOptional {
+		cfg.ClientAuth = tls.VerifyClientCertIfGiven
+	}
+	return cfg, pem, nil
+}
+
+// Certificates is the TLS configuration of a listener, which can be replaced while it is in use.
+type Certificates struct {
+	files   TLS
+	current atomic.Pointer[tls.Config] // replaced with mu held
+
+	mu      sync.Mutex
+	binding ticketBinding // guarded by mu
+	secrets [][32]byte    // guarded by mu; the source of the ticket keys of current
+}
+
+// NewCertificates loads the given certificate, key and CA files.
+func NewCertificates(files TLS) (*Certificates, error) {
+	c := &Certificates{files: files}
+	return c, c.Reload()
+}
+
+// Reload rereads the files. If that fails, the previous configuration stays in use.
+func (c *Certificates) Reload() error {
+	var cfg *tls.Config
+	var clientCAs []byte
+	err := vfs.RetryIfExhausted(func() (err error) {
+		cfg, clientCAs, err = c.files.load()
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.binding.updateBinding(c.files.TicketScope, cfg, clientCAs); err != nil {
+		return err
+	}
+	c.secrets = nil
+	c.current.Store(cfg)
+	return nil
+}
+
+// Config returns a TLS configuration that uses the most recently loaded certificates for each
+// handshake. Clients can still resume TLS sessions after the server certificate is reloaded.
+func (c *Certificates) Config() *tls.Config {
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS12,
+		GetConfigForClient: c.prepareConfig,
+	}
+}

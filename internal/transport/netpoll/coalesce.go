@@ -1,0 +1,89 @@
+package netpoll
+
+import "time"
+
+// wakeupCoalescer decides when a loop's goroutine polls at a fixed interval instead of waking up
+// for each packet.
+//
+// When many devices each send an occasional packet, a wake-up costs about as much as the packet
+// that caused it. Such devices do not wait for each other, so a short delay lets their packets
+// share a wake-up and a disk sync without slowing them down. A client that waits for each response
+// would lose throughput instead. The packet rate does not distinguish the two, so the coalescer
+// also counts the connections that the packets come from.
+//
+// It is owned by the loop's own goroutine, and covers the guests that this goroutine drives.
+type wakeupCoalescer struct {
+	since   time.Time  // start of the current window
+	seen    [64]uint64 // bit set of the descriptors with events in this window, modulo its size
+	conns   int        // number of bits set in seen
+	events  int        // connection events in this window
+	batch   int        // connection events since the last call to recordTurn
+	sparse  int        // consecutive windows with sparse traffic, up to sparseWindows
+	nextRun time.Time  // earliest start of the next turn while the coalescer is active
+}
+
+const (
+	// Traffic is sparse if at least sparseConns connections have events within one sparseWindow,
+	// and they average at most sparseEventsPerConn events each.
+	sparseWindow        = 20 * time.Millisecond
+	sparseConns         = 112
+	sparseEventsPerConn = 4
+	// Coalescing starts after sparseWindows consecutive windows with sparse traffic, and ends after
+	// one without. This limits the cost for a program that uses many connections one at a time.
+	sparseWindows = 5
+	// After a turn with fullBatch events the loop does not pause. A larger batch would save little,
+	// and more events may be waiting.
+	fullBatch = 64
+)
+
+// countEvent records an event of the connection with descriptor fd for the goroutine that drives l.
+func (l *Loop) countEvent(fd int32) {
+	if l.sharing.hosted.Load() {
+		l = l.poller.loops.all[0]
+	}
+	c := &l.coalescer
+	c.batch++
+	word, bit := &c.seen[int(fd/64)%len(c.seen)], uint64(1)<<(fd%64)
+	if *word&bit == 0 {
+		*word |= bit
+		c.conns++
+	}
+}
+
+// recordTurn updates the coalescer after the turns that started at begin. interval is
+// Options.CoalesceInterval.
+func (c *wakeupCoalescer) recordTurn(begin time.Time, interval time.Duration) {
+	c.nextRun = begin
+	if c.isActive() && c.batch < fullBatch {
+		// All loops run at multiples of the interval, so that their writes share a disk sync.
+		c.nextRun = begin.Add(interval - time.Duration(begin.Nanosecond())%interval)
+	}
+	c.events, c.batch = c.events+c.batch, 0
+	window := begin.Sub(c.since)
+	if window < sparseWindow {
+		return
+	}
+	many := time.Duration(c.conns)*(sparseWindow/sparseConns) >= window
+	if interval > 0 && many && c.events <= c.conns*sparseEventsPerConn {
+		c.sparse = min(c.sparse+1, sparseWindows)
+	} else {
+		c.sparse = 0
+	}
+	clear(c.seen[:])
+	c.since, c.conns, c.events = begin, 0, 0
+}
+
+// isActive reports whether wake-ups are being coalesced.
+func (c *wakeupCoalescer) isActive() bool { return c.sparse == sparseWindows }
+
+// pauseUntilNextRun sleeps for the rest of the coalescing interval, and reports whether it slept.
+// Neither events nor tasks end the pause.
+func (l *Loop) pauseUntilNextRun(now time.Time) bool {
+	rest := l.coalescer.nextRun.Sub(now)
+	if rest <= 0 {
+		return false
+	}
+	l.poll.pause(rest)
+	l.calls.pauses.Add(1)
+	return true
+}

@@ -1,0 +1,322 @@
+package netpoll
+
+import (
+	"encoding/binary"
+	"io"
+	"net"
+)
+
+// Mux multiplexes many connections (streams) over one connection between two nodes. Each stream is
+// an ordinary Conn with its own flow control window, so a stream that is not being read does not
+// block the rest. All streams belong to the mux's loop. Mux methods must be called on that loop,
+// but the streams may be used from any goroutine, like any Conn.
+type Mux struct {
+	conn    *Conn
+	handler MuxHandler
+	streams map[uint32]*muxStream
+	last    uint32 // number of the most recently opened stream
+	closed  bool   // the underlying connection has closed
+}
+
+// MuxHandler receives the events of one end of a Mux. Its methods are called on the mux's loop.
+type MuxHandler interface {
+	// Opened returns the handler for a stream that the peer has opened, or nil to refuse it. The
+	// hello bytes are valid only during the call.
+	Opened(c *Conn, hello []byte) Handler
+	// HandleControl handles a message that the peer sent with Mux.SendControl. The bytes are valid
+	// only during the call.
+	HandleControl(t *Turn, what []byte)
+	// Closed is called when the mux has closed, after all of its streams have closed.
+	Closed(t *Turn)
+}
+
+// Mux frame kinds. A frame header holds the kind (1 byte), the body length (3 bytes) and the stream
+// number (4 bytes), in little-endian order.
+const (
+	muxOpen    = 1 // opens a stream; the body is the hello message
+	muxData    = 2 // carries stream data
+	muxWindow  = 3 // increases the flow control window; the body is a uint32 byte count
+	muxEnd     = 4 // closes a stream in both directions
+	muxControl = 5 // carries a control message for the peer's MuxHandler
+
+	// MaxMuxFrame is the maximum size of a frame body: 16 MiB minus one byte.
+	MaxMuxFrame = 1<<24 - 1
+
+	muxHead = 8
+	// muxWindowSize is the flow control window of each stream: the maximum number of bytes that may
+	// be sent before the peer confirms them.
+	muxWindowSize = 64 << 10
+)
+
+// muxStream drives a connection that is carried by a Mux and has no descriptor of its own.
+type muxStream struct {
+	c      *Conn
+	mux    *Mux
+	number uint32
+	ended  bool // owned by the loop; the peer has closed the stream
+	// unacked is the number of received bytes not yet confirmed by a window update. It is owned by
+	// the loop.
+	unacked int
+	window  int // guarded by c.mu; remaining send window, in bytes
+}
+
+// Multiplex turns conn into one end of a Mux owned by the loop. It calls begin on the loop to
+// create the handler. It may be called from any goroutine.
+func (l *Loop) Multiplex(conn net.Conn, begin func(k *Mux) MuxHandler) error {
+	return l.Adopt(&AdoptedConn{Conn: conn, Open: func(c *Conn) Handler {
+		k := &Mux{conn: c, streams: map[uint32]*muxStream{}}
+		k.handler = begin(k)
+		return k
+	}})
+}
+
+// Open opens a stream and calls begin to create its handler. The hello message, at most MaxMuxFrame
+// bytes, is passed to the peer's MuxHandler.Opened.
+func (m *Mux) Open(t *Turn, hello []byte, begin func(c *Conn) Handler) {
+	m.last++
+	c := m.newStream(m.last)
+	m.send(t, muxOpen, m.last, hello)
+	c.handler = begin(c)
+}
+
+// SendControl sends a message of at most MaxMuxFrame bytes to the peer's MuxHandler.
+func (m *Mux) SendControl(t *Turn, what []byte) { m.send(t, muxControl, 0, what) }
+
+// Close closes the mux and all of its streams.
+func (m *Mux) Close() { m.conn.Abort() }
+
+// Each calls visit with the handler of every open stream.
+func (m *Mux) Each(visit func(Handler)) {
+	for _, v := range m.streams {
+		if v.c.handler != nil {
+			visit(v.c.handler)
+		}
+	}
+}
+
+// Multiplexed reports whether the connection is a stream of a Mux.
+func (c *Conn) Multiplexed() bool { return c.ext != nil && c.ext.stream != nil }
+
+// Mux returns the Mux that carries the connection, or nil.
+func (c *Conn) Mux() *Mux {
+	if !c.Multiplexed() {
+		return nil
+	}
+	return c.ext.stream.mux
+}
+
+// MuxFailed reports whether the connection is a stream whose Mux closed before the peer had closed
+// the stream. It must be called on the connection's loop.
+func (c *Conn) MuxFailed() bool { return c.Multiplexed() && c.Mux().closed && !c.ext.stream.ended }
+
+// SetRemote sets the address that RemoteAddr returns. It must be called before the connection has a
+// handler.
+func (c *Conn) SetRemote(a net.Addr) { c.extend().remote = &a }
+
+// newStream creates and registers the Conn for the stream with the given number.
+func (m *Mux) newStream(number uint32) *Conn {
+	l := m.conn.loop
+	ln := l.poller.adoptedListener()
+	ln.conns.Add(1)
+	l.conns.Add(1)
+	all := &struct {
+		Conn
+		rareConnFields
+		muxStream
+	}{}
+	c := &all.Conn
+	c.loop, c.fd, c.ext = l, -1, &all.rareConnFields
+	c.flags.Store(uint32(ln.index) << listenerShift)
+	all.muxStream = muxStream{c: c, mux: m, number: number, window: muxWindowSize}
+	c.ext.stream = &all.muxStream
+	m.streams[number] = c.ext.stream
+	return c
+}
+
+// beginFrame reserves arena space for a frame with an n-byte body and writes the frame header.
+func (m *Mux) beginFrame(t *Turn, kind byte, number uint32, n int) []byte {
+	b := binary.LittleEndian.AppendUint32(t.Begin(muxHead+n), uint32(kind)|uint32(n)<<8)
+	return binary.LittleEndian.AppendUint32(b, number)
+}
+
+func (m *Mux) send(t *Turn, kind byte, number uint32, body []byte) {
+	m.conn.queue(t, t.End(append(m.beginFrame(t, kind, number, len(body)), body...)))
+}
+
+// Data implements Handler for the underlying connection.
+func (m *Mux) Data(t *Turn, b []byte) (used int, err error) {
+	for len(b)-used >= muxHead {
+		head, number := binary.LittleEndian.Uint32(b[used:]), binary.LittleEndian.Uint32(b[used+4:])
+		end := used + muxHead + int(head>>8)
+		if end > len(b) {
+			break
+		}
+		m.handleFrame(t, byte(head), number, b[used+muxHead:end:end])
+		used = end
+	}
+	return used, nil
+}
+
+// handleFrame handles one received frame.
+func (m *Mux) handleFrame(t *Turn, kind byte, number uint32, body []byte) {
+	l, v := m.conn.loop, m.streams[number]
+	switch {
+	case kind == muxControl:
+		m.handler.HandleControl(t, body)
+	case kind == muxOpen && v == nil:
+		c := m.newStream(number)
+		if c.handler = m.handler.Opened(c, body); c.handler == nil {
+			l.release(c)
+		}
+	case v == nil: // the stream was closed locally, and the peer has been sent muxEnd
+	case kind == muxData:
+		v.handleData(t, body)
+	case kind == muxWindow && len(body) == 4:
+		v.growWindow(t, int(binary.LittleEndian.Uint32(body)))
+	case kind == muxEnd:
+		v.ended = true
+		if v.closeIfEnded(); v.c.handler != nil {
+			// The stream is paused and might never resume. Set an alarm, so that its handler can
+			// close it.
+			l.wheel.set(v.c, l.poller.options.Linger)
+		}
+	}
+}
+
+// Drained implements Handler.
+func (m *Mux) Drained(*Turn) {}
+
+// Alarm implements Handler.
+func (m *Mux) Alarm(*Turn) {}
+
+// Closed implements Handler.
+func (m *Mux) Closed(t *Turn, err error) {
+	m.closed = true
+	for _, v := range m.streams {
+		m.conn.loop.abort(v.c, err)
+	}
+	m.handler.Closed(t)
+}
+
+// handleData appends b to the stream's unconsumed input and passes it to the handler, unless the
+// stream is paused.
+func (m *muxStream) handleData(t *Turn, b []byte) {
+	c, l := m.c, m.mux.conn.loop
+	flags := c.flags.Load()
+	if c.handler == nil || flags&flagsNoSend != 0 {
+		return
+	}
+	m.unacked += len(b)
+	if in := c.in.Load(); in != nil || flags&flagHeld != 0 {
+		if in == nil {
+			c.keepInput(b)
+		} else {
+			if in.used > 0 {
+				in.buf, in.used = in.buf[:copy(in.buf, in.unconsumed())], 0
+			}
+			in.setBuffer(append(growBuffer(in.buf, len(b)), b...))
+		}
+		b = c.in.Load().unconsumed()
+	}
+	if flags&flagHeld == 0 {
+		l.deliverInput(c, b)
+	}
+	m.sendWindowUpdate(t)
+}
+
+// sendWindowUpdate sends a window update once half of the window has been used, unless the stream
+// is paused or closed. It then closes the stream if the peer has closed it and no input remains.
+func (m *muxStream) sendWindowUpdate(t *Turn) {
+	if m.unacked >= muxWindowSize/2 && m.c.flags.Load()&(flagHeld|flagClosed) == 0 {
+		m.mux.send(t, muxWindow, m.number, binary.LittleEndian.AppendUint32(nil, uint32(m.unacked)))
+		m.unacked = 0
+	}
+	m.closeIfEnded()
+}
+
+// closeIfEnded closes the stream if the peer has closed it and all input has been passed to the
+// handler.
+func (m *muxStream) closeIfEnded() {
+	if m.ended && m.c.flags.Load()&(flagHeld|flagClosed) == 0 {
+		m.mux.conn.loop.abort(m.c, io.EOF)
+	}
+}
+
+// flush sends as much pending output as the window allows.
+func (m *muxStream) flush(t *Turn) {
+	c := m.c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	o := c.out
+	if o == nil || len(o.segs) == 0 {
+		return
+	}
+	if c.flags.Load()&(flagBroken|flagClosed) != 0 {
+		o.drop()
+		return
+	}
+	n := 0
+	for _, s := range o.segs {
+		n += s.Len()
+	}
+	if o.size > 0 || n > m.window || c.flags.Load()&flagCorked != 0 {
+		c.moveSegmentsToBacklog(t, o)
+		m.sendBacklog(t)
+		return
+	}
+	b := m.mux.beginFrame(t, muxData, m.number, n)
+	for _, s := range o.segs {
+		b = append(b, s.Bytes()...)
+	}
+	m.mux.conn.queue(t, t.End(b))
+	m.window -= n
+	o.dropSegments()
+	c.out = nil
+	t.putOutput(o)
+}
+
+// sendBacklog sends as much of the backlog as the window allows. The caller must hold c.mu.
+func (m *muxStream) sendBacklog(t *Turn) {
+	c := m.c
+	o := c.out
+	for o.size > 0 && m.window > 0 && c.flags.Load()&flagCorked == 0 {
+		b := o.left[0].b[o.head:]
+		b = b[:min(len(b), m.window)]
+		m.mux.send(t, muxData, m.number, b)
+		m.window -= len(b)
+		o.advance(len(b))
+	}
+	c.backlogBytes.Store(clampSize(o.size))
+	if o.empty() {
+		c.out = nil
+		t.putOutput(o)
+	}
+}
+
+// growWindow adds n bytes to the send window and resumes sending.
+func (m *muxStream) growWindow(t *Turn, n int) {
+	c := m.c
+	c.mu.Lock()
+	m.window += n
+	waited := c.backlogBytes.Load() > 0
+	if waited {
+		m.sendBacklog(t)
+	}
+	drained := waited && c.backlogBytes.Load() == 0
+	attend := drained && c.flags.Load()&flagClosing != 0 && c.setFlags(flagQueued)
+	c.mu.Unlock()
+	switch {
+	case attend:
+		c.loop.enqueueConn(c)
+	case drained && c.handler != nil && c.flags.Load()&flagsNoSend == 0:
+		c.handler.Drained(t)
+	}
+}
+
+// close unregisters the stream and notifies the peer. It must be called on the loop with c.mu held.
+func (m *muxStream) close() {
+	delete(m.mux.streams, m.number)
+	if !m.ended && !m.mux.closed {
+		m.mux.send(&m.c.loop.turn, muxEnd, m.number, nil)
+	}
+}

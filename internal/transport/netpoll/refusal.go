@@ -1,0 +1,69 @@
+package netpoll
+
+import (
+	"context"
+	"log/slog"
+	"net"
+)
+
+// RefusalCause is the reason why a connection was closed before it reached ListenConfig.Open.
+type RefusalCause uint8
+
+// Refusal causes. A peer that disconnects on its own is not counted as refused.
+const (
+	OverLimit RefusalCause = iota // refused by ListenConfig.MaxConnections or Admit
+	// The process is out of file descriptors or memory; see logExhaustion.
+	OutOfFiles
+	BadProxy // missing or invalid PROXY protocol header
+	// The TLS handshake failed, for example on a version mismatch or an untrusted certificate.
+	BadHandshake
+	BadUpgrade    // invalid or disallowed WebSocket upgrade request
+	TimedOut      // ListenConfig.ConnectTimeout expired, or the connection was evicted
+	refusalsCount // number of causes
+)
+
+// RefusalCounts holds the number of refused connections, indexed by RefusalCause.
+type RefusalCounts [refusalsCount]uint64
+
+var refusalTexts = [refusalsCount]string{
+	OverLimit: "connection refused: connection limit reached",
+	BadProxy:  "connection refused: invalid PROXY protocol header", BadHandshake: "connection refused: TLS handshake failed", BadUpgrade: "connection refused: WebSocket upgrade failed",
+	TimedOut: "connection refused: handshake timed out",
+}
+
+// refuse counts a refused connection and logs the cause. Both peer and err may be nil.
+func (l *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
+	l.refused[why].Add(1)
+	level := slog.LevelInfo
+	if why == OverLimit { // a server limit rather than a client error, so warn the operator
+		level = slog.LevelWarn
+	}
+	log := l.poller.options.Logger
+	if !log.Enabled(context.Background(), level) {
+		return
+	}
+	args := []any{"listener", l.cfg.Name}
+	if peer != nil {
+		args = append(args, "peer", peer)
+	}
+	if err != nil {
+		args = append(args, "error", err)
+	}
+	log.Log(context.Background(), level, refusalTexts[why], args...)
+}
+
+// Refused returns the number of connections refused so far, by cause.
+func (l *Listener) Refused() (n RefusalCounts) {
+	for why := range l.refused {
+		n[why] = l.refused[why].Load()
+	}
+	return n
+}
+
+// Total returns the number of refused connections over all causes.
+func (c RefusalCounts) Total() (sum uint64) {
+	for _, of := range c {
+		sum += of
+	}
+	return sum
+}

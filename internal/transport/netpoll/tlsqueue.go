@@ -1,0 +1,80 @@
+package netpoll
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+)
+
+// The Go scheduler has no priorities, so a loop would wait behind every runnable handshake
+// goroutine. A handshake therefore computes only while it holds one of Poller.CPUSlots. It releases
+// the slot whenever it waits for the client, so slow clients cannot block other handshakes.
+
+// CPUSlots returns the semaphore that keeps one CPU free for the loops. TLS handshakes use it, and
+// so should other expensive work for connecting clients.
+func (p *Poller) CPUSlots() *fairshare.Semaphore { return p.cpuSlots }
+
+// Handshakes returns the numbers of completed full and resumed TLS handshakes.
+func (p *Poller) Handshakes() (full, resumed uint64) {
+	return p.fullHandshakes.Load(), p.resumedHandshakes.Load()
+}
+
+// awaitHandshakeInput blocks until a complete record is buffered and the handshake holds a slot. It
+// returns net.ErrClosed if the connection has closed. The caller must hold mu, which is released
+// during the wait.
+func (s *tlsSocket) awaitHandshakeInput() error {
+	h := s.handshakeState
+	for !s.ready() {
+		if h.ended {
+			return net.ErrClosed
+		}
+		h.slot.Release()
+		s.c.Resume()
+		h.inputReady.Wait()
+	}
+	if h.slot.Held() {
+		return nil
+	}
+	// The ClientHello of a closed connection leaves the queue. Later input is processed regardless,
+	// because it may be the alert that explains why the client left.
+	ctx := h.open
+	if h.phase == fairshare.Continuing {
+		ctx = context.Background()
+	}
+	h.queuedSince = time.Now()
+	s.mu.Unlock()
+	slot, err := s.c.loop.poller.cpuSlots.Acquire(ctx, h.from, h.phase)
+	s.mu.Lock()
+	h.slot, h.queued, h.queuedSince = slot, h.queued+time.Since(h.queuedSince), time.Time{}
+	if err != nil {
+		return net.ErrClosed
+	}
+	return nil
+}
+
+// extendDeadline postpones the connect timeout by the time that handshake h has been queued, and
+// reports whether the client has time left. It must be called on the connection's loop.
+func (tl *tlsLayer) extendDeadline(h *tlsHandshakeState) bool {
+	tl.mu.Lock()
+	queued := h.queued
+	if !h.queuedSince.IsZero() {
+		queued += time.Since(h.queuedSince)
+	}
+	tl.mu.Unlock()
+	wheel := &tl.c.loop.wheel
+	due := h.deadline + uint32((min(queued, fairshare.MaxQueueTime).Milliseconds()+tickMillis-1)/tickMillis)
+	if h.deadline == 0 || wheel.isDue(due) {
+		return false
+	}
+	wheel.move(tl.c, due)
+	return true
+}
+
+// Alarm closes the connection unless it is late only because it was queued.
+func (h *tlsHandshakeHandler) Alarm(t *Turn) {
+	if !h.c.ext.tls.extendDeadline(h.state) {
+		h.setupStepHandler.Alarm(t)
+	}
+}

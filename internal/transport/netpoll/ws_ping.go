@@ -1,0 +1,54 @@
+package netpoll
+
+import "time"
+
+// Proxies close connections on which the server sends nothing for a while (nginx after one minute).
+// A client with a one-minute keep alive does not ping early enough to prevent that, so the server
+// sends WebSocket pings.
+//
+// A connection then has two alarms: the handler's and the next ping. Only the earlier one is in the
+// timing wheel, so other connection types have no extra cost. Pongs are dropped and do not reset
+// the MQTT keep alive, which requires an MQTT packet [MQTT-3.1.2-24].
+
+// pingFrame is a ping with an empty payload, which every client can answer.
+var pingFrame = frameHeader(nil, opPing, 0)
+
+// pingsEnabled reports whether the server sends WebSocket pings on this connection.
+func (c *Conn) pingsEnabled() bool { return c.ext != nil && c.ext.ws != nil && c.ext.ws.ping != 0 }
+
+// beginPings starts sending WebSocket pings at the given interval, if it is positive. The
+// connection's current alarm is preserved as the handler's alarm.
+func (c *Conn) beginPings(every time.Duration) {
+	if ws := c.ext.ws; every > 0 {
+		ws.ping = c.loop.wheel.after(every)
+		c.loop.wheel.move(c, ws.setAlarm(c.due))
+	}
+}
+
+// setAlarm records the tick of the handler's alarm and returns that tick or the tick of the next
+// ping, whichever is earlier.
+func (w *wsLayer) setAlarm(tick uint32) uint32 {
+	w.alarm = tick
+	if tick == 0 || int32(tick-w.ping) > 0 {
+		return w.ping
+	}
+	return tick
+}
+
+// ping sends a WebSocket ping if one is due, and reports whether the handler's alarm is due. The
+// ping is skipped if the connection has an output backlog.
+func (l *Loop) ping(c *Conn) (due bool) {
+	ws := c.ext.ws
+	if l.wheel.isDue(ws.ping) {
+		ws.ping = l.wheel.after(l.poller.listener(c).cfg.WebSocket.PingInterval)
+		if c.Backlog() == 0 {
+			c.sendRaw(&l.turn, pingFrame)
+		}
+	}
+	alarm := ws.alarm
+	if due = l.wheel.isDue(alarm); due {
+		alarm = 0
+	}
+	l.wheel.move(c, ws.setAlarm(alarm))
+	return due
+}

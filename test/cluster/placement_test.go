@@ -1,0 +1,86 @@
+package cluster
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+)
+
+// awaitTolerance waits until the first node reports the given fault tolerance, with or without Raft
+// groups that lack a quorum.
+func (no *nodes) awaitTolerance(nodes, zones int, available bool) {
+	no.t.Helper()
+	for ctx := within(no.t); ; time.Sleep(50 * time.Millisecond) {
+		var s admin.Cluster
+		err := get(ctx, "http://"+no.admin[0]+"/api/v1/cluster?fault_tolerance=true", &s)
+		if got := s.Tolerance; got != nil && got.Nodes == nodes && got.Zones == zones && available == (s.WithoutQuorum == 0) {
+			return
+		}
+		if ctx.Err() != nil {
+			no.t.Fatalf("want a tolerance of %d nodes and %d zones; got %+v, %+v, %v", nodes, zones, s.Tolerance, s, err)
+		}
+	}
+}
+
+// A cluster grows from one zone to three, and then changes its replication factor under load.
+func TestZonesAndReplicationFactor(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "millrace.yaml")
+	writeFactor := func(n int) {
+		if err := os.WriteFile(file, fmt.Appendf(nil, "cluster: {replication_factor: %d}\n", n), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	writeFactor(0)
+	t.Setenv("MILLRACE_CONFIG", file)
+	c := start(t, 2, "queues.defaults.partitions=6", "node.zone=a")
+	setFactor := func(n int) {
+		writeFactor(n)
+		if status, body, err := request(t.Context(), http.MethodPost, "http://"+c.admin[0]+"/api/v1/reload", ""); err != nil || status >= 300 {
+			t.Fatalf("reload: %d %s %v", status, body, err)
+		}
+		c.settle("orders", n)
+	}
+	addNode := func(zone string) {
+		c.settings[1] = "node.zone=" + zone
+		c.add(1)
+	}
+	addNode("b")
+	c.awaitTolerance(1, 0, true)
+	addNode("c") // a voter of the catalog moves here from zone a
+	c.awaitTolerance(1, 1, true)
+	addNode("b")
+	c.moved(0)
+
+	l := startLoad(c, "orders", 3)
+	l.more(100)
+	setFactor(5)
+	c.awaitTolerance(2, 1, true)
+	c.kill(1, 3)
+	l.more(100)
+	c.awaitTolerance(0, 0, true)
+	writeFactor(0) // for the nodes that restart
+	c.up(1, 3)
+	setFactor(3)
+	c.awaitTolerance(1, 1, true)
+	l.more(100)
+	l.end()
+	l.consume(within(t), "all")
+
+	c.kill(1, 3)
+	c.awaitTolerance(0, 0, false)
+	for ctx := within(t); ; time.Sleep(100 * time.Millisecond) {
+		_, body, err := request(ctx, http.MethodGet, "http://"+c.admin[0]+"/api/v1/overview", "")
+		if err != nil {
+			t.Fatalf("waiting for the alarm no_quorum: %v", err)
+		}
+		if strings.Contains(string(body), "no_quorum") {
+			break
+		}
+	}
+}

@@ -1,0 +1,256 @@
+package sim
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+)
+
+// Machine is a simulated host with its disks, its clock and one node.
+type Machine struct {
+	Name string
+	net  *Net
+	log  *slog.Logger
+	all  []*Machine    // all machines of the cluster
+	busy chan struct{} // semaphore held while the node is being restarted
+
+	plan *Plan
+
+	mu        sync.Mutex
+	addr      netip.Addr
+	rng       *rand.Rand
+	logs      *memdisk.Faulty
+	state     *pebblefs.MemFS
+	slow      time.Duration // delay of each write to the log's disk
+	up        time.Time     // boot time of the machine
+	ahead     time.Duration // offset of the machine's wall clock
+	boots     int
+	low, full int // number of lowDisk and fullDisk faults in progress
+	reloads   int
+	damaged   bool // a fault has flipped bits on the disks
+	process   *Process
+	node      *node.Node // nil while the node is down
+}
+
+func newMachine(n *Net, seed uint64, i int, log *slog.Logger) *Machine {
+	name := nameOf(i)
+	return &Machine{
+		Name: name, addr: netip.AddrFrom4([4]byte{127, 0, 1, byte(i + 1)}), net: n, log: log.With("at", name), busy: make(chan struct{}, 1),
+		rng: rand.New(rand.NewPCG(seed, uint64(100+i))), logs: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), up: time.Now(),
+	}
+}
+
+const (
+	clientPort  = 1883
+	clusterPort = 7946
+)
+
+func (m *Machine) at(port uint16) string { return netip.AddrPortFrom(m.host(), port).String() }
+
+func (m *Machine) host() netip.Addr {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.addr
+}
+
+// move assigns a new address to the machine. Nodes that start afterwards have it in their join
+// list.
+func (m *Machine) move() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	b := m.addr.As4()
+	b[3] += 10
+	m.addr = netip.AddrFrom4(b)
+}
+
+// loadConfig returns the node's configuration. The arguments are additional settings in the form
+// KEY=VALUE.
+func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
+	settings := append(m.plan.listSettings(),
+		"listeners.mqtt.address="+m.at(clientPort), "admin.address=", "node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
+		"network.backend=portable", "limits.max_queued_messages=100000",
+	)
+	if !m.plan.Standalone {
+		join := make([]string, len(m.all))
+		for i, other := range m.all {
+			join[i] = other.at(clusterPort)
+		}
+		settings = append(settings, "cluster.address="+m.at(clusterPort), "cluster.join="+strings.Join(join, ","))
+	}
+	var flags []config.Flag
+	for _, s := range slices.Concat(settings, m.plan.Settings, more) {
+		key, value, _ := strings.Cut(s, "=")
+		flags = append(flags, config.Flag{Name: s, Key: key, Value: value})
+	}
+	return config.Load(config.Source{Flags: flags})
+}
+
+// Start starts the node from the contents of its disks, and returns when it serves clients.
+func (m *Machine) Start(ctx context.Context) error {
+	cfg, err := m.loadConfig()
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	process, disk := m.net.Run(m.addr), storage.Disk{Log: m.logs, State: m.state, Segment: cmp.Or(m.plan.SegmentSize, 1<<20)}
+	m.logs.Watch(m.delayWrite)
+	m.mu.Unlock()
+	options := []node.Option{node.WithNetworkAndClock(process, m.clock()), node.OnDisk(disk)}
+	if m.plan.SmallTurns {
+		options = append(options, node.WithSmallTurns())
+	}
+	n, err := node.Start(ctx, cfg, m.log, options...)
+	if err != nil {
+		process.Kill()
+		return err
+	}
+	m.mu.Lock()
+	m.node, m.process = n, process
+	m.mu.Unlock()
+	return nil
+}
+
+// clock returns the node's time source.
+func (m *Machine) clock() clock.TimeSource {
+	return clock.TimeSource{
+		Wall: func() time.Time {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			return time.Now().Add(m.ahead)
+		},
+		Up: func() time.Duration {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			return time.Since(m.up)
+		},
+		Boot: fmt.Sprint(m.Name, m.boots),
+	}
+}
+
+func (m *Machine) setDate(by time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ahead += by
+}
+
+// delayWrite is called before each write to the log's disk, and sleeps if the disk is slow.
+func (m *Machine) delayWrite() {
+	m.mu.Lock()
+	d := m.slow
+	m.mu.Unlock()
+	if d > 0 {
+		time.Sleep(d)
+	}
+}
+
+// setDiskDelay sets the delay of each write to the log's disk.
+func (m *Machine) setDiskDelay(slow time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.slow = slow
+}
+
+// failNextSync makes the next sync of the log's disk fail.
+func (m *Machine) failNextSync() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.logs.FailSync(1)
+}
+
+// lowCapacity is the disk size in bytes during a lowDisk fault. It is below the default of
+// storage.min_free, but larger than the data that a simulation writes.
+const lowCapacity = 200 << 20
+
+// limitSpace starts (by = 1) or ends (by = -1) a lowDisk or fullDisk fault. The fault persists
+// across restarts.
+func (m *Machine) limitSpace(kind faultKind, by int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if kind == fullDisk {
+		m.full += by
+	} else {
+		m.low += by
+	}
+	switch {
+	case m.full > 0:
+		m.logs.SetCapacity(0)
+	case m.low > 0:
+		m.logs.SetCapacity(lowCapacity)
+	default:
+		m.logs.SetCapacity(math.MaxInt64 / 2)
+	}
+}
+
+// reloadLimits reloads the node with different flow control limits, none of which permits dropping
+// a message. It does nothing if the node is down.
+func (m *Machine) reloadLimits() error {
+	m.mu.Lock()
+	m.reloads++
+	n, window := m.node, []int{256, 4, 32}[m.reloads%3]
+	m.mu.Unlock()
+	if n == nil {
+		return nil
+	}
+	cfg, err := m.loadConfig(fmt.Sprint("limits.max_inflight=", window), fmt.Sprint("limits.receive_maximum=", 64+window))
+	if err != nil {
+		return err
+	}
+	return n.Reload(cfg)
+}
+
+// detachNode removes the node from the machine and returns it, or nil if the node is down. The
+// caller must stop it.
+func (m *Machine) detachNode() (*node.Node, *Process) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	n := m.node
+	m.node = nil
+	return n, m.process
+}
+
+// Stop shuts the node down gracefully, as a service manager would, and waits until it has stopped.
+func (m *Machine) Stop(ctx context.Context) error {
+	n, p := m.detachNode()
+	if n == nil {
+		return nil
+	}
+	err := n.Stop(ctx)
+	p.Kill()
+	return err
+}
+
+// Kill simulates a power loss. Some or all of the unsynced data on the machine's disks is lost.
+func (m *Machine) Kill() {
+	n, p := m.detachNode()
+	if n == nil {
+		return
+	}
+	m.mu.Lock()
+	state := m.state.CrashClone(pebblefs.CrashCloneCfg{UnsyncedDataPercent: 50 * m.rng.IntN(3), RNG: m.rng})
+	m.logs.CutPower(1)
+	m.logs, m.state, m.up = m.logs.Crash(), state, time.Now()
+	m.boots++
+	m.mu.Unlock()
+	p.Kill()
+	go func() { // exits once the old node, which has lost its disks and network, has stopped
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		_ = n.Stop(ctx)
+	}()
+}

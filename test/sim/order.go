@@ -1,0 +1,79 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// firstCopies holds the distinct messages that one receiver has received, by publisher and sorted
+// by message number. It is used to check the order of first deliveries.
+type firstCopies map[*PlannedClient][]*publishedMessage
+
+// add records the first delivery of m. If a later message was delivered earlier and mustPrecede
+// forbids that, add returns the later message. Otherwise it returns nil.
+func (f firstCopies) add(m *publishedMessage, mustPrecede func(m, later *publishedMessage) bool) *publishedMessage {
+	list := f[m.by]
+	at, _ := slices.BinarySearchFunc(list, m.number, func(one *publishedMessage, n int) int { return one.number - n })
+	list = slices.Insert(list, at, m)
+	f[m.by] = list
+	for _, later := range list[at+1:] {
+		if mustPrecede(m, later) {
+			return later
+		}
+	}
+	return nil
+}
+
+// alwaysSentBefore reports whether m was sent ahead of the given later message on every connection
+// that carried the later message.
+func (m *publishedMessage) alwaysSentBefore(later *publishedMessage) bool {
+	return later.lastAttempt().connection <= m.lastAttempt().connection
+}
+
+// mustPrecede reports whether m must be delivered before a later message from the same publisher.
+// That is true unless the publisher gave up on m when it lost a connection.
+func (m *publishedMessage) mustPrecede(later *publishedMessage) bool {
+	return m.acked || m.alwaysSentBefore(later)
+}
+
+// checkOrder checks that a session received each publisher's messages in order, ignoring
+// redeliveries. The argument is the single connection of a clean session, or all connections of a
+// persistent session. The caller holds mu.
+func (w *World) checkOrder(session []*subscriberConnection) {
+	p := session[0].client
+	var owedFrom time.Time
+	had, order := map[*publishedMessage]bool{}, firstCopies{}
+	mustPrecede := func(m, later *publishedMessage) bool {
+		switch {
+		case m.wasResent() && (owedFrom.IsZero() || m.sent.Before(owedFrom)):
+			return false // the first attempt of m may have preceded the subscription
+		case !p.Persistent && !m.alwaysSentBefore(later) && w.hasFault(m.sent.Add(-answerTime), later.lastAttempt().sent, (*Fault).disrupts):
+			return false // the publisher's previous node may have buffered m during an outage
+		}
+		return m.mustPrecede(later)
+	}
+	for _, v := range session {
+		if owedFrom.IsZero() && !v.since.IsZero() {
+			owedFrom = w.findPropagation(v.since)
+		}
+		for _, m := range v.received {
+			if had[m] {
+				continue
+			}
+			had[m] = true
+			if later := order.add(m, mustPrecede); later != nil {
+				w.report.addViolation(ruleOrder, p.Name+" "+m.by.Name, fmt.Sprintf("%s, connected to %s, receives %s out of order, after %s", p.Name, nameOf(v.node), w.describeAttempts(m), w.describeAttempts(later)))
+				return
+			}
+		}
+	}
+}
+
+// describeAttempts formats a message and its send times for the report.
+func (w *World) describeAttempts(m *publishedMessage) string {
+	if !m.wasResent() {
+		return fmt.Sprintf("%q (sent at %s)", m.text, w.report.formatTime(m.sent))
+	}
+	return fmt.Sprintf("%q (sent %d times from %s to %s)", m.text, len(m.attempts), w.report.formatTime(m.sent), w.report.formatTime(m.lastAttempt().sent))
+}

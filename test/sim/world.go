@@ -1,0 +1,283 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/test/process"
+)
+
+// World is the state of one run of a plan.
+type World struct {
+	plan          *Plan
+	net           *Net
+	nodes         []*Machine
+	clientProcess *Process        // network endpoint shared by all clients
+	runCtx        context.Context // canceled when the run ends
+	publishCtx    context.Context // canceled when the publishing phase ends
+	epoch         time.Time       // reference time for Fault.At
+	stalls        atomic.Int32    // number of stalledConsumers faults in progress
+
+	mu          sync.Mutex
+	active      map[*Fault]bool // link faults in progress
+	injected    []*injectedFault
+	starts      []time.Time                  // when nodes became ready, in order
+	messages    map[string]*publishedMessage // keyed by payload
+	connections []*subscriberConnection
+	lost        []lostConnection
+	presences   []*presenceConnection
+	writes      []*retainedWrite
+	retained    []map[string]string // final retained payloads of each node, by topic
+	report      RunReport
+}
+
+// injectedFault records when a fault started and ended.
+type injectedFault struct {
+	fault       *Fault
+	from, until time.Time
+}
+
+const (
+	// warmupTime is the time before the first fault.
+	warmupTime = 2 * time.Second
+	// answerTime is how long after the last fault the broker may take to acknowledge or reject a
+	// publish.
+	answerTime = 5 * time.Second
+	// settleTime is how long the cluster has to converge between the last publish and the final
+	// checks.
+	settleTime = 20 * time.Second
+	// startTime is the longest time that a node may take to start.
+	startTime = 2 * time.Minute
+)
+
+// Run executes the plan and returns its report. It must be called in a testing/synctest bubble.
+func (p *Plan) Run(log *slog.Logger) *RunReport {
+	w := &World{plan: p, net: NewNet(p.Seed), active: map[*Fault]bool{}, messages: map[string]*publishedMessage{}}
+	w.report.began = time.Now()
+	life, home := context.WithCancel(context.Background())
+	talk, hush := context.WithCancel(life)
+	w.runCtx, w.publishCtx = life, talk
+	w.clientProcess = w.net.Run(clientsHost)
+	for i := range p.Nodes {
+		m := newMachine(w.net, p.Seed, i, log)
+		if p.fakeSync {
+			m.logs.LieAboutSync()
+		}
+		w.nodes = append(w.nodes, m)
+	}
+	for _, m := range w.nodes {
+		m.all, m.plan = w.nodes, p
+	}
+	w.forEachNode(w.start)
+	w.logEvent("", "%d nodes are ready", p.Nodes)
+	w.epoch = time.Now()
+	var people, faults sync.WaitGroup
+	for i := range p.Clients {
+		people.Go(func() { w.runClient(&p.Clients[i]) })
+	}
+	for i := range p.Faults {
+		faults.Go(func() { w.injectFault(&p.Faults[i]) })
+	}
+	w.sleep(warmupTime + p.Length)
+	faults.Wait()
+	w.logEvent("", "all faults have ended")
+	w.sleep(answerTime)
+	w.checkAnswers()
+	hush()
+	// With up to three nodes, each node replicates all shards and learns their owners from Raft.
+	if p.Nodes > 3 {
+		faults.Go(func() {
+			w.sleep(recoveryTime - answerTime)
+			w.forEachNode(w.checkConnects)
+		})
+	}
+	w.sleep(settleTime)
+	faults.Wait()
+	w.readRetained()
+	if p.plant != nil {
+		p.plant(w)
+	}
+	w.forEachNode(w.checkDamage)
+	w.checkInvariants()
+	home()
+	people.Wait()
+	w.forEachNode(w.stop)
+	w.clientProcess.Kill()
+	w.report.Took = time.Since(w.report.began)
+	return &w.report
+}
+
+// sleep blocks for d of simulated time.
+func (w *World) sleep(d time.Duration) { time.Sleep(d) }
+
+// forEachNode calls f concurrently for every machine and waits for the calls to return.
+func (w *World) forEachNode(f func(*Machine)) {
+	var all sync.WaitGroup
+	for _, m := range w.nodes {
+		all.Go(func() { f(m) })
+	}
+	all.Wait()
+}
+
+// start starts a node. It reports a violation if the node is not ready within startTime.
+func (w *World) start(m *Machine) {
+	ctx, cancel := context.WithTimeout(w.runCtx, startTime)
+	defer cancel()
+	said := ""
+	for err := m.Start(ctx); err != nil; err = m.Start(ctx) { // retry, as a service manager would
+		if said != err.Error() {
+			said = err.Error()
+			w.logEvent("", "%s fails to start: %v", m.Name, err)
+		}
+		if wait(ctx, time.Second); ctx.Err() != nil {
+			w.reportViolation(ruleStart, "", "%s fails to start within %v: %v", m.Name, startTime, err)
+			return
+		}
+	}
+	w.logEvent("", "%s is ready", m.Name)
+	w.mu.Lock()
+	w.starts = append(w.starts, time.Now())
+	w.mu.Unlock()
+	go w.restartOnFailure(m, m.node) // exits when the node fails or the run ends
+}
+
+// restartOnFailure restarts the node if it reports a fatal error, as a service manager would. It
+// returns after that restart or when the run ends.
+func (w *World) restartOnFailure(m *Machine, n interface{ Failed() <-chan struct{} }) {
+	select {
+	case <-n.Failed():
+		if w.runCtx.Err() == nil {
+			over := func() {}
+			// Record the restart as a separate fault, because it happens some time after the disk
+			// fault.
+			w.restartNode(m, time.Second, func(m *Machine) {
+				over = w.recordFault(&Fault{Kind: restart, From: slices.Index(w.nodes, m), For: time.Second})
+				w.stop(m)
+			})
+			over()
+		}
+	case <-w.runCtx.Done():
+	}
+}
+
+// stop shuts a node down gracefully.
+func (w *World) stop(m *Machine) {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	_ = m.Stop(ctx) // undelivered messages or a failed disk are not violations here
+}
+
+// restartNode stops a node by calling end, and starts it again after pause. It does nothing if the
+// node is already being restarted.
+func (w *World) restartNode(m *Machine, pause time.Duration, end func(*Machine)) {
+	select {
+	case m.busy <- struct{}{}:
+	default:
+		return
+	}
+	defer func() { <-m.busy }()
+	w.logEvent("", "%s is stopping", m.Name)
+	end(m)
+	w.logEvent("", "%s has stopped", m.Name)
+	w.sleep(pause)
+	w.start(m)
+}
+
+// recordFault records the start of a fault and returns a function that records its end.
+func (w *World) recordFault(f *Fault) func() {
+	w.logEvent("", "%v", f)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	t := &injectedFault{fault: f, from: time.Now()}
+	w.injected = append(w.injected, t)
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		t.until = time.Now()
+	}
+}
+
+// overlaps reports whether the fault was in progress at any time in [from, until].
+func (f *injectedFault) overlaps(from, until time.Time) bool {
+	return !f.from.After(until) && (f.until.IsZero() || !f.until.Before(from))
+}
+
+// hasFault reports whether a matching fault was in progress at any time in [from, until]. The
+// caller holds mu.
+func (w *World) hasFault(from, until time.Time, match func(*Fault) bool) bool {
+	return slices.ContainsFunc(w.injected, func(t *injectedFault) bool { return match(t.fault) && t.overlaps(from, until) })
+}
+
+// isQuiet reports whether there was no outage shortly before or after the given time. The caller
+// holds mu.
+func (w *World) isQuiet(at time.Time) bool {
+	return !w.hasFault(at.Add(-answerTime), at.Add(time.Second), (*Fault).disrupts)
+}
+
+// findPropagation returns the time by which a subscription must have reached every node, given the
+// time of its SUBACK. The two times are equal unless other nodes may have been unreachable at the
+// time of the SUBACK. The caller holds mu.
+func (w *World) findPropagation(since time.Time) time.Time {
+	// If links only slow down gradually and none fails, the SUBACK waits until all nodes have the
+	// subscription.
+	sudden := func(f Fault) bool { return f.disrupts() && (f.Kind != slow || f.By > 25*time.Millisecond) }
+	if len(w.nodes) == 1 || !slices.ContainsFunc(w.plan.Faults, sudden) {
+		return since
+	}
+	for !w.isQuiet(since) && since.Before(time.Now()) {
+		since = since.Add(100 * time.Millisecond)
+	}
+	return since
+}
+
+// dial connects a client to the first node that accepts it, and returns the connection and the
+// node's index. The connection is nil if the context is canceled first.
+func (w *World) dial(p *PlannedClient, until context.Context, o client.Options) (*client.Client, int) {
+	return w.dialEach(p, until, func() client.Options { return o })
+}
+
+// dialEach is like dial, but calls options for each attempt.
+func (w *World) dialEach(p *PlannedClient, until context.Context, options func() client.Options) (*client.Client, int) {
+	for i := p.Node; until.Err() == nil; i++ {
+		o, node := options(), i%len(w.nodes)
+		o.ClientID, o.Dial, o.Timeout = p.Name, w.clientProcess.DialContext, 5*time.Second
+		o.URL = process.URL(w.nodes[node].at(clientPort))
+		c, err := client.Dial(until, o)
+		if err == nil {
+			w.logEvent(p.Name, "%s connects to %s", p.Name, w.nodes[node].Name)
+			return c, node
+		}
+		wait(until, 100*time.Millisecond)
+	}
+	return nil, 0
+}
+
+// wait blocks for d or until ctx is canceled.
+func wait(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+// logEvent adds an event to the report. The who argument names the client, or is "" if the event
+// concerns all clients.
+func (w *World) logEvent(who, format string, args ...any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.report.add(who, fmt.Sprintf(format, args...))
+}
+
+// reportViolation adds a violation to the report. The who argument lists the clients involved,
+// separated by spaces.
+func (w *World) reportViolation(rule, who, format string, args ...any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.report.addViolation(rule, who, fmt.Sprintf(format, args...))
+}
