@@ -1,4 +1,4 @@
-# Configuration for golangci-lint v2. `make lint` runs it only if it is installed; staticcheck and test/lint
+# Configuration for golangci-lint v2. `make lint` runs it only if it is installed; go vet and staticcheck
 # always run.
 version: "2"
 run:

@@ -25,21 +25,23 @@ FUZZBUDGET  ?= 120s
 # implementation of zstd, which takes half a minute.
 export CGO_ENABLED ?= 0
 
-# The binary is built with -trimpath. Tests and linters use it too, or they would compile every package again.
-export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
+# Builds, tests, linters and the builds that tests start share these flags, so each package is compiled once.
+# With -trimpath, all clones also share the build cache.
+export GOFLAGS := $(strip $(filter-out -trimpath -tags=%,$(shell $(GO) env GOFLAGS)) -trimpath -tags=$(TAGS))
+export GO
 
 # scripts/deps unpacks Debian packages into bin/deps and installs conda-forge packages into bin/conda.
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## build bin/millrace
 	@test -e $(BIN) || echo "The first build also compiles the dependencies. This takes a minute or two and prints no progress."
-	$(GO) build -trimpath -tags $(TAGS) -pgo $(PGO) -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
+	$(GO) build -pgo $(PGO) -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
 
 run: build ## build and start a broker: MQTT on :1883, admin on 127.0.0.1:18083
 	$(BIN) serve
@@ -63,22 +65,37 @@ release-test: ## test installing a release on minimal systems, upgrading from co
 deps: ## unpack the servers and clients that tests need under bin/; as root, also install a browser and other tools
 	@scripts/deps
 
-test: deps ## run go vet and all tests, and list the skipped tests
-	$(GO) vet ./...
-	$(GO) test -tags planted -run Planted ./internal/store/wal
-	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test ./internal/config # checks 32-bit platforms, such as small ARM boards
-	GO='$(GO)' scripts/test -timeout 30m ./... # test/cluster exceeds the default timeout on a busy machine
+# go test starts packages in the order given, so the longest ones come first. Many tests mostly wait, so more
+# packages run at once than there are cores.
+LONGEST     := ./test/cluster ./test/clients ./test/spec ./test/page ./test/connectors ./test/hostile ./test/lint ./test/upkeep ./test/tutorial ./test/durable
+PACKAGES    ?= $(LONGEST) ./...
 
-test-short: ## run only the quick tests, which need no extra dependencies
-	$(GO) test -short ./...
+test: deps ## run the gate's tests: all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
+	@scripts/test '-p 4 -timeout 30m' $(PACKAGES)
 
-# Multi-process cluster tests take minutes with the race detector, so `make race` skips them. Run them with
-# `CGO_ENABLED=1 go test -race ./test/cluster`.
-RACE        ?= ./...
-race: ## run tests with the race detector, except multi-process cluster tests (RACE=./internal/broker selects packages)
-	CGO_ENABLED=1 $(GO) test -race -short -timeout 30m -tags pebblegozstd $$($(GO) list $(RACE) | grep -vE 'internal/cli/chaos|test/(lint|sim|cluster|scenario|deploy)')
+test-short: ## run the gate's tests outside test/, and the project rules in test/lint; needs only Go
+	@scripts/test '' $$($(GO) list ./... | grep -v '/millrace/test/') ./test/lint
 
-lint: ## run gofmt, go vet, staticcheck, test/lint and, if installed, golangci-lint
+test-full: ## run everything: slow tests, release and cross builds, the race detector, fuzzing and a simulation search
+	@scripts/steps test-slow test-variants race fuzz simulate
+
+test-slow: ## run the gate's tests and the slow ones, with larger sizes and new random seeds
+	@$(MAKE) --no-print-directory test
+
+test-variants: ## run the tests that need another build configuration: planted log bugs and 32-bit platforms
+	$(GO) test -count=1 -tags planted -run Planted ./internal/store/wal
+	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
+
+# These targets run tests of the full suite (see test/tier).
+test-slow test-variants release-test scenarios crash kubernetes pages upgrade storm powerloss simulate: export MILLRACE_TEST_TIER = full
+
+# Tests that start many processes take minutes with the race detector, so `make race` skips them. Select them
+# explicitly, as in `make race RACE=./test/cluster`.
+RACE        ?= $$($(GO) list ./... | grep -vE 'internal/cli/chaos|/tools/|/test/') ./test/durable ./test/connectors ./test/spec
+race: ## run the gate's tests with the race detector (RACE=./internal/broker selects packages)
+	@CGO_ENABLED=1 scripts/test '-race -tags pebblegozstd -timeout 30m' $(RACE)
+
+lint: ## run gofmt, go vet, staticcheck and, if installed, golangci-lint
 	@scripts/lint $(STATICCHECK)
 
 fuzz: ## run each fuzz target for FUZZTIME, limited to FUZZBUDGET in total (FUZZ="mqtt topic" selects directories)
@@ -94,7 +111,7 @@ page: ## rebuild the dashboard from internal/node/admin/web/src
 	cd internal/node/admin/web && $(GO) run ./build
 
 cover: ## report statement coverage per package
-	$(GO) test -short -coverprofile=cover.out ./... && $(GO) tool cover -func=cover.out | tail -n 1
+	$(GO) test -coverprofile=cover.out ./... && $(GO) tool cover -func=cover.out | tail -n 1
 
 bench-go: ## run the Go benchmarks for connect, publish, fan-out, clients, router and queues, in benchstat format (ARGS="-count 6 -benchtime 200ms")
 	@$(GO) test -run '^$$' -bench . -benchmem -timeout 60m $(ARGS) . ./topic ./internal/store/partition
@@ -131,11 +148,11 @@ bench-restart: build ## measure startup time and memory after storing many small
 	$(GO) run ./tools/ratio -suite restart -millrace $(BIN) -rounds 1 $(ARGS)
 
 scenarios: ## run all fault scenarios on real nodes: kills, pauses, network partitions, slowdowns and disk faults (several minutes)
-	MILLRACE_SCENARIOS=all $(GO) test -v -count 1 ./test/scenario
+	$(GO) test -v -count 1 ./test/scenario
 
 KILLS ?= 200
 crash: ## kill a node under load KILLS times and verify the recovered data (SEED=n repeats the kill times of an earlier run)
-	$(GO) test ./test/crash -v -count 1 -timeout 60m -run TestKills -kills $(KILLS) -seed $(or $(SEED),0)
+	MILLRACE_TEST_SEED=$(SEED) $(GO) test ./test/crash -v -count 1 -timeout 60m -run TestKills -kills $(KILLS)
 
 failover: build ## kill cluster nodes KILLS times and plot the queue's downtime in docs/images/failover.svg
 	$(BIN) verify --kills $(KILLS) -o json > bin/failover.json
@@ -179,7 +196,7 @@ bridge-proof: build ## bridge MESSAGES messages in both directions while killing
 
 CUTS ?= -1
 powerloss: ## simulate a power loss at every disk write of a node's workload (CUTS=24 tests only 24 of the writes)
-	$(GO) test ./test/crash -v -count 1 -timeout 30m -run TestPowerLoss -cuts $(CUTS) -seed $(or $(SEED),0)
+	MILLRACE_TEST_SEED=$(SEED) $(GO) test ./test/crash -v -count 1 -timeout 30m -run TestPowerLoss -cuts $(CUTS)
 
 SCENARIO ?= fanout
 profile: ## profile the broker under SCENARIO and write the profiles and a summary to profiles/SCENARIO
@@ -188,7 +205,7 @@ profile: ## profile the broker under SCENARIO and write the profiles and a summa
 pgo: build ## regenerate the PGO profile for releases; run it after changing hot paths (1 minute)
 	scripts/pgo $(BIN) cmd/millrace/release.pgo
 
-ci: ## run the continuous integration steps
+ci: ## run the gate as continuous integration does: build, lint, documentation checks and `make test`
 	bash .ci/run
 
 clean: ## remove build output

@@ -4,6 +4,11 @@ go 1.26.0
 
 toolchain go1.26.8
 
+ignore (
+	./bin
+	node_modules
+)
+
 require (
 	github.com/HdrHistogram/hdrhistogram-go v1.4.0
 	github.com/MicahParks/jwkset v0.11.4

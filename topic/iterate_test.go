@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // memberCounts records the calls made by Each: the number of members by group and filter.
@@ -12,7 +14,7 @@ type memberCounts map[[2]string]int
 
 // Each visits every filter and group that has subscribers.
 func TestEach(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		r, want := NewRouter[int](), map[[2]string]map[*int]bool{}
 		who := []*int{new(int), new(int), new(int)}
 		levels := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "", "+"}), 1, 3)

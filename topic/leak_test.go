@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // remains describes any memory that a router without subscribers still holds beyond its fixed size.
@@ -156,10 +158,7 @@ func heap() uint64 {
 // each.
 func TestMillionFilters(t *testing.T) {
 	const limit = 110 // bytes per filter
-	n := 1_000_000
-	if testing.Short() {
-		n = 100_000
-	}
+	n := tier.Choose(100_000, 1_000_000)
 	filters := make([]string, n)
 	subs := make([]member, n)
 	for i := range filters {
@@ -196,10 +195,7 @@ func TestMillionFilters(t *testing.T) {
 // TestMillionWildcards checks the memory overhead of a million wildcard filters.
 func TestMillionWildcards(t *testing.T) {
 	const limit = 400 // bytes per filter, for two trie nodes and their level names
-	n := 1_000_000
-	if testing.Short() {
-		n = 100_000
-	}
+	n := tier.Choose(100_000, 1_000_000)
 	subs := make([]member, n)
 	before := heap()
 	r := NewRouter[member]()

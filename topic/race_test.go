@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -16,10 +17,7 @@ import (
 // match.
 func TestMatchWhileChanging(t *testing.T) {
 	const matchers, changers = 4, 4
-	rounds := 100_000
-	if testing.Short() {
-		rounds = 10_000
-	}
+	rounds := tier.Choose(10_000, 100_000)
 	patterns := []string{"a/b/c", "a/+/c", "a/#", "#", "+/b/+", "a/b/#", "+/+/+", "a/b/d", "$a/b/c", "b/+/c", "a/+", "a/b"}
 	names := []string{"a/b/c", "a/x/c", "a", "b/b/b", "$a/b/c", "a/b"}
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/topic"
 	"pgregory.net/rapid"
 )
@@ -115,7 +116,7 @@ var (
 // TestRouterAgainstModel applies the same operations to a router and the model, and compares
 // matches and counts.
 func TestRouterAgainstModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		r := topic.NewRouter[sub]()
 		m := &model{map[string]map[*sub]bool{}, map[string]map[string]map[*sub]bool{}}
 		subs := make([]*sub, rapid.SampledFrom([]int{1, 3, 80}).Draw(t, "subscribers"))

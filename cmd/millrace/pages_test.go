@@ -231,6 +231,7 @@ func anchors(page string) []string {
 // Documentation links point to files and headings that exist.
 func TestDocumentationLinksResolve(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)#:]*)(?:#([^)]*))?\)`)
+	headings := map[string][]string{} // by page
 	for page, text := range pages(t) {
 		for _, m := range link.FindAllStringSubmatch(fencedBlock.ReplaceAllString(text, ""), -1) {
 			target := page
@@ -240,7 +241,11 @@ func TestDocumentationLinksResolve(t *testing.T) {
 			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s: %v", page, err)
 			} else if m[2] != "" {
-				if other, err := os.ReadFile(target); err != nil || !slices.Contains(anchors(string(other)), m[2]) {
+				if headings[target] == nil {
+					other, _ := os.ReadFile(target) // an unreadable page has no headings
+					headings[target] = anchors(string(other))
+				}
+				if !slices.Contains(headings[target], m[2]) {
 					t.Errorf("%s: no heading %q in %s", page, m[2], target)
 				}
 			}

@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/test/tier"
 	"pgregory.net/rapid"
 )
 
 // The client table behaves like a map, even with frequent hash collisions.
 func TestClientTableAgainstMap(t *testing.T) {
 	limits := session.Limits{}
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		spread := rapid.Uint64Range(1, 1000).Draw(t, "spread")
 		hash := func(id string) uint64 {
 			var n uint64

@@ -10,12 +10,14 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // TestIdleClientBytes measures the broker's heap use per idle client: socket, Connection, Client,
 // session and registry entry. The target is 330 bytes of resident memory, or 500 with a
 // subscription. The test fails if one of the objects grows into the next size class.
 func TestIdleClientBytes(t *testing.T) {
+	tier.SkipInGate(t, "opens many thousands of connections")
 	const clients = 8000
 	dialed := dialedBytes(t)
 	for _, c := range []struct {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // unresponsiveOwners is a SessionOwners that points to an owner that never accepts or refuses a
@@ -183,6 +184,7 @@ func TestLongConnectIsNotForwarded(t *testing.T) {
 
 // If the owner never responds to a forwarded CONNECT, neither node leaks state.
 func TestUnansweredForwardedConnectsDoNotLeak(t *testing.T) {
+	tier.SkipInGate(t, "opens many thousands of connections")
 	t.Parallel()
 	h := newOwnerWith(t, func(b *Broker) SessionOwners { return &unresponsiveOwners{b: b} })
 	h.dial(t, mqtt.V5, "camera", keep)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -20,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // storedBlocks receives the result of each write of blocks to the log.
@@ -30,6 +30,7 @@ func (s storedBlocks) Proposed(o replog.Outcome) { s <- o.Err }
 // fillDay stores one day of history in the blocks that a node with two event loops would produce:
 // 1,000 topics and 100 retained messages per second.
 func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
+	rng := tier.NewRand(b)
 	var now atomic.Int64
 	now.Store(from.UnixMilli())
 	p := s.Queues.History().Partitions[0]
@@ -61,7 +62,7 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 	}})
 	for i := range 86_400 * 100 {
 		id := fmt.Sprint("sensor-", i%1000)
-		m := message.Message{Topic: []byte("plant/" + id + "/temperature"), Payload: fmt.Appendf(nil, `{"value":%.2f,"unit":"C"}`, 15+10*rand.Float64()), Retain: true}
+		m := message.Message{Topic: []byte("plant/" + id + "/temperature"), Payload: fmt.Appendf(nil, `{"value":%.2f,"unit":"C"}`, 15+10*rng.Float64()), Retain: true}
 		if r.Add(i%2, now.Add(10), id, &m, 0); i%100 == 99 {
 			_, _ = r.Flush(b.Context()) // await reports any failure
 			for ; len(due) > 0; due = due[1:] {

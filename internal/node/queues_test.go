@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // adminRig is a test node that is operated through the admin API.
@@ -276,9 +277,7 @@ func TestAdminAPIRejectsMoreReplicasThanNodes(t *testing.T) {
 
 // A large message can be published and read back in base64.
 func TestLargeMessagesOverTheAdminAPI(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes long under the race detector")
-	}
+	tier.SkipInGate(t, "sends very large messages")
 	r := adminNode(t, nil)
 	const q = "/api/v1/queues"
 	r.want(201, "POST", q, `{"name":"big","settings":{"max_message_size":0}}`)

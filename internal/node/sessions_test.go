@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // lines collects log output.
@@ -33,10 +34,7 @@ func (l *lines) Write(b []byte) (int, error) {
 
 // A starting node restores every session and subscription, and logs the result.
 func TestManySessionsAreRestored(t *testing.T) {
-	many := 100_000
-	if testing.Short() {
-		many = 5_000
-	}
+	many := tier.Choose(5_000, 100_000)
 	cfg := testConfig(t.TempDir())
 	cfg = cfg.Completed()
 	fill(t, cfg, many)

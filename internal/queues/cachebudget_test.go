@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/wal"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // While a backlog is consumed and more messages are published, the caches stay within the budget
@@ -97,9 +98,7 @@ func TestDeadLetterWithoutConsumersFreesCache(t *testing.T) {
 // segments, the slow group's messages are moved out of those segments, and memory use stays
 // constant.
 func TestSlowGroupPinsNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes a lot")
-	}
+	tier.SkipInGate(t, "writes a large backlog")
 	r := newRig(t, func(o *queues.Options) { o.Memory = 1 << 20 })
 	slow, busy := r.use("slow"), r.use("busy")
 	filler := strings.Repeat("x", 20_000)

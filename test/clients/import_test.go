@@ -245,7 +245,10 @@ func runMosquitto(p *pair, file string, ports []listenPort) {
 	if !strings.Contains(string(text), "user root") {
 		more += "user root\n" // lets mosquitto read the test directory
 	}
-	text = append([]byte(more), text...)
+	more += "log_dest stderr\nlog_type error\n" // shows the reason if Mosquitto does not start
+	// Without socket_domain, Mosquitto 2.0.11 with libwebsockets 4.1.6 passes a malformed IPv6
+	// address to bind if a WebSocket listener has an IPv4 address, which can fail.
+	text = []byte(more + strings.ReplaceAll(string(text), "\nprotocol websockets", "\nprotocol websockets\nsocket_domain ipv4"))
 	c := exec.Command("mosquitto", "-c", p.write("m.conf", string(text)))
 	c.Dir = p.dir // mosquitto writes its persistence file here
 	var log strings.Builder

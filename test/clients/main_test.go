@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/target"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -189,17 +190,15 @@ func both(t *testing.T, test func(r *run)) {
 	on(t, target.Backends()[:1], test)
 }
 
-// everywhere runs a test for both versions on all back ends. With MILLRACE_TEST_ALL=1, the function
-// both does too. One back end is usually enough, because test/spec shows that they behave alike.
+// everywhere runs a test for both versions on all back ends in the full suite. With
+// MILLRACE_TEST_ALL=1, the function both does too. One back end is usually enough, because
+// test/spec shows that they behave alike.
 func everywhere(t *testing.T, test func(r *run)) {
 	t.Helper()
-	on(t, target.Backends(), test)
+	on(t, tier.Choose(target.Backends()[:1], target.Backends()), test)
 }
 
 func on(t *testing.T, backends []string, test func(r *run)) {
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	t.Parallel()
 	if os.Getenv("MILLRACE_TEST_ALL") == "1" {
 		backends = target.Backends()

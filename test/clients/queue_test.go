@@ -15,9 +15,6 @@ import (
 // queues runs a durable queue test for each version on both back ends, each time on a dedicated
 // node with these settings. The runs are parallel because they mostly wait.
 func queues(t *testing.T, versions []byte, test func(r *run), settings ...string) {
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	t.Parallel()
 	for _, backend := range target.Backends() {
 		for _, version := range versions {

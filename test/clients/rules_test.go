@@ -19,6 +19,7 @@ import (
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -201,9 +202,6 @@ func randomFilter(r *rand.Rand, values ...string) string {
 }
 
 func needMosquitto(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts many processes")
-	}
 	need.Program(t, "mosquitto")
 	need.Program(t, "mosquitto_passwd")
 	t.Parallel()
@@ -213,7 +211,7 @@ func TestACLFilesMatchMosquitto(t *testing.T) {
 	needMosquitto(t)
 	r := rand.New(rand.NewPCG(3, 7))
 	var n tally
-	for range 12 {
+	for range tier.Choose(2, 12) {
 		var b strings.Builder
 		line := func(word string, values ...string) {
 			access := []string{"read ", "write ", "readwrite ", "deny ", ""}[r.IntN(5)]
@@ -245,7 +243,7 @@ func TestDynamicSecurityMatchesMosquitto(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 11))
 	type object = map[string]any
 	var n tally
-	for range 10 {
+	for range tier.Choose(2, 10) {
 		roles := []object{{"rolename": "all", "acls": []object{}}}
 		for _, kind := range []string{"publishClientSend", "publishClientReceive", "subscribePattern"} {
 			roles[0]["acls"] = append(roles[0]["acls"].([]object), object{"acltype": kind, "topic": "#", "allow": true})

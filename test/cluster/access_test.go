@@ -14,11 +14,13 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // Users, ACL rules and quotas are cluster-wide. A change on one node, through the admin API or a
 // reloaded file, takes effect on all nodes, including one that was down.
 func TestAccessChangesApplyToAllNodes(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "limits.refusal_delay=0s")
 	ctx := within(t)
 	c.callAPI(ctx, 0, "PUT", "/api/v1/users/anna", `{"password":"a"}`)

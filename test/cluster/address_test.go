@@ -3,11 +3,14 @@ package cluster
 import (
 	"strings"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // Nodes restart with new addresses: first the node that dials no peer, then two nodes that swap
 // addresses, then all nodes at once. Each rejoins the cluster with its data.
 func TestNodesRejoinWithNewAddresses(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)

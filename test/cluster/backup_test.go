@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // keptData is a sample of each kind of persistent data: a session with a message, a retained
@@ -163,6 +164,7 @@ func TestPartialBackupsCombine(t *testing.T) {
 // Two of three nodes are lost permanently. The third node's data becomes a new cluster, and can
 // also be used by a standalone node.
 func TestRecover(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	e := c.keepData(200)
 	c.equal("orders")

@@ -5,11 +5,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A restarted node regains its leaderships after it has caught up, without affecting publishers or
 // consumers.
 func TestLeadershipsReturn(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=6", "queues.defaults.replication_factor=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)

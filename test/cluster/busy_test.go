@@ -7,12 +7,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // No message is lost while other work saturates all CPUs. If MILLRACE_BUSY is set to a duration,
 // the test runs that long and also checks that no node is declared dead. That check is off by
 // default because other tests may run concurrently.
 func TestNoLossUnderCPUContention(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	lasting, err := time.ParseDuration(os.Getenv("MILLRACE_BUSY"))
 	if err != nil {
 		lasting = 2 * time.Second

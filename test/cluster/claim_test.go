@@ -8,11 +8,13 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A client cannot take over another user's connection by using its client ID, even from another
 // node or during a network partition.
 func TestClientIDOfAnotherUserIsProtected(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "limits.refusal_delay=0s")
 	ctx := within(t)
 	c.callAPI(ctx, 0, "PUT", "/api/v1/users/anna", `{"password":"anna"}`)

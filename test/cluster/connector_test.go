@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A connector fails over when its sending node dies. Every acknowledged message reaches the remote
@@ -133,6 +134,7 @@ func (no *nodes) connectorFailover(far *nodes) (queue, whole time.Duration) {
 // The new leader starts sending as soon as the queue accepts messages again. The connector adds no
 // delay of its own.
 func TestConnectorFailsOverWithItsQueue(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	far := start(t, 1)
 	c := start(t, 3, "connectors.far.url="+process.URL(far.addr(0)), "connectors.far.out=a")
 	for tries, good := 1, 0; good < 2; tries++ { // retry, because the machine may be busy
@@ -149,6 +151,7 @@ func TestConnectorFailsOverWithItsQueue(t *testing.T) {
 // An inbound connector fails over when its node dies. The next node receives the remote broker's
 // messages.
 func TestInboundConnectorFailsOver(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	far := start(t, 1)
 	c := start(t, 3, "connectors.far.url="+process.URL(far.addr(0)), "connectors.far.in=a")
 	ctx := within(t)
@@ -204,6 +207,7 @@ func (no *nodes) sender(ask int) int {
 // A node that was waiting for the remote broker loses its leadership and later regains it. It must
 // not send the messages that the interim leader settled.
 func TestFormerLeaderSkipsSettledMessages(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	var asked atomic.Bool
 	calls := make(chan string, 100)
 	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

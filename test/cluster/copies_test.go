@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // snapshot copies a node's data directory while the node is paused, like a virtual machine
@@ -58,6 +59,7 @@ func (no *nodes) awaitNotReady(node int, text string) {
 // The peers refuse it, and it reports the reason and the fix. With an empty directory it rejoins
 // the cluster.
 func TestStaleDataDirectoryIsRefused(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 3)
 	l.more(100)
@@ -81,6 +83,7 @@ func TestStaleDataDirectoryIsRefused(t *testing.T) {
 // single stale node, an empty directory, would lose all data here, so the nodes report how to keep
 // the newest copy.
 func TestAllNodesRestoredFromSnapshots(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 3)
 	l.more(100)
@@ -143,6 +146,7 @@ func (no *nodes) empty(node int) {
 // In a rolling restart of nodes without persistent volumes, each node rejoins with all of its
 // replicas, and no data is lost.
 func TestRollingRestartWithEmptyDirectories(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 3)
 	for i := range 4 {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 var deaths = flag.Int("deaths", 2, "how many times a node is killed in TestNodesDieUnderLoad")
@@ -14,6 +16,7 @@ var deaths = flag.Int("deaths", 2, "how many times a node is killed in TestNodes
 // shared subscription group of persistent sessions, each message reaches one member, or at least
 // one at QoS 1.
 func TestNodesDieUnderLoad(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "limits.max_queued_messages=1000000")
 	subs, members := make([]*device, 8), make([]*device, 2) // spread over shard owners
 	for i := range subs {

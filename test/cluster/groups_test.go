@@ -9,11 +9,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A consumer group expires when it has had no subscriber on any node for long enough. The metrics
 // of each node report the cluster-wide state.
 func TestGroupsExpire(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.group_expiry=2s", "queues.defaults.partitions=3")
 	ctx := within(t)
 	for i, group := range []string{"there", "ghost"} {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A single node with data grows into a three-node cluster under load, which then survives the loss
@@ -47,6 +48,7 @@ func TestGrow(t *testing.T) {
 // A cluster grows and shrinks under load until none of its original nodes remains. No message is
 // lost or duplicated.
 func TestGrowAndShrink(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 1, "queues.defaults.partitions=5")
 	l := startLoad(c, "orders", 6)
 	l.more(200)
@@ -80,6 +82,7 @@ func (no *nodes) leave(by int, which ...int) {
 
 // A node that was down while its replicas moved elsewhere deletes them after it restarts.
 func TestReplicasMovedWhileDownAreDeleted(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=8")
 	l := startLoad(c, "orders", 3)
 	l.more(100)

@@ -1,6 +1,10 @@
 package cluster
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/test/tier"
+)
 
 // An acknowledged message survives when any one node is killed. It is identical in the log of every
 // node, and can be consumed through any of them.
@@ -37,6 +41,7 @@ func TestMessagesSurviveKillOfAllNodes(t *testing.T) {
 // After all three nodes are killed at once, any two can restore the cluster. In particular, a node
 // that leads the catalog before it has read it must not remove the other node's vote.
 func TestMajorityRestartsWithoutThirdNode(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.declared.orders.partitions=3", "queues.declared.orders.replication_factor=3", "queues.declared.orders.min_isr=2")
 	c.settle("orders", 3)
 	l := startLoad(c, "orders", 3)

@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // Persistent sessions move repeatedly between running nodes while all nodes receive messages for
 // them. Every acknowledged message is delivered in publish order, and exactly once at QoS 2. The
 // QoS 2 guarantee also holds for a connected subscriber without a durable session.
 func TestSessionsMoveUnderLoad(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "limits.max_queued_messages=1000000")
 	subs := make([]*device, 8) // spread over shard owners
 	for i := range subs {

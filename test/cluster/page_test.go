@@ -11,11 +11,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // The shell commands in the high availability guides work when run in order, with only their ports
 // changed.
 func TestCommandsOfTheClusteringPage(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	script := "set -e\n"
 	for _, name := range []string{"high-availability.md", "clustering.md", "rolling-upgrades.md", "scaling.md", "failover.md"} {
 		page, err := os.ReadFile("../../docs/" + name)

@@ -39,9 +39,6 @@ func (no *nodes) awaitHistory(ctx context.Context, node int, want string) {
 // Every node can query the history of messages published on any node, even after the node that
 // stored them dies.
 func TestHistoryIsAvailableOnAllNodes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs nodes in processes of their own")
-	}
 	c := start(t, 3, "history.enabled=true")
 	ctx := within(t)
 	for i := range c.all() {

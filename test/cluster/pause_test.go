@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A paused node with open connections is replaced like a dead one. After it resumes, it
 // acknowledges no message that its peers do not have.
 func TestPausedNodeIsReplaced(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)

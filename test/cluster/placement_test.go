@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // awaitTolerance waits until the first node reports the given fault tolerance, with or without Raft
@@ -30,6 +31,7 @@ func (no *nodes) awaitTolerance(nodes, zones int, available bool) {
 
 // A cluster grows from one zone to three, and then changes its replication factor under load.
 func TestZonesAndReplicationFactor(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	file := filepath.Join(t.TempDir(), "millrace.yaml")
 	writeFactor := func(n int) {
 		if err := os.WriteFile(file, fmt.Appendf(nil, "cluster: {replication_factor: %d}\n", n), 0o600); err != nil {

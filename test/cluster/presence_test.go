@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // presence tracks clients that use the common presence pattern: a retained message on connect, and
@@ -29,6 +30,7 @@ const devices = 6 // per node
 // connected client never is. A client that was wrongly declared lost is disconnected, so that it
 // announces itself again.
 func TestPresence(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	p := &presence{nodes: start(t, 3), t: t, ctx: within(t), gone: map[string]int{}}
 	for i := range p.list {
 		p.arrive(i)

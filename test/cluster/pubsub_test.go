@@ -12,11 +12,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // For ordinary topics, the cluster behaves like a single broker, whichever nodes the clients
 // connect to.
 func TestOrdinaryTopics(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, smallCapture...)
 	t.Run("publish on one node, subscribe on another", c.acrossNodes)
 	t.Run("one client identifier, one connection", c.oneConnection)

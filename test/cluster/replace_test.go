@@ -8,11 +8,13 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // A permanently lost node is replaced under load, and the cluster then survives the loss of another
 // node.
 func TestReplace(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)

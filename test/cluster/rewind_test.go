@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // counters is one publisher per node, which sends sequence numbers to count/<node>, and subscribers
@@ -118,6 +118,7 @@ func (c *counters) follow(conn *client.Client) error {
 }
 
 func (no *nodes) joinUnderLoad(victim int) {
+	rng := tier.NewRand(no.t)
 	x := &counters{nodes: no, ctx: within(no.t), victim: victim, acked: make([]atomic.Int64, len(no.list))}
 	defer x.all.Wait()
 	defer x.ending.Store(true)
@@ -129,7 +130,7 @@ func (no *nodes) joinUnderLoad(victim int) {
 		x.all.Go(func() { x.publish(node, conn) })
 	}
 	for i := range 100 {
-		time.Sleep(rand.N(20 * time.Millisecond))
+		time.Sleep(time.Duration(rng.IntN(20_000)) * time.Microsecond)
 		if i == 50 && victim >= 0 {
 			no.kill(victim)
 		}
@@ -158,9 +159,8 @@ func (no *nodes) joinUnderLoad(victim int) {
 // A hundred subscribers start a replay at random times under load, and each receives every message
 // once and in order. The test runs on one node, on three nodes, and while one of three dies.
 func TestReplaySwitchesToLiveWithoutGaps(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs nodes in processes of their own")
-	}
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
+	rng := tier.NewRand(t)
 	// Raise the queue limit so that no subscriber drops messages on a busy machine.
 	settings := []string{"history.enabled=true", "limits.max_queued_messages=1000000"}
 	t.Run("alone", func(t *testing.T) {
@@ -170,7 +170,7 @@ func TestReplaySwitchesToLiveWithoutGaps(t *testing.T) {
 	})
 	t.Run("three", func(t *testing.T) { start(t, 3, settings...).joinUnderLoad(-1) })
 	t.Run("one dies", func(t *testing.T) {
-		victim := rand.N(3) // sometimes the leader of the history log
+		victim := rng.IntN(3) // sometimes the leader of the history log
 		t.Logf("node %d dies", victim+1)
 		start(t, 3, settings...).joinUnderLoad(victim)
 	})
@@ -180,9 +180,6 @@ func TestReplaySwitchesToLiveWithoutGaps(t *testing.T) {
 // rest of the history, and then every live message once and in order. The live messages are not in
 // the history.
 func TestReplayOutlivesOwner(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs nodes in processes of their own")
-	}
 	const old, live = 10, 10
 	c := start(t, 3, "history.enabled=true", "history.exclude=a/live", "limits.max_inflight=2")
 	publisher := &device{c: c, id: "publisher"}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 var stormSessions = flag.Int("sessions", 2000, "number of sessions that reconnect at once in TestStorm")
@@ -222,6 +223,7 @@ func (no *nodes) used(which ...int) (nodes, clients time.Duration) {
 // All clients of a cluster reconnect at the moment a node dies, and each receives its queued
 // message.
 func TestStorm(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	n := *stormSessions
 	c := start(t, 3)
 	began := time.Now()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // outcomeLog records the outcomes that publishers saw, by payload.
@@ -98,6 +99,7 @@ func (l *outcomeLog) refusals() int {
 // and is stored once. MQTT 3.1.1 has neither rejections nor a dedup-id, so the connection closes in
 // both cases, and a message may be stored as often as it was sent.
 func TestPublishOutcomesAreAccurate(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "queues.defaults.partitions=3")
 	a := &outcomeLog{c: c, heard: map[string]answer{}}
 	ctx, stop := context.WithCancel(t.Context())

@@ -31,6 +31,7 @@ import (
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -89,11 +90,11 @@ func newBadLink(t *testing.T, to string) *badLink {
 	}
 	l := &badLink{Listener: ln, to: to}
 	t.Cleanup(func() { ln.Close() })
-	go l.run() // ends with the listener
+	go l.run(tier.NewRand(t)) // ends with the listener
 	return l
 }
 
-func (l *badLink) run() {
+func (l *badLink) run(rng *rand.Rand) {
 	for last := (time.Time{}); ; last = time.Now() {
 		a, err := l.Accept()
 		if err != nil {
@@ -105,7 +106,7 @@ func (l *badLink) run() {
 		// The longer the client took to reconnect, the longer its connection lives. Otherwise, on a
 		// busy machine, no connection would last long enough to make progress, and the connector
 		// would correctly back off for up to a minute.
-		life := time.Duration(5+rand.IntN(60))*time.Millisecond + min(time.Second, max(0, time.Since(last)-300*time.Millisecond))
+		life := time.Duration(5+rng.IntN(60))*time.Millisecond + min(time.Second, max(0, time.Since(last)-300*time.Millisecond))
 		b, err := net.Dial("tcp", l.to)
 		if err != nil {
 			a.Close()
@@ -206,6 +207,7 @@ func TestFallbackToMQTT311NeedsRefusal(t *testing.T) {
 // A message that the remote broker always rejects is dead-lettered with the reason, and does not
 // block later messages. An MQTT 3.1.1 broker rejects by closing the connection.
 func TestRejectedMessageIsDeadLettered(t *testing.T) {
+	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	for _, version := range []string{"5", "3.1.1"} {
 		t.Run(version, func(t *testing.T) {
 			far := mosquitto(t, "max_packet_size 1000")
@@ -339,6 +341,7 @@ func returned(t *testing.T, address, id string) *wire.Conn {
 // Kafka receives every message, in order for each device, despite intermittent failures. A record
 // that is too large does not block the rest of its batch.
 func TestKafka(t *testing.T) {
+	rng := tier.NewRand(t)
 	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(2, "telemetry"), kfake.BrokerConfigs(map[string]string{"message.max.bytes": "20000"}))
 	if err != nil {
 		t.Fatal(err)
@@ -351,7 +354,7 @@ func TestKafka(t *testing.T) {
 	})
 	large := make([]byte, 45000) // filled with incompressible data
 	for i := range large {
-		large[i] = byte(32 + rand.IntN(90))
+		large[i] = byte(32 + rng.IntN(90))
 	}
 	here := target.Start(t, target.Backends()[0], "connectors.lake.url=kafka://"+fake.ListenAddrs()[0], "connectors.lake.out=# -> telemetry",
 		"connectors.lake.partition_key=level:2", "connectors.lake.partitions=4")

@@ -14,12 +14,14 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 
 	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // The example connectors in the documentation start unchanged and try to reach their remote
 // endpoint, which does not exist in this test.
 func TestConnectorsOfTheDocs(t *testing.T) {
+	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	block := regexp.MustCompile("(?s)```yaml\nconnectors:\n(.*?)```")
 	for page, atLeast := range map[string]int{
 		"connectors.md": 1, "mqtt-bridge.md": 5, "kafka.md": 3, "webhooks.md": 1, "connector-kinds.md": 1,

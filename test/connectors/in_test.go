@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -94,6 +95,7 @@ func TestMessagesDoNotLoop(t *testing.T) {
 // With exactly_once, connection and node failures cause no duplicates, in either direction, if the
 // remote broker conforms to the specification.
 func TestExactlyOnce(t *testing.T) {
+	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	for way, topics := range map[string]string{"out": "out=a", "in": "in=a"} {
 		t.Run(way, func(t *testing.T) {
 			far := process.New(t, "", "limits.max_queued_messages=10000")

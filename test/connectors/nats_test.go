@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -35,6 +36,7 @@ func natsServer(t *testing.T) string {
 // others arrive in order. All inbound messages arrive through a link that fails repeatedly,
 // although NATS resends in-flight messages after newer ones.
 func TestNATS(t *testing.T) {
+	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	far := natsServer(t)
 	out := target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far), "connectors.far.out=out/#")
 	there := wire.Dial(t, wire.TCP, far, wire.V311, "there")

@@ -7,10 +7,12 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // This is a small version of make bridge-proof, which sends ten million messages.
 func TestShortBridgeProof(t *testing.T) {
+	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	program, err := process.Binary()
 	if err != nil {
 		t.Fatal(err)

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -93,6 +94,7 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 // in order, and all inbound messages arrive, through a link that fails repeatedly. RabbitMQ resends
 // in-flight messages after newer ones.
 func TestRabbitMQ(t *testing.T) {
+	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	far, control := rabbitmq(t)
 	for _, version := range []string{"3.1.1", "5"} {
 		t.Run(version, func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // smallDisk mounts a file system of the given size. It is only visible to this goroutine and the
@@ -62,6 +63,7 @@ func fillDisk(t *testing.T, dir string) string {
 // When another program fills the disk, the node rejects new messages and still delivers stored
 // ones. It accepts messages again without a restart once space is free.
 func TestFullDisk(t *testing.T) {
+	tier.SkipInGate(t, "fills a file system")
 	dir := smallDisk(t, "384m")
 	n := process.New(t, filepath.Join(dir, "data"), "storage.min_free=64MiB")
 	n.Start()

@@ -2,48 +2,32 @@ package crash
 
 import (
 	"flag"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
-var (
-	killsWanted = flag.Int("kills", 0, "number of times to kill the node; 0 uses a small default")
-	seedWanted  = flag.Uint64("seed", 0, "random seed for the kill times; 0 picks a new seed")
-)
+var killsWanted = flag.Int("kills", 0, "number of times to kill the node; 0 uses a small default")
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// killsOr returns the number of kills for a test: the -kills flag if set, a few in short mode, and
+// killsOr returns the number of kills for a test: the -kills flag if set, three in the gate, and
 // otherwise usual.
 func killsOr(usual int) int {
-	switch {
-	case *killsWanted > 0:
+	if *killsWanted > 0 {
 		return *killsWanted
-	case testing.Short():
-		return 3
 	}
-	return usual
-}
-
-// seeded returns the random source that determines the timing of a test.
-func seeded(t *testing.T) *rand.Rand {
-	seed := *seedWanted
-	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
-	}
-	t.Logf("seed %d", seed)
-	return rand.New(rand.NewPCG(seed, 1))
+	return tier.Choose(3, usual)
 }
 
 // A node is killed at random times under load and restarted from its disk. See doc.go for the
 // invariants.
 func TestKills(t *testing.T) {
 	kills := killsOr(15)
-	rng := seeded(t)
+	rng := tier.NewRand(t)
 	trials := []*trial{newTrial(t, "log", false, true, 3), newTrial(t, "keys", true, true, 2), newTrial(t, "work", false, false, 1)}
 	settings := []string{"limits.max_queued_messages=1048576"}
 	for _, q := range trials {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/device"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // QoS 2 messages from durable sessions are stored exactly once whenever the node is killed, also by
@@ -17,7 +18,7 @@ func TestQueuesStoreQoS2OnceAcrossKills(t *testing.T) {
 	kills := killsOr(8)
 	n := process.New(t, "", "queues.defaults.dedup_window=0s", "queues.defaults.partitions=3", "queues.declared.taken.capture=c/#")
 	n.Start()
-	rng := seeded(t)
+	rng := tier.NewRand(t)
 	// Topics with extra levels have a partition key. The rest go to any partition.
 	topics := []string{"$queue/q", "$queue/q/k", "c/x"}
 	sent := make([]int, len(topics))

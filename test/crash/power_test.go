@@ -2,6 +2,7 @@ package crash
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power (make powerloss); 0 uses a small fixed set, -1 uses every write")
@@ -231,13 +233,7 @@ func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
 // The power is cut during every write of a workload, or during a sample of them, and the node
 // restarts from the surviving data. Some or all unsynced data is lost, and the last write is torn.
 func TestPowerLoss(t *testing.T) {
-	cuts, seed := *cutsWanted, *seedWanted
-	if cuts == 0 {
-		cuts, seed = 16, max(seed, 1)
-	}
-	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
-	}
+	cuts, seed := cmp.Or(*cutsWanted, 16), tier.Seed(t)
 	o := &outage{t: t, seed: seed}
 	found, over, writes := o.run(1 << 30)
 	if !over || len(found) > 0 {

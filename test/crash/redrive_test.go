@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/device"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // redriven is the node's response to a redrive request.
@@ -42,7 +43,7 @@ func redrive(n *process.Node, queue string) (r redriven, err error) {
 func TestRedriveIsExactlyOnceAcrossKills(t *testing.T) {
 	kills := killsOr(8)
 	const letters = 1500 // per round; enough for several redrive batches
-	rng := seeded(t)
+	rng := tier.NewRand(t)
 	n := process.New(t, "", "admin.address=127.0.0.1:0", "queues.declared.orders.partitions=2")
 	n.Start()
 	writer := device.NewWitness(t, "writer")

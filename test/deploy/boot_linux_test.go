@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // machine is a script that boots a copy of this system on an in-memory disk without a network, and
@@ -109,9 +110,7 @@ func operating(t *testing.T) string {
 // The Debian package works in a booted system: its unit starts, root can use all commands, and a
 // reload needs no tool that a minimal system lacks.
 func TestPackageInABootedSystem(t *testing.T) {
-	if testing.Short() {
-		t.Skip("boots a system")
-	}
+	tier.SkipInGate(t, "boots a system")
 	need.Root(t, "boot a container")
 	need.Program(t, "systemd-nspawn")
 	need.Program(t, "unshare")

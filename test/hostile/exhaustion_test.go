@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -84,6 +85,7 @@ func besideLog() (n int) {
 
 // 10,000 cycles of connect, subscribe and disconnect leak no goroutines or file descriptors.
 func TestConnectLeak(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts or repeats an attack many times")
 	on(t, func(h *hub) {
 		if h.node.Stop == nil {
 			h.Skip("the server is another process")

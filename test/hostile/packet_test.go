@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -253,6 +254,7 @@ func TestRow10DollarTopics(t *testing.T) {
 }
 
 func TestRow11ThousandsOfUserProperties(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts or repeats an attack many times")
 	on(t, func(h *hub) {
 		var props []wire.Prop
 		for range 10000 {

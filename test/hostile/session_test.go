@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -129,6 +130,7 @@ func TestRow13PacketsThatMakeMemoryGrow(t *testing.T) {
 }
 
 func TestRow16SameIdentifierNeverReleased(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts or repeats an attack many times")
 	on(t, func(h *hub) {
 		s := h.join(wire.V5, "s")
 		s.Subscribe(h.topic("a"), 2)
@@ -191,6 +193,7 @@ func TestRow17WillDelayBeyondSession(t *testing.T) {
 }
 
 func TestRow21ExpiredSessionsKeepNothing(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts or repeats an attack many times")
 	on(t, func(h *hub) {
 		payload := strings.Repeat("x", 10000)
 		h.settlesInTime(4*mib, func() {
@@ -330,6 +333,7 @@ func (h *hub) churn(topic string, kind byte, j int) {
 // An incomplete packet does not reset the keep alive timer, and very short or very long keep alive
 // values cause no extra load.
 func TestRow25KeepAliveAbuse(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts or repeats an attack many times")
 	on(t, func(h *hub) {
 		var idle []*wire.Conn
 		for i := range 200 {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -70,6 +71,7 @@ func TestRow05LengthBeyondPayload(t *testing.T) {
 // Either compression is not negotiated and a compressed frame is an error, or the decompressed size
 // is limited.
 func TestRow19CompressionBomb(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts or repeats an attack many times")
 	on(t, func(h *hub) {
 		if h.node.WS == "" {
 			h.Skip("the server under test has no WebSocket listener")

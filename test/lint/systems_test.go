@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/tools/go/packages"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // systems lists the supported platforms, as GOOS/GOARCH, other than the one that runs the tests.
@@ -21,9 +23,7 @@ var systems = []string{
 // The commands must type-check on every supported platform. Type checking takes seconds, whereas
 // cross-compiling takes minutes. Function bodies in other modules are skipped.
 func TestTypeChecksOnAllPlatforms(t *testing.T) {
-	if testing.Short() {
-		t.Skip("loads the standard library for six platforms")
-	}
+	tier.SkipInGate(t, "loads the standard library for six platforms")
 	sources(t) // invalidates the test cache; see typedPackages
 	for _, system := range systems {
 		t.Run(system, func(t *testing.T) {

@@ -5,10 +5,13 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // axe-core reports no serious accessibility problem in any view, in the light or dark theme.
 func TestAccessible(t *testing.T) {
+	tier.SkipInGate(t, "audits every view in a browser")
 	packages(t)
 	axe, err := os.ReadFile("js/node_modules/axe-core/axe.min.js")
 	if err != nil {

@@ -61,9 +61,6 @@ type tab struct {
 // open opens a node's dashboard at a route such as /queues.
 func open(t *testing.T, base, route string) *tab {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("a browser takes seconds to start")
-	}
 	program := need.Program(t, cmp.Or(os.Getenv("CHROMIUM"), "chromium"), "chromium-browser", "google-chrome")
 	if browser.Do(func() { launch(program) }); browser.err != nil {
 		t.Fatal(browser.err)

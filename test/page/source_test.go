@@ -15,9 +15,6 @@ const sources = "../../internal/node/admin/web"
 // packages installs the npm packages, and ends the test if it cannot.
 func packages(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("installs packages of npm")
-	}
 	need.NodeModules(t, "js")
 }
 

@@ -29,8 +29,13 @@ var binary struct {
 	err  error
 }
 
-// Binary returns the path of the millrace binary, which it builds on the first call.
+// Binary returns the path of the millrace binary, which it builds on the first call. If
+// MILLRACE_TEST_BINARY is set, Binary returns that path instead, unless the test uses the race
+// detector. scripts/test sets it so that all packages share one build.
 func Binary() (string, error) {
+	if path := os.Getenv("MILLRACE_TEST_BINARY"); path != "" && !race {
+		return path, nil
+	}
 	b := &binary
 	b.once.Do(func() {
 		if b.dir, b.err = os.MkdirTemp("", "millrace-process-"); b.err != nil {

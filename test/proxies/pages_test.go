@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 var idle = flag.Duration("idle", 0, "how long dashboard pages stay idle behind nginx; 0 uses a few seconds and shortened nginx timeouts")
@@ -19,6 +20,7 @@ var idle = flag.Duration("idle", 0, "how long dashboard pages stay idle behind n
 // Eight idle dashboard pages stay connected behind nginx, which closes connections that are idle
 // for a minute. Without pings they would be disconnected.
 func TestIdlePages(t *testing.T) {
+	tier.SkipInGate(t, "waits for the idle timeout of nginx")
 	need.NodeModules(t, "../clients/js")
 	if *idle > 0 {
 		p := nginx(t, strings.NewReplacer(), nil)

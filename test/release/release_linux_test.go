@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 const tree = "../.."
@@ -41,9 +43,7 @@ func TestMain(m *testing.M) {
 // test systems see the directory at http://127.0.0.1.
 func releases(t *testing.T) (dir, key string) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("builds a release")
-	}
+	tier.SkipInGate(t, "builds a release")
 	made.once.Do(func() {
 		private, err := rsa.GenerateKey(rand.Reader, 2048)
 		if err != nil {

@@ -43,6 +43,7 @@ type wire struct {
 	link    atomic.Pointer[Link]
 	to      *Host
 	delayed chan delayedPacket
+	loss    *rand.Rand // selects the packets to drop; only the sending host's goroutine uses it
 }
 
 type delayedPacket struct {
@@ -72,7 +73,7 @@ func NewNetwork(n int) (*Network, error) {
 	for i, from := range w.hosts {
 		w.wires = append(w.wires, nil)
 		for _, to := range w.hosts {
-			x := &wire{to: to, delayed: make(chan delayedPacket, 16<<10)}
+			x := &wire{to: to, delayed: make(chan delayedPacket, 16<<10), loss: rand.New(rand.NewPCG(uint64(i), uint64(len(w.wires[i]))))}
 			x.link.Store(&Link{})
 			w.wires[i] = append(w.wires[i], x)
 			w.done.Go(x.forwardDelayed)
@@ -240,7 +241,7 @@ func (h *Host) forwardPackets(wires []*wire) {
 func (w *wire) forward(packet []byte) {
 	l := w.link.Load()
 	switch {
-	case l.Loss > 0 && rand.Float64() < l.Loss, l.Short > 0 && len(packet) > l.Short:
+	case l.Loss > 0 && w.loss.Float64() < l.Loss, l.Short > 0 && len(packet) > l.Short:
 	case l.Delay > 0:
 		select {
 		case w.delayed <- delayedPacket{time.Now().Add(l.Delay), append([]byte(nil), packet...)}:

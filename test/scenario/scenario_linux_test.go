@@ -2,7 +2,6 @@ package scenario
 
 import (
 	"context"
-	"os"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -11,21 +10,15 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
-
-// long skips a scenario unless all scenarios were requested, because together they take minutes.
-func long(t *testing.T) {
-	t.Helper()
-	if os.Getenv("MILLRACE_SCENARIOS") != "all" {
-		t.Skip("`make scenarios` runs it")
-	}
-}
 
 // Each scenario's comment states its claim. Every scenario also checks that no acknowledged message
 // is lost, duplicated or reordered; see hosts.end.
 
 // When any node is killed, its partitions accept messages again within 300 ms.
 func TestKill(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3)
 	for i := range 3 {
 		h.recovered(h.kill(i))
@@ -38,7 +31,7 @@ func TestKill(t *testing.T) {
 // When a node is paused with its connections open, other nodes take over within 300 ms. After it
 // resumes, it delivers no messages from the partitions that they took over.
 func TestPause(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3)
 	for i := range 3 {
 		o := h.load.Outage("pause")
@@ -70,7 +63,7 @@ func TestMajorityContinuesWithoutIsolatedNode(t *testing.T) {
 
 // When five nodes with five replicas are partitioned, the majority stays available.
 func TestMajorityOfFiveStaysAvailable(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 5, "queues.defaults.replication_factor=5")
 	h.split("3|2", []int{0, 1}, []int{2, 3, 4})
 	h.split("2|3", []int{0, 3, 4}, []int{1, 2})
@@ -80,7 +73,7 @@ func TestMajorityOfFiveStaysAvailable(t *testing.T) {
 // Four nodes with three replicas per partition are split into halves. Each partition stays
 // available in the half that has two of its replicas.
 func TestEvenSplitKeepsPartitionsAvailable(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 4)
 	h.split("2|2", []int{0, 1}, []int{2, 3})
 	h.split("2|2", []int{0, 2}, []int{1, 3})
@@ -90,7 +83,7 @@ func TestEvenSplitKeepsPartitionsAvailable(t *testing.T) {
 // Packets from one node to another are dropped in one direction only. Publishing continues through
 // all nodes.
 func TestOneWayLoss(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3)
 	for i := range 3 {
 		o := h.load.Outage("one way")
@@ -107,6 +100,7 @@ func TestOneWayLoss(t *testing.T) {
 // packets. They communicate through the third node meanwhile, so each accepts messages for all
 // partitions.
 func TestOneLinkLost(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3, "queues.auto_create=true")
 	for i, fault := range []struct {
 		name        string
@@ -131,6 +125,7 @@ func TestOneLinkLost(t *testing.T) {
 
 // The hosts of running nodes change their addresses, one at a time.
 func TestHostsChangeAddresses(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3, "queues.auto_create=true", "cluster.address=:7946")
 	for i := range 3 {
 		o := h.load.Outage("another address")
@@ -174,7 +169,7 @@ func (h *hosts) awaitAccepts(node int) {
 
 // One node loses a third of its packets.
 func TestPacketLoss(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3)
 	o := h.load.Outage("30 % loss")
 	h.network.All(0, Link{Loss: 0.3})
@@ -187,7 +182,7 @@ func TestPacketLoss(t *testing.T) {
 
 // A node with high latency does not slow the others down.
 func TestSlowReplica(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3)
 	h.load.Outage("100 ms each way")
 	h.network.All(2, Link{Delay: 100 * time.Millisecond})
@@ -202,7 +197,7 @@ func TestSlowReplica(t *testing.T) {
 // Five nodes with five replicas tolerate two successive failures. After a third, publishes block
 // until that node is back.
 func TestCascade(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 5, "queues.defaults.replication_factor=5")
 	h.recovered(h.kill(0))
 	h.recovered(h.kill(1))
@@ -220,6 +215,7 @@ func TestCascade(t *testing.T) {
 
 // All nodes are killed at once and restarted.
 func TestKillAll(t *testing.T) {
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h := start(t, 3)
 	o := h.kill(h.all()...)
 	h.up(h.all()...)
@@ -231,7 +227,7 @@ func TestKillAll(t *testing.T) {
 // When a node's disk hangs in the middle of a write while the process keeps running, other nodes
 // take over its leaderships.
 func TestStuckDisk(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h, d := startOn(t)
 	o := h.load.Outage("stuck disk")
 	letGo := d.stop(t)
@@ -246,7 +242,7 @@ func TestStuckDisk(t *testing.T) {
 // When a node's disk is full, publishing continues, and the node participates again once space is
 // free.
 func TestFullDisk(t *testing.T) {
-	long(t)
+	tier.SkipInGate(t, "waits for timeouts on real nodes")
 	h, d := startOn(t)
 	o := h.load.Outage("full disk")
 	giveBack := d.fill(t)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -16,6 +17,7 @@ import (
 // reconnected in time continues, and its delayed will is canceled. Settled messages are not
 // redelivered. Only the age of messages advances.
 func TestPausedNodeReadsInputBeforeTimeouts(t *testing.T) {
+	tier.SkipInGate(t, "pauses a node for longer than the keep alive")
 	n := process.New(t, "", "queues.defaults.lease=3s")
 	n.Start()
 	dial := func(name string) *wire.Conn { return wire.Dial(t, wire.TCP, n.Addr, wire.V5, name) }

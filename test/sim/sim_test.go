@@ -14,6 +14,8 @@ import (
 	"testing/cryptotest"
 	"testing/synctest"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 var (
@@ -37,6 +39,7 @@ func (l *logBuffer) Write(b []byte) (int, error) {
 
 // run executes a plan in a synctest bubble.
 func run(t *testing.T, p *Plan) (s *RunReport) {
+	tier.SkipInGate(t, "the schedule of the simulation is random")
 	log := slog.New(slog.DiscardHandler)
 	if *showLogs {
 		var said logBuffer

@@ -12,14 +12,13 @@ import (
 
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // For each language in docs/client-examples.md, the subscriber receives the publisher's message,
 // and the queue consumer acknowledges the messages that it processes.
 func TestClientExamples(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a node in a separate process")
-	}
+	tier.SkipInGate(t, "builds and runs the examples of a guide")
 	page, err := os.ReadFile("../../docs/client-examples.md")
 	if err != nil {
 		t.Fatal(err)

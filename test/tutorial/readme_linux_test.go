@@ -90,6 +90,7 @@ var (
 	namedFile = regexp.MustCompile("`([a-z]+\\.yaml)`")
 	comment   = regexp.MustCompile(` +# .*`)
 	packets   = regexp.MustCompile(`(?m)^\d\d:\d\d:.*\n|^\$SYS.*\n`)
+	succeeded = regexp.MustCompile(`(?m)exit status of the command: 0$`)
 	// unfinished matches a line that is continued with a backslash.
 	unfinished = regexp.MustCompile(`\\\n$`)
 )
@@ -139,17 +140,15 @@ func (r *reader) do(command string) {
 	plain = regexp.MustCompile(`^millrace user add`).ReplaceAllString(plain, "echo sesame | millrace user add --stdin")
 	plain = regexp.MustCompile(`\$\(pgrep[^)]*\)`).ReplaceAllString(plain, fmt.Sprint(r.broker.cmd.Process.Pid))
 	plain = regexp.MustCompile(`^millrace bench fanout`).ReplaceAllString(plain, "millrace bench fanout --duration 1s --warm-up 0s")
-	out := strings.Join(r.rest.run(r.T, plain+"\necho status $?"), "\n")
+	out := strings.Join(r.rest.run(r.T, plain+"\necho exit status of the command: $?"), "\n")
 	r.heard.WriteString(out + "\n")
-	if good := strings.HasSuffix(out, "status 0"); good == fails {
+	// Bash reports the end of a background job whenever it notices it, possibly after the status.
+	if good := succeeded.MatchString(out); good == fails {
 		r.Errorf("%s\nprints\n%s", command, out)
 	}
 }
 
 func TestReadme(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs nodes in processes of their own")
-	}
 	network, err := scenario.NewNetwork(1)
 	if err != nil {
 		t.Skipf("cannot create a network namespace (needs root): %v", err)

@@ -134,9 +134,6 @@ func TestCommandsOfTheMessagingPages(t *testing.T) {
 
 // runPage runs the commands of a page, which must have at least the given number of them.
 func runPage(t *testing.T, name string, least int, settings ...string) {
-	if testing.Short() {
-		t.Skip("runs a node in a process of its own")
-	}
 	page, err := os.ReadFile("../../docs/" + name)
 	if err != nil {
 		t.Fatal(err)

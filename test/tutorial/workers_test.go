@@ -13,14 +13,13 @@ import (
 
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // The example workers in docs/queues.md process their messages, survive an unreadable order, and
 // exit cleanly.
 func TestWorkersOfTheQueuesPage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a node in a process of its own")
-	}
+	tier.SkipInGate(t, "builds and runs the examples of a guide")
 	page, err := os.ReadFile("../../docs/queues.md")
 	if err != nil {
 		t.Fatal(err)

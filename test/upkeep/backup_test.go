@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // stream is a sequence of messages numbered from 1, with a count of their acknowledgements.
@@ -155,10 +156,7 @@ func (l *load) acked() [4]int64 {
 func TestBackupUnderLoad(t *testing.T) {
 	l, end := begin(t, t.TempDir())
 	defer end()
-	backups := 2
-	if testing.Short() {
-		backups = 1
-	}
+	backups := tier.Choose(1, 2)
 	type made struct {
 		bytes.Buffer
 		before, after [4]int64
@@ -288,9 +286,6 @@ func TestAbortedBackupLeavesNoFiles(t *testing.T) {
 
 // Sessions that are still on disk after durable sessions were disabled are included in the backup.
 func TestBackupWithoutSessions(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
 	dir := used(t)
 	cfg := config(dir)
 	cfg.Sessions.Durable = false
@@ -311,9 +306,6 @@ func TestBackupWithoutSessions(t *testing.T) {
 
 // Restoring a corrupt backup fails, wherever the corruption is, and leaves an empty directory.
 func TestDamagedBackup(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes seconds")
-	}
 	node, stop := start(t, config(used(t)))
 	var b bytes.Buffer
 	if err := node.Backup(t.Context(), &b, false); err != nil {

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -120,6 +121,7 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 // The log files never exceed history.max_bytes while several times that amount is stored, even
 // after a kill.
 func TestHistoryStaysWithinItsBound(t *testing.T) {
+	tier.SkipInGate(t, "floods the history until it reaches its limit")
 	node := boundedNode(t)
 	for range 2 {
 		node.Start()
@@ -131,6 +133,7 @@ func TestHistoryStaysWithinItsBound(t *testing.T) {
 // The limit holds on each of three nodes, which also store each other's messages. It holds while
 // one node is dead, since no data is kept back for it, and while that node catches up.
 func TestHistoryStaysWithinItsBoundOnThreeNodes(t *testing.T) {
+	tier.SkipInGate(t, "floods the history until it reaches its limit")
 	addresses := []string{wire.FreeAddress(t), wire.FreeAddress(t), wire.FreeAddress(t)}
 	nodes, errs := make([]*process.Node, 3), make([]error, 3)
 	var starting sync.WaitGroup

@@ -27,9 +27,6 @@ const patience = 30 * time.Second
 // program returns the path of an executable that the tests need.
 func program(t *testing.T, name string) string {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts Prometheus")
-	}
 	return need.Program(t, name)
 }
 

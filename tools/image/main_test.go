@@ -11,14 +11,14 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // The output is a valid image, and its entrypoint runs with only the environment that the image
 // defines.
 func TestImageEntrypointRuns(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds the program")
-	}
+	tier.SkipInGate(t, "builds the binary for a container image")
 	dir := t.TempDir()
 	binary, out := filepath.Join(dir, "millrace"), filepath.Join(dir, "image.tar")
 	build := exec.Command("go", "build", "-o", binary, "../../cmd/millrace")

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/tools/brokers"
 )
 
@@ -16,6 +17,7 @@ func TestMain(m *testing.M) { process.Main(m) }
 // A small restart workload yields every metric, whether the node is stopped gracefully or killed.
 // The message count is not a multiple of the number of destinations or publishers.
 func TestRestartWorkloadYieldsAllMetrics(t *testing.T) {
+	tier.SkipInGate(t, "runs a benchmark workload")
 	if runtime.GOOS != "linux" {
 		t.Skip("memory and CPU time are read from /proc")
 	}

@@ -11,6 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -117,7 +118,7 @@ func TestRules(t *testing.T) {
 
 // Each * in a pattern matches any sequence of characters.
 func TestMatchStars(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		pattern, name := rapid.StringMatching(`[ab*]{0,7}`).Draw(t, "pattern"), rapid.StringMatching(`[ab]{0,9}`).Draw(t, "name")
 		want := regexp.MustCompile("^" + strings.ReplaceAll(pattern, "*", ".*") + "$").MatchString(name)
 		if got := matchAny([]string{pattern}, name); got != want {

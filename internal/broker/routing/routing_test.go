@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"reflect"
 	"slices"
 	"testing"
@@ -18,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -51,6 +51,7 @@ func TestConnectionNumbersAreOrderedAndUnique(t *testing.T) {
 // The newest retained message wins regardless of arrival order, and the nodes end up with equal
 // digests.
 func TestNewestIsRetained(t *testing.T) {
+	rng := tier.NewRand(t)
 	type set struct {
 		topic   string
 		version uint64
@@ -73,7 +74,7 @@ func TestNewestIsRetained(t *testing.T) {
 		newest[s.topic] = max(newest[s.topic], s.version)
 	}
 	for i, n := range nodes {
-		for _, at := range rand.Perm(len(all)) {
+		for _, at := range rng.Perm(len(all)) {
 			s := all[at]
 			if err := n.Retain(&message.Message{Topic: []byte(s.topic)}, &s.version, keep); err != nil && !errors.Is(err, broker.ErrOlder) {
 				t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -115,6 +116,7 @@ func rebuild(h mqtt.Header, body []byte) []byte {
 var faulty = Scenario{Kind: KindFlow, Publishers: 1, Subscribers: 1, Messages: 2000, Rate: 4000, Drain: 300 * time.Millisecond}
 
 func TestDeliveryCheckDetectsBrokerFaults(t *testing.T) {
+	tier.SkipInGate(t, "runs many workloads")
 	one := func(b []byte) [][]byte { return [][]byte{b} }
 	every := func(k int, then func(p []byte) [][]byte) func(int, []byte) [][]byte {
 		return func(n int, b []byte) [][]byte {

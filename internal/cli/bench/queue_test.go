@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // queueBroker is a fake broker with just enough queue semantics for the load generator. It stores
@@ -120,6 +121,7 @@ func (q *queueBroker) deliver() {
 }
 
 func TestQueues(t *testing.T) {
+	tier.SkipInGate(t, "runs many workloads")
 	for name, c := range map[string]struct {
 		s      Scenario
 		stages string

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -33,7 +34,7 @@ func TestFlows(t *testing.T) {
 	}
 	for name, s := range shapes {
 		for _, workers := range []int{1, 3} {
-			if testing.Short() && workers > 1 && name != "pairs" {
+			if !tier.IsFull() && workers > 1 && name != "pairs" {
 				continue
 			}
 			t.Run(fmt.Sprintf("%s, %d workers", name, workers), func(t *testing.T) {
@@ -88,6 +89,7 @@ func TestTimedFlow(t *testing.T) {
 }
 
 func TestIdleAndConnect(t *testing.T) {
+	tier.SkipInGate(t, "runs many workloads")
 	addr, pid := startFloor(t)
 	with := func(o *Options) { o.Workers, o.PIDs = 2, []int{pid} }
 	r := mustRun(t, addr, Scenario{Kind: KindIdle, Clients: 500, KeepAlive: 1, Duration: 2 * time.Second}, with)
@@ -121,10 +123,11 @@ func startMosquitto(t *testing.T) (addr string, pid int) {
 }
 
 func TestRetainedAndOfflineScenarios(t *testing.T) {
+	tier.SkipInGate(t, "runs many workloads")
 	addr, pid := startMosquitto(t)
 	for _, version := range []string{"3.1.1", "5"} {
 		for _, workers := range []int{1, 2} {
-			if testing.Short() && (workers == 1) == (version == "5") {
+			if !tier.IsFull() && (workers == 1) == (version == "5") {
 				continue
 			}
 			with := func(o *Options) { o.Workers, o.PIDs = workers, []int{pid} }

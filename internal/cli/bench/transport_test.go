@@ -13,6 +13,7 @@ import (
 	"github.com/gobwas/ws"
 	"github.com/gobwas/ws/wsutil"
 	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // certificate returns a self-signed certificate for 127.0.0.1 and the path of a CA file that trusts
@@ -86,6 +87,7 @@ func throughWebSocket(c, s net.Conn) {
 }
 
 func TestTransports(t *testing.T) {
+	tier.SkipInGate(t, "runs many workloads")
 	pair, ca := certificate(t)
 	floor, _ := startFloor(t)
 	for _, scheme := range []string{"tls", "ws", "wss"} {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // bug simulates a broker defect between the load's clients and a node. It is called for each
@@ -24,6 +25,7 @@ type bug func(p *mqtt.Publish) (toNode, toClient []byte)
 // The checker detects each simulated broker defect when a full load runs against a real node
 // through a faulty proxy.
 func TestPlantedBugsAreCaught(t *testing.T) {
+	tier.SkipInGate(t, "waits until the checker gives up on a lost message")
 	keep := func(p *mqtt.Publish) []byte { return p.Append(nil, mqtt.V5) }
 	acknowledge := func(p *mqtt.Publish) []byte {
 		return mqtt.AppendAck(nil, mqtt.V5, mqtt.PUBACK, p.PacketID, mqtt.Success)

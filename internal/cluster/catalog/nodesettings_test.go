@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // applyChange applies c to the table that results from a snapshot of s, and returns the result.
@@ -60,7 +61,7 @@ func TestHighestReplicationFactorApplies(t *testing.T) {
 
 // After any change, no Raft group could be spread more evenly over the zones by moving a voter.
 func TestReplicasAreSpreadOverZones(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
 		for step := range rapid.IntRange(3, 20).Draw(t, "steps") {
 			settings := NodeSettings{

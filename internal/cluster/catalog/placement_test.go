@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // show formats a partition's replicas as node numbers, with learners in brackets.
@@ -122,7 +124,7 @@ func TestPlacement(t *testing.T) {
 // After any sequence of joins and removals followed by a rebalance, no node has more than its
 // share, each partition's replicas are on distinct nodes, and one of them is the preferred leader.
 func TestEvenPlacement(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		s := Empty()
 		queues, folders := 0, 0
 		node := func() uint64 { return rapid.SampledFrom(s.Nodes).Draw(t, "node").Number }

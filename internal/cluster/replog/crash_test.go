@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/millrace-mq/millrace/internal/store/wal"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // storm runs a cluster under random faults and records the outcomes of its proposals.
@@ -245,10 +246,7 @@ func seeds() uint64 {
 	if n, err := strconv.ParseUint(os.Getenv("REPLOG_SEEDS"), 10, 64); err == nil {
 		return n
 	}
-	if testing.Short() {
-		return 4
-	}
-	return 20
+	return tier.Choose[uint64](4, 20)
 }
 
 // TestInvariantsHoldUnderRandomFaults injects power and network failures. No acknowledged command

@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // small returns a valid archive of dummy files, which a node could not start from.
@@ -59,10 +60,7 @@ func TestBackupImageIsConsistent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rounds := 3
-	if testing.Short() {
-		rounds = 1
-	}
+	rounds := tier.Choose(1, 3)
 	var running sync.WaitGroup
 	var stop atomic.Bool
 	running.Go(func() { // exits when stop is set

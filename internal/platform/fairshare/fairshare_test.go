@@ -1,17 +1,19 @@
 package fairshare
 
 import (
-	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // EvictionOrder returns the same order as evicting one entry at a time.
 func TestLargestOwnerIsEvictedFirst(t *testing.T) {
+	rng := tier.NewRand(t)
 	for range 200 {
-		list := make([]int, rand.IntN(60))
+		list := make([]int, rng.IntN(60))
 		for i := range list {
-			list[i] = min(rand.IntN(9), rand.IntN(9))
+			list[i] = min(rng.IntN(9), rng.IntN(9))
 		}
 		left := make([]int, len(list)) // indexes of the entries not yet evicted
 		for i := range left {

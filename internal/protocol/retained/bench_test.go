@@ -18,7 +18,7 @@ func messages(n int, shuffled bool) []*message.Message {
 		all[i] = msg(fmt.Sprintf("devices/%07d/temp", i), payload, 0)
 	}
 	if shuffled {
-		rand.Shuffle(n, func(i, j int) { all[i], all[j] = all[j], all[i] })
+		rand.New(rand.NewPCG(1, 0)).Shuffle(n, func(i, j int) { all[i], all[j] = all[j], all[i] })
 	}
 	return all
 }

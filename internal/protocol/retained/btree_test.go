@@ -8,13 +8,14 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/test/tier"
 	"pgregory.net/rapid"
 )
 
 func TestCompareOrdersByLevel(t *testing.T) {
 	level := rapid.StringOfN(rapid.SampledFrom([]rune{'a', 'b', '\x01', '!', '0', 'é'}), 0, 12, -1)
 	text := rapid.Map(rapid.SliceOfN(level, 1, 4), func(l []string) string { return strings.Join(l, "/") })
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		a, b := text.Draw(t, "a"), text.Draw(t, "b")
 		want := slices.Compare(strings.Split(a, "/"), strings.Split(b, "/"))
 		if got := compare([]byte(a), b); got != want {
@@ -24,7 +25,7 @@ func TestCompareOrdersByLevel(t *testing.T) {
 }
 
 func TestRecordRoundTrip(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		bytes := rapid.SliceOfN(rapid.Byte(), 0, 300)
 		m := message.Message{
 			Topic: bytes.Draw(t, "topic"), Props: bytes.Draw(t, "props"), Payload: bytes.Draw(t, "payload"),

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/topic"
 	"pgregory.net/rapid"
 )
@@ -70,7 +71,7 @@ var (
 // TestStoreAgainstModel applies the same operations to a store and a map, and compares their
 // contents.
 func TestStoreAgainstModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		limits := rapid.SampledFrom([]retained.Limits{{}, {MaxMessages: 5}, {MaxBytes: 60}}).Draw(t, "limits")
 		s, m, now := retained.New(limits), model{}, int64(1)
 		t.Repeat(map[string]func(*rapid.T){
@@ -179,7 +180,7 @@ func TestGetExpired(t *testing.T) {
 
 // fill stores n messages on topics of three levels, in random order.
 func fill(s *retained.Store, n int) {
-	for _, i := range rand.Perm(n) {
+	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(n) {
 		if err := s.Set(msg(fmt.Sprintf("site/%d/sensor/%d", i%50, i), "value", 0)); err != nil {
 			panic(err)
 		}
@@ -309,10 +310,7 @@ func TestWalkWhileChanging(t *testing.T) {
 			}
 		})
 	}
-	rounds := 50
-	if testing.Short() {
-		rounds = 10
-	}
+	rounds := tier.Choose(10, 50)
 	for round := range rounds {
 		for _, f := range []string{"#", "a/+/stay/+", "a/3/#"} {
 			seen := map[string]int{}
@@ -435,6 +433,7 @@ func TestDeepTopic(t *testing.T) {
 
 // TestMemory checks the memory used per message with a 64-byte payload and a 20-byte topic.
 func TestMemory(t *testing.T) {
+	rng := tier.NewRand(t)
 	const n, limit = 100_000, 200
 	heap := func() uint64 {
 		runtime.GC()
@@ -449,7 +448,7 @@ func TestMemory(t *testing.T) {
 			indexes[i] = i
 		}
 		if order == "at random" {
-			rand.Shuffle(n, func(i, j int) { indexes[i], indexes[j] = indexes[j], indexes[i] })
+			rng.Shuffle(n, func(i, j int) { indexes[i], indexes[j] = indexes[j], indexes[i] })
 		}
 		payload := strings.Repeat("x", 64)
 		before := heap()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // This file runs a conforming client against a session over a connection that can fail at any time
@@ -286,7 +287,7 @@ func atLeast(t *rapid.T, what string, got []int, n int) {
 }
 
 func TestQoSGuaranteesOverFailingConnection(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		w := &wire{limits: DefaultLimits(), v: rapid.SampledFrom([]mqtt.Version{mqtt.V311, mqtt.V5}).Draw(t, "version")}
 		w.limits.ReceiveMaximum = uint16(rapid.IntRange(1, 4).Draw(t, "receive maximum"))
 		w.limits.MaxInflight = uint16(rapid.IntRange(1, 4).Draw(t, "max inflight"))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // The model is a naive session implementation based on linear search. Every operation is applied to
@@ -550,7 +551,7 @@ func (m *model) finish(t *rapid.T) {
 }
 
 func TestSessionAgainstTheModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		m := newModel(t)
 		t.Repeat(map[string]func(*rapid.T){
 			"connect": m.connect, "close": m.close, "wait": m.wait, "deliver": m.deliver, "deliver more": m.deliver, "next": m.next,

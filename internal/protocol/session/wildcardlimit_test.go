@@ -2,11 +2,11 @@ package session
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // mixed returns a filter with "+" at each level whose bit is set in plus.
@@ -57,20 +57,21 @@ func TestFilterFormsAreBounded(t *testing.T) {
 
 // Adding and removing filters in any order leaves no pattern counts behind.
 func TestFilterFormsAreRemovedWithFilters(t *testing.T) {
+	rng := tier.NewRand(t)
 	x := subscriptionIndex{at: map[string]int{}, forms: wildcardPatternCounts{}}
 	subs := make([]*Subscription, 0, 200)
 	for i := range 100 {
 		f := mixed(1+i%7, uint(i))
 		subs = append(subs, &Subscription{Filter: f + "/#"}, &Subscription{Filter: fmt.Sprintf("$share/%d/%s", i, f)})
 	}
-	for _, order := range [][]int{rand.Perm(len(subs)), rand.Perm(len(subs))} {
+	for _, order := range [][]int{rng.Perm(len(subs)), rng.Perm(len(subs))} {
 		for _, i := range order {
 			n := x.formsWith(subs[i])
 			if x.add(subs[i]); len(x.forms) != n {
 				t.Fatalf("%d forms with %s, foretold %d", len(x.forms), subs[i].Filter, n)
 			}
 		}
-		for _, i := range rand.Perm(len(subs)) {
+		for _, i := range rng.Perm(len(subs)) {
 			x.subtractTotals(subs[i])
 		}
 		if len(x.forms)+len(x.groups) != 0 {

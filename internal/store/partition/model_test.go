@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // The model test applies every operation both to a Machine with a Dispatcher and to a naive
@@ -63,7 +64,7 @@ type batch struct {
 func TestModel(t *testing.T) {
 	// Bugs that need an unusual configuration and a sequence of events take a few hundred runs to
 	// appear. Use -rapid.checks to change the number of runs.
-	if f := flag.Lookup("rapid.checks"); !testing.Short() && f.Value.String() == f.DefValue {
+	if f := flag.Lookup("rapid.checks"); tier.IsFull() && f.Value.String() == f.DefValue {
 		f.Value.Set("250")
 		defer f.Value.Set(f.DefValue)
 	}
@@ -120,7 +121,7 @@ func TestModel(t *testing.T) {
 	}
 	for name, usual := range map[string]DispatchMode{"shared": Shared, "key ordered": KeyOrdered} {
 		t.Run(name, func(t *testing.T) {
-			rapid.Check(t, func(t *rapid.T) { play(t, usual) })
+			tier.CheckProperty(t, func(t *rapid.T) { play(t, usual) })
 		})
 	}
 }

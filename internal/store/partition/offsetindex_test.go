@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // Lookups across many index pages match a plain list, and a reader's cursor stays usable while old
 // pages are dropped.
 func TestIndexAgainstAList(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		m := New()
 		var list []offsetRun
 		where := offsetRun{}
@@ -135,7 +137,7 @@ func firstAt(list []offsetRun, time int64) uint64 {
 
 // The bitmap of settled offsets matches a plain map across empty, full and partial blocks.
 func TestSettledAgainstAMap(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		const limit = 20 * blockBits
 		base := rapid.SampledFrom([]uint64{0, 5, 1 << 40, blockBits}).Draw(t, "base")
 		s, p := settledOffsets{floor: base}, bitmapBlockPool{}
@@ -239,7 +241,7 @@ func TestTokensAreNotReusedSoon(t *testing.T) {
 }
 
 func TestLeasesExpireInOrder(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		var l leaseTable
 		type limited struct{ deadline, turn int64 }
 		open := map[uint32]limited{}

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // entryLog is an in-memory ShardLog that keeps all entries for the next restart.
@@ -269,7 +270,7 @@ func (d *dump) Posted(OutboxOrigin, uint64, uint16, *message.Message) {}
 
 // A shard matches the reference model after any sequence of operations and power losses.
 func TestShardAgainstModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+	tier.CheckProperty(t, func(t *rapid.T) {
 		w := &world{t: t, fs: vfs.NewCrashableMem(), log: &entryLog{}, sessions: map[uint64]*naive{}, retained: map[string]string{}}
 		w.open()
 		filter := rapid.SampledFrom([]string{"a", "a/b", "#"})

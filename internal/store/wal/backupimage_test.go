@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // materialize copies a backup image into a new directory and opens it as a log.
@@ -43,7 +44,7 @@ func materialize(t *testing.T, i *BackupImage, opt Options) *Log {
 // much later.
 func TestBackupImageIsPointInTime(t *testing.T) {
 	seeds := uint64(15)
-	if testing.Short() {
+	if !tier.IsFull() {
 		seeds = 8
 	}
 	held, reused := 0, int64(0)
@@ -126,10 +127,7 @@ func TestBackupImageDuringConcurrentAppends(t *testing.T) {
 			}
 		})
 	}
-	images := 25
-	if testing.Short() {
-		images = 10
-	}
+	images := tier.Choose(10, 25)
 	for range images {
 		var before [groups]uint64
 		for g := range before {

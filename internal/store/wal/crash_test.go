@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // model is a simple reference implementation of the contents that a log must have.
@@ -365,7 +366,7 @@ func TestPowerLossAtEveryWrite(t *testing.T) {
 	if n, err := strconv.ParseUint(os.Getenv("WAL_CRASH_SEEDS"), 10, 64); err == nil {
 		seeds = n
 	}
-	if testing.Short() {
+	if !tier.IsFull() {
 		seeds, steps = 2, 60
 	}
 	for seed := range seeds {

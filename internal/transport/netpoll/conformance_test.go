@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // server is a poller with one listener. The test supplies the connection handlers.
@@ -168,10 +169,7 @@ func randomBytes(n int) []byte {
 
 func TestEchoReturnsEveryByteInOrder(t *testing.T) {
 	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
-		size := 3 << 20
-		if testing.Short() {
-			size = 1 << 20
-		}
+		size := tier.Choose(1<<20, 3<<20)
 		s := serve(t, b, tr.cfg(t), echo)
 		echoes(t, size, func() net.Conn { return tr.dial(t, s.ln.Addr()) })
 	})
@@ -179,6 +177,7 @@ func TestEchoReturnsEveryByteInOrder(t *testing.T) {
 
 // echoes runs eight concurrent clients that each send size bytes and expect them back.
 func echoes(t *testing.T, size int, dial func() net.Conn) {
+	rng := tier.NewRand(t)
 	t.Helper()
 	var clients sync.WaitGroup
 	for i := range 8 {
@@ -188,7 +187,7 @@ func echoes(t *testing.T, size int, dial func() net.Conn) {
 			sent := randomBytes(size + i)
 			go func() {
 				for rest := sent; len(rest) > 0; { // write in pieces of random size
-					n := min(len(rest), 1+rand.IntN(100_000))
+					n := min(len(rest), 1+rng.IntN(100_000))
 					conn.Write(rest[:n])
 					rest = rest[n:]
 				}

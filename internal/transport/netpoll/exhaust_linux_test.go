@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // openFiles counts the descriptors of this process.
@@ -118,7 +119,7 @@ func TestNoLeak(t *testing.T) {
 				if tr.name == "tls" || tr.name == "wss" {
 					rounds = 500 // handshakes are slow
 				}
-				if testing.Short() {
+				if !tier.IsFull() {
 					rounds /= 10
 				}
 				var opened, closed atomic.Int64

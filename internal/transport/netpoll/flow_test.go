@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // accepted starts a server that handles each connection with a script and passes it to the test on
@@ -251,6 +252,7 @@ type mailFunc func(t *netpoll.Turn)
 func (f mailFunc) RunTask(t *netpoll.Turn) { f(t) }
 
 func TestUnusedInputIsPresentedAgain(t *testing.T) {
+	rng := tier.NewRand(t)
 	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
 		// The handler consumes nothing until all input has arrived, as for one large packet.
 		want := randomBytes(1 << 20)
@@ -274,7 +276,7 @@ func TestUnusedInputIsPresentedAgain(t *testing.T) {
 			go func() {
 				rest := want
 				for i := 0; len(rest) > 0; i++ {
-					n := 1 + rand.IntN(50_000)
+					n := 1 + rng.IntN(50_000)
 					if i < 300 {
 						n = 1 + i%3 // send the start a few bytes at a time
 					}

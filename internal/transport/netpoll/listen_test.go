@@ -2,9 +2,10 @@ package netpoll_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"net"
+	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,11 +30,15 @@ func TestListenDoesNotResetEarlyClients(t *testing.T) {
 	}
 }
 
+// portsTried counts the ports that unused has tried, so that no two tests get the same port.
+var portsTried atomic.Int32
+
 // unused returns a free address outside the ephemeral port range. A client that was assigned the
 // same port would connect to itself.
 func unused(t *testing.T) string {
 	for range 100 {
-		ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 20_000+rand.IntN(10_000)))
+		port := 20_000 + (os.Getpid()*100+int(portsTried.Add(1)))%10_000
+		ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 		if err == nil {
 			defer ln.Close()
 			return ln.Addr().String()
