@@ -53,7 +53,7 @@ const end = "-- end of a command"
 
 func newShell(t *testing.T, dir string, env []string, start func(*exec.Cmd) error) *shell {
 	t.Helper()
-	c := exec.CommandContext(t.Context(), "bash")
+	c := exec.Command("bash")
 	c.Dir = dir
 	c.Env = append(os.Environ(), env...)
 	in, err := c.StdinPipe()
@@ -71,9 +71,11 @@ func newShell(t *testing.T, dir string, env []string, start func(*exec.Cmd) erro
 	_ = w.Close() // the shell has its own copy of the descriptor
 	limit := time.AfterFunc(patience, func() { _ = c.Process.Kill() })
 	t.Cleanup(func() {
-		limit.Stop()
+		// Background jobs must exit before the test removes their directories.
+		fmt.Fprintln(in, "kill -9 $(jobs -p) 2>/dev/null; wait")
 		_ = in.Close()
 		_ = c.Wait() // a page may end with a command that fails
+		limit.Stop()
 		_ = r.Close()
 	})
 	return &shell{in, bufio.NewScanner(r)}
