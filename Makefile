@@ -34,7 +34,7 @@ export GO
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -67,7 +67,7 @@ deps: ## unpack the servers and clients that tests need under bin/; as root, als
 
 # go test starts packages in the order given, so the longest ones come first. Many tests mostly wait, so more
 # packages run at once than there are cores.
-LONGEST     := ./test/cluster ./test/clients ./test/spec ./test/page ./test/connectors ./test/hostile ./test/lint ./test/upkeep ./test/tutorial ./test/durable
+LONGEST     := ./test/cluster ./test/sim ./test/clients ./test/spec ./test/page ./test/connectors ./test/hostile ./test/lint ./test/upkeep ./test/tutorial ./test/durable
 PACKAGES    ?= $(LONGEST) ./...
 
 test: deps ## run the gate's tests: all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
@@ -77,7 +77,7 @@ test-short: ## run the gate's tests outside test/, and the project rules in test
 	@scripts/test '' $$($(GO) list ./... | grep -v '/millrace/test/') ./test/lint
 
 test-full: ## run everything: slow tests, release and cross builds, the race detector, fuzzing and a simulation search
-	@scripts/steps test-slow test-variants race fuzz simulate
+	@scripts/steps test-slow test-variants race fuzz simulate-new
 
 test-slow: ## run the gate's tests and the slow ones, with larger sizes and new random seeds
 	@$(MAKE) --no-print-directory test
@@ -87,7 +87,7 @@ test-variants: ## run the tests that need another build configuration: planted l
 	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
 
 # These targets run tests of the full suite (see test/tier).
-test-slow test-variants release-test scenarios crash kubernetes pages upgrade storm powerloss simulate: export MILLRACE_TEST_TIER = full
+test-slow test-variants release-test scenarios crash kubernetes pages upgrade storm powerloss: export MILLRACE_TEST_TIER = full
 
 # Tests that start many processes take minutes with the race detector, so `make race` skips them. Select them
 # explicitly, as in `make race RACE=./test/cluster`.
@@ -183,8 +183,15 @@ million: build ## load one node with CLIENTS subscribers while a tenth of them r
 	scripts/million $(BIN) $(CLIENTS) $(PERIOD)
 
 MINUTES ?= 200
-simulate: ## check the delivery guarantees for MINUTES simulated minutes on 1, 3 or 5 nodes with faults (about 1.4 CPU seconds per minute; SEED=60000000)
-	$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),60000000)
+simulate: ## search MINUTES simulated minutes for violated delivery guarantees (SEED=60000000 SCHEDULE=0: first case; SCHEDULES=2: per seed; SEEDS=n replaces MINUTES)
+	@$(GO) run ./tools/simulate -minutes $(MINUTES) -seed $(or $(SEED),60000000) -schedule $(or $(SCHEDULE),0) -schedules $(or $(SCHEDULES),2) -seeds $(or $(SEEDS),0)
+
+simulate-new: ## run a short simulation search with seeds that change every day
+	@$(MAKE) --no-print-directory simulate MINUTES=100 SEED=$$((60000000 + $$(date +%s) / 86400 % 10000 * 100))
+
+replay: ## run one case of the simulation and print its digest (SEED=n SCHEDULE=k; optional: TRACE=file, SHRINK=30s)
+	@test -n "$(SEED)" || { echo "replay: SEED is not set; run, for example, make replay SEED=60000000 SCHEDULE=0" >&2; exit 2; }
+	@$(GO) run ./tools/simulate -replay -seed $(SEED) -schedule $(or $(SCHEDULE),0) -trace '$(TRACE)' -shrink $(or $(SHRINK),0s)
 
 HOURS ?= 1
 chaos: build ## kill, pause and restart nodes under load for HOURS hours

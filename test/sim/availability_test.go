@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // checkPlan runs a plan and fails the test if it violates an invariant.
@@ -65,8 +66,12 @@ func newStoragePlan(nodes int, faults ...Fault) *Plan {
 }
 
 func TestFiveReplicasTolerateTwoFailures(t *testing.T) {
+	tier.SkipInGate(t, "runs many or long plans")
 	for name, kind := range map[string]faultKind{"power loss": killPair, "network partition": cutPair} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			p := newStoragePlan(5, Fault{Kind: kind, At: 8 * time.Second, For: 12 * time.Second, To: 3})
 			p.Replicas, p.plant = 5, expectService(t, 14*time.Second, 20*time.Second)
 			checkPlan(t, p)
@@ -76,6 +81,9 @@ func TestFiveReplicasTolerateTwoFailures(t *testing.T) {
 
 // A node takes back its leaderships while two nodes are isolated, so they miss the announcements.
 func TestLeadersAreKnownAfterPartition(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkPlan(t, &Plan{Seed: 1, Nodes: 5, Faults: []Fault{
 		{Kind: restart, At: 8 * time.Second, For: 3 * time.Second},
 		{Kind: cutPair, At: 10 * time.Second, For: 12 * time.Second, From: 3, To: 4},
@@ -83,6 +91,9 @@ func TestLeadersAreKnownAfterPartition(t *testing.T) {
 }
 
 func TestLowDiskDoesNotBlockOtherNodes(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	p := newStoragePlan(3, Fault{Kind: lowDisk, At: 8 * time.Second, For: 12 * time.Second})
 	p.plant = expectService(t, 13*time.Second, 20*time.Second)
 	checkPlan(t, p)
@@ -91,6 +102,9 @@ func TestLowDiskDoesNotBlockOtherNodes(t *testing.T) {
 // Retained messages that arrive on a low disk are written once there is space. The node then loses
 // power, and is the only running node that has ever received them.
 func TestRetainedMessagesAreSavedAfterLowDisk(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
 		low, source, absent := w.nodes[0], w.nodes[1], w.nodes[2]
 		w.forEachNode(func(m *Machine) { m.busy <- struct{}{} }) // prevents automatic restarts
@@ -122,8 +136,12 @@ func TestRetainedMessagesAreSavedAfterLowDisk(t *testing.T) {
 // A node on a slow link is far behind. As soon as it reports ready, another node can stop without
 // stalling the queue.
 func TestReadyNodeHasCaughtUp(t *testing.T) {
+	tier.SkipInGate(t, "runs many or long plans")
 	for name, restarts := range map[string]bool{"after a restart": true, "while running": false} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
 				c, _ := w.dial(&PlannedClient{Name: "publisher"}, w.runCtx, client.Options{CleanStart: true})
 				defer c.Close()

@@ -17,6 +17,9 @@ import (
 func TestBacklogIsConsumedOnLowDisks(t *testing.T) {
 	for _, low := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(low, " of 3"), func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			checkScript(t, &Plan{Seed: 1, Nodes: 3}, func(ctx context.Context, w *World) error {
 				const messages = 130
 				payload, user := strings.Repeat("x", 200<<10), &PlannedClient{Name: "user", Node: 2}
@@ -56,6 +59,9 @@ func TestBacklogIsConsumedOnLowDisks(t *testing.T) {
 
 // A slow node gives up even its idle partitions, and a drained node does not keep them.
 func TestSlowAndDrainedNodesGiveUpLeaderships(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkScript(t, &Plan{Seed: 1, Nodes: 3}, func(ctx context.Context, w *World) error {
 		con, slow, drained := w.nodes[0].node.Replicas(), w.nodes[1], w.nodes[2]
 		countLeads := func(m *Machine) int { return con.NodeLoads()[m.node.Replicas().Peers().Node()].Leads }

@@ -428,8 +428,8 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, earlie
 	afterwards := func(l *subscriberConnection) bool {
 		return l.client == v.client && slices.Contains(l.status, s.willPayload())
 	}
-	// A session that moves to another node loses its connection and may receive a will again.
-	moved := v.client.Persistent && slices.ContainsFunc(earlier, func(e *subscriberConnection) bool { return e.client == v.client })
+	// A session that has reconnected may receive a will again if the will's node was declared down.
+	moved := v.client.Persistent && w.hasFault(s.until.Add(-willTimeout), s.until.Add(willTimeout), (*Fault).disrupts) && slices.ContainsFunc(earlier, func(e *subscriberConnection) bool { return e.client == v.client })
 	switch {
 	case s.until.IsZero() && n > 0:
 		w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("%s is connected to %s, but its will was published", p.Name, nameOf(s.node)))

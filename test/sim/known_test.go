@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // several returns n copies of a client, spread over the nodes.
@@ -21,6 +23,7 @@ func several(name string, n int, p PlannedClient) (all []PlannedClient) {
 
 // These are regression tests: each plan reproduces a bug that violated an invariant.
 func TestKnownFaults(t *testing.T) {
+	tier.SkipInGate(t, "runs many or long plans")
 	const s, year = time.Second, 365 * 24 * time.Hour
 	sleepers := several("sleeper", 12, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", Persistent: true, OnlineFor: s, OfflineFor: 20 * s})
 	publishers := several("publisher", 3, PlannedClient{Role: publisher, QoS: 1, Topic: "t/0", Interval: 10 * time.Millisecond})
@@ -117,6 +120,9 @@ func TestKnownFaults(t *testing.T) {
 		"all nodes restart with new addresses at once": {Clients: subscribers, Faults: all(Fault{Kind: move, At: 3 * s, For: s})},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			p.Seed, p.Nodes, p.Length = 1, 3, max(p.Length, 5*s)
 			if s := run(t, &p); len(s.Violations) > 0 {
 				p, s := smaller(t, &p, s)
@@ -140,6 +146,8 @@ var members = several("member", 6, PlannedClient{Role: member, QoS: 2, Topic: "$
 // These seeds are regression tests. If its bug returns, most of them fail in about half of the
 // runs.
 func TestKnownSeeds(t *testing.T) {
+	t.Parallel()
+	tier.SkipInGate(t, "runs many long plans")
 	for seed, what := range map[uint64]string{
 		520067:   "an isolated node treated a shared subscription as empty",
 		1000042:  "a node that stopped during a link failure and its successor both published a will",
@@ -168,10 +176,8 @@ func TestKnownSeeds(t *testing.T) {
 		50400071: "a successor stopped waiting for the live node to which the client had reconnected",
 	} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			p := Make(seed)
-			if s := run(t, p); len(s.Violations) > 0 {
-				t.Errorf("%s:\n%v%v", what, p, s)
-			}
+			t.Log("the bug:", what)
+			checkKnownSeed(t, seed)
 		})
 	}
 }
@@ -186,6 +192,9 @@ func TestRestartKeepsUnaffectedSubscribersConnected(t *testing.T) {
 		"a cut is over before another node is lost": {{Kind: cutNode, At: 3 * s, For: s, From: 2}, {Kind: kill, At: 8 * s, For: s}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			connections := 0
 			p := &Plan{Seed: 1, Nodes: 3, Length: 12 * s, Faults: faults, Clients: []PlannedClient{
 				{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Interval: 20 * time.Millisecond},

@@ -28,6 +28,7 @@ type Plan struct {
 	SmallTurns  bool     // see node.WithSmallTurns
 
 	fakeSync bool         // disks report a successful sync without persisting the data
+	script   func(*World) // runs in addition to the planned clients
 	plant    func(*World) // alters the recorded events before the checks, to test the checker
 }
 

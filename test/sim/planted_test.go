@@ -63,6 +63,9 @@ func TestRulesFindPlantedFaults(t *testing.T) {
 		"the living are said to be off": {ruleWill, func(w *World) { w.retained[0]["is/friend"] = "friend is gone 1" }},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			s := run(t, &Plan{Seed: 1, Nodes: 2, Length: time.Second, plant: c.plant, Queues: []PlannedQueue{{Name: "audit", Capture: []string{"t/#"}}}, Clients: []PlannedClient{
 				{Name: "consumer", Role: consumer, QoS: 1, Topic: "$queue/audit"},
 				{Name: "publisher", Role: publisher, QoS: 2, Topic: "t/0", Interval: 20 * time.Millisecond},
@@ -82,6 +85,9 @@ func TestRulesFindPlantedFaults(t *testing.T) {
 
 // The checker detects disks that skip their syncs when all nodes lose power.
 func TestSkippedSyncsAreDetected(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	p := &Plan{Seed: 1, Nodes: 3, Length: 3 * time.Second, fakeSync: true, Clients: []PlannedClient{
 		{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Interval: 10 * time.Millisecond},
 		{Name: "kept", Role: subscriber, QoS: 1, Topic: "t/#", Persistent: true, OnlineFor: time.Second, OfflineFor: 3 * time.Second},
@@ -98,6 +104,9 @@ func TestSkippedSyncsAreDetected(t *testing.T) {
 // The will message of a client that is lost with its node must be delivered, even to a session that
 // moves meanwhile. The checker detects a missing one.
 func TestMissingWillIsDetected(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	p := &Plan{Seed: 1, Nodes: 3, Length: 5 * time.Second, Clients: []PlannedClient{
 		{Name: "friend", Role: presenceClient, QoS: 1, Topic: "is/friend", OfflineFor: willTimeout},
 		{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Persistent: true},

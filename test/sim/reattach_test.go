@@ -48,6 +48,9 @@ func runStrictFleet(t *testing.T, w *World, f Fault) (duplicates int) {
 func TestConnectionsSurviveOwnerChange(t *testing.T) {
 	for name, kind := range map[string]faultKind{"restart": restart, "power loss": kill, "network partition": cutNode} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
 				if n := runStrictFleet(t, w, Fault{Kind: kind, At: time.Second, For: 3 * time.Second}); n > 0 && kind == restart {
 					t.Errorf("a planned move duplicated %d QoS 1 messages", n)
@@ -59,6 +62,9 @@ func TestConnectionsSurviveOwnerChange(t *testing.T) {
 
 // A DISCONNECT that the owner does not receive is passed to the next owner.
 func TestDisconnectDuringFailoverPublishesNoWill(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
 		var clients []*client.Client
 		for i := range 12 {
@@ -86,6 +92,9 @@ func TestDisconnectDuringFailoverPublishesNoWill(t *testing.T) {
 // A client without a session expiry depends only on its own node, even if it has replaced a stored
 // session.
 func TestClientWithoutExpiryIsNotProxied(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
 		var clients []*client.Client
 		for i := range 24 {
@@ -114,6 +123,9 @@ func TestClientWithoutExpiryIsNotProxied(t *testing.T) {
 
 // The publisher has messages in flight to every node when the first one stops.
 func TestQueuePublisherStaysConnectedDuringRestart(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	p := newStoragePlan(3)
 	p.Clients, p.plant = nil, func(w *World) {
 		c, _ := w.dial(&PlannedClient{Name: "publisher", Node: 1}, w.runCtx, client.Options{CleanStart: true})
@@ -136,6 +148,9 @@ func TestQueuePublisherStaysConnectedDuringRestart(t *testing.T) {
 
 // Messages with a deduplication ID are in flight to every node when the first one loses power.
 func TestDeduplicatingPublisherStaysConnectedDuringKill(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	p := newStoragePlan(3)
 	p.Clients, p.plant = nil, func(w *World) {
 		c, _ := w.dial(&PlannedClient{Name: "publisher", Node: 1}, w.runCtx, client.Options{CleanStart: true})
@@ -172,6 +187,9 @@ func TestDeduplicatingPublisherStaysConnectedDuringKill(t *testing.T) {
 func TestWillGracePeriod(t *testing.T) {
 	for name, nodes := range map[string]int{"single node": 1, "cluster": 3} {
 		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
 			p := &Plan{Seed: 1, Nodes: nodes, Standalone: nodes == 1, Faults: []Fault{{Kind: restart, At: 8 * time.Second, For: 7 * time.Second}}}
 			p.Clients = []PlannedClient{{Name: "watcher", Role: subscriber, QoS: 1, Topic: "is/#", Persistent: true}}
 			for i := range 16 {
@@ -197,6 +215,9 @@ func TestWillGracePeriod(t *testing.T) {
 }
 
 func TestStopDisconnectsClientsAtDrainRate(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	// The stop timeout of 10 s leaves 5 s for the 40 clients.
 	for rate, interval := range map[int]time.Duration{20: 50 * time.Millisecond, 1: 125 * time.Millisecond} {
 		checkPlan(t, &Plan{Seed: 1, Nodes: 3, Settings: []string{fmt.Sprint("node.drain_rate=", rate)}, plant: func(w *World) {
@@ -225,6 +246,9 @@ func TestStopDisconnectsClientsAtDrainRate(t *testing.T) {
 }
 
 func TestDrainedNodeDisconnectsOnlyItsOwnClients(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkScript(t, &Plan{Seed: 1, Nodes: 3, Settings: []string{"node.drain_rate=10"}}, func(ctx context.Context, w *World) error {
 		var clients [24]*client.Client
 		for i := range clients {
@@ -247,6 +271,9 @@ func TestDrainedNodeDisconnectsOnlyItsOwnClients(t *testing.T) {
 // Clients that reconnect during a failover have no will published, even if their old connections
 // were reattached first.
 func TestTakeoverDuringFailoverPublishesNoWill(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
 		con := w.nodes[0].node.Replicas()
 		connectAll := func() (clients []*client.Client) {
@@ -279,6 +306,9 @@ func TestTakeoverDuringFailoverPublishesNoWill(t *testing.T) {
 // The first node stores QoS 2 wills and loses power before its results reach the wills' node. The
 // next owners of its shards must recognize the wills when they are sent again.
 func TestWillIsDeliveredOnceAcrossOwnerChange(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	const ms = time.Millisecond
 	clients := several("watcher", 12, PlannedClient{Role: subscriber, QoS: 2, Topic: "is/#", Persistent: true})
 	for i := range clients {
@@ -296,6 +326,9 @@ func TestWillIsDeliveredOnceAcrossOwnerChange(t *testing.T) {
 // The messages that were held during a failover reach the new owner before the connections do. They
 // exceed max_queued_messages, which must not apply to a subscriber that stays connected.
 func TestBurstSurvivesOwnerChange(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	const ms = time.Millisecond
 	clients := several("subscriber", 12, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", Persistent: true})
 	clients = append(clients, PlannedClient{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Interval: 10 * ms})

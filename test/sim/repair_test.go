@@ -61,6 +61,9 @@ func expectMessages(ctx context.Context, c *client.Client, payload string, count
 // Two replicas of the publisher's shard are lost, and the third has missed its latest messages. The
 // lost nodes keep running behind a network partition, and also have the only replicas of a queue.
 func TestRepairAfterLosingTwoOfFiveNodes(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkScript(t, &Plan{Seed: 1, Nodes: 5}, func(ctx context.Context, w *World) error {
 		place := w.nodes[0].node.Replicas().Table().Sessions.Place(sessionstore.ShardOf("publisher")).Replicas()
 		lost, stale := []uint64{place[0].Node, place[1].Node}, w.findMachine(place[2].Node)
@@ -128,6 +131,9 @@ func checkCommandsWithoutQuorum(ctx context.Context, t *testing.T, m *Machine, l
 
 // Two of five nodes are down, so some partitions have no quorum.
 func TestConsumersJoinQueueWithLeaderlessPartitions(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	checkScript(t, &Plan{Seed: 1, Nodes: 5}, func(ctx context.Context, w *World) error {
 		settings := catalog.DefaultSettings()
 		settings.Partitions, settings.ReplicationFactor = 20, 3

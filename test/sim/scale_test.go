@@ -27,6 +27,9 @@ func (w *World) publishWithin(limit time.Duration, c *client.Client, topic strin
 // TestCostPerOperation limits the frames, log records and syncs of all nodes per operation. The
 // operations are 2 ms apart, so they hardly share any of them.
 func TestCostPerOperation(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	for nodes, limits := range map[int]map[string]cost{
 		3: {"connect": {10, 3.5, 3.5}, "subscribe": {11, 3.5, 3.5}, "command": {9, 3.5, 3.5}, "status": {10, 3.5, 3.5}},
 		5: {"connect": {13, 3.5, 3.5}, "subscribe": {15, 3.5, 3.5}, "command": {9, 3.5, 3.5}, "status": {17, 5.5, 5.5}},
@@ -67,6 +70,9 @@ func TestCostPerOperation(t *testing.T) {
 
 // A slow node delays only the sessions that it owns, and those that it must close first.
 func TestConnectWaitsOnlyForInvolvedNodes(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	const devices, slowNode, delay = 20, 4, 50 * time.Millisecond
 	checkPlan(t, &Plan{Seed: 1, Nodes: 5, plant: func(w *World) {
 		dialClean := func(number int) *client.Client {
@@ -106,6 +112,9 @@ func TestConnectWaitsOnlyForInvolvedNodes(t *testing.T) {
 // With three replicas and two of five nodes down, some shards have no quorum. They block only the
 // messages for their own sessions, even on a node that has restarted since.
 func TestShardWithoutQuorumBlocksOnlyItsMessages(t *testing.T) {
+	if delegate(t) {
+		return
+	}
 	const devices = 30
 	checkPlan(t, &Plan{Seed: 1, Nodes: 5, plant: func(w *World) {
 		for i := range devices {

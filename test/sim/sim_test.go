@@ -2,84 +2,110 @@ package sim
 
 import (
 	"bytes"
-	"context"
+	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
-	"runtime/debug"
+	"regexp"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/cryptotest"
-	"testing/synctest"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
 var (
-	seeds    = flag.String("seeds", "10000001-10000008", "the seeds to run: FIRST-LAST")
-	shrink   = flag.Duration("shrink", 20*time.Second, "time limit for shrinking a plan that violates an invariant")
-	showLogs = flag.Bool("logs", false, "print the logs of the nodes")
+	replaySeed = flag.Uint64("seed", 0, "the seed that TestReplay runs")
+	schedule   = flag.Uint64("schedule", 0, "selects the order of simultaneous events")
+	traceFile  = flag.String("trace", "", "write the node logs and client events of TestReplay to this `file`")
+	shrink     = flag.Duration("shrink", 0, "time limit for shrinking a plan that violates an invariant")
+	showLogs   = flag.Bool("logs", false, "print the logs of the nodes")
 )
 
-// logBuffer collects the nodes' logs in memory. Blocking on a file would change the order in which
-// goroutines run.
-type logBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
+// simulator is the binary that runs the plans of this process.
+var simulator struct {
+	once   sync.Once
+	dir    string
+	binary *simbuild.Binary
+	err    error
 }
 
-func (l *logBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-// run executes a plan in a synctest bubble.
-func run(t *testing.T, p *Plan) (s *RunReport) {
-	tier.SkipInGate(t, "the schedule of the simulation is random")
-	log := slog.New(slog.DiscardHandler)
-	if *showLogs {
-		var said logBuffer
-		log = slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		defer func() { os.Stderr.Write(said.text.Bytes()) }()
+func TestMain(m *testing.M) {
+	m.Run()
+	if simulator.dir != "" {
+		_ = os.RemoveAll(simulator.dir) // a leftover temporary directory is harmless
 	}
-	var seconds atomic.Int64
-	ctx, end := context.WithCancel(t.Context())
-	defer end()
-	go watch(ctx, p, &seconds)
+}
+
+// wantsStockRuntime reports whether the environment selects the unmodified runtime.
+func wantsStockRuntime() bool { return os.Getenv(simbuild.StockVariable) == "stock" }
+
+// buildSimulator returns the binary that runs plans, which it builds on the first call.
+func buildSimulator(t *testing.T) *simbuild.Binary {
+	t.Helper()
+	s := &simulator
+	s.once.Do(func() {
+		if s.dir, s.err = os.MkdirTemp("", "millrace-sim-"); s.err == nil {
+			s.binary, s.err = simbuild.Build(s.dir, simbuild.Options{Stock: wantsStockRuntime()})
+		}
+	})
+	if errors.Is(s.err, simbuild.ErrUnsupported) {
+		need.Missing(t, "%v", s.err)
+	} else if s.err != nil {
+		t.Fatal(s.err)
+	}
+	return s.binary
+}
+
+// delegate runs the calling test in a new process with the deterministic runtime, and returns true.
+// In that process, or if the stock runtime was selected, it returns false, and the caller must run
+// the test. The schedule is the seed of the tier.
+func delegate(t *testing.T) bool {
+	t.Helper()
+	if deterministic || wantsStockRuntime() {
+		return false
+	}
+	t.Parallel()
+	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
+	out, err := buildSimulator(t).Run("-test.v", "-test.run="+pattern,
+		fmt.Sprint("-schedule=", tier.Seed(t)), fmt.Sprint("-logs=", *showLogs), fmt.Sprint("-shrink=", *shrink))
+	if err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name()+" ")) {
+		t.Errorf("%v\n%s", err, out)
+	} else if testing.Verbose() {
+		t.Logf("%s", out)
+	}
+	return true
+}
+
+// run executes a plan with the schedule of the -schedule flag.
+func run(t *testing.T, p *Plan) *RunReport {
+	// Writing to a file during the run would change the order in which goroutines run.
+	var logs bytes.Buffer
+	if *showLogs {
+		defer func() { os.Stderr.Write(logs.Bytes()) }()
+		return runWithLog(t, p, &logs)
+	}
+	return runWithLog(t, p, io.Discard)
+}
+
+// runWithLog is like run, and writes the logs of the nodes to w. Logging affects the schedule, so
+// every run formats its logs.
+func runWithLog(t *testing.T, p *Plan, w io.Writer) (s *RunReport) {
+	if !deterministic && !wantsStockRuntime() {
+		t.Fatal("begin the test with: if delegate(t) { return }")
+	}
 	cryptotest.SetGlobalRandom(t, p.Seed)
-	synctest.Test(t, func(t *testing.T) {
-		go count(t.Context(), &seconds)
-		s = p.Run(log)
+	runInBubble(t, *schedule, func() {
+		s = p.Run(slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	})
 	return s
-}
-
-// count counts simulated seconds, up to a limit that exceeds the length of any plan.
-func count(ctx context.Context, seconds *atomic.Int64) {
-	for ctx.Err() == nil && seconds.Add(1) < 3600 {
-		wait(ctx, time.Second)
-	}
-}
-
-// watch runs outside the bubble, in real time, until ctx is canceled. It panics if simulated time
-// stops advancing, for example because a goroutine waits for a lock whose owner sleeps, or loops
-// forever. A run that is only slow has no time limit.
-func watch(ctx context.Context, p *Plan, seconds *atomic.Int64) {
-	for {
-		before := seconds.Load()
-		if wait(ctx, 3*time.Minute); ctx.Err() != nil {
-			return
-		}
-		if seconds.Load() == before {
-			// The hang is in a goroutine that synctest does not mark "durable".
-			debug.SetTraceback("all")
-			panic(fmt.Sprintf("seed %d hangs", p.Seed))
-		}
-	}
 }
 
 // smaller shrinks a plan for a limited time. It returns the smallest plan found that violates the
@@ -102,24 +128,89 @@ func smaller(t *testing.T, p *Plan, s *RunReport) (*Plan, *RunReport) {
 	}
 }
 
-// The invariants hold under faults of nodes, links, disks and clocks. tools/simulate runs many more
-// seeds, and parses the output lines that begin with "seed".
-func TestSeeds(t *testing.T) {
-	var first, last uint64
-	if _, err := fmt.Sscanf(*seeds, "%d-%d", &first, &last); err != nil {
-		t.Fatal(err)
+// TestReplay runs the case that -seed and -schedule select. Package simbuild parses its output.
+func TestReplay(t *testing.T) {
+	if *replaySeed == 0 {
+		t.Skip("`make replay` runs it")
 	}
-	for seed := first; seed <= last; seed++ {
+	p := Make(*replaySeed)
+	p.SmallTurns = (p.Seed+*schedule)%2 == 1
+	var trace bytes.Buffer
+	s := runWithLog(t, p, &trace)
+	for _, line := range s.lines {
+		fmt.Fprintf(&trace, "%12.6f s  %s\n", line.at.Sub(s.began).Seconds(), line.text)
+	}
+	for _, v := range s.Violations {
+		fmt.Fprintf(&trace, "VIOLATION (%s): %s\n", v.Rule, v.Text)
+	}
+	fmt.Printf("digest %.12x\nsimulated %d ms\nviolated %v\n", sha256.Sum256(trace.Bytes()), s.Took.Milliseconds(), s.Rules())
+	if *traceFile != "" {
+		if err := os.WriteFile(*traceFile, trace.Bytes(), 0o644); err != nil {
+			t.Error(err)
+		}
+	}
+	if len(s.Violations) > 0 {
+		p, s := smaller(t, p, s)
+		t.Errorf("plan:\n%v%v", p, s)
+	}
+}
+
+// checkCase runs a case in a new process, and fails the test if an invariant is violated.
+func checkCase(t *testing.T, c simbuild.Case) simbuild.Result {
+	t.Helper()
+	r := buildSimulator(t).RunCase(c)
+	if len(r.Rules) > 0 {
+		t.Errorf("%s\nviolated %v; to repeat: %s", r.Output, r.Rules, c.ReplayCommand())
+	}
+	return r
+}
+
+// checkKnownSeed runs the seed of a fixed bug without small turns, as it ran when it found the bug.
+func checkKnownSeed(t *testing.T, seed uint64) {
+	t.Helper()
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: seed, Schedule: 2*tier.Seed(t) + seed%2})
+}
+
+// The invariants hold under faults of nodes, links, disks and clocks. "make simulate" runs many
+// more seeds.
+func TestSeeds(t *testing.T) {
+	t.Parallel()
+	for i := range tier.Choose[uint64](1, 8) {
+		t.Run(fmt.Sprint(10000001+i), func(t *testing.T) {
+			t.Parallel()
+			checkCase(t, simbuild.Case{Seed: 10000001 + i, Schedule: tier.Seed(t) - 1})
+		})
+	}
+}
+
+// A case gives the same logs and events each time, and another schedule gives different ones.
+func TestRunsRepeatExactly(t *testing.T) {
+	if wantsStockRuntime() {
+		t.Skip("the stock runtime is not deterministic")
+	}
+	t.Parallel()
+	for _, seed := range tier.Choose([]uint64{60000001, 80000001}, []uint64{40000001, 50400071, 60000001, 60000002, 70000001, 80000001}) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			p := Make(seed)
-			p.SmallTurns = seed%2 == 1
-			checkSeed(t, p)
+			t.Parallel()
+			c := simbuild.Case{Seed: seed, Schedule: tier.Seed(t)}
+			first, second := checkCase(t, c), checkCase(t, c)
+			if first.Digest != second.Digest {
+				t.Errorf("digests %s and %s differ; to compare traces: %s TRACE=file", first.Digest, second.Digest, c.ReplayCommand())
+			}
+			if seed == 60000001 {
+				if c.Schedule += 2; checkCase(t, c).Digest == first.Digest {
+					t.Errorf("schedules %d and %d give the same run", c.Schedule-2, c.Schedule)
+				}
+			}
 		})
 	}
 }
 
 // Each of these seeds reports a violation if the bug that it is named after returns.
 func TestRegressionSeeds(t *testing.T) {
+	t.Parallel()
+	tier.SkipInGate(t, "runs many long plans")
 	for name, seed := range map[string]uint64{
 		"a queue rejects a message that was delivered":      60000000,
 		"a replay loses live messages":                      60000012,
@@ -137,17 +228,9 @@ func TestRegressionSeeds(t *testing.T) {
 		"a rejected QoS 2 message is overtaken in a queue":  60100023,
 		"a client returns within the will grace period":     60300007,
 		"the will grace period follows a cluster restart":   60001575,
+		"a queue stores QoS 0 messages out of order":        60000199,
+		"a buffered message overtakes repeated ones":        60001413,
 	} {
-		t.Run(name, func(t *testing.T) { checkSeed(t, Make(seed)) })
-	}
-}
-
-// checkSeed runs the plan of a seed. It reports a violation with the smallest plan that repeats it.
-func checkSeed(t *testing.T, p *Plan) {
-	seed, s := p.Seed, run(t, p)
-	fmt.Printf("seed %d took %.1f s, broke %v\n", seed, s.Took.Seconds(), s.Rules())
-	if len(s.Violations) > 0 {
-		p, s := smaller(t, p, s)
-		t.Errorf("seed %d, made smaller:\n%v%v", seed, p, s)
+		t.Run(name, func(t *testing.T) { checkKnownSeed(t, seed) })
 	}
 }

@@ -81,6 +81,9 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	for i := range p.Clients {
 		people.Go(func() { w.runClient(&p.Clients[i]) })
 	}
+	if p.script != nil {
+		people.Go(func() { p.script(w) })
+	}
 	for i := range p.Faults {
 		faults.Go(func() { w.injectFault(&p.Faults[i]) })
 	}

@@ -1,12 +1,14 @@
 package main
 
 import (
-	"encoding/json"
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
 // plantedFault is a deliberate bug. In one source file, it replaces the code in the field right
@@ -50,38 +52,36 @@ func (f plantedFault) source(root string) (string, error) {
 	return strings.Replace(string(text), f.right, f.wrong, 1), nil
 }
 
-// overlay writes the modified source and a file for go build -overlay to dir, and returns the path
-// of the overlay file. The repository is not modified.
-func (f plantedFault) overlay(dir string) (string, error) {
-	text, err := f.source(".")
-	if err != nil {
-		return "", err
-	}
-	source, list := filepath.Join(dir, "planted.go"), filepath.Join(dir, "overlay.json")
-	replace, err := json.Marshal(map[string]any{"Replace": map[string]string{f.file: source}})
-	return list, errors.Join(err, os.WriteFile(source, []byte(text), 0o644), os.WriteFile(list, replace, 0o644))
-}
-
 // findPlanted injects one fault at a time and prints a table of how many seeds it took to detect
-// each. It returns an error if any fault goes undetected.
-func findPlanted(dir string, first uint64) (missed error) {
-	fmt.Println("| planted fault | seeds until detected | violated invariants |\n| --- | --- | --- |")
+// each. It returns an error if any fault goes undetected. The repository is not modified.
+func findPlanted(dir string, s search) (missed error) {
+	s.seeds, s.schedules = cmp.Or(s.seeds, plantedSeeds), 1
+	fmt.Println("| Planted bug | Seeds until detection | Detecting rule |\n| --- | --- | --- |")
 	for _, f := range plantedFaults {
-		overlay, err := f.overlay(dir)
+		source, err := f.source(".")
 		if err != nil {
 			return err
 		}
-		program, err := build(dir, "-overlay", overlay, "-vet", "off")
+		path, err := filepath.Abs(f.file)
 		if err != nil {
 			return err
 		}
-		out, err := runSeeds(program, first, plantedSeeds, 0, "-test.failfast")
-		ran := parseOutcomes(out)
-		if len(ran) == 0 || len(ran[len(ran)-1].rules) == 0 {
-			missed = errors.Join(missed, fmt.Errorf("planted fault %q violated no invariant in %d seeds: %v\n%s", f.name, len(ran), err, crashOutput(out)))
+		binary, err := build(dir, map[string]string{path: source})
+		if err != nil {
+			return err
+		}
+		var first *simbuild.Result
+		s.run(binary, func(r simbuild.Result) bool {
+			if len(r.Rules) > 0 && (first == nil || r.Seed < first.Seed) {
+				first = &r
+			}
+			return first == nil
+		})
+		if first == nil {
+			missed = errors.Join(missed, fmt.Errorf("planted fault %q violated no invariant in %d seeds", f.name, s.seeds))
 			continue
 		}
-		fmt.Printf("| %s | %d | `%s` |\n", f.name, len(ran), strings.Join(ran[len(ran)-1].rules, "`, `"))
+		fmt.Printf("| %s | %d | `%s` |\n", f.name, first.Seed-s.first.Seed+1, strings.Join(first.Rules, "`, `"))
 	}
 	return missed
 }

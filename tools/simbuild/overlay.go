@@ -1,0 +1,99 @@
+package simbuild
+
+import (
+	_ "embed"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+)
+
+// supportedGo is the Go release that the edits were checked against. To support another release,
+// adapt the edits and run TestRunsRepeatExactly in test/sim in the full suite.
+const supportedGo = "go1.26"
+
+//go:embed runtime.go.txt
+var runtimeAddition string
+
+// An edit inserts text around an anchor, which must occur exactly once in a file of package
+// runtime.
+type edit struct{ file, before, anchor, after string }
+
+var edits = []edit{
+	// Fix the keys of the hash functions and the base address of the heap.
+	{file: "rand.go", before: "\t*seed = [32]byte{1}\n", anchor: "\tglobalRand.state.Init(*seed)\n"},
+	// Fix map seeds, the order of map iteration, hash/maphash and math/rand.
+	{file: "rand.go", anchor: "\nfunc rand() uint64 {\n", after: `
+	if gp := getg(); gp.bubble != nil {
+		return simNext(&simulation.inside)
+	} else if gp == gp.m.curg {
+		return simNext(&simulation.outside)
+	}
+`},
+	// Fix the choice among the ready cases of a select statement.
+	{file: "select.go", anchor: "\t\tj := cheaprandn(uint32(norder + 1))\n", after: `
+		if getg().bubble != nil {
+			j = uint32(simNext(&simulation.inside) % uint64(norder+1))
+		}
+`},
+	// Fix the order of timers that expire at the same instant.
+	{file: "time.go", anchor: "\t\t\tt.rand = cheaprand()\n", after: "\t\t\tt.rand = uint32(simNext(&simulation.inside))\n"},
+	// Never preempt a goroutine because of elapsed real time.
+	{file: "proc.go", anchor: "\nfunc retake(now int64) uint32 {\n", after: "\tif now != 0 {\n\t\treturn 0\n\t}\n"},
+	// Background goroutines must not affect when the global run queue is polled.
+	{file: "proc.go", before: "false && ", anchor: "pp.schedtick%61 == 0"},
+	// Background goroutines never run ahead of the queue. Simulated ones do so at random, which
+	// varies the schedule.
+	{file: "proc.go", anchor: "\nfunc runqput(pp *p, gp *g, next bool) {\n",
+		after: "\tnext = next && gp.bubble != nil && simNext(&simulation.inside)&1 == 0\n"},
+	// A sync.Mutex enters starvation mode by simulated time.
+	{file: "sema.go", anchor: "\nfunc internal_sync_nanotime() int64 {\n",
+		after: "\tif b := getg().bubble; b != nil {\n\t\treturn b.now\n\t}\n"},
+	// A collection does not empty a sync.Pool, because the time of a collection varies.
+	{file: "mgc.go", before: "false && ", anchor: "poolcleanup != nil"},
+}
+
+// hasherCall matches the calls of a key's hash function in the implementation of maps.
+var hasherCall = regexp.MustCompile(`((?:it\.)?typ)\.Hasher\(`)
+
+// patchRuntime returns the changed and added files of the standard library in goroot, by path.
+func patchRuntime(goroot string) (map[string]string, error) {
+	runtimeDir, mapsDir := filepath.Join(goroot, "src/runtime"), filepath.Join(goroot, "src/internal/runtime/maps")
+	files := map[string]string{filepath.Join(runtimeDir, "simulation.go"): runtimeAddition}
+	for _, e := range edits {
+		path := filepath.Join(runtimeDir, e.file)
+		source, ok := files[path]
+		if !ok {
+			data, err := os.ReadFile(path)
+			if err != nil {
+				return nil, err
+			}
+			source = string(data)
+		}
+		if n := strings.Count(source, e.anchor); n != 1 {
+			return nil, fmt.Errorf("%w: %s contains %q %d times instead of once", ErrUnsupported, path, strings.TrimSpace(e.anchor), n)
+		}
+		files[path] = strings.Replace(source, e.anchor, e.before+e.anchor+e.after, 1)
+	}
+
+	paths, err := filepath.Glob(filepath.Join(mapsDir, "*.go"))
+	if err != nil {
+		return nil, err
+	}
+	for _, path := range paths {
+		source, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		if hasherCall.Match(source) && !strings.HasSuffix(path, "_test.go") {
+			files[path] = hasherCall.ReplaceAllString(string(source), "simHash($1, ")
+		}
+	}
+	mapFile := filepath.Join(mapsDir, "map.go")
+	if files[mapFile] == "" {
+		return nil, fmt.Errorf("%w: %s calls no hash function", ErrUnsupported, mapFile)
+	}
+	files[mapFile] += "\n//go:linkname simHash\n//go:noescape\nfunc simHash(typ *abi.MapType, key unsafe.Pointer, seed uintptr) uintptr\n"
+	return files, nil
+}
