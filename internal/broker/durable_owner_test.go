@@ -604,7 +604,7 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 			}
 			return
 		}
-		h.PublishHeldWills()
+		h.PublishHeldWills(h.Now()+1, 0)
 		if m := sub.next(); string(m.Payload) != "gone" {
 			t.Errorf("got %s", m.Payload)
 		}

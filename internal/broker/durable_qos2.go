@@ -142,7 +142,7 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 			e.s.answer = RefusedWith(e.err).Answer
 			e.s.Done(0, nil)
 		case !lost: // a will message; if the shard was lost, its next owner publishes it instead
-			w.publishWillNow(d.c.id(), e.m, nil)
+			w.publishWillNow(d.c.id(), e.m, nil, 0)
 		}
 		e.m.Release()
 	}

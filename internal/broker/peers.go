@@ -173,15 +173,16 @@ func (b *Broker) failoverWill(c *Client) *message.Message {
 }
 
 // PublishWill publishes the will message of a client whose node has failed. The will is dropped if
-// its author is no longer authorized to publish it.
-func (b *Broker) PublishWill(clientID string, m *message.Message) {
+// its author is no longer authorized to publish it. A retained will is stored with the given
+// version, unless its topic has a newer one. Version 0 is newer than all known versions.
+func (b *Broker) PublishWill(clientID string, m *message.Message, version uint64) {
 	if !b.isStillAuthorized(m) {
 		b.reportDeniedWill(clientID, m.Topic)
 	} else if !b.closing.Load() {
 		b.poller.Turn(func(t *netpoll.Turn) {
 			w := b.worker(t)
 			w.countWill(clientID, m)
-			w.publishWillNow(clientID, m, nil)
+			w.publishWillNow(clientID, m, nil, version)
 		})
 	}
 }

@@ -41,7 +41,11 @@ func (p *Publication) publish() (receivers int, err error) {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
 		err = p.retain()
-		p.w.b.bridgedRetained.onRetained(p.m)
+		if err == ErrOlder { // a late will is delivered, but the newer retained message stays
+			p.version, err = 0, nil
+		} else {
+			p.w.b.bridgedRetained.onRetained(p.m)
+		}
 		if err != nil {
 			p.w.Count(RetainedRefused, 1)
 			if p.acknowledged && p.m.QoS > 0 {

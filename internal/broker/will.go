@@ -29,7 +29,7 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	}
 	w.countWill(c.id(), m)
 	if d == nil {
-		w.publishWillNow(c.id(), m, s)
+		w.publishWillNow(c.id(), m, s, 0)
 		return
 	}
 	c.mu.Lock()
@@ -62,10 +62,10 @@ func (w *Worker) countWill(client string, m *message.Message) {
 }
 
 // publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it
-// tracks the resulting writes.
-func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck) {
+// tracks the resulting writes. See Broker.PublishWill for the version.
+func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck, version uint64) {
 	p := w.Begin(m)
-	p.waits, p.pending, p.lastAttempt = s != nil, s, true
+	p.waits, p.pending, p.lastAttempt, p.version = s != nil, s, true, version
 	if _, err := p.publish(); err != nil {
 		w.b.o.Log.Warn("failed to retain will message", "client", clientID, "error", err)
 	}
@@ -190,6 +190,7 @@ type heldWills struct {
 type heldWill struct {
 	clientID, user string
 	number         uint64 // connection number
+	held           int64  // when the will was deferred, in node time
 	due            int64  // end of the grace period, in awake time
 	m              *message.Message
 }
@@ -205,7 +206,7 @@ func (b *Broker) holdWill(c *Client, will *session.Will, due int64) {
 	if h.byClient == nil {
 		h.byClient = map[string][]heldWill{}
 	}
-	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, due, m.Keep()})
+	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, b.clock.Now(), due, m.Keep()})
 }
 
 // HasHeldWills reports whether any will message waits for PublishHeldWills.
@@ -215,10 +216,10 @@ func (b *Broker) HasHeldWills() bool {
 	return len(b.wills.byClient) > 0
 }
 
-// PublishHeldWills publishes the will messages deferred by holdWill whose grace period has ended.
-// Call it periodically while it is certain that no peer will publish them. It does nothing once
-// Stop has been called.
-func (b *Broker) PublishHeldWills() {
+// PublishHeldWills publishes the will messages that holdWill deferred before the given node time,
+// and whose grace period has ended. See PublishWill for the version. Call it periodically while it
+// is certain that no peer will publish them. It does nothing once Stop has been called.
+func (b *Broker) PublishHeldWills(before int64, version uint64) {
 	b.wills.publishing.Lock()
 	defer b.wills.publishing.Unlock()
 	if b.closing.Load() {
@@ -227,7 +228,7 @@ func (b *Broker) PublishHeldWills() {
 	var all []heldWill
 	now, deadline := b.awake(), b.wills.deadline.Load()
 	b.dropHeldWills(func(h *heldWill) bool {
-		due := now >= h.due || deadline != 0 && now >= deadline
+		due := h.held < before && (now >= h.due || deadline != 0 && now >= deadline)
 		if due {
 			h.m.Keep()
 			all = append(all, *h)
@@ -237,7 +238,7 @@ func (b *Broker) PublishHeldWills() {
 	slices.SortFunc(all, func(x, y heldWill) int { return cmp.Compare(x.number, y.number) })
 	for _, h := range all {
 		b.peers.Disconnected(h.clientID, h.number)
-		b.PublishWill(h.clientID, h.m)
+		b.PublishWill(h.clientID, h.m, version)
 		h.m.Release()
 	}
 }

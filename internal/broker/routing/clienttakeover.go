@@ -170,6 +170,8 @@ type pendingClientIDClaim struct {
 	asked []*peerNode // peers that have not responded yet
 	then  func(contested bool)
 	timer *time.Timer
+	// needsAll makes a missing response count as contested.
+	needsAll bool
 }
 
 // Claim implements broker.WorkerPeers.
@@ -187,7 +189,7 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, then func(
 	if len(asked) == 0 {
 		return false
 	}
-	question := w.n.claims.begin(slices.Clone(asked), then)
+	question := w.n.claims.begin(&pendingClientIDClaim{asked: slices.Clone(asked), then: then}, claimTime)
 	w.head = wire.AppendBytes(wire.AppendBytes(binary.AppendUvarint(w.head[:0], question), clientID), user)
 	for _, o := range asked {
 		if s := o.out.add(frameClaim, w.head); s != nil {
@@ -199,9 +201,9 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, then func(
 	return true
 }
 
-// begin registers a claim that is sent to the given peers and returns its ID. The callback runs
-// once: when all peers have responded, when one contests the claim, or after claimTime.
-func (c *pendingClientIDClaims) begin(asked []*peerNode, then func(contested bool)) uint64 {
+// begin registers a claim and returns its ID. The claim's callback runs once: when all peers have
+// responded, when one contests the claim, or after the timeout.
+func (c *pendingClientIDClaims) begin(claim *pendingClientIDClaim, timeout time.Duration) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open == nil {
@@ -209,7 +211,7 @@ func (c *pendingClientIDClaims) begin(asked []*peerNode, then func(contested boo
 	}
 	c.last++
 	question := c.last
-	c.open[question] = &pendingClientIDClaim{asked, then, time.AfterFunc(claimTime, func() { c.end(question, false) })}
+	c.open[question], claim.timer = claim, time.AfterFunc(timeout, func() { c.end(question, claim.needsAll) })
 	return question
 }
 
@@ -242,12 +244,12 @@ func (c *pendingClientIDClaims) recordResponse(by *peerNode, question uint64, co
 // removePeer stops all open claims from waiting for o.
 func (c *pendingClientIDClaims) removePeer(o *peerNode) {
 	c.mu.Lock()
-	var open []uint64
-	for question := range c.open {
-		open = append(open, question)
+	failed := map[uint64]bool{} // by claim ID
+	for question, claim := range c.open {
+		failed[question] = claim.needsAll && slices.Contains(claim.asked, o)
 	}
 	c.mu.Unlock()
-	for _, question := range open {
-		c.recordResponse(o, question, false)
+	for question, contested := range failed {
+		c.recordResponse(o, question, contested)
 	}
 }

@@ -91,16 +91,24 @@ func (n *PeerNodes) SettleNode(node uint64) (last uint64, done bool) {
 	n.wills.mu.Lock()
 	last = n.wills.ofNode(o).last
 	n.wills.mu.Unlock()
-	if n.awaitsClientLists() && len(n.wills.clients(o, last)) > 0 {
+	if len(n.wills.clients(o, last)) == 0 {
+		return last, true
+	}
+	if n.awaitsClientLists() {
 		return 0, false
 	}
-	n.publishWills(o, last)
+	fence := n.passWillFence(node)
+	if fence == nil {
+		return 0, false
+	}
+	n.publishWills(o, last, fence.version)
 	return last, true
 }
 
 // NodeSettled implements replicas.DeadNodeHandler.
 func (n *PeerNodes) NodeSettled(node, last uint64) {
 	n.node(node).settled.Store(last)
+	delete(n.willFences, node)
 	w := &n.wills
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -129,8 +137,10 @@ func (n *PeerNodes) awaitsClientLists() bool {
 // ConfirmAlive implements replicas.DeadNodeHandler.
 func (n *PeerNodes) ConfirmAlive() {
 	n.confirmedAliveAt.Store(int64(time.Since(n.connects.began)))
-	if !n.awaitsClientLists() {
-		n.b.PublishHeldWills()
+	if !n.b.HasHeldWills() || n.awaitsClientLists() {
+		delete(n.willFences, n.self)
+	} else if fence := n.passWillFence(n.self); fence != nil {
+		n.b.PublishHeldWills(fence.began, fence.version)
 	}
 }
 

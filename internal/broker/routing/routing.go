@@ -62,6 +62,10 @@ type PeerNodes struct {
 	// were not buffered for peers that link later.
 	serves atomic.Bool
 
+	// willFences holds the fences in progress, by the node whose wills wait for them. It is owned
+	// by the epoch tracker's goroutine.
+	willFences map[uint64]*willFence
+
 	self       uint64 // this node's number; constant after Use
 	process    uint64 // random ID of this process; differs on each start
 	connects   connectionSequencer

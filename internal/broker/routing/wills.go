@@ -203,8 +203,8 @@ func (n *PeerNodes) recordLinkLoss(o *peerNode) {
 }
 
 // publishWills publishes the will messages of o's connections with numbers up to last. It skips
-// clients that reconnect in the meantime.
-func (n *PeerNodes) publishWills(o *peerNode, last uint64) {
+// clients that reconnect in the meantime. Retained wills get the given version; see willFence.
+func (n *PeerNodes) publishWills(o *peerNode, last, version uint64) {
 	for _, id := range n.wills.clients(o, last) {
 		e := n.wills.pop(o, id)
 		if e == nil {
@@ -215,7 +215,7 @@ func (n *PeerNodes) publishWills(o *peerNode, last uint64) {
 		var m message.Message
 		if r.readMessage(&m, o.number, n.b.Now()); !r.Bad {
 			m.Will, m.Sender = true, message.SenderOf(e.number)|inherited
-			n.b.PublishWill(id, &m)
+			n.b.PublishWill(id, &m, version)
 		}
 		n.Disconnected(id, e.number)
 	}

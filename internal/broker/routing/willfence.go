@@ -1,0 +1,89 @@
+package routing
+
+import (
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+)
+
+// A will that is published late, by a successor or after it was held, races with its client's next
+// connection. That connection may be on a node whose announcement is still in transit. If the will
+// took its retained version when it is published, it would replace the client's newer status.
+//
+// The will therefore takes the version of a fence: a number that every live node has confirmed. A
+// node announces its earlier connections ahead of its confirmation, which cancels their wills. Its
+// later retained messages get versions above the fence, and so win over the will.
+
+const (
+	// fenceTime is how long a fence waits for confirmations before a new one replaces it.
+	fenceTime = 10 * time.Second
+	// fenceWait is how long the epoch tracker blocks on a new fence. It normally suffices, and the
+	// wills then need not wait for the tracker's next round.
+	fenceWait = 50 * time.Millisecond
+)
+
+// A willFence is one attempt to have a version confirmed by all live nodes.
+type willFence struct {
+	version uint64
+	began   int64     // node time in milliseconds
+	nodes   []uint64  // the live nodes at that time
+	result  chan bool // receives whether all of them confirmed
+}
+
+// passWillFence returns a confirmed fence for the wills of a node's clients, or nil if the caller
+// must try again later. Each fence is returned once. Only the epoch tracker's goroutine calls it.
+func (n *PeerNodes) passWillFence(node uint64) *willFence {
+	f := n.willFences[node]
+	if f != nil && len(f.result) == 0 {
+		return nil
+	}
+	if f == nil {
+		f = n.beginWillFence()
+		if n.willFences == nil {
+			n.willFences = map[uint64]*willFence{}
+		}
+		n.willFences[node] = f
+	}
+	var confirmed bool
+	select {
+	case confirmed = <-f.result:
+	case <-time.After(fenceWait):
+		return nil
+	}
+	delete(n.willFences, node)
+	isNew := func(live uint64) bool { return !slices.Contains(f.nodes, live) }
+	if !confirmed || slices.ContainsFunc(*n.living.Load(), isNew) {
+		return nil
+	}
+	return f
+}
+
+// beginWillFence sends a new version to the live peers. It uses frames that all versions of the
+// protocol know: the announcement and then a claim of the empty client identifier, which no client
+// has.
+func (n *PeerNodes) beginWillFence() *willFence {
+	f := &willFence{began: n.b.Now(), version: n.connects.next(n.self), nodes: *n.living.Load(), result: make(chan bool, 1)}
+	var asked []*peerNode
+	for _, node := range f.nodes {
+		if node != n.self {
+			asked = append(asked, n.node(node))
+		}
+	}
+	if len(asked) == 0 {
+		f.result <- true
+		return f
+	}
+	claim := &pendingClientIDClaim{asked: slices.Clone(asked), needsAll: true, then: func(failed bool) { f.result <- !failed }}
+	question := n.claims.begin(claim, fenceTime)
+	for _, o := range asked {
+		announced := o.out.add(frameConnected, n.appendConnected(nil, "", "", f.version, nil))
+		claimed := o.out.add(frameClaim, wire.AppendBytes(appendClient(nil, "", question), ""))
+		if announced == nil || announced != claimed { // the link is down, or has just been replaced
+			n.claims.end(question, true)
+			break
+		}
+		claimed.Flush()
+	}
+	return f
+}

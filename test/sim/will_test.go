@@ -1,0 +1,65 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// A node fails, and its clients reconnect to a node that is so far away that the others learn of
+// them late. Some reconnect just before the successor publishes their wills. A retained will must
+// not replace the status that its client has published since.
+func TestLateWillDoesNotReplaceNewerStatus(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const failed, far, devices, failsAt = 1, 2, 40, 15 * time.Second
+	p := &Plan{Seed: 1, Nodes: 5, Length: 30 * time.Second, Faults: []Fault{{Kind: kill, At: failsAt, For: 20 * time.Second, From: failed}}}
+	for _, other := range []int{0, 3, 4} { // raise the latency gradually, so that the links stay up
+		p.Faults = append(p.Faults, every(200*time.Millisecond, 30, Fault{Kind: slow, For: 30 * time.Second, By: 50 * time.Millisecond, From: far, To: other})...)
+	}
+	p.script = func(w *World) {
+		var running sync.WaitGroup
+		for i := range devices {
+			running.Go(func() {
+				name := fmt.Sprint("device", i)
+				announce(w.runCtx, t, w, name, failed)
+				time.Sleep(time.Until(w.epoch.Add(failsAt + time.Duration(i)*150*time.Millisecond)))
+				announce(w.runCtx, t, w, name, far)
+			})
+		}
+		running.Wait()
+	}
+	p.plant = func(w *World) {
+		for node, retained := range w.retained {
+			for i := range devices {
+				if status := retained[fmt.Sprint("is/device", i)]; status != "online" {
+					t.Errorf("device%d is connected, but %s retains %q", i, nameOf(node), status)
+				}
+			}
+		}
+	}
+	checkPlan(t, p)
+}
+
+// announce connects a device with a retained will to a node, and publishes its retained status. The
+// connection stays open until the run ends.
+func announce(ctx context.Context, t *testing.T, w *World, name string, node int) {
+	topic := []byte("is/" + name)
+	c, _ := w.dial(&PlannedClient{Name: name, Node: node}, ctx, client.Options{
+		CleanStart: true, Will: &mqtt.Will{Topic: topic, QoS: 1, Retain: true, Payload: []byte("offline")},
+	})
+	if c == nil {
+		t.Errorf("%s cannot connect", name)
+		return
+	}
+	context.AfterFunc(ctx, func() { _ = c.Close() })
+	if err := c.Publish(ctx, &mqtt.Publish{Topic: topic, QoS: 1, Retain: true, Payload: []byte("online")}); err != nil {
+		t.Errorf("%s: %v", name, err)
+	}
+}
