@@ -48,6 +48,9 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client.mu.Lock()
 	w.deliverBroadcasts(client)
 	client.activeConn = nil
+	if interrupted && c.tracking != untracked {
+		c.ensureRare().resend.movedAt.Store(uint64(client.sess.FirstUnanswered()))
+	}
 	c.reportConnection(w, client, ConnectionEvent{Cause: c.end})
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -20,11 +21,12 @@ type Publication struct {
 	// lastAttempt is set if no publisher would resend the message after a failure. That applies to
 	// a will, and to a message left by a departed member of a shared subscription group.
 	lastAttempt bool
-	waits       bool        // the acknowledgement waits until the message is on disk
-	pending     *pendingAck // tracks outstanding writes; nil until there is one
-	inOutbox    bool        // the message was written to the outbox and is routed later
-	captured    bool        // at least one queue captures the message
-	forwarded   bool        // the message was forwarded to other nodes
+	ticket      session.AckTicket // 0 unless the publisher waits for an acknowledgement
+	waits       bool              // the acknowledgement waits until the message is on disk
+	pending     *pendingAck       // tracks outstanding writes; nil until there is one
+	inOutbox    bool              // the message was written to the outbox and is routed later
+	captured    bool              // at least one queue captures the message
+	forwarded   bool              // the message was forwarded to other nodes
 	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
 	// retained or the node is standalone.
 	version  uint64
@@ -81,7 +83,7 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 	p.m = m
 	p.acknowledged, p.waits, p.pending, p.inOutbox, p.captured, p.version, p.fromPeer = false, false, nil, false, false, 0, false
 	p.origin, p.maybeDuplicate, p.inherited, p.shards, p.durableOnly, p.avoid, p.delivered, p.matched = nil, false, false, allShards, false, nil, deliveryUnchecked, false
-	p.cacheFill, p.lastAttempt, p.retries, p.forwarded, p.reserved = nil, false, nil, false, nil
+	p.cacheFill, p.lastAttempt, p.retries, p.forwarded, p.reserved, p.ticket = nil, false, nil, false, nil, 0
 	p.plain.reset()
 	return p
 }

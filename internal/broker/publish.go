@@ -64,6 +64,7 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in session.PublishVerdict) error {
 	var err error
 	p, to := c.beginPublication(w, packet), AckTarget{client: c.client, ticket: in.Ticket, repeated: c.isRepeated(packet)}
+	p.ticket = in.Ticket
 	if x := w.b.topTalkers.running.Load(); x != nil {
 		x.count(w, c.client, p.m, true)
 	}

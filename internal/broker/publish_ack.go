@@ -31,8 +31,9 @@ type AckTarget struct {
 	// message is never resent.
 	resend *expectedResend
 	// admitted is set when the message has passed Publication.admit and can no longer be rejected.
-	admitted bool
-	repeated bool // see Connection.isRepeated
+	admitted       bool
+	repeated       bool // see Connection.isRepeated
+	unacknowledged bool // the message has QoS 0, and resend only tells whether its connection moved
 }
 
 // Admitted reports whether the message can no longer be rejected, so that a queue must store it
@@ -49,7 +50,10 @@ func (t AckTarget) Rejectable() AckTarget {
 // expectedResend records that a client will reconnect and resend a failed message, along with every
 // message it sent after that one. Queues must not store the later messages first.
 type expectedResend struct {
-	due atomic.Bool
+	// movedAt is 0 until the connection leaves this node's session for the next owner. It is then
+	// the lowest ticket that was not answered.
+	movedAt atomic.Uint64
+	due     atomic.Bool
 	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
 	// 3.1.1, which has no negative acknowledgement, and to connectors, which reconnect on their
 	// own. It is set before any AckTarget refers to this value.
@@ -63,6 +67,8 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 		if t.resend = &c.ensureRare().resend; c.version != mqtt.V5 && !t.resend.onRefusal {
 			t.resend.onRefusal = true
 		}
+	} else if t.client != nil && c.tracking != untracked {
+		t.resend, t.unacknowledged = &c.ensureRare().resend, true
 	}
 	return t
 }
@@ -71,7 +77,7 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 // messages from the same connection. Both methods may be called from any goroutine.
 func (t AckTarget) Failed(r PublishResult) {
 	r = t.outcome(r)
-	if t.resend != nil && (r.Unknown || isTemporary(r.Answer.Code) && t.resend.onRefusal) {
+	if t.resend != nil && !t.unacknowledged && (r.Unknown || isTemporary(r.Answer.Code) && t.resend.onRefusal) {
 		t.resend.due.Store(true)
 	}
 }
@@ -83,7 +89,15 @@ func isTemporary(code mqtt.ReasonCode) bool {
 
 // Overtakes reports whether storing the message would break ordering, because another message from
 // its connection has failed. Such a message must not be stored; the client will resend both.
-func (t AckTarget) Overtakes() bool { return t.resend != nil && t.resend.due.Load() }
+//
+// It is also true for a QoS 0 message once its connection has moved to another owner, which may
+// already have stored later messages.
+func (t AckTarget) Overtakes() bool {
+	if t.unacknowledged {
+		return t.resend.movedAt.Load() != 0
+	}
+	return t.resend != nil && t.resend.due.Load()
+}
 
 // WithDestinations returns a copy of the target that acknowledges the publisher only after n
 // destinations have reported a result. If the target already waits for several destinations, it is

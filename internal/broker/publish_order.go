@@ -1,6 +1,9 @@
 package broker
 
-import "github.com/millrace-mq/millrace/internal/store/sessionstore"
+import (
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+)
 
 // In a cluster, a persistent session receives the QoS 1 and QoS 2 messages of one connection in
 // order and without a gap ([MQTT-4.6.0-5]). If a message fails on its way to a session shard, the
@@ -22,6 +25,15 @@ func (s *PublishSequence) MarkBroken() {
 
 // Broken reports whether a message of the connection has failed. Once true, it stays true.
 func (s *PublishSequence) Broken() bool { return s != nil && s.due.Load() }
+
+// IsRoutedAgain reports whether the connection moved to another owner before the message with the
+// given ticket was acknowledged. That owner routes the message again, along with all later ones.
+func (s *PublishSequence) IsRoutedAgain(ticket session.AckTicket) bool {
+	return s != nil && s.movedAt.Load() != 0 && uint64(ticket) >= s.movedAt.Load()
+}
+
+// Ticket returns the ticket that acknowledges the message, or 0 if it has none.
+func (p *Publication) Ticket() session.AckTicket { return p.ticket }
 
 // Sequence returns the sequence of the connection that published the message. It returns nil on a
 // single node, for QoS 0, and for messages that no client resends: wills and outbox messages.

@@ -340,3 +340,46 @@ func TestBurstSurvivesOwnerChange(t *testing.T) {
 		Faults: []Fault{{Kind: kill, At: 5 * time.Second, For: time.Second}},
 	})
 }
+
+// pinClients returns copies of a client that all connect to one node.
+func pinClients(name string, n, node int, p PlannedClient) []PlannedClient {
+	all := several(name, n, p)
+	for i := range all {
+		all[i].Node = node
+	}
+	return all
+}
+
+// An isolated node holds QoS 0 messages for a queue while their connections move to other owners.
+// It must not store them after the later messages that the new owners have stored.
+func TestQueueKeepsOrderOfQoS0AcrossOwnerChange(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	publishers := pinClients("publisher", 12, 2, PlannedClient{Role: publisher, Topic: "t/0", Interval: 50 * time.Millisecond, Persistent: true})
+	checkPlan(t, &Plan{
+		Seed: 1, Nodes: 3, Length: 20 * time.Second, Queues: []PlannedQueue{{Name: "audit", Capture: []string{"t/#"}}},
+		Clients: append(publishers, PlannedClient{Name: "consumer", Role: consumer, QoS: 1, Topic: "$queue/audit"}),
+		Faults: []Fault{
+			{Kind: cutLink, At: 3 * time.Second, For: 20 * time.Second, From: 2, To: 1},
+			{Kind: cutNode, At: 8 * time.Second, For: 1500 * time.Millisecond, From: 2},
+			{Kind: cutNode, At: 16 * time.Second, For: 1500 * time.Millisecond, From: 2},
+		},
+	})
+}
+
+// An isolated node buffers only the later part of a connection's unacknowledged messages, because
+// the earlier part had no subscriber. A new subscriber must not receive that part first.
+func TestBufferedMessagesDoNotOvertakeRepeatedOnes(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, &Plan{
+		Seed: 1, Nodes: 3, Length: 5 * time.Second, Faults: []Fault{{Kind: cutNode, At: 3 * time.Second, For: 400 * time.Millisecond, From: 2}},
+		Clients: slices.Concat(
+			pinClients("publisher", 12, 2, PlannedClient{Role: publisher, QoS: 1, Topic: "t/0", Interval: 20 * time.Millisecond, Persistent: true}),
+			pinClients("kept", 6, 0, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", Persistent: true}),
+			several("late", 2, PlannedClient{Role: subscriber, QoS: 1, Topic: "t/#", ConnectDelay: 3300 * time.Millisecond}),
+		),
+	})
+}

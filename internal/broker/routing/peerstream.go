@@ -195,7 +195,9 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 		o.mu.Lock()
 		if more = o.stream != nil && !o.direct; more {
 			for _, h := range o.resend.popFront(batch) {
-				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 {
+				// A message that another node routes again could overtake its predecessors, which
+				// need not be in this buffer.
+				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
 					n.sendBuffered(o, h)
 				} else {
 					o.resend.discarded = append(o.resend.discarded, h)

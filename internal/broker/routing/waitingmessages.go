@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
@@ -22,7 +23,8 @@ type outgoingMessage struct {
 	// from tracks failures on the publisher's connection. It is nil if no client would resend the
 	// message.
 	from    *broker.PublishSequence
-	isQuery bool // the message is a delivery query; see findMember
+	ticket  session.AckTicket // position of the message on that connection
+	isQuery bool              // the message is a delivery query; see findMember
 	// lastAttempt is set if the source will not resend the message when delivery fails.
 	lastAttempt  bool
 	failedBefore bool      // see unackedForward.inferRefusal
@@ -41,7 +43,7 @@ func newOutgoingMessage(p *broker.Publication) outgoingMessage {
 }
 
 func published(p *broker.Publication) outgoingMessage {
-	return outgoingMessage{m: p.Message(), to: p.Waiter(), origin: p.Origin().Copy(), from: p.Sequence(), lastAttempt: p.LastAttempt()}
+	return outgoingMessage{m: p.Message(), to: p.Waiter(), origin: p.Origin().Copy(), from: p.Sequence(), ticket: p.Ticket(), lastAttempt: p.LastAttempt()}
 }
 
 // clone returns a copy that holds its own reference to the message and must be completed separately
@@ -58,7 +60,7 @@ func (m *outgoingMessage) clone() outgoingMessage {
 // buffered returns a copy for a resendBuffer. The copy keeps the waiter only if the message is from
 // an outbox.
 func (m *outgoingMessage) buffered() outgoingMessage {
-	next := outgoingMessage{m: m.m, origin: m.origin}
+	next := outgoingMessage{m: m.m, origin: m.origin, from: m.from, ticket: m.ticket}
 	if m.origin.Seq != 0 {
 		next.to = m.to
 	}

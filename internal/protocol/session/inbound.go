@@ -2,6 +2,7 @@ package session
 
 import (
 	"errors"
+	"math"
 
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -149,6 +150,15 @@ func (s *Session) Unanswered() int {
 		return 0
 	}
 	return s.in.n
+}
+
+// FirstUnanswered returns a lower bound, never 0, for the tickets whose PUBACK or PUBREC has not
+// been sent. The tickets of all answered packets are below it.
+func (s *Session) FirstUnanswered() AckTicket {
+	if s.Unanswered() == 0 {
+		return math.MaxUint64
+	}
+	return AckTicket(s.in.first<<ticketShift | 1)
 }
 
 // PublishAck is the content of the acknowledgement for a PUBLISH.
