@@ -51,6 +51,7 @@ Press Ctrl-C to stop early and print the result so far.`,
   millrace bench pairs --clients 200 --qos 1 --message-rate 50 --duration 30s --report out
   millrace bench idle --clients 100000 --connect-rate 2000 --broker wss://broker.example.com/mqtt
   millrace bench fleet --clients 4000 --persistent --events disconnect,reconnect
+  millrace bench fleet --clients 6000 --persistent --events storm --timeout 5s
   millrace bench list fanout > mine.yaml                   # edit it, then run: millrace bench mine.yaml
   millrace bench fanout --rounds 5 -o json > a.json        # repeat with another broker for b.json
   millrace bench compare a.json b.json`,
@@ -90,7 +91,8 @@ func (o *benchOptions) addFlags(f *pflag.FlagSet) {
 	durationVar(f, &s.Drain, "drain", "", 0, "at the end of a run, stop waiting for missing messages after this long without activity")
 	f.Float64Var(&s.ChurnRate, "churn-rate", 0, "extra connections to open per second while messages are being sent (churn scenario)")
 	f.BoolVar(&s.Subscribed, "subscribed", false, "give each idle client (neither publisher nor subscriber) a subscription to its own topic")
-	f.StringVar(&s.Events, "events", "", "comma-separated `sequence` of broadcast, disconnect and reconnect (fleet scenario)")
+	f.StringVar(&s.Events, "events", "", "comma-separated `sequence` of broadcast, disconnect, reconnect and storm (fleet scenario)")
+	durationVar(f, &s.StormLimit, "storm-limit", "", 0, "time after which the devices of a storm stop retrying (default 2m)")
 	f.BoolVar(&s.Persistent, "persistent", false, "use persistent sessions (for the devices of a fleet, or for pairs, fanout and other flow scenarios)")
 	f.BoolVar(&o.skipCleanup, "skip-cleanup", false, "leave the run's persistent sessions and retained wills on the broker")
 	f.StringVar(&s.Queue, "queue", "", "queue `name` (default: a new queue for each run)")
@@ -137,7 +139,8 @@ func (o *benchOptions) apply(s *bench.Scenario) {
 		"duration": func() { s.Duration = from.Duration }, "warm-up": func() { s.WarmUp = from.WarmUp },
 		"drain": func() { s.Drain = from.Drain }, "churn-rate": func() { s.ChurnRate = from.ChurnRate },
 		"subscribed": func() { s.Subscribed = from.Subscribed }, "queue": func() { s.Queue = from.Queue },
-		"events": func() { s.Events = from.Events }, "persistent": func() { s.Persistent = from.Persistent },
+		"storm-limit": func() { s.StormLimit = from.StormLimit },
+		"events":      func() { s.Events = from.Events }, "persistent": func() { s.Persistent = from.Persistent },
 		"mqtt-version": func() { s.Version = from.Version }, "keep-alive": func() { s.KeepAlive = from.KeepAlive },
 	} {
 		if given(name) {

@@ -336,8 +336,18 @@ func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMeth
 }
 
 // UseCPUSlots makes password hashing share a limit with other work, in addition to its own limit.
-// It must be called before the first login.
-func (aut *Authenticator) UseCPUSlots(slots *fairshare.Semaphore) { aut.cpuSlots = slots }
+// The other work yields while logins are overloaded. UseCPUSlots must be called before the first
+// login.
+func (aut *Authenticator) UseCPUSlots(slots *fairshare.Semaphore) {
+	aut.cpuSlots = slots
+	slots.YieldTo(aut.isOverloaded)
+}
+
+// isOverloaded reports whether logins wait too long for a password check or an HTTP request.
+func (aut *Authenticator) isOverloaded() bool {
+	w := aut.current.Load()
+	return w != nil && slices.ContainsFunc(w.methods, func(m loginMethod) bool { return m.semaphore() != nil && m.semaphore().Overloaded() })
+}
 
 // CheckStillValid returns an *mqtt.Error if a connected client's user has been removed or its
 // certificate has been revoked. A changed password does not invalidate the client.

@@ -104,6 +104,7 @@ func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w.Count(BytesReceived, used)
 	w.Count(PacketsReceived, w.work.packets)
 	c.scanForPings(w, b, used)
+	c.watchLogin(used < len(b))
 	c.flushAcks(w)
 	w.reading = nil
 	return used, err

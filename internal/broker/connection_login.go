@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
@@ -15,11 +16,14 @@ import (
 )
 
 // pendingLogins counts the calls to Access.Connect that are in progress. Each runs on its own
-// goroutine while reading from its connection is paused.
+// goroutine while the input of its connection waits.
 type pendingLogins struct {
 	mu   sync.Mutex
 	all  int                // guarded by mu
 	from map[netip.Addr]int // guarded by mu; keyed by IPv4 address or IPv6 /64 prefix
+
+	abandoned atomic.Uint64 // logins whose connection closed first
+	shed      atomic.Uint64 // logins that exceeded maxLogins or their time limit
 }
 
 const (
@@ -122,6 +126,7 @@ func (p *pendingLogins) begin(l *Connection, pending *pendingConnect, password [
 	}
 	p.mu.Unlock()
 	if full {
+		p.shed.Add(1)
 		return errTooManyLogins
 	}
 	j.ctx, j.cancel = access.NewLoginContext(loginTimeout)
@@ -138,6 +143,9 @@ func (p *pendingLogin) run() {
 	p.rights, p.err = b.o.Access.Connect(p.ctx, p.peer, p.password)
 	p.cancel()
 	g := &b.logins
+	if errors.Is(p.err, context.DeadlineExceeded) {
+		g.shed.Add(1)
+	}
 	g.mu.Lock()
 	g.all--
 	if g.from[p.from]--; g.from[p.from] == 0 {
@@ -203,9 +211,29 @@ func (b *Broker) PendingLogins() int {
 	return b.logins.all
 }
 
+// UnfinishedLogins returns the number of logins whose connection closed before the result, and the
+// number that the broker ended because too many were pending or they took too long.
+func (b *Broker) UnfinishedLogins() (abandoned, shed uint64) {
+	return b.logins.abandoned.Load(), b.logins.shed.Load()
+}
+
+// watchLogin keeps reading during a login, so that a client that gives up is noticed at once, also
+// over TLS and WebSocket. Reading stops if the client has sent further packets, which must be
+// processed even if it leaves.
+func (c *Connection) watchLogin(hasInput bool) {
+	switch {
+	case c.state != connWaiting || c.rare == nil || c.rare.login == nil:
+	case hasInput:
+		c.conn.Pause()
+	default:
+		c.conn.WatchForClose()
+	}
+}
+
 // cancelLogin cancels the pending login, if any, of a closed connection.
 func (c *Connection) cancelLogin() {
 	if c.rare != nil && c.rare.login != nil {
+		c.b.logins.abandoned.Add(1)
 		c.rare.login.cancel()
 		c.rare.login = nil
 	}

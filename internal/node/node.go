@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -214,6 +215,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 		return nil, err
 	}
 	access.UseCPUSlots(poller.CPUSlots())
+	poller.CPUSlots().LimitBytes(cmp.Or(bo.MemoryLimit/8, maxHandshakeQueueBytes))
 	n := &Node{
 		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,

@@ -147,3 +147,7 @@ func listenerOptions(name string, l *config.Listener, n *config.Network) listene
 	}
 	return o
 }
+
+// maxHandshakeQueueBytes limits the memory of queued TLS handshakes on a node without a memory
+// limit. Otherwise they may use an eighth of that limit.
+const maxHandshakeQueueBytes = 1 << 30

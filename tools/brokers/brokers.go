@@ -34,8 +34,9 @@ type Builder struct {
 	Before string
 	// Args holds extra arguments for millrace serve, and lines holds extra lines for
 	// mosquitto.conf.
-	Args  []string
-	lines string
+	Args   []string
+	lines  string
+	prefix []string // command that starts the broker, if any
 }
 
 // Process is a running broker.
@@ -228,6 +229,10 @@ func (b *Builder) launch(ctx context.Context, name string, p brokerSpec, dir str
 	var err error
 	if r.cmd, err = p.command(b, dir, port); err != nil {
 		return nil, err
+	}
+	if b.prefix != nil {
+		wrapper := exec.Command(b.prefix[0], slices.Concat(b.prefix[1:], []string{r.cmd.Path}, r.cmd.Args[1:])...)
+		r.cmd.Path, r.cmd.Args, r.cmd.Err = wrapper.Path, wrapper.Args, errors.Join(r.cmd.Err, wrapper.Err)
 	}
 	log, err := os.Create(filepath.Join(dir, "log"))
 	if err != nil {

@@ -32,6 +32,13 @@ func (b *Builder) WithDefaultLimits() *Builder {
 	return other
 }
 
+// OnCore returns a copy of the Builder whose brokers run on one CPU core only. It needs taskset.
+func (b *Builder) OnCore(core int) *Builder {
+	other := b.With()
+	other.prefix = []string{"taskset", "-c", fmt.Sprint(core)}
+	return other
+}
+
 // BuildCommit builds Millrace at a commit of the repository, without profile-guided optimization,
 // and returns the path of the binary.
 func (b *Builder) BuildCommit(ctx context.Context, commit string) (string, error) {

@@ -29,6 +29,7 @@ var (
 	only       = flag.String("only", strings.Join(listWorkloadNames(), ","), "comma-separated `names` of the workloads to run")
 	scale      = flag.Float64("scale", 1, "`factor` for the number of clients")
 	rounds     = flag.Int("rounds", 1, "`number` of runs per workload and broker; the table shows medians")
+	stormLimit = flag.Duration("storm-limit", time.Minute, "`time` after which the devices of a storm stop retrying")
 	jsonFile   = flag.String("json", "", "write the full results of millrace bench to this `file`")
 )
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/pbkdf2"
 	"crypto/rand"
@@ -25,6 +26,9 @@ type workload struct {
 	pairs       bool   // run pairs at one message per second instead of a fleet
 	events      string // see bench.Scenario.Events
 	persistent  bool
+	timeout     time.Duration                     // connect timeout of the devices; 0 means a minute
+	iterations  int                               // of the password hashes; 0 means 101, as in mosquitto_passwd 2.0
+	pinned      bool                              // the broker and the load each run on one core
 	certificate func(host string) tls.Certificate // nil without TLS
 	rows        []row
 }
@@ -59,6 +63,9 @@ var workloads = []workload{
 		{"Duration of the reconnects", "ms", bench.EventReconnect, readDuration},
 		{"Failed attempts", "", bench.EventReconnect, readFailures},
 	}},
+	makeStorm("storm-patient", "without a timeout", 6000, 10*time.Minute, 0),
+	makeStorm("storm", "with a 5 s timeout", 6000, 5*time.Second, 0),
+	makeStorm("storm-hash", "with a 5 s timeout and expensive hashes", 2000, 5*time.Second, 25_000),
 	{name: "cpu", clients: 8000, pairs: true, rows: []row{
 		{"CPU per message, {n} pairs at 1 message/s, QoS 1", "µs", "", readCPU},
 		{"p99 of these messages", "ms", "", readP99},
@@ -73,6 +80,21 @@ var workloads = []workload{
 	{name: "resumption", clients: 100, certificate: testcert.SelfSigned, rows: []row{
 		{title: resumedAfterRestart}, {title: resumedOnOtherNode},
 	}},
+}
+
+// makeStorm returns a workload in which devices with TLS, passwords and persistent sessions all
+// connect at once to a broker that has just started.
+func makeStorm(name, kind string, clients int, timeout time.Duration, iterations int) workload {
+	return workload{
+		name: name, clients: clients, events: bench.EventStorm, persistent: true, certificate: testcert.SelfSignedRSA,
+		timeout: timeout, iterations: iterations, pinned: true, rows: []row{
+			{"Storm of {n} " + kind + ": devices connected", "", bench.EventStorm, readUnits},
+			{"Storm of {n} " + kind + ": duration", "ms", bench.EventStorm, readDuration},
+			{"Storm of {n} " + kind + ": failed attempts", "", bench.EventStorm, readFailures},
+			{"Storm of {n} " + kind + ": broker CPU", "s", bench.EventStorm, func(s *bench.StageResult) float64 { return s.BrokerCPU }},
+			{"Storm of {n} " + kind + ": bystander p99", "ms", bench.EventStorm, readP99},
+		},
+	}
 }
 
 func listWorkloadNames() (names []string) {
@@ -94,6 +116,9 @@ func (w *workload) makeScenario() (bench.Scenario, error) {
 	}
 	s, err := bench.FindScenario("fleet")
 	s.Name, s.About, s.Clients, s.Events, s.Persistent = w.name, "", n, w.events, w.persistent
+	if w.events == bench.EventStorm {
+		s.StormLimit = *stormLimit
+	}
 	return s, err
 }
 
@@ -103,7 +128,11 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 	if broker == "before" {
 		b, program = b.Earlier(), "millrace"
 	}
-	target := bench.Target{Transport: "tcp", Insecure: true, Timeout: time.Minute}
+	target := bench.Target{Transport: "tcp", Insecure: true, Timeout: cmp.Or(w.timeout, time.Minute)}
+	worker := []string{c.builder.Binary, "bench", "worker"}
+	if w.pinned {
+		b, worker = b.OnCore(0), append([]string{"taskset", "-c", "1"}, worker...)
+	}
 	if w.certificate != nil {
 		cert, key := filepath.Join(b.Dir(), "cert.pem"), filepath.Join(b.Dir(), "key.pem")
 		if err := testcert.WriteFiles(w.certificate("127.0.0.1"), cert, key); err != nil {
@@ -115,7 +144,7 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 		return c.measureResumption(ctx, b, program, broker, w.countClients())
 	}
 	if !w.pairs {
-		users, err := writeUsers(b, w.countClients())
+		users, err := writeUsers(b, w.countClients(), cmp.Or(w.iterations, 101))
 		if err != nil {
 			return err
 		}
@@ -135,7 +164,7 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 	defer display.Clear()
 	r, err := bench.Run(ctx, bench.Options{
 		Scenario: s, Target: target, PIDs: p.PIDs(), Label: broker, SkipCleanup: true, Progress: display.Show,
-		Command: []string{c.builder.Binary, "bench", "worker"},
+		Command: worker,
 	})
 	if err != nil {
 		return err
@@ -147,10 +176,10 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 const password = "fleet-benchmark"
 
 // writeUsers writes a password file with n users, unless it exists, and returns its path. The
-// hashes are those of mosquitto_passwd 2.0. Their salts differ, so a broker must check each one.
-func writeUsers(b *brokers.Builder, n int) (string, error) {
-	const iterations = 101
-	file := filepath.Join(b.Dir(), fmt.Sprint("users-", n))
+// hashes are PBKDF2, as in mosquitto_passwd 2.0. Their salts differ, so a broker must check each
+// one.
+func writeUsers(b *brokers.Builder, n, iterations int) (string, error) {
+	file := filepath.Join(b.Dir(), fmt.Sprint("users-", n, "-", iterations))
 	if _, err := os.Stat(file); err == nil {
 		return file, nil
 	}

@@ -226,11 +226,15 @@ func (e *eventLoop) run(index int, start int64, stop func() bool, report func(in
 	e.lastActivity = start
 	e.driver = e.newDriver(start)
 	meter := newIntervalMeter(e, index, start, report)
+	nextExpiry := start // scanning thousands of attempts in every turn would slow the loop
 	for {
 		now := e.clock.now()
 		next, done := e.driver.step(now)
 		next = min(next, e.ping(now))
-		e.expirePending(now)
+		if len(e.pending) <= e.plan.Target.MaxPending || now >= nextExpiry {
+			e.expirePending(now)
+			nextExpiry = now + int64(expiryInterval)
+		}
 		meter.tick(now, done)
 		if !done && stop() {
 			done = !e.driver.interrupt()
@@ -303,7 +307,9 @@ func (e *eventLoop) number(c *client) uint32 { return e.groups[c.group].first + 
 
 // fail closes a connection after an error and records the reason for the result.
 func (e *eventLoop) fail(c *client, why string) {
-	e.errors[why]++
+	if !e.isExpectedFailure(c, why) {
+		e.errors[why]++
+	}
 	if c.state == stateUp {
 		e.counters.Dropped++
 	} else {

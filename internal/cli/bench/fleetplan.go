@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -8,18 +9,19 @@ import (
 )
 
 // Events of a fleet scenario. Every run begins with EventConnect and EventRest, and Scenario.Events
-// lists the others.
+// lists the others. If it begins with EventStorm, that replaces EventConnect.
 const (
 	EventConnect    = "connect"    // the devices connect for the first time, a few at a time
 	EventRest       = "rest"       // the devices only send pings
 	EventBroadcast  = "broadcast"  // one message goes to all devices
 	EventDisconnect = "disconnect" // all connections are reset, which triggers the wills
 	EventReconnect  = "reconnect"  // all devices connect at once
+	EventStorm      = "storm"      // all devices connect at once, and retry until they succeed
 )
 
 var eventUnits = map[string]string{
 	EventConnect: "connections", EventRest: "deliveries", EventBroadcast: "deliveries",
-	EventDisconnect: "wills", EventReconnect: "connections",
+	EventDisconnect: "wills", EventReconnect: "connections", EventStorm: "connections",
 }
 
 // Workers of a fleet scenario. The bystanders and the back end each have their own process, so that
@@ -39,6 +41,9 @@ const (
 // eventPause is the longest pause between two events. It lets the broker finish deferred work.
 const eventPause = time.Second
 
+// defaultStormLimit is the default of Scenario.StormLimit.
+const defaultStormLimit = 2 * time.Minute
+
 // listEvents returns the elements of s.Events.
 func (s *Scenario) listEvents() []string {
 	return strings.Fields(strings.ReplaceAll(s.Events, ",", " "))
@@ -46,13 +51,13 @@ func (s *Scenario) listEvents() []string {
 
 // findInvalidEvent returns the first event that is unknown or impossible at its position, or "".
 func (s *Scenario) findInvalidEvent() string {
-	possible := []string{EventBroadcast, EventDisconnect}
+	possible := []string{EventStorm, EventBroadcast, EventDisconnect}
 	for _, event := range s.listEvents() {
 		if !slices.Contains(possible, event) {
 			return event
 		}
 		if possible = []string{EventBroadcast, EventDisconnect}; event == EventDisconnect {
-			possible = []string{EventReconnect}
+			possible = []string{EventReconnect, EventStorm}
 		}
 	}
 	return ""
@@ -95,7 +100,11 @@ func (p *planner) buildFleet() {
 	}
 	p.stage(Stage{Name: "bystanders", Op: opOpen, Groups: others})
 	seen := map[string]int{}
-	for i, event := range append([]string{EventConnect, EventRest}, p.s.listEvents()...) {
+	first, events := EventConnect, p.s.listEvents()
+	if len(events) > 0 && events[0] == EventStorm {
+		first, events = EventStorm, events[1:]
+	}
+	for i, event := range append([]string{first, EventRest}, events...) {
 		if i > 2 {
 			p.stage(Stage{Name: "pause", Op: opHold, Duration: min(eventPause, p.s.Duration)})
 		}
@@ -106,6 +115,8 @@ func (p *planner) buildFleet() {
 			s.WarmUp, s.Duration = 0, 0 // the coordinator ends the stage
 		case event == EventRest:
 			s.Duration = p.s.Duration
+		case event == EventStorm:
+			s.Drain = cmp.Or(p.s.StormLimit, defaultStormLimit)
 		case event == EventConnect:
 			s.Rate = p.rateForWorker(p.s.ConnectRate, devices...)
 		}

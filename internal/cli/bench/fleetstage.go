@@ -48,6 +48,7 @@ type eventStage struct {
 	group    *clientGroupState // the only group of the worker
 	start    int64
 	dialler  dialler
+	storm    *stormDialler // replaces dialler in EventStorm
 	expected uint64
 	seen     bitset // devices whose broadcast or will has arrived
 	outcome  eventOutcome
@@ -59,6 +60,9 @@ func startEvent(e *eventLoop, start int64) *eventStage {
 	g := &e.groups[0]
 	s := &eventStage{e: e, group: g, start: start}
 	switch event := e.stage.Event; {
+	case event == EventStorm:
+		s.storm = newStormDialler(e, start)
+		s.expected = uint64(len(s.storm.queue))
 	case event == EventConnect, event == EventReconnect:
 		s.dialler = newDialler(e, e.stage.Groups, e.stage.Rate, start)
 		s.expected = uint64(len(s.dialler.list))
@@ -92,7 +96,12 @@ func (s *eventStage) step(now int64) (int64, bool) {
 		return farFuture, e.eventEnded
 	}
 	next := s.dialler.step(now)
-	if len(s.dialler.list) > 0 {
+	if s.storm != nil {
+		next, s.reported = s.storm.step(now)
+		if s.reported && s.outcome.Completed < s.expected {
+			s.outcome.End = now
+		}
+	} else if len(s.dialler.list) > 0 {
 		s.reported = s.dialler.next == len(s.dialler.list) && len(e.pending) == 0
 	} else {
 		s.reported = now >= s.outcome.End && (s.outcome.Completed >= s.expected || now-e.lastActivity > int64(e.stage.Drain))
@@ -119,9 +128,12 @@ func (s *eventStage) recordMessage(c *client, payload []byte) {
 	}
 }
 
-func (s *eventStage) changed(_ *client, up bool) {
-	if up {
+func (s *eventStage) changed(c *client, up bool) {
+	switch {
+	case up && s.seen.add(c.index):
 		s.outcome = eventOutcome{s.outcome.Completed + 1, s.e.now}
+	case !up && s.storm != nil && !s.reported:
+		s.storm.retry(c)
 	}
 }
 

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -92,10 +93,7 @@ func (p *planner) addPassiveClients(name string, n int) int {
 }
 
 func (p *planner) stage(s Stage) {
-	s.Drain = p.s.Drain
-	if s.Drain == 0 {
-		s.Drain = 3 * time.Second
-	}
+	s.Drain = cmp.Or(s.Drain, p.s.Drain, 3*time.Second)
 	p.plan.Stages = append(p.plan.Stages, s)
 }
 

@@ -82,6 +82,9 @@ func (s *StageResult) write(b *strings.Builder) {
 		fmt.Fprintf(b, "%d established, %d failed, ", s.Counts.Opened, s.Counts.Failed)
 	}
 	fmt.Fprintf(b, "%d open, %d lost\n", s.Connected, s.Counts.Dropped)
+	if s.Event == EventStorm {
+		s.writeConnectedOverTime(b)
+	}
 	writeLatencies(b, s.Summaries()...)
 	if s.BrokerCPU > 0 {
 		fmt.Fprintf(b, "  broker      %s CPU-s per million %s, %.2f cores, RSS %s (%+.1f MB)", si(s.BrokerPerM), s.Unit, s.BrokerCPU/s.Seconds,
@@ -99,6 +102,18 @@ func (s *StageResult) write(b *strings.Builder) {
 		fmt.Fprintf(b, ", %d B per client", s.ToolMemory/int64(s.Connected))
 	}
 	b.WriteByte('\n')
+}
+
+// writeConnectedOverTime writes the number of connected devices at up to eight points in time.
+func (s *StageResult) writeConnectedOverTime(b *strings.Builder) {
+	var points []string
+	connected, step := 0.0, (len(s.Series)+7)/8
+	for i, p := range s.Series {
+		if connected += p.Opened * p.Seconds; (len(s.Series)-1-i)%step == 0 {
+			points = append(points, fmt.Sprintf("%.0f after %.0f s", connected, p.At+p.Seconds/2))
+		}
+	}
+	fmt.Fprintf(b, "  connected   %s\n", strings.Join(points, ", "))
 }
 
 // manyClients is the minimum number of clients for which the load generator's memory per client is

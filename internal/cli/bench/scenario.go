@@ -40,8 +40,11 @@ type Scenario struct {
 	// bystanders.
 	Clients int `yaml:"clients,omitempty" json:"clients,omitempty"`
 	// Events is the comma-separated sequence of events in a fleet scenario: "broadcast",
-	// "disconnect" and "reconnect". They follow a rest of Duration.
+	// "disconnect", "reconnect" and "storm". They follow a rest of Duration, except for a storm at
+	// the start.
 	Events string `yaml:"events,omitempty" json:"events,omitempty"`
+	// StormLimit is the time after which the devices of a storm stop retrying. 0 means 2 minutes.
+	StormLimit time.Duration `yaml:"storm_limit,omitempty" json:"storm_limit,omitempty"`
 	// Persistent gives persistent sessions to the devices of a fleet scenario, or to all clients of
 	// a flow scenario.
 	Persistent bool `yaml:"persistent,omitempty" json:"persistent,omitempty"`
@@ -180,6 +183,7 @@ func (s *Scenario) Validate() error {
 	bad(s.Keys > maxKeys, "keys", "keys must be at most %d", maxKeys)
 	bad(s.KeepAlive > 65535, "keep_alive", "keep_alive is %d seconds, but MQTT allows at most 65535", s.KeepAlive)
 	bad(s.Events != "" && s.Kind != KindFleet, "events", "events can only be used with kind fleet")
+	bad(s.StormLimit < 0 || s.StormLimit > 0 && !slices.Contains(s.listEvents(), EventStorm), "storm_limit", "storm_limit must be positive, and requires the event storm")
 	bad(s.Persistent && s.Kind != KindFleet && s.Kind != KindFlow, "persistent", "persistent can only be used with kind fleet or flow")
 	switch s.Kind {
 	case KindFleet:
@@ -187,7 +191,7 @@ func (s *Scenario) Validate() error {
 		bad(s.QoS == 0, "qos", "kind fleet requires qos 1 or 2, because it checks that every will arrives")
 		bad(s.Messages > 0, "messages", "messages cannot be used with kind fleet, because the bystanders publish until each event ends")
 		event := s.findInvalidEvent()
-		bad(event != "", "events", "event %q is unknown or out of order; use broadcast or disconnect while the devices are connected, and reconnect after disconnect", event)
+		bad(event != "", "events", "event %q is unknown or out of order; use broadcast or disconnect while the devices are connected, reconnect after disconnect, and storm first or after disconnect", event)
 	case KindIdle, KindConnect:
 		bad(s.Clients == 0, "kind", "kind %s requires clients to be set", s.Kind)
 	case KindChurn, KindStorm:

@@ -13,11 +13,13 @@ type Sample struct {
 	ListenerConnections map[string]uint64 `metric:"listener_connections" label:"listener" help:"Open connections per listener."`
 	ListenerRefused     map[string]uint64 `metric:"listener_refused_total" label:"listener" help:"Connections that a listener closed before receiving CONNECT."`
 	CertificateLeft     map[string]uint64 `metric:"listener_certificate_seconds_left" label:"listener" help:"Seconds until the listener's TLS certificate expires; 0 if it has expired. Reported only for TLS listeners."`
-	Refused             [6]uint64         `metric:"connections_refused_total" label:"reason" values:"limit,descriptors,proxy_header,tls,websocket,timeout" help:"Connections closed before CONNECT, by reason. limit: limits.max_connections or the listener's limit was reached. descriptors: out of file descriptors or memory. proxy_header: invalid PROXY protocol header. tls: TLS handshake failed. websocket: invalid WebSocket request. timeout: the handshake timed out."`
+	Refused             [7]uint64         `metric:"connections_refused_total" label:"reason" values:"limit,descriptors,proxy_header,tls,websocket,timeout,overload" help:"Connections closed before CONNECT, by reason. limit: limits.max_connections or the listener's limit was reached. descriptors: out of file descriptors or memory. proxy_header: invalid PROXY protocol header. tls: TLS handshake failed. websocket: invalid WebSocket request. timeout: the handshake timed out. overload: the queue of TLS handshakes was full."`
 
-	TLSHandshakes [2]uint64 `metric:"tls_handshakes_total" label:"kind" values:"full,resumed" help:"Completed TLS handshakes of clients, by whether a TLS session was resumed."`
-	ConnectQueue  uint64    `metric:"connect_queue_length" help:"TLS handshakes and password checks that are queued for a CPU core."`
-	LoginsPending uint64    `metric:"logins_pending" help:"Clients whose authentication is queued or in progress. At 4,096, further clients must retry."`
+	TLSHandshakes     [2]uint64 `metric:"tls_handshakes_total" label:"kind" values:"full,resumed" help:"Completed TLS handshakes of clients, by whether a TLS session was resumed."`
+	ConnectQueue      uint64    `metric:"connect_queue_length" help:"TLS handshakes and password checks that are queued for a CPU core."`
+	LoginsPending     uint64    `metric:"logins_pending" help:"Clients whose authentication is queued or in progress. At 4,096, further clients must retry."`
+	ConnectsAbandoned [2]uint64 `metric:"connects_abandoned_total" label:"stage" values:"tls,login" help:"Connections that closed while they waited for their TLS handshake or authentication, usually because the client timed out."`
+	ConnectsShed      [2]uint64 `metric:"connects_shed_total" label:"stage" values:"tls,login" help:"Connections that the node closed because it was overloaded. tls: queued handshakes used an eighth of node.memory_limit. login: too many logins were pending, or one timed out."`
 
 	Connects        [2]uint64            `metric:"connects_total" label:"result" values:"accepted,refused" help:"CONNECT packets processed, by result."`
 	ConnectsRefused [5]uint64            `metric:"connects_refused_total" label:"reason" values:"password,not_authorized,client_id,no_answer,other" help:"CONNECT packets refused, by reason. password: unknown user, or wrong password or token. not_authorized: user name required, will message not allowed, or certificate revoked. client_id: client ID invalid or owned by another user. no_answer: authentication did not complete in time; the client should retry."`

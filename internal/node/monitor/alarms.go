@@ -60,6 +60,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.active = nil
 	a.checkDiskAndMemory(p, s)
 	a.checkLoopLag(s)
+	a.checkConnectQueue(p, s)
 	a.checkDamage(p.Store.ReportDamage())
 	troubles := p.Broker.Refusals("", netip.Addr{}, 1000)
 	a.checkQueues(p, s, now, troubles)
@@ -133,6 +134,12 @@ const loopLagThreshold = 250 * time.Millisecond
 func (a *alarms) checkLoopLag(s *metrics.Sample) {
 	if lag := time.Duration(s.LoopWait) * time.Microsecond; lag >= loopLagThreshold {
 		a.add("loop_lag", "warning", "", "packets wait %s for an event loop; check the node's CPU use and CPU limit, or add nodes", lag.Round(time.Millisecond))
+	}
+}
+
+func (a *alarms) checkConnectQueue(p *Sources, s *metrics.Sample) {
+	if p.Poller.CPUSlots().Overloaded() {
+		a.add("connect_overload", "warning", "", "clients connect faster than the node can accept them; %d are queued for a CPU core and %d for authentication", s.ConnectQueue, s.LoginsPending)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/memory"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // Sample fills in s from the counters of the node's components.
@@ -31,6 +32,8 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 	}
 	s.TLSHandshakes[0], s.TLSHandshakes[1] = m.sources.Poller.Handshakes()
 	s.ConnectQueue, s.LoginsPending = uint64(m.sources.Poller.CPUSlots().Waiting()), uint64(m.sources.Broker.PendingLogins())
+	abandoned, shed := m.sources.Broker.UnfinishedLogins()
+	s.ConnectsAbandoned, s.ConnectsShed = [2]uint64{m.sources.Poller.AbandonedHandshakes(), abandoned}, [2]uint64{s.Refused[netpoll.Overloaded], shed}
 	m.sampleConnectors(s)
 	c := m.sources.Broker.Count
 	s.Connects = [2]uint64{c(broker.ConnectsAccepted), c(broker.ConnectsRefused)}

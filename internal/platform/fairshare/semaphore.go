@@ -1,16 +1,30 @@
 package fairshare
 
 import (
-	"container/list"
 	"context"
+	"errors"
 	"net/netip"
 	"sync"
 	"time"
 )
 
-// MaxQueueTime limits how long a connecting client is queued for CPU time. It applies separately to
-// the TLS handshake and the password check.
-const MaxQueueTime = 2 * time.Minute
+const (
+	// MaxQueueTime limits how long a connecting client is queued for CPU time. It applies
+	// separately to the TLS handshake and the password check.
+	MaxQueueTime = 2 * time.Minute
+	// OverloadDelay is the wait after which a queue counts as overloaded. It is well below five
+	// seconds, the shortest connect timeout of common MQTT clients.
+	OverloadDelay = time.Second
+
+	// maxPhaseLead limits how much unused time one Phase can save up at the expense of the other.
+	maxPhaseLead = 100 * time.Millisecond
+	// yieldFactor is how many times longer than it has held a slot the Starting phase pauses while
+	// a later stage is overloaded.
+	yieldFactor = 9
+)
+
+// ErrShed is the result of a waiter that was removed to keep the queue within its memory limit.
+var ErrShed = errors.New("too many clients are waiting to connect")
 
 // Phase selects one of the two queues of a Semaphore.
 type Phase int
@@ -22,20 +36,27 @@ const (
 	Continuing
 )
 
-// maxPhaseLead limits how much unused time one Phase can save up at the expense of the other.
-const maxPhaseLead = 100 * time.Millisecond
-
-// Semaphore limits the number of concurrent expensive operations. Waiters are served round-robin by
-// address, so an address that floods the semaphore mainly delays itself. While both phases have
-// waiters, each gets half of the time. All operations take constant time and are safe for
-// concurrent use.
+// Semaphore limits the number of concurrent expensive operations of connecting clients.
+//
+// Waiters are served round-robin by address, so an address that floods the semaphore mainly delays
+// itself. While both phases have waiters, each gets half of the time.
+//
+// The oldest waiter is normally served first. An overloaded queue serves the newest first instead,
+// because clients time out: the oldest would leave before its connection is complete, and the work
+// would be wasted.
+//
+// All operations take constant time per waiter and are safe for concurrent use.
 type Semaphore struct {
-	mu      sync.Mutex
-	free    int           // guarded by mu
-	waiting int           // guarded by mu
-	queues  [2]roundRobin // guarded by mu; indexed by Phase
+	mu       sync.Mutex
+	free     int          // guarded by mu
+	queues   [2]waitQueue // guarded by mu; indexed by Phase
+	bytes    int64        // guarded by mu; memory held by the waiters
+	maxBytes int64        // guarded by mu; 0 for no limit
 	// lead is how much longer Continuing has held slots than Starting. It is guarded by mu.
 	lead time.Duration
+
+	isLaterOverloaded func() bool // guarded by mu; see YieldTo
+	paused            bool        // guarded by mu; the Starting phase is yielding
 }
 
 // Slot is the permission to run one operation.
@@ -48,40 +69,92 @@ type Slot struct {
 // NewSemaphore returns a Semaphore with the given number of slots.
 func NewSemaphore(slots int) *Semaphore { return &Semaphore{free: slots} }
 
-// Waiting returns the number of blocked calls to Acquire.
+// LimitBytes limits the total memory of the waiters, as given to Enqueue and Grow. Above the limit,
+// the oldest waiters of the Starting phase fail with ErrShed. Zero means no limit.
+func (s *Semaphore) LimitBytes(limit int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.maxBytes = limit
+}
+
+// YieldTo limits the Starting phase to a tenth of the time while isOverloaded returns true. The
+// function reports on a later stage, for which more admitted clients would only wait and time out.
+// The remaining tenth serves the clients that do not need that stage.
+func (s *Semaphore) YieldTo(isOverloaded func() bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isLaterOverloaded = isOverloaded
+}
+
+// Waiting returns the number of waiters.
 func (s *Semaphore) Waiting() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.waiting
+	return s.queues[Starting].length() + s.queues[Continuing].length()
+}
+
+// Overloaded reports whether a waiter has been queued for longer than OverloadDelay, here or in the
+// stage given to YieldTo.
+func (s *Semaphore) Overloaded() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.queues[Starting].isOverloaded() || s.queues[Continuing].isOverloaded() || s.mustYield()
+}
+
+// mustYield reports whether the later stage is overloaded. The caller must hold mu.
+func (s *Semaphore) mustYield() bool { return s.isLaterOverloaded != nil && s.isLaterOverloaded() }
+
+// Enqueue requests a slot without blocking. The waiter holds the given number of bytes of memory.
+//
+// Unless the waiter is canceled, done is called once, with a slot that it must release or with
+// ErrShed. It can be called on any goroutine, even before Enqueue returns, and must not block.
+func (s *Semaphore) Enqueue(from netip.Addr, phase Phase, bytes int, done func(Slot, error)) *Waiter {
+	w := &Waiter{from: from, phase: phase, since: time.Now(), bytes: int64(bytes), done: done}
+	s.mu.Lock()
+	s.queues[phase].add(w)
+	s.bytes += w.bytes
+	s.unlockAndDispatch()
+	return w
+}
+
+// Grow adds to the memory of a waiter, if it is still queued.
+func (s *Semaphore) Grow(w *Waiter, bytes int) {
+	s.mu.Lock()
+	if w.isQueued() {
+		w.bytes += int64(bytes)
+		s.bytes += int64(bytes)
+	}
+	s.unlockAndDispatch()
+}
+
+// Cancel removes a waiter. It returns false if the waiter's callback has been or will be called.
+func (s *Semaphore) Cancel(w *Waiter) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !w.isQueued() {
+		return false
+	}
+	s.remove(w)
+	return true
 }
 
 // Acquire blocks until it can return a slot, which the caller must release. If ctx is done while it
 // waits, it returns the context's cause.
-func (s *Semaphore) Acquire(ctx context.Context, from netip.Addr, phase Phase) (Slot, error) {
-	s.mu.Lock()
-	if s.free > 0 {
-		s.free--
-		s.mu.Unlock()
-		return Slot{s, phase, time.Now()}, nil
-	}
-	w := s.queues[phase].addWaiter(from)
-	s.waiting++
-	s.mu.Unlock()
+func (s *Semaphore) Acquire(ctx context.Context, from netip.Addr, phase Phase) (slot Slot, err error) {
+	ready := make(chan struct{})
+	w := s.Enqueue(from, phase, 0, func(granted Slot, failure error) {
+		slot, err = granted, failure
+		close(ready)
+	})
 	select {
-	case <-w.granted:
-		return Slot{s, phase, time.Now()}, nil
+	case <-ready:
 	case <-ctx.Done():
+		if s.Cancel(w) {
+			return Slot{}, context.Cause(ctx)
+		}
+		<-ready
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	select {
-	case <-w.granted: // just as ctx was canceled
-		s.grantSlot()
-	default:
-		s.queues[phase].removeWaiter(w)
-		s.waiting--
-	}
-	return Slot{}, context.Cause(ctx)
+	return slot, err
 }
 
 // Held reports whether the slot was acquired and has not been released.
@@ -94,71 +167,70 @@ func (slot *Slot) Release() {
 	}
 	s, held := slot.semaphore, time.Since(slot.since)
 	slot.semaphore = nil
+	s.mu.Lock()
 	if slot.phase == Starting {
+		if !s.paused && s.mustYield() {
+			s.paused = true
+			// One pause covers the work of all slots, which end at about the same time.
+			time.AfterFunc(held*yieldFactor, s.endPause)
+		}
 		held = -held
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.lead = max(-maxPhaseLead, min(s.lead+held, maxPhaseLead))
-	s.grantSlot()
+	if s.queues[Starting].length()+s.queues[Continuing].length() == 0 {
+		s.lead = 0
+	}
+	s.free++
+	s.unlockAndDispatch()
 }
 
-// grantSlot gives an unused slot to the next waiter, or frees it. The caller must hold mu.
-func (s *Semaphore) grantSlot() {
-	if s.waiting == 0 {
-		s.free, s.lead = s.free+1, 0
-		return
-	}
-	q := &s.queues[Continuing]
-	if q.order.Len() == 0 || s.lead > 0 && s.queues[Starting].order.Len() > 0 {
-		q = &s.queues[Starting]
-	}
-	next := q.order.Front()
-	q.order.MoveToBack(next)
-	w := next.Value.(*addressQueue).waiters.Front().Value.(*waiter)
-	q.removeWaiter(w)
-	s.waiting--
-	close(w.granted)
+func (s *Semaphore) endPause() {
+	s.mu.Lock()
+	s.paused = false
+	s.unlockAndDispatch()
 }
 
-// roundRobin holds the waiters of one Phase.
-type roundRobin struct {
-	byAddress map[netip.Addr]*addressQueue
-	order     list.List // of *addressQueue, none of them empty
+// unlockAndDispatch grants the free slots and sheds the waiters above the memory limit. The caller
+// must hold mu, which is released so that the callbacks run without it.
+func (s *Semaphore) unlockAndDispatch() {
+	for {
+		var slot Slot
+		var err error
+		w := s.chooseNext()
+		if w != nil {
+			s.free--
+			slot = Slot{s, w.phase, time.Now()}
+		} else if s.maxBytes > 0 && s.bytes > s.maxBytes {
+			w, err = s.queues[Starting].findOldest(), ErrShed
+		}
+		if w == nil {
+			s.mu.Unlock()
+			return
+		}
+		s.remove(w)
+		s.mu.Unlock()
+		w.done(slot, err)
+		s.mu.Lock()
+	}
 }
 
-type addressQueue struct {
-	waiters list.List     // of *waiter, oldest first
-	element *list.Element // in roundRobin.order
+// chooseNext returns the waiter that gets a free slot, or nil. The caller must hold mu.
+func (s *Semaphore) chooseNext() *Waiter {
+	starting, continuing := &s.queues[Starting], &s.queues[Continuing]
+	canStart := starting.length() > 0 && !s.paused
+	switch {
+	case s.free == 0:
+		return nil
+	case canStart && (s.lead > 0 || continuing.length() == 0):
+		return starting.chooseNext()
+	case continuing.length() > 0:
+		return continuing.chooseNext()
+	}
+	return nil
 }
 
-type waiter struct {
-	from    netip.Addr
-	element *list.Element // in addressQueue.waiters
-	granted chan struct{}
-}
-
-func (r *roundRobin) addWaiter(from netip.Addr) *waiter {
-	if r.byAddress == nil {
-		r.byAddress = make(map[netip.Addr]*addressQueue)
-	}
-	q := r.byAddress[from]
-	if q == nil {
-		q = new(addressQueue)
-		q.element, r.byAddress[from] = r.order.PushBack(q), q
-	}
-	w := &waiter{from: from, granted: make(chan struct{})}
-	w.element = q.waiters.PushBack(w)
-	return w
-}
-
-func (r *roundRobin) removeWaiter(w *waiter) {
-	q := r.byAddress[w.from]
-	if q.waiters.Remove(w.element); q.waiters.Len() == 0 {
-		r.order.Remove(q.element)
-		delete(r.byAddress, w.from)
-	}
-	if len(r.byAddress) == 0 {
-		r.byAddress = nil // a map never shrinks
-	}
+// remove takes a waiter out of its queue. The caller must hold mu.
+func (s *Semaphore) remove(w *Waiter) {
+	s.queues[w.phase].remove(w)
+	s.bytes -= w.bytes
 }

@@ -3,6 +3,7 @@ package fairshare
 import (
 	"context"
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,5 +56,49 @@ func TestSemaphoreOrder(t *testing.T) {
 		if got := serveWaiters(t, c.queued, c.continuing); got != c.want {
 			t.Errorf("%s: served %s, want %s", c.name, got, c.want)
 		}
+	}
+}
+
+func TestOverloadedQueueServesNewestFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, order := NewSemaphore(1), ""
+		held, _ := s.Acquire(t.Context(), netip.Addr{}, Starting)
+		for _, name := range []string{"a1", "b1", "c1", "c2", "c3"} {
+			s.Enqueue(netip.AddrFrom4([4]byte{name[0]}), Starting, 0, func(slot Slot, _ error) {
+				order += name + " "
+				time.AfterFunc(time.Millisecond, slot.Release)
+			})
+		}
+		if time.Sleep(OverloadDelay + 1); !s.Overloaded() {
+			t.Error("the queue is not overloaded")
+		}
+		held.Release()
+		time.Sleep(time.Second)
+		if want := "c3 b1 a1 c2 c1 "; order != want {
+			t.Errorf("served %s, want %s", order, want)
+		}
+	})
+}
+
+func TestStartingYieldsToOverloadedLaterStage(t *testing.T) {
+	for _, c := range []struct {
+		overloaded bool
+		want       int64
+	}{{false, 100}, {true, 10}} {
+		synctest.Test(t, func(t *testing.T) {
+			s := NewSemaphore(1)
+			s.YieldTo(func() bool { return c.overloaded })
+			var served atomic.Int64
+			for range 200 {
+				s.Enqueue(netip.Addr{}, Starting, 0, func(slot Slot, _ error) {
+					served.Add(1)
+					time.AfterFunc(10*time.Millisecond, slot.Release)
+				})
+			}
+			if time.Sleep(995 * time.Millisecond); served.Load() != c.want {
+				t.Errorf("later stage overloaded: %t; served %d in a second, want %d", c.overloaded, served.Load(), c.want)
+			}
+			time.Sleep(time.Minute)
+		})
 	}
 }

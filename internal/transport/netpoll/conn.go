@@ -37,7 +37,7 @@ type Conn struct {
 	gen uint32        // generation, which detects descriptor reuse; immutable
 }
 
-// Bits of Conn.flags. The upper 16 bits hold the index of the listener.
+// Bits of Conn.flags. The remaining upper bits hold the index of the listener.
 const (
 	// Close was called: further sends are dropped and input is discarded.
 	flagClosing  uint32 = 1 << iota
@@ -55,9 +55,10 @@ const (
 	flagPortable     // driven by the goroutines of the portable back end
 	flagBroken       // a write failed
 	flagLookAhead    // reading continues during a pause; see LookAhead
+	flagWatching     // with flagLookAhead, a close is not postponed; see WatchForClose
 	flagSilent       // the peer has not sent a request yet; see MarkActive
 	flagCorked       // output is held back in memory; see Cork
-	listenerShift    = 16
+	listenerShift    = iota
 
 	flagsNoRead = flagClosing | flagAborting | flagClosed // no more input is read
 	flagsNoSend = flagsNoRead | flagBroken                // no more output is accepted
@@ -204,11 +205,18 @@ func (c *Conn) Pause() {
 // input plus any new data, and may inspect it without consuming it. The handler must call Pause to
 // limit the amount of buffered input. If the peer closes its side, the handler is notified only
 // after Resume, once it has received all the data.
-func (c *Conn) LookAhead() {
+func (c *Conn) LookAhead() { c.beginLookAhead(flagLookAhead) }
+
+// WatchForClose is like LookAhead, but the handler is notified of a close at once if it has
+// consumed all input.
+func (c *Conn) WatchForClose() { c.beginLookAhead(flagLookAhead | flagWatching) }
+
+func (c *Conn) beginLookAhead(bits uint32) {
 	c.mu.Lock()
 	attend := false
 	if flags := c.flags.Load(); flags&flagClosed == 0 {
-		c.flags.Or(flagLookAhead)
+		c.flags.And(^flagWatching)
+		c.flags.Or(bits)
 		if flags&flagPaused != 0 {
 			c.flags.And(^flagPaused)
 			attend = c.setFlags(flagQueued)
@@ -230,6 +238,8 @@ func (c *Conn) deferClose() bool {
 		return false
 	case flags&flagLookAhead == 0:
 		return flags&(flagHeld|flagPaused) == flagHeld // the loop is about to resume
+	case flags&(flagHeld|flagWatching) == flagWatching && c.in.Load() == nil:
+		return false // the handler has consumed all input
 	}
 	c.flags.Or(flagPaused | flagHeld)
 	return true

@@ -38,6 +38,7 @@ type Poller struct {
 
 	cpuSlots                          *fairshare.Semaphore
 	fullHandshakes, resumedHandshakes atomic.Uint64
+	abandonedHandshakes               atomic.Uint64
 }
 
 // New creates a Poller and starts its loops. They run until Stop is called.

@@ -19,6 +19,7 @@ const (
 	BadHandshake
 	BadUpgrade    // invalid or disallowed WebSocket upgrade request
 	TimedOut      // ListenConfig.ConnectTimeout expired, or the connection was evicted
+	Overloaded    // the queue of TLS handshakes reached its memory limit
 	refusalsCount // number of causes
 )
 
@@ -28,14 +29,15 @@ type RefusalCounts [refusalsCount]uint64
 var refusalTexts = [refusalsCount]string{
 	OverLimit: "connection refused: connection limit reached",
 	BadProxy:  "connection refused: invalid PROXY protocol header", BadHandshake: "connection refused: TLS handshake failed", BadUpgrade: "connection refused: WebSocket upgrade failed",
-	TimedOut: "connection refused: handshake timed out",
+	TimedOut:   "connection refused: handshake timed out",
+	Overloaded: "connection refused: too many TLS handshakes are queued",
 }
 
 // refuse counts a refused connection and logs the cause. Both peer and err may be nil.
 func (l *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
 	l.refused[why].Add(1)
 	level := slog.LevelInfo
-	if why == OverLimit { // a server limit rather than a client error, so warn the operator
+	if why == OverLimit || why == Overloaded { // a server limit rather than a client error, so warn the operator
 		level = slog.LevelWarn
 	}
 	log := l.poller.options.Logger

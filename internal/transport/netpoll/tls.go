@@ -46,10 +46,15 @@ type tlsLayer struct {
 type tlsHandshakeState struct {
 	inputReady sync.Cond // signaled when src gains data or ended is set
 	ended      bool
-	open       context.Context // canceled when ended is set
+	open       context.Context // canceled when ended is set; nil until the goroutine starts
 	cancel     context.CancelFunc
+	config     *tls.Config
+	peer       net.Addr
 	from       netip.Addr
-	deadline   uint32 // tick of the connect timeout, without the time spent queued
+	// waiter is the request for the first slot, which starts the goroutine. It is owned by the
+	// loop, and nil until the first record has arrived.
+	waiter   *fairshare.Waiter
+	deadline uint32 // tick of the connect timeout, without the time spent queued
 
 	// These fields are owned by the handshake goroutine; see tlsqueue.go.
 	slot  fairshare.Slot
@@ -78,18 +83,14 @@ func (wouldBlockError) Error() string   { return "netpoll: would block" }
 func (wouldBlockError) Timeout() bool   { return true }
 func (wouldBlockError) Temporary() bool { return true }
 
-// startTLS starts the TLS handshake and returns the handler for that setup step.
+// startTLS returns the handler for the TLS setup step. The handshake starts when the first record
+// has arrived and a CPU slot is free.
 func startTLS(c *Conn, cfg *ListenConfig) Handler {
 	peer := c.RemoteAddr()
-	h := &tlsHandshakeState{from: fairshare.Origin(peer), deadline: c.due}
-	h.open, h.cancel = context.WithCancel(context.Background())
+	h := &tlsHandshakeState{config: cfg.TLS, peer: peer, from: fairshare.Origin(peer), deadline: c.due}
 	x := &tlsLayer{c: c, record: int32(cfg.MaxRecord), handshakeState: h}
 	x.handshakeState.inputReady.L = &x.mu
-	x.conn = tls.Server((*tlsSocket)(x), cfg.TLS)
 	c.extend().tls = x
-	// The goroutine exits when the handshake ends or the loop releases the connection; see
-	// tlsLayer.close.
-	go x.handshake(h, peer)
 	return &tlsHandshakeHandler{setupStepHandler{c, BadHandshake}, h}
 }
 
@@ -103,13 +104,21 @@ type tlsHandshakeHandler struct {
 func (h *tlsHandshakeHandler) Data(_ *Turn, b []byte) (int, error) {
 	x := h.c.ext.tls
 	x.mu.Lock()
-	defer x.mu.Unlock()
+	before := cap(x.saved)
 	x.saveInput(b)
 	if len(x.src) > maxHandshake {
 		h.c.Pause()
 	}
-	if x.handshakeState != nil {
-		x.handshakeState.inputReady.Signal()
+	h.state.inputReady.Signal()
+	buffered, first := cap(x.saved), h.state.waiter == nil && (*tlsSocket)(x).ready()
+	if first {
+		h.state.queuedSince = time.Now()
+	}
+	x.mu.Unlock()
+	if first {
+		x.enqueueHandshake(h.state, buffered)
+	} else if h.state.waiter != nil && buffered > before {
+		h.c.loop.poller.cpuSlots.Grow(h.state.waiter, buffered-before)
 	}
 	return len(b), nil
 }
@@ -118,7 +127,16 @@ func (h *tlsHandshakeHandler) Data(_ *Turn, b []byte) (int, error) {
 // peer that rejects the certificate sends an alert before it disconnects.
 func (*tlsHandshakeHandler) Closed(*Turn, error) {}
 
-func (tl *tlsLayer) handshake(h *tlsHandshakeState, peer net.Addr) {
+// handshake runs the handshake, for which it has been given a first slot.
+func (tl *tlsLayer) handshake(h *tlsHandshakeState, slot fairshare.Slot) {
+	tl.mu.Lock()
+	h.slot = slot
+	h.endWait()
+	if h.open, h.cancel = context.WithCancel(context.Background()); h.ended {
+		h.cancel()
+	}
+	tl.conn = tls.Server((*tlsSocket)(tl), h.config)
+	tl.mu.Unlock()
 	err := tl.conn.HandshakeContext(context.Background())
 	h.slot.Release()
 	if p := tl.c.loop.poller; err == nil && tl.conn.ConnectionState().DidResume {
@@ -126,27 +144,36 @@ func (tl *tlsLayer) handshake(h *tlsHandshakeState, peer net.Addr) {
 	} else if err == nil {
 		p.fullHandshakes.Add(1)
 	}
+	tl.finishHandshake(h, err)
+}
+
+// finishHandshake reports the result of the handshake to the loop.
+func (tl *tlsLayer) finishHandshake(h *tlsHandshakeState, err error) {
 	tl.mu.Lock()
 	if tl.handshakeState.ended {
 		tl.drop()
 	}
 	tl.handshakeState = nil
 	tl.mu.Unlock()
-	tl.c.loop.Post(&tlsHandshakeResult{tl, h, peer, err})
+	tl.c.loop.Post(&tlsHandshakeResult{tl, h, err})
 }
 
 // tlsHandshakeResult is a task that delivers the result of a TLS handshake to the loop.
 type tlsHandshakeResult struct {
 	x     *tlsLayer
 	state *tlsHandshakeState
-	peer  net.Addr
 	err   error
 }
 
 func (r *tlsHandshakeResult) RunTask(t *Turn) {
 	c, l := r.x.c, t.loop
-	if r.err != nil && !errors.Is(r.err, net.ErrClosed) {
-		l.poller.listener(c).refuse(BadHandshake, r.peer, r.err)
+	switch {
+	case errors.Is(r.err, fairshare.ErrShed):
+		l.poller.listener(c).refuse(Overloaded, r.state.peer, nil)
+		l.abort(c, r.err)
+		return
+	case r.err != nil && !errors.Is(r.err, net.ErrClosed):
+		l.poller.listener(c).refuse(BadHandshake, r.state.peer, r.err)
 	}
 	if c.handler == nil || c.flags.Load()&flagsNoSend != 0 {
 		return
@@ -335,13 +362,21 @@ func (tl *tlsLayer) close() {
 	}
 	tl.mu.Lock()
 	defer tl.mu.Unlock()
-	if tl.handshakeState == nil {
-		tl.drop()
+	h, p := tl.handshakeState, tl.c.loop.poller
+	switch {
+	case h == nil || h.waiter == nil:
+	case p.cpuSlots.Cancel(h.waiter):
+		p.abandonedHandshakes.Add(1)
+	default:
+		h.ended = true // the goroutine reads the remaining input and then frees it
+		if h.cancel != nil {
+			h.cancel()
+		}
+		h.inputReady.Signal()
 		return
 	}
-	tl.handshakeState.ended = true // the goroutine reads the remaining input and then frees it
-	tl.handshakeState.cancel()
-	tl.handshakeState.inputReady.Signal()
+	tl.handshakeState = nil
+	tl.drop()
 }
 
 // tlsSocket is the net.Conn that is passed to crypto/tls.

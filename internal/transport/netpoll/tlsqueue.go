@@ -2,6 +2,7 @@ package netpoll
 
 import (
 	"context"
+	"errors"
 	"net"
 	"time"
 
@@ -19,6 +20,32 @@ func (p *Poller) CPUSlots() *fairshare.Semaphore { return p.cpuSlots }
 // Handshakes returns the numbers of completed full and resumed TLS handshakes.
 func (p *Poller) Handshakes() (full, resumed uint64) {
 	return p.fullHandshakes.Load(), p.resumedHandshakes.Load()
+}
+
+// AbandonedHandshakes returns the number of connections that closed while their TLS handshake was
+// queued. No CPU time was spent on those handshakes.
+func (p *Poller) AbandonedHandshakes() uint64 { return p.abandonedHandshakes.Load() }
+
+// queuedConnBytes is the memory of a queued connection, without its buffered input.
+const queuedConnBytes = 1000
+
+// enqueueHandshake starts the handshake as soon as a slot is free. Until then, the connection has
+// no goroutine and no state in crypto/tls. The caller must not hold mu.
+func (tl *tlsLayer) enqueueHandshake(h *tlsHandshakeState, buffered int) {
+	h.waiter = tl.c.loop.poller.cpuSlots.Enqueue(h.from, fairshare.Starting, queuedConnBytes+buffered, func(slot fairshare.Slot, err error) {
+		// The goroutines keep this callback from locking another connection while its caller
+		// holds a lock. A handshake ends at the latest when the loop releases the connection.
+		if err != nil {
+			go tl.finishHandshake(h, err) // exits at once
+		} else {
+			go tl.handshake(h, slot) // exits when the handshake ends
+		}
+	})
+}
+
+// endWait records that the handshake is no longer queued. The caller must hold tlsLayer.mu.
+func (h *tlsHandshakeState) endWait() {
+	h.queued, h.queuedSince = h.queued+time.Since(h.queuedSince), time.Time{}
 }
 
 // awaitHandshakeInput blocks until a complete record is buffered and the handshake holds a slot. It
@@ -47,11 +74,12 @@ func (s *tlsSocket) awaitHandshakeInput() error {
 	s.mu.Unlock()
 	slot, err := s.c.loop.poller.cpuSlots.Acquire(ctx, h.from, h.phase)
 	s.mu.Lock()
-	h.slot, h.queued, h.queuedSince = slot, h.queued+time.Since(h.queuedSince), time.Time{}
-	if err != nil {
+	h.slot = slot
+	h.endWait()
+	if errors.Is(err, context.Canceled) {
 		return net.ErrClosed
 	}
-	return nil
+	return err
 }
 
 // extendDeadline postpones the connect timeout by the time that handshake h has been queued, and
