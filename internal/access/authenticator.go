@@ -42,7 +42,8 @@ type LoginOptions struct {
 	// CertificateUser selects the field of a client certificate that holds the username:
 	// common_name, dns, email or uri. If it is empty, certificates do not authenticate clients.
 	CertificateUser string
-	Revoked         string // path of a file with certificate revocation lists; "" for none
+	Revoked         string   // path of a file with certificate revocation lists; "" for none
+	ClientCAs       []string // paths of the PEM files with the CAs that sign those lists
 	Token           JWTOptions
 	Callout         HTTPAuthOptions
 	// Order lists the authentication methods in the order in which they are tried. The names are
@@ -129,7 +130,7 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 		return err
 	}
 	w := &loginMethods{o: o}
-	if w.revoked, err = readRevoked(o.Revoked, aut.log); err != nil {
+	if w.revoked, err = readRevoked(o.Revoked, o.ClientCAs, aut.log); err != nil {
 		return err
 	}
 	old := aut.current.Load()
@@ -203,6 +204,9 @@ func (aut *Authenticator) hasUsers() bool {
 
 // HasLoginMethods reports whether at least one authentication method is configured.
 func (aut *Authenticator) HasLoginMethods() bool { return len(aut.current.Load().methods) > 0 }
+
+// HasRevocationList reports whether a file with revocation lists is configured.
+func (aut *Authenticator) HasRevocationList() bool { return aut.current.Load().o.Revoked != "" }
 
 // AccessSummary returns a short description of which clients may connect, for logs and the startup
 // banner.

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // JWTOptions configure authentication with JSON Web Tokens. The zero value disables it.
@@ -35,7 +36,12 @@ type JWTOptions struct {
 
 	// UserClaim, ClientClaim and GroupsClaim name the claims that hold the username, the required
 	// client ID and the user's groups. If ClientClaim is empty, any client ID is allowed.
+	// UserClaim may list alternatives, separated by commas.
 	UserClaim, ClientClaim, GroupsClaim string
+
+	// DeviceClaim, if not empty, names the claim that must hold the client ID in a token without a
+	// username. The username is then devicePrefix followed by the client ID.
+	DeviceClaim string
 
 	// MatchUser rejects a client whose username differs from the claim named by UserClaim.
 	MatchUser bool
@@ -219,13 +225,13 @@ func (j *jwtAuth) authenticate(ctx context.Context, p *ClientIdentity, password 
 		return j.rejectToken(p, err.Error())
 	}
 	until, _ := claims.GetExpirationTime()
-	user := stringClaim(claims[j.o.UserClaim])
+	user, problem := j.identifyUser(claims, p.ClientID)
 	client := stringClaim(claims[j.o.ClientClaim])
 	switch {
 	case until != nil && !until.After(time.Now()):
 		return j.rejectToken(p, "token is expired")
 	case user == "":
-		return j.rejectToken(p, "claim "+j.o.UserClaim+" is missing or not a string")
+		return j.rejectToken(p, problem)
 	case j.o.ClientClaim != "" && client != p.ClientID:
 		return j.rejectToken(p, "claim "+j.o.ClientClaim+" does not match the client ID")
 	case j.o.MatchUser && p.User != user:
@@ -249,11 +255,44 @@ func (j *jwtAuth) authenticate(ctx context.Context, p *ClientIdentity, password 
 	return allow, nil
 }
 
-// rejectToken logs why a token is rejected and returns deny. The client is not told the cause. The
-// username is not logged, because it may be the token.
+// devicePrefix keeps a device that is identified by its client ID from getting the rights of a user
+// with that name.
+const devicePrefix = "device:"
+
+// identifyUser returns the username for a token, or "" and the reason why it has none.
+func (j *jwtAuth) identifyUser(claims jwt.MapClaims, clientID string) (user, problem string) {
+	for name := range strings.SplitSeq(j.o.UserClaim, ",") {
+		if user = stringClaim(claims[strings.TrimSpace(name)]); user != "" {
+			return user, ""
+		}
+	}
+	switch device := stringClaim(claims[j.o.DeviceClaim]); {
+	case j.o.DeviceClaim == "" || j.o.MatchUser || device == "":
+		return "", "claim " + j.o.UserClaim + " is missing or not a string; see access.jwt.user_claim and access.jwt.device_claim"
+	case device != clientID:
+		return "", "claim " + j.o.DeviceClaim + " does not match the client ID"
+	}
+	return devicePrefix + clientID, ""
+}
+
+// A RefusalError refuses a client for a cause that only operators may see.
+type RefusalError struct {
+	Public *mqtt.Error // sent to the client
+	Cause  string      // for logs and millrace explain
+}
+
+func (e *RefusalError) Error() string { return e.Cause }
+
+// Unwrap returns the error for the client.
+func (e *RefusalError) Unwrap() error { return e.Public }
+
+var errBadToken = &mqtt.Error{Code: mqtt.BadUserNameOrPassword, Reason: "the token was rejected"}
+
+// rejectToken logs why a token is rejected and returns a RefusalError. The client is not told the
+// cause. The username is not logged, because it may be the token.
 func (j *jwtAuth) rejectToken(p *ClientIdentity, cause string) (loginVerdict, error) {
 	j.log.Info("JWT rejected", "listener", p.Listener, "peer", p.Remote, "client", p.ClientID, "detail", cause)
-	return deny, nil
+	return deny, &RefusalError{errBadToken, "JWT rejected: " + cause}
 }
 
 // stringClaim returns the claim if it is a string, and "" otherwise.

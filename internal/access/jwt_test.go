@@ -10,6 +10,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -60,8 +61,8 @@ func TestExpiredTokenIsLogged(t *testing.T) {
 		log.Reset()
 		token := signed(t, jwt.SigningMethodHS256, []byte(secret), "", jwt.MapClaims{"sub": "anna", "exp": time.Now().Add(-age).Unix()})
 		err := l.Login(t.Context(), &ClientIdentity{User: token, Remote: outside}, nil)
-		if err == nil || err.Error() != errBadCredentials.Error() {
-			t.Errorf("expired for %v: got %v, want %v", age, err, errBadCredentials)
+		if public, _ := errors.AsType[*mqtt.Error](err); public != errBadToken || !strings.Contains(err.Error(), "token is expired") {
+			t.Errorf("expired for %v: got %v, want %v for the client and the cause for operators", age, err, errBadToken)
 		}
 		if got := log.String(); !strings.Contains(got, "token is expired") || strings.Contains(got, token) {
 			t.Errorf("expired for %v: log is %q, want the cause without the token", age, got)
@@ -231,6 +232,33 @@ func TestTokenMustMatchUserName(t *testing.T) {
 		err := l.Login(t.Context(), &ClientIdentity{User: user, Remote: outside}, []byte(token))
 		if (err == nil) != (user == "anna") {
 			t.Errorf("user %q: %v", user, err)
+		}
+	}
+}
+
+// A token without a username identifies a device. It is bound to its client ID, and never gets the
+// rights of a user with that name.
+func TestTokenIdentifiesDevice(t *testing.T) {
+	const secret = "a secret that is long enough for it"
+	o := tokenOptions(JWTOptions{Secret: secret, DeviceClaim: "clientid"})
+	o.Token.UserClaim = "sub, username"
+	l := open(t, o)
+	for _, c := range []struct {
+		claims      jwt.MapClaims
+		user, cause string
+	}{
+		{jwt.MapClaims{"sub": "anna", "username": "bert"}, "anna", ""},
+		{jwt.MapClaims{"username": "bert"}, "bert", ""},
+		{jwt.MapClaims{"clientid": "d1"}, "device:d1", ""},
+		{jwt.MapClaims{"clientid": "d2"}, "", "claim clientid does not match the client ID"},
+		{jwt.MapClaims{}, "", "is missing"},
+	} {
+		p := &ClientIdentity{User: "admin", ClientID: "d1", Remote: outside}
+		err := l.Login(t.Context(), p, []byte(signed(t, jwt.SigningMethodHS256, []byte(secret), "", c.claims)))
+		if c.cause == "" && (err != nil || p.User != c.user) {
+			t.Errorf("%v: user %q, error %v; want user %q", c.claims, p.User, err, c.user)
+		} else if c.cause != "" && (codeOf(err) != mqtt.BadUserNameOrPassword || !strings.Contains(err.Error(), c.cause)) {
+			t.Errorf("%v: error %v, want %q", c.claims, err, c.cause)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -218,8 +219,6 @@ func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok b
 	return wait, true
 }
 
-var errConnections = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "too many connections"}
-
 // AddConnection counts a new connection against the client's quota. It returns nil if no quota
 // applies, and an *mqtt.Error if a connection limit is reached. The caller must call Release when
 // the connection closes.
@@ -234,7 +233,7 @@ func (q *Quotas) AddConnection(p *ClientIdentity, now int64) (*ConnectionQuota, 
 	for _, a := range s.accounts {
 		if a.Connections > 0 && a.connections >= a.Connections {
 			s.hits[Connections].Add(1)
-			return nil, errConnections
+			return nil, &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("too many connections (max_connections of quotas.%s is %d)", one.Name, a.Connections)}
 		}
 	}
 	s.count(1)

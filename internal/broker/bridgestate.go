@@ -46,7 +46,7 @@ func (c *Connection) checkWill(p *mqtt.Connect) error {
 	err := topic.ValidateName(name, c.b.limits.Load().MaxTopicLevels)
 	switch {
 	case err != nil:
-		return c.invalidWillError("the will topic has too many levels")
+		return c.invalidWillError("invalid will topic: " + c.b.limits.Load().DescribeTopicError(err))
 	case bytes.HasPrefix(name, queuePrefix):
 		return c.invalidWillError("a will message cannot be published directly to a queue: use a topic that the queue captures")
 	case bytes.HasPrefix(name, sysPrefix):

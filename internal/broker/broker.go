@@ -86,6 +86,9 @@ type Options struct {
 	// ServerReference is the server that clients are redirected to when the node shuts down. It may
 	// be empty.
 	ServerReference string
+	// OutageReasonCodes sends a reason code to clients that are disconnected by a shutdown or a
+	// failover, instead of only closing the connection.
+	OutageReasonCodes bool
 	// RefusalDelay is the maximum time by which the response to a repeatedly refused client is
 	// delayed; 0 disables the delay.
 	RefusalDelay time.Duration
@@ -168,6 +171,10 @@ type Broker struct {
 	}
 	stop    chan struct{}
 	running sync.WaitGroup
+
+	queueSubscriptions atomic.Int64 // subscriptions that are not in the router
+	// relayed counts the connections whose socket is on another node. They are part of connections.
+	relayed atomic.Int64
 }
 
 // New returns a broker that runs on the event loops of poller. Call Start to start its background

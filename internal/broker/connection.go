@@ -182,12 +182,15 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 // the first packet is not a CONNECT or if the packet is too large.
 func (c *Connection) checkHeader(h mqtt.Header) error {
 	var limit uint32
+	setting := "limits.max_packet_size"
 	switch c.state {
 	case connLive:
 		limit = c.client.sess.Limits().MaxPacketSize // the limit announced in CONNACK
 	case connNew, connAuth:
 		now := c.b.limits.Load()
-		limit = min(now.Session.MaxPacketSize, now.MaxConnectSize)
+		if limit = now.Session.MaxPacketSize; now.MaxConnectSize < limit {
+			limit, setting = now.MaxConnectSize, "limits.max_connect_size"
+		}
 	default:
 		limit = c.b.limits.Load().Session.MaxPacketSize
 	}
@@ -198,7 +201,7 @@ func (c *Connection) checkHeader(h mqtt.Header) error {
 		}
 	}
 	if uint64(h.Size)+uint64(h.Remaining) > uint64(limit) {
-		return &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: fmt.Sprintf("packet size of %d bytes exceeds the maximum of %d", h.Len(), limit)}
+		return &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: nameSetting(fmt.Sprintf("packet size of %d bytes exceeds the maximum", h.Len()), setting, limit)}
 	}
 	return nil
 }
@@ -273,7 +276,7 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 	if c.state == connClosing {
 		return
 	}
-	if c.state == connLive && c.version == mqtt.V5 {
+	if c.state == connLive && c.version == mqtt.V5 && !c.hidesReason(code) {
 		c.sendDisconnect(w, code, reason, server)
 	}
 	c.flushAcks(w)
@@ -282,6 +285,15 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 		c.end = session.CauseOf(code)
 	}
 	c.conn.Close(w.turn)
+}
+
+// hidesReason reports whether the connection closes without a DISCONNECT for a reason code. That
+// applies to a shutdown and to a publish with an unknown outcome, after which the client must
+// return. libmosquitto 2.0.11 never reconnects after a DISCONNECT from the server. A connector
+// does, and needs the code to tell an outage from a bad message.
+func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
+	isOutage := code == mqtt.ServerShuttingDown || code == mqtt.ImplementationSpecificError
+	return isOutage && !c.b.o.OutageReasonCodes && (c.rare == nil || !c.rare.connector)
 }
 
 func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) {
@@ -488,7 +500,9 @@ func (c *Connection) keepAliveTimeout() int64 { return int64(c.keepAlive()) * 15
 // Closed is called when the connection has been closed by either side. It detaches the client.
 func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	w := c.b.worker(t)
-	c.b.connections.Add(-1)
+	if c.b.connections.Add(-1); c.conn.Multiplexed() {
+		c.b.relayed.Add(-1)
+	}
 	if c.state == connLive && err != nil && !errors.Is(err, io.EOF) {
 		c.Log(slog.LevelDebug, "connection lost", "error", err)
 	}

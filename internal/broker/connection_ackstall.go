@@ -52,7 +52,7 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 		c.recordRefusal(w, NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
 	}
 	if ends {
-		c.closeWithReason(w, mqtt.QuotaExceeded, "no acknowledgement received for "+most.String()+" while messages are queued", "")
+		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("no acknowledgement received in time while messages are queued", "limits.ack_timeout", most), "")
 	}
 	return ends
 }

@@ -39,7 +39,7 @@ func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 		pending.assigned = newClientID()
 	}
 	if most := w.b.limits.Load().MaxClientID; most > 0 && len(p.ClientID) > most {
-		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is too long"}
+		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: nameSetting("the client identifier is too long", "limits.max_client_id", most)}
 	}
 	if reserved := w.b.o.IsReservedClientID; reserved != nil && reserved(c.listener, p.ClientID) {
 		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is reserved for the server's own clients; use another one"}

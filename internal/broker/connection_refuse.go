@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -60,10 +61,10 @@ func (c *Connection) clientID() string {
 // because the client has been refused repeatedly.
 func (c *Connection) rejectPacket(w *Worker, err error, h mqtt.Header, b []byte) error {
 	w.Count(ProtocolErrors, 1)
-	code, reason := codeAndReason(err)
+	code, reason := c.explainError(err)
 	about := []any{"detail", reason}
 	if h.Type == mqtt.PUBLISH {
-		about = append(about, "topic", string(topicOf(h, b)), "size", h.Len(), "limit", c.b.limits.Load().Session.MaxPacketSize)
+		about = append(about, "topic", string(topicOf(h, b)), "size", h.Len())
 	}
 	wait := c.recordRefusal(w, "connection refused", c.clientID(), code, true, about...)
 	if wait == 0 {
@@ -113,7 +114,11 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 		c.refuseReattach(w, string(p.ClientID), err)
 		return
 	}
-	code, reason := codeAndReason(err)
+	code, reason := c.explainError(err)
+	detail := reason
+	if refusal, ok := errors.AsType[*access.RefusalError](err); ok {
+		detail = refusal.Cause
+	}
 	_, later := errors.AsType[*authUnavailableError](err)
 	w.Count(ConnectsRefused, 1)
 	w.Count(connectRefusalCounter(code, !later), 1)
@@ -123,12 +128,12 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 			id = assignedPrefix
 		}
 	}
-	wait := c.recordRefusal(w, "connect refused", id, code, true, "detail", reason)
+	wait := c.recordRefusal(w, "connect refused", id, code, true, "detail", detail)
 	if p == nil {
 		reason = "" // the client's Maximum Packet Size is unknown
 	}
 	ack, ok := refusalConnack(c.version, code, reason)
-	ok = ok && !later
+	ok = ok && !later && (code != mqtt.ServerShuttingDown || c.b.o.OutageReasonCodes)
 	if r, moved := errors.AsType[*session.Redirect](err); moved {
 		ack, ok = redirectConnack(c.version, r)
 	}

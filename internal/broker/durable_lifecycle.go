@@ -12,8 +12,8 @@ import (
 // storeConnect stores the session of an accepted connection if it has an expiry interval. If the
 // session is new, it is created in the given shard. token is the result of newToken.
 //
-// In a cluster, the CONNACK is delayed until a quorum has the session and its will, because this
-// node may have lost the shard without noticing, or may crash. The caller must hold c.mu.
+// The CONNACK is delayed until the session and its will are committed, because this node may crash,
+// or may have lost the shard without noticing. The caller must hold c.mu.
 func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64) {
 	if w.b.sessions == nil || expiry == 0 {
 		return
@@ -21,15 +21,12 @@ func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint3
 	if c.durable == nil {
 		c.makeDurable(w.b, owned, owned.NewSession())
 	}
-	c.durable.token = token
-	if d := c.durable; d.shard.Shared() {
-		head := d.head()
-		d.gen = d.shard.Head(sessionstore.CommitWaiters{First: d}, d.sid, &head)
-		c.activeConn.conn.Cork()
-		d.runAfterCommit(afterCommitAction{kind: actConnack, number: token})
-	} else {
-		d.storeHead()
-	}
+	d := c.durable
+	d.token = token
+	head := d.head()
+	d.gen = d.shard.Head(sessionstore.CommitWaiters{First: d}, d.sid, &head)
+	c.activeConn.conn.Cork()
+	d.runAfterCommit(afterCommitAction{kind: actConnack, number: token})
 	w.MarkDirty()
 }
 

@@ -65,7 +65,7 @@ func TestRepeatedRefusalsAreCountedAndDelayed(t *testing.T) {
 	if len(named) != 2 || !strings.Contains(named[1], "times=10") {
 		t.Fatalf("12 refusals are in the log as %q", named)
 	}
-	for _, want := range []string{"client=camera", "topic=camera/front", "size=2018", "limit=1000", `reason="Packet too large"`} {
+	for _, want := range []string{"client=camera", "topic=camera/front", "size=2018", "limits.max_packet_size is 1000", `reason="Packet too large"`} {
 		if !strings.Contains(named[0], want) {
 			t.Errorf("no %s in %q", want, named[0])
 		}

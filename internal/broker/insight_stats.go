@@ -89,7 +89,7 @@ func connectRefusalCounter(code mqtt.ReasonCode, answered bool) Counter {
 // Gauges holds the broker's current numbers of connections, sessions, subscriptions and retained
 // messages.
 type Gauges struct {
-	Connections      uint64 // including connections that have not sent CONNECT yet
+	Connections      uint64 // sockets on this node, including those that have not sent CONNECT yet
 	Clients          uint64 // connected clients
 	Sessions         uint64 // sessions of both connected and offline clients
 	Subscriptions    uint64
@@ -101,17 +101,17 @@ type Gauges struct {
 // consistent snapshot.
 func (b *Broker) State() Gauges {
 	return Gauges{
-		Connections:      uint64(max(0, b.connections.Load())),
+		Connections:      uint64(max(0, b.connections.Load()-b.relayed.Load())),
 		Clients:          uint64(max(0, b.connected.Load())),
 		Sessions:         uint64(b.clients.count()),
-		Subscriptions:    uint64(b.router.Counts().Subscriptions),
+		Subscriptions:    uint64(b.router.Counts().Subscriptions) + uint64(max(0, b.queueSubscriptions.Load())),
 		RetainedMessages: uint64(max(0, b.retained.Len())),
 		RetainedBytes:    uint64(max(0, b.retained.Bytes())),
 	}
 }
 
-// Connected returns the number of open connections and of connected clients. It costs only two
+// Connected returns the number of open connections and of connected clients. It costs only three
 // atomic loads.
 func (b *Broker) Connected() (connections, clients int64) {
-	return max(0, b.connections.Load()), max(0, b.connected.Load())
+	return max(0, b.connections.Load()-b.relayed.Load()), max(0, b.connected.Load())
 }

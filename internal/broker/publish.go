@@ -47,7 +47,7 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 		return c.acknowledge(w, packet, in.Ticket, session.PublishAck{Code: in.Refuse})
 	}
 	if err := topic.ValidateName(packet.Topic, w.b.limits.Load().MaxTopicLevels); err != nil {
-		return &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: err.Error()}
+		return &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: w.b.limits.Load().DescribeTopicError(err)}
 	}
 	if err := c.authorizePublish(packet); err != nil {
 		return c.rejectPublish(w, packet, in.Ticket, err)

@@ -367,6 +367,7 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 		c.SetRemote(peer.Remote)
 	}
 	b.connections.Add(1)
+	b.relayed.Add(1)
 	c.Pause()
 	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
 		l.do(func(t *netpoll.Turn) { l.resumeForwarded(t, pending, here, v.Confirms) })

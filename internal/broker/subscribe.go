@@ -2,7 +2,6 @@ package broker
 
 import (
 	"cmp"
-	"log/slog"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/history"
@@ -27,7 +26,6 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	ack := &w.suback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
 	var ofQueues []int // indexes of the filters that refer to queues
-	beyond := 0
 	for i := range p.Subscriptions {
 		if f := p.Subscriptions[i].Filter; w.queues != nil && len(f) > 0 && f[0] == '$' && w.b.queues.Has(string(f)) {
 			ofQueues = append(ofQueues, i)
@@ -38,17 +36,10 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		if err != nil {
 			return err
 		}
-		if code == mqtt.QuotaExceeded {
-			beyond++
-		}
 		if code.IsError() && c.version != mqtt.V5 {
 			code = mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
 		}
 		ack.Codes = append(ack.Codes, code)
-	}
-	if beyond > 0 {
-		c.Log(slog.LevelInfo, "subscriptions refused: a subscription limit was reached, or memory or disk space is low; "+
-			"see limits.max_subscriptions, max_subscription_bytes, max_groups_per_filter, max_filter_forms and quotas.*.client.max_subscriptions", "filters", beyond)
 	}
 	if ofQueues != nil {
 		w.queues.Subscribe(c, p, ofQueues, slices.Clone(ack.Codes))
@@ -107,19 +98,23 @@ func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserPrope
 	if w.b.memoryPressure.Load() && client.sess.FilterBytes() > minReclaimBytes {
 		client.mu.Unlock()
 		w.Count(ReclaimedFilters, 1)
-		return mqtt.QuotaExceeded, nil
+		return c.RefuseFilter(w, s, &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: nameSetting(errLowMemory.Reason, "node.memory_limit", w.b.o.MemoryLimit)}), nil
 	}
 	if w.lacksSpaceForFilter(client, s.Filter) {
 		client.mu.Unlock()
-		return errLowDisk.Code, nil
+		return c.RefuseFilter(w, s, errLowDisk), nil
 	}
 	w.deliverBroadcasts(client)
 	code, old, err := client.sess.Subscribe(s)
 	if err == nil && !code.IsError() {
 		client.beginSubscription(w, s, old)
+	} else if err == nil {
+		refusal := client.ExplainSubscribeRefusal(w, s, code)
+		client.mu.Unlock()
+		return c.RefuseFilter(w, s, refusal), nil
 	}
 	client.mu.Unlock()
-	if err != nil || code.IsError() {
+	if err != nil {
 		return code, err
 	}
 	w.Count(Subscribes, 1)
@@ -149,6 +144,9 @@ func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	}
 	c.RecordSubscribe(w, s, r.bookmark())
 }
+
+// CountQueueSubscription counts a new subscription to a queue, which the session has accepted.
+func (w *Worker) CountQueueSubscription() { w.b.queueSubscriptions.Add(1) }
 
 // RefuseFilter logs and records a rejected filter, and returns its SUBACK reason code.
 func (c *Connection) RefuseFilter(w *Worker, s *subscription, err error) mqtt.ReasonCode {
@@ -183,7 +181,7 @@ func (c *Connection) checkFilter(filter string) (group, rest string, err error) 
 		err = topic.ValidateFilter([]byte(rest), c.b.limits.Load().MaxTopicLevels)
 	}
 	if err != nil {
-		return "", "", &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: err.Error()}
+		return "", "", &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: c.b.limits.Load().DescribeTopicError(err)}
 	}
 	return group, rest, nil
 }
@@ -191,6 +189,10 @@ func (c *Connection) checkFilter(filter string) (group, rest string, err error) 
 // addRoute adds a subscription to the router and announces it to the peers. The caller must hold
 // the client's mutex, which keeps the router and the session consistent.
 func (b *Broker) addRoute(s *subscription) {
+	if leaseSourceOf(s) != nil {
+		b.queueSubscriptions.Add(1) // queue subscriptions are not in the router
+		return
+	}
 	if from, ok := sharedSource(s); ok {
 		b.router.SubscribeShared(from.group, from.filter, s)
 	} else {
@@ -233,7 +235,8 @@ func (b *Broker) updatePeerInterest(s *subscription, shard uint8, by int) {
 // caller must hold the client's mutex.
 func (b *Broker) removeRoute(s *subscription) {
 	if leaseSourceOf(s) != nil {
-		return // queue subscriptions are not in the router
+		b.queueSubscriptions.Add(-1)
+		return
 	}
 	found := false
 	if from, ok := sharedSource(s); ok {
@@ -303,9 +306,8 @@ func (c *Connection) unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
 	lessor := leaseSourceOf(s)
 	if lessor != nil {
 		left = lessor.Unsubscribe()
-	} else {
-		w.b.removeRoute(s)
 	}
+	w.b.removeRoute(s)
 	client.mu.Unlock()
 	if lessor != nil {
 		left.Source.(RequeueTarget).Return(w, &left)

@@ -31,7 +31,8 @@ type Access struct {
 
 	// File with certificate revocation lists (CRLs), in PEM or DER format. Clients with a revoked
 	// certificate are refused. The file is reloaded on SIGHUP, which also disconnects clients whose
-	// certificate has been revoked.
+	// certificate has been revoked. The signature of a list is verified if its CA's certificate is
+	// in a listener's client_ca file or in this file.
 	CRL string `yaml:"crl" reload:"yes"`
 
 	// JSON Web Token (JWT) authentication. Clients send the token as their password or user name.
@@ -61,7 +62,8 @@ type JWT struct {
 	// Required audience (aud claim) of a token. Empty: any audience.
 	Audience string `yaml:"audience" reload:"yes"`
 
-	// JWT claim that contains the user name.
+	// JWT claim that contains the user name, or several separated by commas. The first one that a
+	// token has is used.
 	UserClaim string `yaml:"user_claim" reload:"yes"`
 
 	// Whether the user name in CONNECT must equal the value of user_claim. If false, the claim
@@ -71,6 +73,11 @@ type JWT struct {
 	// JWT claim that contains the only client ID that may use the token. Empty: any client ID may
 	// use it.
 	ClientClaim string `yaml:"client_claim" reload:"yes"`
+
+	// JWT claim that identifies a device if its token lacks user_claim. The client ID must equal
+	// the claim's value, and the user name is "device:" followed by that value. It has no effect
+	// with match_user. Empty: tokens without user_claim are refused.
+	DeviceClaim string `yaml:"device_claim" reload:"yes"`
 
 	// JWT claim that contains the user's groups, as a list or a space-separated string. Members of
 	// the group superuser bypass all ACL rules.

@@ -18,10 +18,14 @@ import (
 // brokerConnection is an MQTT client connection to a broker. It is used both for sending and for
 // receiving messages.
 type brokerConnection struct {
-	conn           net.Conn
-	r              *bufio.Reader
-	version        mqtt.Version
-	resumed        bool          // the broker resumed an existing session
+	conn    net.Conn
+	r       *bufio.Reader
+	version mqtt.Version
+	resumed bool // the broker resumed an existing session
+	// grantedExpiry is the session expiry interval in seconds if the broker shortened it, or -1.
+	grantedExpiry int64
+	// hidesRetain is set if the broker clears the retain flag of live messages, as MQTT 3.1.1 does.
+	hidesRetain    bool
 	maxPacketSize  int           // largest packet that the broker accepts, in bytes
 	receiveMaximum int           // maximum number of unacknowledged messages
 	qos            byte          // highest QoS that the broker supports
@@ -51,6 +55,10 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 	l := &brokerConnection{
 		conn: conn, r: r, version: o.Version, resumed: ack.SessionPresent, maxPacketSize: 1 << 30, receiveMaximum: 65535, qos: 2, keepAlive: o.KeepAlive, timeout: o.Timeout, wrote: time.Now(),
 	}
+	if l.grantedExpiry = -1; p.Has.Contains(mqtt.PropSessionExpiry) && p.SessionExpiry < o.Properties.SessionExpiry {
+		l.grantedExpiry = int64(p.SessionExpiry)
+	}
+	l.hidesRetain = o.Version != mqtt.V5 && !o.Bridge
 	if p.Has.Contains(mqtt.PropReceiveMaximum) {
 		l.receiveMaximum = int(p.ReceiveMaximum)
 	}
@@ -76,10 +84,7 @@ func (c *connector) addIdentity(o *client.Options) {
 // dial connects to the remote broker. The caller sets the client ID and session options in o, and
 // dial fills in the rest from the connector's settings.
 func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConnection, err error) {
-	o.URL, o.Username, o.KeepAlive, o.Timeout, o.Version = c.o.URL, c.o.Username, keepAlive, c.o.Timeout, mqtt.V5
-	if c.o.Version == "3.1.1" {
-		o.Version = mqtt.V311
-	}
+	o.URL, o.Username, o.KeepAlive, o.Timeout = c.o.URL, c.o.Username, keepAlive, c.o.Timeout
 	c.addIdentity(o)
 	if o.TLS, err = c.tlsConfig(); err != nil {
 		return nil, err
@@ -91,11 +96,7 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConne
 		}
 		o.Password = []byte(password)
 	}
-	l, p, err := openConnection(ctx, o)
-	if err != nil && c.o.Version == "5" && isMQTT5Unsupported(err) {
-		o.Version = mqtt.V311
-		l, p, err = openConnection(ctx, o)
-	}
+	l, p, err := c.negotiateVersion(ctx, o)
 	if err != nil {
 		return nil, err
 	}
@@ -118,25 +119,10 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConne
 	return l, nil
 }
 
-// isMQTT5Unsupported reports whether a connect error shows that the broker lacks MQTT 5.0: it
-// refused the protocol version or replied in MQTT 3.1.1 format. A closed connection does not count,
-// because the broker may be starting or the network may be unreliable. Falling back to 3.1.1 in
-// that case would switch the protocol version of an existing session, which can make RabbitMQ 4.2
-// lose its subscriptions.
-func isMQTT5Unsupported(err error) bool {
-	if refused, ok := errors.AsType[*client.ConnectRefusedError](err); ok {
-		return refused.Connack.Code == mqtt.UnsupportedProtocolVersion
-	}
-	_, network := errors.AsType[*net.OpError](err)
-	return !network && !isEOF(err) && !errors.Is(err, client.ErrTLS) && !errors.Is(err, context.DeadlineExceeded)
-}
-
-func isEOF(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) }
-
 // tryBroker opens a test connection and returns a description of the remote broker's capabilities.
 func (c *connector) tryBroker(ctx context.Context) (string, error) {
-	l, err := c.dial(ctx, &client.Options{ClientID: c.receiverID() + "-try", CleanStart: true})
-	if isEOF(err) && c.o.Version == "5" {
+	l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
+	if isClosedByPeer(err) && c.o.Version == "5" {
 		err = fmt.Errorf("%w: the remote broker closed the connection; if it supports only MQTT 3.1.1, set version: 3.1.1", err)
 	}
 	if err != nil {
@@ -149,7 +135,9 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 	if l.maxPacketSize < 1<<30 {
 		says += fmt.Sprintf(", packets up to %d bytes", l.maxPacketSize)
 	}
-	l.disconnect()
+	if l.disconnect(); len(c.in) > 0 || c.o.ExactlyOnce {
+		says += c.trySession(ctx)
+	}
 	return says, nil
 }
 
@@ -177,11 +165,20 @@ func (c *brokerConnection) flush() error {
 }
 
 // disconnect sends DISCONNECT and closes the connection. It takes at most one second.
-func (c *brokerConnection) disconnect() {
+func (c *brokerConnection) disconnect() { c.disconnectWith(new(mqtt.Disconnect)) }
+
+// endSession is like disconnect, and makes an MQTT 5.0 broker delete the session.
+func (c *brokerConnection) endSession() {
+	var d mqtt.Disconnect
+	d.Properties.Has = d.Properties.Has.With(mqtt.PropSessionExpiry)
+	c.disconnectWith(&d)
+}
+
+func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) {
 	timer := time.AfterFunc(time.Second, func() { _ = c.conn.Close() })
 	defer timer.Stop()
 	c.writing.Lock()
-	c.buf = new(mqtt.Disconnect).Append(c.buf, c.version)
+	c.buf = d.Append(c.buf, c.version)
 	_ = c.write() // the connection may already be broken
 	c.writing.Unlock()
 	_ = c.conn.Close()

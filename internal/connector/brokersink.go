@@ -3,7 +3,6 @@ package connector
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 
@@ -37,8 +36,8 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		b.once = w.once.forNextConnection()
 		partition, group := w.status()
 		b.once.dropped, w.once = partition.Dropped+group.Expired, b.once
-		o.CleanStart = false
-		o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
+		w.hadSession = w.hadSession || group.Settled > 0
+		requestPersistentSession(&o)
 	}
 	made := useBatchedReads(&o)
 	var err error
@@ -50,7 +49,12 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		b.once = nil
 		c.downgradeToQoS1("the remote broker supports at most QoS 1")
 	}
-	w.once = b.once
+	if w.once = b.once; b.once != nil {
+		if c.warnAboutExpiry(b.brokerConnection); w.hadSession && !b.resumed {
+			c.reportMissingSession("exactly-once delivery is not guaranteed, and messages that were in flight may be duplicated")
+		}
+		w.hadSession = true
+	}
 	b.running.Go(b.read) // this goroutine and the two below exit when the connection closes
 	b.running.Go(func() { b.pingLoop(b.over) })
 	if b.once != nil {

@@ -203,6 +203,11 @@ type connector struct {
 
 	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
+	sessionsLost                 atomic.Int64 // see reportMissingSession
+	warnedExpiry                 atomic.Int64 // one more than the last value that warnAboutExpiry logged
+	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
+	// closesOnMQTT5 counts how often it closed an MQTT 5.0 connection just after accepting 3.1.1.
+	closesOnMQTT5 atomic.Int32
 	// rejections is the number of consecutive messages that the remote endpoint has rejected.
 	rejections atomic.Int64
 	// Time of the last dead letter, in nanoseconds since Start.
@@ -268,6 +273,8 @@ type ConnectorStatus struct {
 	Sent     int64
 	Received int64 // messages that this node received from the remote endpoint
 	SetAside int64 // number of messages that were dead-lettered, in either direction
+	// SessionsLost counts the connections on which the remote broker did not resume a session.
+	SessionsLost int64
 }
 
 // Connections returns the states of the outbound connections, followed by the inbound connection if
@@ -280,7 +287,7 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 }
 
 func (c *connector) status() ConnectorStatus {
-	s := ConnectorStatus{Name: c.Name, Address: c.address(), Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load()}
+	s := ConnectorStatus{Name: c.Name, Address: c.address(), Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
 	for _, from := range c.sources {
 		if all := from.workers.Load(); all != nil {
 			for _, w := range *all {

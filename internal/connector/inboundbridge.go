@@ -27,12 +27,13 @@ import (
 // can resume on this node or another.
 type inboundBridge struct {
 	connectionKeeper
-	local, remote *brokerConnection
-	handling      sync.Mutex // held while a packet from the remote broker is handled
-	subscribed    bool       // this node has subscribed in the current remote session
-	tenure        uint64     // value of Partition.Tenure at the last connect, to detect a failover
-	topic         []byte     // local topic of the current message
-	props         []byte     // properties of the current message
+	local, remote  *brokerConnection
+	handling       sync.Mutex      // held while a packet from the remote broker is handled
+	subscribed     bool            // this node has subscribed in the current remote session
+	tenure         uint64          // value of Partition.Tenure at the last connect, to detect a failover
+	topic          []byte          // local topic of the current message
+	props          []byte          // properties of the current message
+	retainedTopics map[string]bool // see isRetained
 
 	// After the local broker rejects a message, messages are published one at a time to identify
 	// the rejected one. serialRemaining is the number of messages still to publish that way, and
@@ -46,7 +47,7 @@ type inboundBridge struct {
 const serialMessageCount = 2 * maxWindow
 
 func (c *connector) newInboundBridge(p *queues.Partition) *inboundBridge {
-	return &inboundBridge{connectionKeeper: newConnectionKeeper(c, p, "inbound")}
+	return &inboundBridge{connectionKeeper: newConnectionKeeper(c, p, "inbound"), retainedTopics: map[string]bool{}}
 }
 
 // connect opens the local and the remote connection and relays packets until one of them ends.
@@ -96,18 +97,30 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 	if b.local, err = b.c.dialLocal(ctx, false); err != nil {
 		return err
 	}
-	o := client.Options{ClientID: b.c.receiverID()}
-	o.Properties.SessionExpiry, o.Properties.ReceiveMaximum = math.MaxUint32, uint16(min(b.local.receiveMaximum, maxWindow))
-	o.Properties.Has = o.Properties.Has.With(mqtt.PropSessionExpiry).With(mqtt.PropReceiveMaximum)
+	o := client.Options{ClientID: b.c.receiverID(), Bridge: true}
+	requestPersistentSession(&o)
+	o.Properties.ReceiveMaximum, o.Properties.Has = uint16(min(b.local.receiveMaximum, maxWindow)), o.Properties.Has.With(mqtt.PropReceiveMaximum)
+	// The local session exists only once the remote one does. It thus shows, even after a restart
+	// or a failover, that the remote broker should have a session.
+	hadSession := b.local.resumed
 	if b.remote, err = b.c.dial(ctx, &o); err != nil {
-		b.local.disconnect()
+		if hadSession {
+			b.local.disconnect()
+		} else {
+			b.local.endSession()
+		}
 		return err
+	}
+	if b.c.warnAboutExpiry(b.remote); hadSession && !b.remote.resumed {
+		b.c.reportMissingSession("messages that were published there while the connector was offline may be lost")
 	}
 	// If another node was the leader in the meantime, it may have changed the subscriptions, so
 	// subscribe again.
 	if tenure := b.p.Tenure(); tenure != b.tenure {
 		b.tenure, b.subscribed = tenure, false
 	}
+	// Subscribing again also fetches the retained messages that arrived without their flag.
+	b.subscribed = b.subscribed && !b.remote.hidesRetain
 	if !b.remote.resumed {
 		b.subscribed = false
 		b.local.disconnect()
@@ -271,7 +284,7 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 		return b.deadLetter(ctx, &p, newHopLimitError(hops))
 	}
 	b.props = message.AppendHop(b.props, b.remote.brokerID, p.Topic, b.topic, p.Payload)
-	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: p.Retain, PacketID: p.PacketID, Expiry: -1}
+	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: b.isRetained(&p), PacketID: p.PacketID, Expiry: -1}
 	if p.Properties.Has.Contains(mqtt.PropMessageExpiry) {
 		h.Expiry = int64(p.Properties.MessageExpiry)
 	}
@@ -282,6 +295,25 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 		return b.deadLetter(ctx, &p, errors.New("the message maps to a reserved local topic that starts with $"))
 	}
 	return b.publish(ctx, &p, h)
+}
+
+// maxRetainedTopics limits inboundBridge.retainedTopics. Beyond it, the bridge relies on the local
+// retained store alone.
+const maxRetainedTopics = 100_000
+
+// isRetained reports whether p must be retained on the local topic b.topic. If the remote broker
+// hides the retain flag of live messages, a topic that had a retained message is assumed to be
+// always retained. Otherwise the first value would be served forever.
+func (b *inboundBridge) isRetained(p *mqtt.Publish) bool {
+	if !b.remote.hidesRetain {
+		return p.Retain
+	}
+	known := b.retainedTopics[string(b.topic)]
+	retained := p.Retain || known || b.c.set.o.Retained.Has(string(b.topic))
+	if retained && !known && len(b.retainedTopics) < maxRetainedTopics {
+		b.retainedTopics[string(b.topic)] = true
+	}
+	return retained
 }
 
 // publish sends a message to the local broker. While messages are published one at a time, it also

@@ -105,10 +105,11 @@ type retryAfterError struct {
 // on the current connection.
 type partitionSender struct {
 	connectionKeeper
-	from     *sourceQueue
-	consumer *queues.Consumer
-	pace     *rate.Limiter
-	once     *exactlyOnceState // state of the last connection; nil unless it used QoS 2
+	from       *sourceQueue
+	consumer   *queues.Consumer
+	pace       *rate.Limiter
+	once       *exactlyOnceState // state of the last connection; nil unless it used QoS 2
+	hadSession bool              // the remote broker should have a persistent session for this sender
 
 	mu                sync.Mutex
 	ring              [maxWindow]*outgoingMessage // mu guards ring and the fields below

@@ -29,9 +29,14 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 		Token: access.JWTOptions{
 			Secret: t.Secret, Keys: t.Keys, Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
-			MatchUser: t.MatchUser,
+			MatchUser: t.MatchUser, DeviceClaim: t.DeviceClaim,
 		},
 		Callout: access.HTTPAuthOptions{URL: c.URL, Method: c.Method, Fields: c.Fields, Authorization: c.Authorization, Timeout: c.Timeout, CA: c.CA},
+	}
+	for _, l := range cfg.Listeners {
+		if l.TLS.ClientCA != "" {
+			o.ClientCAs = append(o.ClientCAs, l.TLS.ClientCA)
+		}
 	}
 	if a.CertificateUser != "none" {
 		o.CertificateUser = a.CertificateUser

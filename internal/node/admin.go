@@ -71,7 +71,7 @@ func (n *Node) startMonitor() *monitor.Monitor {
 func (n *Node) newMonitor() *monitor.Monitor {
 	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
-		Routing: n.routing, MemoryLimit: n.memory,
+		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load,
 	}
 	if past := n.history.Load(); past != nil {
 		parts.Recorder = past.Recorder

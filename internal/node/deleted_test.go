@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// start starts a node on a free port. If dir is empty, it uses a temporary data directory.
+// start starts a node on a free port. dir is its data directory.
 func start(t *testing.T, dir string, change func(*config.Config), opts ...Option) *Node {
 	t.Helper()
 	cfg := testConfig(dir)

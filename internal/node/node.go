@@ -164,6 +164,9 @@ type Node struct {
 	tracer       *telemetry.Tracer                      // nil if OpenTelemetry tracing is disabled
 	stop         sync.Once
 	stopErr      error
+
+	// staleCRL holds the error of the last reload if it failed while access.crl was set.
+	staleCRL atomic.Pointer[error]
 }
 
 // Start starts a node and returns once every listener accepts connections. It does not modify cfg.

@@ -36,6 +36,8 @@ func (n *Node) ReloadFiles() error {
 	}
 	if wrong == nil {
 		wrong = n.Reload(next)
+	} else {
+		n.recordAccessReload(nil, wrong)
 	}
 	for _, err := range splitErrors(wrong) {
 		n.log.Error("failed to reload settings, keeping the previous ones", "error", err)
@@ -64,13 +66,14 @@ func splitErrors(err error) []error {
 // unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
 	if err := cfg.Validate(); err != nil {
+		n.recordAccessReload(cfg, err)
 		return err
 	}
 	n.reload.Lock()
 	defer n.reload.Unlock()
 	now, taken, restart := n.config.Reloaded(cfg.Completed())
 	untold, err := n.reloadAccess(now)
-	if err != nil {
+	if n.recordAccessReload(cfg, err); err != nil {
 		return err
 	}
 	if slices.Contains(taken, "connectors") {
@@ -225,4 +228,14 @@ func (n *Node) applyAccessChanges() {
 	n.broker.RecheckRights()
 	n.applyClusterQuotas()
 	n.log.Info("users, ACL rules or quotas changed on another node", "clients", n.Admits())
+}
+
+// recordAccessReload records the result of a reload for the alarm about stale revocation lists. cfg
+// holds the new settings, and is nil if they could not be read.
+func (n *Node) recordAccessReload(cfg *config.Config, err error) {
+	if err == nil {
+		n.staleCRL.Store(nil)
+	} else if n.access.HasRevocationList() || cfg != nil && cfg.Access.CRL != "" {
+		n.staleCRL.Store(&err)
+	}
 }

@@ -32,6 +32,12 @@ func (l *lines) Write(b []byte) (int, error) {
 	return l.text.Write(b)
 }
 
+func (l *lines) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
 // A starting node restores every session and subscription, and logs the result.
 func TestManySessionsAreRestored(t *testing.T) {
 	many := tier.Choose(5_000, 100_000)

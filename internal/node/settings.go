@@ -32,6 +32,7 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 		MemoryInUse:       memory.InUse,
 		ResponseInfo:      cfg.MQTT.ResponseInformation,
 		ServerReference:   cfg.MQTT.ServerReference,
+		OutageReasonCodes: cfg.MQTT.OutageReasonCodes,
 		RefusalDelay:      cfg.Limits.RefusalDelay,
 		Access:            o.access,
 		Mechanisms:        o.mechanisms,

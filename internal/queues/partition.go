@@ -145,8 +145,8 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 	p.reportLosses()
 	p.setRoom(m.Applied(), m.Room())
 	wake := p.mu.dispatcher != nil && p.mu.used > 0
-	if p.mu.dispatcher != nil && !wake && p.mu.alarm == 0 && m.Settings().MaxAge > 0 {
-		p.setAlarm() // set a timer so that max_age removes messages even without consumers
+	if d := p.mu.dispatcher; d != nil && !wake && (p.mu.alarm == 0 && m.Settings().MaxAge > 0 || d.NeedsSweep()) {
+		p.setAlarm() // set a timer so that messages expire even without consumers
 	}
 	var settles []byte
 	if had != before {

@@ -180,30 +180,6 @@ func TestOutboundMessagesSurviveBadLink(t *testing.T) {
 	}
 }
 
-// The connector falls back to MQTT 3.1.1 only if the remote broker refuses MQTT 5.0, not when a
-// connection merely closes.
-func TestFallbackToMQTT311NeedsRefusal(t *testing.T) {
-	far, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer far.Close()
-	target.Start(t, target.Backends()[0], "connectors.far.url="+process.URL(far.Addr().String()), "connectors.far.in=a")
-	answers := []string{"", "", "\x20\x02\x00\x01", ""} // the third is Mosquitto 1.4's CONNACK
-	for i, want := range []byte{5, 5, 5, 4} {
-		conn, err := far.Accept()
-		if err != nil {
-			t.Fatal(err)
-		}
-		connect := make([]byte, 100)
-		if n, err := conn.Read(connect); err != nil || n < 9 || connect[8] != want {
-			t.Errorf("connection %d: %v, by version %d and not %d", i, err, connect[8], want)
-		}
-		_, _ = io.WriteString(conn, answers[i])
-		conn.Close()
-	}
-}
-
 // A message that the remote broker always rejects is dead-lettered with the reason, and does not
 // block later messages. An MQTT 3.1.1 broker rejects by closing the connection.
 func TestRejectedMessageIsDeadLettered(t *testing.T) {

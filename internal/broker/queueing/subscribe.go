@@ -68,7 +68,7 @@ func (w *worker) Subscribe(l *broker.Connection, packet *mqtt.Subscribe, at []in
 func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilter, props *mqtt.Properties) error {
 	_, rest, _, _ := topic.ParseShared(j.sub.Filter)
 	if err := topic.ValidateFilter([]byte(rest), w.Limits().MaxTopicLevels); err != nil {
-		return invalid(err.Error())
+		return invalid(w.Limits().DescribeTopicError(err))
 	}
 	if err := catalog.CheckName(j.f.name); err != nil {
 		return invalid("invalid queue name: use 1 to 128 characters from A-Z a-z 0-9 . _ -")
@@ -253,8 +253,14 @@ func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonC
 	}
 	j.sub.More = &session.RareSubOptions{Source: cs}
 	code, old, err := c.Session().Subscribe(j.sub)
+	if err == nil && !code.IsError() && old == nil {
+		w.CountQueueSubscription()
+	}
 	if err != nil || code.IsError() {
-		c.Unlock()
+		refusal := c.ExplainSubscribeRefusal(w.Worker, j.sub, code)
+		if c.Unlock(); err == nil {
+			l.RefuseFilter(w.Worker, j.sub, refusal)
+		}
 		if !same {
 			cs.member.Detach(false)
 		}

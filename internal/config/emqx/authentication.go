@@ -286,6 +286,7 @@ func (c *converter) translateClaims(path string) {
 		o.Take("")
 	}
 	var used []string
+	deviceClaim := "clientid"
 	for _, claim := range c.listKeys(path) {
 		o := c.find(path + "." + claim)
 		if name := c.find(path + "." + claim + ".name"); name != nil {
@@ -309,6 +310,14 @@ func (c *converter) translateClaims(path string) {
 		c.Set(o, "access.jwt."+key, strconv.Quote(value))
 		if key == "user_claim" {
 			c.Set(nil, "access.jwt.match_user", "true")
+		} else if key == "client_claim" {
+			deviceClaim = claim
 		}
+	}
+	// EMQX needs no claim that identifies the client. It trusts the user name in CONNECT instead.
+	if !slices.Contains(used, "user_claim") {
+		c.Set(nil, "access.jwt.user_claim", `"sub,username"`)
+		c.Set(nil, "access.jwt.device_claim", strconv.Quote(deviceClaim))
+		c.find(strings.TrimSuffix(path, "verify_claims")+"mechanism").Note("a token must have the claim sub or username, which replaces the user name in CONNECT, or the claim %s; otherwise it is refused", deviceClaim)
 	}
 }

@@ -90,10 +90,11 @@ type Sample struct {
 	QueueDelivered uint64 `metric:"queue_delivered_total" help:"Messages delivered from durable queues to consumers, including redeliveries."`
 	QueueSettled   uint64 `metric:"queue_settled_total" help:"Messages from durable queues that consumers acknowledged, with any reason code."`
 
-	ConnectorUp       map[string]uint64 `metric:"connector_up" label:"connector" help:"1 if all of the connector's connections on this node are up, otherwise 0. Not reported by nodes that lead no partition of the connector's queue. For the backlog, see the metrics of the queue connector.NAME."`
-	ConnectorSent     map[string]uint64 `metric:"connector_sent_total" label:"connector" help:"Messages that this node sent through a connector and that the remote endpoint acknowledged."`
-	ConnectorReceived map[string]uint64 `metric:"connector_received_total" label:"connector" help:"Messages that this node received through a connector and published locally."`
-	ConnectorSetAside map[string]uint64 `metric:"connector_set_aside_total" label:"connector" help:"Messages that the remote endpoint rejected permanently (moved to connector.NAME.dlq), plus inbound messages that could not be published locally (moved to connector.NAME.refused)."`
+	ConnectorUp           map[string]uint64 `metric:"connector_up" label:"connector" help:"1 if all of the connector's connections on this node are up, otherwise 0. Not reported by nodes that lead no partition of the connector's queue. For the backlog, see the metrics of the queue connector.NAME."`
+	ConnectorSent         map[string]uint64 `metric:"connector_sent_total" label:"connector" help:"Messages that this node sent through a connector and that the remote endpoint acknowledged."`
+	ConnectorReceived     map[string]uint64 `metric:"connector_received_total" label:"connector" help:"Messages that this node received through a connector and published locally."`
+	ConnectorSetAside     map[string]uint64 `metric:"connector_set_aside_total" label:"connector" help:"Messages that the remote endpoint rejected permanently (moved to connector.NAME.dlq), plus inbound messages that could not be published locally (moved to connector.NAME.refused)."`
+	ConnectorSessionsLost map[string]uint64 `metric:"connector_sessions_lost_total" label:"connector" help:"Connections on which the remote broker reported no session for the connector, although it had one before. Inbound messages may have been lost, and exactly_once messages duplicated. Some brokers never report a session."`
 
 	ClusterNodes         [2]uint64            `metric:"cluster_nodes" label:"state" values:"up,down" help:"Cluster nodes, by whether this node has a link to them. This node counts as up. All cluster metrics are 0 or absent on a standalone node. In cluster metrics that have a node label, it holds the peer's number as shown by millrace cluster status."`
 	PartitionsLed        uint64               `metric:"cluster_partitions_led" help:"Partitions of durable queues that this node leads."`

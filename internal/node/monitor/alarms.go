@@ -65,6 +65,9 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	troubles := p.Broker.Refusals("", netip.Addr{}, 1000)
 	a.checkQueues(p, s, now, troubles)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
+	if err := p.StaleCRL(); err != nil {
+		a.add("crl_stale", "critical", "", "the last reload failed, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)
+	}
 	a.checkClients(now, troubles)
 	a.checkConnectors(p.Connectors.Status())
 	a.checkCluster(p)

@@ -31,6 +31,8 @@ type Sources struct {
 	Recorder   *history.Recorder  // nil if message history is disabled
 	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit.
 	MemoryLimit int64
+	// StaleCRL returns the error that kept the revocation lists from being reloaded, or nil.
+	StaleCRL func() *error
 }
 
 // Monitor observes a node. Every 10 seconds it reads a few counters into its time series. It takes

@@ -141,15 +141,39 @@ func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subsc
 		s.detectBridge(sub)
 		return mqtt.ReasonCode(sub.QoS), old, nil
 	}
-	switch x := s.readRare().index; {
-	case l.MaxSubscriptions > 0 && s.Subscriptions() >= l.MaxSubscriptions,
-		l.MaxSubscriptionBytes > 0 && s.FilterBytes()+len(sub.Filter) > l.MaxSubscriptionBytes,
-		l.MaxGroups > 0 && shared && s.groupsOn(sub.sharedFilter()) >= l.MaxGroups,
-		l.MaxFilterForms > 0 && x != nil && x.formsWith(sub) > max(l.MaxFilterForms, len(x.forms)):
+	if s.FindExceededLimit(sub) != NoLimit {
 		return mqtt.QuotaExceeded, nil, nil
 	}
 	s.add(sub)
 	return mqtt.ReasonCode(sub.QoS), nil, nil
+}
+
+// SubscriptionLimit identifies a limit on a session's subscriptions.
+type SubscriptionLimit uint8
+
+// SubscriptionLimit values.
+const (
+	NoLimit           SubscriptionLimit = iota
+	SubscriptionCount                   // Limits.MaxSubscriptions
+	SubscriptionBytes                   // Limits.MaxSubscriptionBytes
+	GroupsPerFilter                     // Limits.MaxGroups
+	FilterForms                         // Limits.MaxFilterForms
+)
+
+// FindExceededLimit returns the limit that adding sub as a new subscription would exceed, or
+// NoLimit.
+func (s *Session) FindExceededLimit(sub *Subscription) SubscriptionLimit {
+	switch l, x := s.limits, s.readRare().index; {
+	case l.MaxSubscriptions > 0 && s.Subscriptions() >= l.MaxSubscriptions:
+		return SubscriptionCount
+	case l.MaxSubscriptionBytes > 0 && s.FilterBytes()+len(sub.Filter) > l.MaxSubscriptionBytes:
+		return SubscriptionBytes
+	case l.MaxGroups > 0 && sub.Shared() && s.groupsOn(sub.sharedFilter()) >= l.MaxGroups:
+		return GroupsPerFilter
+	case l.MaxFilterForms > 0 && x != nil && x.formsWith(sub) > max(l.MaxFilterForms, len(x.forms)):
+		return FilterForms
+	}
+	return NoLimit
 }
 
 // detectBridge marks the client as a bridge if sub has both No Local and Retain As Published set.

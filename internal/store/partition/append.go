@@ -20,6 +20,7 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 		r := offsetRun{first: m.end, count: info.count, index: index, command: command, time: m.now, bytes: bytes}
 		m.storeBySize(r, data[info.begin:])
 		m.applyFilters(&r, data[info.begin:], &info)
+		m.noteExpiry(data[info.begin:], r.count)
 		m.trimAfterAppend(&info)
 		return CommandResult{Value: r.first}
 	}
@@ -157,6 +158,7 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			r.first = m.end
 			m.storeBySize(r, from)
 			m.applyFilters(&r, from, &info)
+			m.noteExpiry(from, r.count)
 			r.count, r.bytes = 0, 0
 		}
 	}

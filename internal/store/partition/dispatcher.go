@@ -136,6 +136,7 @@ type Dispatcher struct {
 	lag            int64 // in milliseconds; see SetLag
 	trimmed        int64 // time of the last proposal that triggered MaxAge retention
 	held           bool  // deliveries are suspended; see Hold
+	sweep          expirySweep
 }
 
 // NewDispatcher returns a Dispatcher for the messages in m, with no members and no leases.

@@ -14,15 +14,15 @@ func (d *Dispatcher) Pump(now int64) (more bool, err error) {
 	budget := d.budget
 	d.expireLeases(now, &budget)
 	n := len(d.groups)
-	if n == 0 {
-		return false, nil
-	}
-	d.first = (d.first + 1) % n
+	d.first = (d.first + 1) % max(n, 1)
 	for i := range n {
 		c := d.groups[(d.first+i)%n]
 		if e := d.serve(c, now, &budget); e != nil && !errors.Is(e, ErrLater) {
 			err = e
 		}
+	}
+	if e := d.sweepExpired(now, &budget); e != nil {
+		err = e
 	}
 	d.batch = lastReadBatch{} // the BatchSource may reuse the bytes after Pump returns
 	return budget <= 0, err
@@ -227,7 +227,7 @@ func (s *groupDispatchState) fireTimers(now int64) {
 	}
 }
 
-// NextDue returns the time, in Unix milliseconds, of the next lease deadline, timer or MaxAge
+// NextDue returns the time, in Unix milliseconds, of the next lease deadline, timer or
 // expiry. The caller must call Pump and Proposal at that time. ok is false if nothing is scheduled.
 func (d *Dispatcher) NextDue() (due int64, ok bool) {
 	d.sync()
@@ -243,6 +243,9 @@ func (d *Dispatcher) NextDue() (due int64, ok bool) {
 		if len(c.waiting) > 0 {
 			earlier(c.waiting[0].due)
 		}
+	}
+	if t, some := d.findSweepDue(); some {
+		earlier(t)
 	}
 	if t, some := d.m.retentionDue(); some {
 		earlier(max(t, d.trimmed+trimPause))

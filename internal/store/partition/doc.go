@@ -88,6 +88,7 @@
 //   - A message that does not match a group's filter is settled for that group when it is stored,
 //     so a slow group does not retain messages that it will never receive. Non-matching messages
 //     that predate the group, and expired messages, are settled when the dispatcher reaches them.
+//     A work queue with a size limit also removes expired messages that no member asks for.
 //   - A stream cursor (GroupSpec.Stream) does not delay retention or log compaction. Its leases do
 //     not expire, and any acknowledgement settles the message.
 //   - A settle command affects only the offsets that it lists. A seek gives the group a new ID, so

@@ -45,6 +45,9 @@ type Machine struct {
 	configVersion uint64
 	pool          bitmapBlockPool
 	losses        Losses
+	// No message at or after expiringEnd has an expiry time, unless it is below restoredEnd, the
+	// end offset of the last snapshot.
+	expiringEnd, restoredEnd uint64
 }
 
 // New returns the Machine of an empty partition with no limits.

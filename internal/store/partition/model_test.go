@@ -37,7 +37,7 @@ type simulation struct {
 
 	snapshot   []byte // the state after the first snapshotAt commands
 	snapshotAt int
-	inflight   [][]byte // settle commands that are proposed but not committed
+	inflight   [][]byte // commands that are proposed but not committed
 	batches    []*batch // batches that are proposed but not committed
 	stale      []LeaseToken
 	nextSeat   uint64
@@ -504,11 +504,30 @@ func parseSettle(t *rapid.T, data []byte) (now int64, list []section) {
 	return now, list
 }
 
+// parseRemove returns the offsets of a remove command. ok is false for any other command.
+func parseRemove(data []byte) (offsets []uint64, ok bool) {
+	if len(data) < 2 || data[1] != kindRemove {
+		return nil, false
+	}
+	d, next := wire.Decoder{Rest: data[2:]}, uint64(0)
+	for n := d.Uvarint(); n > 0; n-- {
+		offsets = append(offsets, next+d.Uvarint())
+		next = offsets[len(offsets)-1] + 1
+	}
+	return offsets, true
+}
+
 func (s *simulation) propose() {
 	s.f.now = s.now
 	for {
 		data, more := s.d.Proposal(nil, s.now)
-		if data != nil {
+		if offsets, ok := parseRemove(data); ok {
+			for _, o := range offsets {
+				expires := s.n.messages[o].Expires
+				s.agree("swept message has expired", expires != 0 && expires <= max(s.now, s.n.now), true)
+			}
+			s.inflight = append(s.inflight, data)
+		} else if data != nil {
 			_, list := parseSettle(s.t, data)
 			for _, x := range list {
 				s.f.proposed(x.group, x.why, x.offsets)
@@ -530,6 +549,12 @@ func (s *simulation) commit() {
 		data := s.inflight[0]
 		if !s.chance(10, "unknown outcome") {
 			s.inflight = s.inflight[1:]
+		}
+		if offsets, ok := parseRemove(data); ok {
+			r := s.apply(data)
+			s.agree("swept", r, CommandResult{Value: s.n.remove(offsets)})
+			s.f.sync()
+			continue
 		}
 		now, list := parseSettle(s.t, data)
 		var done uint64

@@ -246,12 +246,15 @@ const (
 
 // Proposal appends to dst a settle command for the messages settled since the previous call. It
 // returns nil if there is nothing to propose. more is true if further settlements remain for
-// another call.
+// another call. If expired messages were found in the backlog, it returns their removal first.
 //
 // The Dispatcher already treats these messages as settled, so the caller must retry the command
 // until it is committed or leadership ends. The command is idempotent.
 func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool) {
 	d.sync()
+	if len(d.sweep.expired) > 0 {
+		return d.appendExpiredRemoval(dst), d.Unproposed()
+	}
 	sections, room := 0, maxSpans
 	for _, c := range d.groups {
 		for why := range c.done {

@@ -142,7 +142,7 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 		fresh.pending.enabled = version >= snapshotVersionPending
 		fresh.recountPending()
 	}
-	fresh.applied = index
+	fresh.applied, fresh.restoredEnd = index, fresh.end
 	fresh.configVersion = m.configVersion + 1
 	*m = *fresh
 	return nil

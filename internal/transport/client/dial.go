@@ -188,6 +188,7 @@ func handshake(conn net.Conn, o Options) (*Client, error) {
 	c := newClient(conn, bufio.NewReaderSize(conn, 16<<10), o)
 	connect := &mqtt.Connect{
 		CleanStart: o.CleanStart,
+		Bridge:     o.Bridge && o.Version == mqtt.V311,
 		KeepAlive:  uint16(min(o.KeepAlive/time.Second, 65535)),
 		Properties: o.Properties,
 		ClientID:   []byte(o.ClientID),

@@ -29,6 +29,8 @@ type Options struct {
 	CleanStart bool         // Clean Session in MQTT 3.1.1
 	Username   string       // not sent if empty
 	Password   []byte       // not sent if nil
+	// Bridge asks an MQTT 3.1.1 broker to treat the client as a bridge; see mqtt.Connect.Bridge.
+	Bridge     bool
 	Will       *mqtt.Will
 	Properties mqtt.Properties // CONNECT properties; MQTT 5.0 only
 

@@ -1,0 +1,141 @@
+package access
+
+import (
+	"bytes"
+	"crypto/x509"
+	"encoding/asn1"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"time"
+)
+
+// revocationList is the set of revoked certificates, keyed by issuer and serial number.
+type revocationList map[string]bool
+
+func revokedKey(issuer []byte, serial interface{ Bytes() []byte }) string {
+	return string(issuer) + "\x00" + string(serial.Bytes())
+}
+
+// containsAny reports whether any certificate in a client's chain is revoked.
+func (r revocationList) containsAny(shown []*x509.Certificate) bool {
+	if len(r) == 0 {
+		return false
+	}
+	for _, c := range shown {
+		if r[revokedKey(c.RawIssuer, c.SerialNumber)] {
+			return true
+		}
+	}
+	return false
+}
+
+// readRevoked reads a file that holds PEM-encoded revocation lists or one DER-encoded list. It
+// verifies each list whose issuer has a certificate in that file or in one of caFiles. A list that
+// has expired or cannot be verified is logged but still used, because it is better than none.
+func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationList, error) {
+	if file == "" {
+		return nil, nil
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, fmt.Errorf("crl: %w", err)
+	}
+	lists := decodeBlocks(text, "X509 CRL")
+	if block, _ := pem.Decode(text); block == nil {
+		lists = [][]byte{text}
+	} else if len(lists) == 0 {
+		return nil, errors.New("crl: " + file + " contains no certificate revocation list")
+	}
+	issuers, all := readCertificates(append(slices.Clone(caFiles), file)), make(revocationList)
+	for _, der := range lists {
+		list, err := parseRevocationList(der)
+		if err != nil {
+			return nil, fmt.Errorf("crl: %s: %w", file, err)
+		}
+		switch err := verifyRevocationList(list, issuers); {
+		case errors.Is(err, errUnverifiable):
+			log.Warn("certificate revocation list is used without checking its signature", "file", file, "authority", list.Issuer.String(), "error", err)
+		case err != nil:
+			return nil, fmt.Errorf("crl: %s: the list of %s is not signed by that CA: %w; generate it again with the CA's current key", file, list.Issuer, err)
+		}
+		if !list.NextUpdate.IsZero() && list.NextUpdate.Before(time.Now()) {
+			log.Warn("certificate revocation list has expired; using it anyway", "file", file, "authority", list.Issuer.String(), "due", list.NextUpdate)
+		}
+		for _, e := range list.RevokedCertificateEntries {
+			all[revokedKey(list.RawIssuer, e.SerialNumber)] = true
+		}
+	}
+	return all, nil
+}
+
+// decodeBlocks returns the contents of the PEM blocks of one type.
+func decodeBlocks(text []byte, kind string) (all [][]byte) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == kind {
+			all = append(all, block.Bytes)
+		}
+	}
+	return all
+}
+
+// readCertificates returns the valid certificates in PEM files. The listeners report their own
+// unreadable files.
+func readCertificates(files []string) (all []*x509.Certificate) {
+	for _, file := range files {
+		text, _ := os.ReadFile(file)
+		for _, der := range decodeBlocks(text, "CERTIFICATE") {
+			if c, err := x509.ParseCertificate(der); err == nil {
+				all = append(all, c)
+			}
+		}
+	}
+	return all
+}
+
+// parseRevocationList is like x509.ParseRevocationList, but also accepts version 1, which differs
+// in omitting the version field (RFC 5280, section 5.1.2.1). OpenSSL writes version 1 unless the
+// list has extensions.
+func parseRevocationList(der []byte) (*x509.RevocationList, error) {
+	var outer struct{ Signed, Algorithm, Signature asn1.RawValue }
+	if _, err := asn1.Unmarshal(der, &outer); err != nil || bytes.HasPrefix(outer.Signed.Bytes, []byte{asn1.TagInteger}) {
+		return x509.ParseRevocationList(der)
+	}
+	signed, version2 := outer.Signed.FullBytes, []byte{asn1.TagInteger, 1, 1}
+	outer.Signed.Bytes, outer.Signed.FullBytes = append(version2, outer.Signed.Bytes...), nil
+	converted, err := asn1.Marshal(outer)
+	if err != nil {
+		return nil, err
+	}
+	list, err := x509.ParseRevocationList(converted)
+	if err != nil {
+		return nil, err
+	}
+	list.RawTBSRevocationList = signed
+	return list, nil
+}
+
+var errUnverifiable = errors.New("cannot verify the signature")
+
+// verifyRevocationList checks the signature of a list against the certificates of its issuer. The
+// error wraps errUnverifiable if there is none, or if Go does not support the algorithm.
+func verifyRevocationList(list *x509.RevocationList, issuers []*x509.Certificate) error {
+	err := fmt.Errorf("%w: the issuer's certificate is in no client_ca file; append it to the CRL file", errUnverifiable)
+	for _, ca := range issuers {
+		otherKey := len(list.AuthorityKeyId) > 0 && len(ca.SubjectKeyId) > 0 && !bytes.Equal(list.AuthorityKeyId, ca.SubjectKeyId)
+		if otherKey || !bytes.Equal(ca.RawSubject, list.RawIssuer) {
+			continue
+		}
+		// Unlike CheckSignatureFrom, this accepts a CA without the key usage for CRLs.
+		err = ca.CheckSignature(list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature)
+		if _, insecure := errors.AsType[x509.InsecureAlgorithmError](err); insecure || errors.Is(err, x509.ErrUnsupportedAlgorithm) {
+			return fmt.Errorf("%w: %w", errUnverifiable, err)
+		} else if err == nil {
+			return nil
+		}
+	}
+	return err
+}

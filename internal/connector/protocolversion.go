@@ -1,0 +1,81 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"syscall"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// negotiateVersion connects with the best protocol version that the settings and the remote broker
+// allow, and stores that version in o. Every call starts with MQTT 5.0 again, so no downgrade
+// outlasts a connection.
+func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l *brokerConnection, p *mqtt.Properties, err error) {
+	if c.o.Version != "3.1.1" {
+		o.Version = mqtt.V5
+		l, p, err = openConnection(ctx, o)
+		// Some brokers, such as ActiveMQ 5.17.2, close the connection instead of refusing the
+		// version. So does a broker that is starting, so it must happen repeatedly while MQTT 3.1.1
+		// works. A wrong downgrade can make RabbitMQ 4.2 lose the session's subscriptions.
+		const proofs = 2
+		unexplained := func() bool { return isClosedByPeer(err) && !c.spokeMQTT5.Load() }
+		for unexplained() && c.closesOnMQTT5.Load() < proofs {
+			if !c.acceptsMQTT311(ctx, *o) {
+				c.closesOnMQTT5.Store(0)
+				return nil, nil, err
+			}
+			if l, p, err = openConnection(ctx, o); isClosedByPeer(err) {
+				c.closesOnMQTT5.Add(1)
+			}
+		}
+		if err == nil {
+			c.spokeMQTT5.Store(true)
+		}
+		if err == nil || c.o.Version != "5" || !unexplained() && !isVersionRefused(err) {
+			return l, p, err
+		}
+	}
+	o.Version = mqtt.V311
+	l, p, err = openConnection(ctx, o)
+	if err != nil && o.Bridge && (isClosedByPeer(err) || isVersionRefused(err)) {
+		o.Bridge = false // the bridge flag is not part of the standard
+		l, p, err = openConnection(ctx, o)
+	}
+	return l, p, err
+}
+
+// acceptsMQTT311 reports whether a test connection with MQTT 3.1.1 gets a CONNACK, even a refusal
+// of its client ID.
+func (c *connector) acceptsMQTT311(ctx context.Context, o client.Options) bool {
+	if c.o.Version != "5" {
+		return false
+	}
+	o.Version, o.ClientID, o.CleanStart, o.Bridge = mqtt.V311, c.probeID(), true, false
+	l, _, err := openConnection(ctx, &o)
+	if refused, ok := errors.AsType[*client.ConnectRefusedError](err); ok {
+		return refused.Connack.Code != mqtt.ServerUnavailable
+	} else if err != nil {
+		return false
+	}
+	l.disconnect()
+	return true
+}
+
+// isVersionRefused reports whether a connect error shows that the broker lacks the protocol
+// version: it refused the version, or replied in another format.
+func isVersionRefused(err error) bool {
+	if refused, ok := errors.AsType[*client.ConnectRefusedError](err); ok {
+		return refused.Connack.Code == mqtt.UnsupportedProtocolVersion
+	}
+	_, network := errors.AsType[*net.OpError](err)
+	return !network && !isClosedByPeer(err) && !errors.Is(err, client.ErrTLS) && !errors.Is(err, context.DeadlineExceeded)
+}
+
+// isClosedByPeer reports whether the broker closed or reset the connection.
+func isClosedByPeer(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+}

@@ -1,0 +1,63 @@
+package connector
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// This file reports what a remote broker does with the persistent sessions of a connector. Session
+// Present 0 is not proof of a loss: ActiveMQ 5.17.2 always sends it, and aedes 1.2.0 sends it for a
+// session without subscriptions.
+
+// requestPersistentSession makes o ask for a session that never expires.
+func requestPersistentSession(o *client.Options) {
+	o.CleanStart = false
+	o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
+}
+
+// warnAboutExpiry logs a warning if the remote broker has shortened the session's expiry interval,
+// once for each value.
+func (c *connector) warnAboutExpiry(l *brokerConnection) {
+	if l.grantedExpiry >= 0 && c.warnedExpiry.Swap(l.grantedExpiry+1) != l.grantedExpiry+1 {
+		c.set.o.Log.Warn("remote broker shortened the session expiry interval; a longer outage ends the session and can lose or duplicate messages",
+			"connector", c.Name, "at", c.address(), "granted", time.Duration(l.grantedExpiry)*time.Second)
+	}
+}
+
+// reportMissingSession counts and logs that the remote broker did not resume an existing session.
+func (c *connector) reportMissingSession(consequence string) {
+	c.sessionsLost.Add(1)
+	c.set.o.Log.Warn("remote broker reports no session for the connector; "+consequence,
+		"connector", c.Name, "at", c.address(), "detail", "the broker has discarded the session, or it never sets Session Present")
+}
+
+// trySession checks whether the remote broker keeps a persistent session, and returns a description
+// of any shortcoming. It deletes the session afterward.
+func (c *connector) trySession(ctx context.Context) (findings string) {
+	for attempt := range 2 {
+		o := client.Options{ClientID: c.probeID()}
+		requestPersistentSession(&o)
+		l, err := c.dial(ctx, &o)
+		if err != nil {
+			findings = fmt.Sprintf("; a persistent session failed: %v", err)
+			break
+		}
+		if l.disconnect(); attempt == 0 && l.grantedExpiry >= 0 {
+			findings = fmt.Sprintf("; the broker expires sessions after %v, so a longer outage can lose or duplicate messages", time.Duration(l.grantedExpiry)*time.Second)
+		} else if attempt == 1 && !l.resumed {
+			findings += "; the broker did not report a test session as resumed, so a reconnect may lose or duplicate messages"
+		}
+	}
+	if l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true}); err == nil {
+		l.disconnect()
+	}
+	return findings
+}
+
+// probeID returns the client ID of test connections, which never touch the connector's sessions.
+func (c *connector) probeID() string { return c.receiverID() + "-try" }
