@@ -204,7 +204,7 @@ type connector struct {
 	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
 	sessionsLost                 atomic.Int64 // see reportMissingSession
-	warnedExpiry                 atomic.Int64 // one more than the last value that warnAboutExpiry logged
+	warnedExpiry                 atomic.Int64 // last value of warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
 	// closesOnMQTT5 counts how often it closed an MQTT 5.0 connection just after accepting 3.1.1.
 	closesOnMQTT5 atomic.Int32

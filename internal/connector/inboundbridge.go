@@ -30,7 +30,7 @@ type inboundBridge struct {
 	local, remote  *brokerConnection
 	handling       sync.Mutex      // held while a packet from the remote broker is handled
 	subscribed     bool            // this node has subscribed in the current remote session
-	tenure         uint64          // value of Partition.Tenure at the last connect, to detect a failover
+	tenure         uint64          // Partition.Tenure at the last connect, to detect a failover
 	topic          []byte          // local topic of the current message
 	props          []byte          // properties of the current message
 	retainedTopics map[string]bool // see isRetained

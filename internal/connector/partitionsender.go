@@ -109,7 +109,7 @@ type partitionSender struct {
 	consumer   *queues.Consumer
 	pace       *rate.Limiter
 	once       *exactlyOnceState // state of the last connection; nil unless it used QoS 2
-	hadSession bool              // the remote broker should have a persistent session for this sender
+	hadSession bool              // the remote broker should have a persistent session
 
 	mu                sync.Mutex
 	ring              [maxWindow]*outgoingMessage // mu guards ring and the fields below

@@ -26,8 +26,8 @@ type workload struct {
 	pairs       bool   // run pairs at one message per second instead of a fleet
 	events      string // see bench.Scenario.Events
 	persistent  bool
-	timeout     time.Duration                     // connect timeout of the devices; 0 means a minute
-	iterations  int                               // of the password hashes; 0 means 101, as in mosquitto_passwd 2.0
+	timeout     time.Duration                     // connect timeout; 0 means a minute
+	iterations  int                               // of the password hashes; 0 means 101
 	pinned      bool                              // the broker and the load each run on one core
 	certificate func(host string) tls.Certificate // nil without TLS
 	rows        []row

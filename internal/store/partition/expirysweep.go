@@ -162,7 +162,8 @@ func (s *expirySweep) finishBlock(start uint64, now int64) {
 		return
 	}
 	s.blocks = slices.DeleteFunc(s.blocks, func(b expiryBlock) bool { return b.to <= start })
-	slices.SortFunc(s.blocks, func(a, b expiryBlock) int { return cmp.Compare(a.due, b.due) }) // sorted is a valid heap
+	// A sorted slice is a valid heap.
+	slices.SortFunc(s.blocks, func(a, b expiryBlock) int { return cmp.Compare(a.due, b.due) })
 	s.pruneAt = 2 * len(s.blocks)
 }
 

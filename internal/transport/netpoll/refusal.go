@@ -37,7 +37,7 @@ var refusalTexts = [refusalsCount]string{
 func (l *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
 	l.refused[why].Add(1)
 	level := slog.LevelInfo
-	if why == OverLimit || why == Overloaded { // a server limit rather than a client error, so warn the operator
+	if why == OverLimit || why == Overloaded { // a server limit, so warn the operator
 		level = slog.LevelWarn
 	}
 	log := l.poller.options.Logger
