@@ -202,11 +202,23 @@ func (o *outage) run(n int) (found []string, over bool, writes int) {
 // load runs the workload until it finishes or the power is cut, and reports whether the power was
 // cut.
 func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
-	end := make(chan struct{})
+	end, addr := make(chan struct{}), m.addr()
 	if s != nil {
-		s.begin(m.addr())
+		// A CONNACK waits for the disk, so the connects end only if a power cut stops the node.
+		connected := make(chan struct{})
+		var watching sync.WaitGroup
+		watching.Go(func() {
+			select {
+			case <-m.off:
+				m.stop()
+			case <-connected:
+			}
+		})
+		s.begin(addr)
+		close(connected)
+		watching.Wait()
 	}
-	q.begin(m.addr(), end)
+	q.begin(addr, end)
 	done := make(chan struct{})
 	go func() { // exits when the producers finish or lose their connections
 		q.publishing.Wait()
