@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,6 +23,9 @@ const (
 	// yieldFactor is how many times longer than it has held a slot the Starting phase pauses while
 	// a later stage is overloaded.
 	yieldFactor = 9
+	// yieldInterval is how long holders of slots run before Slot.Begin lets other goroutines go
+	// first. A shorter one makes the event loops work in smaller, less efficient batches.
+	yieldInterval = 5 * time.Millisecond
 )
 
 // ErrShed is the result of a waiter that was removed to keep the queue within its memory limit.
@@ -57,6 +62,9 @@ type Semaphore struct {
 
 	isLaterOverloaded func() bool // guarded by mu; see YieldTo
 	paused            bool        // guarded by mu; the Starting phase is yielding
+
+	created time.Time
+	yielded atomic.Int64 // when Slot.Begin last yielded, in nanoseconds since created
 }
 
 // Slot is the permission to run one operation.
@@ -67,7 +75,7 @@ type Slot struct {
 }
 
 // NewSemaphore returns a Semaphore with the given number of slots.
-func NewSemaphore(slots int) *Semaphore { return &Semaphore{free: slots} }
+func NewSemaphore(slots int) *Semaphore { return &Semaphore{free: slots, created: time.Now()} }
 
 // LimitBytes limits the total memory of the waiters, as given to Enqueue and Grow. Above the limit,
 // the oldest waiters of the Starting phase fail with ErrShed. Zero means no limit.
@@ -154,7 +162,21 @@ func (s *Semaphore) Acquire(ctx context.Context, from netip.Addr, phase Phase) (
 		}
 		<-ready
 	}
+	slot.Begin()
 	return slot, err
+}
+
+// Begin occasionally lets other goroutines go first. Call it before using a slot from Enqueue.
+//
+// Each holder of a slot wakes the next one on the same processor. The Go scheduler prefers such a
+// chain, and looks at an event loop that has returned from a system call only every 61st turn. On
+// a single CPU, that delays established clients by about 200 ms.
+func (slot *Slot) Begin() {
+	if s := slot.semaphore; s != nil && slot.since.Sub(s.created)-time.Duration(s.yielded.Load()) >= yieldInterval {
+		runtime.Gosched()
+		slot.since = time.Now()
+		s.yielded.Store(int64(slot.since.Sub(s.created)))
+	}
 }
 
 // Held reports whether the slot was acquired and has not been released.

@@ -129,6 +129,7 @@ func (*tlsHandshakeHandler) Closed(*Turn, error) {}
 
 // handshake runs the handshake, for which it has been given a first slot.
 func (tl *tlsLayer) handshake(h *tlsHandshakeState, slot fairshare.Slot) {
+	slot.Begin()
 	tl.mu.Lock()
 	h.slot = slot
 	h.endWait()
