@@ -161,7 +161,8 @@ const (
 )
 
 // FindExceededLimit returns the limit that adding sub as a new subscription would exceed, or
-// NoLimit.
+// NoLimit. If it would exceed several, the result is the first in the order of the constants. The
+// session is not modified.
 func (s *Session) FindExceededLimit(sub *Subscription) SubscriptionLimit {
 	switch l, x := s.limits, s.readRare().index; {
 	case l.MaxSubscriptions > 0 && s.Subscriptions() >= l.MaxSubscriptions:
