@@ -284,6 +284,15 @@ func TestSessionOutlivesNodes(t *testing.T) {
 		t.Error("the session is not present")
 	}
 	for i := 1; i <= n; i++ {
+		// Order holds only per publisher, so the messages of the others may still be on their way.
+		if payload := strconv.Itoa(i); got[payload] == 0 && (n-i)%len(pubs) != 0 {
+			t.Logf("waiting for message %d, which message %d has overtaken", i, n)
+			for late, times := range sub.receive(payload) {
+				got[late] += times
+			}
+		}
+	}
+	for i := 1; i <= n; i++ {
 		if times := got[strconv.Itoa(i)]; times == 0 || times > 1 && i%2 == 1 {
 			t.Errorf("message %d of QoS %d came %d times", i, 1+i%2, times)
 		}
