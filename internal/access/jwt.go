@@ -262,7 +262,10 @@ const devicePrefix = "device:"
 // identifyUser returns the username for a token, or "" and the reason why it has none.
 func (j *jwtAuth) identifyUser(claims jwt.MapClaims, clientID string) (user, problem string) {
 	for name := range strings.SplitSeq(j.o.UserClaim, ",") {
-		if user = stringClaim(claims[strings.TrimSpace(name)]); user != "" {
+		user = stringClaim(claims[strings.TrimSpace(name)])
+		if j.o.DeviceClaim != "" && strings.HasPrefix(user, devicePrefix) {
+			return "", "the username prefix " + devicePrefix + " is reserved for access.jwt.device_claim"
+		} else if user != "" {
 			return user, ""
 		}
 	}

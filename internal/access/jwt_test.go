@@ -251,6 +251,7 @@ func TestTokenIdentifiesDevice(t *testing.T) {
 		{jwt.MapClaims{"username": "bert"}, "bert", ""},
 		{jwt.MapClaims{"clientid": "d1"}, "device:d1", ""},
 		{jwt.MapClaims{"clientid": "d2"}, "", "claim clientid does not match the client ID"},
+		{jwt.MapClaims{"sub": "device:d2"}, "", "is reserved"},
 		{jwt.MapClaims{}, "", "is missing"},
 	} {
 		p := &ClientIdentity{User: "admin", ClientID: "d1", Remote: outside}

@@ -33,7 +33,7 @@ func (r revocationList) containsAny(shown []*x509.Certificate) bool {
 	return false
 }
 
-// readRevoked reads a file that holds PEM-encoded revocation lists or one DER-encoded list. It
+// readRevoked reads a file that holds revocation lists, all in PEM or all in DER format. It
 // verifies each list whose issuer has a certificate in that file or in one of caFiles. A list that
 // has expired or cannot be verified is logged but still used, because it is better than none.
 func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationList, error) {
@@ -44,9 +44,9 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 	if err != nil {
 		return nil, fmt.Errorf("crl: %w", err)
 	}
-	lists := decodeBlocks(text, "X509 CRL")
-	if block, _ := pem.Decode(text); block == nil {
-		lists = [][]byte{text}
+	lists, err := splitRevocationLists(text)
+	if err != nil {
+		return nil, fmt.Errorf("crl: %s: %w", file, err)
 	} else if len(lists) == 0 {
 		return nil, errors.New("crl: " + file + " contains no certificate revocation list")
 	}
@@ -70,6 +70,32 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 		}
 	}
 	return all, nil
+}
+
+// splitRevocationLists returns the DER encoding of each list in a file. It fails if a part of the
+// file cannot be decoded, which pem.Decode would skip.
+func splitRevocationLists(text []byte) (lists [][]byte, err error) {
+	if begun := bytes.Count(text, []byte("-----BEGIN ")); begun > 0 {
+		lists = decodeBlocks(text, "X509 CRL")
+		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+			begun--
+		}
+		if begun > 0 || bytes.Count(text, []byte("-----END X509 CRL")) != len(lists) {
+			return nil, errors.New("a PEM block is truncated or damaged; copy the file again")
+		}
+		if bytes.IndexByte(text, asn1.TagBitString) >= 0 { // in every DER list, and in no text
+			return nil, errors.New("the file mixes PEM and DER; convert each list with openssl crl -outform PEM")
+		}
+		return lists, nil
+	}
+	for len(bytes.TrimSpace(text)) > 0 {
+		var list asn1.RawValue
+		if text, err = asn1.Unmarshal(text, &list); err != nil {
+			return nil, fmt.Errorf("list %d is neither PEM nor complete DER: %w", len(lists)+1, err)
+		}
+		lists = append(lists, list.FullBytes)
+	}
+	return lists, nil
 }
 
 // decodeBlocks returns the contents of the PEM blocks of one type.

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -110,4 +111,23 @@ func TestVersion1RevocationList(t *testing.T) {
 		t.Fatal(err)
 	}
 	check("revoked", false, false)
+
+	// No part of a file is ignored, which would accept the revoked certificates of that part.
+	empty, revoking := encodeVersion1List(t, a.cert, a.cert), encodeVersion1List(t, a.cert, a.cert, device)
+	toDER := func(text []byte) []byte { block, _ := pem.Decode(text); return block.Bytes }
+	for name, text := range map[string][]byte{
+		"truncated PEM":   slices.Concat(empty, revoking[:len(revoking)/2]),
+		"truncated DER":   slices.Concat(toDER(empty), toDER(revoking)[:50]),
+		"DER follows PEM": slices.Concat(empty, toDER(revoking)),
+	} {
+		if a.writeFile("crl.pem", text); n.ReloadFiles() == nil {
+			t.Fatalf("%s: the reload succeeded", name)
+		}
+		check(name, false, true)
+	}
+	a.writeFile("crl.pem", slices.Concat(toDER(empty), toDER(revoking)))
+	if err := n.ReloadFiles(); err != nil {
+		t.Fatal(err)
+	}
+	check("two DER lists", false, false)
 }
