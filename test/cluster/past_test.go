@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -15,6 +16,7 @@ import (
 // topic tree has the last one.
 func (no *nodes) awaitHistory(ctx context.Context, node int, want string) {
 	no.t.Helper()
+	var last string // the most recent result that the deadline did not cut short
 	for {
 		var page admin.Page[admin.PastMessage]
 		err := get(ctx, "http://"+no.admin[node]+"/api/v1/history/messages?filter=past/%23", &page)
@@ -30,8 +32,10 @@ func (no *nodes) awaitHistory(ctx context.Context, node int, want string) {
 			return
 		}
 		if ctx.Err() != nil {
-			no.t.Fatalf("node %d remembers %q, want %q; its tree is %+v: %v", node, got, want, tree, err)
+			no.t.Fatalf("the history of node %d never returned %q: %v; last result: %s", node, want, err, last)
 		}
+		items, _ := json.Marshal(page.Items)
+		last = fmt.Sprintf("messages %s, tree %+v, error %v", items, tree, err)
 		time.Sleep(50 * time.Millisecond)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
@@ -86,8 +85,10 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 		case who.Cluster != "" && m.rebuild.Cluster != "" && who.Cluster != m.rebuild.Cluster:
 			missing = append(missing, fmt.Errorf("%s: %w", address, errOtherCluster))
 		case who.Cluster != "":
+			sent := m.clock.Now()
 			a, err := callWithTimeout[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self, feature.Supported(), m.settings, m.rebuild.Predecessors})
 			if err == nil {
+				m.clock.Adopt(a.Now, sent) // timestamps in queues are shared by all nodes
 				return true, m.completeJoin(a)
 			}
 			missing = append(missing, err)
@@ -103,8 +104,6 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 
 // completeJoin adopts and saves the identity and node list from a join response.
 func (m *LocalMember) completeJoin(a *joinResponse) error {
-	// Adopt the cluster's time, because timestamps in queues are shared by all nodes.
-	m.clock.Continue(clock.SavedTime{Node: a.Now, Date: m.clock.Date(m.clock.Now()).UnixMilli()})
 	m.id.Cluster, m.id.Node, m.nodes, m.justJoined = a.Cluster, a.Number, a.Nodes, true
 	if err := m.writeNodes(a.Nodes); err != nil {
 		return err

@@ -31,6 +31,22 @@ func (c *Clock) ContinueAmongPeers(m SavedTime) {
 	}
 }
 
+// Adopt aligns node time with peer, the node time in a peer's response. sent is the local node time
+// at which the request was sent. The peer read its clock at an unknown instant since then, so Adopt
+// makes the smallest correction that is consistent with the response. Clocks that already agree are
+// not changed, however long the response took. Adopt must be called before node time is used.
+func (c *Clock) Adopt(peer, sent int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ms := time.Since(c.start).Milliseconds()
+	received := ms + c.offsets.Load().node
+	correction := peer - min(max(peer, sent), received)
+	c.updateOffsets(ms, func(n *clockOffsets) { n.node += correction })
+	if correction <= -dateStepThreshold || correction >= dateStepThreshold {
+		c.dateOffset.Add(-correction) // dates still follow the system date
+	}
+}
+
 // Reading returns the current time, to be sent to a peer.
 func (c *Clock) Reading() Reading {
 	c.mu.Lock()
