@@ -43,6 +43,7 @@ func main() {
 	trace := flag.String("trace", "", "with -replay, write all node logs and client events to this `file`")
 	shrink := flag.Duration("shrink", 0, "with -replay, spend this long on finding a smaller plan with the same violation")
 	planted := flag.Bool("planted", false, "inject known bugs and report how many seeds it takes to detect each")
+	only := flag.String("only", "", "with -planted, inject only the bugs whose name contains this `text`")
 	flag.Parse()
 	if s.schedules == 0 || s.workers < 1 || s.first.Seed == 0 {
 		fmt.Fprintln(os.Stderr, "simulate: -seed, -schedules and -workers must be at least 1")
@@ -53,7 +54,7 @@ func main() {
 	if err == nil {
 		switch {
 		case *planted:
-			err = findPlanted(dir, s)
+			err = findPlanted(dir, *only, s)
 		case *replay:
 			err = replayCase(dir, s.first, *trace, *shrink)
 		default:

@@ -15,7 +15,7 @@ import (
 // with the code in the field wrong.
 type plantedFault struct{ name, file, right, wrong string }
 
-const routing, cluster = "internal/broker/routing/", "internal/cluster/mesh/"
+const broker, routing, cluster = "internal/broker/", "internal/broker/routing/", "internal/cluster/mesh/"
 
 // plantedFaults lists the bugs to inject. Each disables one mechanism that a guarantee in
 // docs/guarantees.md depends on.
@@ -34,6 +34,16 @@ var plantedFaults = []plantedFault{
 		"n.b.DisconnectNonDurable(last)", ""},
 	{"traffic is not relayed through other nodes", cluster + "relayvianode.go",
 		"range p.relayCandidates() {", "range p.relayCandidates()[:0] {"},
+	{"outcome: a peer's storage error is discarded", routing + "peerstream.go",
+		"\t}\n\ts.end(err)", "\t}\n\ts.end(nil)"},
+	{"outcome: live messages are kept only in memory during a history replay", broker + "history_live.go",
+		"\tcase !qos0:\n\t\treturn false\n", ""},
+	{"outcome: a message is delivered before a full queue rejects it", broker + "publish_admit.go",
+		"return capture.Admit()", "return nil"},
+	{"outcome: a message is delivered before a low disk rejects it", broker + "publish_admit.go",
+		"if store.Full() && (", "if false && ("},
+	{"outcome: a message for a shard that moved is resent after later ones", routing + "sessionshardroute.go",
+		"s.retries = slices.Insert(s.retries, at, s.n.beginWait(l))", "s.backlog = append(s.backlog, s.n.beginWait(l))"},
 }
 
 // plantedSeeds is the number of seeds to run before a planted fault counts as undetected.
@@ -53,11 +63,15 @@ func (f plantedFault) source(root string) (string, error) {
 }
 
 // findPlanted injects one fault at a time and prints a table of how many seeds it took to detect
-// each. It returns an error if any fault goes undetected. The repository is not modified.
-func findPlanted(dir string, s search) (missed error) {
+// each. It skips faults whose name does not contain only, and returns an error if any other fault
+// goes undetected. The repository is not modified.
+func findPlanted(dir, only string, s search) (missed error) {
 	s.seeds, s.schedules = cmp.Or(s.seeds, plantedSeeds), 1
-	fmt.Println("| Planted bug | Seeds until detection | Detecting rule |\n| --- | --- | --- |")
+	fmt.Println("| Planted bug | Seeds until detection | Seed | Detecting rule |\n| --- | --- | --- | --- |")
 	for _, f := range plantedFaults {
+		if !strings.Contains(f.name, only) {
+			continue
+		}
 		source, err := f.source(".")
 		if err != nil {
 			return err
@@ -81,7 +95,7 @@ func findPlanted(dir string, s search) (missed error) {
 			missed = errors.Join(missed, fmt.Errorf("planted fault %q violated no invariant in %d seeds", f.name, s.seeds))
 			continue
 		}
-		fmt.Printf("| %s | %d | `%s` |\n", f.name, first.Seed-s.first.Seed+1, strings.Join(first.Rules, "`, `"))
+		fmt.Printf("| %s | %d | %d | `%s` |\n", f.name, first.Seed-s.first.Seed+1, first.Seed, strings.Join(first.Rules, "`, `"))
 	}
 	return missed
 }

@@ -380,7 +380,7 @@ func (r *referee) before(now int64) {
 // member that owns a key.
 func (r *referee) after(parked func(group string) int, home func(group string, key KeyHash) *GroupMember) {
 	if len(r.overdue) > 0 {
-		r.fault("leases that ran out, and nobody was asked: %v", r.overdue)
+		r.fault("expired leases were not reported: %v", r.overdue)
 	}
 	for _, g := range r.n.groups {
 		c := r.groups[g.name]
