@@ -1,5 +1,5 @@
 // The time bar, which selects a point in time, an optional comparison time, and the time range of the slider and the plot.
-import { useEffect, useState } from 'preact/hooks'
+import { useLayoutEffect, useState } from 'preact/hooks'
 import { duration } from './format'
 import { iso } from './past'
 import { type Route, setQuery } from './route'
@@ -23,7 +23,8 @@ export const queryOf = (m: Moments) => ({ at: iso(m.at), versus: iso(m.versus), 
 export function useMoments(route: Route): [Moments, (m: Moments) => void] {
   const [moved, move] = useState<{ from: Route; to: Moments }>()
   const pending = moved?.from === route ? moved.to : undefined
-  useEffect(() => {
+  // An ordinary effect runs after the next paint. The previous timer could fire first and undo the newer selection.
+  useLayoutEffect(() => {
     const address = location.hash
     const timer = pending && setTimeout(() => location.hash === address && setQuery(queryOf(pending)), 300)
     return () => clearTimeout(timer)
