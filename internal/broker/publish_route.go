@@ -87,6 +87,9 @@ func (p *Publication) retain() error {
 	if m.QoS > 0 { // QoS 0 has no acknowledgement to defer
 		waiter = p.waiter()
 	}
+	if waiter == nil && p.lastAttempt { // a will cannot be rejected, so it may use the disk reserve
+		waiter = absentWaiter{}
+	}
 	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter}, m, p.origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {

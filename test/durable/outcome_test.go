@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/test/wire"
+	"github.com/millrace-mq/millrace/test/process"
 )
 
 // expectOnly checks that the next message on each connection is a marker published now: the
@@ -144,4 +145,22 @@ func TestWillIsDeliveredOnALowDisk(t *testing.T) {
 			watcher.Deliver("gone", "will")
 		}, "storage.min_free=1000TiB")
 	}
+}
+
+// A retained will that is published on a low disk is still retained after a restart.
+func TestRetainedWillIsStoredOnALowDisk(t *testing.T) {
+	n := process.New(t, "", "storage.min_free=1000TiB")
+	n.Start()
+	join := func(id string, will *wire.Will) *wire.Conn {
+		c := wire.Dial(t, wire.TCP, n.Addr, wire.V5, id)
+		c.Join(wire.Connect{ClientID: id, Clean: true, Will: will})
+		c.Subscribe("status", 1)
+		return c
+	}
+	watcher := join("watcher", nil)
+	join("device", &wire.Will{Topic: "status", Payload: "offline", QoS: 1, Retain: true}).Close()
+	watcher.Deliver("status", "offline")
+	n.Stop()
+	n.Start()
+	join("later", nil).Deliver("status", "offline")
 }
