@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"golang.org/x/net/http/httpguts"
 )
 
 // A ConnectorRoute is a parsed item of Connector.Out or Connector.In. Source messages that match
@@ -110,8 +112,8 @@ func (r *ConnectorRoute) checkOut() error {
 		if reason := queueNameProblem(r.Queue()); reason != "" {
 			err = errors.New(reason)
 		}
-	case r.Filter[0] == '$':
-		err = errors.New("topics that begin with $ are reserved and cannot be forwarded, except for durable queues ($queue/NAME)")
+	case IsReservedTopic(r.Filter):
+		err = errors.New("the broker's own topics, such as $SYS, cannot be forwarded, except for durable queues ($queue/NAME)")
 	}
 	return err
 }
@@ -122,8 +124,8 @@ func (r *ConnectorRoute) checkIn() error {
 	case err != nil:
 	case strings.HasPrefix(r.Filter, "$share/"):
 		err = errors.New("connectors do not support shared subscriptions; remove $share/GROUP/ from the filter")
-	case r.Topic[0] == '$':
-		err = errors.New("local topics that begin with $ are reserved; use FILTER -> TOPIC to map the messages to another topic")
+	case IsReservedTopic(r.Topic):
+		err = errors.New("the broker's own topics, such as $SYS, are reserved; use FILTER -> TOPIC to map the messages to another topic")
 	}
 	return err
 }
@@ -170,8 +172,8 @@ func (c *Connector) LoopingRoute() string {
 	in, _ := ParseInRoutes(c.In, c.Kafka())
 	for _, i := range in {
 		for at, o := range out {
-			again := func(next ConnectorRoute) bool { return filtersOverlap(i.Topic, next.Filter) }
-			if filtersOverlap(o.Topic, i.Filter) && slices.ContainsFunc(out, again) {
+			again := func(next ConnectorRoute) bool { return FiltersOverlap(i.Topic, next.Filter) }
+			if FiltersOverlap(o.Topic, i.Filter) && slices.ContainsFunc(out, again) {
 				return c.Out[at]
 			}
 		}
@@ -192,8 +194,11 @@ func (c *Connector) kafkaLoopingRoute() string {
 	return ""
 }
 
-// filtersOverlap reports whether some topic matches both filters.
-func filtersOverlap(a, b string) bool {
+// FiltersOverlap reports whether some topic matches both filters.
+func FiltersOverlap(a, b string) bool {
+	if strings.HasPrefix(a, "$") != strings.HasPrefix(b, "$") { // [MQTT-4.7.2-1]
+		return false
+	}
 	x, y := strings.Split(a, "/"), strings.Split(b, "/")
 	for i := 0; ; i++ {
 		switch {
@@ -209,11 +214,12 @@ func filtersOverlap(a, b string) bool {
 
 // Webhook reports whether the connector sends messages over HTTP or HTTPS.
 func (c *Connector) Webhook() bool {
-	return strings.HasPrefix(c.URL, "http://") || strings.HasPrefix(c.URL, "https://")
+	scheme, _, _ := strings.Cut(c.URL, "://")
+	return strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https")
 }
 
-// isBridge reports whether the connector's remote endpoint is an MQTT broker.
-func (c *Connector) isBridge() bool { return !c.Webhook() && !c.Kafka() && c.Program() == "" }
+// Bridge reports whether the connector's remote endpoint is an MQTT broker.
+func (c *Connector) Bridge() bool { return !c.Webhook() && !c.Kafka() && c.Program() == "" }
 
 // Program returns the path of the program that receives the messages of an exec:// connector, or ""
 // for other connector types.
@@ -265,7 +271,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	}
 	if _, err := ParseInRoutes(c.In, c.Kafka()); err != nil {
 		ps.add(key+".in", err.Error())
-	} else if len(c.In) > 0 && !c.isBridge() && !c.Kafka() {
+	} else if len(c.In) > 0 && !c.Bridge() && !c.Kafka() {
 		ps.add(key+".in", "applies only to MQTT bridges and Kafka connectors")
 	} else if item := c.kafkaLoopingRoute(); item != "" {
 		ps.add(key+".in", fmt.Sprintf("%q reads a Kafka topic that this connector also writes to, so messages would loop forever; use a different Kafka topic", item))
@@ -273,7 +279,10 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".in", fmt.Sprintf("messages sent by %q would come back and loop forever, because loop detection requires MQTT 5.0; "+
 			"remove the version setting, or use a separate topic prefix for one direction", item))
 	}
-	first, _, _ := strings.Cut(c.URL, ",") // a Kafka URL can list several brokers
+	first := c.URL
+	if !c.Webhook() {
+		first, _, _ = strings.Cut(c.URL, ",") // a Kafka URL can list several brokers
+	}
 	u, err := url.Parse(first)
 	switch {
 	case c.URL == "":
@@ -286,7 +295,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	case err != nil || u.Host == "":
 		ps.add(key+".url", fmt.Sprintf("%q is not a valid URL with a host, such as mqtts://broker.example.com", c.URL))
 		return
-	case u.User != nil:
+	case u.User != nil && !c.Webhook():
 		ps.add(key+".url", "the URL must not contain credentials; use username and password_file")
 	case !slices.Contains(schemes, u.Scheme):
 		text := u.Scheme + " is not a supported URL scheme"
@@ -302,20 +311,13 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	if (c.TLS.Cert == "") != (c.TLS.Key == "") {
 		ps.add(key+".tls", "cert and key must be set together")
 	}
-	for setting, given := range map[string]bool{
-		"username": c.Username != "", "password_file": c.PasswordFile != "", "client_id": c.ClientID != "", "version": c.Version != "5",
-	} {
-		if given && (c.Webhook() || c.Program() != "") {
-			ps.add(key+"."+setting, "does not apply to webhook and exec connectors")
-		}
-	}
-	if c.Kafka() && (c.ClientID != "" || c.Version != "5") {
-		ps.add(key, "client_id and version apply only to MQTT bridges")
-	}
+	c.checkApplicable(ps, key)
+	c.checkHeaders(ps, key)
+	c.checkTopics(ps, key)
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
 		ps.add(key+".partition_key", err.Error())
 	}
-	if strings.Contains(c.URL, ",") && !c.Kafka() {
+	if strings.Contains(c.URL, ",") && c.Bridge() {
 		ps.add(key+".url", "only a Kafka URL can list several addresses")
 	}
 	if c.ExactlyOnce && c.Webhook() {
@@ -325,10 +327,80 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	} else if c.ExactlyOnce && c.Kafka() && len(c.In) > 0 {
 		ps.add(key+".exactly_once", "not supported for messages read from Kafka; move the `in` routes to a separate connector without exactly_once")
 	}
-	if c.SecretFile != "" && !c.Webhook() {
-		ps.add(key+".secret_file", "applies only to webhooks; use password_file to authenticate to a broker")
+	if c.ExactlyOnce && c.CleanSession {
+		ps.add(key+".clean_session", "exactly_once needs a persistent session; remove one of the two settings")
 	}
 	if c.PasswordFile != "" && c.Username == "" {
 		ps.add(key+".username", "missing value; password_file requires a username")
 	}
+}
+
+// checkApplicable rejects the settings that the connector's type does not use.
+func (c *Connector) checkApplicable(ps *errorCollector, key string) {
+	for _, group := range []struct {
+		applies  bool
+		types    string
+		settings []string
+	}{
+		{c.Bridge(), "MQTT bridges", []string{"client_id", "version", "separate_inbound", "clean_session", "outgoing_retain", "status_topic", "remote_status_topic"}},
+		{c.Webhook(), "webhooks", []string{"secret_file", "headers", "header_files", "concurrency", "batch"}},
+		{c.Kafka(), "Kafka connectors", []string{"sasl_mechanism"}},
+		{c.Program() == "", "MQTT bridges, Kafka connectors and webhooks", []string{"username", "password_file"}},
+	} {
+		defaults := fields(reflect.ValueOf(DefaultConnector()))
+		for i, f := range fields(reflect.ValueOf(*c)) {
+			if !group.applies && slices.Contains(group.settings, f.key) && format(f.value) != format(defaults[i].value) {
+				ps.add(key+"."+f.key, "applies only to "+group.types)
+			}
+		}
+	}
+	if c.Kafka() && c.SASLMechanism != "auto" && c.Username == "" {
+		ps.add(key+".username", "missing value; sasl_mechanism requires a username")
+	}
+}
+
+// SplitPair splits an item of the form "NAME: VALUE", as in Connector.Headers.
+func SplitPair(item string) (name, value string) {
+	name, value, _ = strings.Cut(item, ":")
+	return strings.TrimSpace(name), strings.TrimSpace(value)
+}
+
+// checkHeaders validates the HTTP headers. Its errors do not quote values, which may be secret.
+func (c *Connector) checkHeaders(ps *errorCollector, key string) {
+	for i, item := range slices.Concat(c.Headers, c.HeaderFiles) {
+		at := key + ".headers"
+		if i >= len(c.Headers) {
+			at = key + ".header_files"
+		}
+		switch name, value := SplitPair(item); {
+		case value == "" || !httpguts.ValidHeaderFieldName(name):
+			ps.add(at, "each header needs a valid name and a value, as in {X-Site: north}")
+		case !httpguts.ValidHeaderFieldValue(value):
+			ps.add(at, "the value of "+name+" contains a line break or another control character")
+		case strings.EqualFold(name, "Authorization") && c.Username != "":
+			ps.add(at, "username also sets the Authorization header; remove one of the two")
+		}
+	}
+}
+
+// checkTopics validates the live_only filters and the status topics.
+func (c *Connector) checkTopics(ps *errorCollector, key string) {
+	for _, filter := range c.LiveOnly {
+		if _, err := wildcards(filter); err != nil {
+			ps.add(key+".live_only", err.Error())
+		}
+	}
+	if strings.ContainsAny(c.StatusTopic, "+#") || IsReservedTopic(c.StatusTopic) {
+		ps.add(key+".status_topic", "must be a topic without wildcards, outside the broker's own topics such as $SYS")
+	}
+	if strings.ContainsAny(c.RemoteStatusTopic, "+#") {
+		ps.add(key+".remote_status_topic", "must be a topic without wildcards")
+	}
+}
+
+// IsReservedTopic reports whether a topic or filter belongs to the broker itself. It agrees with
+// message.Reserved, which this package cannot import.
+func IsReservedTopic(name string) bool {
+	first, _, _ := strings.Cut(name, "/")
+	return slices.Contains([]string{"$SYS", "$share", "$queue", "$stream", "$history", "$CONTROL"}, first)
 }

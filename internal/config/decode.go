@@ -125,6 +125,15 @@ func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 	switch {
 	case f.value.Kind() == reflect.Struct:
 		d.decodeSection(n, f.value, path)
+	case f.tag.Get("pairs") != "" && resolveAlias(n).Kind == yaml.MappingNode:
+		list := []string{}
+		d.forEachPair(n, path, func(key string, at, value *yaml.Node) {
+			if value = resolveAlias(value); value.Kind != yaml.ScalarNode || isNull(value) {
+				d.addAt(d.originOf(at), joinKey(path, key), "wrong type; the value must be a string")
+			}
+			list = append(list, key+": "+value.Value)
+		})
+		f.value.Set(reflect.ValueOf(list))
 	case f.value.Kind() == reflect.Slice && resolveAlias(n).Kind == yaml.SequenceNode:
 		list := []string{}
 		for _, item := range resolveAlias(n).Content {

@@ -124,6 +124,8 @@ func (f schemaField) accepted() string {
 	}
 	least, most := f.tag.Get("min"), f.tag.Get("max")
 	switch {
+	case f.tag.Get("pairs") != "":
+		return "mapping, or list of \"NAME: VALUE\" strings"
 	case f.value.Type() == typeDuration:
 		return "duration, " + least + " to " + most
 	case f.value.Type() == typeSize:

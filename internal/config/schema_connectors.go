@@ -5,7 +5,7 @@ import "time"
 // Connector is an entry of the connectors section.
 type Connector struct {
 	// Remote endpoint. The scheme selects the connector type. MQTT bridge: mqtt://HOST:PORT, or the
-	// scheme mqtts, ws or wss. Webhook, which receives one POST per message: an https:// or http://
+	// scheme mqtts, ws or wss. Webhook, which receives POST requests: an https:// or http://
 	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. Local program, which receives one
 	// line per message: exec:///PATH.
 	URL string `yaml:"url"`
@@ -22,10 +22,16 @@ type Connector struct {
 	// ("device-commands -> cmd/%{key}").
 	In []string `yaml:"in"`
 
-	// User name for the remote broker. Empty: none.
+	// Local topic filters whose messages are not stored for later. Outbound messages are dropped if
+	// the remote endpoint was unreachable when they were published, except for the current retained
+	// message of a topic. An inbound route whose local topic matches subscribes at QoS 0. Use it
+	// for setpoints and commands that must not arrive late.
+	LiveOnly []string `yaml:"live_only"`
+
+	// User name for the remote broker, or for HTTP Basic authentication. Empty: none.
 	Username string `yaml:"username"`
 
-	// File whose first line is the password for the remote broker. It is read on each connection
+	// File whose first line is the password for username. It is read on each connection
 	// attempt.
 	PasswordFile string `yaml:"password_file"`
 
@@ -34,10 +40,48 @@ type Connector struct {
 	// not signed.
 	SecretFile string `yaml:"secret_file"`
 
-	// Client ID on the remote MQTT broker. With several partitions, the suffixes -0, -1 and so on
-	// are appended. The inbound connection has the suffix -in. Empty: an ID derived from the
-	// cluster ID and the connector name.
+	// HTTP headers for webhook requests, as a mapping from names to values. They replace the
+	// default headers of the same name.
+	Headers []string `yaml:"headers" pairs:"yes"`
+
+	// HTTP headers with secret values, as a mapping from names to files, such as {Authorization:
+	// hook.token}. The first line of the file is the value. It is read on each connection attempt.
+	HeaderFiles []string `yaml:"header_files" pairs:"yes"`
+
+	// Maximum number of webhook requests in flight, per partition. Messages with the same partition
+	// key are never in two requests at once.
+	Concurrency int `yaml:"concurrency" min:"1" max:"1000"`
+
+	// Maximum number of messages in one webhook request, whose body then has one line of JSON per
+	// message. 0: one request per message, with the payload as its body.
+	Batch int `yaml:"batch" min:"0" max:"1000"`
+
+	// SASL mechanism for Kafka. auto: SCRAM-SHA-512 or SCRAM-SHA-256, or PLAIN over TLS.
+	SASLMechanism string `yaml:"sasl_mechanism" one:"auto|scram-sha-512|scram-sha-256|plain"`
+
+	// Client ID on the remote MQTT broker. Both directions share one connection with this ID.
+	// Connections for further queues, and for each of several partitions, append a suffix. Empty:
+	// IDs derived from the cluster ID and the connector name, with one connection per direction.
 	ClientID string `yaml:"client_id"`
+
+	// Whether the inbound routes use their own connection, whose ID is client_id followed by -in.
+	SeparateInbound bool `yaml:"separate_inbound"`
+
+	// Whether a bridge starts a clean session on each connection. The remote broker then queues no
+	// inbound messages while the bridge is offline.
+	CleanSession bool `yaml:"clean_session"`
+
+	// Whether a bridge forwards the retain flag. It is never sent to an MQTT 5.0 broker that
+	// declares retained messages unavailable.
+	OutgoingRetain bool `yaml:"outgoing_retain"`
+
+	// Local topic on which a bridge publishes a retained 1 when it connects, and 0 when it is not
+	// connected. Empty: none.
+	StatusTopic string `yaml:"status_topic"`
+
+	// Topic on the remote broker that has a retained 1 while the bridge is connected. A will
+	// message sets it to 0. Empty: none.
+	RemoteStatusTopic string `yaml:"remote_status_topic"`
 
 	// MQTT version for the remote broker. 5: use MQTT 5.0, and fall back to 3.1.1 if the broker
 	// does not support it. 3.1.1: use only MQTT 3.1.1.
@@ -72,14 +116,16 @@ type Connector struct {
 	// local publishes with Quota exceeded (0x97) (reject).
 	Overflow string `yaml:"overflow" one:"drop_oldest|reject"`
 
-	// Whether existing retained messages are forwarded when the connector is created. To forward
-	// them later, run `millrace connector sync`.
+	// Whether existing retained messages are forwarded when the connector is created. A bridge also
+	// resends them after a change of url or out, and when the remote broker has lost its session,
+	// and fetches the remote ones again on each reconnect.
 	Retained bool `yaml:"retained"`
 
 	// Rate limit for outbound messages per second, per connection. 0: no limit.
 	Rate int `yaml:"rate" min:"0" max:"1000000"`
 
-	// Timeout for connecting to the remote endpoint, and for its response to a message.
+	// Timeout for connecting to the remote endpoint, and for a transfer that makes no progress. A
+	// large message on a slow link can take longer.
 	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"10m"`
 
 	// Whether sending is paused. Messages accumulate in the backlog.

@@ -112,9 +112,12 @@ type Limits struct {
 	MaxFilterForms int `yaml:"max_filter_forms" min:"0" max:"100000000" reload:"yes"`
 
 	// Maximum time that the session of an offline client is kept. A longer Session Expiry Interval
-	// is reduced to this value, which MQTT 5.0 clients receive in the CONNACK. It is also the
-	// session expiry of MQTT 3.1.1 clients that connect with clean session off. 0: no limit.
+	// is reduced to this value, which MQTT 5.0 clients receive in the CONNACK. 0: no limit.
 	MaxSessionExpiry time.Duration `yaml:"max_session_expiry" min:"0" max:"1193046h" reload:"yes"`
+
+	// Session expiry of MQTT 3.1.1 clients that connect with clean session off, which cannot
+	// request one. It is limited by max_session_expiry. 0: max_session_expiry.
+	MQTT3SessionExpiry time.Duration `yaml:"mqtt3_session_expiry" min:"0" max:"1193046h" reload:"yes"`
 
 	// Maximum keep alive interval. An MQTT 5.0 client that requests a longer interval, or disables
 	// keep alive, is assigned this value as Server Keep Alive. MQTT 3.1.1 has no way to override

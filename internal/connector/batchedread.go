@@ -2,11 +2,9 @@ package connector
 
 import (
 	"bufio"
-	"context"
 	"net"
+	"sync/atomic"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/transport/client"
 )
 
 // batchedReadConn is a connection that delays reads until many bytes have arrived. A broker may
@@ -21,35 +19,20 @@ type batchedReadConn struct {
 	// of 0 disables the wait. Only the reading goroutine accesses these fields.
 	minBytes int
 	maxWait  time.Duration
-	deadline time.Time // last value passed to SetReadDeadline
-}
 
-// useBatchedReads sets o.Dial to wrap the connection in a batchedReadConn. After dialing, the
-// returned function returns that connection.
-func useBatchedReads(o *client.Options) (made func() *batchedReadConn) {
-	var p *batchedReadConn
-	o.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := client.DialSystem(ctx, network, address)
-		if err != nil {
-			return nil, err
-		}
-		p = &batchedReadConn{Conn: conn, r: bufio.NewReaderSize(conn, 16<<10), maxWait: ackBatchDelay}
-		return p, nil
-	}
-	return func() *batchedReadConn { return p }
+	deadline atomic.Pointer[time.Time] // last value passed to SetReadDeadline
 }
 
 // Read implements net.Conn.
 func (c *batchedReadConn) Read(b []byte) (int, error) {
-	if c.minBytes > 0 && c.r.Buffered() == 0 {
+	if c.r.Buffered() == 0 {
 		c.waitForBatch()
-		_ = c.Conn.SetReadDeadline(c.deadline) // on failure, the Read below returns the error
 	}
 	return c.r.Read(b)
 }
 
 // SetReadDeadline implements net.Conn.
 func (c *batchedReadConn) SetReadDeadline(t time.Time) error {
-	c.deadline = t
+	c.deadline.Store(&t)
 	return c.Conn.SetReadDeadline(t)
 }

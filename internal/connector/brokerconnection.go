@@ -18,43 +18,68 @@ import (
 // brokerConnection is an MQTT client connection to a broker. It is used both for sending and for
 // receiving messages.
 type brokerConnection struct {
-	conn    net.Conn
-	r       *bufio.Reader
+	conn net.Conn
+	r    *bufio.Reader
+	// tcp is the connection below TLS and WebSocket, and batched is the layer below tcp. Both are
+	// nil for the local broker.
+	tcp     *progressConn
+	batched *batchedReadConn
 	version mqtt.Version
 	resumed bool // the broker resumed an existing session
 	// grantedExpiry is the session expiry interval in seconds if the broker shortened it, or -1.
 	grantedExpiry int64
 	// hidesRetain is set if the broker clears the retain flag of live messages, as MQTT 3.1.1 does.
 	hidesRetain    bool
-	maxPacketSize  int           // largest packet that the broker accepts, in bytes
-	receiveMaximum int           // maximum number of unacknowledged messages
-	qos            byte          // highest QoS that the broker supports
-	brokerID       string        // identity of the broker; see connector.dial
-	announcedID    bool          // the broker announced its identity in CONNACK
-	keepAlive      time.Duration // negotiated keep alive interval
-	timeout        time.Duration // limit for a write and for a ping response
+	maxPacketSize  int  // largest packet that the broker accepts, in bytes
+	receiveMaximum int  // maximum number of unacknowledged messages
+	qos            byte // highest QoS that the broker supports
+	// Features that the broker has not declared unavailable in CONNACK.
+	retain, wildcards, subscriptionIDs bool
+	hasWill                            bool          // CONNECT carried a will
+	brokerID                           string        // identity of the broker; see connector.dial
+	announcedID                        bool          // the broker announced its identity in CONNACK
+	keepAlive                          time.Duration // negotiated keep alive interval
+	timeout                            time.Duration // limit for a write and for a ping response
 
 	writing  sync.Mutex
 	buf      []byte // output buffer; the writing mutex guards it and the fields below
-	wrote    time.Time
-	writeErr error // error of the last write
+	writeErr error  // error of the last write
+	pings    uint64 // number of PINGREQ packets sent
+
+	// Packets from the reading goroutine have their own buffer, so that reading never waits for a
+	// long write.
+	controlMu    sync.Mutex
+	control      []byte        // guarded by controlMu
+	flushRequest chan struct{} // asks flushLoop to write control
+
+	pongs   uint64 // number of PINGRESP packets; used by the reading goroutine only
+	closing sync.Once
 }
 
-// keepAlive is the keep alive interval requested from remote brokers. A ping is sent after half of
-// it has passed without a write.
+// keepAlive is the keep alive interval requested from remote brokers. A ping is sent whenever half
+// of it has passed.
 const keepAlive = 30 * time.Second
 
 // openConnection connects to the broker at o.URL. It returns the connection and the CONNACK
 // properties.
 func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, *mqtt.Properties, error) {
-	conn, r, ack, err := client.Open(ctx, *o)
+	l := &brokerConnection{
+		version: o.Version, maxPacketSize: 1 << 30, receiveMaximum: 65535, qos: 2, keepAlive: o.KeepAlive, timeout: o.Timeout,
+		hasWill: o.Will != nil, flushRequest: make(chan struct{}, 1),
+	}
+	options := *o
+	if options.Dial == nil {
+		options.Dial = l.dialTCP
+	}
+	conn, r, ack, err := client.Open(ctx, options)
 	if err != nil {
 		return nil, nil, err
 	}
 	p := &ack.Properties
-	l := &brokerConnection{
-		conn: conn, r: r, version: o.Version, resumed: ack.SessionPresent, maxPacketSize: 1 << 30, receiveMaximum: 65535, qos: 2, keepAlive: o.KeepAlive, timeout: o.Timeout, wrote: time.Now(),
-	}
+	l.conn, l.r, l.resumed = conn, r, ack.SessionPresent
+	l.retain = p.RetainAvailable || !p.Has.Contains(mqtt.PropRetainAvailable)
+	l.wildcards = p.WildcardAvailable || !p.Has.Contains(mqtt.PropWildcardAvailable)
+	l.subscriptionIDs = o.Version == mqtt.V5 && (p.SubscriptionIDAvailable || !p.Has.Contains(mqtt.PropSubscriptionIDAvailable))
 	if l.grantedExpiry = -1; p.Has.Contains(mqtt.PropSessionExpiry) && p.SessionExpiry < o.Properties.SessionExpiry {
 		l.grantedExpiry = int64(p.SessionExpiry)
 	}
@@ -72,6 +97,25 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 		l.keepAlive = time.Duration(p.ServerKeepAlive) * time.Second
 	}
 	return l, p, nil
+}
+
+// dialTCP opens the TCP connection to a remote broker.
+func (c *brokerConnection) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
+	socket, err := client.DialSystem(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	c.batched = &batchedReadConn{Conn: socket, r: bufio.NewReaderSize(socket, 16<<10), maxWait: ackBatchDelay}
+	c.tcp = &progressConn{Conn: c.batched, socket: socket}
+	return c.tcp, nil
+}
+
+// bottom returns the connection on which deadlines are set.
+func (c *brokerConnection) bottom() net.Conn {
+	if c.tcp != nil {
+		return c.tcp
+	}
+	return c.conn
 }
 
 // addIdentity adds a user property to CONNECT that marks the client as a connector and identifies
@@ -110,35 +154,11 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConne
 		err = errors.New("the connector URL points to this broker; set it to the address of a remote broker")
 	case l.version != mqtt.V5 && c.o.LoopingRoute() != "":
 		err = fmt.Errorf("messages sent by %q would loop forever, because the remote broker supports only MQTT 3.1.1 (no loop detection); use a separate topic prefix for one direction", c.o.LoopingRoute())
-	case l.qos == 0:
-		err = errors.New("the remote broker supports only QoS 0, but connectors require QoS 1 to confirm delivery")
 	}
 	if err != nil {
 		return nil, errors.Join(err, l.conn.Close())
 	}
 	return l, nil
-}
-
-// tryBroker opens a test connection and returns a description of the remote broker's capabilities.
-func (c *connector) tryBroker(ctx context.Context) (string, error) {
-	l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
-	if isClosedByPeer(err) && c.o.Version == "5" {
-		err = fmt.Errorf("%w: the remote broker closed the connection; if it supports only MQTT 3.1.1, set version: 3.1.1", err)
-	}
-	if err != nil {
-		return "", err
-	}
-	says := "connected with MQTT 3.1.1"
-	if l.version == mqtt.V5 {
-		says = fmt.Sprintf("connected with MQTT 5.0, up to %d messages in flight", l.receiveMaximum)
-	}
-	if l.maxPacketSize < 1<<30 {
-		says += fmt.Sprintf(", packets up to %d bytes", l.maxPacketSize)
-	}
-	if l.disconnect(); len(c.in) > 0 || c.o.ExactlyOnce {
-		says += c.trySession(ctx)
-	}
-	return says, nil
 }
 
 // writeSize is the number of buffered bytes that triggers a write.
@@ -147,14 +167,72 @@ const writeSize = 64 << 10
 // write sends the buffered output. After an error, all later writes fail too, because their data
 // would follow a truncated packet. The caller must hold the writing mutex.
 func (c *brokerConnection) write() error {
-	if len(c.buf) == 0 || c.writeErr != nil {
-		return c.writeErr
+	c.controlMu.Lock()
+	c.buf, c.control = append(c.buf, c.control...), c.control[:0]
+	c.controlMu.Unlock()
+	if len(c.buf) > 0 && c.writeErr == nil {
+		_ = c.bottom().SetWriteDeadline(time.Now().Add(c.timeout))
+		_, c.writeErr = c.conn.Write(c.buf)
 	}
-	c.wrote = time.Now()
-	_ = c.conn.SetWriteDeadline(c.wrote.Add(c.timeout))
-	_, c.writeErr = c.conn.Write(c.buf)
-	c.buf = c.buf[:0]
+	c.buf = reuseBuffer(c.buf, 4*writeSize)
 	return c.writeErr
+}
+
+// reuseBuffer returns b with length 0, or nil if its capacity exceeds limit. One large message
+// therefore does not hold memory indefinitely.
+func reuseBuffer(b []byte, limit int) []byte {
+	if cap(b) > limit {
+		return nil
+	}
+	return b[:0]
+}
+
+// packet is an MQTT packet that can be encoded.
+type packet interface {
+	Append(dst []byte, v mqtt.Version) []byte
+}
+
+// bufferControl adds p to the next write. It does not wait for a write in progress.
+func (c *brokerConnection) bufferControl(p packet) {
+	c.controlMu.Lock()
+	c.control = p.Append(c.control, c.version)
+	c.controlMu.Unlock()
+}
+
+// bufferAck is like bufferControl for an acknowledgement. It copies only the type and packet
+// identifier of a, not its reason code or properties.
+func (c *brokerConnection) bufferAck(a *mqtt.Ack) {
+	c.controlMu.Lock()
+	c.control = append(c.control, byte(a.Type)<<4, 2, byte(a.PacketID>>8), byte(a.PacketID))
+	if a.Type == mqtt.PUBREL {
+		c.control[len(c.control)-4] |= 2 // [MQTT-3.6.1-1]
+	}
+	c.controlMu.Unlock()
+}
+
+// requestFlush makes flushLoop write the buffered control packets.
+func (c *brokerConnection) requestFlush() {
+	c.controlMu.Lock()
+	defer c.controlMu.Unlock()
+	if len(c.control) > 0 {
+		signal(c.flushRequest)
+	}
+}
+
+// signal sends on c unless that would block.
+func signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// bufferPing appends a PINGREQ to the output buffer and returns its number, counted from 1. The
+// caller must hold the writing mutex.
+func (c *brokerConnection) bufferPing() uint64 {
+	c.buf = append(c.buf, byte(mqtt.PINGREQ)<<4, 0)
+	c.pings++
+	return c.pings
 }
 
 // flush is like write, but acquires the writing mutex itself.
@@ -164,7 +242,9 @@ func (c *brokerConnection) flush() error {
 	return c.write()
 }
 
-// disconnect sends DISCONNECT and closes the connection. It takes at most one second.
+// disconnect sends DISCONNECT and closes the connection. It takes at most one second, and can be
+// called repeatedly and concurrently. A connection with a will is closed without DISCONNECT, so
+// that the broker publishes the will.
 func (c *brokerConnection) disconnect() { c.disconnectWith(new(mqtt.Disconnect)) }
 
 // endSession is like disconnect, and makes an MQTT 5.0 broker delete the session.
@@ -175,34 +255,43 @@ func (c *brokerConnection) endSession() {
 }
 
 func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) {
-	timer := time.AfterFunc(time.Second, func() { _ = c.conn.Close() })
-	defer timer.Stop()
-	c.writing.Lock()
-	c.buf = d.Append(c.buf, c.version)
-	_ = c.write() // the connection may already be broken
-	c.writing.Unlock()
-	_ = c.conn.Close()
+	c.closing.Do(func() {
+		timer := time.AfterFunc(time.Second, func() { _ = c.bottom().Close() })
+		defer timer.Stop()
+		if !c.hasWill {
+			c.bufferControl(d)
+		}
+		_ = c.flush() // the connection may already be broken
+		_ = c.conn.Close()
+	})
 }
 
-// pingLoop sends PINGREQ on an idle connection until over is closed. This keeps the connection
-// alive and lets the reader detect a dead peer.
-func (c *brokerConnection) pingLoop(over <-chan struct{}) {
-	if c.keepAlive == 0 {
-		return
+// flushLoop writes control packets on request until over is closed. It also sends PINGREQ
+// periodically, which keeps the connection alive and lets the reader detect a dead peer.
+func (c *brokerConnection) flushLoop(over <-chan struct{}) {
+	var ticks <-chan time.Time
+	if c.keepAlive > 0 {
+		tick := time.NewTicker(c.keepAlive / 4)
+		defer tick.Stop()
+		ticks = tick.C
 	}
-	tick := time.NewTicker(c.keepAlive / 4)
-	defer tick.Stop()
-	for {
+	for pinged := time.Now(); ; {
+		var err error
 		select {
 		case <-over:
 			return
-		case <-tick.C:
+		case <-c.flushRequest:
+			err = c.flush()
+		case <-ticks:
 			c.writing.Lock()
-			if time.Since(c.wrote) >= c.keepAlive/2 {
-				c.buf = append(c.buf, byte(mqtt.PINGREQ)<<4, 0)
-				_ = c.write() // the reader detects a broken connection
+			if time.Since(pinged) >= c.keepAlive/2 {
+				c.bufferPing()
+				pinged, err = time.Now(), c.write()
 			}
 			c.writing.Unlock()
+		}
+		if err != nil {
+			_ = c.bottom().Close() // the reader reports the failure
 		}
 	}
 }
@@ -210,9 +299,9 @@ func (c *brokerConnection) pingLoop(over <-chan struct{}) {
 // readPacket reads the next packet, reusing buf for its body.
 func (c *brokerConnection) readPacket(buf []byte) (head mqtt.Header, body []byte, err error) {
 	if c.r.Buffered() == 0 && c.keepAlive > 0 {
-		_ = c.conn.SetReadDeadline(time.Now().Add(c.keepAlive + c.timeout))
+		_ = c.bottom().SetReadDeadline(time.Now().Add(c.keepAlive + c.timeout))
 	}
-	head, body, err = mqtt.ReadPacketInto(c.r, 0, buf)
+	head, body, err = mqtt.ReadPacketInto(c.r, 0, reuseBuffer(buf, 4*writeSize))
 	if errors.Is(err, io.EOF) {
 		err = errors.New("the broker closed the connection")
 	}
@@ -224,6 +313,7 @@ func (c *brokerConnection) readPacket(buf []byte) (head mqtt.Header, body []byte
 func (c *brokerConnection) handleControlPacket(head mqtt.Header, body []byte) error {
 	switch head.Type {
 	case mqtt.PINGRESP:
+		c.pongs++
 		return nil
 	case mqtt.DISCONNECT:
 		var d mqtt.Disconnect

@@ -2,9 +2,12 @@ package connector
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -12,55 +15,93 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// brokerSink sends messages to a remote broker at QoS 1, or at QoS 2 with exactly_once. It never
-// uses QoS 0, which does not confirm delivery. At QoS 1 the remote session ends with the
-// connection, because the next connection resends all unacknowledged messages.
+// brokerSink sends messages to a remote broker at QoS 1, or at QoS 2 with exactly_once. If the
+// broker supports only QoS 0, a ping confirms the messages before it.
 type brokerSink struct {
 	*brokerConnection
-	net      *batchedReadConn // TCP connection below brokerConnection
+	shared   *sharedConnection // nil if the sink has a connection of its own
 	w        *partitionSender
 	once     *exactlyOnceState // nil at QoS 1
 	over     chan struct{}
 	closeErr error // why the connection ended; set before over is closed
 
 	running sync.WaitGroup
-	ack     mqtt.Ack // scratch space for the read goroutine
-	props   []byte   // properties of the message being encoded
+	props   []byte // properties of the message being encoded
+
+	// Only the reading goroutine uses these fields.
+	ack     mqtt.Ack
+	results []sendResult
+
+	unconfirmedMu sync.Mutex
+	unconfirmed   []unconfirmedMessage // messages sent at QoS 0; guarded by unconfirmedMu
 }
+
+// unconfirmedMessage is a message that was sent at QoS 0 before the PINGREQ with the given number.
+type unconfirmedMessage struct {
+	at   uint16
+	ping uint64
+}
+
+// detectionExpiry is the expiry interval, in seconds, of a session whose only purpose is to detect
+// that the remote broker has lost its data.
+const detectionExpiry = 30 * 24 * 60 * 60
 
 func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, error) {
 	b := &brokerSink{w: w, over: make(chan struct{})}
 	o := client.Options{ClientID: c.clientID(w.p), CleanStart: true}
+	group := w.groupStatus()
+	w.hadSession = w.hadSession || group.Settled > 0
+	detectsLoss := c.o.Retained && !c.o.CleanSession && w.from.isOwnQueue() && w.p.Number == 0
 	if c.o.ExactlyOnce && !c.downgraded.Load() {
 		w.once.waitForSettlements(ctx)
 		b.once = w.once.forNextConnection()
-		partition, group := w.status()
-		b.once.dropped, w.once = partition.Dropped+group.Expired, b.once
-		w.hadSession = w.hadSession || group.Settled > 0
+		b.once.dropped, w.once = w.p.LocalStatus().Dropped+group.Expired, b.once
 		requestPersistentSession(&o)
+	} else if detectsLoss {
+		requestPersistentSession(&o)
+		o.Properties.SessionExpiry = detectionExpiry
 	}
-	made := useBatchedReads(&o)
-	var err error
-	if b.brokerConnection, err = c.dial(ctx, &o); err != nil {
+	if err := b.connect(ctx, &o); err != nil {
 		return nil, err
 	}
-	b.net = made()
 	if b.once != nil && b.qos < 2 {
 		b.once = nil
-		c.downgradeToQoS1("the remote broker supports at most QoS 1")
+		c.downgradeToQoS1(fmt.Sprintf("the remote broker supports at most QoS %d", b.qos))
 	}
-	if w.once = b.once; b.once != nil {
-		if c.warnAboutExpiry(b.brokerConnection); w.hadSession && !b.resumed {
+	lost := w.hadSession && !b.resumed
+	if w.once, w.hadSession = b.once, true; b.once != nil {
+		if c.warnAboutExpiry(b.brokerConnection); lost {
 			c.reportMissingSession("exactly-once delivery is not guaranteed, and messages that were in flight may be duplicated")
 		}
-		w.hadSession = true
+		b.running.Go(b.releaseLoop) // exits when the connection closes
 	}
-	b.running.Go(b.read) // this goroutine and the two below exit when the connection closes
-	b.running.Go(func() { b.pingLoop(b.over) })
-	if b.once != nil {
-		b.running.Go(b.releaseLoop)
+	if lost && detectsLoss && b.retain {
+		signal(c.resync)
+	}
+	if b.shared != nil {
+		b.shared.sink.Store(b)
+		return b, nil
+	}
+	b.running.Go(b.read) // this goroutine and the next exit when the connection closes
+	b.running.Go(func() { b.flushLoop(b.over) })
+	if b.resumed && len(c.in) == 0 && o.ClientID == c.o.ClientID {
+		// The session may have been shared with inbound routes.
+		c.unsubscribeRemoved(b.brokerConnection, c.firstControlID(w.p))
 	}
 	return b, nil
+}
+
+// connect takes the shared connection, or opens a connection with the options o.
+func (b *brokerSink) connect(ctx context.Context, o *client.Options) (err error) {
+	if !b.w.usesSharedConnection() {
+		b.brokerConnection, err = b.w.dialAndAnnounce(ctx, o)
+		return err
+	}
+	if b.shared = b.w.c.shared.Swap(nil); b.shared == nil {
+		return errClosedBySender // the inbound bridge reports the cause
+	}
+	b.brokerConnection, b.over = b.shared.brokerConnection, b.shared.over
+	return nil
 }
 
 func (b *brokerSink) window() int {
@@ -68,15 +109,34 @@ func (b *brokerSink) window() int {
 	return min(maxWindow, max(0, b.receiveMaximum-held))
 }
 func (b *brokerSink) ended() <-chan struct{} { return b.over }
-func (b *brokerSink) err() error             { return b.closeErr }
+
+func (b *brokerSink) err() error {
+	if b.shared != nil {
+		return b.shared.err
+	}
+	return b.closeErr
+}
+
+// meter implements sink. On a shared connection, inbound messages can delay an acknowledgement.
+func (b *brokerSink) meter() trafficFunc {
+	if b.shared != nil {
+		return b.tcp.traffic
+	}
+	return outboundOnly(b.tcp.traffic)
+}
 
 func (b *brokerSink) close() {
+	if b.shared != nil {
+		b.shared.closed.Store(true)
+	}
 	b.disconnect()
+	<-b.over
 	b.running.Wait()
 }
 
 // send implements sink.
-func (b *brokerSink) send(list []*outgoingMessage) error {
+func (b *brokerSink) send(ctx context.Context, list []*outgoingMessage) error {
+	defer context.AfterFunc(ctx, b.disconnect)() // interrupts a blocked write
 	b.writing.Lock()
 	defer b.writing.Unlock()
 	now := b.w.c.set.o.Queues.Clock().Now()
@@ -89,21 +149,46 @@ func (b *brokerSink) send(list []*outgoingMessage) error {
 			}
 		} else if len(b.buf) >= writeSize {
 			if err := b.write(); err != nil {
-				return err
+				return b.explainWriteError(err)
 			}
 		}
 	}
-	if err := b.w.handleResults(settled, nil); err != nil {
+	b.w.handleResults(settled, nil)
+	if b.qos == 0 {
+		b.bufferPing()
+	}
+	return b.explainWriteError(b.write())
+}
+
+// explainWriteError returns the reason why the connection ended if the reader has found one, and
+// otherwise err, which may be nil. The caller must hold the writing mutex.
+func (b *brokerSink) explainWriteError(err error) error {
+	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		return classifyTimeout(err)
+	}
+	b.writing.Unlock() // the reader's goroutines write as they exit
+	defer b.writing.Lock()
+	select {
+	case <-b.over:
+		return b.err()
+	case <-time.After(time.Second):
 		return err
 	}
-	return b.write()
+}
+
+// classifyTimeout marks a timeout as such, so that it is not attributed to a message.
+func classifyTimeout(err error) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return fmt.Errorf("%w: %w", errNoResponse, err)
+	}
+	return err
 }
 
 // bufferPublish appends a PUBLISH for m to the output buffer. It skips the message and returns true
 // if the remote broker already has it, or returns an error if the message can never be sent. The
 // caller must hold the writing mutex.
 func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, err error) {
-	h := mqtt.PublishHead{QoS: 1, Retain: m.retain, PacketID: m.at + 1, Expiry: -1}
+	h := mqtt.PublishHead{QoS: min(1, b.qos), Retain: m.retain && b.retain && b.w.c.o.OutgoingRetain, PacketID: m.at + 1, Expiry: -1}
 	if m.expires != 0 {
 		h.Expiry = max(1, (m.expires-now+999)/1000)
 	}
@@ -124,6 +209,11 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	if b.once != nil {
 		h.QoS, h.PacketID = 2, packetID(m.offset)
 		b.buf = b.once.advance(b.buf, m.offset, true)
+	}
+	if h.QoS == 0 {
+		b.unconfirmedMu.Lock()
+		b.unconfirmed = append(b.unconfirmed, unconfirmedMessage{m.at, b.pings + 1})
+		b.unconfirmedMu.Unlock()
 	}
 	b.buf = mqtt.AppendPublish(b.buf, b.version, h, m.topic, b.props, m.payload)
 	return false, nil
@@ -160,42 +250,69 @@ func hasBroker(via [][]byte, broker string) bool {
 // ackSize is the typical size of an acknowledgement packet, in bytes.
 const ackSize = 4
 
+// minBatchedWindow is the smallest in-flight limit at which acknowledgements are read in batches.
+// With a smaller one, the wait would limit the throughput.
+const minBatchedWindow = 100
+
 // read reads acknowledgements and reports them to the sender in batches, until the connection
 // closes. A batch covers at most half of the in-flight limit, so that the remote broker still has
 // messages to process while read waits.
 func (b *brokerSink) read() {
 	defer close(b.over)
-	var list []sendResult
 	var body []byte
 	for {
 		head, packet, err := b.readPacket(body)
 		if err == nil {
 			body = packet
-			list, err = b.handlePacket(list, head, packet)
+			err = b.handlePacket(head, packet)
 		}
-		if err != nil || b.r.Buffered()+b.net.r.Buffered() == 0 {
-			if e := b.w.handleResults(list, b.once.takeReleaseCallback()); e != nil {
-				err = e
+		if err != nil || b.r.Buffered()+b.batched.r.Buffered() == 0 {
+			b.reportResults()
+			b.batched.minBytes = 0
+			if limit := b.w.inFlightLimit(b.window()); b.qos > 0 && limit >= minBatchedWindow && !b.w.isLimitedByBytes() {
+				b.batched.minBytes = limit / 2 * ackSize
 			}
-			list = list[:0]
-			b.net.minBytes = b.w.inFlightLimit(b.window()) / 2 * ackSize
 		}
 		if err != nil {
-			b.closeErr = err
-			_ = b.conn.Close() // unblocks a pending write
+			b.closeErr = classifyTimeout(err)
+			_ = b.tcp.Close() // unblocks a pending write
 			return
 		}
 	}
 }
 
+// reportResults passes the results that handlePacket has collected to the sender.
+func (b *brokerSink) reportResults() {
+	b.w.handleResults(b.results, b.once.takeReleaseCallback())
+	b.results = b.results[:0]
+}
+
+// confirmByPing collects the results of the messages that precede the last answered PINGREQ.
+func (b *brokerSink) confirmByPing() {
+	b.unconfirmedMu.Lock()
+	defer b.unconfirmedMu.Unlock()
+	for len(b.unconfirmed) > 0 && b.unconfirmed[0].ping <= b.pongs {
+		b.results, b.unconfirmed = append(b.results, sendResult{at: b.unconfirmed[0].at}), b.unconfirmed[1:]
+	}
+}
+
 // handlePacket handles a packet from the remote broker. If the packet acknowledges or permanently
-// rejects a message, the result is appended to list.
-func (b *brokerSink) handlePacket(list []sendResult, head mqtt.Header, body []byte) ([]sendResult, error) {
+// rejects a message, the result is collected for reportResults.
+func (b *brokerSink) handlePacket(head mqtt.Header, body []byte) (err error) {
 	switch head.Type {
 	case mqtt.PUBACK, mqtt.PUBREC, mqtt.PUBCOMP:
+		b.results, err = b.handleAck(b.results, head, body)
+	case mqtt.PUBLISH, mqtt.PUBREL, mqtt.UNSUBACK:
+		// These belong to inbound routes that were removed. The messages stay in the session.
 	default:
-		return list, b.handleControlPacket(head, body)
+		err = b.handleControlPacket(head, body)
+		b.confirmByPing()
 	}
+	return err
+}
+
+// handleAck appends to list the result that an acknowledgement carries, if any.
+func (b *brokerSink) handleAck(list []sendResult, head mqtt.Header, body []byte) ([]sendResult, error) {
 	ack := &b.ack
 	*ack = mqtt.Ack{Type: head.Type}
 	if err := ack.Decode(b.version, head.Flags, body); err != nil {

@@ -12,8 +12,8 @@ import (
 
 // ConnectionState is the state of one connection of a connector, as seen by this node.
 type ConnectionState struct {
-	Sends   bool // this node is responsible for the connection, whether outbound or inbound
-	Up      bool
+	Sends   bool      // this node is responsible for the connection, whether outbound or inbound
+	Up      bool      // the connection is open and transfers messages
 	Since   time.Time // when Up last changed
 	Error   string    // last error while the connection is down
 	Retries int
@@ -26,13 +26,16 @@ type connectionKeeper struct {
 	p         *queues.Partition
 	direction string // "outbound" or "inbound"; used in log messages
 
-	wake    chan struct{} // signaled when there are messages to send; nil if inbound
-	stateMu sync.Mutex
-	state   ConnectionState // guarded by stateMu
+	wake      chan struct{} // signaled when there are messages to send; nil if inbound
+	retry     chan struct{} // signaled to end the backoff early
+	primary   bool          // the connection's state is published on the status topics
+	announced *bool         // last state published on the local status topic; used by run only
+	stateMu   sync.Mutex
+	state     ConnectionState // guarded by stateMu
 }
 
 func newConnectionKeeper(c *connector, p *queues.Partition, does string) connectionKeeper {
-	return connectionKeeper{c: c, p: p, direction: does, state: ConnectionState{Since: time.Now()}}
+	return connectionKeeper{c: c, p: p, direction: does, retry: make(chan struct{}, 1), state: ConnectionState{Since: time.Now()}}
 }
 
 // run calls connect repeatedly until ctx is done. It does so only while the callback may returns
@@ -44,7 +47,7 @@ func (k *connectionKeeper) run(ctx context.Context, may func() bool, done func()
 		if follows {
 			k.waitAsFollower(ctx)
 		} else {
-			sleepWithJitter(ctx, pause)
+			k.backOff(ctx, pause)
 		}
 		if ctx.Err() != nil {
 			return
@@ -58,20 +61,26 @@ func (k *connectionKeeper) run(ctx context.Context, may func() bool, done func()
 		}
 		before, began := done(), time.Now()
 		err := connect(ctx)
+		if errors.Is(err, errNotLeader) && !k.p.Leads() {
+			k.announced = nil // the new leader announces its own state
+		} else {
+			k.announceLocally(false)
+		}
 		if ctx.Err() != nil {
 			return
 		}
 		// Reset the backoff after a useful or long-lived connection. The threshold includes the
 		// timeout, so that an attempt that timed out does not count as long-lived.
-		if done() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
+		_, atOnce := errors.AsType[*retryAtOnceError](err)
+		if atOnce || done() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
 			pause = 0
 		}
 		pause = min(max(2*pause, minBackoff), maxBackoff)
 		if p, ok := errors.AsType[*retryAfterError](err); ok {
 			pause = max(pause, p.pause)
 		}
-		if !errors.Is(err, errNotLeader) {
-			k.recordFailure(err, pause)
+		if !errors.Is(err, errNotLeader) && !errors.Is(err, errClosedBySender) {
+			k.recordFailure(err)
 		}
 	}
 }
@@ -92,13 +101,27 @@ func (k *connectionKeeper) waitAsFollower(ctx context.Context) {
 	}
 }
 
+// backOff waits for about d, or until a retry is requested or ctx is done.
+func (k *connectionKeeper) backOff(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(addJitter(d)):
+	case <-k.retry:
+	case <-ctx.Done():
+	}
+}
+
+// addJitter returns d plus or minus 25%.
+func addJitter(d time.Duration) time.Duration {
+	if d <= 0 {
+		return d
+	}
+	return d*3/4 + rand.N(d/2)
+}
+
 // sleepWithJitter sleeps for d plus or minus 25%. It returns false if ctx is done first.
 func sleepWithJitter(ctx context.Context, d time.Duration) bool {
-	if d > 0 {
-		d = d*3/4 + rand.N(d/2)
-	}
 	select {
-	case <-time.After(d):
+	case <-time.After(addJitter(d)):
 		return true
 	case <-ctx.Done():
 		return false
@@ -109,7 +132,9 @@ func sleepWithJitter(ctx context.Context, d time.Duration) bool {
 func (k *connectionKeeper) recordConnected() {
 	k.stateMu.Lock()
 	was := k.state
-	k.state = ConnectionState{Sends: true, Up: true, Since: time.Now()}
+	if !was.Up {
+		k.state = ConnectionState{Sends: true, Up: true, Since: time.Now()}
+	}
 	k.stateMu.Unlock()
 	if was.Error != "" {
 		k.c.set.o.Log.Info(k.direction+" connector reconnected", "connector", k.c.Name, "partition", k.p.Number, "after", time.Since(was.Since).Round(time.Millisecond))
@@ -118,8 +143,9 @@ func (k *connectionKeeper) recordConnected() {
 	}
 }
 
-// recordFailure marks the connection as down. It logs only the first of consecutive failures.
-func (k *connectionKeeper) recordFailure(err error, again time.Duration) {
+// recordFailure marks the connection as down, which includes a connection that is open but cannot
+// transfer messages. It logs only the first of consecutive failures.
+func (k *connectionKeeper) recordFailure(err error) {
 	k.stateMu.Lock()
 	first := k.state.Error == ""
 	if first {
@@ -129,7 +155,7 @@ func (k *connectionKeeper) recordFailure(err error, again time.Duration) {
 	k.state.Retries++
 	k.stateMu.Unlock()
 	if first {
-		k.c.set.o.Log.Warn("connector unavailable, retrying", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.address(), "error", err, "again_in", again.Round(time.Millisecond))
+		k.c.set.o.Log.Warn("connector unavailable, retrying", "connector", k.c.Name, "partition", k.p.Number, "at", k.c.address(), "error", err)
 	}
 }
 

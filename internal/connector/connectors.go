@@ -17,7 +17,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -60,14 +59,17 @@ type Options struct {
 	Enter func(connector string) (net.Conn, error)
 	// Identity identifies the cluster, or the node if it is standalone.
 	Identity string
+	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
+	// together buffer outbound messages up to a sixteenth of it.
+	MemoryLimit int64
 }
 
 // Connectors runs the connectors of a node. It is safe for concurrent use.
 type Connectors struct {
-	o     Options
-	self  string // shortened identity of the local broker
-	began time.Time
-	all   atomic.Pointer[[]*connector] // sorted by name
+	o        Options
+	self     string                       // shortened identity of the local broker
+	buffered atomic.Int64                 // bytes in the buffers of all senders
+	all      atomic.Pointer[[]*connector] // sorted by name
 
 	changing sync.Mutex    // held while connectors are started or stopped
 	stopped  bool          // guarded by changing
@@ -76,13 +78,18 @@ type Connectors struct {
 
 func (con *Connectors) list() []*connector { return *con.all.Load() }
 
+// isOverBudget reports whether the senders have used up their share of the node's memory.
+func (con *Connectors) isOverBudget() bool {
+	return con.o.MemoryLimit > 0 && con.buffered.Load() > con.o.MemoryLimit/16
+}
+
 // shortIdentity returns the prefix of a broker identity that is recorded in forwarded messages. It
 // is long enough to distinguish brokers.
 func shortIdentity(identity string) string { return identity[:min(len(identity), 12)] }
 
 // Start starts the given connectors. They run until Stop is called.
 func Start(o Options, all map[string]config.Connector) *Connectors {
-	s := &Connectors{o: o, self: shortIdentity(o.Identity), began: time.Now()}
+	s := &Connectors{o: o, self: shortIdentity(o.Identity)}
 	s.all.Store(new([]*connector))
 	s.loadRoutes()
 	s.Set(all)
@@ -111,21 +118,28 @@ func (con *Connectors) Set(all map[string]config.Connector) {
 			c.running.Wait()
 		}
 	}
-	con.recordRoutes(all)
+	changed := con.recordRoutes(all)
 	var next []*connector
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if going[name] == nil {
-			going[name] = con.start(name, all[name])
+			going[name] = con.start(name, all[name], slices.Contains(changed, name))
 		}
 		next = append(next, going[name])
 	}
 	con.all.Store(&next)
 }
 
-func (con *Connectors) start(name string, k config.Connector) *connector {
+// start starts a connector. If resync is true, it resends the retained messages.
+func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
 	out, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
 	in, _ := config.ParseInRoutes(k.In, k.Kafka())
-	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name)}
+	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}
+	if resync {
+		signal(c.resync)
+	}
+	for _, filter := range k.LiveOnly {
+		c.liveOnly = append(c.liveOnly, []byte(filter))
+	}
 	c.stopped, c.stop = context.WithCancel(context.Background())
 	if !k.Kafka() {
 		c.receives = newTopicMappings(in, false)
@@ -170,13 +184,22 @@ func (con *Connectors) Status() []ConnectorStatus {
 var ErrNotFound = errors.New("no such connector")
 
 // Try tests the named connector by opening a separate connection to its remote endpoint. It returns
-// a description of the result for display. Running connections are not affected.
+// a description of the result for display. After a successful test, connections on this node that
+// are waiting to reconnect do so at once.
 func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 	for _, c := range con.list() {
 		if c.Name == name {
 			ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
 			defer cancel()
-			return c.try(ctx)
+			result, err := c.try(ctx)
+			if err == nil {
+				for _, k := range c.keepers() {
+					if k.currentState().Error != "" {
+						signal(k.retry)
+					}
+				}
+			}
+			return result, err
 		}
 	}
 	return "", ErrNotFound
@@ -192,6 +215,8 @@ type connector struct {
 	receives []topicMapping // inbound routes as topic mappings; nil for Kafka
 	removed  []routeRecord  // filters that were removed from the settings
 	key      config.PartitionKey
+	liveOnly [][]byte
+	resync   chan struct{} // signaled when the remote broker may lack the retained messages
 
 	stopped context.Context
 	stop    context.CancelFunc
@@ -200,6 +225,11 @@ type connector struct {
 	// receiver manages the inbound connection. It is nil if the connector has no inbound routes or
 	// its queue is not open yet.
 	receiver atomic.Pointer[connectionKeeper]
+	// shared is the inbound connection while it is open and the sender has not taken it yet.
+	shared atomic.Pointer[sharedConnection]
+	// keepsSeparate is set if the connector has a session from when it used two connections.
+	keepsSeparate atomic.Bool
+	spokeSCRAM256 atomic.Bool // Kafka accepted SCRAM-SHA-256 after it rejected SCRAM-SHA-512
 
 	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
@@ -208,10 +238,6 @@ type connector struct {
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
 	// closesOnMQTT5 counts how often it closed an MQTT 5.0 connection just after accepting 3.1.1.
 	closesOnMQTT5 atomic.Int32
-	// rejections is the number of consecutive messages that the remote endpoint has rejected.
-	rejections atomic.Int64
-	// Time of the last dead letter, in nanoseconds since Start.
-	deadLetteredAt atomic.Int64
 }
 
 // reportDrop reports a message that the connector neither delivers nor dead-letters.
@@ -219,10 +245,30 @@ func (c *connector) reportDrop(reason drop.Reason, topic []byte, detail string) 
 	c.set.o.Drops.Report(drop.Event{Reason: reason, To: drop.Connector(c.Name), Topic: string(topic), Detail: detail})
 }
 
-// recordDeadLetter records the time at which an outbound message was dead-lettered.
-func (c *connector) recordDeadLetter() { c.deadLetteredAt.Store(int64(time.Since(c.set.began))) }
-func (c *connector) sinceDeadLetter() time.Duration {
-	return time.Since(c.set.began) - time.Duration(c.deadLetteredAt.Load())
+// countSettled returns the number of messages that were sent or dead-lettered.
+func (c *connector) countSettled() int64 { return c.sent.Load() + c.deadLettered.Load() }
+
+// countTransfers returns the number of messages that the inbound connection may have carried.
+func (c *connector) countTransfers() int64 {
+	if c.sharesConnection() {
+		return c.received.Load() + c.countSettled()
+	}
+	return c.received.Load()
+}
+
+// keepers returns the connector's connection keepers on this node.
+func (c *connector) keepers() (all []*connectionKeeper) {
+	for _, from := range c.sources {
+		if workers := from.workers.Load(); workers != nil {
+			for _, w := range *workers {
+				all = append(all, &w.connectionKeeper)
+			}
+		}
+	}
+	if r := c.receiver.Load(); r != nil {
+		all = append(all, r)
+	}
+	return all
 }
 
 // clientID returns the client ID that the connection for partition p uses at the remote broker. It
@@ -237,7 +283,10 @@ func (c *connector) clientID(p *queues.Partition) string {
 			id = fmt.Sprintf("%s-q%d", id, q.ID)
 		}
 	}
-	if q.Name != QueueOf(c.Name) {
+	// A connector that only forwards one queue needs no suffix. At QoS 2 it keeps the suffix,
+	// because its session may hold packet identifiers.
+	sole := c.o.ClientID != "" && !c.o.ExactlyOnce && len(c.in) == 0 && len(c.sources) == 2 && len(c.sources[0].out) == 0
+	if q.Name != QueueOf(c.Name) && !sole {
 		id += "-" + q.Name
 	}
 	if len(q.Partitions) > 1 {
@@ -246,8 +295,8 @@ func (c *connector) clientID(p *queues.Partition) string {
 	return id
 }
 
-// receiverID returns the client ID of the inbound connection.
-func (c *connector) receiverID() string {
+// separateReceiverID returns the client ID of an inbound connection that no sender shares.
+func (c *connector) separateReceiverID() string {
 	if c.o.ClientID != "" {
 		return c.o.ClientID + "-in"
 	}
@@ -288,15 +337,12 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 
 func (c *connector) status() ConnectorStatus {
 	s := ConnectorStatus{Name: c.Name, Address: c.address(), Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
-	for _, from := range c.sources {
-		if all := from.workers.Load(); all != nil {
-			for _, w := range *all {
-				s.Partitions = append(s.Partitions, w.currentState())
-			}
+	for _, k := range c.keepers() {
+		if k.wake != nil {
+			s.Partitions = append(s.Partitions, k.currentState())
+		} else {
+			s.Receives = k.currentState()
 		}
-	}
-	if r := c.receiver.Load(); r != nil {
-		s.Receives = r.currentState()
 	}
 	return s
 }
@@ -309,6 +355,14 @@ func readSecret(file string) (string, error) {
 		err = fmt.Errorf("%s: the first line is empty; it must contain the password or secret", file)
 	}
 	return line, err
+}
+
+// readPassword returns the connector's password, or "" if it has no password file.
+func (c *connector) readPassword() (string, error) {
+	if c.o.PasswordFile == "" {
+		return "", nil
+	}
+	return readSecret(c.o.PasswordFile)
 }
 
 // tlsConfig returns the TLS configuration for a new connection. It reads the files on every call,
@@ -347,39 +401,16 @@ func (c *connector) open(ctx context.Context, w *partitionSender) (sink, error) 
 	return c.openBroker(ctx, w)
 }
 
-// try implements Connectors.Try. For a webhook it only opens a connection, because a request would
-// have side effects.
+// try implements Connectors.Try.
 func (c *connector) try(ctx context.Context) (string, error) {
-	if c.o.Kafka() {
+	switch {
+	case c.o.Program() != "":
+		_, err := exec.LookPath(c.o.Program())
+		return "the program is executable; message delivery was not tested", err
+	case c.o.Webhook():
+		return c.tryWebhook(ctx)
+	case c.o.Kafka():
 		return c.tryKafka(ctx)
 	}
-	if program := c.o.Program(); program != "" {
-		_, err := exec.LookPath(program)
-		return "the program is executable; message delivery was not tested", err
-	}
-	if !c.o.Webhook() {
-		return c.tryBroker(ctx)
-	}
-	u, err := url.Parse(c.o.URL)
-	if err != nil {
-		return "", err
-	}
-	t, err := c.tlsConfig()
-	if err != nil {
-		return "", err
-	}
-	port := u.Port()
-	if port == "" {
-		port = u.Scheme // the dialer resolves "http" and "https" as service names
-	}
-	var conn net.Conn
-	if address := net.JoinHostPort(u.Hostname(), port); u.Scheme == "https" {
-		conn, err = (&tls.Dialer{Config: t}).DialContext(ctx, "tcp", address)
-	} else {
-		conn, err = new(net.Dialer).DialContext(ctx, "tcp", address)
-	}
-	if err != nil {
-		return "", err
-	}
-	return "the endpoint is reachable; message delivery was not tested", conn.Close()
+	return c.tryBroker(ctx)
 }

@@ -7,28 +7,35 @@
 // and need no message store of their own. A sender's in-memory state can be lost safely, because
 // the next sender receives all unsettled messages.
 //
-//	connectors.go         starting, reloading and stopping connectors
-//	sourcequeue.go        consuming from the connector's own queue or another queue
-//	connectionkeeper.go   reconnection and state of one connection
-//	partitionsender.go    in-flight messages of one partition; poison message detection
-//	routehistory.go       filters that were removed from the settings
-//	topicmapping.go       mapping between local and remote topics
-//	brokerconnection.go   MQTT client connection
-//	brokersink.go         sending to a remote broker
-//	batchedread.go        reading acknowledgements in batches
-//	exactlyonce.go        exactly-once delivery to a remote broker at QoS 2
-//	inboundbridge.go      receiving from a remote broker
-//	webhook.go            sending one HTTP POST per message
-//	kafkasink.go          producing to Kafka
-//	kafkatransactions.go  exactly-once delivery to Kafka with transactions
-//	kafkaconsumer.go      consuming from Kafka
-//	programsink.go        sending to a local program
-//	retainedsync.go       sending existing retained messages
+//	connectors.go            starting, reloading and stopping connectors
+//	sourcequeue.go           consuming from the connector's own queue or another queue
+//	connectionkeeper.go      reconnection and state of one connection
+//	progressconn.go          timeouts that measure the time without progress
+//	partitionsender.go       in-flight messages of one partition
+//	poisonmessages.go        finding the messages that make connections fail
+//	routehistory.go          filters that were removed from the settings
+//	topicmapping.go          mapping between local and remote topics
+//	brokerconnection.go      MQTT client connection
+//	brokersink.go            sending to a remote broker
+//	batchedread.go           reading acknowledgements in batches
+//	exactlyonce.go           exactly-once delivery to a remote broker at QoS 2
+//	inboundbridge.go         receiving from a remote broker
+//	inboundsubscriptions.go  subscribing, and refreshing retained messages
+//	sharedconnection.go      both directions on one connection
+//	statustopics.go          publishing the state of a bridge
+//	webhook.go               HTTP requests
+//	webhooksink.go           concurrency, batching and retries of HTTP requests
+//	kafkaclient.go           connecting to Kafka
+//	kafkasink.go             producing to Kafka
+//	kafkatransactions.go     exactly-once delivery to Kafka with transactions
+//	kafkaconsumer.go         consuming from Kafka
+//	programsink.go           sending to a local program
+//	retainedsync.go          sending existing retained messages
 //
 // To add a connector type, implement the sink interface and add a case to connector.open. See
 // docs/connector-kinds.md.
 //
 // A message that the remote endpoint rejects permanently is dead-lettered, so that it does not
 // block the messages after it. This applies only if the message itself is the cause. If the
-// endpoint is unreachable or rejects all messages, they stay in the queue.
+// endpoint is unreachable or fails for all messages, they stay in the queue.
 package connector

@@ -1,7 +1,6 @@
 package connector
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -27,9 +26,14 @@ import (
 // can resume on this node or another.
 type inboundBridge struct {
 	connectionKeeper
-	local, remote  *brokerConnection
-	handling       sync.Mutex      // held while a packet from the remote broker is handled
-	subscribed     bool            // this node has subscribed in the current remote session
+	local, remote   *brokerConnection
+	handling        sync.Mutex        // held while a packet from the remote broker is handled
+	shared          *sharedConnection // nil unless the remote connection is shared with a sender
+	checkedSeparate bool              // checkSeparateSession has succeeded
+	subscriptions   subscriptions
+	// localFailed is set if the local broker has stopped accepting messages. Later ones are
+	// ignored, and the remote broker resends them on the next connection.
+	localFailed    atomic.Bool
 	tenure         uint64          // Partition.Tenure at the last connect, to detect a failover
 	topic          []byte          // local topic of the current message
 	props          []byte          // properties of the current message
@@ -47,38 +51,42 @@ type inboundBridge struct {
 const serialMessageCount = 2 * maxWindow
 
 func (c *connector) newInboundBridge(p *queues.Partition) *inboundBridge {
-	return &inboundBridge{connectionKeeper: newConnectionKeeper(c, p, "inbound"), retainedTopics: map[string]bool{}}
+	b := &inboundBridge{connectionKeeper: newConnectionKeeper(c, p, "inbound"), retainedTopics: map[string]bool{}}
+	b.primary, b.subscriptions.routes, b.subscriptions.lastRetained = true, make([]routeSubscription, len(c.in)), map[uint64]relayedValue{}
+	return b
 }
+
+// localFailureLinger is how long a shared connection stays open for the sender after the local
+// broker has stopped accepting inbound messages.
+const localFailureLinger = 5 * time.Second
 
 // connect opens the local and the remote connection and relays packets until one of them ends.
 func (b *inboundBridge) connect(ctx context.Context) error {
 	if err := b.open(ctx); err != nil {
 		return err
 	}
-	if b.subscribed {
-		b.recordConnected()
-	}
+	b.beginSubscriptions(b.localFailed.Swap(false))
 	b.serialResults = make(chan error, 1)
 	over := make(chan struct{})
-	why := make(chan error, 2)
+	fromLocal, fromRemote := make(chan error, 1), make(chan error, 1)
+	fail := func(err error) {
+		if !b.localFailed.Swap(true) {
+			fromLocal <- err
+		}
+	}
 	var running sync.WaitGroup
 	// These goroutines exit when the connections close.
-	running.Go(func() { why <- b.relayFromRemote(ctx) })
-	running.Go(func() { why <- b.relayFromLocal() })
-	running.Go(func() { b.remote.pingLoop(over) })
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	var err error
-	for err == nil {
-		select {
-		case err = <-why:
-		case <-ctx.Done():
-			err = ctx.Err()
-		case <-tick.C:
-			if !b.shouldReceive() {
-				err = errNotLeader
-			}
-		}
+	running.Go(func() { fromRemote <- b.relayFromRemote(ctx, fail) })
+	running.Go(func() {
+		fail(b.relayFromLocal())
+		close(b.serialResults)
+	})
+	running.Go(func() { b.remote.flushLoop(over) })
+	b.c.shared.Store(b.shared)
+	local, err := b.supervise(ctx, fromLocal, fromRemote)
+	b.c.shared.Store(nil)
+	if b.shared != nil && b.shared.closed.Load() && !local {
+		err = errClosedBySender
 	}
 	close(over)
 	b.local.disconnect()
@@ -86,7 +94,44 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 	b.remote.disconnect()
 	b.handling.Unlock()
 	running.Wait()
+	b.localFailed.Store(local)
+	b.endSubscriptions(err)
+	if b.shared != nil {
+		if b.shared.err = err; local || b.subscriptions.timedOut {
+			b.shared.err = &retryAfterError{err, 0} // no outbound message is at fault
+		}
+		close(b.shared.over)
+	}
 	return err
+}
+
+// supervise maintains the subscriptions until the connection must end. It returns the reason, and
+// reports whether that is a failure of the local broker.
+func (b *inboundBridge) supervise(ctx context.Context, fromLocal, fromRemote <-chan error) (local bool, err error) {
+	tick := time.NewTicker(b.c.checkInterval())
+	defer tick.Stop()
+	for err = b.maintainSubscriptions(); err == nil; {
+		select {
+		case err = <-fromRemote:
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-tick.C:
+			if err = b.maintainSubscriptions(); !b.shouldReceive() {
+				err = errNotLeader
+			}
+		case err = <-fromLocal:
+			if _, oneMessage := errors.AsType[*messageRefusedError](err); !oneMessage && b.shared != nil {
+				b.recordFailure(err)
+				select {
+				case <-time.After(localFailureLinger):
+				case <-fromRemote:
+				case <-ctx.Done():
+				}
+			}
+			return true, err
+		}
+	}
+	return false, err
 }
 
 // open connects to both brokers. If the remote broker has no session, the local session is reset
@@ -94,16 +139,27 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 func (b *inboundBridge) open(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, b.c.o.Timeout)
 	defer cancel()
-	if b.local, err = b.c.dialLocal(ctx, false); err != nil {
+	if b.c.sharesConnection() && !b.checkedSeparate {
+		if err := b.c.checkSeparateSession(ctx); err != nil {
+			return err
+		}
+		b.checkedSeparate = true
+	}
+	o, suffix := client.Options{ClientID: b.c.separateReceiverID(), Bridge: true, CleanStart: true}, separateSuffix
+	if b.c.sharesConnection() {
+		o.ClientID, suffix = b.c.o.ClientID, sharedSuffix
+	}
+	if b.local, err = b.c.dialLocal(ctx, suffix, false); err != nil {
 		return err
 	}
-	o := client.Options{ClientID: b.c.receiverID(), Bridge: true}
-	requestPersistentSession(&o)
+	if !b.c.o.CleanSession {
+		requestPersistentSession(&o)
+	}
 	o.Properties.ReceiveMaximum, o.Properties.Has = uint16(min(b.local.receiveMaximum, maxWindow)), o.Properties.Has.With(mqtt.PropReceiveMaximum)
 	// The local session exists only once the remote one does. It thus shows, even after a restart
 	// or a failover, that the remote broker should have a session.
 	hadSession := b.local.resumed
-	if b.remote, err = b.c.dial(ctx, &o); err != nil {
+	if b.remote, err = b.dialAndAnnounce(ctx, &o); err != nil {
 		if hadSession {
 			b.local.disconnect()
 		} else {
@@ -111,36 +167,35 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 		}
 		return err
 	}
-	if b.c.warnAboutExpiry(b.remote); hadSession && !b.remote.resumed {
+	if b.c.warnAboutExpiry(b.remote); hadSession && !b.remote.resumed && !b.c.o.CleanSession {
 		b.c.reportMissingSession("messages that were published there while the connector was offline may be lost")
 	}
-	// If another node was the leader in the meantime, it may have changed the subscriptions, so
-	// subscribe again.
-	if tenure := b.p.Tenure(); tenure != b.tenure {
-		b.tenure, b.subscribed = tenure, false
-	}
-	// Subscribing again also fetches the retained messages that arrived without their flag.
-	b.subscribed = b.subscribed && !b.remote.hidesRetain
 	if !b.remote.resumed {
-		b.subscribed = false
 		b.local.disconnect()
-		b.local, err = b.c.dialLocal(ctx, true)
+		if b.local, err = b.c.dialLocal(ctx, suffix, true); err != nil {
+			b.remote.disconnect()
+			return err
+		}
 	}
-	if err == nil && !b.subscribed {
-		err = b.subscribe()
+	if b.shared = nil; suffix == sharedSuffix {
+		b.shared = &sharedConnection{brokerConnection: b.remote, over: make(chan struct{})}
 	}
-	if err != nil {
-		b.remote.disconnect()
-	}
-	return err
+	return nil
 }
 
-// dialLocal opens an in-process connection to the local broker.
-func (c *connector) dialLocal(ctx context.Context, clean bool) (*brokerConnection, error) {
-	o := client.Options{
-		URL: "mqtt://this", ClientID: "connector/" + c.Name, CleanStart: clean, Version: mqtt.V5, Timeout: c.o.Timeout,
+// localOptions returns the options for an in-process connection to the local broker, whose client
+// ID has the given suffix.
+func (c *connector) localOptions(suffix string) client.Options {
+	return client.Options{
+		URL: "mqtt://this", ClientID: "connector/" + c.Name + suffix, CleanStart: true, Version: mqtt.V5, Timeout: c.o.Timeout,
 		Dial: func(context.Context, string, string) (net.Conn, error) { return c.set.o.Enter(c.Name) },
 	}
+}
+
+// dialLocal opens an in-process connection to the local broker, with a persistent session.
+func (c *connector) dialLocal(ctx context.Context, suffix string, clean bool) (*brokerConnection, error) {
+	o := c.localOptions(suffix)
+	o.CleanStart = clean
 	o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
 	c.addIdentity(&o)
 	l, _, err := openConnection(ctx, &o)
@@ -150,72 +205,58 @@ func (c *connector) dialLocal(ctx context.Context, clean bool) (*brokerConnectio
 	return l, nil
 }
 
-// subscribe subscribes to the configured filters, and then unsubscribes from removed filters that
-// a resumed session may still have.
-func (b *inboundBridge) subscribe() error {
-	s, qos := mqtt.Subscribe{PacketID: 1}, byte(1)
-	if b.c.o.ExactlyOnce {
-		qos = min(2, b.remote.qos)
-	}
-	for _, route := range b.c.receives {
-		s.Subscriptions = append(s.Subscriptions, mqtt.Subscription{
-			Filter: bytes.Join(route.filter, slash), QoS: qos, RetainAsPublished: true, RetainHandling: 1,
-		})
-	}
-	b.remote.buf = s.Append(b.remote.buf, b.remote.version)
-	for i, route := range b.c.removed {
-		if route.Inbound && b.remote.resumed {
-			u := mqtt.Unsubscribe{PacketID: uint16(2 + i), Filters: [][]byte{[]byte(route.Filter)}}
-			b.remote.buf = u.Append(b.remote.buf, b.remote.version)
-		}
-	}
-	return b.remote.flush()
-}
-
-// handleSuback returns an error unless the remote broker granted all subscriptions.
-func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
-	var s mqtt.Suback
-	if err := s.Decode(b.remote.version, head.Flags, body); err != nil {
-		return err
-	}
-	for i, code := range s.Codes {
-		if code.IsError() && i < len(b.c.receives) {
-			return fmt.Errorf("the remote broker rejected the subscription to %s: %w", bytes.Join(b.c.receives[i].filter, slash), &client.PublishError{Code: code})
-		}
-	}
-	b.subscribed = true
-	b.recordConnected()
-	return nil
-}
-
-// relayFromRemote relays packets from the remote broker until an error occurs. It flushes only when
-// no more input is buffered, so that packets are written in batches.
-func (b *inboundBridge) relayFromRemote(ctx context.Context) error {
+// relayFromRemote relays packets from the remote broker until that connection fails. It passes
+// failures of the local broker to fail. It flushes only when no more input is buffered, so that
+// packets are written in batches.
+func (b *inboundBridge) relayFromRemote(ctx context.Context, fail func(error)) error {
 	var body []byte
+	defer b.reportOutboundResults()
 	for {
 		if b.remote.r.Buffered() == 0 {
-			if err := errors.Join(b.local.flush(), b.remote.flush()); err != nil {
-				return err
+			b.reportOutboundResults()
+			if b.remote.requestFlush(); !b.localFailed.Load() {
+				if err := b.local.flush(); err != nil {
+					fail(fmt.Errorf("local broker: %w", err))
+				}
 			}
 		}
 		head, packet, err := b.remote.readPacket(body)
 		if err == nil {
 			body = packet
 			b.handling.Lock()
-			err = b.handleRemotePacket(ctx, head, packet)
+			err = b.handleRemotePacket(ctx, head, packet, fail)
 			b.handling.Unlock()
 		}
 		if err != nil {
-			return err
+			return classifyTimeout(err)
 		}
 	}
 }
 
+// outboundSink returns the sink that shares the remote connection, or nil.
+func (b *inboundBridge) outboundSink() *brokerSink {
+	if b.shared == nil {
+		return nil
+	}
+	return b.shared.sink.Load()
+}
+
+func (b *inboundBridge) reportOutboundResults() {
+	if s := b.outboundSink(); s != nil {
+		s.reportResults()
+	}
+}
+
 // handleRemotePacket handles one packet from the remote broker.
-func (b *inboundBridge) handleRemotePacket(ctx context.Context, head mqtt.Header, body []byte) error {
+func (b *inboundBridge) handleRemotePacket(ctx context.Context, head mqtt.Header, body []byte, fail func(error)) error {
 	switch head.Type {
 	case mqtt.PUBLISH:
-		return b.handlePublish(ctx, head, body)
+		if !b.localFailed.Load() {
+			if err := b.handlePublish(ctx, head, body); err != nil {
+				fail(err)
+			}
+		}
+		return nil
 	case mqtt.PUBREL:
 		ack := mqtt.Ack{Type: mqtt.PUBREL}
 		err := ack.Decode(b.remote.version, head.Flags, body)
@@ -226,20 +267,16 @@ func (b *inboundBridge) handleRemotePacket(ctx context.Context, head mqtt.Header
 	case mqtt.UNSUBACK: // if unsubscribing failed, later messages for that filter are dead-lettered
 		return nil
 	}
+	if s := b.outboundSink(); s != nil {
+		return s.handlePacket(head, body)
+	}
 	return b.remote.handleControlPacket(head, body)
-}
-
-// bufferAck appends an acknowledgement to the output buffer. It copies only the type and packet
-// identifier of a, not its reason code or properties.
-func (c *brokerConnection) bufferAck(a *mqtt.Ack) {
-	plain := mqtt.Ack{Type: a.Type, PacketID: a.PacketID}
-	c.writing.Lock()
-	c.buf = plain.Append(c.buf, c.version)
-	c.writing.Unlock()
 }
 
 // errNoRoute is the reason for an inbound message that matches no filter of the connector.
 var errNoRoute = errors.New(partition.NoRoute.String())
+
+var errReservedTopic = errors.New("the message maps to a reserved local topic")
 
 // verifyPath checks the list of brokers that p has passed through (its path) and returns it. It
 // copies the properties of p to b.props, without the path if that belongs to another message.
@@ -272,6 +309,9 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 		// No route matches, so the message comes from a subscription made with earlier settings.
 		return b.deadLetter(ctx, &p, errNoRoute)
 	}
+	if b.isUnchangedReplay(&p) {
+		return b.ackRemote(&p)
+	}
 	via, hops := b.verifyPath(&p)
 	// Drop a message that has already passed through the local broker, to prevent a loop. A
 	// retained message that comes straight back is passed on instead: the local broker may need it
@@ -291,8 +331,8 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 	if size := mqtt.PublishSize(mqtt.V5, h, len(b.topic), len(b.props), len(p.Payload)); size > b.local.maxPacketSize {
 		return b.deadLetter(ctx, &p, fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, b.local.maxPacketSize))
 	}
-	if b.topic[0] == '$' {
-		return b.deadLetter(ctx, &p, errors.New("the message maps to a reserved local topic that starts with $"))
+	if message.Reserved(b.topic) {
+		return b.deadLetter(ctx, &p, errReservedTopic)
 	}
 	return b.publish(ctx, &p, h)
 }
@@ -339,7 +379,7 @@ func (b *inboundBridge) publish(ctx context.Context, p *mqtt.Publish, h mqtt.Pub
 	}
 	err, ok := <-b.serialResults
 	if !ok {
-		return errNoResponse // relayFromLocal has exited and reports the actual error
+		return nil // relayFromLocal has exited and reports the error
 	}
 	b.serialRemaining.Add(-1)
 	if _, never := errors.AsType[*messageRefusedError](err); never {
@@ -365,13 +405,10 @@ func (b *inboundBridge) ackRemote(p *mqtt.Publish) error {
 // relayFromLocal relays acknowledgements from the local broker to the remote broker until an error
 // occurs.
 func (b *inboundBridge) relayFromLocal() error {
-	defer close(b.serialResults)
 	var body []byte
 	for {
 		if b.local.r.Buffered() == 0 {
-			if err := b.remote.flush(); err != nil {
-				return err
-			}
+			b.remote.requestFlush()
 		}
 		head, packet, err := b.local.readPacket(body)
 		if err != nil {
@@ -474,7 +511,7 @@ func (c *connector) storeRefused(ctx context.Context, of *queues.Partition, m *p
 			return fmt.Errorf("queue %s: %w", name, err)
 		}
 	}
-	m.Props = append(mqtt.UserProperties(nil).Append(queues.PropReason, why.Error()), m.Props...)
+	m.Props = append(mqtt.UserProperties(nil).Append(queues.PropReason, queues.SanitizeReason(why.Error())), m.Props...)
 	switch _, _, err := q.Publish(ctx, m); {
 	case errors.Is(err, partition.ErrTooLarge):
 		c.reportDrop(drop.TooLarge, m.Topic, fmt.Sprintf("the inbound message could not be published (%v) and is too large to store in the queue %s", why, name))

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,6 +32,7 @@ type kafkaConsumer struct {
 	// serialRemaining is the number of records still to publish one at a time, to find the record
 	// that made a batch fail.
 	serialRemaining int
+	imported        time.Time // when records were last published
 }
 
 func (c *connector) newKafkaConsumer(p *queues.Partition) *kafkaConsumer {
@@ -42,45 +46,60 @@ func (c *connector) newKafkaConsumer(p *queues.Partition) *kafkaConsumer {
 // connect connects to Kafka and the local broker, and imports records until an error occurs or this
 // node should stop receiving.
 func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
-	o, err := k.c.kafkaOptions()
-	if err != nil {
-		return err
-	}
 	opening, cancel := context.WithTimeout(ctx, k.c.o.Timeout)
 	defer cancel()
-	if k.local, err = k.c.dialLocal(opening, true); err != nil {
+	if k.local, err = k.c.dialLocal(opening, separateSuffix, true); err != nil {
 		return err
 	}
 	defer k.local.disconnect()
-	over := make(chan struct{})
-	defer close(over)
-	go k.local.pingLoop(over) // exits when connect returns
-	o = append(o, kgo.ConsumerGroup(k.c.receiverID()), kgo.InstanceID(k.c.receiverID()), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	for name := range k.topics {
-		o = append(o, kgo.ConsumeTopics(name))
-	}
-	there, err := kgo.NewClient(o...)
+	names, id := slices.Collect(maps.Keys(k.topics)), k.c.separateReceiverID()
+	there, _, err := k.c.connectKafka(opening, new(trafficMeter),
+		kgo.ConsumerGroup(id), kgo.InstanceID(id), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+		kgo.ConsumeTopics(names...), kgo.FetchMaxBytes(maxFetchBytes), kgo.MaxConcurrentFetches(4))
 	if err != nil {
 		return err
 	}
 	defer there.Close()
-	if err := there.Ping(opening); err != nil {
-		return err
-	}
-	k.recordConnected()
+	// A missing topic is reported, but does not stop the others.
+	var problem error
+	var checked time.Time
+	unconfirmed, began := k.currentState().Error != "", time.Now()
 	for k.shouldReceive() {
+		if time.Since(checked) > topicCheckInterval {
+			checking, cancel := context.WithTimeout(ctx, k.c.o.Timeout)
+			problem, checked = checkKafkaTopics(checking, there, names), time.Now()
+			if cancel(); errors.Is(problem, context.DeadlineExceeded) && time.Since(k.imported) < topicCheckInterval {
+				problem = nil // the request was queued behind records on a slow link
+			}
+		}
+		if problem != nil && ctx.Err() == nil {
+			k.recordFailure(problem)
+		} else if !unconfirmed || k.imported.After(began) || time.Since(began) > k.c.o.Timeout {
+			k.recordConnected()
+		}
 		polling, cancel := context.WithTimeout(ctx, time.Second)
 		fetched := there.PollRecords(polling, maxWindow)
 		cancel()
-		if err := fetched.Err0(); err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			return err
-		}
 		if err := k.importRecords(ctx, there, fetched.Records()); err != nil {
 			return err
+		}
+		for _, e := range fetched.Errors() {
+			switch {
+			case errors.Is(e.Err, context.DeadlineExceeded):
+			case e.Topic == "":
+				return e.Err
+			default:
+				problem, checked = fmt.Errorf("topic %s: %w", e.Topic, e.Err), time.Now()
+			}
 		}
 	}
 	return errNotLeader
 }
+
+const (
+	maxFetchBytes      = 2 << 20 // limits the records that one fetch buffers
+	topicCheckInterval = 10 * time.Second
+)
 
 // importRecords publishes records in batches of up to the local broker's Receive Maximum, and
 // commits the offsets of each batch.
@@ -111,6 +130,7 @@ func (k *kafkaConsumer) importRecords(ctx context.Context, there *kgo.Client, al
 			return err
 		}
 		k.c.received.Add(int64(n))
+		k.imported = time.Now()
 		all = all[n:]
 	}
 	return nil
@@ -123,14 +143,19 @@ func (k *kafkaConsumer) publish(ctx context.Context, all []*kgo.Record) error {
 	k.local.writing.Lock()
 	for _, r := range all {
 		name := strings.ReplaceAll(k.topics[r.Topic], "%{key}", string(r.Key))
-		props := message.SanitizePath(propertiesOf(r), []byte(name), r.Value)
+		props, unsealed := message.VerifyPath(propertiesOf(r), []byte(r.Topic), []byte(name), r.Value)
+		if unsealed {
+			props = message.SanitizePath(props, []byte(name), r.Value)
+		} else if message.PathSize(props) > 0 { // seal the path for the local topic
+			props = message.AppendHop(props, k.c.set.self+"@"+k.c.Name, []byte(r.Topic), []byte(name), r.Value)
+		}
 		h := mqtt.PublishHead{QoS: 1, PacketID: uint16(wait + 1), Expiry: -1}
 		err := topic.ValidateName([]byte(name), 0)
 		if size := mqtt.PublishSize(mqtt.V5, h, len(name), len(props), len(r.Value)); err == nil && size > k.local.maxPacketSize {
 			err = fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, k.local.maxPacketSize)
 		}
 		if err == nil && name[0] == '$' {
-			err = errors.New("the message maps to a reserved local topic that starts with $")
+			err = errReservedTopic
 		}
 		if err != nil {
 			k.local.writing.Unlock()
@@ -184,13 +209,21 @@ func (k *kafkaConsumer) deadLetter(ctx context.Context, r *kgo.Record, why error
 }
 
 // propertiesOf encodes the headers of a record as MQTT user properties. It skips headers that are
-// not valid UTF-8 or are 32 KiB or larger.
+// not valid MQTT strings, such as binary numbers, or are 32 KiB or larger.
 func propertiesOf(r *kgo.Record) []byte {
 	var p mqtt.UserProperties
 	for _, h := range r.Headers {
-		if utf8.ValidString(h.Key) && utf8.Valid(h.Value) && len(h.Key)+len(h.Value) < 1<<15 {
+		if len(h.Key)+len(h.Value) < 1<<15 && isPlainText(h.Key) && isPlainText(string(h.Value)) {
 			p = p.Append(h.Key, string(h.Value))
 		}
 	}
 	return p
+}
+
+// isPlainText reports whether s is UTF-8 without the code points that MQTT 5.0, 1.5.4, forbids or
+// advises against. Some clients disconnect if they receive one.
+func isPlainText(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
+		return unicode.IsControl(r) || unicode.Is(unicode.Noncharacter_Code_Point, r)
+	})
 }

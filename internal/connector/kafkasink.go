@@ -3,17 +3,18 @@ package connector
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl"
-	"github.com/twmb/franz-go/pkg/sasl/plain"
-	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -25,93 +26,60 @@ import (
 type kafkaSink struct {
 	w      *partitionSender
 	client *kgo.Client
+	conns  *trafficMeter
 	once   *kafkaTransactions // nil for at-least-once delivery
 }
 
-// kafkaOptions returns the options shared by all Kafka clients of the connector.
-func (c *connector) kafkaOptions() ([]kgo.Opt, error) {
-	o := []kgo.Opt{
-		kgo.SeedBrokers(c.o.Seeds()...), kgo.ClientID("millrace-" + c.Name), kgo.DialTimeout(c.o.Timeout), kgo.AllowAutoTopicCreation(),
-		// Keep this short: the client must refresh its metadata to resume after a lost connection.
-		kgo.MetadataMinAge(250 * time.Millisecond),
-	}
-	secure := c.o.URL[:len("kafkas")] == "kafkas"
-	if secure {
-		t, err := c.tlsConfig()
-		if err != nil {
-			return nil, err
-		}
-		o = append(o, kgo.DialTLSConfig(t))
-	}
-	if c.o.Username == "" {
-		return o, nil
-	}
-	password, err := readSecret(c.o.PasswordFile)
-	if err != nil {
-		return nil, err
-	}
-	who := scram.Auth{User: c.o.Username, Pass: password}
-	// Offer several SASL mechanisms and use one that the Kafka broker supports.
-	ways := []sasl.Mechanism{who.AsSha512Mechanism(), who.AsSha256Mechanism()}
-	if secure {
-		ways = append(ways, plain.Auth{User: who.User, Pass: who.Pass}.AsMechanism())
-	}
-	return append(o, kgo.SASL(ways...)), nil
-}
-
 func (c *connector) openKafka(ctx context.Context, w *partitionSender) (sink, error) {
-	o, err := c.kafkaOptions()
-	if err != nil {
-		return nil, err
-	}
-	k, own := &kafkaSink{w: w}, []kgo.Opt{kgo.ManualFlushing()}
+	k := &kafkaSink{w: w, conns: new(trafficMeter)}
+	// Kafka enforces the size limit of each topic, so the client must not apply a lower one.
+	own := []kgo.Opt{kgo.ManualFlushing(), kgo.BrokerMaxWriteBytes(1 << 30), kgo.ProducerBatchMaxBytes(1 << 29)}
 	if c.o.ExactlyOnce {
 		k.once = &kafkaTransactions{kafkaSink: k, id: c.clientID(w.p)}
 		own = append(own, k.once.options()...)
 	}
-	if k.client, err = kgo.NewClient(append(own, o...)...); err != nil {
+	var common []kgo.Opt
+	var err error
+	if k.client, common, err = c.connectKafka(ctx, k.conns, own...); err != nil {
 		return nil, err
 	}
-	if err = k.client.Ping(ctx); err == nil && k.once != nil {
-		err = k.once.recover(ctx, o)
-	}
-	if err != nil {
-		k.close()
-		return nil, err
+	if k.once != nil {
+		if err = k.once.recover(ctx, common); err != nil {
+			k.close()
+			return nil, err
+		}
 	}
 	return k, nil
 }
 
-func (c *connector) tryKafka(ctx context.Context) (string, error) {
-	o, err := c.kafkaOptions()
-	if err != nil {
-		return "", err
-	}
-	client, err := kgo.NewClient(o...)
-	if err != nil {
-		return "", err
-	}
-	defer client.Close()
-	return "connected to Kafka", client.Ping(ctx)
-}
-
+func (k *kafkaSink) meter() trafficFunc     { return outboundOnly(k.conns.traffic) }
 func (k *kafkaSink) window() int            { return maxWindow }
 func (k *kafkaSink) ended() <-chan struct{} { return nil }
 func (k *kafkaSink) err() error             { return nil }
 func (k *kafkaSink) close()                 { k.client.Close() }
 
-// batchBytes limits the size of a batch, in bytes. It is below the default limit of Kafka brokers.
-const batchBytes = 900_000
+const (
+	// batchBytes limits the size of a batch, in bytes. It is below the default limit of Kafka
+	// brokers. The limit is halved whenever a batch is too large for a topic or times out.
+	batchBytes, minBatchBytes = 900_000, 4 << 10
+	// recordOverhead estimates the size of a record's framing and fixed headers.
+	recordOverhead = 200
+)
 
 // send implements sink.
-func (k *kafkaSink) send(list []*outgoingMessage) error {
+func (k *kafkaSink) send(ctx context.Context, list []*outgoingMessage) error {
+	limit := cmp.Or(k.w.kafkaBatch, batchBytes)
 	for len(list) > 0 {
-		n, bytes := 1, list[0].size()
-		for n < len(list) && bytes+list[n].size() < batchBytes {
-			bytes += list[n].size()
+		n, bytes := 1, list[0].size()+recordOverhead
+		for n < len(list) && bytes+list[n].size()+recordOverhead < limit {
+			bytes += list[n].size() + recordOverhead
 			n++
 		}
-		if err := k.produce(list[:n]); err != nil {
+		if err := k.produce(ctx, list[:n]); err != nil {
+			tooLarge := errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge)
+			if n > 1 && (tooLarge || errors.Is(context.Cause(ctx), errNoResponse) && bytes > writeSize) {
+				k.w.kafkaBatch = max(bytes/2, minBatchBytes)
+			}
 			return err
 		}
 		list = list[n:]
@@ -120,33 +88,37 @@ func (k *kafkaSink) send(list []*outgoingMessage) error {
 }
 
 // produce sends messages in one round and waits for all responses.
-func (k *kafkaSink) produce(list []*outgoingMessage) error {
-	ctx, cancel := context.WithTimeout(k.w.c.stopped, k.w.c.o.Timeout)
-	defer cancel()
+func (k *kafkaSink) produce(ctx context.Context, list []*outgoingMessage) error {
 	if k.once != nil {
 		return k.once.produce(ctx, list)
 	}
 	answers, later := k.produceRecords(ctx, list)
-	return cmp.Or(k.w.handleResults(answers, nil), later)
+	k.w.handleResults(answers, nil)
+	return later
 }
 
 // produceRecords produces a record for each message. It returns the results of the messages that
 // were accepted or permanently rejected, and an error if any others must be retried.
 func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage) (final []sendResult, later error) {
-	now := k.w.c.set.o.Queues.Clock()
 	answers, why := make([]sendResult, len(list)), make([]error, len(list))
 	var running sync.WaitGroup
 	for i, m := range list {
 		answers[i].at = m.at
+		r, err := k.encodeRecord(m)
+		if r == nil {
+			answers[i].err = err
+			continue
+		}
 		running.Add(1)
-		r := &kgo.Record{Topic: string(m.topic), Key: queues.PartitionKey(&k.w.c.key, m.from, m.props), Value: m.payload, Headers: k.headers(m), Timestamp: now.Date(m.time)}
-		k.client.Produce(ctx, r, func(_ *kgo.Record, err error) {
-			answers[i].err, why[i] = classifyKafkaError(err, len(list) == 1)
+		k.client.Produce(ctx, r, func(r *kgo.Record, err error) {
+			if err != nil {
+				answers[i].err, why[i] = classifyKafkaError(fmt.Errorf("topic %s: %w", r.Topic, err), len(list) == 1)
+			}
 			running.Done()
 		})
 	}
 	if err := k.client.Flush(ctx); err != nil {
-		return nil, fmt.Errorf("%w from Kafka within %s", errNoResponse, k.w.c.o.Timeout)
+		return nil, err
 	}
 	running.Wait()
 	final = answers[:0]
@@ -158,29 +130,48 @@ func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage)
 	return final, cmp.Or(why...)
 }
 
-// headers returns the record headers for m: its message ID, content type and user properties.
-func (k *kafkaSink) headers(m *outgoingMessage) []kgo.RecordHeader {
-	list := []kgo.RecordHeader{{Key: "millrace-id", Value: []byte(k.w.messageID(m))}}
+// Names of the record headers that a connector sets. User properties cannot replace them.
+const idHeader, topicHeader = "millrace-id", "mqtt-topic"
+
+// encodeRecord returns the record for m. It returns nil if m has already passed through the Kafka
+// topic, and also an error if m must be dead-lettered.
+func (k *kafkaSink) encodeRecord(m *outgoingMessage) (*kgo.Record, error) {
+	c := k.w.c
+	// The path names each Kafka topic separately, so that a message can pass through several.
+	sum := sha256.Sum256(append([]byte(c.set.self), m.topic...))
+	hop := hex.EncodeToString(sum[:6])
+	if via, hops := message.ReadPath(m.props); hasBroker(via, hop) {
+		c.reportDrop(drop.BridgeLoop, m.from, "")
+		return nil, nil
+	} else if hops >= maxHops {
+		return nil, newHopLimitError(hops)
+	}
+	r := &kgo.Record{
+		Topic: string(m.topic), Key: queues.PartitionKey(&c.key, m.from, m.props), Value: m.payload, Timestamp: c.set.o.Queues.Clock().Date(m.time),
+		Headers: []kgo.RecordHeader{{Key: idHeader, Value: []byte(k.w.messageID(m))}, {Key: topicHeader, Value: m.from}},
+	}
+	if r.Value == nil {
+		r.Value = []byte{} // null would be a tombstone, which deletes the key
+	}
 	var p mqtt.Properties
-	if p.DecodeForward(m.props) != nil {
-		return list
+	if p.DecodeForward(message.AppendHop(slices.Clip(m.props), hop, m.from, m.topic, m.payload)) != nil {
+		return r, nil
 	}
 	if p.Has.Contains(mqtt.PropContentType) {
-		list = append(list, kgo.RecordHeader{Key: "content-type", Value: p.ContentType})
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: "content-type", Value: p.ContentType})
 	}
 	for key, value := range p.User.All() {
-		list = append(list, kgo.RecordHeader{Key: string(key), Value: value})
+		if string(key) != idHeader && string(key) != topicHeader {
+			r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(key), Value: value})
+		}
 	}
-	return list
+	return r, nil
 }
 
 // classifyKafkaError classifies the error for one record. It returns it in the first result if the
 // record is permanently rejected, and in the second if the record can be retried. Kafka rejects
 // whole batches, so a rejection is attributed to a record only if it was sent alone.
 func classifyKafkaError(err error, alone bool) (never, later error) {
-	if err == nil {
-		return nil, nil
-	}
 	for _, e := range []error{kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp} {
 		switch {
 		case !errors.Is(err, e):

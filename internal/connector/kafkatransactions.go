@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -40,7 +41,9 @@ type kafkaTransactions struct {
 func (t *kafkaTransactions) options() []kgo.Opt {
 	// Partition records in the same way as a producer without transactions.
 	keyed := kgo.UniformBytesPartitioner(64<<10, true, true, nil)
-	return []kgo.Opt{kgo.TransactionalID(t.id), kgo.TransactionTimeout(2 * t.w.c.o.Timeout), kgo.RecordPartitioner(kafkaPartitioner{keyed})}
+	// A transaction must outlast the upload of a large record over a slow link.
+	timeout := min(max(2*t.w.c.o.Timeout, 2*time.Minute), 15*time.Minute) // Kafka's default limit
+	return []kgo.Opt{kgo.TransactionalID(t.id), kgo.TransactionTimeout(timeout), kgo.RecordPartitioner(kafkaPartitioner{keyed})}
 }
 
 // kafkaPartitioner sends all records of progressTopic to partition 0, and delegates other topics.
@@ -66,7 +69,7 @@ func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) erro
 	if err := t.commit(ctx, mark); err != nil {
 		return fmt.Errorf("topic %s: %w", progressTopic, errors.Join(err, made))
 	}
-	reader, err := kgo.NewClient(append(slices.Clone(options), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	reader, err := kgo.NewClient(append(slices.Clone(options),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{progressTopic: {0: kgo.NewOffset().AtStart()}}))...)
 	if err != nil {
 		return err
@@ -131,31 +134,29 @@ func (t *kafkaTransactions) produce(ctx context.Context, list []*outgoingMessage
 		if err != nil {
 			return err
 		}
-		// A record is rejected permanently only if it was sent alone, so check only the first
-		// result. The rejection fails the transaction, which requires a new connection.
-		if refused := each[0].err; refused != nil {
-			if err := t.w.handleResults(each, nil); err != nil {
-				return err
-			}
-			return &retryAfterError{refused, 0}
+		// A rejection by Kafka fails the transaction, so the next connection resends the others.
+		if refused := slices.DeleteFunc(each, func(r sendResult) bool { return r.err == nil }); len(refused) > 0 {
+			t.w.handleResults(refused, nil)
+			return &retryAfterError{refused[0].err, 0}
 		}
 		if err := t.commit(ctx, &kgo.Record{Topic: progressTopic, Key: []byte(t.id), Value: progress}); err != nil {
 			return &retryAfterError{err, 0}
 		}
 	}
-	return t.w.handleResults(answers, func() {
+	t.w.handleResults(answers, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		for _, offset := range offsets {
 			delete(t.committed, offset)
 		}
 	})
+	return nil
 }
 
 // markCommitted adds the messages to the committed set. It returns the messages that were not in
 // the set yet, and the encoded set: the deltas between its sorted offsets, as uvarints.
 func (t *kafkaTransactions) markCommitted(list []*outgoingMessage) (fresh []*outgoingMessage, progress []byte) {
-	_, group := t.w.status()
+	group := t.w.groupStatus()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, m := range list {

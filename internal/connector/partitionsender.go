@@ -1,10 +1,12 @@
 package connector
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -19,8 +21,11 @@ type sink interface {
 	// send starts sending messages in order, and may block under back pressure. The sink reports
 	// the result of each message to partitionSender.handleResults. The connection is over once send
 	// returns an error or the channel from ended is closed. The next connection resends the
-	// unacknowledged messages.
-	send(list []*outgoingMessage) error
+	// unacknowledged messages. send must return soon after ctx is done.
+	send(ctx context.Context, list []*outgoingMessage) error
+	// meter returns the source of the byte counts by which a timeout is detected, or nil if the
+	// sink detects timeouts itself.
+	meter() trafficFunc
 	window() int // maximum number of unacknowledged messages
 	ended() <-chan struct{}
 	err() error // why the connection ended; valid once the channel from ended is closed
@@ -29,19 +34,21 @@ type sink interface {
 
 // outgoingMessage is a copy of a queued message that is waiting to be sent or acknowledged.
 type outgoingMessage struct {
-	at      uint16 // index in the sender's ring buffer
-	token   partition.LeaseToken
-	offset  uint64
-	time    int64  // when it was stored, Unix milliseconds
-	expires int64  // in Unix milliseconds; 0 means never
-	from    []byte // local topic that the message was published to
-	topic   []byte // remote topic to send the message to
-	props   []byte // encoded MQTT properties
-	payload []byte
-	retain  bool
+	at       uint16 // index in the sender's ring buffer
+	token    partition.LeaseToken
+	offset   uint64
+	time     int64  // when it was stored, Unix milliseconds
+	expires  int64  // in Unix milliseconds; 0 means never
+	from     []byte // local topic that the message was published to
+	topic    []byte // remote topic to send the message to
+	props    []byte // encoded MQTT properties
+	payload  []byte
+	retain   bool
+	key      uint64 // hash of the partition key
+	liveOnly bool   // the topic matches the connector's live_only setting
 
-	done     bool // the message has a final result; guarded by the sender's mu
-	failures int  // connection failures attributed to the message; guarded by the sender's mu
+	done      bool // the message has a final result; guarded by the sender's mu
+	suspicion      // guarded by the sender's mu
 }
 
 // sendResult is the final result of sending one message.
@@ -55,17 +62,17 @@ type sendResult struct {
 const (
 	maxWindow = 1000    // maximum number of buffered messages
 	maxBytes  = 8 << 20 // buffered bytes above which no more messages are accepted
+	// minBytes is the number of bytes that a sender may buffer even if the connectors have used up
+	// their memory budget.
+	minBytes = 256 << 10
+	// reusedBytes is the capacity up to which a message's buffers are kept for the next message.
+	reusedBytes = 1 << 10
 
-	// maxMessageFailures is the number of connection failures attributed to a message before it is
-	// dead-lettered. A failure is attributed to a message if it was the only unacknowledged one, or
-	// if it was rejected without a specific reason. An unreliable network can look the same, so one
-	// failure is not enough.
-	maxMessageFailures = 5
-	// breakerThreshold is the number of consecutive rejections that trips the circuit breaker. The
-	// likely cause is then the connector's settings or permissions, not the messages. Because the
-	// messages may still be at fault, one more is dead-lettered every breakerPause.
-	breakerThreshold = 20
-	breakerPause     = time.Minute
+	// alarmingRejections is the number of consecutive rejections that marks a connection as down.
+	// The likely cause is then the connector's settings or permissions, not the messages.
+	alarmingRejections = 20
+	// maxTimeoutDoublings limits how often the timeout for large transfers is doubled.
+	maxTimeoutDoublings = 4
 
 	// ackBatchDelay is the longest time that acknowledgements stay unread, and also the longest
 	// time that acknowledged messages stay unsettled. Handling a batch costs little more than
@@ -80,6 +87,8 @@ const (
 var (
 	errNotLeader  = errors.New("the connector is paused or has moved to another node")
 	errNoResponse = errors.New("no response")
+	// errClosedBySender ends a shared connection. The sender reports the cause.
+	errClosedBySender = errors.New("the connection was closed after a failure to send")
 )
 
 // messageRefusedError ends a connection because one message was rejected. The message may be
@@ -93,6 +102,8 @@ type messageRefusedError struct {
 // caused it. See partitionSender.suspect.
 type batchRefusedError struct{ error }
 
+func (e *batchRefusedError) Unwrap() error { return e.error }
+
 // retryAfterError ends a connection without blaming a message, and sets the minimum delay before
 // reconnecting.
 type retryAfterError struct {
@@ -100,16 +111,22 @@ type retryAfterError struct {
 	pause time.Duration
 }
 
+// retryAtOnceError ends a connection and resets the backoff.
+type retryAtOnceError struct{ error }
+
 // partitionSender sends the messages of a partition while this node is its leader. It holds them in
 // a ring buffer: positions [first, next) were delivered by the queue, and [first, sent) were sent
 // on the current connection.
 type partitionSender struct {
 	connectionKeeper
-	from       *sourceQueue
-	consumer   *queues.Consumer
-	pace       *rate.Limiter
-	once       *exactlyOnceState // state of the last connection; nil unless it used QoS 2
-	hadSession bool              // the remote broker should have a persistent session
+	from        *sourceQueue
+	consumer    *queues.Consumer
+	pace        *rate.Limiter
+	once        *exactlyOnceState // state of the last connection; nil unless it used QoS 2
+	hadSession  bool              // the remote broker should have a persistent session
+	connectedAt atomic.Int64      // node time at which the last connection was started
+	pacing      atomic.Bool       // the sender is waiting for pace
+	kafkaBatch  int               // size limit of a Kafka batch in bytes; 0 until a batch is too large
 
 	mu                sync.Mutex
 	ring              [maxWindow]*outgoingMessage // mu guards ring and the fields below
@@ -117,23 +134,31 @@ type partitionSender struct {
 	bytes             int
 	// tenure identifies the leadership period (Partition.Tenure) in which the buffered messages
 	// were delivered. Only the run goroutine writes it.
-	tenure       uint64
-	full         bool      // a delivery was declined because the buffer was full
-	lastActivity time.Time // time of the last send or response
+	tenure uint64
+	// fullAt is the number of buffered bytes, plus one, when a delivery was last declined. It is 0
+	// once the queue has been notified of free space.
+	fullAt       int
+	lastActivity time.Time // time of the last response, or of the first send after it
 	// suspect marks the messages that may be causing connection failures: all messages before this
 	// ring position. Until they have a final result, each connection starts with one message in
 	// flight and allows one more per accepted message. If the network was at fault, throughput
 	// recovers quickly.
 	suspect           uint64
-	accepted          int // messages accepted on the current connection
-	failedConnections int // connections that failed since a message was last accepted
+	isolation         isolation
+	accepted          int    // messages accepted on the current connection
+	acceptedTotal     uint64 // messages accepted on all connections
+	failedConnections int    // connections that failed since a message was last accepted
+	rejections        int    // messages rejected since a message was last accepted
+	// doublings is the number of large transfers that timed out. A proxy can hide their progress.
+	doublings int
+	down      bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
 	unsettled []partition.LeaseToken
 }
 
 func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.Partition) *partitionSender {
 	w := &partitionSender{connectionKeeper: newConnectionKeeper(from.c, p, "outbound"), from: from, consumer: consumer, pace: newRateLimiter(from.c.o.Rate)}
-	w.wake = make(chan struct{}, 1)
+	w.wake, w.primary = make(chan struct{}, 1), p.Number == 0 && from == from.c.firstSource() && len(from.c.in) == 0
 	return w
 }
 
@@ -152,12 +177,12 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if ps.tenure != ps.p.Tenure() { // the buffered messages predate the last leadership change
-		ps.full = true
+		ps.fullAt = ps.bytes + 1
 		ps.signalWake()
 		return partition.NoRoom
 	}
-	if ps.next-ps.first == maxWindow || ps.bytes > maxBytes {
-		ps.full = true
+	if ps.next-ps.first == maxWindow || ps.bytes > maxBytes || ps.bytes > minBytes && ps.c.set.isOverBudget() {
+		ps.fullAt = ps.bytes + 1
 		return partition.NoRoom
 	}
 	at := ps.next % maxWindow
@@ -171,11 +196,15 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 	if m.topic, fits = appendTopic(m.topic[:0], ps.from.routes, m.from); !fits {
 		return ps.from.handleUnrouted(ps.p, d)
 	}
-	m.token, m.offset, m.time, m.expires, m.done, m.failures = d.Token, d.Offset, d.Time, d.Message.Expires, false, 0
+	m.token, m.offset, m.time, m.expires, m.done, m.suspicion = d.Token, d.Offset, d.Time, d.Message.Expires, false, suspicion{}
 	props, retained := queues.CutRetainMarker(&d.Message)
 	m.props, m.payload, m.retain = append(m.props[:0], props...), append(m.payload[:0], d.Message.Payload...), retained
-	ps.bytes += m.size()
-	if ps.next++; ps.next-ps.sent == 1 {
+	if m.key = uint64(d.Message.Key); ps.from.isOwnQueue() {
+		m.key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.key, m.from, m.props)))
+	}
+	m.liveOnly = ps.c.isLiveOnly(m.from)
+	ps.addBytes(m.size())
+	if ps.next++; ps.next-ps.sent == 1 || ps.isolation.active {
 		ps.signalWake()
 	}
 	return partition.Leased
@@ -186,28 +215,34 @@ func (ps *partitionSender) messageID(m *outgoingMessage) string {
 	return fmt.Sprintf("%s-%d-%d-%d", ps.c.set.self, ps.p.Queue().ID, ps.p.Number, m.offset)
 }
 
-// status returns the local status of the partition and of the connector's consumer group in it.
-func (ps *partitionSender) status() (p queues.PartitionStatus, g partition.GroupInfo) {
-	p = ps.p.LocalStatus()
-	for i := range p.Groups {
-		if p.Groups[i].Name == ps.from.group {
-			g = p.Groups[i].GroupInfo
-		}
-	}
-	return p, g
-}
+// groupStatus returns the local status of the connector's consumer group in the partition.
+func (ps *partitionSender) groupStatus() partition.GroupInfo { return groupStatus(ps.p, ps.from.group) }
 
 func (m *outgoingMessage) size() int { return len(m.topic) + len(m.props) + len(m.payload) }
 
-func (ps *partitionSender) signalWake() {
-	select {
-	case ps.wake <- struct{}{}:
-	default:
-	}
+// addBytes accounts for n more buffered bytes. The caller must hold mu.
+func (ps *partitionSender) addBytes(n int) {
+	ps.bytes += n
+	ps.c.set.buffered.Add(int64(n))
 }
+
+// releaseFirst removes the oldest message from the ring buffer. The caller must hold mu.
+func (ps *partitionSender) releaseFirst() {
+	m := ps.ring[ps.first%maxWindow]
+	ps.addBytes(-m.size())
+	m.from, m.topic = reuseBuffer(m.from, reusedBytes), reuseBuffer(m.topic, reusedBytes)
+	m.props, m.payload = reuseBuffer(m.props, reusedBytes), reuseBuffer(m.payload, reusedBytes)
+	ps.first++
+}
+
+func (ps *partitionSender) signalWake() { signal(ps.wake) }
 
 // connect opens one connection and sends messages until it ends.
 func (ps *partitionSender) connect(ctx context.Context) error {
+	if !ps.waitForSharedConnection(ctx) {
+		return errNotLeader
+	}
+	began := ps.c.set.o.Queues.Clock().Now()
 	dialing, cancel := context.WithTimeout(ctx, ps.c.o.Timeout)
 	s, err := ps.c.open(dialing, ps)
 	cancel()
@@ -223,58 +258,156 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 			return errNotLeader
 		}
 	}
-	ps.beginConnection()
-	err = ps.send(ctx, s)
+	ps.beginConnection(began)
+	ctx, abort := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() { abort(ps.watch(ctx, s.meter())) }) // exits when ctx is done
+	abort(ps.send(ctx, s))
+	watching.Wait()
 	s.close()
 	ps.settle(nil)
-	ps.attributeFailure(err)
-	return err
+	return ps.attributeFailure(context.Cause(ctx))
 }
 
+// send passes messages to s until the connection ends, and returns the reason.
 func (ps *partitionSender) send(ctx context.Context, s sink) error {
-	tick := time.NewTicker(min(time.Second, ps.c.o.Timeout/4))
-	defer tick.Stop()
+	select {
+	case <-time.After(ps.quietPeriod()):
+	case <-s.ended():
+		return s.err()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	var list []*outgoingMessage
 	var stale []sendResult
-	for ps.tenure == ps.p.Tenure() {
+	for ps.tenure == ps.p.Tenure() && ctx.Err() == nil {
 		if list, stale = ps.nextBatch(list[:0], stale[:0], ps.inFlightLimit(s.window())); len(list)+len(stale) > 0 {
-			err := ps.handleResults(stale, nil)
-			if err == nil {
-				err = ps.pace.WaitN(ctx, len(list))
+			if ps.handleResults(stale, nil); len(list) == 0 {
+				continue
 			}
-			if err == nil && len(list) > 0 {
-				err = s.send(list)
+			if err := ps.waitForRate(ctx, len(list)); err != nil {
+				return err
 			}
-			if err != nil {
+			if err := s.send(ctx, list); err != nil {
 				return err
 			}
 			continue
 		}
 		select {
 		case <-ps.wake:
+		case <-ps.retry:
+			if hook, ok := s.(*webhookSink); ok { // it waits between retries without reconnecting
+				hook.retryNow()
+			}
 		case <-s.ended():
 			return s.err()
 		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-			if ps.from.paused() {
-				return errNotLeader
-			}
-			if ps.timedOut() {
-				return fmt.Errorf("%w to a sent message within %s", errNoResponse, ps.c.o.Timeout)
-			}
 		}
 	}
-	return errNotLeader
+	return cmp.Or(ctx.Err(), errNotLeader)
 }
 
-// beginConnection rewinds the send position so that a new connection resends all unacknowledged
-// messages.
-func (ps *partitionSender) beginConnection() {
+// waitForRate blocks until the rate limit allows n more messages. The wait does not count toward
+// the timeout.
+func (ps *partitionSender) waitForRate(ctx context.Context, n int) error {
+	if ps.c.o.Rate == 0 || ps.pace.AllowN(time.Now(), n) {
+		return nil
+	}
+	ps.pacing.Store(true)
+	defer ps.pacing.Store(false)
+	err := ps.pace.WaitN(ctx, n)
+	ps.recordActivity()
+	return err
+}
+
+// watch runs during a connection, and returns the reason to end it: a timeout, a pause, or the end
+// of ctx. traffic may be nil.
+func (ps *partitionSender) watch(ctx context.Context, traffic trafficFunc) error {
+	tick := time.NewTicker(ps.c.checkInterval())
+	defer tick.Stop()
+	stall := stallDetector{traffic: traffic}
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-tick.C:
+		}
+		if ps.from.paused() {
+			return errNotLeader
+		}
+		ps.signalWake() // to notice a leadership change or the next round of isolation
+		_, held := ps.once.bounds()
+		ps.mu.Lock()
+		waiting, since, size := ps.hasInFlight() || held > 0, ps.lastActivity, ps.bytes
+		timeout := ps.timeoutFor(size)
+		ps.mu.Unlock()
+		if waiting && traffic != nil && !ps.pacing.Load() && stall.stalledFor(since, size) > timeout {
+			return fmt.Errorf("%w to a sent message within %s", errNoResponse, timeout)
+		}
+	}
+}
+
+// timeoutFor returns how long a transfer of size bytes may show no progress. The caller must hold
+// mu.
+func (ps *partitionSender) timeoutFor(size int) time.Duration {
+	if size > writeSize {
+		return ps.c.o.Timeout << ps.doublings
+	}
+	return ps.c.o.Timeout
+}
+
+// timeoutForUpload is like timeoutFor, but acquires mu itself.
+func (ps *partitionSender) timeoutForUpload(size int) time.Duration {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.timeoutFor(size)
+}
+
+// doubleTimeout doubles the timeout for large transfers.
+func (ps *partitionSender) doubleTimeout() {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)
+}
+
+// dropStale reports the leading messages of list that have expired, and returns the rest. A sink
+// calls it for messages that it has held back.
+func (ps *partitionSender) dropStale(list []*outgoingMessage) []*outgoingMessage {
+	now := ps.c.set.o.Queues.Clock().Now()
+	for len(list) > 0 && ps.c.isStale(list[0], now, ps.connectedAt.Load()) {
+		ps.handleResults([]sendResult{{at: list[0].at, expired: true}}, nil)
+		list = list[1:]
+	}
+	return list
+}
+
+// hasInFlight reports whether a sent message awaits its result. The caller must hold mu.
+func (ps *partitionSender) hasInFlight() bool {
+	return ps.first < ps.sent || ps.isolation.alone != nil
+}
+
+// beginConnection rewinds the send position so that a new connection, started at the given node
+// time, resends all unacknowledged messages. After a failure, a connection with messages to send
+// counts as up only once one of them is accepted.
+func (ps *partitionSender) beginConnection(began int64) {
+	failed := ps.currentState().Error != ""
 	ps.mu.Lock()
 	ps.sent, ps.lastActivity, ps.accepted = ps.first, time.Now(), 0
+	ps.connectedAt.Store(began)
+	down := failed && (ps.first < ps.next || ps.rejections >= alarmingRejections)
+	ps.down = down
 	ps.mu.Unlock()
-	ps.recordConnected()
+	if !down {
+		ps.recordConnected()
+	}
+}
+
+// recordDeliveryFailure marks an open connection as down until a message is accepted.
+func (ps *partitionSender) recordDeliveryFailure(err error) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.down = true
+	ps.recordFailure(err)
 }
 
 // inFlightLimit returns the maximum number of unacknowledged messages: the sink's window, or fewer
@@ -282,20 +415,45 @@ func (ps *partitionSender) beginConnection() {
 func (ps *partitionSender) inFlightLimit(window int) int {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if ps.first < ps.suspect {
+	switch {
+	case ps.isolation.active:
+		return 1
+	case ps.first < ps.suspect:
 		return min(1+ps.accepted, window)
 	}
 	return window
+}
+
+// isLimitedByBytes reports whether the buffer is full before it holds a whole window of messages.
+func (ps *partitionSender) isLimitedByBytes() bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.bytes > minBytes && ps.next-ps.first < maxWindow/2
 }
 
 // nextBatch advances the send position. It appends the messages to send to list, and results for
 // expired messages to stale.
 func (ps *partitionSender) nextBatch(list []*outgoingMessage, stale []sendResult, window int) ([]*outgoingMessage, []sendResult) {
 	now := ps.c.set.o.Queues.Clock().Now()
-	bound, _ := ps.once.bounds()
+	bound, held := ps.once.bounds()
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	for ; ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(list) < ps.pace.Burst(); ps.sent++ {
+	if !ps.hasInFlight() && held == 0 {
+		ps.lastActivity = time.Now()
+	}
+	add := func(m *outgoingMessage) {
+		switch {
+		case m == nil || m.done:
+		case ps.c.isStale(m, now, ps.connectedAt.Load()):
+			stale = append(stale, sendResult{at: m.at, expired: true})
+		default:
+			list = append(list, m)
+		}
+	}
+	if ps.isolation.active {
+		add(ps.pickIsolated())
+	}
+	for ; !ps.isolation.active && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(list) < ps.pace.Burst(); ps.sent++ {
 		m := ps.ring[ps.sent%maxWindow]
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message
@@ -303,16 +461,7 @@ func (ps *partitionSender) nextBatch(list []*outgoingMessage, stale []sendResult
 		if ps.once != nil {
 			bound = min(bound, m.offset+maxWindow)
 		}
-		switch {
-		case m.done:
-		case m.expires != 0 && m.expires <= now:
-			stale = append(stale, sendResult{at: m.at, expired: true})
-		default:
-			list = append(list, m)
-		}
-	}
-	if len(list) > 0 {
-		ps.lastActivity = time.Now()
+		add(m)
 	}
 	return list, stale
 }
@@ -329,72 +478,56 @@ func (ps *partitionSender) ringIndex(id uint16) (at uint16, ok bool) {
 	return 0, false
 }
 
-// handlePubcomp wakes the sender after a PUBCOMP, which may have opened the window.
-func (ps *partitionSender) handlePubcomp() {
+// recordActivity restarts the timeout.
+func (ps *partitionSender) recordActivity() {
 	ps.mu.Lock()
 	ps.lastActivity = time.Now()
 	ps.mu.Unlock()
+}
+
+// handlePubcomp wakes the sender after a PUBCOMP, which may have opened the window.
+func (ps *partitionSender) handlePubcomp() {
+	ps.recordActivity()
 	ps.signalWake()
 }
 
-// timedOut reports whether a response is outstanding and the connection has been inactive for
-// longer than the timeout.
-func (ps *partitionSender) timedOut() bool {
-	_, held := ps.once.bounds()
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	return (ps.first < ps.sent || held > 0) && time.Since(ps.lastActivity) > ps.c.o.Timeout
-}
-
 // handleResults settles accepted and expired messages, and dead-letters rejected ones. If then is
-// not nil, it is called once the settlements are on disk. If handleResults returns an error, the
-// caller must close the connection.
-func (ps *partitionSender) handleResults(list []sendResult, then func()) error {
+// not nil, it is called once the settlements are on disk. The messages must not be used afterward.
+func (ps *partitionSender) handleResults(list []sendResult, then func()) {
 	if len(list) == 0 {
-		return nil
+		return
 	}
-	var refused []partition.LeaseToken
-	var err error
+	var rejected []queues.Rejection
 	ps.mu.Lock()
 	had := len(ps.unsettled)
 	ps.lastActivity = time.Now()
 	for _, a := range list {
-		m := ps.ring[a.at%maxWindow]
-		if m == nil || m.done {
-			continue
+		if m := ps.ring[a.at%maxWindow]; m != nil && !m.done {
+			if ps.recordResult(m, a); a.err != nil {
+				rejected = append(rejected, queues.Rejection{Token: m.token, Detail: a.err.Error()})
+			}
 		}
-		switch {
-		case a.expired:
-			ps.unsettled = append(ps.unsettled, m.token)
-			ps.c.reportDrop(drop.QueueExpired, m.from, "")
-		case a.err == nil:
-			ps.c.sent.Add(1)
-			ps.unsettled = append(ps.unsettled, m.token)
-			ps.c.rejections.Store(0)
-			ps.failedConnections, ps.accepted = 0, ps.accepted+1
-		case ps.c.rejections.Add(1) > breakerThreshold && ps.c.sinceDeadLetter() < breakerPause:
-			err = &retryAfterError{fmt.Errorf("%d consecutive messages were rejected; check the connector's settings and its permissions at the remote endpoint: %w", breakerThreshold, a.err), breakerPause}
-			continue
-		default:
-			ps.c.recordDeadLetter()
-			refused = append(refused, m.token)
-			ps.c.set.o.Log.Warn("connector dead-lettered a message", "connector", ps.c.Name, "topic", string(m.topic), "partition", ps.p.Number, "offset", m.offset, "error", a.err)
-		}
-		m.done = true
 	}
 	// Advance past all finished messages, including any acknowledged out of order on an earlier
 	// connection.
-	for ; ps.first < ps.next && ps.ring[ps.first%maxWindow].done; ps.first++ {
-		ps.bytes -= ps.ring[ps.first%maxWindow].size()
+	for ps.first < ps.next && ps.ring[ps.first%maxWindow].done {
+		ps.releaseFirst()
 	}
 	ps.sent = max(ps.sent, ps.first)
-	room := ps.full && ps.next-ps.first <= maxWindow/2 && ps.bytes <= maxBytes/2
-	ps.full = ps.full && !room
+	room := ps.fullAt > 0 && ps.next-ps.first <= maxWindow/2 && ps.bytes <= ps.fullAt/2
+	if room {
+		ps.fullAt = 0
+	}
+	// The connection has nothing left to prove if its backlog has expired.
+	if ps.down && ps.first == ps.next && ps.rejections < alarmingRejections {
+		ps.down = false
+		ps.recordConnected()
+	}
 	more, has := ps.sent < ps.next, len(ps.unsettled)
 	ps.mu.Unlock()
-	ps.c.deadLettered.Add(int64(len(refused)))
-	if len(refused) > 0 {
-		ps.p.SettleAll(refused, queues.Rejected, ps.c.set.o.Queues.Clock().Now(), nil)
+	if len(rejected) > 0 {
+		ps.c.deadLettered.Add(int64(len(rejected)))
+		ps.p.RejectAll(rejected)
 	}
 	if room {
 		ps.consumer.NotifyRoom(ps.p)
@@ -408,7 +541,38 @@ func (ps *partitionSender) handleResults(list []sendResult, then func()) error {
 	if more {
 		ps.signalWake()
 	}
-	return err
+}
+
+// recordResult applies the final result of a message. The caller must hold mu.
+func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
+	if m.done = true; ps.isolation.alone == m {
+		ps.isolation.alone, ps.isolation.justFailed = nil, false
+	}
+	switch {
+	case a.expired:
+		detail := ""
+		if m.liveOnly {
+			detail = "the topic matches the connector's live_only setting"
+		}
+		ps.unsettled = append(ps.unsettled, m.token)
+		ps.c.reportDrop(drop.QueueExpired, m.from, detail)
+	case a.err == nil:
+		ps.c.sent.Add(1)
+		ps.unsettled = append(ps.unsettled, m.token)
+		ps.failedConnections, ps.rejections, ps.isolation.quiet = 0, 0, 0
+		ps.accepted, ps.acceptedTotal = ps.accepted+1, ps.acceptedTotal+1
+		if ps.down {
+			ps.down = false
+			ps.recordConnected()
+		}
+	default:
+		if ps.rejections++; ps.rejections >= alarmingRejections {
+			ps.down = true
+			ps.recordFailure(fmt.Errorf("the last %d messages were rejected and dead-lettered; check the connector's settings and its permissions at the remote endpoint: %w", ps.rejections, a.err))
+		} else {
+			ps.c.set.o.Log.Warn("connector dead-lettered a message", "connector", ps.c.Name, "topic", string(m.topic), "partition", ps.p.Number, "offset", m.offset, "error", a.err)
+		}
+	}
 }
 
 // settle settles the acknowledged messages in the queue. The optional callback then is called once
@@ -420,37 +584,6 @@ func (ps *partitionSender) settle(then func()) {
 	ps.mu.Unlock()
 	if len(taken) > 0 || then != nil {
 		ps.p.SettleAll(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), then)
-	}
-}
-
-// attributeFailure determines whether a message caused the connection to fail, and dead-letters the
-// message if that happens repeatedly. A timeout is never attributed to a message, because a broker
-// under memory pressure stops responding to all messages.
-func (ps *partitionSender) attributeFailure(why error) {
-	r, vague := errors.AsType[*messageRefusedError](why)
-	_, known := errors.AsType[*retryAfterError](why)
-	_, among := errors.AsType[*batchRefusedError](why)
-	ps.mu.Lock()
-	var culprit *outgoingMessage
-	switch {
-	case vague:
-		culprit = ps.ring[r.at%maxWindow]
-		culprit.failures++
-	case among:
-		ps.suspect = ps.sent
-	case known || errors.Is(why, errNoResponse) || errors.Is(why, errNotLeader) || errors.Is(why, context.Canceled) || ps.first == ps.sent:
-	case ps.sent-ps.first == 1:
-		culprit = ps.ring[ps.first%maxWindow]
-		culprit.failures++
-	default:
-		if ps.failedConnections++; ps.failedConnections >= 3 {
-			ps.suspect = ps.sent
-		}
-	}
-	guilty := culprit != nil && !culprit.done && culprit.failures >= maxMessageFailures
-	ps.mu.Unlock()
-	if guilty {
-		_ = ps.handleResults([]sendResult{{at: culprit.at, err: fmt.Errorf("the connection fails every time this message is sent: %w", why)}}, nil)
 	}
 }
 
@@ -467,9 +600,17 @@ func (ps *partitionSender) shouldSend() bool {
 // them in the meantime, and the queue redelivers any that are unsettled.
 func (ps *partitionSender) resetBuffer(tenure uint64) {
 	ps.once = nil
-	ps.mu.Lock()
-	ps.tenure, ps.first, ps.sent, ps.bytes, ps.full = tenure, ps.next, ps.next, 0, false
-	ps.mu.Unlock()
+	ps.discardBuffer(tenure)
 	ps.consumer.NotifyRoom(ps.p)
 	ps.p.Wake()
+}
+
+// discardBuffer empties the buffer, and makes it accept the deliveries of the given tenure.
+func (ps *partitionSender) discardBuffer(tenure uint64) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	for ps.first < ps.next {
+		ps.releaseFirst()
+	}
+	ps.tenure, ps.sent, ps.fullAt, ps.isolation = tenure, ps.next, 0, isolation{}
 }

@@ -2,19 +2,16 @@ package connector
 
 import (
 	"bufio"
-	"bytes"
-	"encoding/json"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
-	"unicode/utf8"
-
-	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // programSink starts a program and writes one line of JSON per message to its standard input. The
@@ -27,23 +24,11 @@ type programSink struct {
 	in       *os.File
 	sent     chan uint16 // ring indexes of unacknowledged messages, oldest first
 	last     stderrTail
-	buf      bytes.Buffer // scratch space for send
+	written  atomic.Int64 // bytes written to the program
 	over     chan struct{}
 	closeErr error // why the program ended; set before over is closed
 
 	running sync.WaitGroup
-}
-
-// programLine is the JSON form of a message that is passed to a program.
-type programLine struct {
-	ID      string    `json:"id"` // unchanged on redelivery
-	Topic   string    `json:"topic"`
-	Time    time.Time `json:"time"` // when the message was published
-	Retain  bool      `json:"retain,omitempty"`
-	Payload *string   `json:"payload,omitempty"`        // set if the payload is valid UTF-8
-	Bytes   []byte    `json:"payload_base64,omitempty"` // set if the payload is not valid UTF-8
-	// User properties as alternating names and values.
-	Properties []string `json:"properties,omitempty"`
 }
 
 func (c *connector) openProgram(w *partitionSender) (sink, error) {
@@ -81,31 +66,38 @@ func (p *programSink) close() {
 }
 
 // send implements sink.
-func (p *programSink) send(list []*outgoingMessage) error {
-	p.buf.Reset()
-	lines := json.NewEncoder(&p.buf)
-	for _, m := range list {
-		l := programLine{ID: p.w.messageID(m), Topic: string(m.topic), Time: p.w.c.set.o.Queues.Clock().Date(m.time), Retain: m.retain}
-		if text := string(m.payload); utf8.ValidString(text) {
-			l.Payload = &text
-		} else {
-			l.Bytes = m.payload
+func (p *programSink) send(ctx context.Context, list []*outgoingMessage) error {
+	defer context.AfterFunc(ctx, func() { _ = p.in.Close() })() // interrupts a blocked write
+	var buf []byte
+	for i, m := range list {
+		buf = p.w.appendJSONLine(buf, m)
+		if p.sent <- m.at; len(buf) < writeSize && i < len(list)-1 {
+			continue
 		}
-		var props mqtt.Properties
-		if err := props.DecodeForward(message.AppendWithoutPath(nil, m.props)); err != nil {
-			return err
+		for piece := range slices.Chunk(buf, writeSize/4) {
+			if _, err := p.in.Write(piece); err != nil {
+				return p.explainWriteError(ctx, err)
+			}
+			p.written.Add(int64(len(piece)))
 		}
-		for key, value := range props.User.All() {
-			l.Properties = append(l.Properties, string(key), string(value))
-		}
-		if err := lines.Encode(&l); err != nil {
-			return err
-		}
-		p.sent <- m.at
+		buf = buf[:0]
 	}
-	_ = p.in.SetWriteDeadline(time.Now().Add(p.w.c.o.Timeout))
-	_, err := p.in.Write(p.buf.Bytes())
+	return nil
+}
+
+// explainWriteError returns the reason why the program exited, or err if it is still running.
+func (p *programSink) explainWriteError(ctx context.Context, err error) error {
+	select {
+	case <-p.over:
+		return p.closeErr
+	case <-ctx.Done():
+	case <-time.After(time.Second):
+	}
 	return err
+}
+
+func (p *programSink) meter() trafficFunc {
+	return func() (int64, int64) { return p.written.Load(), 0 }
 }
 
 // read reads the program's responses and reports them to the sender in batches, until the program
@@ -119,7 +111,7 @@ func (p *programSink) read(r *bufio.Reader) {
 			list, err = p.parseResponse(list, strings.TrimSpace(line))
 		}
 		if err != nil || r.Buffered() == 0 {
-			err = errors.Join(err, p.w.handleResults(list, nil))
+			p.w.handleResults(list, nil)
 			list = list[:0]
 		}
 		if err != nil {

@@ -54,7 +54,7 @@ func (c *connector) acceptsMQTT311(ctx context.Context, o client.Options) bool {
 	if c.o.Version != "5" {
 		return false
 	}
-	o.Version, o.ClientID, o.CleanStart, o.Bridge = mqtt.V311, c.probeID(), true, false
+	o.Version, o.ClientID, o.CleanStart, o.Bridge, o.Will = mqtt.V311, c.probeID(), true, false, nil
 	l, _, err := openConnection(ctx, &o)
 	if refused, ok := errors.AsType[*client.ConnectRefusedError](err); ok {
 		return refused.Connack.Code != mqtt.ServerUnavailable

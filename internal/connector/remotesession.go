@@ -60,4 +60,4 @@ func (c *connector) trySession(ctx context.Context) (findings string) {
 }
 
 // probeID returns the client ID of test connections, which never touch the connector's sessions.
-func (c *connector) probeID() string { return c.receiverID() + "-try" }
+func (c *connector) probeID() string { return c.separateReceiverID() + "-try" }

@@ -1,6 +1,7 @@
 package connector
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // retainedPropagationDelay is the time allowed for a change to a retained message to reach all
@@ -99,4 +101,79 @@ func (c *connector) enqueueRetained(ctx context.Context, q *queues.Queue, s *ret
 		return nil
 	}
 	return err
+}
+
+// resyncLoop resends the retained messages whenever c.resync is signaled while this node leads the
+// first partition of q, until ctx is done. It skips a request if the messages of the previous sync
+// are still queued, so that an unreliable link does not multiply them.
+func (c *connector) resyncLoop(ctx context.Context, q *queues.Queue) {
+	const leaderWait = 30 * time.Second // covers an election after a restart
+	var sentEnough int64
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.resync:
+		}
+		for end := time.Now().Add(leaderWait); !q.Partitions[0].Leads() && time.Now().Before(end); {
+			if !sleepWithJitter(ctx, leaderPollInterval) {
+				return
+			}
+		}
+		before := c.countSettled()
+		if !q.Partitions[0].Leads() || before < sentEnough && c.hasBacklog(q.Partitions[0]) {
+			continue
+		}
+		count, err := c.sync(ctx, q)
+		switch {
+		case ctx.Err() != nil:
+		case err != nil:
+			c.set.o.Log.Warn("failed to resend retained messages, retrying", "connector", c.Name, "error", err)
+			sleepWithJitter(ctx, c.o.Timeout)
+			signal(c.resync)
+		case count > 0:
+			sentEnough = before + int64(count)
+			c.set.o.Log.Info("connector is resending retained messages", "connector", c.Name, "messages", count)
+		}
+	}
+}
+
+// hasBacklog reports whether a partition of the connector's own queue has unsettled messages.
+func (c *connector) hasBacklog(p *queues.Partition) bool {
+	return groupStatus(p, c.sources[0].group).Unsettled > 0
+}
+
+// groupStatus returns the local status of a consumer group in p.
+func groupStatus(p *queues.Partition, group string) partition.GroupInfo {
+	for _, g := range p.LocalStatus().Groups {
+		if g.Name == group {
+			return g.GroupInfo
+		}
+	}
+	return partition.GroupInfo{}
+}
+
+// isLiveOnly reports whether a local topic matches the live_only setting.
+func (c *connector) isLiveOnly(name []byte) bool {
+	return slices.ContainsFunc(c.liveOnly, func(filter []byte) bool { return topic.Match(filter, name) })
+}
+
+// isStale reports whether m must be dropped at the node time now: it has expired, or it is live
+// only and was stored before the connection began. A topic's current retained message stays valid.
+func (c *connector) isStale(m *outgoingMessage, now, connectedAt int64) bool {
+	if m.expires != 0 && m.expires <= now {
+		return true
+	}
+	return m.liveOnly && m.time < connectedAt && !(m.retain && c.isRetainedValue(m.from, m.payload))
+}
+
+// isRetainedValue reports whether payload is the local retained value of a topic. An empty payload
+// stands for no retained message.
+func (c *connector) isRetainedValue(name, payload []byte) bool {
+	m := c.set.o.Retained.Get(name, c.set.o.Queues.Clock().Now())
+	if m == nil {
+		return len(payload) == 0
+	}
+	defer m.Release()
+	return bytes.Equal(m.Payload, payload)
 }

@@ -2,9 +2,15 @@ package connector
 
 import (
 	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"slices"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
@@ -19,6 +25,9 @@ type routeRecord struct {
 	Connector string `json:"connector"`
 	Filter    string `json:"filter"`
 	Inbound   bool   `json:"inbound,omitempty"`
+	// Summary marks the record of a whole connector. Its Filter is a digest of the URL and the
+	// outbound routes.
+	Summary bool `json:"summary,omitempty"`
 	// Removed is when the filter was removed, in Unix milliseconds, or 0 while it is configured. If
 	// it was the connector's last filter for its queue, Removed is updated when a new filter for
 	// that queue is added.
@@ -29,7 +38,7 @@ type routeRecord struct {
 // queue, and so use the same consumer group.
 func (r routeRecord) sharesGroup(other routeRecord) bool {
 	a, b := config.ConnectorRoute{Filter: r.Filter}, config.ConnectorRoute{Filter: other.Filter}
-	return !r.Inbound && !other.Inbound && r.Connector == other.Connector && a.Queue() == b.Queue()
+	return !r.Inbound && !other.Inbound && !r.Summary && !other.Summary && r.Connector == other.Connector && a.Queue() == b.Queue()
 }
 
 // isReplacedNow reports whether the current filters replace r. That is the case if they include a
@@ -48,6 +57,8 @@ const maxRemovedRoutes = 1000
 // listRoutes returns the records for the configured filters.
 func listRoutes(all map[string]config.Connector) (list []routeRecord) {
 	for name, k := range all {
+		digest := sha256.Sum256(fmt.Appendf(nil, "%q %q", k.URL, k.Out))
+		list = append(list, routeRecord{Connector: name, Filter: hex.EncodeToString(digest[:8]), Summary: true})
 		out, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
 		for _, r := range out {
 			if r.Queue() != "" {
@@ -74,13 +85,22 @@ func (con *Connectors) loadRoutes() {
 	}
 }
 
-// recordRoutes updates the filter records for new settings and saves them. The caller must hold the
-// changing mutex.
-func (con *Connectors) recordRoutes(all map[string]config.Connector) {
+// recordRoutes updates the filter records for new settings and saves them, and stops the queues of
+// removed connectors from capturing. It returns the connectors whose URL or outbound routes have
+// changed. The caller must hold the changing mutex.
+func (con *Connectors) recordRoutes(all map[string]config.Connector) (changed []string) {
 	current := listRoutes(all)
 	var removed []routeRecord
 	now := con.o.Queues.Clock().Now()
 	for _, r := range con.routes {
+		if _, exists := all[r.Connector]; r.Summary && exists {
+			if !slices.Contains(current, r) {
+				changed = append(changed, r.Connector)
+			}
+			continue
+		} else if r.Summary && con.stopCapturing(r.Connector) {
+			continue
+		}
 		at := r.Removed
 		if at == 0 || isReplacedNow(r, con.routes, current) {
 			at = now
@@ -92,7 +112,7 @@ func (con *Connectors) recordRoutes(all map[string]config.Connector) {
 	}
 	next := slices.Concat(removed[max(0, len(removed)-maxRemovedRoutes):], current)
 	if slices.Equal(next, con.routes) {
-		return
+		return changed
 	}
 	con.routes = next
 	text, err := json.Marshal(next)
@@ -102,10 +122,30 @@ func (con *Connectors) recordRoutes(all map[string]config.Connector) {
 	if err != nil {
 		con.o.Log.Error("failed to save the connector filters; removed filters will not be detected after a restart", "error", err)
 	}
+	return changed
+}
+
+// stopCapturing removes the capture filters from the queue of a removed connector, and reports
+// whether that succeeded. The backlog stays in the queue.
+func (con *Connectors) stopCapturing(name string) bool {
+	q := con.o.Queues.Find([]byte(QueueOf(name)))
+	if q == nil || len(q.Settings().Capture) == 0 {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	s := catalog.QueueSettings{Queue: q.Settings().Clone()}
+	s.Capture = []string{}
+	if err := con.o.Queues.Declare(ctx, q.Name, s); err != nil {
+		con.o.Log.Error("the queue of a removed connector still captures messages; delete the queue, or restart the node to retry", "queue", q.Name, "error", err)
+		return false
+	}
+	con.o.Log.Info("connector removed; its queue keeps the backlog until you delete it or restore the connector", "queue", q.Name)
+	return true
 }
 
 // listRemovedRoutes returns the filters that a connector no longer has. The caller must hold the
 // changing mutex.
 func (con *Connectors) listRemovedRoutes(name string) []routeRecord {
-	return slices.DeleteFunc(slices.Clone(con.routes), func(r routeRecord) bool { return r.Connector != name || r.Removed == 0 })
+	return slices.DeleteFunc(slices.Clone(con.routes), func(r routeRecord) bool { return r.Connector != name || r.Removed == 0 || r.Summary })
 }

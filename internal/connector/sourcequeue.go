@@ -28,8 +28,8 @@ type sourceQueue struct {
 	// Signaled when the queue or the consumer group is deleted.
 	lost chan struct{}
 
-	// A message without a route was held back since the last retry.
-	held atomic.Bool
+	// Signaled when a message without a route is held back.
+	held chan struct{}
 	// When handleUnrouted first held back a message; nil if never.
 	heldSince atomic.Pointer[time.Time]
 }
@@ -47,9 +47,19 @@ func newSources(c *connector, out []config.ConnectorRoute) []*sourceQueue {
 		at[name].out = append(at[name].out, r)
 	}
 	for _, s := range all {
-		s.routes, s.lost = newTopicMappings(s.out, c.o.Kafka()), make(chan struct{}, 1)
+		s.routes, s.lost, s.held = newTopicMappings(s.out, c.o.Kafka()), make(chan struct{}, 1), make(chan struct{}, 1)
 	}
 	return all
+}
+
+// firstSource returns the first queue that has outbound routes, or nil.
+func (c *connector) firstSource() *sourceQueue {
+	for _, s := range c.sources {
+		if len(s.out) > 0 {
+			return s
+		}
+	}
+	return nil
 }
 
 // isOwnQueue reports whether this is the connector's own queue.
@@ -124,6 +134,10 @@ func (s *sourceQueue) join(q *queues.Queue) error {
 		if !leads {
 			return errNotLeader
 		}
+		select { // this sync satisfies any request for another
+		case <-c.resync:
+		default:
+		}
 		if _, err := c.sync(c.stopped, q); err != nil {
 			return err
 		}
@@ -146,7 +160,7 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	if s.isOwnQueue() && len(c.in) > 0 {
 		k, connect := c.newReceiver(q.Partitions[0])
 		c.receiver.Store(k)
-		running.Go(func() { k.run(ctx, k.shouldReceive, c.received.Load, connect) })
+		running.Go(func() { k.run(ctx, k.shouldReceive, c.countTransfers, connect) })
 	}
 	var all []*partitionSender
 	consumer := queues.NewConsumer(q, s.group, s)
@@ -159,12 +173,18 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	s.workers.Store(&all)
 	consumer.Attach()
 	for _, w := range all {
-		running.Go(func() { w.run(ctx, w.shouldSend, c.sent.Load, w.connect) })
+		running.Go(func() { w.run(ctx, w.shouldSend, c.countSettled, w.connect) })
+	}
+	if s.isOwnQueue() && len(s.out) > 0 && c.o.Retained && c.o.Bridge() {
+		running.Go(func() { c.resyncLoop(ctx, q) })
 	}
 	s.retryHeld(ctx, consumer)
 	cancel()
 	running.Wait()
 	consumer.Detach(false)
+	for _, w := range all {
+		w.discardBuffer(0) // returns the memory to the budget
+	}
 }
 
 // newReceiver returns the connection keeper and the connect function for inbound messages.
@@ -207,7 +227,7 @@ func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery)
 	if slices.ContainsFunc(p.Queue().Settings().Capture, matches) {
 		s.heldSince.CompareAndSwap(nil, new(time.Now()))
 		if time.Since(*s.heldSince.Load()) < reloadGrace {
-			s.held.Store(true)
+			signal(s.held)
 			return partition.NoRoom
 		}
 	}
@@ -217,32 +237,24 @@ func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery)
 // retryHeld periodically retries the messages that handleUnrouted has held back, until the queue is
 // lost or ctx is done.
 func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) {
-	tick := time.NewTicker(queueRetryInterval)
-	defer tick.Stop()
 	for {
 		select {
 		case <-s.lost:
 			return
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-s.held:
 		}
-		if s.held.Swap(false) {
-			for _, p := range consumer.Queue.Partitions {
-				consumer.NotifyRoom(p)
-				p.Wake()
-			}
+		sleepWithJitter(ctx, queueRetryInterval)
+		for _, p := range consumer.Queue.Partitions {
+			consumer.NotifyRoom(p)
+			p.Wake()
 		}
 	}
 }
 
 // Lost implements queues.DeliveryHandler.
-func (s *sourceQueue) Lost() {
-	select {
-	case s.lost <- struct{}{}:
-	default:
-	}
-}
+func (s *sourceQueue) Lost() { signal(s.lost) }
 
 // appendName appends to dst the topic that a stored message was published to. Unless this is the
 // connector's own queue, that is $queue/<name> followed by the stored topic levels.

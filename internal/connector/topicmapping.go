@@ -42,6 +42,9 @@ func appendTopic(dst []byte, routes []topicMapping, name []byte) ([]byte, bool) 
 // append matches name against the filter and appends the mapped topic to dst, substituting the
 // matched levels for the wildcards. It returns false if name does not match.
 func (m *topicMapping) append(dst, name []byte) ([]byte, bool) {
+	if len(name) > 0 && name[0] == '$' && isWildcard(m.filter[0]) { // [MQTT-4.7.2-1]
+		return dst, false
+	}
 	at, to, whole := len(dst), 0, false
 	// literal appends the levels of the target topic up to the next wildcard.
 	literal := func() {

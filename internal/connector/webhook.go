@@ -2,39 +2,54 @@ package connector
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"crypto/hmac"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"io"
+	"maps"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// webhookSink sends one HTTP POST at a time, which preserves message order. The headers follow
-// Standard Webhooks (standardwebhooks.com), so retries have the same webhook-id.
-type webhookSink struct {
-	w      *partitionSender
+// webhookClient sends the HTTP requests of a webhook connector. The headers follow Standard
+// Webhooks (standardwebhooks.com), so retries have the same webhook-id.
+type webhookClient struct {
+	c      *connector
 	client http.Client
-	key    []byte // signing key; nil if requests are not signed
+	meter  trafficMeter
+	key    []byte      // signing key; nil if requests are not signed
+	header http.Header // configured headers, including credentials
 }
 
-func (c *connector) openWebhook(w *partitionSender) (sink, error) {
+// newWebhookClient reads the connector's secrets and returns a client that uses them.
+func (c *connector) newWebhookClient() (*webhookClient, error) {
 	t, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
-	h := &webhookSink{w: w}
+	h := &webhookClient{c: c, header: http.Header{"User-Agent": {"millrace"}}}
 	h.client = http.Client{
-		Transport: &http.Transport{TLSClientConfig: t, Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, IdleConnTimeout: time.Minute},
-		Timeout:   c.o.Timeout,
+		Transport: &http.Transport{
+			TLSClientConfig: t, Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, DialContext: h.meter.dial,
+			IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: c.o.Concurrency,
+		},
 		// Do not follow redirects. The POST would become an empty GET, whose success would be
 		// mistaken for a delivery.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -48,99 +63,179 @@ func (c *connector) openWebhook(w *partitionSender) (sink, error) {
 			return nil, fmt.Errorf("%s: invalid webhook secret: expected whsec_ followed by base64", c.o.SecretFile)
 		}
 	}
-	return h, nil
+	return h, h.loadHeaders()
 }
 
-func (s *webhookSink) window() int            { return 1 }
-func (s *webhookSink) ended() <-chan struct{} { return nil }
-func (s *webhookSink) err() error             { return nil }
-func (s *webhookSink) close()                 { s.client.CloseIdleConnections() }
-
-// send implements sink.
-func (s *webhookSink) send(list []*outgoingMessage) error {
-	for _, m := range list {
-		never, err := s.post(m)
+// loadHeaders adds the headers from the settings and from the files that they name.
+func (h *webhookClient) loadHeaders() error {
+	o := &h.c.o
+	if o.Username != "" {
+		password, err := h.c.readPassword()
 		if err != nil {
 			return err
 		}
-		if err := s.w.handleResults([]sendResult{{at: m.at, err: never}}, nil); err != nil {
+		h.header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(o.Username+":"+password)))
+	}
+	for _, item := range o.Headers {
+		h.header.Set(config.SplitPair(item))
+	}
+	for _, item := range o.HeaderFiles {
+		name, file := config.SplitPair(item)
+		value, err := readSecret(file)
+		if err != nil {
 			return err
 		}
+		h.header.Set(name, value)
 	}
 	return nil
 }
 
-// post sends one request. The first result is non-nil if the endpoint rejected the message
-// permanently, and the second if the request should be retried.
-func (s *webhookSink) post(m *outgoingMessage) (never, err error) {
-	r, err := http.NewRequestWithContext(s.w.c.stopped, http.MethodPost, s.w.c.o.URL, bytes.NewReader(m.payload))
+// close closes all connections, including those with a request in progress.
+func (h *webhookClient) close() {
+	h.client.CloseIdleConnections()
+	for conn := range h.meter.conns.Range {
+		_ = conn.(*progressConn).Close()
+	}
+}
+
+// webhookResponse is the part of an HTTP response that a connector uses.
+type webhookResponse struct {
+	status     int
+	retryAfter string
+	excerpt    string // start of the body of an error response
+}
+
+func (r *webhookResponse) Error() string {
+	text := fmt.Sprintf("status %d %s", r.status, http.StatusText(r.status))
+	if r.status/100 == 3 {
+		return text + ": redirects are not followed; set the connector URL to the redirect target"
+	} else if r.excerpt != "" {
+		return text + ": " + r.excerpt
+	}
+	return text
+}
+
+// do sends one request. It fails with errNoResponse once the request has made no progress for
+// timeout. The configured headers take precedence over those in header.
+func (h *webhookClient) do(ctx context.Context, method string, header http.Header, body []byte, timeout time.Duration) (*webhookResponse, error) {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	var conn atomic.Pointer[progressConn]
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(got httptrace.GotConnInfo) {
+		for layer, ok := got.Conn.(*tls.Conn); ok; layer, ok = got.Conn.(*tls.Conn) {
+			got.Conn = layer.NetConn()
+		}
+		tcp, _ := got.Conn.(*progressConn)
+		conn.Store(tcp)
+	}})
+	r, err := http.NewRequestWithContext(ctx, method, h.c.o.URL, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
-	s.setHeaders(r.Header, m)
-	answer, err := s.client.Do(r)
-	if err != nil {
-		if e, ok := errors.AsType[*url.Error](err); ok {
-			err = e.Err // omit the URL, which may contain a secret
+	maps.Copy(header, h.header)
+	r.Header, r.Host = header, cmp.Or(header.Get("Host"), r.Host)
+	stall := stallDetector{traffic: func() (delivered, _ int64) {
+		if tcp := conn.Load(); tcp != nil {
+			delivered = tcp.delivered()
 		}
-		return nil, &retryAfterError{err, 0}
+		return delivered, 0
+	}}
+	began := time.Now()
+	watchdog := time.AfterFunc(h.c.checkInterval(), func() { // exits when ctx is done
+		for stall.stalledFor(began, len(body)) <= timeout && clock.Sleep(ctx, h.c.checkInterval()) {
+		}
+		abort(fmt.Errorf("%w to a request within %s", errNoResponse, timeout))
+	})
+	defer watchdog.Stop()
+	answer, err := h.client.Do(r)
+	if e, ok := errors.AsType[*url.Error](err); ok {
+		return nil, cmp.Or(context.Cause(ctx), e.Err) // omit the URL, which may contain a secret
+	} else if err != nil {
+		return nil, err
 	}
-	// Drain the body so that the connection can be reused.
-	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10)
-	_ = answer.Body.Close()
-	return classifyStatus(answer.StatusCode, answer.Header.Get("Retry-After"))
+	defer answer.Body.Close()
+	response := &webhookResponse{status: answer.StatusCode, retryAfter: answer.Header.Get("Retry-After")}
+	if response.status/100 != 2 {
+		start, _ := io.ReadAll(io.LimitReader(answer.Body, 200))
+		response.excerpt = strings.Join(strings.Fields(strings.ToValidUTF8(string(start), "")), " ")
+	}
+	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10) // so that the connection can be reused
+	return response, nil
 }
 
-func classifyStatus(status int, retryAfter string) (never, err error) {
-	if status/100 == 2 {
-		return nil, nil
+// tryWebhook sends an OPTIONS request with the configured headers, because a POST would have side
+// effects.
+func (c *connector) tryWebhook(ctx context.Context) (string, error) {
+	h, err := c.newWebhookClient()
+	if err != nil {
+		return "", err
 	}
-	why := fmt.Errorf("status %d %s", status, http.StatusText(status))
-	switch status {
-	case http.StatusBadRequest, http.StatusGone, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType, http.StatusUnprocessableEntity:
-		return why, nil
+	defer h.close()
+	r, err := h.do(ctx, http.MethodOptions, http.Header{}, nil, c.o.Timeout)
+	if err != nil {
+		return "", err
 	}
-	if status/100 == 3 {
-		why = fmt.Errorf("%w: redirects are not followed; set the connector URL to the redirect target", why)
+	switch r.status {
+	case http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+		return "", fmt.Errorf("OPTIONS request: %w", r)
 	}
-	pause := time.Duration(0)
-	if seconds, bad := strconv.Atoi(retryAfter); bad == nil {
-		pause = time.Duration(seconds) * time.Second
-	} else if at, bad := http.ParseTime(retryAfter); bad == nil {
+	return fmt.Sprintf("the endpoint answered an OPTIONS request with status %d; no message was sent", r.status), nil
+}
+
+// retryDelay returns the delay that the response's Retry-After header requests, up to an hour.
+func (r *webhookResponse) retryDelay() (pause time.Duration) {
+	if seconds, bad := strconv.Atoi(r.retryAfter); bad == nil {
+		pause = time.Duration(min(seconds, 3600)) * time.Second
+	} else if at, bad := http.ParseTime(r.retryAfter); bad == nil {
 		pause = time.Until(at)
 	}
-	return nil, &retryAfterError{why, min(max(pause, 0), time.Hour)}
+	return min(max(pause, 0), time.Hour)
 }
 
-// setHeaders sets the Standard Webhooks headers and the headers for the topic, content type and
-// user properties of m.
-func (s *webhookSink) setHeaders(to http.Header, m *outgoingMessage) {
-	id := s.w.messageID(m)
-	now := s.w.c.set.o.Queues.Clock()
+// encodeRequest returns the headers and the body of a request for the given messages. The body does
+// not alias a buffer that the sender reuses, because the transport may read it after the response.
+func (s *webhookSink) encodeRequest(list []*outgoingMessage) (header http.Header, body []byte) {
+	id := s.w.messageID(list[0])
+	if s.c.o.Batch == 0 {
+		if body = list[0].payload; cap(body) <= reusedBytes {
+			body = bytes.Clone(body)
+		}
+		header = describeMessage(list[0])
+	} else {
+		offsets := fnv.New64a()
+		for _, m := range list {
+			body = s.w.appendJSONLine(body, m)
+			_, _ = offsets.Write(binary.BigEndian.AppendUint64(nil, m.offset))
+		}
+		id, header = fmt.Sprintf("%s-%x", id, offsets.Sum64()), http.Header{"Content-Type": {"application/x-ndjson"}}
+	}
+	now := s.c.set.o.Queues.Clock()
 	at := strconv.FormatInt(now.Date(now.Now()).Unix(), 10)
-	to.Set("Webhook-Id", id)
-	to.Set("Webhook-Timestamp", at)
+	header.Set("Webhook-Id", id)
+	header.Set("Webhook-Timestamp", at)
 	if s.key != nil {
 		mac := hmac.New(sha256.New, s.key)
 		_, _ = fmt.Fprintf(mac, "%s.%s.", id, at)
-		_, _ = mac.Write(m.payload)
-		to.Set("Webhook-Signature", "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
+		_, _ = mac.Write(body)
+		header.Set("Webhook-Signature", "v1,"+base64.StdEncoding.EncodeToString(mac.Sum(nil)))
 	}
-	to.Set("User-Agent", "millrace")
-	to.Set("Content-Type", "application/octet-stream")
-	to.Set("Mqtt-Topic", headerText(m.topic))
+	return header, body
+}
+
+// describeMessage returns the headers for the topic, content type and user properties of m.
+func describeMessage(m *outgoingMessage) http.Header {
+	to := http.Header{"Content-Type": {"application/octet-stream"}, "Mqtt-Topic": {headerText(m.topic)}}
 	var p mqtt.Properties
 	if p.DecodeForward(message.AppendWithoutPath(nil, m.props)) != nil {
-		return
+		return to
 	}
 	if p.Has.Contains(mqtt.PropContentType) {
 		to.Set("Content-Type", headerText(p.ContentType))
 	}
-	if p.Has.Contains(mqtt.PropUser) {
-		for key, value := range p.User.All() {
-			to.Add("Mqtt-User-Property", headerText(key)+"="+headerText(value))
-		}
+	for key, value := range p.User.All() {
+		to.Add("Mqtt-User-Property", headerText(key)+"="+headerText(value))
 	}
+	return to
 }
 
 // headerText percent-encodes the bytes of b that are not printable ASCII, and the percent sign, for

@@ -126,11 +126,6 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}
 	}
-	for name := range n.config.Connectors {
-		if _, stays := cfg.Connectors[name]; !stays {
-			n.log.Warn("connector removed, but its queue still collects messages; delete the queue unless you plan to restore the connector", "queue", connector.QueueOf(name))
-		}
-	}
 	n.connectors.Set(cfg.Connectors)
 	return nil
 }

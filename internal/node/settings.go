@@ -117,6 +117,7 @@ func sessionLimits(cfg *config.Config) session.Limits {
 	if l.QueueOverflow == config.DropNewest {
 		s.Overflow = session.DropNewest
 	}
+	s.MQTT3SessionExpiry = uint32((l.MQTT3SessionExpiry + time.Second - 1) / time.Second)
 	if l.MaxSessionExpiry > 0 {
 		s.MaxSessionExpiry = uint32(l.MaxSessionExpiry / time.Second)
 	}

@@ -2,6 +2,8 @@ package queues
 
 import (
 	"strconv"
+	"strings"
+	"unicode"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -30,6 +32,35 @@ func appendExpiry(props mqtt.UserProperties, m *partition.Message) mqtt.UserProp
 	return props.Append(PropExpires, strconv.FormatInt(m.Expires, 10))
 }
 
+// SanitizeReason makes an error text from another system usable as the value of PropReason. It
+// keeps at most 500 bytes, and replaces characters that are not printable.
+func SanitizeReason(text string) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, strings.ToValidUTF8(text[:min(len(text), 500)], ""))
+}
+
+// Rejection identifies a delivery that must be dead-lettered, and explains why.
+type Rejection struct {
+	Token  partition.LeaseToken
+	Detail string
+}
+
+// RejectAll dead-letters several deliveries to a DeliveryHandler and wakes the partition.
+func (p *Partition) RejectAll(list []Rejection) {
+	p.mu.Lock()
+	for _, r := range list {
+		if t, ok := p.unstampToken(r.Token); ok && p.mu.dispatcher != nil {
+			p.mu.dispatcher.RejectWithDetail(t, r.Detail)
+		}
+	}
+	p.mu.Unlock()
+	p.Wake()
+}
+
 // deadLetter is a copy of a message that is about to be stored in the dead-letter queue.
 type deadLetter struct {
 	p         *Partition
@@ -42,7 +73,11 @@ type deadLetter struct {
 // inspect it, but it records the expiry for a redrive.
 func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	var props mqtt.UserProperties
-	props = props.Append(PropReason, l.Reason.String())
+	reason := l.Reason.String()
+	if l.Detail != "" {
+		reason += ": " + SanitizeReason(l.Detail)
+	}
+	props = props.Append(PropReason, reason)
 	props = props.Append(PropQueue, p.queue.Name)
 	props = props.Append(PropPartition, strconv.Itoa(p.Number))
 	props = props.Append(PropOffset, strconv.FormatUint(l.Offset, 10))
@@ -60,7 +95,7 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	id = strconv.AppendUint(id, l.Offset, 10)
 	id = append(append(id, 0), l.Group...)
 	m.Dedup = partition.DedupOf(id)
-	about := []any{"queue", p.queue.Name, "partition", p.Number, "offset", l.Offset, "group", l.Group, "reason", l.Reason.String()}
+	about := []any{"queue", p.queue.Name, "partition", p.Number, "offset", l.Offset, "group", l.Group, "reason", reason}
 	return &deadLetter{p: p, token: l.Token, message: m, logFields: about}
 }
 

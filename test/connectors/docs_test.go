@@ -24,7 +24,7 @@ func TestConnectorsOfTheDocs(t *testing.T) {
 	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	block := regexp.MustCompile("(?s)```yaml\nconnectors:\n(.*?)```")
 	for page, atLeast := range map[string]int{
-		"connectors.md": 1, "mqtt-bridge.md": 5, "kafka.md": 3, "webhooks.md": 1, "connector-kinds.md": 1,
+		"connectors.md": 2, "mqtt-bridge.md": 6, "kafka.md": 3, "webhooks.md": 2, "connector-kinds.md": 1,
 	} {
 		t.Run(page, func(t *testing.T) {
 			content, err := os.ReadFile(filepath.Join("../../docs", page))
@@ -53,7 +53,7 @@ func startDocumentedConnectors(t *testing.T, text string, atLeast int) {
 	text = regexp.MustCompile(`exec://\S+`).ReplaceAllString(text, "exec:///bin/cat")
 	dir, admin := t.TempDir(), wire.FreeAddress(t)
 	for name, content := range map[string]string{
-		"millrace.yaml": text, "cloud.password": "x\n", "site7.password": "x\n", "kafka.password": "x\n",
+		"millrace.yaml": text, "cloud.password": "x\n", "site7.password": "x\n", "kafka.password": "x\n", "ingest.token": "x\n",
 		"pager.secret": "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3\n",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {

@@ -1,6 +1,7 @@
 package connectors
 
 import (
+	"os"
 	"slices"
 	"strconv"
 	"testing"
@@ -11,7 +12,12 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-func TestMain(m *testing.M) { process.Main(m) }
+func TestMain(m *testing.M) {
+	if len(os.Args) == 3 && os.Args[1] == relayArgument {
+		relayStandardStreams(os.Args[2])
+	}
+	process.Main(m)
+}
 
 // All messages of a remote broker arrive in order, even though the link fails repeatedly and the
 // node is killed.

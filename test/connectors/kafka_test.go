@@ -173,3 +173,72 @@ func TestKafkaExactlyOnce(t *testing.T) {
 		}
 	}
 }
+
+// Aborted records are skipped, binary headers are omitted, and a missing topic is reported without
+// stopping the others.
+func TestInboundKafkaRecordsAreFiltered(t *testing.T) {
+	link := newShapedLink(t, "")
+	startKafka(t, link)
+	producer, err := kgo.NewClient(kgo.SeedBrokers(link.address()), kgo.TransactionalID("erp"), kgo.DefaultProduceTopic("ok"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	for _, commit := range []kgo.TransactionEndTry{kgo.TryAbort, kgo.TryCommit} {
+		r := &kgo.Record{Value: []byte(strconv.FormatBool(bool(commit))), Headers: []kgo.RecordHeader{{Key: "attempts", Value: []byte{0, 0, 0, 1}}, {Key: "from", Value: []byte("erp")}}}
+		if err := errors.Join(producer.BeginTransaction(), producer.ProduceSync(t.Context(), r).FirstErr(), producer.EndTransaction(t.Context(), commit)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	link.setDown(true)
+	s := startSite(t, "url=kafka://"+link.address(), "in=ok -> cmd,misspelt -> other")
+	s.publisher.Subscribe("cmd", 1)
+	link.setDown(false)
+	if p := s.publisher.Deliver("cmd", "true"); findUserProperty(p, "from") != "erp" || findUserProperty(p, "attempts") != "" {
+		t.Errorf("the message has the properties %v", p.Props)
+	}
+	waitUntil(t, "the error names the topic", func() bool { return strings.Contains(s.state().Error, "topic misspelt") })
+	if _, body := s.callAPI("POST", "/try"); !strings.Contains(string(body), "topic misspelt") {
+		t.Errorf("the connector test gave %s", body)
+	}
+}
+
+// Two connectors that form a loop through Kafka pass a message once. An empty payload is never a
+// tombstone.
+func TestKafkaLoopEnds(t *testing.T) {
+	link := newShapedLink(t, "")
+	reader := startKafka(t, link)
+	n := startEditableNode(t, []string{
+		"connectors.to.url=kafka://" + link.address(), "connectors.to.out=# -> ok",
+		"connectors.from.url=kafka://" + link.address(), "connectors.from.in=ok -> echo/%{key}",
+	})
+	c := n.join("client")
+	c.Subscribe("echo/#", 1)
+	payloads := []string{"", "first", "last"}
+	for _, payload := range payloads {
+		c.Publish(wire.Publish{Topic: "a", Payload: payload, QoS: 1})
+		c.Deliver("echo/a", payload)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	for _, want := range payloads {
+		records := reader.PollRecords(ctx, 1).Records()
+		if len(records) != 1 || records[0].Value == nil || string(records[0].Value) != want {
+			t.Fatalf("Kafka has %+v, want a record with the value %q", records, want)
+		}
+	}
+}
+
+func TestKafkaFindsSASLMechanism(t *testing.T) {
+	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "ok"), kfake.EnableSASL(), kfake.Superuser("SCRAM-SHA-256", "u", "secret"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer fake.Close()
+	for mechanism, works := range map[string]bool{"auto": true, "scram-sha-256": true, "scram-sha-512": false} {
+		s := startSite(t, "url=kafka://"+fake.ListenAddrs()[0], "out=# -> ok", "username=u", "password_file="+writeFile(t, "secret\n", 0o600), "sasl_mechanism="+mechanism)
+		if status, body := s.callAPI("POST", "/try"); (status == 200) != works {
+			t.Errorf("%s: the connector test gave %d %s", mechanism, status, body)
+		}
+	}
+}

@@ -20,7 +20,7 @@ var directOptions = []struct {
 	{"mqtt.max_subscriptions", "limits.max_subscriptions", replaceValue("infinity", "0")},
 	{"mqtt.max_inflight", "limits.max_inflight", nil},
 	{"mqtt.max_mqueue_len", "limits.max_queued_messages", replaceValue("infinity", "100000000")},
-	{"mqtt.session_expiry_interval", "limits.max_session_expiry", convertDuration},
+	{"mqtt.session_expiry_interval", "limits.mqtt3_session_expiry", convertDuration},
 	{"mqtt.idle_timeout", "limits.connect_timeout", replaceValue("infinity", "10m")},
 	{"mqtt.server_keepalive", "limits.server_keep_alive", convertSeconds},
 	{"mqtt.max_qos_allowed", "mqtt.max_qos", nil},
@@ -35,6 +35,8 @@ var directOptions = []struct {
 
 // translateDirectOptions translates the options that do not depend on other options.
 func (c *converter) translateDirectOptions() {
+	// EMQX grants any session expiry interval that an MQTT 5.0 client requests.
+	c.Set(nil, "limits.max_session_expiry", "0")
 	for _, p := range directOptions {
 		o := c.find(p.path)
 		if o == nil {

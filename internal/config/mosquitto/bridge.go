@@ -3,9 +3,11 @@ package mosquitto
 import (
 	"cmp"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
@@ -30,23 +32,92 @@ func (c *converter) translateBridge(b *block) {
 		scheme = "mqtts://"
 	}
 	c.Set(address, key+"url", strconv.Quote(scheme+net.JoinHostPort(strings.Trim(host, "[]"), port)))
-	var out, in []string
-	for _, o := range topics {
-		outbound, inbound := translateTopic(o)
-		if outbound != "" {
-			out = append(out, outbound)
-			c.SetList(b.start, key+"out", out)
+	loops := c.translateRoutes(b, key)
+	c.translateNotifications(b, key)
+	switch version := b.find("bridge_protocol_version"); version.Take("mqttv50") {
+	case "mqttv50":
+	case "mqttv311", "mqttv31":
+		if loops {
+			version.Note("a topic is bridged in both directions, so the remote broker must support MQTT 5.0 for loop detection")
+			break
 		}
-		if inbound != "" {
-			in = append(in, inbound)
-			c.SetList(b.start, key+"in", in)
+		if c.Set(version, key+"version", `"3.1.1"`); version.Value == "mqttv31" {
+			version.Note("connectors do not use MQTT 3.1, so the remote broker must support 3.1.1")
 		}
+	default:
+		version.Refuse("%q is not a protocol version; use mqttv311 or mqttv50", version.Value)
+	}
+	if o := b.find("bridge_outgoing_retain"); !o.TakeBool(true) {
+		c.Set(o, key+"outgoing_retain", "false")
 	}
 	c.SetString(b.find("remote_username"), key+"username")
 	c.SetString(b.find("remote_clientid"), key+"client_id")
 	if o := b.find("remote_password"); o != nil {
 		c.Set(o, key+"password_file", strconv.Quote(name+".password"))
 		o.Note("write the password to the file %s.password, and make it readable only by the node", name)
+	}
+}
+
+// translateRoutes writes the routes of a connector. Mosquitto queues nothing for a topic with QoS 0
+// or in a clean session, so such topics become live_only. It reports whether the routes form a
+// loop.
+func (c *converter) translateRoutes(b *block, key string) (loops bool) {
+	remoteSession := b.find("cleansession")
+	clean := remoteSession.TakeBool(false)
+	if clean {
+		c.Set(remoteSession, key+"clean_session", "true")
+	}
+	cleanLocally := b.find("local_cleansession").TakeBool(clean)
+	var out, in, live, queued []string
+	for _, o := range b.findAll("topic") {
+		t := translateTopic(o)
+		if t.out != "" {
+			out = append(out, t.out)
+			c.SetList(b.start, key+"out", out)
+		}
+		if t.in != "" {
+			in = append(in, t.in)
+			c.SetList(b.start, key+"in", in)
+		}
+		if !t.atMostOnce && (t.out == "" || !cleanLocally) {
+			queued = append(queued, t.local)
+		} else if !slices.Contains(live, t.local) {
+			live = append(live, t.local)
+		}
+	}
+	// A topic that matches both kinds of filter is queued, as in Mosquitto.
+	live = slices.DeleteFunc(live, func(filter string) bool {
+		overlaps := slices.ContainsFunc(queued, func(other string) bool { return config.FiltersOverlap(filter, other) })
+		if overlaps {
+			b.start.Note("messages on %s are queued during an outage, because that filter overlaps one with QoS 1 or 2; list the topics that must not arrive late in live_only", filter)
+		}
+		return overlaps
+	})
+	if len(live) > 0 {
+		c.SetList(b.start, key+"live_only", live)
+		b.start.Note("topics with QoS 0 or in a clean session are not queued during an outage, as in Mosquitto; remove live_only to store and forward them")
+	}
+	return (&config.Connector{Out: out, In: in}).LoopingRoute() != ""
+}
+
+// translateNotifications writes the status topics of a connector.
+func (c *converter) translateNotifications(b *block, key string) {
+	enabled, name := b.find("notifications"), b.find("notification_topic")
+	localOnly := b.find("notifications_local_only").TakeBool(false)
+	switch {
+	case !enabled.TakeBool(true):
+		name.Take("")
+		return
+	case name == nil:
+		enabled.Note("the bridge's state is not published under $SYS; set status_topic and remote_status_topic on the connector")
+		return
+	case config.IsReservedTopic(name.Value):
+		name.Note("the bridge's state cannot be published locally on a reserved topic; set status_topic on the connector")
+	default:
+		c.SetString(name, key+"status_topic")
+	}
+	if !localOnly {
+		c.SetString(name, key+"remote_status_topic")
 	}
 }
 
@@ -80,9 +151,16 @@ func (c *converter) translateBridgeTLS(b *block, key string) bool {
 	return true
 }
 
+// bridgeTopic is a converted topic option of a bridge.
+type bridgeTopic struct {
+	out, in    string // connector routes; empty for an unused direction
+	local      string // local topic filter
+	atMostOnce bool   // the QoS is 0
+}
+
 // translateTopic converts the bridge option "topic PATTERN [out|in|both [QOS [LOCAL-PREFIX
-// [REMOTE-PREFIX]]]]" to connector routes. The route of an unused direction is empty.
-func translateTopic(o *imported.Option) (out, in string) {
+// [REMOTE-PREFIX]]]]".
+func translateTopic(o *imported.Option) bridgeTopic {
 	var words [5]string
 	for i, w := range strings.Fields(o.Take("")) {
 		if i < len(words) && w != `""` {
@@ -105,14 +183,16 @@ func translateTopic(o *imported.Option) (out, in string) {
 	if words[2] == "2" {
 		o.Note("QoS 2 is not imported; set exactly_once on the connector if you need it")
 	}
+	t := bridgeTopic{local: local + pattern, atMostOnce: cmp.Or(words[2], "0") == "0"}
 	switch strings.ToLower(words[1]) {
 	case "", "out":
-		return route(local, remote), ""
+		t.out = route(local, remote)
 	case "in":
-		return "", route(remote, local)
+		t.in = route(remote, local)
 	case "both":
-		return route(local, remote), route(remote, local)
+		t.out, t.in = route(local, remote), route(remote, local)
+	default:
+		o.Refuse("%q is not a direction; use out, in or both", words[1])
 	}
-	o.Refuse("%q is not a direction; use out, in or both", words[1])
-	return "", ""
+	return t
 }

@@ -86,7 +86,7 @@ topic # both
 		}
 	}
 	notes := strings.Join(r.Notes, "\n")
-	if len(r.Notes) != 2 || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
+	if len(r.Notes) != 3 || !strings.Contains(notes, "remove live_only") || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }
@@ -122,7 +122,7 @@ topic x in 1 there/ ""
 	if len(listens.Out) != 0 || !slices.Equal(listens.In, []string{"x -> there/x"}) {
 		t.Errorf("%+v in\n%s", listens, r.YAML())
 	}
-	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 4 || strings.Contains(notes+r.YAML(), "secret") {
+	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 5 || !strings.Contains(notes, "must support MQTT 5.0") || strings.Contains(notes+r.YAML(), "secret") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }
@@ -234,5 +234,34 @@ func TestConvertRefuses(t *testing.T) {
 		if _, err := Convert(file); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
+	}
+}
+
+// A bridge keeps what Mosquitto does during an outage, its status topic and its protocol version.
+func TestBridgeKeepsItsMeaning(t *testing.T) {
+	c, _ := convert(t, `
+connection clean
+address far:1883
+cleansession true
+bridge_protocol_version mqttv311
+bridge_outgoing_retain false
+notification_topic sites/7/online
+topic W/# out 1
+topic N/# in 1
+connection mixed
+address far:1883
+notification_topic bridge/state
+notifications_local_only true
+topic set/# out 0 home/ site/
+topic log/# out 1
+topic $aws/things/+/delta in
+`)
+	clean, mixed := c.Connectors["clean"], c.Connectors["mixed"]
+	if !clean.CleanSession || clean.Version != "3.1.1" || clean.OutgoingRetain || !slices.Equal(clean.LiveOnly, []string{"W/#"}) ||
+		clean.StatusTopic != "sites/7/online" || clean.RemoteStatusTopic != "sites/7/online" {
+		t.Errorf("the clean bridge became %+v", clean)
+	}
+	if mixed.CleanSession || !slices.Equal(mixed.LiveOnly, []string{"home/set/#", "$aws/things/+/delta"}) || mixed.StatusTopic != "bridge/state" || mixed.RemoteStatusTopic != "" {
+		t.Errorf("the mixed bridge became %+v", mixed)
 	}
 }

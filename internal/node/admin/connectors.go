@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -10,13 +11,14 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // ConnectorState summarizes a connector across all nodes.
 type ConnectorState struct {
 	Name  string   `json:"name"`
 	To    string   `json:"to" doc:"Address of the remote endpoint."`
-	State string   `json:"state" enum:"sending,receiving,waiting,paused,starting" doc:"State of the connector. 'sending': connected. 'receiving': connected, with inbound routes only. 'waiting': not connected. 'paused': paused by an operator. 'starting': not yet running on any node."`
+	State string   `json:"state" enum:"sending,receiving,waiting,paused,starting" doc:"State of the connector. 'sending': connected. 'receiving': connected, with inbound routes only. 'waiting': not connected, or unable to deliver. 'paused': paused by an operator. 'starting': not yet running on any node."`
 	Nodes []string `json:"nodes" doc:"Nodes that run the connector. Each partition of its queue is handled by one node."`
 	Error string   `json:"error,omitempty" doc:"Connection error, if the state is 'waiting'."`
 	Since string   `json:"since,omitempty" format:"date-time" doc:"Time when the connector entered this state."`
@@ -213,12 +215,27 @@ func (a *api) connectorDetail(ctx context.Context, in *connectorParams) (d Conne
 	return d, nil
 }
 
+// recoveryWait is how long a test waits for a failing connector to deliver a message.
+const recoveryWait = 3 * time.Second
+
+// testConnector opens a test connection. Because that sends no message, the test also fails if the
+// running connector cannot deliver.
 func (a *api) testConnector(ctx context.Context, in *connectorParams) (out Tried, err error) {
 	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
-	if err != nil && !errors.Is(err, connector.ErrNotFound) {
+	if errors.Is(err, connector.ErrNotFound) {
+		return out, err
+	} else if err != nil {
 		return out, Conflict(err) // the failure is the test's result
 	}
-	return out, err
+	for end := time.Now().Add(recoveryWait); ; {
+		d, err := a.connectorDetail(ctx, in)
+		if err != nil || d.State != "waiting" {
+			return out, err
+		}
+		if time.Now().After(end) || !clock.Sleep(ctx, 100*time.Millisecond) {
+			return out, Conflict(fmt.Errorf("a test connection succeeded, but the connector is failing: %s", d.Error))
+		}
+	}
 }
 
 func (a *api) syncConnector(ctx context.Context, in *connectorParams) (out Synced, err error) {

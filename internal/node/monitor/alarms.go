@@ -325,7 +325,7 @@ func (a *alarms) checkConnectors(all []connector.ConnectorStatus) {
 	for _, c := range all {
 		for _, p := range c.Connections() {
 			if p.Sends && !p.Up && time.Since(p.Since) > connectorDownThreshold {
-				a.add("connector_waits", "warning", c.Name, "no connection to %s for %s: %s", c.Address, time.Since(p.Since).Round(time.Minute), p.Error)
+				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s for %s: %s", c.Address, time.Since(p.Since).Round(time.Minute), p.Error)
 				break
 			}
 		}

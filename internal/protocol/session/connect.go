@@ -84,7 +84,7 @@ func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	if c.Version != mqtt.V5 {
 		s.window, s.maxPacket = l.window(maxPacketID), 0
 		if !c.CleanStart {
-			a.SessionExpiry = l.MaxSessionExpiry
+			a.SessionExpiry = l.mqtt3Expiry()
 		}
 		s.setExpiry(a.SessionExpiry)
 		return
@@ -170,7 +170,8 @@ func (r *ConnectResult) Fill(ack *mqtt.Connack) {
 	tell(mqtt.PropReceiveMaximum, p.ReceiveMaximum != maxPacketID)
 	p.MaximumQoS = min(l.MaximumQoS, 1)
 	tell(mqtt.PropMaximumQoS, l.MaximumQoS < 2)
-	p.MaximumPacketSize = l.MaxPacketSize
+	// Paho for Python rejects a value above the largest Remaining Length.
+	p.MaximumPacketSize = min(l.MaxPacketSize, 1<<28-1)
 	tell(mqtt.PropMaximumPacketSize, l.MaxPacketSize != 0)
 	p.TopicAliasMaximum = l.TopicAliasMaximum
 	tell(mqtt.PropTopicAliasMaximum, l.TopicAliasMaximum != 0)

@@ -172,7 +172,7 @@ func (l *Limits) ExpiryOf(c *mqtt.Connect) uint32 {
 	case c.Version != mqtt.V5 && c.CleanStart:
 		return 0
 	case c.Version != mqtt.V5:
-		return l.MaxSessionExpiry
+		return l.mqtt3Expiry()
 	case c.Properties.Has.Contains(mqtt.PropSessionExpiry):
 		return min(c.Properties.SessionExpiry, l.MaxSessionExpiry)
 	}

@@ -65,9 +65,11 @@ type Limits struct {
 	// Overflow selects the message to drop when MaxQueued or MaxQueuedBytes is reached.
 	Overflow OverflowPolicy
 
-	// MaxSessionExpiry is the longest session expiry interval granted, in seconds. It is also the
-	// interval for persistent MQTT 3.1.1 sessions, which cannot request one.
+	// MaxSessionExpiry is the longest session expiry interval granted, in seconds.
 	MaxSessionExpiry uint32
+	// MQTT3SessionExpiry is the expiry interval of persistent MQTT 3.1.1 sessions, in seconds, up
+	// to MaxSessionExpiry. 0 means MaxSessionExpiry.
+	MQTT3SessionExpiry uint32
 	// KeepAliveMax is the longest keep alive interval in seconds; 0 means no limit. It is assigned
 	// to MQTT 5.0 clients that request a longer interval or disable keep alive. It does not apply
 	// to MQTT 3.1.1, which has no Server Keep Alive.
@@ -131,3 +133,11 @@ func (s *Session) Window() int { return int(s.window) }
 // HasReceiveMaximum reports whether the client set a Receive Maximum in CONNECT, which only MQTT
 // 5.0 clients can do.
 func (s *Session) HasReceiveMaximum() bool { return s.flags&hasReceiveMaximum != 0 }
+
+// mqtt3Expiry returns the expiry interval of a persistent MQTT 3.1.1 session, in seconds.
+func (l *Limits) mqtt3Expiry() uint32 {
+	if l.MQTT3SessionExpiry == 0 {
+		return l.MaxSessionExpiry
+	}
+	return min(l.MQTT3SessionExpiry, l.MaxSessionExpiry)
+}

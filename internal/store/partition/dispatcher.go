@@ -74,6 +74,7 @@ type DeadLetter struct {
 	// Count is the number of times the message was delivered to the group.
 	Count   uint32
 	Reason  DeadLetterReason
+	Detail  string // explanation passed to RejectWithDetail; may be empty
 	Message Message
 }
 
@@ -133,9 +134,10 @@ type Dispatcher struct {
 	batch          lastReadBatch
 	delivery       Delivery
 	deadLetter     DeadLetter
-	lag            int64 // in milliseconds; see SetLag
-	trimmed        int64 // time of the last proposal that triggered MaxAge retention
-	held           bool  // deliveries are suspended; see Hold
+	details        map[uint32]string // DeadLetter.Detail by lease number
+	lag            int64             // in milliseconds; see SetLag
+	trimmed        int64             // time of the last proposal that triggered MaxAge retention
+	held           bool              // deliveries are suspended; see Hold
 	sweep          expirySweep
 }
 

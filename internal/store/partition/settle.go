@@ -42,12 +42,21 @@ func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
 }
 
 // Reject dead-letters a leased message immediately.
-func (d *Dispatcher) Reject(t LeaseToken) bool {
+func (d *Dispatcher) Reject(t LeaseToken) bool { return d.RejectWithDetail(t, "") }
+
+// RejectWithDetail is like Reject, and sets the Detail of the dead letter.
+func (d *Dispatcher) RejectWithDetail(t LeaseToken, detail string) bool {
 	n := d.lookup(t, leaseInFlight)
 	if n == 0 {
 		return false
 	}
-	d.makeDeadLetter(d.leases.at(n).member.groupState, n, Rejected)
+	c := d.leases.at(n).member.groupState
+	if d.makeDeadLetter(c, n, Rejected); detail != "" && d.lookup(t, leaseDeadLettering) == n {
+		if d.details == nil {
+			d.details = map[uint32]string{}
+		}
+		d.details[n] = detail
+	}
 	return true
 }
 
@@ -186,6 +195,7 @@ func (d *Dispatcher) makeDeadLetter(c *groupDispatchState, n uint32, why DeadLet
 	c.deadLetterHolder.groupState = c
 	d.leases.link(n, &c.deadLetterHolder)
 	s.state, s.reason = leaseDeadLettering, why
+	delete(d.details, n) // left by an earlier lease whose message was purged
 	c.deadLetters = append(c.deadLetters, n)
 }
 
@@ -205,6 +215,7 @@ func (d *Dispatcher) sendDeadLetters(c *groupDispatchState) error {
 			return err
 		}
 		l.Token, l.Group, l.Offset, l.Time, l.Count, l.Reason = d.leases.token(n), c.name, s.offset, time, s.count, s.reason
+		l.Detail = d.details[n]
 		d.sink.DeadLetter(l)
 	}
 	c.deadLetters = c.deadLetters[:0]
@@ -217,6 +228,7 @@ func (d *Dispatcher) DeadLetterStored(t LeaseToken) bool {
 	if n == 0 {
 		return false
 	}
+	delete(d.details, n)
 	d.settleLease(d.leases.at(n).member.groupState, n, causeDeadLetter)
 	return true
 }

@@ -1,0 +1,277 @@
+package connector
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+const (
+	// maxFiltersPerSubscribe is the limit of AWS IoT Core.
+	maxFiltersPerSubscribe = 8
+	// refusedFilterRetry is the delay before a refused filter is requested again. A filter that
+	// ends the connection is retried ten times less often.
+	refusedFilterRetry = time.Minute
+	// maxRefreshDelay is the longest time that a two-way bridge waits for its outbound backlog
+	// before it fetches the retained messages.
+	maxRefreshDelay = time.Minute
+	// replayPeriod is how long after a refresh a retained message can be part of its replay.
+	replayPeriod = time.Minute
+)
+
+// subscriptions is the state of an inbound bridge's subscriptions. One SUBSCRIBE is in flight at a
+// time.
+type subscriptions struct {
+	mu     sync.Mutex          // guards the fields below
+	routes []routeSubscription // parallel to connector.in
+	// unanswered counts the consecutive connections that ended before a SUBACK. After two, filters
+	// are requested one at a time, because some brokers disconnect to refuse a filter.
+	unanswered  int
+	unsubscribe bool // the remote session may have filters that were removed from the settings
+
+	// The remaining fields describe the current connection.
+	began     time.Time
+	pending   []int // routes in the SUBSCRIBE that is in flight
+	sentAt    time.Time
+	stall     stallDetector
+	timedOut  bool
+	received  int64     // the connection is down until connector.received exceeds this
+	refreshID uint32    // Subscription Identifier that marks messages after the refresh; 0 if none
+	refreshed time.Time // when the last refresh was requested
+
+	// Only the reading goroutine uses the fields below while a connection is open. refreshIDs holds
+	// the latest values of refreshID, because a replay can continue on a later connection.
+	refreshIDs   []uint32
+	lastRetained map[uint64]relayedValue // by hash of the local topic
+}
+
+// routeSubscription is the state of the subscription for one inbound route.
+type routeSubscription struct {
+	granted  bool  // this node has subscribed in the current remote session
+	refresh  bool  // the retained messages must be fetched again
+	refusal  error // why the remote broker refused the filter
+	retryAt  time.Time
+	failures int // connections that ended after a SUBSCRIBE with only this filter
+}
+
+// relayedValue describes the last retained message that arrived on a topic.
+type relayedValue struct {
+	payload    uint64 // hash
+	connection uint32 // refreshID of the connection on which it arrived
+	refresh    uint32 // the last refresh whose Subscription Identifier it carried
+}
+
+// beginSubscriptions determines what a new connection must subscribe to. If unconfirmed is true,
+// the connection counts as down until the local broker accepts a message or the timeout passes.
+func (b *inboundBridge) beginSubscriptions(unconfirmed bool) {
+	s, remote := &b.subscriptions, b.remote
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// If another node was the leader in the meantime, it may have changed the subscriptions.
+	tenure := b.p.Tenure()
+	known := remote.resumed && tenure == b.tenure
+	s.unsubscribe, b.tenure = remote.resumed && (s.unsubscribe || !known), tenure
+	// A session does not queue messages that were published at QoS 0, so retained values may have
+	// changed unnoticed. With exactly_once, unchanged values must be recognizable.
+	refresh := remote.resumed && (remote.hidesRetain || b.c.o.Retained && remote.retain && (remote.subscriptionIDs || !b.c.o.ExactlyOnce))
+	for i := range s.routes {
+		r := &s.routes[i]
+		if r.granted, r.refresh = r.granted && known, refresh; r.failures < parkAfter {
+			r.retryAt = time.Time{}
+		}
+	}
+	s.began, s.pending, s.timedOut, s.refreshID, s.received = time.Now(), nil, false, 0, -1
+	s.stall, s.refreshed = stallDetector{traffic: remote.tcp.traffic}, time.Time{}
+	if refresh && remote.subscriptionIDs {
+		s.refreshID = uint32(s.began.UnixMilli()%(1<<28-1)) + 1
+		s.refreshIDs = append(s.refreshIDs[max(0, len(s.refreshIDs)-16):], s.refreshID)
+	}
+	if unconfirmed {
+		s.received = b.c.received.Load()
+	}
+}
+
+// endSubscriptions records that the connection ended for the given reason.
+func (b *inboundBridge) endSubscriptions(why error) {
+	s := &b.subscriptions
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.pending) == 0 || b.localFailed.Load() || errors.Is(why, errNotLeader) {
+		return
+	}
+	if s.unanswered++; len(s.pending) == 1 {
+		r := &s.routes[s.pending[0]]
+		if r.failures++; r.failures >= parkAfter {
+			r.refusal = fmt.Errorf("the subscription to %s fails repeatedly; check the permissions at the remote broker: %w", b.c.in[s.pending[0]].Filter, why)
+			// With no other traffic to protect, the connection's backoff is enough.
+			if len(s.routes) > 1 || b.shared != nil {
+				r.retryAt = time.Now().Add(10 * refusedFilterRetry)
+			}
+		}
+	}
+}
+
+// maintainSubscriptions sends the next SUBSCRIBE if one is due, and updates the connection's state.
+// It returns an error if a SUBACK is overdue.
+func (b *inboundBridge) maintainSubscriptions() error {
+	s := &b.subscriptions
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.pending) == 0 {
+		b.subscribeNext()
+	} else if s.timedOut = s.stall.stalledFor(s.sentAt, maxBytes) > b.c.o.Timeout; s.timedOut {
+		return fmt.Errorf("%w to the subscription to %s within %s", errNoResponse, b.c.in[s.pending[0]].Filter, b.c.o.Timeout)
+	}
+	var refusal error
+	complete := true
+	for _, r := range s.routes {
+		refusal, complete = cmp.Or(refusal, r.refusal), complete && (r.granted || r.refusal != nil)
+	}
+	if complete && s.unsubscribe { // after subscribing, so that an overlapping filter has no gap
+		s.unsubscribe = false
+		b.c.unsubscribeRemoved(b.remote, b.c.firstControlID(b.p)+1)
+	}
+	switch confirmed := b.c.received.Load() > s.received || time.Since(s.began) > b.c.o.Timeout; {
+	case refusal != nil && refusal.Error() != b.currentState().Error:
+		b.recordFailure(refusal)
+	case refusal == nil && complete && confirmed && !b.localFailed.Load():
+		b.recordConnected()
+	}
+	return nil
+}
+
+// subscribeNext sends a SUBSCRIBE for the next routes that need one. The caller must hold
+// subscriptions.mu.
+func (b *inboundBridge) subscribeNext() {
+	s, now := &b.subscriptions, time.Now()
+	// On a two-way bridge, the remote values are outdated until the outbound backlog has arrived.
+	mayRefresh := sync.OnceValue(func() bool {
+		return b.c.o.LoopingRoute() == "" || now.Sub(s.began) > maxRefreshDelay || !b.c.hasBacklog(b.p)
+	})
+	request := mqtt.Subscribe{PacketID: packetID(b.c.firstControlID(b.p))}
+	for i := range s.routes {
+		r, route := &s.routes[i], &b.c.in[i]
+		refresh := r.refresh && mayRefresh()
+		if r.granted && !refresh || now.Before(r.retryAt) {
+			continue
+		}
+		if !b.remote.wildcards && strings.ContainsAny(route.Filter, "+#") {
+			r.refusal = fmt.Errorf("cannot subscribe to %s, because the remote broker does not support wildcards", route.Filter)
+			continue
+		}
+		one := mqtt.Subscription{Filter: []byte(route.Filter), QoS: b.subscriptionQoS(route.Topic), RetainAsPublished: true, RetainHandling: 1}
+		if refresh {
+			if one.RetainHandling, r.refresh, s.refreshed = 0, false, now; s.refreshID != 0 {
+				request.Properties.SubscriptionIDs = []uint32{s.refreshID}
+				request.Properties.Has = request.Properties.Has.With(mqtt.PropSubscriptionID)
+			}
+		}
+		request.Subscriptions, s.pending = append(request.Subscriptions, one), append(s.pending, i)
+		if len(s.pending) == maxFiltersPerSubscribe || s.unanswered >= 2 {
+			break
+		}
+	}
+	if len(s.pending) > 0 {
+		s.sentAt = now
+		b.remote.bufferControl(&request)
+		b.remote.requestFlush()
+	}
+}
+
+// subscriptionQoS returns the QoS to request for the route with the given local topic.
+func (b *inboundBridge) subscriptionQoS(local string) byte {
+	switch {
+	case b.c.isLiveOnly([]byte(local)):
+		return 0
+	case b.c.o.ExactlyOnce:
+		return min(2, b.remote.qos)
+	}
+	return min(1, b.remote.qos)
+}
+
+// handleSuback records the result for each requested filter. A refused filter does not affect the
+// others.
+func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
+	var ack mqtt.Suback
+	if err := ack.Decode(b.remote.version, head.Flags, body); err != nil {
+		return err
+	}
+	s := &b.subscriptions
+	s.mu.Lock()
+	if len(ack.Codes) != len(s.pending) {
+		defer s.mu.Unlock()
+		return fmt.Errorf("the remote broker sent a SUBACK with %d results for %d filters", len(ack.Codes), len(s.pending))
+	}
+	for at, i := range s.pending {
+		r := &s.routes[i]
+		if *r = (routeSubscription{granted: !ack.Codes[at].IsError(), refresh: r.refresh}); !r.granted {
+			r.refusal = fmt.Errorf("the remote broker rejected the subscription to %s: %w", b.c.in[i].Filter, &client.PublishError{Code: ack.Codes[at]})
+			r.retryAt = time.Now().Add(refusedFilterRetry)
+		}
+	}
+	s.pending = nil
+	s.mu.Unlock()
+	return b.maintainSubscriptions()
+}
+
+// firstControlID returns the first of the offsets whose packet identifiers (see packetID) are used
+// for SUBSCRIBE and UNSUBSCRIBE. No outbound message of p that is in flight has those identifiers.
+func (c *connector) firstControlID(p *queues.Partition) uint64 {
+	if c.o.ExactlyOnce && !c.downgraded.Load() {
+		return groupStatus(p, c.sources[0].group).Floor + packetIDs/2
+	}
+	return packetIDs / 2
+}
+
+// unsubscribeRemoved unsubscribes from the inbound filters that were removed from the settings.
+// first is the offset that gives the first packet identifier.
+func (c *connector) unsubscribeRemoved(l *brokerConnection, first uint64) {
+	for i, route := range c.removed {
+		if route.Inbound {
+			l.bufferControl(&mqtt.Unsubscribe{PacketID: packetID(first + uint64(i)), Filters: [][]byte{[]byte(route.Filter)}})
+		}
+	}
+	l.requestFlush()
+}
+
+var hashSeed = maphash.MakeSeed()
+
+// isUnchangedReplay reports whether p is a retained message that the refresh has fetched again,
+// with the value that the local topic b.topic already has. Subscribers need not receive it twice.
+// The replay is the first message of a topic that carries the identifier of a refresh.
+func (b *inboundBridge) isUnchangedReplay(p *mqtt.Publish) bool {
+	s := &b.subscriptions
+	if !p.Retain || s.refreshID == 0 {
+		return false
+	}
+	s.mu.Lock()
+	expired := !s.refreshed.IsZero() && time.Since(s.refreshed) > replayPeriod
+	s.mu.Unlock()
+	name, payload := maphash.Bytes(hashSeed, b.topic), maphash.Bytes(hashSeed, p.Payload)
+	last, seen := s.lastRetained[name]
+	if !seen && len(s.lastRetained) == maxRetainedTopics {
+		return false
+	}
+	now := relayedValue{payload, s.refreshID, last.refresh}
+	for _, id := range p.Properties.SubscriptionIDs {
+		if slices.Contains(s.refreshIDs, id) {
+			now.refresh = id
+		}
+	}
+	if s.lastRetained[name] = now; expired || now.refresh == last.refresh || len(p.Payload) == 0 {
+		return false
+	}
+	if last.connection == s.refreshID { // the local broker may not have applied that message yet
+		return last.payload == payload
+	}
+	return b.c.isRetainedValue(b.topic, p.Payload)
+}

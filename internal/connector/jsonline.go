@@ -1,0 +1,40 @@
+package connector
+
+import (
+	"encoding/json"
+	"time"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// jsonLine is the JSON form of a message that is passed to a program or in a webhook batch.
+type jsonLine struct {
+	ID      string    `json:"id"` // unchanged on redelivery
+	Topic   string    `json:"topic"`
+	Time    time.Time `json:"time"` // when the message was published
+	Retain  bool      `json:"retain,omitempty"`
+	Payload *string   `json:"payload,omitempty"`        // set if the payload is valid UTF-8
+	Bytes   []byte    `json:"payload_base64,omitempty"` // set if the payload is not valid UTF-8
+	// User properties as alternating names and values.
+	Properties []string `json:"properties,omitempty"`
+}
+
+// appendJSONLine appends m to dst as one line of JSON.
+func (ps *partitionSender) appendJSONLine(dst []byte, m *outgoingMessage) []byte {
+	l := jsonLine{ID: ps.messageID(m), Topic: string(m.topic), Time: ps.c.set.o.Queues.Clock().Date(m.time), Retain: m.retain}
+	if utf8.Valid(m.payload) {
+		l.Payload = new(string(m.payload))
+	} else {
+		l.Bytes = m.payload
+	}
+	var props mqtt.Properties
+	if props.DecodeForward(message.AppendWithoutPath(nil, m.props)) == nil {
+		for key, value := range props.User.All() {
+			l.Properties = append(l.Properties, string(key), string(value))
+		}
+	}
+	text, _ := json.Marshal(&l) // cannot fail for these field types
+	return append(append(dst, text...), '\n')
+}

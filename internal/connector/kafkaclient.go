@@ -1,0 +1,142 @@
+package connector
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+)
+
+// connectKafka returns an authenticated Kafka client with the options own, whose connections meter
+// opens. It also returns the options that all clients of the connector share.
+func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, own ...kgo.Opt) (client *kgo.Client, common []kgo.Opt, err error) {
+	// Kafka does not tell which SCRAM credential a user has, so try both.
+	for prefer256, attempt := c.spokeSCRAM256.Load(), 0; ; prefer256, attempt = !prefer256, attempt+1 {
+		if common, err = c.kafkaOptions(meter, prefer256); err != nil {
+			return nil, nil, err
+		}
+		if client, err = kgo.NewClient(slices.Concat(own, common)...); err != nil {
+			return nil, nil, err
+		}
+		if err = client.Ping(ctx); err == nil {
+			c.spokeSCRAM256.Store(prefer256)
+			return client, common, nil
+		}
+		client.Close()
+		if attempt > 0 || c.o.Username == "" || c.o.SASLMechanism != "auto" || !errors.Is(err, kerr.SaslAuthenticationFailed) && !isClosedByPeer(err) {
+			return nil, nil, err
+		}
+	}
+}
+
+// kafkaOptions returns the options shared by all Kafka clients of the connector.
+func (c *connector) kafkaOptions(meter *trafficMeter, prefer256 bool) ([]kgo.Opt, error) {
+	var secure *tls.Config
+	var err error
+	if strings.HasPrefix(c.o.URL, "kafkas") {
+		if secure, err = c.tlsConfig(); err != nil {
+			return nil, err
+		}
+	}
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
+		defer cancel()
+		conn, err := meter.dial(ctx, network, address)
+		if err != nil || secure == nil {
+			return conn, err
+		}
+		settings := secure.Clone()
+		settings.ServerName, _, _ = net.SplitHostPort(address)
+		layer := tls.Client(conn, settings)
+		if err := layer.HandshakeContext(ctx); err != nil {
+			_ = conn.Close()
+			return nil, err
+		}
+		return layer, nil
+	}
+	o := []kgo.Opt{
+		kgo.SeedBrokers(c.o.Seeds()...), kgo.ClientID("millrace-" + c.Name), kgo.Dialer(dial), kgo.AllowAutoTopicCreation(),
+		kgo.RequestTimeoutOverhead(max(c.o.Timeout, time.Second)), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		// Keep this short: the client must refresh its metadata to resume after a lost connection.
+		kgo.MetadataMinAge(250 * time.Millisecond),
+	}
+	if c.o.Username == "" {
+		return o, nil
+	}
+	password, err := c.readPassword()
+	if err != nil {
+		return nil, err
+	}
+	who := scram.Auth{User: c.o.Username, Pass: password}
+	all := []sasl.Mechanism{who.AsSha512Mechanism(), who.AsSha256Mechanism(), plain.Auth{User: who.User, Pass: who.Pass}.AsMechanism()}
+	if prefer256 {
+		all[0], all[1] = all[1], all[0]
+	}
+	return append(o, kgo.SASL(slices.DeleteFunc(all, func(m sasl.Mechanism) bool {
+		if c.o.SASLMechanism == "auto" {
+			return m.Name() == "PLAIN" && secure == nil // it would reveal the password
+		}
+		return !strings.EqualFold(m.Name(), c.o.SASLMechanism)
+	})...)), nil
+}
+
+// checkKafkaTopics returns an error that names each topic that is missing or not accessible. Like a
+// producer or consumer, it lets Kafka create missing topics if the cluster allows that.
+func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) error {
+	request := kmsg.NewPtrMetadataRequest()
+	request.AllowAutoTopicCreation = true
+	for _, name := range names {
+		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	// A topic that has just been created is reported as unknown for a moment.
+	for attempt := 0; ; attempt++ {
+		response, err := request.RequestWith(ctx, client)
+		if err != nil {
+			return err
+		}
+		var problems []string
+		for _, t := range response.Topics {
+			if err := kerr.ErrorForCode(t.ErrorCode); err != nil && !errors.Is(err, kerr.LeaderNotAvailable) && t.Topic != nil {
+				problems = append(problems, fmt.Sprintf("topic %s: %v", *t.Topic, err))
+			}
+		}
+		if len(problems) == 0 {
+			return nil
+		}
+		if slices.Sort(problems); attempt == 2 || !sleepWithJitter(ctx, 300*time.Millisecond) {
+			return errors.New(strings.Join(problems, "; "))
+		}
+	}
+}
+
+// tryKafka connects to Kafka and checks the topics of all routes.
+func (c *connector) tryKafka(ctx context.Context) (string, error) {
+	client, _, err := c.connectKafka(ctx, new(trafficMeter))
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	var names []string
+	for _, r := range c.in {
+		names = append(names, r.Filter)
+	}
+	for _, from := range c.sources {
+		for _, r := range from.out {
+			names = append(names, r.Topic)
+		}
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return "connected to Kafka; topics found: " + strings.Join(names, ", "), checkKafkaTopics(ctx, client, names)
+}

@@ -1,0 +1,202 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+)
+
+// minProgress is the number of bytes that must be transferred between two checks to count as
+// progress. It exceeds the size of a few pings over TLS.
+const minProgress = 256
+
+// progressConn is a TCP connection whose deadlines limit the time without progress, not the
+// duration of a transfer. A deadline that was set d ahead moves d ahead again whenever data
+// arrives, or the peer has acknowledged more of the written data. A deadline in the past still
+// interrupts I/O at once.
+type progressConn struct {
+	net.Conn
+	socket         net.Conn // the TCP connection at the bottom of Conn
+	read, written  atomic.Int64
+	reads, writes  slidingDeadline
+	removeFromList func() // set by trafficMeter.dial
+}
+
+// slidingDeadline is the deadline for one direction of a progressConn.
+type slidingDeadline struct {
+	mu        sync.Mutex
+	period    time.Duration // distance of the deadline when it was set; 0 if it does not move
+	moved     time.Time     // when the deadline was last set or moved
+	delivered int64         // value of progressConn.delivered at that time
+}
+
+// delivered returns the number of written bytes that the peer's TCP stack has acknowledged. If the
+// system does not report that, it returns the number of written bytes. The result is too low while
+// a Write is in progress, so only a change of it is meaningful.
+func (c *progressConn) delivered() int64 { return c.written.Load() - countUnsent(c.socket) }
+
+// traffic is a trafficFunc.
+func (c *progressConn) traffic() (delivered, received int64) { return c.delivered(), c.read.Load() }
+
+// hasAdvanced reports whether a byte count has changed enough to count as progress.
+func hasAdvanced(before, now int64) bool { return max(now-before, before-now) >= minProgress }
+
+func (d *slidingDeadline) set(c *progressConn, at time.Time, apply func(time.Time) error) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.moved, d.period = time.Now(), 0; at.After(d.moved) {
+		d.period, d.delivered = at.Sub(d.moved), c.delivered()
+	}
+	return apply(at)
+}
+
+// extend moves the deadline if there was progress, and reports whether it did. transferred is true
+// if the caller has just read or written data.
+func (d *slidingDeadline) extend(c *progressConn, transferred bool, apply func(time.Time) error) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := time.Now()
+	if d.period == 0 || now.Sub(d.moved) < d.period/8 { // not worth a system call yet
+		return false
+	}
+	delivered := c.delivered()
+	if !transferred && !hasAdvanced(d.delivered, delivered) {
+		return false
+	}
+	d.moved, d.delivered = now, delivered
+	return apply(now.Add(d.period)) == nil
+}
+
+// SetDeadline implements net.Conn.
+func (c *progressConn) SetDeadline(t time.Time) error {
+	return errors.Join(c.SetReadDeadline(t), c.SetWriteDeadline(t))
+}
+
+// SetReadDeadline implements net.Conn.
+func (c *progressConn) SetReadDeadline(t time.Time) error {
+	return c.reads.set(c, t, c.Conn.SetReadDeadline)
+}
+
+// SetWriteDeadline implements net.Conn.
+func (c *progressConn) SetWriteDeadline(t time.Time) error {
+	return c.writes.set(c, t, c.Conn.SetWriteDeadline)
+}
+
+// Read implements net.Conn. It does not time out while a request is still being uploaded.
+func (c *progressConn) Read(b []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(b)
+		c.read.Add(int64(n))
+		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
+		if n == 0 && !timedOut {
+			return 0, err
+		}
+		if extended := c.reads.extend(c, n > 0, c.Conn.SetReadDeadline); n > 0 || !extended {
+			return n, err
+		}
+	}
+}
+
+// Write implements net.Conn. It writes in pieces, so that the byte count follows the transfer.
+func (c *progressConn) Write(b []byte) (total int, err error) {
+	for total < len(b) {
+		n, err := c.Conn.Write(b[total:min(len(b), total+2*writeSize)])
+		c.written.Add(int64(n))
+		total += n
+		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+			return total, err
+		}
+		if extended := c.writes.extend(c, err == nil, c.Conn.SetWriteDeadline); err != nil && !extended {
+			return total, err
+		}
+	}
+	return total, nil
+}
+
+// Close implements net.Conn.
+func (c *progressConn) Close() error {
+	if c.removeFromList != nil {
+		c.removeFromList()
+	}
+	return c.Conn.Close()
+}
+
+// trafficMeter opens connections and counts the bytes that they transfer. The zero value is ready
+// to use. It is safe for concurrent use.
+type trafficMeter struct {
+	conns sync.Map // the keys are the open *progressConn
+}
+
+// dial opens a progressConn.
+func (m *trafficMeter) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	socket, err := client.DialSystem(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	c := &progressConn{Conn: socket, socket: socket}
+	c.removeFromList = func() { m.conns.Delete(c) }
+	m.conns.Store(c, nil)
+	return c, nil
+}
+
+// traffic is a trafficFunc for the open connections.
+func (m *trafficMeter) traffic() (delivered, received int64) {
+	for key := range m.conns.Range {
+		d, r := key.(*progressConn).traffic()
+		delivered, received = delivered+d, received+r
+	}
+	return delivered, received
+}
+
+// maxInboundDelay is the longest time that incoming data can excuse a missing response, which may
+// be queued behind that data.
+const maxInboundDelay = 10 * time.Minute
+
+// stallDetector decides whether a wait for a response has timed out. Time during which the request
+// is still being transferred does not count.
+type stallDetector struct {
+	traffic             trafficFunc
+	began, progressed   time.Time
+	delivered, received int64
+	uploaded            int64 // bytes counted as progress since began
+}
+
+// trafficFunc returns the total number of bytes that were delivered and received.
+type trafficFunc func() (delivered, received int64)
+
+// outboundOnly returns a trafficFunc that ignores received data.
+func outboundOnly(traffic trafficFunc) trafficFunc {
+	return func() (int64, int64) {
+		delivered, _ := traffic()
+		return delivered, 0
+	}
+}
+
+// stalledFor returns the time without progress of a wait that began at the given time, for the
+// response to size bytes. It must be called several times per timeout.
+func (s *stallDetector) stalledFor(began time.Time, size int) time.Duration {
+	if began != s.began {
+		s.began, s.progressed, s.uploaded = began, began, 0
+	}
+	now := time.Now()
+	delivered, received := s.traffic()
+	// Limit the upload, so that other traffic and endless retransmissions cannot hide a stall. The
+	// factor allows for escaping.
+	if hasAdvanced(s.delivered, delivered) && s.uploaded < 8*int64(size)+writeSize {
+		s.progressed, s.uploaded = now, s.uploaded+max(minProgress, delivered-s.delivered)
+	}
+	if hasAdvanced(s.received, received) && now.Sub(s.began) < maxInboundDelay {
+		s.progressed = now
+	}
+	s.delivered, s.received = delivered, received
+	return now.Sub(s.progressed)
+}
+
+// checkInterval returns how often the connector checks for a timeout.
+func (c *connector) checkInterval() time.Duration { return min(time.Second, c.o.Timeout/4) }

@@ -1,0 +1,91 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// Suffixes of the client IDs that a connector uses on the local broker. A connector's name contains
+// no dot.
+const (
+	separateSuffix = ""        // relays for an inbound connection with its own client ID
+	sharedSuffix   = ".shared" // relays for a sharedConnection
+	statusSuffix   = ".status"
+)
+
+// sharedConnection carries both directions of a bridge under exactly the configured client ID, as
+// cloud brokers require. The inbound bridge opens and reads it. The sender with the same client ID,
+// if there is one, takes it once; a failure of either direction closes it.
+type sharedConnection struct {
+	*brokerConnection
+	sink   atomic.Pointer[brokerSink]
+	closed atomic.Bool   // the sender closed the connection
+	over   chan struct{} // closed when the inbound bridge has stopped reading
+	err    error         // why the connection ended; set before over is closed
+}
+
+// sharesConnection reports whether the inbound connection uses exactly the configured client ID.
+func (c *connector) sharesConnection() bool {
+	return c.o.ClientID != "" && len(c.in) > 0 && !c.o.SeparateInbound && !c.keepsSeparate.Load()
+}
+
+// usesSharedConnection reports whether the sender must send on the inbound connection.
+func (ps *partitionSender) usesSharedConnection() bool {
+	return ps.c.sharesConnection() && ps.c.clientID(ps.p) == ps.c.o.ClientID
+}
+
+// waitForSharedConnection blocks while the sender needs the inbound connection and that is not
+// open. It returns false if the sender must stop.
+func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
+	for ps.usesSharedConnection() && ps.c.shared.Load() == nil {
+		if cause := ps.c.receiver.Load().currentState().Error; cause != "" && cause != ps.currentState().Error {
+			ps.recordFailure(errors.New(cause))
+		}
+		if ps.waitAsFollower(ctx); ctx.Err() != nil || !ps.shouldSend() {
+			return false
+		}
+	}
+	return true
+}
+
+// checkSeparateSession sets keepsSeparate if the connector still has a session on the remote broker
+// from when it used a separate inbound connection. Abandoning that session would lose its queued
+// messages. The local session is the replicated evidence that such a session was created.
+func (c *connector) checkSeparateSession(ctx context.Context) error {
+	local, err := c.dialLocal(ctx, separateSuffix, false)
+	if err != nil {
+		return err
+	}
+	if !local.resumed {
+		local.endSession()
+		return nil
+	}
+	o := client.Options{ClientID: c.separateReceiverID(), Bridge: true}
+	requestPersistentSession(&o)
+	remote, err := c.dial(ctx, &o)
+	switch {
+	case err != nil && !isIdentityRefused(err):
+		local.disconnect()
+		return err
+	case err == nil && remote.resumed:
+		c.keepsSeparate.Store(true)
+		c.set.o.Log.Info("connector keeps its separate inbound connection, because the remote broker has a session for it", "connector", c.Name, "client_id", o.ClientID)
+		remote.disconnect()
+		local.disconnect()
+		return nil
+	case err == nil:
+		remote.endSession()
+	}
+	local.endSession()
+	return nil
+}
+
+// isIdentityRefused reports whether a broker refused a connection because of its client ID.
+func isIdentityRefused(err error) bool {
+	refused, ok := errors.AsType[*client.ConnectRefusedError](err)
+	return ok && (refused.Connack.Code == mqtt.ClientIdentifierNotValid || refused.Connack.Code == mqtt.NotAuthorized)
+}

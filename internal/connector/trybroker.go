@@ -1,0 +1,46 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// tryBroker opens a test connection and returns a description of the remote broker's capabilities.
+func (c *connector) tryBroker(ctx context.Context) (string, error) {
+	l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
+	// A broker may admit only the configured client ID, which a test must not take over.
+	if _, refused := errors.AsType[*client.ConnectRefusedError](err); c.o.ClientID != "" && (refused || isClosedByPeer(err)) {
+		if slices.ContainsFunc(c.keepers(), func(k *connectionKeeper) bool { return k.currentState().Up }) {
+			return fmt.Sprintf("the connector is connected; the remote broker does not admit the test's client ID %s", c.probeID()), nil
+		}
+		err = fmt.Errorf("client ID %s: %w", c.probeID(), err)
+	}
+	if isClosedByPeer(err) && c.o.Version == "5" {
+		err = fmt.Errorf("%w: the remote broker closed the connection; if it supports only MQTT 3.1.1, set version: 3.1.1", err)
+	}
+	if err != nil {
+		return "", err
+	}
+	says := "connected with MQTT 3.1.1"
+	if l.version == mqtt.V5 {
+		says = fmt.Sprintf("connected with MQTT 5.0, up to %d messages in flight", l.receiveMaximum)
+	}
+	if l.maxPacketSize < 1<<30 {
+		says += fmt.Sprintf(", packets up to %d bytes", l.maxPacketSize)
+	}
+	if l.qos == 0 {
+		says += ", QoS 0 only"
+	}
+	if !l.retain {
+		says += ", no retained messages"
+	}
+	if l.disconnect(); len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
+		says += c.trySession(ctx)
+	}
+	return says, nil
+}

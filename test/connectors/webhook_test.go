@@ -1,0 +1,60 @@
+package connectors
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+)
+
+func TestWebhookSendsCredentialsAndHeaders(t *testing.T) {
+	requests := make(chan *http.Request, 10)
+	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { requests <- r }))
+	defer hook.Close()
+	s := startSite(t, "url="+hook.URL, "out=#", "username=u", "password_file="+writeFile(t, "secret\n", 0o600),
+		"headers=X-Site: north,Content-Type: application/json", "header_files=X-Key: "+writeFile(t, "key\n", 0o600))
+	s.publish("a", "{}")
+	waitUntil(t, "the request has arrived", func() bool { return len(requests) > 0 })
+	r := <-requests
+	user, password, _ := r.BasicAuth()
+	got := strings.Join([]string{user, password, r.Header.Get("X-Site"), r.Header.Get("X-Key"), r.Header.Get("Content-Type")}, " ")
+	if want := "u secret north key application/json"; got != want {
+		t.Errorf("the request has %q, want %q", got, want)
+	}
+}
+
+// While the endpoint fails for every message, the connector is down, its test fails with the
+// cause, and nothing is dead-lettered. Afterward, a message that still fails delays no other topic.
+func TestWebhookTellsOutageFromBadMessage(t *testing.T) {
+	e := &endpoint{received: map[string][]string{}}
+	var broken atomic.Bool
+	var failures atomic.Int64
+	broken.Store(true)
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if r.Method == http.MethodPost && (broken.Load() || !e.record(r.Header.Get("Mqtt-Topic"), string(body))) {
+			failures.Add(1)
+			http.Error(w, "handler crashed", http.StatusInternalServerError)
+		}
+	}))
+	defer hook.Close()
+	s := startSite(t, "url="+hook.URL, "out=#")
+	s.publish("bad/device", "poison")
+	s.publishNumbers(10, 5)
+	waitUntil(t, "every topic has failed several times", func() bool { return failures.Load() > 18 })
+	if status, body := s.callAPI("POST", "/try"); status != http.StatusConflict || !strings.Contains(string(body), "500 Internal Server Error: handler crashed") {
+		t.Errorf("the connector test gave %d %s", status, body)
+	}
+	if d := s.state(); d.State != "waiting" || d.SetAside != 0 {
+		t.Fatalf("during the outage the connector is %s with %d dead letters", d.State, d.SetAside)
+	}
+	broken.Store(false)
+	s.callAPI("POST", "/try") // ends the backoff
+	waitUntil(t, "the poison message is dead-lettered", func() bool {
+		s.publishNumbers(1, 1)
+		return s.state().SetAside > 0
+	})
+	s.expectDelivery(e, 1)
+}
