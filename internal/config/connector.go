@@ -342,7 +342,7 @@ func (c *Connector) checkApplicable(ps *errorCollector, key string) {
 		types    string
 		settings []string
 	}{
-		{c.Bridge(), "MQTT bridges", []string{"client_id", "version", "separate_inbound", "clean_session", "outgoing_retain", "status_topic", "remote_status_topic"}},
+		{c.Bridge(), "MQTT bridges", []string{"client_id", "version", "separate_inbound", "clean_session", "strip_retain", "status_topic", "remote_status_topic"}},
 		{c.Webhook(), "webhooks", []string{"secret_file", "headers", "header_files", "concurrency", "batch"}},
 		{c.Kafka(), "Kafka connectors", []string{"sasl_mechanism"}},
 		{c.Program() == "", "MQTT bridges, Kafka connectors and webhooks", []string{"username", "password_file"}},
@@ -354,7 +354,9 @@ func (c *Connector) checkApplicable(ps *errorCollector, key string) {
 			}
 		}
 	}
-	if c.Kafka() && c.SASLMechanism != "auto" && c.Username == "" {
+	if !slices.Contains([]string{"", "scram-sha-512", "scram-sha-256", "plain"}, c.SASLMechanism) {
+		ps.add(key+".sasl_mechanism", fmt.Sprintf("%q is not valid (accepted: scram-sha-512, scram-sha-256, plain)", c.SASLMechanism))
+	} else if c.Kafka() && c.SASLMechanism != "" && c.Username == "" {
 		ps.add(key+".username", "missing value; sasl_mechanism requires a username")
 	}
 }

@@ -79,7 +79,7 @@ const maxRecordSize = 4 * KiB
 // DefaultConnector returns the default settings of an entry in the connectors section.
 func DefaultConnector() Connector {
 	return Connector{
-		Out: []string{}, In: []string{}, LiveOnly: []string{}, Headers: []string{}, HeaderFiles: []string{}, Concurrency: 64, SASLMechanism: "auto", OutgoingRetain: true,
+		Out: []string{}, In: []string{}, LiveOnly: []string{}, Headers: []string{}, HeaderFiles: []string{},
 		Version: "5", Partitions: 1, MaxBytes: 10 * GiB, Overflow: "drop_oldest", Retained: true, Timeout: 10 * time.Second,
 	}
 }

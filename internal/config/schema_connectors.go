@@ -49,15 +49,16 @@ type Connector struct {
 	HeaderFiles []string `yaml:"header_files" pairs:"yes"`
 
 	// Maximum number of webhook requests in flight, per partition. Messages with the same partition
-	// key are never in two requests at once.
-	Concurrency int `yaml:"concurrency" min:"1" max:"1000"`
+	// key are never in two requests at once. 0: 64.
+	Concurrency int `yaml:"concurrency" min:"0" max:"1000"`
 
 	// Maximum number of messages in one webhook request, whose body then has one line of JSON per
 	// message. 0: one request per message, with the payload as its body.
 	Batch int `yaml:"batch" min:"0" max:"1000"`
 
-	// SASL mechanism for Kafka. auto: SCRAM-SHA-512 or SCRAM-SHA-256, or PLAIN over TLS.
-	SASLMechanism string `yaml:"sasl_mechanism" one:"auto|scram-sha-512|scram-sha-256|plain"`
+	// SASL mechanism for Kafka: scram-sha-512, scram-sha-256 or plain. Empty: either SCRAM
+	// mechanism, or PLAIN over TLS.
+	SASLMechanism string `yaml:"sasl_mechanism"`
 
 	// Client ID on the remote MQTT broker. Both directions share one connection with this ID.
 	// Connections for further queues, and for each of several partitions, append a suffix. Empty:
@@ -71,9 +72,9 @@ type Connector struct {
 	// inbound messages while the bridge is offline.
 	CleanSession bool `yaml:"clean_session"`
 
-	// Whether a bridge forwards the retain flag. It is never sent to an MQTT 5.0 broker that
-	// declares retained messages unavailable.
-	OutgoingRetain bool `yaml:"outgoing_retain"`
+	// Whether a bridge clears the retain flag of outbound messages. It always does so for an MQTT
+	// 5.0 broker that declares retained messages unavailable.
+	StripRetain bool `yaml:"strip_retain"`
 
 	// Local topic on which a bridge publishes a retained 1 when it connects, and 0 when it is not
 	// connected. Empty: none.

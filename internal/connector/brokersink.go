@@ -188,7 +188,7 @@ func classifyTimeout(err error) error {
 // if the remote broker already has it, or returns an error if the message can never be sent. The
 // caller must hold the writing mutex.
 func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, err error) {
-	h := mqtt.PublishHead{QoS: min(1, b.qos), Retain: m.retain && b.retain && b.w.c.o.OutgoingRetain, PacketID: m.at + 1, Expiry: -1}
+	h := mqtt.PublishHead{QoS: min(1, b.qos), Retain: m.retain && b.retain && !b.w.c.o.StripRetain, PacketID: m.at + 1, Expiry: -1}
 	if m.expires != 0 {
 		h.Expiry = max(1, (m.expires-now+999)/1000)
 	}

@@ -34,7 +34,7 @@ func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, own .
 			return client, common, nil
 		}
 		client.Close()
-		if attempt > 0 || c.o.Username == "" || c.o.SASLMechanism != "auto" || !errors.Is(err, kerr.SaslAuthenticationFailed) && !isClosedByPeer(err) {
+		if attempt > 0 || c.o.Username == "" || c.o.SASLMechanism != "" || !errors.Is(err, kerr.SaslAuthenticationFailed) && !isClosedByPeer(err) {
 			return nil, nil, err
 		}
 	}
@@ -84,7 +84,7 @@ func (c *connector) kafkaOptions(meter *trafficMeter, prefer256 bool) ([]kgo.Opt
 		all[0], all[1] = all[1], all[0]
 	}
 	return append(o, kgo.SASL(slices.DeleteFunc(all, func(m sasl.Mechanism) bool {
-		if c.o.SASLMechanism == "auto" {
+		if c.o.SASLMechanism == "" {
 			return m.Name() == "PLAIN" && secure == nil // it would reveal the password
 		}
 		return !strings.EqualFold(m.Name(), c.o.SASLMechanism)

@@ -124,7 +124,7 @@ type partitionSender struct {
 	pace        *rate.Limiter
 	once        *exactlyOnceState // state of the last connection; nil unless it used QoS 2
 	hadSession  bool              // the remote broker should have a persistent session
-	connectedAt atomic.Int64      // node time at which the last connection was started
+	connectedAt atomic.Int64      // node time when the last connection began
 	pacing      atomic.Bool       // the sender is waiting for pace
 	kafkaBatch  int               // size limit of a Kafka batch in bytes; 0 until a batch is too large
 

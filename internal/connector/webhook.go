@@ -48,7 +48,7 @@ func (c *connector) newWebhookClient() (*webhookClient, error) {
 	h.client = http.Client{
 		Transport: &http.Transport{
 			TLSClientConfig: t, Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, DialContext: h.meter.dial,
-			IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: c.o.Concurrency,
+			IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: cmp.Or(c.o.Concurrency, defaultConcurrency),
 		},
 		// Do not follow redirects. The POST would become an empty GET, whose success would be
 		// mistaken for a delivery.

@@ -12,6 +12,7 @@ import (
 )
 
 const (
+	defaultConcurrency = 64
 	// maxBatchBytes is the payload size above which a batch takes no more messages.
 	maxBatchBytes = 512 << 10
 	// maxUploadBytes is the payload size in flight above which no more requests start.
@@ -108,7 +109,7 @@ func (s *webhookSink) send(_ context.Context, list []*outgoingMessage) error {
 // dispatch starts requests for the ready lanes. The concurrency starts at one and grows with each
 // success, so that an endpoint that is down gets few requests. The caller must hold mu.
 func (s *webhookSink) dispatch() {
-	for len(s.ready) > 0 && s.requests < min(1+s.accepted, s.c.o.Concurrency) && s.uploading < maxUploadBytes && s.closeErr == nil && s.ctx.Err() == nil {
+	for len(s.ready) > 0 && s.requests < min(1+s.accepted, cmp.Or(s.c.o.Concurrency, defaultConcurrency)) && s.uploading < maxUploadBytes && s.closeErr == nil && s.ctx.Err() == nil {
 		lanes, list, size := s.takeBatch()
 		if len(list) == 0 {
 			continue

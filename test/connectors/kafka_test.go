@@ -235,7 +235,7 @@ func TestKafkaFindsSASLMechanism(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer fake.Close()
-	for mechanism, works := range map[string]bool{"auto": true, "scram-sha-256": true, "scram-sha-512": false} {
+	for mechanism, works := range map[string]bool{"": true, "scram-sha-256": true, "scram-sha-512": false} {
 		s := startSite(t, "url=kafka://"+fake.ListenAddrs()[0], "out=# -> ok", "username=u", "password_file="+writeFile(t, "secret\n", 0o600), "sasl_mechanism="+mechanism)
 		if status, body := s.callAPI("POST", "/try"); (status == 200) != works {
 			t.Errorf("%s: the connector test gave %d %s", mechanism, status, body)

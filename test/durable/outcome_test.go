@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/test/wire"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // expectOnly checks that the next message on each connection is a marker published now: the

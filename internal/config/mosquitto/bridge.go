@@ -48,7 +48,7 @@ func (c *converter) translateBridge(b *block) {
 		version.Refuse("%q is not a protocol version; use mqttv311 or mqttv50", version.Value)
 	}
 	if o := b.find("bridge_outgoing_retain"); !o.TakeBool(true) {
-		c.Set(o, key+"outgoing_retain", "false")
+		c.Set(o, key+"strip_retain", "true")
 	}
 	c.SetString(b.find("remote_username"), key+"username")
 	c.SetString(b.find("remote_clientid"), key+"client_id")

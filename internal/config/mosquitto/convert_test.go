@@ -257,7 +257,7 @@ topic log/# out 1
 topic $aws/things/+/delta in
 `)
 	clean, mixed := c.Connectors["clean"], c.Connectors["mixed"]
-	if !clean.CleanSession || clean.Version != "3.1.1" || clean.OutgoingRetain || !slices.Equal(clean.LiveOnly, []string{"W/#"}) ||
+	if !clean.CleanSession || clean.Version != "3.1.1" || !clean.StripRetain || !slices.Equal(clean.LiveOnly, []string{"W/#"}) ||
 		clean.StatusTopic != "sites/7/online" || clean.RemoteStatusTopic != "sites/7/online" {
 		t.Errorf("the clean bridge became %+v", clean)
 	}

@@ -197,7 +197,7 @@ var roleGroups = []struct {
 }{{"millrace-admin", Admin}, {"millrace-operator", Operator}, {"millrace-viewer", Viewer}}
 
 // passwordLoginProof records the identity behind a password login, so that each request can check
-// that it is still valid. The admin API and MQTT clients share the same users.
+// that the identity is still valid. The admin API and MQTT clients share the same users.
 type passwordLoginProof struct {
 	Peer   []byte
 	Secret string // fingerprint of the password hash, to detect a password change
