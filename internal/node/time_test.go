@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -85,22 +86,57 @@ func TestWallClockJumpsDoNotAffectTimers(t *testing.T) {
 			}
 			away.Deliver("news", "early")
 			pub = join(t, n, "pub", false)
+			published := b.date()
 			b.set(n, -7*year)
 			pub.Publish(wire.Publish{Topic: "$queue/last", Payload: "delayed", QoS: 1, Props: []wire.Prop{wire.User("delay", "1s")}})
 			pub.Subscribe("$queue/last", 1)
-			b.near(pub.Deliver("$queue/last", "right"))
+			if boot == "the same boot" { // only a message from an earlier boot keeps its date
+				published = b.date()
+			}
+			b.storedAt(pub.Deliver("$queue/last", "right"), published)
 			b.near(pub.Deliver("$queue/last", "delayed"))
 		})
 	}
 }
 
+// A board restarts with the date at which it lost power. Once NTP corrects the date, commands that
+// expired during the outage are not delivered.
+func TestCommandsExpireDuringPowerCut(t *testing.T) {
+	b, dir := &board{t: t, boot: "first"}, t.TempDir()
+	n := b.run(dir)
+	device, pub := join(t, n, "device", true), join(t, n, "pub", false)
+	device.Subscribe("valve", 1)
+	device.Leave()
+	for _, name := range []string{"valve", "$queue/jobs"} {
+		for _, seconds := range []uint32{3600, 86400} {
+			pub.Publish(wire.Publish{Topic: name, Payload: fmt.Sprint(seconds), QoS: 1, Props: []wire.Prop{wire.Num(wire.MessageExpiry, seconds)}})
+		}
+	}
+	if err := n.Stop(context.Background()); err != nil {
+		t.Fatal(err)
+	}
+	b.boot = "second"
+	n = b.run(dir)
+	b.set(n, 3*time.Hour)
+	device = join(t, n, "device", true)
+	device.Deliver("valve", "86400")
+	device.Subscribe("$queue/jobs", 1)
+	device.Deliver("$queue/jobs", "86400")
+}
+
 // near fails the test unless the message's stored timestamp is close to the board's current time.
 func (b *board) near(p wire.Packet) {
+	b.t.Helper()
+	b.storedAt(p, b.date())
+}
+
+// storedAt fails the test unless the message's stored timestamp is close to date.
+func (b *board) storedAt(p wire.Packet, date time.Time) {
 	b.t.Helper()
 	for _, u := range p.Props {
 		if u.Key == "timestamp" {
 			ms, err := strconv.ParseInt(u.Text, 10, 64)
-			if off := time.UnixMilli(ms).Sub(b.date()); err != nil || off.Abs() > time.Hour {
+			if off := time.UnixMilli(ms).Sub(date); err != nil || off.Abs() > time.Hour {
 				b.t.Errorf("%s: stored at %s, which is %s off", p.Payload, time.UnixMilli(ms), off)
 			}
 			return

@@ -53,7 +53,7 @@ func startClockWriter(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clock
 // not overlap.
 func (w *clockFileWriter) save(set time.Duration) bool {
 	if set != 0 {
-		w.log.Info("system clock was changed; the node's internal clock is not affected", "by", set.String())
+		w.log.Info("system clock was changed", "by", set.String())
 	}
 	err := w.dir.Write(datadir.ClockFile, w.text())
 	if err != nil && !w.failing {

@@ -19,11 +19,14 @@ type Clock struct {
 	// floorLimit is the latest node time that NotBefore accepts. It is 0 unless the machine has
 	// rebooted since the time was saved.
 	floorLimit atomic.Int64
+	eras       atomic.Pointer[[]Era] // finished eras, oldest first; replaced under mu
 
 	mu          sync.Mutex // serializes updates of offsets, and guards the fields below
 	unconfirmed *SavedTime // saved time from ContinueAmongPeers; nil once SyncWithPeer has run
 	overruled   int64      // milliseconds by which the local date was ahead of the peer's time
 	floor       int64      // lower bound for node time; see NotBefore
+	outage      *Outage    // the reboot whose downtime may still be revealed, or nil
+	endsEra     bool       // the last era ends where this run resumes; see extendEra
 }
 
 // clockOffsets converts elapsed time, the milliseconds since Clock.start, to node time and awake
@@ -161,6 +164,9 @@ func (c *Clock) poll() (set time.Duration) {
 	if -dateStepThreshold < by && by < dateStepThreshold {
 		return 0
 	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.dateOffset.Store(ahead)
+	c.countOutage()
 	return time.Duration(by) * time.Millisecond
 }

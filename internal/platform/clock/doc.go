@@ -20,4 +20,8 @@
 // in uptime, and the date is ignored. After a reboot it advances by the difference in dates, or
 // resumes at the saved time if the date has gone back. In that case a cluster node also checks its
 // time against the [Reading] of the first peer that it connects to.
+//
+// A board without a real-time clock boots with an old date, which NTP corrects later. Timestamps
+// from before the reboot keep their dates, because they belong to an earlier [Era]. A standalone
+// node also counts the correction as downtime; see [Outage].
 package clock

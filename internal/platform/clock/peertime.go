@@ -17,8 +17,9 @@ const tolerance = 30_000
 // ContinueAmongPeers is like Continue, for a cluster node. After a reboot, the downtime can only be
 // derived from the system date. A date in the future would expire data on all nodes, so the
 // downtime is not added until SyncWithPeer or Settle is called. If m is zero, the clock uses the
-// system date until then.
+// system date until then. For the same reason, a later step of the date never counts as downtime.
 func (c *Clock) ContinueAmongPeers(m SavedTime) {
+	m.Outage = nil
 	if c.sameBoot(m) {
 		c.Continue(m)
 		return
@@ -26,6 +27,7 @@ func (c *Clock) ContinueAmongPeers(m SavedTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.allowFloor(m)
+	c.restoreEras(m)
 	if c.unconfirmed = &m; m.Node != 0 {
 		c.moveTo(m.Node, m)
 	}

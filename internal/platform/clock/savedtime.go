@@ -8,12 +8,30 @@ type SavedTime struct {
 	Date int64  `json:"date"`           // system date, in Unix milliseconds
 	Up   int64  `json:"up,omitempty"`   // machine uptime, in milliseconds
 	Boot string `json:"boot,omitempty"` // boot ID that Up refers to
+
+	Eras   []Era   `json:"eras,omitempty"`   // finished eras, oldest first
+	Outage *Outage `json:"outage,omitempty"` // set while the last downtime may be too short
+}
+
+// trustedDate returns the saved date, unless it may predate the correction of the system date after
+// a reboot. It then derives the date from the one before that reboot.
+func (m SavedTime) trustedDate() int64 {
+	if m.Outage != nil {
+		return m.Node + m.Outage.Offset
+	}
+	return m.Date
 }
 
 // Mark returns the current instant as a SavedTime.
 func (c *Clock) Mark() SavedTime {
 	now := c.Now()
-	return SavedTime{Node: now, Date: now + c.dateOffset.Load(), Up: c.source.Up().Milliseconds(), Boot: c.source.Boot}
+	m := SavedTime{Node: now, Date: now + c.dateOffset.Load(), Up: c.source.Up().Milliseconds(), Boot: c.source.Boot, Eras: c.listEras()}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.outage != nil && now <= c.outage.Until {
+		m.Outage = c.outage
+	}
+	return m
 }
 
 // Continue resumes node time from a time that was saved before the process restarted. It must be
@@ -22,7 +40,10 @@ func (c *Clock) Continue(m SavedTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.allowFloor(m)
+	c.restoreEras(m)
+	c.suspectOutage(m)
 	c.moveTo(c.estimateNodeTime(m), m)
+	c.countOutage() // the date may have been set while the process was not running
 }
 
 // maxMarkAge is the longest that a process can have run after it last saved its time, in
@@ -51,7 +72,7 @@ func (c *Clock) NotBefore(stored int64) {
 	m := c.Mark()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.floor = max(c.floor, stored)
+	c.floor = max(c.floor, stored+1)
 	if stored > time.Since(c.start).Milliseconds()+c.offsets.Load().node {
 		c.moveTo(stored+1, m)
 	}
@@ -60,10 +81,15 @@ func (c *Clock) NotBefore(stored int64) {
 // sameBoot reports whether the machine is known not to have rebooted since m was saved.
 func (c *Clock) sameBoot(m SavedTime) bool { return m.Boot != "" && m.Boot == c.source.Boot }
 
+// rebooted reports whether the machine is known to have rebooted since m was saved.
+func (c *Clock) rebooted(m SavedTime) bool {
+	return m.Boot != "" && c.source.Boot != "" && m.Boot != c.source.Boot
+}
+
 // estimateNodeTime returns the node time of m plus the time elapsed since, measured by uptime if
 // possible and otherwise by the system date.
 func (c *Clock) estimateNodeTime(m SavedTime) int64 {
-	passed := c.source.Wall().UnixMilli() - m.Date
+	passed := c.source.Wall().UnixMilli() - m.trustedDate()
 	if c.sameBoot(m) {
 		passed = c.source.Up().Milliseconds() - m.Up
 	}
@@ -77,15 +103,10 @@ func (c *Clock) moveTo(now int64, m SavedTime) {
 	now = max(now, c.floor)
 	ms := time.Since(c.start).Milliseconds()
 	c.updateOffsets(ms, func(n *clockOffsets) { n.node = now - ms })
+	c.extendEra(now)
 	ahead := m.Date - m.Node
 	if by := c.source.Wall().UnixMilli() - now - ahead; by <= -dateStepThreshold || by >= dateStepThreshold {
 		ahead += by
 	}
 	c.dateOffset.Store(ahead)
 }
-
-// Date converts a node time to a UTC date for display.
-func (c *Clock) Date(node int64) time.Time { return time.UnixMilli(node + c.dateOffset.Load()).UTC() }
-
-// FromDate converts a date, such as one entered by a user, to node time.
-func (c *Clock) FromDate(t time.Time) int64 { return t.UnixMilli() - c.dateOffset.Load() }
