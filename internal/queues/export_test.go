@@ -5,9 +5,6 @@ import "time"
 // Held returns the number of log bytes cached for consumers.
 func (qs *Set) Held() int64 { return qs.caches.used.Load() }
 
-// RaftGroup returns the Raft group of the partition's log.
-func (p *Partition) RaftGroup() uint64 { return p.group }
-
 // Settles reports whether a peer message is a settlement.
 func Settles(message []byte) bool { return message[0] == msgSettle }
 

@@ -105,6 +105,9 @@ func (p *Partition) setLog(log replicas.ReplicatedLog) {
 // Queue returns the queue that the partition belongs to.
 func (p *Partition) Queue() *Queue { return p.queue }
 
+// RaftGroup returns the ID of the partition's Raft group.
+func (p *Partition) RaftGroup() uint64 { return p.group }
+
 // Wake schedules a call to Pump, unless one is already scheduled.
 func (p *Partition) Wake() {
 	if !p.woken.Swap(true) {

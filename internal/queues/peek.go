@@ -42,6 +42,14 @@ func (p *Partition) From(time int64) uint64 {
 	return p.mu.machine.Resolve(partition.StartPosition{Kind: partition.AtTime, Value: uint64(max(0, time))})
 }
 
+// BytesBetween returns about how many bytes Peek reads for the offsets [from, to). It uses the
+// local replica.
+func (p *Partition) BytesBetween(from, to uint64) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.machine.BytesBetween(from, to)
+}
+
 // peekLocal implements Peek using the local replica.
 func (p *Partition) peekLocal(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	var entries []replog.Entry

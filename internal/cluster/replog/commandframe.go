@@ -4,7 +4,10 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
 // A frame is the data of one entry. It holds a batch of commands:
@@ -36,6 +39,21 @@ func appendCommand(frame, data []byte) []byte {
 		frame = append(frame, frameVersion)
 	}
 	return wire.AppendBytes(frame, data)
+}
+
+// RedactCommands returns a wal.Redactor that calls redact for each command of an entry. redact may
+// overwrite the command, and reports whether it did.
+func RedactCommands(redact func(command []byte) bool) wal.Redactor {
+	return func(tag byte, data []byte) (changed bool) {
+		if raftpb.EntryType(tag) != raftpb.EntryNormal {
+			return false
+		}
+		commands, _ := appendCommands(nil, data) // an invalid frame stops the replica elsewhere
+		for _, c := range commands {
+			changed = redact(c.Data) || changed
+		}
+		return changed
+	}
 }
 
 // appendCommands decodes the commands in frame and appends them to cs. Their Data aliases frame.

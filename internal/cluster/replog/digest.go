@@ -46,6 +46,7 @@ func (g *Group) Digest(lo, hi uint64, maxBytes int64) (LogDigest, error) {
 		}
 		for i := range entries {
 			e := &entries[i]
+			g.host.opt.Log.Redact(g.id, e) // replicas erase data at different times
 			var head [25]byte
 			binary.LittleEndian.PutUint64(head[:], e.Index)
 			binary.LittleEndian.PutUint64(head[8:], e.Term)

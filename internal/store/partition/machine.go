@@ -210,6 +210,18 @@ func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
 	return LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
 }
 
+// BytesBetween returns the encoded size of the stored messages at the offsets [from, to). It also
+// counts other messages that were stored by the same commands.
+func (m *Machine) BytesBetween(from, to uint64) (bytes uint64) {
+	if from = max(from, m.start); from >= min(to, m.end) {
+		return 0
+	}
+	for c, ok := m.index.find(from), true; ok && c.run.first < to; ok = m.index.next(&c) {
+		bytes += c.run.bytes
+	}
+	return bytes
+}
+
 // Resolve returns the offset at which a group created now with the start position f would start.
 func (m *Machine) Resolve(f StartPosition) uint64 {
 	switch f.Kind {

@@ -21,6 +21,13 @@ import (
 type BackupImage struct {
 	log  *Log
 	segs []backupSegment
+
+	redactor *groupRedactor // nil if the records are copied unchanged
+}
+
+// Redact makes the image's files contain the entries of a Raft group as changed by redact.
+func (i *BackupImage) Redact(group uint64, redact Redactor) {
+	i.redactor = &groupRedactor{group, redact}
 }
 
 type backupSegment struct {
@@ -87,7 +94,7 @@ type BackupFile struct {
 func (i *BackupImage) Files() []BackupFile {
 	files := make([]BackupFile, 0, len(i.segs)+1)
 	for _, s := range i.segs {
-		files = append(files, BackupFile{Name: s.name, Size: s.size, Open: s.read})
+		files = append(files, BackupFile{Name: s.name, Size: s.size, Open: func() io.Reader { return i.read(s) }})
 	}
 	mark := func() io.Reader { return strings.NewReader(formatFileText) }
 	return append(files, BackupFile{Name: formatFileName, Size: int64(len(formatFileText)), Open: mark})
@@ -95,8 +102,11 @@ func (i *BackupImage) Files() []BackupFile {
 
 // read returns the segment as it was when the image was created: the saved header, the synced
 // records, and zeros up to the segment size.
-func (s backupSegment) read() io.Reader {
-	records := io.NewSectionReader(s.file, headerPage, s.end-headerPage)
+func (i *BackupImage) read(s backupSegment) io.Reader {
+	var records io.Reader = io.NewSectionReader(s.file, headerPage, s.end-headerPage)
+	if i.redactor != nil {
+		records = &redactingReader{segment: s, salt: i.log.salt, redactor: i.redactor, off: headerPage}
+	}
 	return io.MultiReader(bytes.NewReader(s.head), records, io.LimitReader(zeroReader{}, s.size-s.end))
 }
 

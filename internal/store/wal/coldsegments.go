@@ -102,6 +102,7 @@ func (c *coldSegmentWriter) copyRuns(m *relocatedEntries, s *segment) error {
 				return err
 			}
 			for _, e := range c.from.entries {
+				c.l.Redact(m.g.id, &e)
 				rec := record{kind: kindEntry, tag: e.Tag, group: m.g.id, term: e.Term, index: e.Index, payload: e.Data}
 				p, err := c.put(&rec)
 				if err != nil {

@@ -168,6 +168,7 @@ func (l *Log) RepairEntry(group uint64, e *Entry) error {
 			return nil
 		}
 		s, off := run.seg, run.offset(e.Index)
+		l.Redact(group, e)
 		b := l.rebuildRecord(s, off, group, e)
 		if b == nil || run.term != e.Term {
 			mismatch = fmt.Errorf("wal: the copy of entry %d of Raft group %d does not match the damaged record", e.Index, group)
@@ -209,7 +210,10 @@ func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byt
 	}
 	b := appendRecord(nil, l.salt, &rec)
 	sameChecksum, samePayload := bytes.Equal(old[:4], b[:4]), bytes.Equal(old[recordHeader:], b[recordHeader:])
-	if headerIntact := bytes.Equal(old[8:recordHeader], b[8:recordHeader]); headerIntact && !sameChecksum && !samePayload {
+	// Replicas of a redacted entry can differ in their contents, but not in their length.
+	r := l.redactor.Load()
+	redacted := r != nil && r.group == group && bytes.Equal(old[4:8], b[4:8])
+	if headerIntact := bytes.Equal(old[8:recordHeader], b[8:recordHeader]); headerIntact && !sameChecksum && !samePayload && !redacted {
 		return nil
 	}
 	return b

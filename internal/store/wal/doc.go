@@ -32,6 +32,7 @@
 //     without using index files and without writing.
 //   - Log.Scrub (scrub.go) looks for damage in an open log. Damaged entries can be rewritten from
 //     a copy, and a segment with any other damage is replaced (damage.go).
+//   - An Erasure (erase.go) removes parts of one group's entries from all files.
 //   - A BackupImage (backupimage.go) is a point-in-time view of the log. It prevents segments from
 //     being reused while a backup copies them.
 //

@@ -189,6 +189,9 @@ type Log struct {
 	}
 	quotaGroup atomic.Uint64 // ID of the group with the quota, or 0; written with mu held
 
+	redactor atomic.Pointer[groupRedactor] // set by NewErasure; nil before
+	erasing  atomic.Bool                   // Erasure.Run is running
+
 	full          atomic.Bool  // see Full; set by updateFreeSpace
 	spaceCritical atomic.Bool  // see SpaceCritical; set by updateFreeSpace
 	free          atomic.Int64 // free bytes; set by updateFreeSpace

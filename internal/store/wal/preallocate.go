@@ -238,6 +238,12 @@ func (l *Log) OnSpaceAvailable(f func()) { l.onSpaceAvailable.Store(&f) }
 // release adds a segment to the free list, or deletes it if it is damaged or there are enough
 // spares. The segment must not be in any list or referenced by any index.
 func (l *Log) release(s *segment) error {
+	// During an erasure, reuse must not spread leftovers to segments that it has already visited.
+	if s.wiped.Store(false); l.erasing.Load() && s.refs.Load() == 0 && s.damage.Load() == nil {
+		if err := s.wipe(headerPage); err != nil {
+			return err
+		}
+	}
 	l.mu.Lock()
 	keep := len(l.mu.free) < l.spareCount() && s.size == l.mu.size && s.damage.Load() == nil || s.refs.Load() > 0
 	if keep {

@@ -246,6 +246,7 @@ func (l *Log) relocate(g *groupLog, s *segment) (ok bool, err error) {
 		}
 		for _, e := range more {
 			e.Data = slices.Clone(e.Data)
+			l.Redact(g.id, &e)
 			es = append(es, e)
 		}
 		lo = es[len(es)-1].Index + 1

@@ -45,6 +45,8 @@ type segment struct {
 	// must move the live data out of the segment. See damage.go.
 	damage     atomic.Pointer[CorruptError]
 	evacuating atomic.Bool
+	// wiped is true if the file is known to hold no leftovers from an earlier use. See erase.go.
+	wiped atomic.Bool
 	// carries lists the offsets of the carry records, whose kind a repair must preserve.
 	carries struct {
 		sync.Mutex
@@ -112,6 +114,7 @@ func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece func
 	}
 	s = &segment{file: f, name: name, num: num, slot: 1}
 	s.size = size
+	s.wiped.Store(true)
 	return s, nil
 }
 

@@ -1,0 +1,50 @@
+package partition
+
+import "encoding/binary"
+
+// RedactPayloads replaces payloads in a batch in place, and reports whether it replaced any. It
+// ignores other commands, and messages that have a topic or any optional field.
+//
+// redact returns the new payload, or nil to keep the old one. The new payload must not be longer
+// than the old one, and must not alias it. The message is padded to its previous size with a topic
+// and properties that consist of zeros, so the batch has the same effect on a Machine.
+func RedactPayloads(command []byte, redact func(payload []byte) []byte) (changed bool) {
+	info, ok := parseBatch(command)
+	if !ok {
+		return false
+	}
+	b := command[info.begin:]
+	for range info.count {
+		var m Message
+		n, ok := m.decode(b, info.time)
+		if !ok {
+			break
+		}
+		if flags, body, _, _ := frame(b); flags == 0 && (len(m.Topic) == 0 || m.Topic[0] == 0) {
+			if payload := redact(m.Payload); payload != nil {
+				padMessage(body, payload)
+				changed = true
+			}
+		}
+		b = b[n:]
+	}
+	return changed
+}
+
+// padMessage overwrites the body of a message with one of the same length that has the payload.
+func padMessage(body, payload []byte) {
+	start := len(body) - len(payload)
+	clear(body[:start])
+	copy(body[start:], payload)
+	// The length of the properties has a variable size, so some totals need a topic of one byte.
+	var length [binary.MaxVarintLen64]byte
+	for topic := range 2 {
+		for size := 1; size <= min(len(length), start-1-topic); size++ {
+			if binary.PutUvarint(length[:], uint64(start-1-topic-size)) == size {
+				body[0] = byte(topic)
+				copy(body[1:], length[:size])
+				return
+			}
+		}
+	}
+}
