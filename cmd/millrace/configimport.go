@@ -53,6 +53,9 @@ conversion.`,
 			if err != nil {
 				return err
 			}
+			if h := &r.Config.History; h.Enabled {
+				r.Note(files[0], "message history", "%s", describeHistory(h))
+			}
 			for _, note := range r.Notes {
 				fmt.Fprintln(c.ErrOrStderr(), note)
 			}

@@ -130,12 +130,13 @@ func historyForgetCommand() *cobra.Command {
 	var q adminCommand
 	var yes bool
 	c := &cobra.Command{
-		Use: "forget FILTER", Short: "Remove messages from history queries", Args: argRange(1, 1),
-		Long: `Hide all messages published so far on matching topics from history queries. The data stays
-on disk until some time after it reaches history.max_age.
+		Use: "forget FILTER", Short: "Delete messages from the history", Args: argRange(1, 1),
+		Long: `Delete all messages published so far on matching topics from the history. They disappear
+from queries and new backups at once, and each node erases them from its disk within about
+two minutes. See docs/history.md for details.
 
-New messages are still recorded unless history.exclude matches their topic. Retained messages
-are not affected.`,
+New messages are still recorded unless history.exclude matches their topic. Retained messages,
+sessions and queues are not affected.`,
 		Example: "  millrace history forget 'people/#'",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
@@ -163,13 +164,7 @@ Specify a time as ` + timeFlagHelp + `.`,
   millrace retained 'lights/#' --at 14:32`,
 	}
 	c.Flags().Var(&at, "at", "show the retained messages as of this time")
-	return q.bind(c, func(args []string) error {
-		v := url.Values{"filter": append(args, "#")[:1]}
-		if !at.IsZero() {
-			v.Set("at", at.String())
-		}
-		return eachPage(q.ctx, &q.adminFlags, "/api/v1/history/retained", "after", v, func(list []admin.PastMessage) (bool, error) { return true, q.printMessages(list) })
-	})
+	return q.bind(c, func(args []string) error { return q.retainedAt(append(args, "#")[0], &at) })
 }
 
 // printHistory prints the history messages that match filter in the given time range. If last is
@@ -198,20 +193,28 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 		return len(all) < last, nil
 	})
 	slices.Reverse(all)
-	return errors.Join(err, a.printMessages(all))
+	if err = errors.Join(err, a.printMessages(all)); err == nil {
+		if v, _ = url.ParseQuery(asked); len(all) == last { // older gaps do not affect the result
+			v.Set("since", all[0].Time)
+		}
+		a.warnAboutGaps(v.Encode())
+	}
+	return err
 }
 
 // gapQueryTimeout limits the query for history gaps, which can be slow because it involves every
 // node.
-const gapQueryTimeout = 3 * time.Second
+const gapQueryTimeout = 20 * time.Second
 
 // warnAboutGaps prints to standard error the time ranges in which the result of a history query may
 // be incomplete.
 func (a *adminCommand) warnAboutGaps(query string) {
 	ctx, cancel := context.WithTimeout(a.ctx, gapQueryTimeout)
 	defer cancel()
-	var gaps admin.Page[admin.Gap] // stays empty on error; the warning is best effort
-	_ = a.call(ctx, http.MethodGet, "/api/v1/history/gaps?"+query, nil, &gaps)
+	var gaps admin.Page[admin.Gap]
+	if err := a.call(ctx, http.MethodGet, "/api/v1/history/gaps?"+query, nil, &gaps); err != nil {
+		fmt.Fprintln(a.errs, "millrace: messages may be missing: failed to check the history for gaps:", err)
+	}
 	for _, g := range gaps.Items {
 		fmt.Fprintf(a.errs, "millrace: messages from %s to %s may be missing: %s\n",
 			parseAPITime(g.Since).Local().Format(time.DateTime), parseAPITime(g.Until).Local().Format(time.DateTime), printable(g.Detail))

@@ -3,10 +3,13 @@ package main
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -23,35 +26,105 @@ func (a *adminCommand) historyAt(filter string, at *pastTimeFlag) error {
 	if under := fixed[:strings.LastIndex(fixed, "/")+1]; under != "" {
 		v.Set("under", under)
 	}
+	var gaps []admin.Gap
 	for {
-		err := eachPage(a.ctx, &a.adminFlags, "/api/v1/history/topics", "after", v, func(list []admin.PastTopic) (bool, error) {
-			for i := range list {
-				if err := a.printLast(filter, &list[i]); err != nil {
-					return false, err
-				}
-				v.Set("after", "/"+list[i].Topic) // avoids printing duplicates after a retry
-			}
-			return true, nil
-		})
-		if f, ok := errors.AsType[*apiError](err); !ok || f.Code != "indexing" {
+		var tree admin.TopicTree
+		err := a.call(a.ctx, http.MethodGet, "/api/v1/history/topics?"+v.Encode(), nil, &tree)
+		if f, ok := errors.AsType[*apiError](err); ok && f.Code == "indexing" {
+			fmt.Fprintln(a.errs, "millrace:", err)
+			continue
+		}
+		for i := 0; i < len(tree.Items) && err == nil; i++ {
+			err = a.printLast(filter, &tree.Items[i])
+		}
+		if gaps = append(gaps, tree.Gaps...); err != nil || tree.Next == "" {
+			a.warnAboutValues(gaps)
 			return err
 		}
-		fmt.Fprintln(a.errs, "millrace:", err)
+		v.Set("after", tree.Next)
 	}
 }
 
 // printLast prints the last message of t if the topic matches filter. It fetches the message
 // separately if the topic listing omitted its payload.
 func (a *adminCommand) printLast(filter string, t *admin.PastTopic) error {
-	if t.Message == nil || !topic.Match([]byte(filter), []byte(t.Topic)) {
+	switch {
+	case !topic.Match([]byte(filter), []byte(t.Topic)):
 		return nil
-	}
-	if t.Omitted == 0 {
+	case t.Unknown != "" || t.Expired:
+		return a.printNoValue(t.Topic, t.Unknown)
+	case t.Message == nil:
+		return nil
+	case t.Omitted == 0:
 		return a.printMessages([]admin.PastMessage{*t.Message})
 	}
-	at, err := time.Parse(time.RFC3339, t.Message.Time)
-	if err != nil {
+	path, v := "/api/v1/history/retained?", url.Values{"filter": {t.Topic}}
+	if t.Message.Time != "" {
+		path = "/api/v1/history/messages?"
+		v.Set("since", t.Message.Time)
+		v.Set("until", admin.Date(parseAPITime(t.Message.Time).Add(time.Millisecond)))
+		v.Set("order", "newest")
+		v.Set("limit", "1")
+	}
+	var page admin.Page[admin.PastMessage]
+	if err := a.call(a.ctx, http.MethodGet, path+v.Encode(), nil, &page); err != nil {
 		return err
 	}
-	return a.printHistory(t.Topic, &pastTimeFlag{at}, &pastTimeFlag{at.Add(time.Millisecond)}, 1)
+	return a.printMessages(page.Items)
+}
+
+// retainedAt prints the retained messages that match filter, as of the given time if it is set.
+func (a *adminCommand) retainedAt(filter string, at *pastTimeFlag) error {
+	v := url.Values{"filter": {filter}}
+	if !at.IsZero() {
+		v.Set("at", at.String())
+	}
+	var list admin.RetainedAt
+	err := a.call(a.ctx, http.MethodGet, "/api/v1/history/retained?"+v.Encode(), nil, &list)
+	for i := 0; i < len(list.Items) && err == nil; i++ {
+		if m := &list.Items[i]; m.Unknown != "" {
+			err = a.printNoValue(m.Topic, m.Unknown)
+		} else {
+			err = a.printMessages(list.Items[i : i+1])
+		}
+	}
+	a.warnAboutValues(list.Gaps)
+	return err
+}
+
+// printNoValue prints a topic whose value is unknown for the given cause, or has expired if cause
+// is empty. CSV has no column for that, so the topic goes to standard error instead.
+func (a *adminCommand) printNoValue(name string, cause history.GapCause) (err error) {
+	a.printed++
+	fields, text := map[string]any{"topic": name, "expired": true}, "(expired)"
+	if cause != "" {
+		fields, text = map[string]any{"topic": name, "unknown": cause}, "(unknown: "+printable(string(cause))+")"
+		if !slices.Contains(a.unknown, cause) {
+			a.unknown = append(a.unknown, cause)
+		}
+	}
+	switch a.output {
+	case "json":
+		return writeJSON(a.out, fields)
+	case "csv":
+		_, err = fmt.Fprintf(a.errs, "millrace: omitted %s %s\n", printable(name), text)
+	default:
+		_, err = fmt.Fprintf(a.out, "%s  %s\n", printable(name), text)
+	}
+	return err
+}
+
+// warnAboutValues explains on standard error why printed values are unknown, and why topics may be
+// missing because of the given gaps.
+func (a *adminCommand) warnAboutValues(gaps []admin.Gap) {
+	for _, cause := range a.unknown {
+		fmt.Fprintf(a.errs, "millrace: some values are unknown (%s): %s\n", printable(string(cause)), cause.Explain())
+	}
+	seen := map[history.GapCause]bool{}
+	for _, g := range gaps {
+		if !seen[g.Cause] {
+			seen[g.Cause] = true
+			fmt.Fprintf(a.errs, "millrace: topics may be missing (%s): %s\n", printable(string(g.Cause)), printable(g.Detail))
+		}
+	}
 }

@@ -7,6 +7,30 @@ import (
 	"time"
 )
 
+// --at marks a value that the history lacks as unknown, instead of printing another one.
+func TestAtMarksUnknownValues(t *testing.T) {
+	b := broker(t, "history.exclude=door", "history.max_bytes=16MiB")
+	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
+	publish := func(name, payload string) {
+		if _, err := command(t, payload+"\n", "pub", "-b", b.url, "-q", "1", "-r", "-l", name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	publish("lamp", "old")
+	publish("lamp", strings.Repeat("x", 200_000)) // too large for this history
+	time.Sleep(5 * time.Millisecond)
+	then := time.Now().Format(time.RFC3339Nano)
+	time.Sleep(5 * time.Millisecond)
+	publish("lamp", "new")
+	publish("door", "new")
+	for name, want := range map[string]string{"history": "lamp  (unknown: left_out)\n", "retained": "door  (unknown: excluded)\nlamp  (unknown: left_out)\n"} {
+		var out, notes strings.Builder
+		if err := run([]string{name, "#", "--at", then}, nil, &out, &notes); err != nil || out.String() != want || !strings.Contains(notes.String(), "some values are unknown (left_out)") {
+			t.Errorf("%s: %.200q, %q, %v", name, &out, &notes, err)
+		}
+	}
+}
+
 // history --at prints the last message of every matching topic, including payloads too large for a
 // page of the topic listing.
 func TestHistoryAtPrintsLastMessagePerTopic(t *testing.T) {

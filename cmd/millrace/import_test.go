@@ -16,6 +16,9 @@ func TestConfigImport(t *testing.T) {
 	if err != nil || !strings.Contains(out, "mosquitto.conf:4: queue_qos0_messages: ignored: ") {
 		t.Fatalf("%v\n%s", err, out)
 	}
+	if !strings.Contains(out, "message payloads are recorded on disk") {
+		t.Errorf("no note about the history:\n%s", out)
+	}
 	yaml := file("millrace.yaml", out)
 	if _, err = command(t, "", "config", "check", "-c", yaml, "--data", filepath.Join(dir, "data")); err != nil {
 		t.Fatal(err)

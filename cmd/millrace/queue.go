@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
@@ -29,7 +30,8 @@ type adminCommand struct {
 	out     io.Writer
 	errs    io.Writer
 	ctx     context.Context
-	printed int // number of history messages printed
+	printed int                // number of history messages printed
+	unknown []history.GapCause // causes of the unknown values that were printed
 }
 
 func queueCommand() *cobra.Command {

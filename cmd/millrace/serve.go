@@ -139,6 +139,7 @@ func runNode(ctx context.Context, conf *config.Config, load func() (*config.Conf
 		logs.Print(startupSummary(conf, node))
 	} else {
 		log.Info("client authentication", "clients", node.AccessSummary())
+		log.Info("message history", "history", describeHistory(&conf.History))
 	}
 	log.Info("ready", "version", versionText(), "node", conf.Node.Name)
 	ended := make(chan struct{})
@@ -307,9 +308,18 @@ func startupSummary(conf *config.Config, node *millrace.Node) string {
 	}
 	row("clients", "", "", node.AccessSummary())
 	row("data", "", "", conf.Node.DataDir)
+	row("history", "", "", describeHistory(&conf.History))
 	row("node", conf.Node.Name, "", "", fmt.Sprintf("max packet size %s, max session expiry %s", conf.Limits.MaxPacketSize, formatExpiryLimit(conf.Limits.MaxSessionExpiry)))
 	_ = t.Flush() // writing to a strings.Builder cannot fail
 	return text.String()
+}
+
+// describeHistory states whether message payloads are recorded, for the startup summary.
+func describeHistory(h *config.PublishHistory) string {
+	if !h.Enabled {
+		return "disabled"
+	}
+	return fmt.Sprintf("message payloads are recorded on disk for up to %s; see history.exclude and history.enabled", config.FormatDuration(h.MaxAge))
 }
 
 // dashboardURL returns a URL that opens the dashboard from this machine, given the address of the

@@ -201,7 +201,11 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, old bool) {
 			r.Answer.Code = mqtt.NoMatchingSubscribers
 		}
 		if o.s != nil && err == nil {
-			w.recordMessage(o.from.c.id(), o.m, n)
+			c := o.from.c
+			c.mu.Lock()
+			user := c.user()
+			c.mu.Unlock()
+			w.recordMessage(c.id(), user, o.m, n)
 			// The shard's previous owner may not have recorded a recovered message in the history,
 			// so record a gap.
 		} else if h := w.b.history.recorder; old && h != nil {

@@ -25,6 +25,7 @@ type historyState struct {
 	readers  chan struct{}   // semaphore that limits concurrent page reads
 	ctx      context.Context // context for history reads; canceled when the broker stops
 	end      context.CancelFunc
+	replays  atomic.Int64 // number of unfinished replays
 	held     atomic.Int64 // total bytes of live messages that replays have buffered
 
 	boundaries boundaryRequests
@@ -39,8 +40,13 @@ type HistorySource interface {
 	CutTimes(ctx context.Context) *history.LiveCutover
 }
 
-// maxReaders is the maximum number of history pages that are read for subscribers concurrently.
-const maxReaders = 16
+const (
+	// maxReaders is the maximum number of history pages that are requested for subscribers
+	// concurrently. The history.Scheduler of the node that serves them limits the actual work.
+	maxReaders = 256
+	// replayPageBytes is divided among the pages of all replays, but each gets minReplayPage.
+	replayPageBytes, minReplayPage = 8 << 20, 64 << 10
+)
 
 // UseHistory enables the recording and replay of the message history. It must be called before any
 // message is published. node is this node's number in message timestamps.
@@ -57,17 +63,17 @@ func (w *Worker) setTimestamp(m *message.Message) {
 }
 
 // recordMessage adds an accepted message on an ordinary (non-queue) topic to the message history.
-// It must be called in the same turn as setTimestamp.
-func (w *Worker) recordMessage(client string, m *message.Message, receivers int) {
+// user is empty if the client is anonymous. It must be called in the same turn as setTimestamp.
+func (w *Worker) recordMessage(client, user string, m *message.Message, receivers int) {
 	if r := w.b.history.recorder; r != nil {
-		r.Add(w.index, w.turn.Now(), client, m, receivers)
+		r.AddFrom(w.index, w.turn.Now(), client, user, m, receivers)
 	}
 }
 
 // recordBurst is like recordMessage for a burst: it records m once for each payload.
-func (w *Worker) recordBurst(client string, m *message.Message, payloads [][]byte, receivers int) {
+func (w *Worker) recordBurst(client, user string, m *message.Message, payloads [][]byte, receivers int) {
 	if r := w.b.history.recorder; r != nil {
-		r.AddAll(w.index, w.turn.Now(), client, m, payloads, receivers)
+		r.AddAll(w.index, w.turn.Now(), client, user, m, payloads, receivers)
 	}
 }
 
@@ -140,7 +146,7 @@ func (w *Worker) parseSince(text string) (since int64, ok bool) {
 	if ms, err := strconv.ParseUint(text, 10, 47); err == nil {
 		since = w.b.clock.FromDate(time.UnixMilli(int64(ms)))
 	} else if d, err := config.ParseDuration(text); err == nil {
-		since = now - d.Milliseconds()
+		since = w.b.clock.FromDate(w.b.clock.Date(now).Add(-d)) // node time can omit an outage
 	} else if date, err := time.Parse(time.RFC3339, text); err == nil {
 		since = w.b.clock.FromDate(date)
 	} else {

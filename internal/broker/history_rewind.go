@@ -94,6 +94,7 @@ func (r *historyRewind) attach(s *subscription) {
 	x := owner(s).ensureRare()
 	if r.phase < isLive {
 		x.rewinding = append(x.rewinding, r)
+		r.b.history.replays.Add(1)
 	} else if r.Missed != nil {
 		x.interrupted = append(x.interrupted, r)
 	}
@@ -188,7 +189,10 @@ func (r *historyRewind) finish(next historyRewindPhase) {
 	r.phase, r.holding = next, false
 	c := owner(r.s)
 	x := c.ensureRare()
-	x.rewinding = slices.DeleteFunc(x.rewinding, func(o *historyRewind) bool { return o == r })
+	if i := slices.Index(x.rewinding, r); i >= 0 {
+		x.rewinding = slices.Delete(x.rewinding, i, i+1)
+		r.b.history.replays.Add(-1)
+	}
 	if next != isAborted { // an aborted replay continues on the next shard owner, so keep deferring
 		c.resumeDeferred()
 	}
@@ -285,6 +289,7 @@ func (r *historyRewind) readPage(ctx context.Context, cursor *history.Cursor) {
 		case <-ctx.Done():
 			return
 		}
+		cursor.LimitPages(int(max(minReplayPage, replayPageBytes/max(1, past.replays.Load()))))
 		page = cursor.Next(ctx, past.source)
 		<-past.readers
 	}
@@ -411,14 +416,14 @@ func (r *historyRewind) shouldReplay(old *history.PastMessage) bool {
 // replayMessage sends a message from the history, marked as replayed, and advances the replay. It
 // returns false if the client cannot accept the message now or the session store is full.
 func (r *historyRewind) replayMessage(w *Worker, old *history.PastMessage) (passed bool) {
-	if !r.shouldReplay(old) {
+	if old.Expired(w.turn.Now()) || !r.shouldReplay(old) {
 		r.After = old.MessagePosition
 		return true
 	}
 	c, o := owner(r.s), r.s.SubOptions
 	o.More, o.Retained = nil, true
 	props := mqtt.UserProperties(nil).Append(history.TimeProperty, strconv.FormatInt(r.b.clock.Date(old.Time).UnixMilli(), 10))
-	m := &message.Message{Topic: []byte(r.prefix + old.Topic), Props: append(props, old.Props...), Payload: old.Payload, QoS: old.QoS}
+	m := &message.Message{Topic: []byte(r.prefix + old.Topic), Props: append(props, old.Props...), Payload: old.Payload, Expires: old.Expires, QoS: old.QoS}
 	defer m.Return()
 	send := func() {
 		d := c.sess.DeliverAhead(w.turn.Now(), m, &o, true)

@@ -88,7 +88,7 @@ func (b *Broker) ClearRetained(ctx context.Context, filter string, most int) (cl
 					empty := &message.Message{Topic: slices.Clone(m.Topic), Retain: true}
 					w.setTimestamp(empty)
 					if receivers, err := w.Begin(empty).publish(); err == nil {
-						w.recordMessage("", empty, receivers)
+						w.recordMessage("", "", empty, receivers)
 						cleared++
 					}
 				}

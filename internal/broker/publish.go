@@ -149,7 +149,8 @@ func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (se
 		}
 	}
 	if !p.inOutbox { // outbox messages are recorded later, once they can no longer be rejected
-		w.recordMessage(c.client.id(), m, n)
+		m.Retain = m.Retain && err == nil // the history must not show it as the retained message
+		w.recordMessage(c.client.id(), c.client.user(), m, n)
 	}
 	if n == 0 {
 		return session.PublishAck{Code: mqtt.NoMatchingSubscribers}, nil

@@ -99,7 +99,7 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 	if n == 0 {
 		w.Count(PublishUnmatched, len(payloads))
 	}
-	w.recordBurst(c.client.id(), p.m, payloads, n)
+	w.recordBurst(c.client.id(), c.client.user(), p.m, payloads, n)
 	w.work.packets += len(payloads)
 	w.work.work += n * len(payloads)
 	clear(payloads)

@@ -58,7 +58,7 @@ func willOf(will *session.Will, now int64, c *Client, guarded uint64) *message.M
 func (w *Worker) countWill(client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
 	w.setTimestamp(m)
-	w.recordMessage(client, m, -1)
+	w.recordMessage(client, "", m, -1)
 }
 
 // publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it

@@ -62,7 +62,7 @@ func Default() *Config {
 			},
 			Declared: map[string]Queue{},
 		},
-		History: PublishHistory{Enabled: true, MaxAge: 24 * time.Hour, MaxRate: 64 * KiB, Exclude: []string{}, Topics: map[string]HistoryTopics{}},
+		History: PublishHistory{Enabled: true, MaxAge: 24 * time.Hour, WhenFull: OmitHeaviest, Exclude: []string{}, Topics: map[string]HistoryTopics{}},
 		Sys:     Sys{Enabled: true, Interval: 10 * time.Second},
 		Log:     Logging{Level: "info", Format: "text"},
 		Admin: Admin{Address: "127.0.0.1:18083", OIDC: OIDC{

@@ -52,6 +52,15 @@ const (
 	DropNewest SessionOverflow = "drop_newest"
 )
 
+// HistoryOverflow selects the messages that a full history gives up.
+type HistoryOverflow string
+
+// The values of when_full.
+const (
+	OmitHeaviest HistoryOverflow = "omit_heaviest"
+	DeleteOldest HistoryOverflow = "delete_oldest"
+)
+
 // SharedStrategy selects the member of a shared subscription group that receives a message.
 type SharedStrategy string
 

@@ -21,6 +21,8 @@ type BlockLog interface {
 	From(time int64) uint64
 	// Read returns the blocks at offsets [from, to). Blocks that no longer exist are omitted.
 	Read(from, to uint64) ([]StoredBlock, error)
+	// BytesBetween returns about how much memory Read needs for the offsets [from, to).
+	BytesBetween(from, to uint64) uint64
 }
 
 // StoredBlock is an encoded block together with its position in the log.
@@ -42,6 +44,7 @@ type Query struct {
 	Contains  []byte          // match only payloads that contain these bytes
 	Newest    bool            // return the newest messages first
 	Limit     int             // maximum number of messages; 0 returns only gaps
+	MaxBytes  int             // maximum size of the page, up to maxPage; 0 means maxPage
 	After     MessagePosition // last position of the previous page; zero for the first page
 	Forgotten []DeletionMark
 	Exclude   []string // same as Options.Exclude; used to report gaps
@@ -51,6 +54,11 @@ type Query struct {
 	// query also reports gaps, and fails unless the log contains all blocks stored before that
 	// point.
 	Cut *LiveCutover
+	// Spans asks whether the history is complete for single topics; see Page.Causes. The spans must
+	// lie within the query's time range. With spans, the query reports gaps even without Cut.
+	Spans []TopicSpan `json:",omitempty"`
+	// CompleteSince, if not 0, is a time since which retention is known to have deleted nothing.
+	CompleteSince int64 `json:"-"`
 }
 
 // Page is one page of results for a Query.
@@ -58,22 +66,9 @@ type Page struct {
 	List []PastMessage
 	More bool // more results may follow
 	Gaps []Gap
-}
-
-// DeletionMark hides from all readers the messages that match Filter and were published before
-// Until. The messages stay on disk until their blocks are deleted.
-type DeletionMark struct {
-	Filter string `json:"filter"`
-	Until  int64  `json:"until"`
-	// FromAgeLimit is true if the mark enforces a topic's maximum age, and false if a user
-	// requested the deletion. Messages hidden by an age limit are reported to readers as a gap.
-	FromAgeLimit bool `json:"-"`
-}
-
-// isDeleted reports whether one of the query's deletion marks hides a message with the given time
-// and topic.
-func (q *Query) isDeleted(time int64, name []byte) bool {
-	return slices.ContainsFunc(q.Forgotten, func(f DeletionMark) bool { return time < f.Until && topic.Match([]byte(f.Filter), name) })
+	// Causes has, for each of Query.Spans, the cause of a gap in that span, or "" if there is none.
+	// TooOld is reported only if there is no other cause. Earlier versions leave it empty.
+	Causes []GapCause `json:",omitempty"`
 }
 
 // maxPage is the maximum total size of the messages in a page, in bytes. A single larger message is
@@ -92,7 +87,10 @@ const stride = 32
 // Its methods are safe for concurrent use.
 type Archive struct {
 	log BlockLog
-	mu  struct {
+	// maxBytes is the size limit of the header cache. The cache is cleared when it is exceeded.
+	maxBytes int
+
+	mu struct {
 		sync.Mutex
 		// Cached headers by offset; nil if there is no block at that offset.
 		heads map[uint64]*indexedBlock
@@ -100,11 +98,12 @@ type Archive struct {
 		// removalFree has one entry per stride (an aligned range of blocks), keyed by its first
 		// offset. The value is true if no block in the stride has the headRetainedRemoval flag.
 		removalFree map[uint64]bool
+		// strideFlags caches topicSummary.strideFlags by run; it is 0 for a run without a summary.
+		strideFlags map[uint64]uint64
 	}
 }
 
-// maxHeaderCache is the size limit of the header cache, in bytes. The cache is cleared when it
-// exceeds the limit.
+// maxHeaderCache is the default size limit of the header cache, in bytes.
 const maxHeaderCache = 32 << 20
 
 // indexedBlock is a cached block header with the block's offset and storage time.
@@ -116,10 +115,13 @@ type indexedBlock struct {
 
 // NewArchive returns an Archive that reads from log.
 func NewArchive(log BlockLog) *Archive {
-	a := &Archive{log: log}
-	a.mu.heads, a.mu.removalFree = map[uint64]*indexedBlock{}, map[uint64]bool{}
+	a := &Archive{log: log, maxBytes: maxHeaderCache}
+	a.mu.heads, a.mu.removalFree, a.mu.strideFlags = map[uint64]*indexedBlock{}, map[uint64]bool{}, map[uint64]uint64{}
 	return a
 }
+
+// LimitMemory lowers the size limit of the header cache. Call it before the first query.
+func (a *Archive) LimitMemory(bytes int) { a.maxBytes = min(a.maxBytes, bytes) }
 
 // errBehind means that the queried replica lacks the newest blocks, because it is no longer the
 // leader or not yet the leader.
@@ -143,42 +145,34 @@ func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 		p.since = max(p.since, q.After.Time)
 	}
 	visit := func(b *block) (bool, error) {
-		if q.Limit == 0 || p.canStopAt(b.indexedBlock) {
+		if p.canStopAt(b.indexedBlock) {
 			return false, nil
 		}
 		return true, a.search(&p, b)
 	}
 	var err error
-	if lo, hi := a.log.From(p.since), a.log.From(p.until+maxStoreDelay); q.Fleeting && !q.Newest {
+	switch lo, hi := a.log.From(p.since), a.log.From(p.until+maxStoreDelay); {
+	case q.Limit == 0:
+	case q.Fleeting && !q.Newest:
 		err = a.scanRetainedRemovals(ctx, lo, hi, visit)
-	} else {
+	default:
 		err = a.scan(ctx, lo, hi, q.Newest, visit)
 	}
 	found := &Page{List: p.list, More: p.full}
-	if err == nil && q.Cut != nil {
+	if err == nil && (q.Cut != nil || len(q.Spans) > 0) {
 		// Look for gaps only after the search, so that blocks deleted during the search are
 		// reported as a gap.
-		found.Gaps, err = a.gaps(ctx, q, p.since)
+		found.Gaps, found.Causes, err = a.gaps(ctx, q, p.since)
 	}
 	return found, err
 }
 
 // scan calls visit for each block at offsets [lo, hi), until visit returns false or an error.
 func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit func(*block) (more bool, err error)) error {
-	for lo < hi {
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		from, to := lo, min(lo+stride, hi)
-		if backwards {
-			from, to = max(lo, hi-min(stride, hi)), hi
-			hi = from
-		} else {
-			lo = to
-		}
+	return eachRange(ctx, a.log, lo, hi, backwards, func(from, to uint64) (bool, error) {
 		blocks, err := a.blocks(from, to)
 		if err != nil {
-			return err
+			return false, err
 		}
 		if backwards {
 			slices.Reverse(blocks)
@@ -188,11 +182,11 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 		}
 		for i := range blocks {
 			if more, err := visit(&blocks[i]); !more || err != nil {
-				return err
+				return false, err
 			}
 		}
-	}
-	return nil
+		return true, nil
+	})
 }
 
 // scanRetainedRemovals is like scan, but skips block ranges in which no block has the
@@ -201,7 +195,7 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 func (a *Archive) scanRetainedRemovals(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
 	for at, more := lo-lo%stride, true; at < hi && more && err == nil; at += stride {
 		if at%runLength == 0 || at <= lo {
-			if err := a.loadStrideFlags(at); err != nil {
+			if err := a.loadStrideFlags(ctx, at); err != nil {
 				return err
 			}
 		}
@@ -226,19 +220,19 @@ func (a *Archive) scanRetainedRemovals(ctx context.Context, lo, hi uint64, visit
 
 // loadStrideFlags fills the removalFree cache from the stored summary that covers the given block
 // offset; see summaryTopic. It does nothing if the cache already has an entry for that offset.
-func (a *Archive) loadStrideFlags(at uint64) error {
+func (a *Archive) loadStrideFlags(ctx context.Context, at uint64) error {
 	a.mu.Lock()
 	_, seen := a.mu.removalFree[at]
 	a.mu.Unlock()
 	if seen {
 		return nil
 	}
-	s, err := findSummary(a.log, at/runLength)
+	s, err := findSummary(ctx, a.log, at/runLength)
 	if s != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		for i := range uint64(runLength / stride) {
-			a.setRemovalFree(s.run*runLength+i*stride, s.removalStrides>>i&1 == 0)
+			a.setRemovalFree(s.run*runLength+i*stride, s.strideFlags>>i&1 == 0)
 		}
 	}
 	return err
@@ -290,7 +284,7 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.mu.bytes > maxHeaderCache {
+	if a.mu.bytes > a.maxBytes {
 		clear(a.mu.heads)
 		a.mu.bytes = 0
 	}
@@ -348,10 +342,9 @@ func (a *Archive) search(p *pageBuilder, b *block) error {
 	err = b.each(messages, func(i int, time int64, e *blockEntry) {
 		at := MessagePosition{time, b.offset, i}
 		if p.inRange(at) && p.matches(filter, e) && !p.q.isDeleted(time, e.topic) {
-			p.list = append(p.list, PastMessage{
-				MessagePosition: at, Client: string(e.client), Topic: string(e.topic), Props: bytes.Clone(e.props), Payload: bytes.Clone(e.payload),
-				QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Node: b.node, Receivers: e.receivers(),
-			})
+			m := e.toMessage(at)
+			m.Node, m.Props, m.Payload = b.node, bytes.Clone(m.Props), bytes.Clone(m.Payload)
+			p.list = append(p.list, m)
 		}
 	})
 	if len(p.list) > had {
@@ -430,7 +423,7 @@ func (p *pageBuilder) sortAndTrim() {
 	slices.SortFunc(p.list, func(x, y PastMessage) int { return p.order(x.MessagePosition, y.MessagePosition) })
 	for i, size := 0, 0; i < len(p.list); i++ {
 		m := &p.list[i]
-		if size += len(m.Topic) + len(m.Props) + len(m.Payload); i == p.q.Limit || i > 0 && size > maxPage {
+		if size += len(m.Topic) + len(m.Props) + len(m.Payload); i == p.q.Limit || i > 0 && size > min(cmp.Or(p.q.MaxBytes, maxPage), maxPage) {
 			clear(p.list[i:])
 			p.list, p.full, p.edge = p.list[:i], true, p.list[i-1].MessagePosition
 			return

@@ -16,6 +16,9 @@ import (
 type memoryLog struct {
 	blocks []StoredBlock
 	read   int
+	first  uint64 // offset of the oldest block that retention has kept
+	// largestRead is the size in bytes of the largest result of Read.
+	largestRead uint64
 }
 
 func (l *memoryLog) From(time int64) uint64 {
@@ -23,17 +26,25 @@ func (l *memoryLog) From(time int64) uint64 {
 	if i < 0 {
 		return uint64(len(l.blocks))
 	}
-	return uint64(i)
+	return max(l.first, uint64(i))
 }
 
 func (l *memoryLog) Read(from, to uint64) (list []StoredBlock, err error) {
+	l.largestRead = max(l.largestRead, l.BytesBetween(from, to))
 	for _, b := range l.blocks[from:to] {
-		if b.Data != nil { // nil data marks a deleted block
+		if b.Data != nil && b.Offset >= l.first { // nil data marks a deleted block
 			l.read++
 			list = append(list, b)
 		}
 	}
 	return list, nil
+}
+
+func (l *memoryLog) BytesBetween(from, to uint64) (bytes uint64) {
+	for _, b := range l.blocks[from:to] {
+		bytes += uint64(len(b.Data))
+	}
+	return bytes
 }
 
 // store encodes a draft and appends it to the log at the time now.

@@ -19,7 +19,8 @@
 // Numbers are uvarints, times are in milliseconds, and byte strings are length-prefixed. A message
 // without the new flag has the client and topic of the previous message. Version 1 has no node or
 // losses fields. Topics under $history/ are internal to this package; see ClientEvent and
-// summaryTopic.
+// summaryTopic. The properties of a message that expires start with its MQTT Message Expiry
+// Interval. A message with QoS 3 is a placeholder for an erased one; see RedactBlock.
 package history
 
 import (
@@ -27,8 +28,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/klauspost/compress/s2"
 
@@ -38,6 +41,7 @@ import (
 
 const (
 	blockVersion = 2
+	qosBits      = 3      // the QoS, or all set in the placeholder of an erased message
 	flagRetain   = 1 << 2 // the message has the retain flag
 	flagNew      = 1 << 3 // the client or topic differs from the previous message
 	// The flag bits from receiversShift up hold the number of receivers plus one, or 0 if it is
@@ -55,6 +59,8 @@ const (
 	// headRetainedRemoval marks a block that clears a retained message or contains a retained
 	// message that expires.
 	headRetainedRemoval
+	// headRetainedBefore is set with headOpens if the node already had retained messages.
+	headRetainedBefore
 )
 
 // PastMessage is a published message read from the history.
@@ -64,6 +70,7 @@ type PastMessage struct {
 	Topic   string
 	Props   []byte // encoded as in message.Message
 	Payload []byte
+	Expires int64 `json:",omitempty"` // time at which the message expires, or 0 for never
 	QoS     uint8
 	Retain  bool
 	Node    uint16 // node on which it was published, numbered as in message.NodeTimestamp
@@ -72,6 +79,9 @@ type PastMessage struct {
 	// ManyReceivers, and is -1 if unknown.
 	Receivers int
 }
+
+// Expired reports whether the message has expired at the time now.
+func (m *PastMessage) Expired(now int64) bool { return m.Expires != 0 && now >= m.Expires }
 
 // MessagePosition identifies a message in the history. Positions are ordered by time, then by block
 // offset, then by index within the block.
@@ -153,7 +163,13 @@ func (d *blockDraft) add(now int64, client string, m *message.Message, receivers
 		b = wire.AppendBytes(wire.AppendBytes(b, client), m.Topic)
 		d.topic = b[len(b)-len(m.Topic):]
 	}
-	d.data = wire.AppendBytes(wire.AppendBytes(b, m.Props), m.Payload)
+	if m.Expires == 0 {
+		b = wire.AppendBytes(b, m.Props)
+	} else {
+		b = append(binary.AppendUvarint(b, uint64(expirySize+len(m.Props))), expiryProperty)
+		b = append(binary.BigEndian.AppendUint32(b, uint32(m.Remaining(now))), m.Props...)
+	}
+	d.data = wire.AppendBytes(b, m.Payload)
 	d.last = now
 	d.count++
 }
@@ -165,7 +181,20 @@ type blockEntry struct {
 	client, topic, props, payload []byte
 }
 
-func (e *blockEntry) receivers() int { return int(e.flags>>receiversShift) - 1 }
+// The identifier and the encoded size of the MQTT property Message Expiry Interval.
+const expiryProperty, expirySize = 0x02, 5
+
+// toMessage returns e as the message at the given position. Props and Payload alias the block.
+func (e *blockEntry) toMessage(at MessagePosition) PastMessage {
+	m := PastMessage{
+		MessagePosition: at, Client: string(e.client), Topic: string(e.topic), Props: e.props, Payload: e.payload,
+		QoS: e.flags & qosBits, Retain: e.flags&flagRetain != 0, Receivers: int(e.flags>>receiversShift) - 1,
+	}
+	if len(m.Props) >= expirySize && m.Props[0] == expiryProperty {
+		m.Props, m.Expires = m.Props[expirySize:], at.Time+1000*int64(binary.BigEndian.Uint32(m.Props[1:]))
+	}
+	return m
+}
 
 // decode reads the next message into e. It keeps the previous client and topic unless flagNew is
 // set.
@@ -238,9 +267,26 @@ func decodeHead(block []byte) (h blockHeader, messages []byte, err error) {
 	return h, d.Rest, nil
 }
 
-// each decompresses the messages returned by decodeHead and calls visit for each one.
+// each decompresses the messages returned by decodeHead and calls visit for each one that has not
+// been erased. The entry's slices are valid only during the call.
 func (h *blockHeader) each(messages []byte, visit func(index int, time int64, e *blockEntry)) error {
-	b, err := s2.Decode(nil, messages)
+	return h.eachEntry(messages, func(i int, time int64, e *blockEntry) {
+		if e.flags&qosBits != qosBits {
+			visit(i, time, e)
+		}
+	})
+}
+
+// decodeBuffers holds buffers for decompressed blocks. Without them, a search would keep the
+// garbage collector busy.
+var decodeBuffers = sync.Pool{New: func() any { return new([2 * blockSize]byte) }}
+
+// eachEntry is like each, but also visits the placeholders of erased messages.
+func (h *blockHeader) eachEntry(messages []byte, visit func(index int, time int64, e *blockEntry)) error {
+	runtime.Gosched() // let event loops run between blocks, even on a single CPU
+	buf := decodeBuffers.Get().(*[2 * blockSize]byte)
+	defer decodeBuffers.Put(buf)
+	b, err := s2.Decode(buf[:], messages)
 	if err != nil {
 		return errBlock
 	}

@@ -86,7 +86,7 @@ type eventLane struct {
 	payload         []byte
 }
 
-// RecordEvent records a client event other than a drop. See Add for the meaning of loop.
+// RecordEvent records a client event other than a drop. See AddFrom for the meaning of loop.
 func (r *Recorder) RecordEvent(loop int, now int64, client string, e *ClientEvent) {
 	l := r.lane(loop)
 	l.mu.Lock()

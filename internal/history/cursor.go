@@ -89,6 +89,8 @@ const (
 	pageSize = 1000
 	// findTimeout is how long a cursor retries a failing query before it reports a gap.
 	findTimeout = 30 * time.Second
+	// searchTimeout limits one attempt, which shares the Scheduler with all other queries.
+	searchTimeout = 10 * time.Minute
 )
 
 // NewCursor returns a cursor over the messages that match filter and were published at or after
@@ -104,6 +106,9 @@ func (c *Cursor) EndAt(b *Boundary) { c.boundary = b.Clone() }
 // ResumeAfter skips the messages up to and including the one at p. Gaps from the time of p on are
 // still reported. Call it before Next.
 func (c *Cursor) ResumeAfter(p MessagePosition) { c.q.Since, c.resume = max(c.q.Since, p.Time), p }
+
+// LimitPages limits the size in bytes of the following pages. A page has at least one message.
+func (c *Cursor) LimitPages(bytes int) { c.q.MaxBytes = bytes }
 
 // Next returns the next page of messages. If Page.More is false, the cursor has reached the current
 // LiveCutover, and the next call requests a new one. A time range that cannot be read is reported
@@ -193,12 +198,16 @@ func (c *Cursor) endRound() {
 // find runs the current query. It retries for up to findTimeout, because the log may be electing a
 // new leader.
 func (c *Cursor) find(ctx context.Context, from Source) (*Page, error) {
-	ctx, cancel := context.WithTimeout(ctx, findTimeout)
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
+	var failingSince time.Time
 	for {
 		q := c.q
 		page, err := from.Find(ctx, &q)
-		if err == nil || errors.Is(err, errBlock) {
+		if failingSince.IsZero() {
+			failingSince = time.Now()
+		}
+		if err == nil || errors.Is(err, errBlock) || time.Since(failingSince) >= findTimeout {
 			return page, err
 		}
 		select {

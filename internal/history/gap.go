@@ -2,9 +2,7 @@ package history
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
-	"math"
 	"slices"
 	"strings"
 
@@ -32,6 +30,8 @@ const (
 	Skewed     GapCause = "clock_skew"
 	// Interrupted is reported by the broker, not by the archive.
 	Interrupted GapCause = "interrupted"
+	// Deleted is reported only for a TopicSpan.
+	Deleted GapCause = "deleted"
 )
 
 // Explain returns a human-readable description of the cause.
@@ -39,7 +39,8 @@ func (c GapCause) Explain() string {
 	return map[GapCause]string{
 		TooOld:      "the requested time is older than the history's retention limits (history.max_age, history.max_bytes, history.topics)",
 		Excluded:    "some matching topics are excluded from the history (history.exclude)",
-		LeftOut:     "messages were not recorded because they exceeded the per-client rate limit (history.max_rate), a topic quota (history.topics) or the maximum message size",
+		LeftOut:     "messages were not recorded because the history was full (history.max_bytes), or because they exceeded history.max_rate, a topic quota (history.topics) or the maximum message size",
+		Deleted:     "messages were deleted with millrace history forget",
 		NotStored:   "messages could not be written to the history in time",
 		NodeLost:    "a node failed before it stored its latest messages, or is not responding",
 		Unreadable:  "the history cannot be read",
@@ -75,6 +76,10 @@ const (
 	// lossOfLog marks messages that could not be written to the log. Without it, the messages were
 	// omitted because they exceeded a limit.
 	lossOfLog
+	// lossOfFilter marks the period in which the node excluded a filter, which is in prefix.
+	lossOfFilter
+	// maxTopicLosses is the number of loss records in a block up to which each topic gets its own.
+	maxTopicLosses = 32
 	// maxPrefix is the maximum length of a loss record's topic prefix, in bytes.
 	maxPrefix = 128
 )
@@ -84,7 +89,13 @@ const (
 // the last argument for the sender's next message. This avoids a search, which matters because most
 // messages of a flood take this path.
 func (d *blockDraft) recordOmitted(now int64, name []byte, sender, at int) int {
-	if d.omitted++; at >= len(d.losses) || d.losses[at].sender != sender {
+	d.omitted++
+	own := at < len(d.losses) && d.losses[at].sender == sender
+	if len(d.losses) < maxTopicLosses && !(own && bytes.Equal(name, d.losses[at].prefix)) {
+		at = slices.IndexFunc(d.losses, func(l lossRecord) bool { return l.sender == sender && bytes.Equal(name, l.prefix) })
+		own = at >= 0
+	}
+	if !own {
 		l := lossRecord{since: now, until: now + 1, prefix: bytes.Clone(name[:min(len(name), maxPrefix)]), sender: sender}
 		if len(name) <= maxPrefix {
 			l.flags = lossOfTopic
@@ -123,8 +134,43 @@ func (l *lossRecord) mayMatch(filter string) bool {
 	if l.flags&lossOfTopic != 0 {
 		return topic.Match([]byte(filter), l.prefix)
 	}
+	if l.flags&lossOfFilter != 0 {
+		return overlap(filter, string(l.prefix))
+	}
 	// Ignore the last level of the prefix, which may be truncated.
 	return overlap(filter, string(l.prefix[:bytes.LastIndexByte(l.prefix, '/')+1])+"#")
+}
+
+// mayInclude reports whether any of the missing messages may have the given topic.
+func (l *lossRecord) mayInclude(name string) bool {
+	switch {
+	case l.flags&lossOfTopic != 0:
+		return name == string(l.prefix)
+	case l.flags&lossOfFilter != 0:
+		return topic.Match(l.prefix, []byte(name))
+	}
+	return strings.HasPrefix(name, string(l.prefix))
+}
+
+// gap returns the time range and the cause of the loss.
+func (l *lossRecord) gap() Gap {
+	switch {
+	case l.flags&lossOfLog != 0:
+		return Gap{l.since, l.until, NotStored}
+	case l.flags&lossOfFilter != 0:
+		return Gap{l.since, l.until, Excluded}
+	}
+	return Gap{l.since, l.until, LeftOut}
+}
+
+// matchesAny reports whether one of the filters matches the topic name.
+func matchesAny(filters []string, name []byte) bool {
+	for _, f := range filters {
+		if topic.Match([]byte(f), name) {
+			return true
+		}
+	}
+	return false
 }
 
 // overlap reports whether any topic can match both filters.
@@ -142,99 +188,4 @@ func overlap(a, b string) bool {
 		}
 	}
 	return len(x) == len(y) || y[len(x)] == "#"
-}
-
-// gaps returns the gaps to report with one page of q. since is the time at which the page starts.
-// The first page reports all gaps in the query's time range. A later page reports a gap only if
-// retention has deleted blocks from the log that the page would otherwise have started with.
-func (a *Archive) gaps(ctx context.Context, q *Query, since int64) (list []Gap, err error) {
-	oldest, from, end := a.log.From(0), a.log.From(since), a.log.From(math.MaxInt64)
-	if oldest > 0 && from == oldest {
-		g := Gap{since, q.Until, TooOld}
-		err = a.scan(ctx, from, end, false, func(b *block) (bool, error) { g.Until = b.stored + 1; return false, nil })
-		list = q.mergeGap(list, g)
-	}
-	if err != nil || q.After != (MessagePosition{}) {
-		return list, err
-	}
-	if slices.ContainsFunc(q.Exclude, func(f string) bool { return overlap(f, q.Filter) }) {
-		list = q.mergeGap(list, Gap{q.Since, q.Until, Excluded})
-	}
-	for _, f := range q.Forgotten {
-		if f.FromAgeLimit && overlap(f.Filter, q.Filter) {
-			list = q.mergeGap(list, Gap{q.Since, f.Until, TooOld})
-		}
-	}
-	s := gapSearch{q: q, list: list, last: map[uint16]*indexedBlock{}}
-	if err := a.scan(ctx, from, end, false, s.visit); err != nil {
-		return nil, err
-	}
-	if len(s.opened) > 0 {
-		err = a.scan(ctx, oldest, from, true, s.visitEarlier)
-	}
-	s.addSilentNodeGaps()
-	return s.list, err
-}
-
-// gapSearch finds gaps by scanning block headers.
-type gapSearch struct {
-	q    *Query
-	list []Gap
-	last map[uint16]*indexedBlock // latest block seen from each node
-	// opened holds blocks that are the first since a node started (headOpens), and for which that
-	// node's previous block has not been found yet.
-	opened []*indexedBlock
-}
-
-func (s *gapSearch) visit(b *block) (bool, error) {
-	for i := range b.losses {
-		if l := &b.losses[i]; l.flags&lossOfLog != 0 {
-			s.list = s.q.mergeGap(s.list, Gap{l.since, l.until, NotStored})
-		} else if l.mayMatch(s.q.Filter) {
-			s.list = s.q.mergeGap(s.list, Gap{l.since, l.until, LeftOut})
-		}
-	}
-	if before := s.last[b.node]; b.flags&headOpens != 0 && before == nil {
-		s.opened = append(s.opened, b.indexedBlock)
-	} else if b.flags&headOpens != 0 {
-		s.checkCleanShutdown(before, b.first)
-	}
-	s.last[b.node] = b.indexedBlock
-	return true, nil
-}
-
-// visitEarlier is the callback for a backward scan. For each block in opened, it finds the same
-// node's previous block and checks whether the node shut down cleanly.
-func (s *gapSearch) visitEarlier(b *block) (bool, error) {
-	if i := slices.IndexFunc(s.opened, func(x *indexedBlock) bool { return x.node == b.node }); i >= 0 {
-		s.checkCleanShutdown(b.indexedBlock, s.opened[i].first)
-		s.opened = slices.Delete(s.opened, i, i+1)
-	}
-	return len(s.opened) > 0, nil
-}
-
-// checkCleanShutdown adds a NodeLost gap if a node did not shut down cleanly. last is the node's
-// final block before a restart or outage, and has the headCloses flag after a clean shutdown. The
-// gap starts flushInterval before that block, because other event loops may still have buffered
-// older messages.
-func (s *gapSearch) checkCleanShutdown(last *indexedBlock, until int64) {
-	if last.flags&headCloses == 0 {
-		s.list = s.q.mergeGap(s.list, Gap{last.first - flushInterval.Milliseconds(), until, NodeLost})
-	}
-}
-
-// addSilentNodeGaps adds gaps for the nodes that did not report a cutover time.
-func (s *gapSearch) addSilentNodeGaps() {
-	for _, node := range s.q.Cut.Silent {
-		g := Gap{s.q.Since, s.q.Until, NodeLost}
-		if last := s.last[node]; last != nil {
-			g.Since = last.first - flushInterval.Milliseconds()
-		}
-		s.list = s.q.mergeGap(s.list, g)
-	}
-	for node, last := range s.last {
-		if _, answered := s.q.Cut.Times[node]; !answered {
-			s.checkCleanShutdown(last, s.q.Until)
-		}
-	}
 }

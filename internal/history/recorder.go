@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 const (
@@ -52,6 +51,13 @@ type Options struct {
 	// may exceed it.
 	MaxRate int
 	Budgets []*TopicByteBudget // a message is recorded only if every budget allows it
+	// Usage returns how full the log is. While it is nearly full, large messages and those of the
+	// heaviest publishers are omitted, so that all others stay for MaxAge. If Usage is nil, no
+	// message is omitted for lack of space. It is never called concurrently with itself or Store.
+	Usage  func() Usage
+	MaxAge time.Duration
+	// HasRetained is true if the node has retained messages before it records any message.
+	HasRetained bool
 	// MaxBatch limits the bytes in one call to Store, including the log's overhead. Messages larger
 	// than half of it are not recorded. It must be at least twice blockSize. The default and
 	// maximum is twice MaxMessage.
@@ -69,6 +75,8 @@ type Recorder struct {
 	lanes  []recorderLane // one buffer per event loop, plus a last one for all other goroutines
 	spare  sync.Pool      // pool of *blockDraft, to reuse their buffers
 	counts [2]atomic.Uint64
+	space  *spaceGuard // nil without Options.Usage
+	began  int64       // time at which the recorder started
 
 	mu struct { // lock order: recorderLane.mu before this mutex
 		sync.Mutex
@@ -116,6 +124,7 @@ type recorderLane struct {
 	draft   *blockDraft // the block being filled, or nil; mu guards this and the following fields
 	senders [rateLimitersPerLoop]publisherBudget
 	events  eventLane
+	charges *accounts // recorded since the last call of reviewSpace; nil without Options.Usage
 
 	muted atomic.Uint64 // number of rate-limited messages that were dropped without locking mu
 }
@@ -123,10 +132,10 @@ type recorderLane struct {
 // publisherBudget is the rate limiter of a publisher. Publishers are assigned to rate limiters by a
 // hash, so several may use the same one.
 type publisherBudget struct {
-	tokenBucket     // keeps a flooding client from evicting the history of other clients
+	tokenBucket     // enforces Options.MaxRate
 	loss        int // index of this publisher's lossRecord in the current block, if it has one
 
-	// mutedUntil and mutedTopic let Add drop the messages of a flood without locking. They are set
+	// mutedUntil and mutedTopic let AddFrom drop a flood without locking. They are set
 	// when a message exceeds the rate limit. For the rest of that millisecond, further messages to
 	// mutedTopic are already covered by a lossRecord and are only counted as dropped. Only the
 	// owning event loop accesses these fields.
@@ -160,7 +169,17 @@ func NewRecorder(o Options) *Recorder {
 	}
 	ctx, abort := context.WithCancel(context.Background())
 	r.abort = abort
-	r.queueMarker(headOpens)
+	if r.began = o.Now(); o.Usage != nil {
+		r.space = &spaceGuard{window: o.MaxAge.Milliseconds()}
+		for i := range r.lanes {
+			r.lanes[i].charges = new(accounts)
+		}
+	}
+	if o.HasRetained {
+		r.queueMarker(headOpens | headRetainedBefore)
+	} else {
+		r.queueMarker(headOpens)
+	}
 	signal(r.batchReady)
 	r.running.Go(func() { r.run(ctx) })
 	return r
@@ -177,7 +196,7 @@ func (r *Recorder) Stop() {
 }
 
 // Counts returns the numbers of stored and dropped messages, in that order. A message is dropped if
-// the log cannot keep up, a rate limit is exceeded, or the message is too large.
+// the log is full or slow, a rate limit is exceeded, or the message is too large.
 func (r *Recorder) Counts() [2]uint64 {
 	counts := [2]uint64{r.counts[stored].Load(), r.counts[dropped].Load()}
 	for i := range r.lanes {
@@ -186,10 +205,11 @@ func (r *Recorder) Counts() [2]uint64 {
 	return counts
 }
 
-// Add records a copy of a message published by client. A caller on an event loop passes its own
-// loop index as loop. Any other caller must pass an index outside the range of Options.Loops, such
-// as -1. receivers is the number of receivers, or negative if unknown.
-func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, receivers int) {
+// AddFrom records a copy of a message published by client, whose user is empty if it is anonymous.
+// A caller on an event loop passes its own loop index as loop. Any other caller must pass an index
+// outside the range of Options.Loops, such as -1. receivers is the number of receivers, or negative
+// if unknown.
+func (r *Recorder) AddFrom(loop int, now int64, client, user string, m *message.Message, receivers int) {
 	if message.Reserved(m.Topic) || r.excludes(m.Topic) {
 		return
 	}
@@ -207,6 +227,7 @@ func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, r
 	for _, b := range r.o.Budgets {
 		keep = keep && b.allow(now, m.Topic, size)
 	}
+	keep = keep && (r.space == nil || r.space.admit(l.charges, now, user, m))
 	d := l.draft
 	// Times within a block must not decrease, but callers outside the event loops can arrive out of
 	// order.
@@ -235,8 +256,8 @@ func (r *Recorder) AddGap(now int64, name []byte) {
 	r.drop(sealedBlock{since: now, until: now + 1})
 }
 
-// AddAll calls Add once for each payload. It overwrites m.Payload, so m must not be shared.
-func (r *Recorder) AddAll(loop int, now int64, client string, m *message.Message, payloads [][]byte, receivers int) {
+// AddAll calls AddFrom once for each payload. It overwrites m.Payload, so m must not be shared.
+func (r *Recorder) AddAll(loop int, now int64, client, user string, m *message.Message, payloads [][]byte, receivers int) {
 	l := r.lane(loop)
 	for i, payload := range payloads {
 		if l.senders[rateLimiterIndex(m)].isMuted(now, m.Topic) {
@@ -244,7 +265,7 @@ func (r *Recorder) AddAll(loop int, now int64, client string, m *message.Message
 			return
 		}
 		m.Payload = payload
-		r.Add(loop, now, client, m, receivers)
+		r.AddFrom(loop, now, client, user, m, receivers)
 	}
 }
 
@@ -286,14 +307,7 @@ func (r *Recorder) addInternal(l *recorderLane, now int64, client string, name, 
 	d.internal++
 }
 
-func (r *Recorder) excludes(name []byte) bool {
-	for _, f := range r.o.Exclude {
-		if topic.Match([]byte(f), name) {
-			return true
-		}
-	}
-	return false
-}
+func (r *Recorder) excludes(name []byte) bool { return matchesAny(r.o.Exclude, name) }
 
 // nextDraft queues the block that l is filling, if any, and starts and returns an empty one. The
 // caller must hold l.mu.
@@ -355,6 +369,7 @@ func (r *Recorder) queue(d *blockDraft) {
 	if r.mu.bytes += b.size(); r.mu.bytes >= batchThreshold {
 		signal(r.batchReady)
 	}
+	r.checkRoom()
 }
 
 // drop counts the messages of a block as dropped. It adds the block's time range to the lossRecord
@@ -380,6 +395,11 @@ func (r *Recorder) queueMarker(flags byte) {
 	} else if flags == 0 {
 		return
 	}
+	if flags&headCloses != 0 { // the next run may exclude other topics
+		for _, f := range r.o.Exclude {
+			d.losses = append(d.losses, lossRecord{since: min(r.began, now), until: now + 1, prefix: []byte(f), flags: lossOfFilter})
+		}
+	}
 	b := r.seal(d)
 	r.mu.waiting = append(r.mu.waiting, b)
 	r.mu.bytes += b.size()
@@ -387,10 +407,16 @@ func (r *Recorder) queueMarker(flags byte) {
 
 // run stores blocks until Stop. It sleeps while nothing is published.
 func (r *Recorder) run(ctx context.Context) {
-	var due <-chan time.Time
+	var due, review <-chan time.Time
 	for {
 		var err error
+		if review == nil && r.space != nil && r.space.full.Load() {
+			review = time.After(reviewInterval)
+		}
 		select {
+		case <-review:
+			review = nil
+			r.reviewSpace()
 		case <-r.draftStarted:
 			if due == nil {
 				due = time.After(flushInterval)
@@ -478,7 +504,9 @@ func (r *Recorder) storeWaiting(ctx context.Context) (err error) {
 		if err == nil {
 			err = r.store(ctx, blocks[:n])
 		}
-		r.finishBatch(blocks[:n], err)
+		if r.finishBatch(blocks[:n], err); err == nil {
+			r.reviewSpace()
+		}
 		clear(blocks[:n])
 		blocks = blocks[n:]
 	}

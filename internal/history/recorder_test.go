@@ -18,6 +18,11 @@ import (
 
 func now() int64 { return time.Now().UnixMilli() }
 
+// Add records a message of an anonymous client.
+func (r *Recorder) Add(loop int, now int64, client string, m *message.Message, receivers int) {
+	r.AddFrom(loop, now, client, "", m, receivers)
+}
+
 // rig runs the recorders of several nodes on one log, in a synctest bubble. It implements Source.
 type rig struct {
 	t     *testing.T
@@ -30,6 +35,8 @@ type rig struct {
 	unsure  bool // if true, blocks are stored even though Store returns an error
 	stores  int
 	exclude []string
+	marks   []DeletionMark
+	faulty  bool // the test makes the history lose messages
 }
 
 func inRig(t *testing.T, test func(g *rig)) {
@@ -93,7 +100,7 @@ func (r *rig) Cut(ctx context.Context) *LiveCutover {
 func (r *rig) Find(ctx context.Context, q *Query) (*Page, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q.Exclude = r.exclude
+	q.Exclude, q.Forgotten = r.exclude, slices.Concat(q.Forgotten, r.marks)
 	return NewArchive(&r.log).Find(ctx, q)
 }
 

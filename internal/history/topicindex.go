@@ -25,6 +25,10 @@ type TopicTreeQuery struct {
 	After     *string // last branch of the previous page; nil for the first page
 	Limit     int     // maximum number of branches; must be at least 1
 	Forgotten []DeletionMark
+	// Retained lists topics with a retained message. They are part of the tree even if the history
+	// has none of their messages, unless a deletion mark or one of the filters in Exclude matches.
+	Retained []string `json:",omitempty"`
+	Exclude  []string `json:"-"`
 }
 
 // TopicTreePage is a page of the topics in the history, sorted level by level. The set of branches
@@ -36,13 +40,17 @@ type TopicTreePage struct {
 	// Unread is the fraction of the log, from 0 to 1, that is not yet indexed. If it is not 0, the
 	// other fields are empty, and repeating the query continues the indexing.
 	Unread float64
+	// Truncated is true if the index omits the oldest blocks of the log to save memory.
+	Truncated bool `json:",omitempty"`
 }
 
 // TopicTreeNode is a branch of the topic tree: a topic, a prefix of other topics, or both.
 type TopicTreeNode struct {
 	Topic string
-	Known bool // the history has a message on exactly this topic, at any time
-	Below int  // number of topics under this branch that are deeper than the query's Depth
+	Known bool // the branch is a topic, and not only a prefix
+	// OnlyRetained is true if the topic is known only from TopicTreeQuery.Retained.
+	OnlyRetained bool `json:",omitempty"`
+	Below        int  // number of topics under this branch that are deeper than the query's Depth
 	// Last message before the query's Until; nil if the topic had no message by then.
 	Last *PastMessage
 	// Omitted is the payload size in bytes if the payload and properties of Last were omitted
@@ -97,6 +105,9 @@ func NewTopicIndex(log BlockLog) *TopicIndex {
 	return &TopicIndex{log: log, maxBytes: 32 << 20, updateTimeout: 3 * time.Second, lock: make(chan struct{}, 1), topics: map[string]*topicOccurrences{}}
 }
 
+// LimitMemory lowers the size limit of the index. Call it before the first query.
+func (ti *TopicIndex) LimitMemory(bytes int) { ti.maxBytes = min(ti.maxBytes, bytes) }
+
 // Tree returns a page of topics, each with its last message before q.Until.
 func (ti *TopicIndex) Tree(ctx context.Context, q *TopicTreeQuery) (*TopicTreePage, error) {
 	select {
@@ -142,7 +153,7 @@ func (ti *TopicIndex) update(ctx context.Context) (unread float64, err error) {
 	ti.trim(ti.log.From(0))
 	begin, end, deadline := ti.first, ti.log.From(math.MaxInt64), time.Now().Add(ti.updateTimeout)
 	for ti.next < end {
-		to, err := ti.indexNext(end)
+		to, err := ti.indexNext(ctx, end)
 		if err != nil {
 			return 0, err
 		}
@@ -153,15 +164,15 @@ func (ti *TopicIndex) update(ctx context.Context) (unread float64, err error) {
 			return float64(end-to) / float64(end-begin), context.Cause(ctx)
 		}
 	}
-	return 0, ti.findBeginning()
+	return 0, ti.findBeginning(ctx)
 }
 
 // indexNext indexes the next blocks before end and returns the offset after them. If the next
 // runLength blocks have a stored summary, it indexes them all from that summary. Otherwise it reads
 // up to stride blocks.
-func (ti *TopicIndex) indexNext(end uint64) (to uint64, err error) {
+func (ti *TopicIndex) indexNext(ctx context.Context, end uint64) (to uint64, err error) {
 	if run := ti.next / runLength; (ti.next%runLength == 0 || ti.next == ti.first) && (run+1)*runLength < end {
-		s, err := findSummary(ti.log, run)
+		s, err := findSummary(ctx, ti.log, run)
 		if err != nil {
 			return 0, err
 		}
@@ -170,21 +181,21 @@ func (ti *TopicIndex) indexNext(end uint64) (to uint64, err error) {
 		}
 	}
 	to = min(ti.next-ti.next%stride+stride, end)
-	blocks, err := ti.log.Read(ti.next, to)
-	if err != nil {
-		return 0, err
-	}
-	return to, forEachMessage(blocks, ti.addMessage)
+	return to, ti.readMessages(ctx, ti.next, to, ti.addMessage)
+}
+
+// readMessages calls visit for every published message in the blocks at the offsets [from, to).
+func (ti *TopicIndex) readMessages(ctx context.Context, from, to uint64, visit func(MessagePosition, *blockEntry)) error {
+	return readBlocks(ctx, ti.log, from, to, func(blocks []StoredBlock) error { return forEachMessage(blocks, visit) })
 }
 
 // findBeginning sets since to the time of the oldest indexed message. It may need several reads,
 // because some blocks contain no messages.
-func (ti *TopicIndex) findBeginning() error {
+func (ti *TopicIndex) findBeginning(ctx context.Context) error {
 	for from := ti.first; ti.since == 0 && len(ti.topics) > 0 && from < ti.next; from += stride {
-		blocks, err := ti.log.Read(from, min(from+stride, ti.next))
-		if err == nil {
-			err = forEachMessage(blocks, func(at MessagePosition, _ *blockEntry) { ti.since = min(cmp.Or(ti.since, at.Time), at.Time) })
-		}
+		err := ti.readMessages(ctx, from, min(from+stride, ti.next), func(at MessagePosition, _ *blockEntry) {
+			ti.since = min(cmp.Or(ti.since, at.Time), at.Time)
+		})
 		if err != nil {
 			return err
 		}
@@ -237,30 +248,42 @@ func (ti *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
 		names = slices.Values(q.Names)
 	}
 	all, part, hidden := map[string]TopicTreeNode{}, strings.ToLower(q.Contains), Query{Forgotten: q.Forgotten}
-	for name := range names {
+	add := func(name string, last int64, onlyRetained bool) {
 		rest, under := strings.CutPrefix(name, q.Under)
-		list := ti.topics[name]
-		if !under || list == nil || part != "" && !strings.Contains(strings.ToLower(rest), part) {
-			continue
+		if !under || part != "" && !strings.Contains(strings.ToLower(rest), part) {
+			return
 		}
 		path := name[:len(q.Under)+len(firstLevels(rest, q.Depth))]
-		if q.After != nil && compareTopics(path, *q.After) <= 0 || hidden.isDeleted(list.last(math.MaxInt64).time, []byte(name)) {
-			continue
+		if q.After != nil && compareTopics(path, *q.After) <= 0 || hidden.isDeleted(last, []byte(name)) {
+			return
 		}
 		b := all[path]
 		if b.Topic = path; path == name {
-			b.Known = true
+			b.Known, b.OnlyRetained = true, onlyRetained
 		} else {
 			b.Below++
 		}
 		all[path] = b
+	}
+	for name := range names {
+		if list := ti.topics[name]; list != nil {
+			add(name, list.last(math.MaxInt64).time, false)
+		}
+	}
+	// An age limit or a disabled history does not delete the fact that a topic exists.
+	hidden.Forgotten = slices.DeleteFunc(slices.Clone(q.Forgotten), func(m DeletionMark) bool { return m.All || m.FromAgeLimit })
+	for _, name := range q.Retained {
+		list := ti.topics[name]
+		if listed := list != nil && !(&Query{Forgotten: q.Forgotten}).isDeleted(list.last(math.MaxInt64).time, []byte(name)); !listed && !matchesAny(q.Exclude, []byte(name)) {
+			add(name, 0, true)
+		}
 	}
 	list := slices.SortedFunc(maps.Values(all), func(a, b TopicTreeNode) int { return compareTopics(a.Topic, b.Topic) })
 	n := 0
 	for size := 0; n < min(len(list), q.Limit) && size < maxNames; n++ {
 		size += len(list[n].Topic)
 	}
-	return &TopicTreePage{Branches: list[:n], More: len(list) > n, Since: ti.since}
+	return &TopicTreePage{Branches: list[:n], More: len(list) > n, Since: ti.since, Truncated: ti.first > ti.log.From(0)}
 }
 
 // maxNames is the total size of topic names, in bytes, at which a page ends early.
@@ -312,7 +335,7 @@ func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64)
 	lo, hi := max(ti.first, ti.log.From(until)/runLength*runLength), min(ti.next, ti.log.From(until+maxStoreDelay))
 	last, open := map[string]topicOccurrence{}, map[string]bool{}
 	for _, b := range t.Branches {
-		if !b.Known {
+		if !b.Known || b.OnlyRetained {
 			continue
 		}
 		list := *ti.topics[b.Topic]
@@ -321,9 +344,11 @@ func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64)
 			open[b.Topic] = true
 		}
 	}
-	for lo < hi && len(open) > 0 && ctx.Err() == nil {
-		from := hi - min(stride, hi-lo)
-		blocks, err := ti.log.Read(from, hi)
+	if len(open) == 0 {
+		return last, nil
+	}
+	return last, eachRange(ctx, ti.log, lo, hi, true, func(from, to uint64) (bool, error) {
+		blocks, err := ti.log.Read(from, to)
 		if err == nil {
 			err = forEachMessage(blocks, func(at MessagePosition, e *blockEntry) {
 				if seen := (topicOccurrence{at.Time, at.Block}); at.Time < until && open[string(e.topic)] && last[string(e.topic)].before(seen) {
@@ -331,14 +356,11 @@ func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64)
 				}
 			})
 		}
-		if err != nil {
-			return nil, err
-		}
-		if hi = from; len(blocks) > 0 { // earlier blocks have no message newer than blocks[0].Time
+		if len(blocks) > 0 { // earlier blocks have no message newer than blocks[0].Time
 			maps.DeleteFunc(open, func(name string, _ bool) bool { return last[name].time > blocks[0].Time })
 		}
-	}
-	return last, context.Cause(ctx)
+		return len(open) > 0, err
+	})
 }
 
 // smallMessage is the size in bytes of properties and payload up to which a message is included
@@ -359,16 +381,13 @@ func (ti *TopicIndex) load(ctx context.Context, t *TopicTreePage, last map[strin
 	}
 	room := maxPage
 	for _, offset := range slices.Sorted(maps.Keys(wanted)) {
-		blocks, err := ti.log.Read(offset, offset+1)
-		if err == nil {
-			err = forEachMessage(blocks, func(at MessagePosition, e *blockEntry) {
-				if b := wanted[offset][string(e.topic)]; b != nil && at.Time == last[b.Topic].time {
-					room = b.setLast(at, e, room)
-				}
-			})
-		}
-		if err != nil || ctx.Err() != nil {
-			return cmp.Or(err, context.Cause(ctx))
+		err := ti.readMessages(ctx, offset, offset+1, func(at MessagePosition, e *blockEntry) {
+			if b := wanted[offset][string(e.topic)]; b != nil && at.Time == last[b.Topic].time {
+				room = b.setLast(at, e, room)
+			}
+		})
+		if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -380,12 +399,13 @@ func (n *TopicTreeNode) setLast(at MessagePosition, e *blockEntry, room int) int
 	if n.Last != nil { // replace an earlier message from the same millisecond
 		room += len(n.Last.Props) + len(n.Last.Payload)
 	}
-	n.Last = &PastMessage{MessagePosition: at, Client: string(e.client), Topic: n.Topic, QoS: e.flags & 3, Retain: e.flags&flagRetain != 0, Receivers: e.receivers()}
-	size := len(e.props) + len(e.payload)
-	if n.Omitted = 0; size > max(room, smallMessage) {
-		n.Omitted = len(e.payload)
+	m := e.toMessage(at)
+	n.Last, n.Omitted = &m, 0
+	size := len(m.Props) + len(m.Payload)
+	if size > max(room, smallMessage) {
+		n.Omitted, m.Props, m.Payload = len(m.Payload), nil, nil
 		return room
 	}
-	n.Last.Props, n.Last.Payload = bytes.Clone(e.props), bytes.Clone(e.payload)
+	m.Props, m.Payload = bytes.Clone(m.Props), bytes.Clone(m.Payload)
 	return room - size
 }

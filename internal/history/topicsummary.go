@@ -1,8 +1,10 @@
 package history
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 
@@ -13,7 +15,7 @@ import (
 // runLength blocks, so that indexing one day reads a few hundred blocks instead of all of them. A
 // run without a summary is read in full. The payload is:
 //
-//	run number; one bit per stride that has a headRetainedRemoval block; base time
+//	run number; stride flags (see topicSummary); base time
 //	for each topic: name, and its last message's time and block as relative offsets
 const summaryTopic = "$history/summary"
 
@@ -38,23 +40,37 @@ func (r *Recorder) Summarize(ctx context.Context, log BlockLog, run uint64) erro
 	if err != nil || len(first) == 0 || now-first[0].Time < minSummaryRunTime {
 		return err
 	}
-	x, fleeting := NewTopicIndex(log), uint64(0)
-	for i := range uint64(runLength / stride) {
-		blocks, err := log.Read(from+i*stride, from+(i+1)*stride)
-		if err == nil {
-			err = forEachMessage(blocks, x.addMessage)
-		}
-		if err != nil || ctx.Err() != nil || x.bytes > 4*r.o.MaxBatch {
+	x, flags := NewTopicIndex(log), uint64(math.MaxUint32)<<gapFreeShift
+	lastStride := map[uint16]uint64{} // by node, the gap-free bit of the stride with its last block
+	err = readBlocks(ctx, log, from, from+runLength, func(blocks []StoredBlock) error {
+		if err := forEachMessage(blocks, x.addMessage); err != nil {
 			return err
 		}
 		for _, b := range blocks {
-			// Cannot fail: the block was decoded above.
-			if h, _, _ := decodeHead(b.Data); h.flags&headRetainedRemoval != 0 {
-				fleeting |= 1 << i
+			h, _, _ := decodeHead(b.Data) // cannot fail: the block was decoded above
+			bit := uint64(1) << ((b.Offset - from) / stride)
+			if h.flags&headRetainedRemoval != 0 {
+				flags |= bit
 			}
+			if h.flags&headOpens != 0 || len(h.losses) > 0 {
+				flags &^= bit<<gapFreeShift | lastStride[h.node]
+			}
+			lastStride[h.node] = bit << gapFreeShift
 		}
+		if x.bytes > 4*r.o.MaxBatch {
+			return errTooManyTopics
+		}
+		return nil
+	})
+	if errors.Is(err, errTooManyTopics) {
+		return nil
+	} else if err != nil {
+		return err
 	}
-	b := binary.AppendUvarint(binary.AppendUvarint(nil, run), fleeting)
+	for _, bit := range lastStride {
+		flags &^= bit
+	}
+	b := binary.AppendUvarint(binary.AppendUvarint(nil, run), flags)
 	if b = x.appendOccurrences(b, from); 2*len(b) > r.o.MaxBatch {
 		return nil
 	}
@@ -66,6 +82,8 @@ func (r *Recorder) Summarize(ctx context.Context, log BlockLog, run uint64) erro
 	_, err = r.Flush(ctx)
 	return err
 }
+
+var errTooManyTopics = errors.New("history: too many topics for a summary")
 
 // appendOccurrences appends each topic's last occurrence to b, in the summary format. The index
 // must cover exactly one run, which starts at offset from.
@@ -84,9 +102,15 @@ func (ti *TopicIndex) appendOccurrences(b []byte, from uint64) []byte {
 
 // topicSummary is the summary of runLength blocks, as read from the log; see summaryTopic.
 type topicSummary struct {
-	run, removalStrides uint64
-	occurrences         wire.Decoder
+	run uint64
+	// strideFlags has two bits per stride. Bit i is set if stride i has a headRetainedRemoval
+	// block. Bit gapFreeShift+i is set if a search for gaps can skip the stride: it has no losses,
+	// and neither the first nor the last block of a node's run or of the summarized blocks.
+	strideFlags uint64
+	occurrences wire.Decoder
 }
+
+const gapFreeShift = runLength / stride
 
 // summaryReach is the number of blocks that are searched for a summary, starting after the blocks
 // that it describes. The summary is usually in one of the first few.
@@ -94,27 +118,30 @@ const summaryReach = 120
 
 // findSummary returns the summary of the given run of runLength blocks, or nil if no summary was
 // stored for it.
-func findSummary(log BlockLog, run uint64) (found *topicSummary, err error) {
+func findSummary(ctx context.Context, log BlockLog, run uint64) (found *topicSummary, err error) {
 	from := (run + 1) * runLength
 	end := min(from+summaryReach, log.From(math.MaxInt64))
-	for n := uint64(8); from < end && found == nil; from, n = from+n, 2*n {
-		blocks, err := log.Read(from, min(from+n, end))
-		if err != nil {
-			return nil, err
-		}
+	search := func(blocks []StoredBlock) error {
 		for _, b := range blocks {
 			h, messages, err := decodeHead(b.Data)
 			if err == nil && h.keys.mayMatch(summaryTopic) {
 				err = h.each(messages, func(_ int, _ int64, e *blockEntry) {
 					if d := (wire.Decoder{Rest: e.payload}); string(e.topic) == summaryTopic && d.Uvarint() == run {
-						found = &topicSummary{run: run, removalStrides: d.Uvarint()}
+						found = &topicSummary{run: run, strideFlags: d.Uvarint()}
+						d.Rest = bytes.Clone(d.Rest)
 						found.occurrences = d
 					}
 				})
 			}
 			if err != nil {
-				return nil, fmt.Errorf("%w: block %d", err, b.Offset)
+				return fmt.Errorf("%w: block %d", err, b.Offset)
 			}
+		}
+		return nil
+	}
+	for n := uint64(8); from < end && found == nil; from, n = from+n, 2*n {
+		if err := readBlocks(ctx, log, from, min(from+n, end), search); err != nil {
+			return nil, err
 		}
 	}
 	return found, nil

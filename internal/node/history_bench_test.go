@@ -63,7 +63,7 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 	for i := range 86_400 * 100 {
 		id := fmt.Sprint("sensor-", i%1000)
 		m := message.Message{Topic: []byte("plant/" + id + "/temperature"), Payload: fmt.Appendf(nil, `{"value":%.2f,"unit":"C"}`, 15+10*rng.Float64()), Retain: true}
-		if r.Add(i%2, now.Add(10), id, &m, 0); i%100 == 99 {
+		if r.AddFrom(i%2, now.Add(10), id, "", &m, 0); i%100 == 99 {
 			_, _ = r.Flush(b.Context()) // await reports any failure
 			for ; len(due) > 0; due = due[1:] {
 				if err := r.Summarize(b.Context(), historyservice.Blocks(p), due[0]); err != nil {

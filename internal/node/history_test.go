@@ -1,6 +1,8 @@
 package node_test
 
 import (
+	"cmp"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
@@ -109,7 +111,7 @@ func TestHistory(t *testing.T) {
 }
 
 // A query for retained messages at a past time returns the values of that time. It excludes topics
-// published later, and includes topics cleared later and messages older than the history.
+// published later, and includes topics cleared later. The value of an excluded topic is unknown.
 func TestRetainedAt(t *testing.T) {
 	r := adminNode(t, func(c *millrace.Config) { c.History.Enabled, c.History.Exclude = true, []string{"old"} })
 	c, err := client.Dial(t.Context(), client.Options{URL: r.mqtt, CleanStart: true})
@@ -136,7 +138,7 @@ func TestRetainedAt(t *testing.T) {
 	for _, x := range []struct {
 		at   time.Time
 		want string
-	}{{first, "a=1 b=2 gone=3 old=0"}, {second, "a=4 b=2 new=5 old=0"}, {time.Time{}, "a=4 new=5 old=0"}} {
+	}{{first, "a=1 b=2 gone=3 old=excluded"}, {second, "a=4 b=2 new=5 old=excluded"}, {time.Time{}, "a=4 new=5 old=0"}} {
 		query := url.Values{"filter": {"#"}}
 		if !x.at.IsZero() {
 			query.Set("at", x.at.UTC().Format(time.RFC3339Nano))
@@ -145,7 +147,7 @@ func TestRetainedAt(t *testing.T) {
 		var got []string
 		for _, m := range answer["items"].([]any) {
 			m := m.(map[string]any)
-			got = append(got, m["topic"].(string)+"="+m["payload"].(string))
+			got = append(got, fmt.Sprint(m["topic"], "=", cmp.Or(m["payload"], m["unknown"])))
 		}
 		if status != http.StatusOK || strings.Join(got, " ") != x.want {
 			t.Errorf("at %v: %d %v, want %s", x.at, status, got, x.want)

@@ -160,8 +160,9 @@ type Node struct {
 	watchCtx     context.Context // canceled by stopWatchers to stop background goroutines
 	stopWatchers context.CancelFunc
 	history      atomic.Pointer[historyservice.History] // nil if message history is disabled
-	tickets      atomic.Pointer[tickets.Ring]           // nil without shared ticket keys
-	tracer       *telemetry.Tracer                      // nil if OpenTelemetry tracing is disabled
+	eraser       *historyservice.Eraser
+	tickets      atomic.Pointer[tickets.Ring] // nil without shared ticket keys
+	tracer       *telemetry.Tracer            // nil if OpenTelemetry tracing is disabled
 	stop         sync.Once
 	stopErr      error
 
@@ -253,10 +254,12 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 	}
 	n.broker.SetIdentity(n.store.Member.ID().Cluster)
-	n.history.Store(historyservice.Open(historyservice.Options{
+	past := historyservice.Options{
 		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,
-		Log: n.store.WAL, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()),
-	}))
+		Log: n.store.WAL, Broker: n.broker, Routing: n.routing, Loops: len(n.poller.Loops()), Memory: n.memory, Dir: n.store.Dir, Logger: n.log,
+	}
+	n.history.Store(historyservice.Open(past))
+	n.eraser = historyservice.StartEraser(past)
 	n.broker.Start()
 	if err := n.startRouting(ctx); err != nil {
 		return errors.Join(err, n.Stop(ctx))
@@ -289,7 +292,7 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	return &storage.Options{
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt,
-			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
+			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history, cfg.History.Enabled), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
 		},
 		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,
 	}
@@ -410,7 +413,7 @@ func (n *Node) Addr(name string) net.Addr {
 // of some data, Backup fails unless partial is true; a partial backup must be restored together
 // with backups of other nodes. Backup returns ErrBackupRuns if another backup is in progress.
 func (n *Node) Backup(ctx context.Context, w io.Writer, partial bool) error {
-	return n.store.Backup(ctx, w, storage.BackupOptions{Node: n.name, Version: Version, Partial: partial, Access: n.accessFilesForBackup})
+	return n.store.Backup(ctx, w, storage.BackupOptions{Node: n.name, Version: Version, Partial: partial, Access: n.accessFilesForBackup, Redact: n.eraser.RedactBackup})
 }
 
 // Stop shuts the node down. It stops accepting connections, notifies clients, delivers their
@@ -429,6 +432,7 @@ func (n *Node) Stop(ctx context.Context) error {
 		n.store.Owners().Stop()
 		err := n.broker.Stop(ctx)
 		n.history.Load().Stop()
+		n.eraser.Stop()
 		n.store.Replicas.PrepareShutdown()
 		if n.routing != nil {
 			n.routing.Stop()

@@ -110,6 +110,19 @@ func TestSlowSubscriberCatchesUpFromHistory(t *testing.T) {
 	c.Quiet()
 }
 
+// A replay skips expired messages, and sends the remaining lifetime of the others.
+func TestReplayRespectsExpiry(t *testing.T) {
+	n := start(t, t.TempDir(), remembering)
+	sensor, c := join(t, n, "sensor", false), join(t, n, "late", false)
+	for _, seconds := range []uint32{0, 3600} {
+		sensor.Publish(wire.Publish{Topic: "a", Payload: fmt.Sprint(seconds), QoS: 1, Props: []wire.Prop{wire.Num(wire.MessageExpiry, seconds)}})
+	}
+	c.Subscribe("$history/1h/a", 1)
+	if p := c.Deliver("$history/1h/a", "3600"); len(p.Props.All(wire.MessageExpiry)) != 1 {
+		t.Errorf("%v has no expiry", p)
+	}
+}
+
 // Subscribers receive a notice for each gap in the history that affects them.
 func TestSubscriberReceivesGapNotices(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) { c.History.Enabled, c.History.MaxRate = true, 1 })

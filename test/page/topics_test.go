@@ -60,6 +60,15 @@ func TestPastValuesAreEasyToReach(t *testing.T) {
 	p.sees("The selected time is before the start of the history", "boiler/heat no data")
 }
 
+// The topic tree does not present an older message as the value if the history lacks a newer one.
+func TestUnknownValueIsMarked(t *testing.T) {
+	s := start(t, "history.max_bytes=16MiB")
+	s.publishAndWait("lamp", "off")
+	// This message is too large for the history.
+	s.callAPI("POST", "messages", fmt.Sprintf(`{"topic": "lamp", "payload": %q}`, strings.Repeat("x", 100_000)))
+	open(t, s.url, "/topics").sees("lamp unknown (last recorded: off)")
+}
+
 // Numeric fields of several topics can be selected by path, and the plot shows their values at the
 // selected time.
 func TestPlot(t *testing.T) {
@@ -174,5 +183,5 @@ func TestGapsAreShown(t *testing.T) {
 	s.publishAndWait("cam/door", "a picture")
 	s.callAPI("POST", "messages", `{"topic": "cam/door", "payload": "`+strings.Repeat("large", 100)+`"}`)
 	s.publishAndWait("lamp", "on")
-	open(t, s.url, "/topics?topic=cam/door").sees("a picture", "may be missing: messages were not recorded because they exceeded the per-client rate limit")
+	open(t, s.url, "/topics?topic=cam/door").sees("a picture", "may be missing: messages were not recorded because the history was full")
 }

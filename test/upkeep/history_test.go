@@ -68,7 +68,7 @@ func flood(c net.Conn, client int, interval time.Duration, sent *atomic.Int64) {
 // flag.
 func boundedNode(t *testing.T, settings ...string) *process.Node {
 	return process.New(t, "", append(settings, "history.enabled=true", fmt.Sprint("history.max_bytes=", *floodBound<<20),
-		"history.max_rate=0", "admin.address=127.0.0.1:0")...)
+		"history.when_full=delete_oldest", "admin.address=127.0.0.1:0")...)
 }
 
 // floodWithinBound sends 100,000 messages per second until the nodes have stored the given multiple

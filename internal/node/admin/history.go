@@ -22,26 +22,28 @@ type PastMessage struct {
 	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
 	Properties    *Properties `json:"properties,omitempty"`
 
+	Expires string           `json:"expires,omitempty" format:"date-time" doc:"Time at which the message expires. Omitted if it has no Message Expiry Interval."`
+	Unknown history.GapCause `json:"unknown,omitempty" doc:"Set only in a list of retained messages, if the topic's message at the requested time is unknown. The value is the cause; see docs/history.md. The item then has no payload."`
+
 	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"Decoded payload, for Sparkplug B messages."`
 }
 
-// describeHistoryMessage converts a history message to its API form. The timestamp is omitted if at
-// is zero.
-func describeHistoryMessage(m *history.PastMessage, at time.Time) PastMessage {
-	a := PastMessage{Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain, Properties: PropertiesIn(m.Props)}
-	if !at.IsZero() {
-		a.Time = Date(at)
+// describeHistoryMessage converts a history message to its API form.
+func (a *api) describeHistoryMessage(m *history.PastMessage) PastMessage {
+	out := PastMessage{
+		Time: a.optionalDate(m.Time), Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain,
+		Properties: PropertiesIn(m.Props), Expires: a.optionalDate(m.Expires),
 	}
-	a.Payload, a.PayloadBase64 = PayloadOf(m.Payload)
-	return a
+	out.Payload, out.PayloadBase64 = PayloadOf(m.Payload)
+	return out
 }
 
 func (a *api) registerHistoryEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/messages", role: Viewer, summary: "Query the message history by topic filter"}, a.listHistoryMessages)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/gaps", role: Viewer, summary: "List gaps in the message history with their causes. Before the response is sent, all nodes flush their buffered history"}, a.listHistoryGaps)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/events", role: Viewer, summary: "List events that may have affected the delivery of a message: subscriptions, disconnects, reconnects and drops. The list starts ten seconds before the message was published"}, a.listHistoryEvents)
-	registerAction(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, summary: "Remove the existing messages that match a topic filter from history queries"}, a.deleteHistory)
-	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if it was published before the period that the history covers"}, a.retainedAt)
+	registerAction(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, summary: "Delete the existing messages that match a topic filter from the message history"}, a.deleteHistory)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if the history does not have its publication"}, a.retainedAt)
 }
 
 // Gap is a time range in which messages may be missing from the history.
@@ -64,16 +66,22 @@ func (a *api) listHistoryGaps(ctx context.Context, in *struct {
 		return page, historyservice.ErrOff
 	}
 	q := a.historyQuery(in.Filter, in.Since, in.Until)
-	q.Cut = a.Past.Cut(ctx)
+	q.Cut = a.Past.CutForQuery(ctx)
 	found, err := a.Past.Find(ctx, q)
 	if err != nil {
 		return page, err
 	}
-	page.Items = make([]Gap, len(found.Gaps))
-	for i, g := range found.Gaps {
-		page.Items[i] = Gap{Since: Date(a.Clock.Date(g.Since)), Until: Date(a.Clock.Date(g.Until)), Cause: g.Why, Detail: g.Why.Explain()}
-	}
+	page.Items = a.describeGaps(found.Gaps)
 	return page, nil
+}
+
+// describeGaps converts gaps to their API form.
+func (nc *NodeComponents) describeGaps(gaps []history.Gap) []Gap {
+	list := make([]Gap, len(gaps))
+	for i, g := range gaps {
+		list[i] = Gap{Since: nc.date(g.Since), Until: nc.date(g.Until), Cause: g.Why, Detail: g.Why.Explain()}
+	}
+	return list
 }
 
 func (a *api) deleteHistory(ctx context.Context, in *FilterParams) error {
@@ -85,17 +93,6 @@ func (a *api) deleteHistory(ctx context.Context, in *FilterParams) error {
 		return historyservice.ErrOff
 	}
 	return a.Past.Forget(ctx, in.Filter)
-}
-
-func (a *api) retainedAt(ctx context.Context, in *struct {
-	FilterParams
-	At time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
-}) (page Page[PastMessage], err error) {
-	if err := in.check(); err != nil {
-		return page, err
-	}
-	page.Items, err = a.retainedMessagesAt(ctx, in.Filter, in.At)
-	return page, err
 }
 
 func (a *api) listHistoryMessages(ctx context.Context, in *struct {
@@ -127,7 +124,7 @@ func (a *api) listHistoryMessages(ctx context.Context, in *struct {
 	page.Items, page.Next = make([]PastMessage, len(found.List)), nextHistoryCursor(found)
 	for i := range found.List {
 		m := &found.List[i]
-		page.Items[i] = describeHistoryMessage(m, a.Clock.Date(m.Time))
+		page.Items[i] = a.describeHistoryMessage(m)
 		if m.Receivers >= 0 {
 			page.Items[i].Receivers = &m.Receivers
 		}

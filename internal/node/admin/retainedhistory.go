@@ -1,8 +1,8 @@
 package admin
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -13,110 +13,79 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 )
 
-// retainedAtTime collects the retained messages at a point in time, by topic. A nil entry means
-// that the topic had no retained message then, or that the message is no longer in the history.
-type retainedAtTime struct {
-	topics map[string]*PastMessage
-	bytes  int
+// RetainedAt lists the retained messages at a point in time.
+type RetainedAt struct {
+	Page[PastMessage]
+	Gaps []Gap `json:"gaps,omitempty" doc:"Gaps in the history since the requested time. A retained message that was cleared during a gap is missing from the list."`
 }
 
-// maxRetainedAtBytes limits the total size of the topics and payloads in a retainedAtTime.
-const maxRetainedAtBytes = 16 << 20
-
-var errRetainedAtTooLarge = Invalid("parameter filter: matches more than %d MiB of retained messages; use a narrower filter", maxRetainedAtBytes>>20)
-
-// add records m as the retained message of its topic, unless the topic already has an entry.
-func (t *retainedAtTime) add(m *history.PastMessage, at time.Time) error {
-	if _, known := t.topics[m.Topic]; known {
-		return nil
+func (a *api) retainedAt(ctx context.Context, in *struct {
+	FilterParams
+	At time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
+}) (out RetainedAt, err error) {
+	if err := in.check(); err != nil {
+		return out, err
 	}
-	t.topics[m.Topic] = nil
-	if len(m.Payload) > 0 { // an empty payload clears the retained message
-		one := describeHistoryMessage(m, at)
-		t.topics[m.Topic] = &one
+	values, gaps, err := a.findRetained(ctx, in.Filter, in.At)
+	if errors.Is(err, history.ErrTooManyRetained) {
+		return out, Invalid("parameter filter: matches more than %d MiB of retained messages; use a narrower filter", history.MaxRetainedAtBytes>>20)
 	}
-	if t.bytes += len(m.Topic) + len(m.Payload); t.bytes > maxRetainedAtBytes {
-		return errRetainedAtTooLarge
-	}
-	return nil
-}
-
-// retainedMessagesAt returns the retained messages at a point in time, sorted by topic. For each
-// topic, that is the last retained message published up to then. If the history has no retained
-// publish for a topic, the current retained message is used. A zero time means now.
-func (nc *NodeComponents) retainedMessagesAt(ctx context.Context, filter string, at time.Time) ([]PastMessage, error) {
-	t := retainedAtTime{topics: map[string]*PastMessage{}}
-	if !at.IsZero() {
-		if err := nc.addFromHistory(ctx, &t, filter, at); err != nil {
-			return nil, err
+	out.Items, out.Gaps = make([]PastMessage, len(values)), a.describeGaps(gaps)
+	for i, v := range values {
+		if out.Items[i] = (PastMessage{Topic: v.Topic, Unknown: v.Unknown}); v.Message != nil {
+			out.Items[i] = a.describeHistoryMessage(v.Message)
 		}
 	}
-	err := nc.eachRetained(filter, func(m *message.Message) error {
-		return t.add(&history.PastMessage{Topic: string(m.Topic), Props: m.Props, Payload: bytes.Clone(m.Payload), QoS: m.QoS, Retain: true}, time.Time{})
-	})
-	if err != nil {
-		return nil, err
-	}
-	list := []PastMessage{}
-	for _, name := range slices.Sorted(maps.Keys(t.topics)) {
-		if m := t.topics[name]; m != nil {
-			list = append(list, *m)
-		}
-	}
-	return list, nil
+	return out, err
 }
 
-// eachRetained calls visit for each current retained message that matches filter.
-func (nc *NodeComponents) eachRetained(filter string, visit func(*message.Message) error) error {
+// findRetained returns the retained messages at a point in time, sorted by topic. A zero time means
+// now.
+func (nc *NodeComponents) findRetained(ctx context.Context, filter string, at time.Time) (values []history.TopicValue, gaps []history.Gap, err error) {
+	current := func() (map[string]*history.PastMessage, error) {
+		all, size := map[string]*history.PastMessage{}, 0
+		return all, nc.eachRetained(filter, func(m *history.PastMessage) error {
+			all[m.Topic] = m
+			if size += len(m.Topic) + len(m.Payload); size > history.MaxRetainedAtBytes {
+				return history.ErrTooManyRetained
+			}
+			return nil
+		})
+	}
+	if at.IsZero() {
+		all, err := current()
+		for _, name := range slices.Sorted(maps.Keys(all)) {
+			values = append(values, history.TopicValue{Topic: name, Message: all[name]})
+		}
+		return values, nil, err
+	}
+	if nc.Past == nil {
+		return nil, nil, historyservice.ErrOff
+	}
+	return nc.Past.RetainedAt(ctx, filter, nc.pastTime(at), current)
+}
+
+// pastTime converts a date to node time, limited to the range from the earliest time until now.
+func (nc *NodeComponents) pastTime(at time.Time) int64 {
+	return max(0, min(nc.Clock.FromDate(at), nc.Clock.Now()))
+}
+
+// eachRetained calls visit for each current retained message that matches filter. The messages have
+// no time, and may be kept.
+func (nc *NodeComponents) eachRetained(filter string, visit func(*history.PastMessage) error) error {
 	found, now := make([]retained.WalkResult, 256), nc.Clock.Now()
 	for c, done := nc.Broker.RetainedStore().Walk(filter), false; !done; {
 		var some int
 		some, done = c.Find(maxScannedPerRequest, found)
 		for i := range some {
-			var m message.Message
+			var m message.Message // its slices alias an immutable record
 			if !found[i].Lend(now, &m) {
 				continue
 			}
-			if err := visit(&m); err != nil {
+			if err := visit(&history.PastMessage{Topic: string(m.Topic), Props: m.Props, Payload: m.Payload, Expires: m.Expires, QoS: m.QoS, Retain: true}); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
-}
-
-// addFromHistory adds to t the last retained message of each topic up to the given time. Topics
-// that were first published later get a nil entry, so that their current message is not used.
-//
-// It first collects the candidate topics, so that the search can stop once all of them are found. A
-// topic is a candidate if it has a retained message now, or if its message was cleared or may have
-// expired. Finding the latter is cheap, because few history blocks contain such messages.
-func (nc *NodeComponents) addFromHistory(ctx context.Context, t *retainedAtTime, filter string, at time.Time) error {
-	if nc.Past == nil {
-		return historyservice.ErrOff
-	}
-	open := map[string]bool{}
-	note := func(name string) error {
-		if open[name] = true; len(open) > maxRetainedAtBytes/16 {
-			return errRetainedAtTooLarge
-		}
-		return nil
-	}
-	if err := nc.eachRetained(filter, func(m *message.Message) error { return note(string(m.Topic)) }); err != nil {
-		return err
-	}
-	moment, now := nc.Clock.FromDate(at)+1, nc.Clock.Now()+1
-	gone := history.Query{Filter: filter, Until: now, Retained: true, Fleeting: true, Limit: 1000}
-	if err := nc.Past.Each(ctx, &gone, nil, func(m *history.PastMessage) error { return note(m.Topic) }); err != nil {
-		return err
-	}
-	before := history.Query{Filter: filter, Until: moment, Retained: true, Newest: true, Limit: 1000}
-	if err := nc.Past.Each(ctx, &before, open, func(m *history.PastMessage) error { return t.add(m, nc.Clock.Date(m.Time)) }); err != nil {
-		return err
-	}
-	since := history.Query{Filter: filter, Since: moment, Until: now, Retained: true, Limit: 1000}
-	return nc.Past.Each(ctx, &since, open, func(m *history.PastMessage) error {
-		m.Payload = nil
-		return t.add(m, at)
-	})
 }

@@ -1,14 +1,19 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // TopicTree is a page of the topics in the message history.
@@ -16,15 +21,19 @@ type TopicTree struct {
 	Page[PastTopic]
 	Since string `json:"since,omitempty" format:"date-time" doc:"Timestamp of the oldest message in the history. Omitted if the history is empty."`
 	Now   string `json:"now" format:"date-time" doc:"Current time on the node's clock."`
+	Gaps  []Gap  `json:"gaps,omitempty" doc:"Gaps in the history up to the requested time. Topics whose only messages fall into a gap are missing from the list. Set only if the parameter 'at' is."`
 }
 
 // PastTopic is a node of the history's topic tree: a topic, a prefix of other topics, or both.
 type PastTopic struct {
-	Topic   string       `json:"topic"`
-	Known   bool         `json:"known" doc:"Whether the history has any message with exactly this topic, at any time."`
-	Below   int          `json:"below,omitempty" doc:"Number of subtopics that are not listed because they are deeper than the requested depth."`
-	Message *PastMessage `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if there was none yet."`
-	Omitted int          `json:"omitted,omitempty" doc:"Size of the omitted payload, in bytes. Payloads are omitted once a page holds 1 MiB of them."`
+	Topic        string           `json:"topic"`
+	Known        bool             `json:"known" doc:"Whether this is a topic, and not only a prefix of other topics."`
+	Below        int              `json:"below,omitempty" doc:"Number of subtopics that are not listed because they are deeper than the requested depth."`
+	Message      *PastMessage     `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if there was none yet, if it had expired, or if it is unknown. A retained message that is older than the history has no timestamp."`
+	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Set if the last message at the requested time is unknown. The value is the cause; see docs/history.md."`
+	Expired      bool             `json:"expired,omitempty" doc:"Whether the last message had expired at the requested time."`
+	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message that the history has before the requested time. Set only with 'unknown' or 'expired'; it is not the topic's value at that time."`
+	Omitted      int              `json:"omitted,omitempty" doc:"Size of the omitted payload, in bytes. Payloads are omitted once a page holds 1 MiB of them."`
 }
 
 func (a *api) registerTopicEndpoints() {
@@ -46,7 +55,7 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	now := clock.Now()
 	q := &history.TopicTreeQuery{Under: in.Under, Contains: in.Contains, Depth: in.Depth, Until: now + 1, Limit: in.Limit}
 	if !in.At.IsZero() {
-		q.Until = min(now, clock.FromDate(in.At)) + 1
+		q.Until = a.pastTime(in.At) + 1
 	}
 	if in.After != "" {
 		// Cursors begin with "/" to distinguish an empty topic level from no cursor.
@@ -56,6 +65,12 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 		}
 		q.After = &name
 	}
+	var retained map[string]*history.PastMessage
+	var cut *history.LiveCutover
+	if !in.At.IsZero() && a.Past != nil {
+		retained = a.addRetainedTopics(q)
+		cut = a.Past.CutForQuery(ctx)
+	}
 	tree, err := a.findTree(ctx, q)
 	if err != nil {
 		return out, err
@@ -64,26 +79,70 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 		text := fmt.Sprintf("indexing the topics in the message history, %.0f %% done", 100*(1-tree.Unread))
 		return out, &Failure{Message: text, Code: "indexing", status: http.StatusServiceUnavailable}
 	}
-	out = TopicTree{Since: a.optionalDate(tree.Since), Now: Date(clock.Date(now))}
-	if out.Items = a.describeHistoryTopics(ctx, tree.Branches); tree.More {
+	values, gaps, err := history.LastValues(ctx, a.Past, q, tree, retained, cut)
+	if err != nil {
+		return out, err
+	}
+	out = TopicTree{Since: a.optionalDate(tree.Since), Now: Date(clock.Date(now)), Gaps: a.describeGaps(gaps)}
+	if out.Items = a.describeHistoryTopics(ctx, tree.Branches, values); tree.More {
 		out.Next = "/" + out.Items[len(out.Items)-1].Topic
 	}
 	return out, nil
 }
 
-func (a *api) describeHistoryTopics(ctx context.Context, branches []history.TopicTreeNode) []PastTopic {
-	list := make([]PastTopic, len(branches))
+// maxRetainedNames limits the total size, in bytes, of the retained topics that are added to a
+// topic tree. maxRetainedPayloads limits their payloads in one page.
+const maxRetainedNames, maxRetainedPayloads = 512 << 10, 1 << 20
+
+// addRetainedTopics adds the topics with a retained message to q, so that the tree includes topics
+// whose last message is older than the history. It returns their messages. If there are too many,
+// it adds none, and the gap at the start of the history indicates that topics may be missing.
+func (nc *NodeComponents) addRetainedTopics(q *history.TopicTreeQuery) map[string]*history.PastMessage {
+	all, size, filter := map[string]*history.PastMessage{}, 0, q.Under+"#"
+	if topic.ValidateFilter([]byte(filter), 0) != nil || message.Reserved([]byte(filter)) {
+		return nil
+	}
+	err := nc.eachRetained(filter, func(m *history.PastMessage) error {
+		all[m.Topic] = m
+		if size += len(m.Topic); size > maxRetainedNames {
+			return history.ErrTooManyRetained
+		}
+		return nil
+	})
+	if err != nil {
+		return nil
+	}
+	q.Retained = slices.Collect(maps.Keys(all))
+	return all
+}
+
+func (a *api) describeHistoryTopics(ctx context.Context, branches []history.TopicTreeNode, values []history.TopicValue) []PastTopic {
+	list, room := make([]PastTopic, len(branches)), maxRetainedPayloads
 	var messages []*PastMessage
 	for i, b := range branches {
-		list[i] = PastTopic{Topic: b.Topic, Known: b.Known, Below: b.Below, Omitted: b.Omitted}
-		if b.Last == nil {
+		v := values[i]
+		list[i] = PastTopic{Topic: b.Topic, Known: b.Known, Below: b.Below, Omitted: b.Omitted, Unknown: v.Unknown, Expired: v.Expired}
+		last := cmp.Or(v.Message, b.Last)
+		if last == nil {
 			continue
 		}
-		m := describeHistoryMessage(b.Last, a.Queues.Clock().Date(b.Last.Time))
-		if list[i].Message = &m; b.Omitted > 0 {
+		if b.OnlyRetained && len(last.Payload) > room {
+			list[i].Omitted, last = len(last.Payload), &history.PastMessage{Topic: last.Topic, QoS: last.QoS, Retain: true}
+		} else if b.OnlyRetained {
+			room -= len(last.Payload)
+		}
+		m := a.describeHistoryMessage(last)
+		if list[i].Omitted > 0 {
 			m.Payload = nil
 		}
-		messages = append(messages, &m)
+		if v.Message != nil {
+			list[i].Message = &m
+		} else {
+			list[i].LastRecorded = &m
+		}
+		if m.Time != "" { // Sparkplug aliases are resolved by time
+			messages = append(messages, &m)
+		}
 	}
 	a.decodeSparkplug(ctx, messages)
 	return list

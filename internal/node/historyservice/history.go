@@ -5,25 +5,24 @@ package historyservice
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"maps"
+	"log/slog"
 	"math"
-	"slices"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
@@ -43,6 +42,11 @@ type History struct {
 	routing   *routing.PeerNodes // nil on a standalone node
 	config    *config.PublishHistory
 	log       *wal.Log
+	scheduler *history.Scheduler
+	began     int64 // node time at which recording started
+	usage     usageEstimate
+	// retainedQueries is a semaphore for RetainedAt, whose results can be large.
+	retainedQueries chan struct{}
 
 	stop    context.CancelFunc // stops the background goroutines
 	running sync.WaitGroup
@@ -58,6 +62,9 @@ type Options struct {
 	Broker   *broker.Broker
 	Routing  *routing.PeerNodes // nil on a standalone node
 	Loops    int                // number of broker event loops
+	Memory   int64              // the node's memory limit in bytes, or 0 if it has none
+	Dir      *datadir.Dir
+	Logger   *slog.Logger
 }
 
 // Open starts recording the broker's messages. It must be called before the broker starts. It
@@ -71,6 +78,15 @@ func Open(o Options) *History {
 	p := &History{
 		partition: log, queues: o.Queues, replicas: o.Replicas, member: o.Member, broker: o.Broker, routing: o.Routing, config: h, log: o.Log,
 		archive: history.NewArchive(Blocks(log)), topics: history.NewTopicIndex(Blocks(log)),
+		scheduler: history.NewScheduler(max(1, runtime.GOMAXPROCS(0)/2)), began: o.Queues.Clock().Now(), retainedQueries: make(chan struct{}, 1),
+	}
+	if o.Memory > 0 {
+		p.archive.LimitMemory(int(min(o.Memory/8, math.MaxInt32)))
+		p.topics.LimitMemory(int(min(o.Memory/8, math.MaxInt32)))
+	}
+	var usage func() history.Usage
+	if h.WhenFull == config.OmitHeaviest {
+		usage = p.measureUsage
 	}
 	var budgets []*history.TopicByteBudget
 	for _, t := range h.Topics {
@@ -83,9 +99,11 @@ func Open(o Options) *History {
 	completed := make(chan uint64, 1)
 	p.Recorder = history.NewRecorder(history.Options{
 		Node: node, Now: o.Queues.Clock().Now, Loops: o.Loops, Exclude: h.Exclude, MaxRate: int(h.MaxRate), Budgets: budgets, MaxBatch: o.Log.QuotaMaxEntry(),
+		Usage: usage, MaxAge: h.MaxAge, HasRetained: o.Broker.RetainedStore().Len() > 0,
 		Store: func(ctx context.Context, seq uint64, blocks [][]byte) (uint64, error) {
 			p.trim(ctx) // trim first, so that the node stores no faster than it frees space
 			end, err := log.Append(ctx, partition.DedupOrigin{Lane: uint32(node), Seq: seq, Floor: seq}, blocks)
+			p.usage.add(end, blocks)
 			if run, ok := history.CompletedRun(end, len(blocks)); ok && len(completed) == 0 {
 				completed <- run
 			}
@@ -132,7 +150,7 @@ func (h *History) summarize(ctx context.Context, completed <-chan uint64) {
 		select {
 		case run := <-completed:
 			// Ignore the error: a missing summary only slows down queries.
-			_ = h.Summarize(ctx, Blocks(h.partition), run)
+			_ = h.Summarize(h.scheduler.WithQuery(ctx), Blocks(h.partition), run)
 		case <-ctx.Done():
 			return
 		}
@@ -153,9 +171,11 @@ func (h *History) trim(ctx context.Context) {
 var ErrOff = errors.New("message history is not available on this node: set history.enabled to true, or check the node's log for the cause")
 
 // Answers returns the RPC methods that serve history requests from peers. Each call uses the
-// History that p holds at that time, and fails with ErrOff if it is nil.
-func Answers(p *atomic.Pointer[History]) []mesh.RPCMethod {
+// History that p holds at that time, and fails with ErrOff if it is nil. enabled is the value of
+// history.enabled.
+func Answers(p *atomic.Pointer[History], enabled bool) []mesh.RPCMethod {
 	return []mesh.RPCMethod{
+		mesh.NewRPCMethod("HistoryEnabled", func(context.Context, *struct{}) (*bool, error) { return &enabled, nil }),
 		mesh.NewLateBoundRPCMethod(p, ErrOff, "History", (*History).runLocalQuery),
 		mesh.NewLateBoundRPCMethod(p, ErrOff, "Tree", (*History).runLocalTreeQuery),
 		mesh.NewLateBoundRPCMethod(p, ErrOff, "HistoryCut", (*History).localCutover),
@@ -193,10 +213,11 @@ func (h *History) runLocalQuery(ctx context.Context, q *history.Query) (*history
 		return nil, err
 	}
 	q.Exclude = h.config.Exclude
-	if q.After == (history.MessagePosition{}) && q.Cut == nil {
+	if q.After == (history.MessagePosition{}) && q.Cut == nil && len(q.Spans) == 0 {
 		h.refresh(ctx)
 	}
-	return h.archive.Find(ctx, q)
+	q.CompleteSince = h.completeSince()
+	return h.archive.Find(h.scheduler.WithQuery(ctx), q)
 }
 
 // refresh flushes the messages recently published on this node to the history log, waiting at most
@@ -205,57 +226,6 @@ func (h *History) refresh(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	_, _ = h.Flush(ctx) // on failure, query the messages that are already stored
-}
-
-// decodeDeletionMarks returns the deletion marks in d, omitting marks that cover only messages
-// older than the queue's maximum age.
-func (h *History) decodeDeletionMarks(d catalog.ConfigDocument) (list []history.DeletionMark, err error) {
-	if d.Version > 0 {
-		err = json.Unmarshal([]byte(d.Text), &list)
-	}
-	oldest := h.queues.Clock().Now() - h.partition.Queue().Settings().MaxAge.Milliseconds()
-	return slices.DeleteFunc(list, func(f history.DeletionMark) bool { return f.Until < oldest }), err
-}
-
-// deletionMarks returns the marks that hide messages from queries: those added by Forget, and those
-// derived from the age limits in history.topics.
-func (h *History) deletionMarks() ([]history.DeletionMark, error) {
-	list, err := h.decodeDeletionMarks(h.replicas.Document(catalog.HistoryDeletions))
-	now := h.queues.Clock().Now()
-	for _, t := range h.config.Topics {
-		for _, f := range t.Filters {
-			if t.MaxAge > 0 {
-				list = append(list, history.DeletionMark{Filter: f, Until: now - t.MaxAge.Milliseconds(), FromAgeLimit: true})
-			}
-		}
-	}
-	return list, err
-}
-
-// maxDeletionMarks limits the number of deletion marks, because every query result is compared with
-// each mark.
-const maxDeletionMarks = 1000
-
-// ErrTooMany is returned by Forget when the limit on deletion marks has been reached.
-var ErrTooMany = fmt.Errorf("the limit of %d history deletion filters has been reached; use fewer, broader filters", maxDeletionMarks)
-
-// Forget hides from history queries all messages published so far to topics that match filter. It
-// returns ErrTooMany if there are too many such filters already.
-func (h *History) Forget(ctx context.Context, filter string) error {
-	_, err := h.replicas.UpdateDocument(ctx, catalog.HistoryDeletions, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
-		list, err := h.decodeDeletionMarks(now)
-		if err != nil {
-			return now, err
-		}
-		list = slices.DeleteFunc(list, func(f history.DeletionMark) bool { return f.Filter == filter })
-		if len(list) == maxDeletionMarks {
-			return now, ErrTooMany
-		}
-		text, err := json.Marshal(append(list, history.DeletionMark{Filter: filter, Until: h.queues.Clock().Now() + 1}))
-		now.Text = string(text)
-		return now, err
-	})
-	return err
 }
 
 // Find implements history.Source.
@@ -271,6 +241,14 @@ func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q,
 		p.refresh(ctx)
 		for _, n := range p.member.Nodes() {
 			if n.Number == leader {
+				ctx, cancel := context.WithCancel(ctx)
+				defer cancel()
+				go func() { // exits when the call returns
+					// A search can be slow, so only a failover shows that the leader is stuck.
+					for clock.Sleep(ctx, time.Second) && p.partition.Leader() == leader {
+					}
+					cancel()
+				}()
 				return membership.Call[A](ctx, p.member, &n, method, q, nil)
 			}
 		}
@@ -278,33 +256,21 @@ func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q,
 	return own(ctx, q)
 }
 
-// maxQueryTopics is the maximum number of topic names that one query lists.
-const maxQueryTopics = 2000
-
-// Each calls visit for each message that matches q, fetching results page by page. open is an
-// optional set of topics that the caller is still looking for. Each deletes the topic of every
-// visited message from that set, and stops fetching pages once the set is empty.
-func (h *History) Each(ctx context.Context, q *history.Query, open map[string]bool, visit func(*history.PastMessage) error) error {
-	for open == nil || len(open) > 0 {
-		if len(open) <= maxQueryTopics {
-			q.Names = slices.Collect(maps.Keys(open))
-		}
-		page, err := h.Find(ctx, q)
-		if err != nil {
-			return err
-		}
-		for i := range page.List {
-			delete(open, page.List[i].Topic)
-			if err := visit(&page.List[i]); err != nil {
-				return err
-			}
-		}
-		if !page.More {
-			break
-		}
-		q.After = page.List[len(page.List)-1].MessagePosition
+// RetainedAt returns the retained messages that matched filter at the time at; see
+// history.RetainedAt. current must return the retained messages that match it now. Calls run one at
+// a time.
+func (h *History) RetainedAt(ctx context.Context, filter string, at int64, current func() (map[string]*history.PastMessage, error)) ([]history.TopicValue, []history.Gap, error) {
+	select {
+	case h.retainedQueries <- struct{}{}:
+		defer func() { <-h.retainedQueries }()
+	case <-ctx.Done():
+		return nil, nil, context.Cause(ctx)
 	}
-	return nil
+	retained, err := current()
+	if err != nil {
+		return nil, nil, err
+	}
+	return history.RetainedAt(ctx, h, filter, at, retained, h.CutForQuery(ctx))
 }
 
 // Tree returns a page of the topic tree as it was at a given time. The query runs on the leader of
@@ -319,5 +285,6 @@ func (h *History) runLocalTreeQuery(ctx context.Context, q *history.TopicTreeQue
 		return nil, err
 	}
 	h.refresh(ctx)
-	return h.topics.Tree(ctx, q)
+	q.Exclude = h.config.Exclude
+	return h.topics.Tree(h.scheduler.WithQuery(ctx), q)
 }

@@ -51,6 +51,11 @@ func (h *History) Cut(ctx context.Context) *history.LiveCutover {
 	return h.collectCut(ctx, cutTimeout, &cutRequest{})
 }
 
+// CutForQuery is like Cut, but gives up sooner on an unresponsive node, because a user is waiting.
+func (h *History) CutForQuery(ctx context.Context) *history.LiveCutover {
+	return h.collectCut(ctx, cutTimesTimeout, &cutRequest{})
+}
+
 // CutTimes implements broker.HistorySource.
 func (h *History) CutTimes(ctx context.Context) *history.LiveCutover {
 	return h.collectCut(ctx, cutTimesTimeout, &cutRequest{TimeOnly: true})

@@ -84,7 +84,7 @@ type Sample struct {
 	GroupMembers        map[[2]string]uint64 `metric:"queue_group_members" label:"queue,group" help:"Connected consumers in a consumer group."`
 	GroupDeadLetters    map[[2]string]uint64 `metric:"queue_group_dead_letters_total" label:"queue,group" help:"Messages that a consumer group has dead-lettered since it was created or its position was last moved."`
 
-	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published on this node that were stored in the message history or dropped from it. A message is dropped if the disk cannot keep up, if history.max_rate or history.topics excludes it, or if it is too large."`
+	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published on this node that were stored in the message history or dropped from it. A message is dropped if the disk cannot keep up, if history.when_full, history.max_rate or history.topics omits it, or if it is too large."`
 
 	QueueStored    uint64 `metric:"queue_stored_total" help:"Messages stored in durable queues, including duplicates detected by dedup-id."`
 	QueueDelivered uint64 `metric:"queue_delivered_total" help:"Messages delivered from durable queues to consumers, including redeliveries."`

@@ -42,6 +42,8 @@ type BackupOptions struct {
 	Partial bool
 	// Access returns the users and ACL rules files to include.
 	Access func() ([]BackupTextFile, error)
+	// Redact, if not nil, is called with the image of the log to remove deleted data from it.
+	Redact func(*wal.BackupImage) error
 }
 
 // Backup writes a crash-consistent archive of the node's data to w, in the format that Restore
@@ -65,6 +67,9 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 		return err
 	}
 	files, err := o.Access()
+	if err == nil && o.Redact != nil {
+		err = o.Redact(i.log)
+	}
 	if err != nil {
 		return errors.Join(err, i.release())
 	}

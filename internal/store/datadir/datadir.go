@@ -41,6 +41,7 @@ const (
 
 	FormatFile = "FORMAT"
 	ClockFile  = "CLOCK"
+	ErasedFile = "ERASED"
 	LockFile   = "LOCK"
 
 	// Users and Rules are files that operators may edit. FileNames returns their possible names.

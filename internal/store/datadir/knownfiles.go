@@ -25,6 +25,7 @@ var Contents = []KnownFile{
 	{RoutesFile, "current and removed topic filters of connectors, as JSON", false},
 	{AccessFile, "copy of the password file and ACL rules as last synchronized with the cluster", false},
 	{TicketsFile, "secrets for [TLS session tickets](tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
+	{ErasedFile, "checksum of the [history deletions](history.md#delete-messages-from-the-history) that this node has erased from its disk", false},
 	{LogEnd, "end position of the log when the node last started or stopped", false},
 	{rebuildFile, "cause and progress of the last [rebuild from peers](data-corruption.md#rebuild-of-a-node), as JSON", false},
 	{"*" + quarantineInfix + "N/", "quarantined log and session store from before a rebuild; N is the former node number", false},

@@ -3,7 +3,7 @@ import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { callApi, type Page, withQuery } from './client'
 import { useHasRole } from './me'
 import { Payload, UserProperties } from './messages'
-import { iso, maxMessages, messagesOf, type PastMessage, timeOf, useLatest } from './past'
+import { type Gap, iso, maxMessages, messagesOf, type PastMessage, timeOf, useLatest } from './past'
 import { copyRows, maxNumbers, nameOf, numbersOf, pathsOf, summary, textOf, valueOf } from './payload'
 import type { Series } from './plot'
 import { href } from './route'
@@ -41,7 +41,7 @@ export function TopicHead({ topic, close }: { topic: string; close: string }) {
 /** Warns about gaps in a topic's history after the given time. Polls rarely, because each request makes all nodes flush their history. */
 export function Gaps({ topic, from, end }: { topic: string; from: number; end?: number }) {
   const { data } = useLatest(JSON.stringify([topic, Math.floor(from / 60_000), end]), 30, async () => (
-    from < (end ?? Infinity) ? { topic, ...(await callApi<Page<{ since: string; until: string; cause: string; detail: string }>>('GET', withQuery('history/gaps', { filter: topic, since: iso(from), until: iso(end) }))) } : undefined
+    from < (end ?? Infinity) ? { topic, ...(await callApi<Page<Gap>>('GET', withQuery('history/gaps', { filter: topic, since: iso(from), until: iso(end) }))) } : undefined
   ))
   // The time bar already shows where the history starts.
   const gaps = data?.topic === topic ? data.items.filter((g) => g.cause !== 'too_old') : []

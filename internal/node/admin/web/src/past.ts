@@ -30,11 +30,22 @@ export interface Branch {
   below?: number
   message?: PastMessage
   omitted?: number
+  unknown?: string
+  expired?: boolean
+  last_recorded?: PastMessage
+}
+
+export interface Gap {
+  since: string
+  until: string
+  cause: string
+  detail: string
 }
 
 export interface Tree extends Page<Branch> {
   since?: string
   now: string
+  gaps?: Gap[]
 }
 
 /** Converts Unix milliseconds, which the dashboard uses internally, to the ISO 8601 form used in URLs. */

@@ -97,6 +97,10 @@ function rowsOf(list: Branch[], under: string): Row[] {
 function LastValue({ branch }: { branch?: Branch }) {
   if (!branch) return null
   if (!branch.known) return <span class="quiet">{count(branch.below!)} {branch.below === 1 ? 'topic' : 'topics'}</span>
+  if (branch.unknown || branch.expired) {
+    const last = branch.last_recorded && summary(branch.last_recorded)
+    return <span class="said warn" title={branch.unknown && `The history may lack a message on this topic (${branch.unknown}).`}>{branch.unknown ? 'unknown' : 'expired'}{last && <span class="quiet"> (last recorded: {last})</span>}</span>
+  }
   if (!branch.message) return <span class="quiet">no data</span>
   const text = summary(branch.message)
   return text ? <code class="said" title={text}>{text}</code> : <span class="quiet">{branch.omitted ? bytes(branch.omitted) : 'empty'}</span>
@@ -118,7 +122,7 @@ export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Pr
   const other = new Map(seen.other?.map((b) => [b.topic, b]))
   const sides = [{ at, of: (b?: Branch) => b }]
   if (compared) sides.splice(seen.versus! <= at ? 0 : 1, 0, { at: seen.versus!, of: (b) => b && other.get(b.topic) }) // earlier time first
-  const change = (b?: Branch) => difference(sides[0].of(b)?.message, sides[1].of(b)?.message)
+  const change = (b?: Branch) => sides.some((s) => s.of(b)?.unknown) ? 'unknown' : sides[1].of(b)?.expired && sides[0].of(b)?.message ? 'expired' : difference(sides[0].of(b)?.message, sides[1].of(b)?.message)
   const branches = compared && differing ? seen.items.filter((b) => b.below || change(b)) : seen.items
   const down = (under: string) => link({ under, after: undefined })
   const name = (r: Row) => (
@@ -136,12 +140,12 @@ export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Pr
     ...sides.map((s, i) => ({ head: seen.at === undefined && s.at === at && (i || !compared) ? 'Latest value' : `At ${moment(s.at)}`, cell: (r: Row) => <LastValue branch={s.of(r.branch)} /> })),
     compared
       ? { head: 'Change', wide: true, cell: (r) => <span class="said warn" title={change(r.branch)}>{change(r.branch)}</span> }
-      : { head: seen.at === undefined ? 'Age' : 'Age at that time', num: true, wide: true, cell: ({ branch: b }) => b?.message && <time class="quiet" dateTime={b.message.time} title={moment(Date.parse(b.message.time))}>{duration((at - Date.parse(b.message.time)) / 1000)}</time> },
+      : { head: seen.at === undefined ? 'Age' : 'Age at that time', num: true, wide: true, cell: ({ branch: b }) => b?.message?.time && <time class="quiet" dateTime={b.message.time} title={moment(Date.parse(b.message.time))}>{duration((at - Date.parse(b.message.time)) / 1000)}</time> },
     { head: 'Plot', num: true, cell: box },
   ]
   const copy = () => copyRows([
     ['topic', ...sides.flatMap((s) => (compared ? [`time as of ${iso(s.at)}`, `payload as of ${iso(s.at)}`] : ['time', 'payload']))],
-    ...branches.filter((b) => b.known).map((b) => [b.topic, ...sides.map((s) => s.of(b)?.message).flatMap((m) => [m?.time, m && textOf(m)])]),
+    ...branches.filter((b) => b.known).map((b) => [b.topic, ...sides.map((s) => s.of(b)).flatMap((x) => (x?.unknown || x?.expired ? [x.unknown ? 'unknown' : 'expired', undefined] : [x?.message?.time, x?.message && textOf(x.message)]))]),
   ])
   return (
     <section class={compared ? 'tree compared' : 'tree'} aria-label="Topic tree" aria-busy={stale}>
@@ -154,6 +158,7 @@ export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Pr
         </div>
       </div>
       <Table label="Topics" rows={rowsOf(branches, seen.under)} id={(r) => r.topic} columns={columns} empty={seen.items.length ? 'No changes.' : scope.contains || scope.under ? 'No matching topics in the message history.' : emptyHistory} />
+      {seen.gaps?.map((g) => <p class="quiet" role="status" key={g.cause}>Topics may be missing: {g.detail}.</p>)}
       {(scope.after || seen.next) && <p class="more">{scope.after && <a href={link({ after: undefined })}>First page</a>}{seen.next && <a href={link({ after: seen.next })}>Next page</a>}</p>}
     </section>
   )

@@ -1,0 +1,195 @@
+package historyservice
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/store/wal"
+)
+
+const (
+	// eraseDelay is the time from a deletion to the start of the erasure. Further deletions in that
+	// time share the erasure, and the recorders store their buffered messages.
+	eraseDelay = 2 * time.Second
+	// obsoleteAfter is the time after a deletion in which deleted messages can still reach the log.
+	obsoleteAfter = 70 * time.Second
+	// retryInterval is the delay before an unfinished erasure or purge is repeated.
+	retryInterval = 10 * time.Second
+)
+
+// Eraser removes deleted messages from this node's disk and from its backups. If the history is
+// disabled on all nodes, it deletes all messages. Its methods are safe for concurrent use.
+type Eraser struct {
+	o       Options
+	stop    context.CancelFunc
+	running sync.WaitGroup
+
+	// These fields are owned by the goroutine of run.
+	marks   string       // text of the deletion marks that erasure applies
+	erasure *wal.Erasure // nil if there is nothing to erase
+	settled time.Time    // when all messages that the marks cover have reached the log
+	warned  bool         // a delay of the current erasure has been logged
+}
+
+// StartEraser returns an Eraser, which runs until Stop. It is needed even if the history is
+// disabled.
+func StartEraser(o Options) *Eraser {
+	ctx, stop := context.WithCancel(context.Background())
+	e := &Eraser{o: o, stop: stop}
+	if o.Member.Mesh() == nil {
+		e.purgeIfDisabled(ctx) // at once, so that even a short run without history deletes it
+	}
+	e.running.Go(func() { e.run(ctx) })
+	return e
+}
+
+// Stop stops the Eraser and waits for its goroutine to exit. It is a no-op on a nil receiver.
+func (e *Eraser) Stop() {
+	if e != nil {
+		e.stop()
+		e.running.Wait()
+	}
+}
+
+// RedactBackup removes the deleted messages from a backup, whether or not they are still on disk.
+// If the history is disabled on this node, it removes all messages.
+func (e *Eraser) RedactBackup(image *wal.BackupImage) error {
+	q := e.o.Queues.History()
+	marks, err := decodeDeletionMarks(e.o.Replicas.Document(catalog.HistoryDeletions))
+	if !e.o.Config.Enabled {
+		marks = []history.DeletionMark{{All: true, Until: math.MaxInt64}}
+	}
+	if q != nil && len(marks) > 0 {
+		image.Redact(q.Partitions[0].RaftGroup(), newRedactor(marks))
+	}
+	return err
+}
+
+// newRedactor returns a function that erases the messages that marks cover from a log entry.
+func newRedactor(marks []history.DeletionMark) wal.Redactor {
+	return replog.RedactCommands(func(command []byte) bool {
+		return partition.RedactPayloads(command, func(block []byte) []byte { return history.RedactBlock(block, marks) })
+	})
+}
+
+// run follows the deletion marks in the catalog until ctx is done. It sleeps while nothing is to be
+// erased.
+func (e *Eraser) run(ctx context.Context) {
+	var erase, purge <-chan time.Time
+	for changed := e.o.Replicas.Changed(); ; {
+		if e.updateMarks() {
+			erase = time.After(eraseDelay)
+		}
+		if purge == nil && !e.purgeIfDisabled(ctx) {
+			purge = time.After(retryInterval)
+		}
+		select {
+		case <-changed:
+		case <-purge:
+			purge = nil
+		case <-erase:
+			if erase = nil; !e.erase(ctx) {
+				erase = time.After(max(retryInterval, min(time.Until(e.settled), 3*retryInterval)))
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// updateMarks passes changed deletion marks to the log, and reports whether they need an erasure.
+func (e *Eraser) updateMarks() bool {
+	d, q := e.o.Replicas.Document(catalog.HistoryDeletions), e.o.Queues.History()
+	if d.Text == e.marks || q == nil {
+		return false
+	}
+	e.marks = d.Text
+	marks, err := decodeDeletionMarks(d)
+	if err != nil {
+		e.o.Logger.Error("failed to read the list of deleted history messages", "error", err)
+		return false
+	}
+	e.erasure = e.o.Log.NewErasure(q.Partitions[0].RaftGroup(), newRedactor(marks))
+	e.settled, e.warned = time.Now().Add(obsoleteAfter), false
+	erased, _ := e.o.Dir.Read(datadir.ErasedFile) // without the file, the erasure is repeated
+	return erased != e.checksum()
+}
+
+// checksum returns the contents of datadir.ErasedFile for the current marks.
+func (e *Eraser) checksum() string { return fmt.Sprintf("%x\n", sha256.Sum256([]byte(e.marks))) }
+
+// erase erases the deleted messages that are in the log, and reports whether that is final.
+func (e *Eraser) erase(ctx context.Context) bool {
+	final := !time.Now().Before(e.settled)
+	done, err := e.erasure.Run(ctx)
+	if done && final {
+		if err = e.o.Dir.Write(datadir.ErasedFile, e.checksum()); err == nil {
+			e.o.Logger.Info("deleted history messages were erased from disk")
+			return true
+		}
+	}
+	if final && !e.warned && ctx.Err() == nil {
+		e.warned = true
+		e.o.Logger.Warn("failed to erase deleted history messages from disk, retrying; check for a running backup, low disk space or damaged data", "error", err)
+	}
+	return false
+}
+
+// purgeIfDisabled deletes all messages if the history is disabled on all nodes. It returns false if
+// it must be called again later.
+func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
+	q := e.o.Queues.History()
+	if e.o.Config.Enabled || q == nil {
+		return true
+	}
+	// Blocks that retention has dropped can still be on disk, so they need a mark too. An invalid
+	// list of marks is reported by updateMarks.
+	local := q.Partitions[0].LocalStatus()
+	marks, _ := decodeDeletionMarks(e.o.Replicas.Document(catalog.HistoryDeletions))
+	if local.End == 0 || local.Messages == 0 && slices.ContainsFunc(marks, func(m history.DeletionMark) bool { return m.End >= local.End }) {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, retryInterval)
+	defer cancel()
+	if !e.isDisabledOnPeers(ctx) {
+		return false
+	}
+	mark := history.DeletionMark{Filter: "#", All: true, End: local.End, Until: e.o.Queues.Clock().Now() + 1}
+	err := addDeletionMark(ctx, e.o.Replicas, mark, func(history.DeletionMark) bool { return true })
+	if err == nil {
+		err = q.Partitions[0].DropBefore(ctx, math.MaxUint64)
+	}
+	if err == nil {
+		e.o.Logger.Info("message history is disabled, so its messages were deleted")
+	} else if !errors.Is(err, context.Canceled) {
+		e.o.Logger.Warn("failed to delete the disabled message history, retrying", "error", err)
+	}
+	return false // check again, in case the local replica was behind
+}
+
+// isDisabledOnPeers reports whether all other nodes confirm that their history is disabled. A node
+// of an earlier version rejects the request, and so never confirms.
+func (e *Eraser) isDisabledOnPeers(ctx context.Context) bool {
+	if e.o.Member.Mesh() == nil {
+		return true
+	}
+	for _, n := range e.o.Member.Nodes() {
+		enabled, err := membership.Call(ctx, e.o.Member, &n, "HistoryEnabled", &struct{}{}, func() (*bool, error) { return new(false), nil })
+		if err != nil || *enabled {
+			return false
+		}
+	}
+	return true
+}
