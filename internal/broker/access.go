@@ -15,8 +15,8 @@ type ClientIdentity = access.ClientIdentity
 type Access interface {
 	// Connect checks the credentials of a CONNECT and returns the client's rights; nil rights allow
 	// everything. password is nil if the packet has none. Connect runs on its own goroutine, so it
-	// may hash a password or query another server until ctx is done, which happens when the client
-	// disconnects or after five seconds. It fills in p, which must not change afterwards.
+	// may hash a password or query another server until ctx is done. ctx is done when the client
+	// disconnects, or after five seconds. Connect fills in p, which must not change afterwards.
 	//
 	// To refuse the connection, return a *mqtt.Error; its code is sent to the client if the
 	// protocol version allows it. A *session.Redirect sends the client to another server. Any other
@@ -53,8 +53,9 @@ type SharedRights interface {
 }
 
 // HistoryRights is an optional interface for Rights that can allow a client to read the message
-// history. If a client's Rights do not implement it, the client cannot request a replay. Its checks
-// apply in addition to the checks of Rights, and the same rules for blocking and concurrency apply.
+// history. If a client's Rights do not implement it, the client cannot request a replay. The checks
+// of HistoryRights apply in addition to those of Rights, and follow the same rules for blocking and
+// concurrency.
 type HistoryRights interface {
 	// Rewind authorizes the filter of a subscription that requests a replay from history.
 	Rewind(filter string) error
@@ -88,7 +89,8 @@ type CachingAccess interface {
 }
 
 // EnhancedAuthAccess is an optional interface for an Access that supports enhanced authentication
-// (MQTT 5.0, section 4.12). For clients that use it, it replaces Connect.
+// (MQTT 5.0, section 4.12). For clients that use enhanced authentication, the broker calls this
+// interface instead of Connect.
 type EnhancedAuthAccess interface {
 	// Prove starts an authentication exchange with the named method. It returns an error if the
 	// method is not supported. A successful exchange fills in p.

@@ -31,8 +31,8 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 }
 
 // handleAckBatch handles the consecutive acknowledgements at the start of b under a single lock,
-// and returns the number of bytes consumed. It stops at the first packet that holds more than a
-// packet identifier.
+// and returns the number of bytes consumed. It stops at the first packet whose body is more than
+// just a packet identifier.
 func (c *Connection) handleAckBatch(w *Worker, b []byte) (used int) {
 	a := &w.ack
 	if w.traced() || !a.DecodeShort(b) {
@@ -76,9 +76,9 @@ func (c *Connection) pumpAfterAcks(w *Worker) {
 	}
 }
 
-// applyAck passes an acknowledgement to the session, sends the PUBREL or PUBCOMP that it requires,
-// and reports whether it completed a delivery. The caller must hold the client's mutex, and must
-// call afterAcks after releasing it.
+// applyAck passes an acknowledgement to the session, sends any PUBREL or PUBCOMP in response, and
+// reports whether the acknowledgement completed a delivery. The caller must hold the client's
+// mutex, and must call afterAcks after releasing it.
 func (c *Connection) applyAck(w *Worker, a *mqtt.Ack) (done bool, err error) {
 	var settled session.SettledDelivery
 	switch s := &c.client.sess; a.Type {

@@ -47,9 +47,9 @@ func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 	return nil
 }
 
-// author returns the encoded identity to store with the client's messages, so that they can be
-// reauthorized later. It returns "" for an unauthenticated client without restrictions. An
-// authenticated client always gets an identity, because ACL rules may restrict it later.
+// author returns the encoded identity to store with the client's messages, so that the messages can
+// be reauthorized later. The result is "" for an unauthenticated client without restrictions. An
+// authenticated client always gets an identity, because ACL rules may restrict the client later.
 //
 // l is the client's connection, or nil. The caller must run on that connection's event loop or hold
 // c.mu.
@@ -145,8 +145,9 @@ func (c *Client) authorizeReplay(filter string) error {
 	return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client's permissions do not include the message history"}
 }
 
-// mayReceiveReplayed reports whether the client may receive a replayed message. It needs permission
-// for both live messages and the message history on the topic. The caller must hold c.mu.
+// mayReceiveReplayed reports whether the client may receive a replayed message. The client needs
+// permission for both live messages and the message history on the topic. The caller must hold
+// c.mu.
 func (c *Client) mayReceiveReplayed(s *subscription, topic []byte) bool {
 	granted := c.readRare().rights
 	past, ok := granted.(HistoryRights)
@@ -165,8 +166,9 @@ func (p *Publication) memberMayReceive(s *subscription) bool {
 	return s.Reach == session.ReachAll || c.mayReceive(s.Reach, p.m.Topic)
 }
 
-// filterDueWill returns will, which is due, if the client may still publish it. Otherwise it
-// reports the will as dropped and returns nil. The caller must hold c.mu.
+// filterDueWill takes a will message that is due, and returns it if the client may still publish
+// it. Otherwise filterDueWill reports the will as dropped and returns nil. The caller must hold
+// c.mu.
 func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 	if will != nil && !b.mayPublishWill(c, will) {
 		b.reportDeniedWill(c.id(), will.Topic)
@@ -215,8 +217,8 @@ func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessag
 	return left
 }
 
-// dropUnauthorized drops the client's queued messages that r does not allow it to receive, or whose
-// publisher is no longer authorized. The caller must hold c.mu.
+// dropUnauthorized drops each queued message that the rights r do not allow the client to receive.
+// It also drops each one whose publisher is no longer authorized. The caller must hold c.mu.
 func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 	if r == nil && w.b.authorCheck == nil {
 		return
@@ -228,8 +230,8 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 	}
 }
 
-// denialDetail returns the text to log for an authorization error. It can be more detailed than the
-// reason sent to the client.
+// denialDetail returns the text to log for an authorization error. The text can be more detailed
+// than the reason sent to the client.
 func denialDetail(err error) string {
 	if e, ok := err.(*mqtt.Error); ok {
 		return e.Reason

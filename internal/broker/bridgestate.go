@@ -27,7 +27,7 @@ func isBridgeState(clientID string, name, payload []byte) bool {
 }
 
 // isOwnBridgeState reports whether p is a bridge notification about this client. The client counts
-// as a bridge only if it has a will message on the same topic.
+// as a bridge only if the client has a will message on the same topic.
 func (c *Connection) isOwnBridgeState(p *mqtt.Publish) bool {
 	client := c.client
 	if !isBridgeState(client.id(), p.Topic, p.Payload) {
@@ -60,8 +60,8 @@ func (c *Connection) checkWill(p *mqtt.Connect) error {
 }
 
 // invalidWillError returns the error for a CONNECT with an invalid will topic. MQTT 3.1.1 has no
-// code for an invalid topic, so it gets Not authorized (0x87), which is more informative than a
-// closed connection.
+// code for an invalid topic, so an MQTT 3.1.1 client gets Not authorized (0x87). That code is more
+// informative than a closed connection.
 func (c *Connection) invalidWillError(reason string) error {
 	code := mqtt.TopicNameInvalid
 	if c.version != mqtt.V5 {

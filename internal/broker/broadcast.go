@@ -15,23 +15,26 @@ import (
 // A broadcast is a message with too many subscribers to serve in one turn. It is numbered and added
 // to a list, and the event loops then visit its subscribers in steps (broadcastPass).
 //
-// Each client records the number up to which it has been served. Code that delivers to a client, or
-// changes its subscriptions or its session, first calls Worker.deliverBroadcasts. Every client
-// therefore sees the same order as if the broadcast had been delivered at once. See
+// Each client records the broadcast number up to which it has been served. Code that delivers to a
+// client, or changes its subscriptions or its session, first calls Worker.deliverBroadcasts. Every
+// client therefore sees the same order as if the broadcast had been delivered at once. See
 // docs/design/turns.md.
 
 const (
 	// defaultBroadcastFrom is the default of Options.BroadcastFrom.
 	defaultBroadcastFrom = 128
-	// Every delivery examines the unfinished broadcasts. To limit that cost, the number of
-	// subscribers that a broadcast needs rises by Options.BroadcastFrom for this many passes.
+	// Every delivery examines the unfinished broadcasts. To limit that cost, the minimum number of
+	// subscribers for a broadcast rises by Options.BroadcastFrom for every passesPerThreshold
+	// unfinished passes.
 	passesPerThreshold = 16
 
-	// A pass is full at this many messages or bytes. Its publishers then wait until it starts.
+	// A pass is full at this many messages or bytes. The publishers of those messages then wait
+	// until the pass starts.
 	maxPassMessages, maxPassBytes = 256, 256 << 10
 	// With this many unfinished broadcasts or bytes, publishers wait until their pass ends.
 	busyBroadcasts, busyBroadcastBytes = 1024, 16 << 20
-	// With this many, messages are delivered at once. This bounds sources that cannot wait.
+	// With this many unfinished broadcasts or bytes, new messages are delivered immediately instead
+	// of as broadcasts. This bounds the backlog from sources that cannot be paused.
 	maxBroadcasts, maxBroadcastBytes = 4096, 64 << 20
 )
 
@@ -71,8 +74,8 @@ type broadcast struct {
 	encoded *sharedEncodings // nil unless the message is large
 }
 
-// broadcastPass is a netpoll.Job that visits the subscribers of some filters once, and delivers a
-// batch of broadcasts to each. All loops work on it together.
+// broadcastPass is a netpoll.Job that visits each subscriber of a set of filters once, and delivers
+// a batch of broadcasts to that subscriber. All event loops work on the pass together.
 type broadcastPass struct {
 	b       *Broker
 	home    *netpoll.Loop // starts and finishes the pass
@@ -86,7 +89,7 @@ type broadcastPass struct {
 	messages       []*broadcast
 	bytes          int
 	previous, next *broadcastPass // unfinished passes over the same sets, which run in sequence
-	onStart, onEnd []func()       // resume the waiting publishers; they do not block
+	onStart, onEnd []func()       // non-blocking callbacks that resume waiting publishers
 
 	mu      sync.Mutex // guards the following fields
 	cursor  topic.SetCursor[subscription]
@@ -102,7 +105,7 @@ func (p *Publication) countMatches() (n int) {
 }
 
 // startBroadcast schedules the delivery to the message's n non-shared subscriptions. It returns
-// false if the caller must deliver the message at once. Whatever its size, that applies to:
+// false if the caller must deliver the message at once. Regardless of n, it returns false for:
 //   - An outbox message, because it must enter each shard in a single log entry.
 //   - A message for a single shard's sessions, because that shard may still be opening.
 func (p *Publication) startBroadcast(n int) bool {
@@ -195,8 +198,8 @@ func (p *broadcastPass) isFull() bool {
 	return len(p.messages) >= maxPassMessages || p.bytes >= maxPassBytes
 }
 
-// pausePublisher pauses the client or peer that sent the message, if any, and adds the function
-// that resumes it to waiters.
+// pausePublisher pauses the client or peer that sent the message, if any. It appends a function to
+// waiters that resumes this sender.
 func (p *Publication) pausePublisher(waiters *[]func()) {
 	switch c := p.w.reading; {
 	case p.fromPeer:
@@ -317,8 +320,8 @@ func (b *Broker) awaitBroadcasts(ctx context.Context) error {
 }
 
 // flushBroadcasts delivers the unfinished broadcasts to the sessions of the shards in the bit mask.
-// This node must have stopped serving them, so that no later broadcast includes them. It must not
-// be called on an event loop.
+// This node must have stopped serving those shards, so that no later broadcast includes their
+// sessions. flushBroadcasts must not be called on an event loop.
 func (b *Broker) flushBroadcasts(shards uint64) {
 	b.broadcasts.mu.Lock() // waits for a startBroadcast that saw the shards as served
 	idle := len(b.broadcasts.passes) == 0

@@ -76,8 +76,9 @@ func (w *Worker) flushBroadcastsTo(c *Client) {
 }
 
 // advanceClient delivers the broadcasts in list that c subscribes to and has not received, in
-// order. If it is called by a step of a pass, it stops after that pass's last message. The caller
-// must hold c.mu, and must have loaded list with it held.
+// order. step is the pass whose RunStep is the caller, or nil. If step is not nil, delivery stops
+// after the last message of that pass. The caller must hold c.mu, and must have loaded list while
+// holding c.mu.
 func (w *Worker) advanceClient(c *Client, list *broadcastList, step *broadcastPass) {
 	served, until := c.lastBroadcast(list.last), list.last
 	if step != nil {
@@ -107,8 +108,8 @@ func (w *Worker) advanceClient(c *Client, list *broadcastList, step *broadcastPa
 	}
 }
 
-// appendSubscriptions appends the client's subscriptions that the router has under one of the
-// sorted filters. The caller must hold c.mu.
+// appendSubscriptions appends to dst each of the client's subscriptions whose routing filter is in
+// filters, which must be sorted. The caller must hold c.mu.
 func (c *Client) appendSubscriptions(dst []*subscription, filters []string) []*subscription {
 	if c.hasFlag(hasPrefixedFilter) || len(filters) > 1 && c.sess.Subscriptions() < len(filters) {
 		for s := range c.sess.All() {
@@ -161,8 +162,8 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 	w.turn.Spend(cost + len(batch)*len(subs)/4)
 }
 
-// minSharedEncoding is the size in bytes from which a broadcast is encoded once for all turns.
-// Subscribers that cannot take it at once then share one copy.
+// minSharedEncoding is the minimum size in bytes of a broadcast that is encoded only once for all
+// turns. Subscribers that cannot take such a message immediately share one copy of it.
 const minSharedEncoding = 4 << 10
 
 // sharedEncodings is the equivalent of encodedPublishCache across turns and event loops.
@@ -173,7 +174,8 @@ type sharedEncoding struct {
 	expiry int64 // see session.Delivery
 }
 
-// encodeVariant returns entry i, and encodes it if it is missing or its expiry interval is stale.
+// encodeVariant returns the encoded packet at index i. It encodes m first if that packet is missing
+// or has a stale expiry interval.
 func (s *sharedEncodings) encodeVariant(i int, w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
 	e := s[i].Load()
 	if e == nil || e.expiry != d.Expiry {

@@ -56,8 +56,8 @@ type Limits struct {
 	// Above it, QoS 0 messages are dropped, and QoS 1 and 2 messages are queued in the session, up
 	// to the session's limits.
 	MaxOutboundBuffer int
-	// AckTimeout is how long a client with a full in-flight window and queued messages may go
-	// without sending an acknowledgement before it is disconnected; 0 means no timeout.
+	// AckTimeout applies to a client with a full in-flight window and queued messages. The client
+	// is disconnected if it sends no acknowledgement for this long; 0 means no timeout.
 	AckTimeout time.Duration
 	// WillGrace is how long a will is postponed if the broker caused the disconnect.
 	WillGrace time.Duration
@@ -70,12 +70,12 @@ type Options struct {
 	Version        string
 	Node           string // name of the node
 	SharedStrategy ShareStrategy
-	// BroadcastFrom is the number of subscribers from which a message is delivered in steps, by all
-	// event loops; 0 means 128.
+	// BroadcastFrom is a number of subscribers. A message with at least this many is delivered in
+	// steps, by all event loops; 0 means 128.
 	BroadcastFrom int
 	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit. MemoryInUse
-	// returns the heap in use as of the last garbage collection. When that exceeds three quarters
-	// of the limit, the broker reclaims memory from the clients that use the most.
+	// returns the heap in use as of the last garbage collection. When the heap in use exceeds three
+	// quarters of the limit, the broker reclaims memory from the clients that use the most.
 	MemoryLimit int64
 	MemoryInUse func() int64
 	// SysInterval is how often the $SYS topics are published; 0 disables them.
@@ -94,8 +94,8 @@ type Options struct {
 	RefusalDelay time.Duration
 	// Access authenticates and authorizes clients; nil allows everything.
 	Access Access
-	// IsReservedClientID, if not nil, reports whether clients of the named listener must not use a
-	// client identifier. It runs on an event loop and must not block or retain id.
+	// IsReservedClientID, if not nil, reports whether the client identifier id is forbidden for
+	// clients of the named listener. It runs on an event loop and must not block or retain id.
 	IsReservedClientID func(listener string, id []byte) bool
 	// Quotas holds the rate limits and quotas that apply to some clients in addition to Limits. It
 	// may be nil.
@@ -173,7 +173,8 @@ type Broker struct {
 	running sync.WaitGroup
 
 	queueSubscriptions atomic.Int64 // subscriptions that are not in the router
-	// relayed counts the connections whose socket is on another node. They are part of connections.
+	// relayed counts the connections whose socket is on another node. The connections field counts
+	// them too.
 	relayed atomic.Int64
 }
 
@@ -213,8 +214,8 @@ func (b *Broker) awake() int64 {
 func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
 
 // SetLimits replaces the limits. Limits that were negotiated with a client in CONNECT and CONNACK
-// stay in effect until it reconnects. All other limits apply immediately, but existing data that
-// exceeds them is kept. The caller must not modify l afterwards.
+// stay in effect until that client reconnects. All other limits apply immediately, but existing
+// data that exceeds the new limits is kept. The caller must not modify l afterwards.
 func (b *Broker) SetLimits(l *Limits) {
 	l.Session.Observer, l.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
 	b.limits.Store(l)
@@ -267,8 +268,8 @@ func (b *Broker) Stop(ctx context.Context) error {
 	defer tick.Stop()
 	var err error
 	// Limit the wait for messages that are being reassigned to other members of shared subscription
-	// groups. If such a member's durable session is on this node, no other node may take it over
-	// until this node has exited.
+	// groups. If such a member's durable session is on this node, no other node may take over that
+	// session until this node has exited.
 	handover := time.Now().Add(drainTimeout)
 	for (b.connected.Load()+b.proxied.Load() > 0 || b.peers != nil && b.peers.IsReassigning() && time.Now().Before(handover)) && err == nil {
 		select {

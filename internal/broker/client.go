@@ -18,15 +18,15 @@ type Client struct {
 	mu sync.Mutex
 	// The following fields are guarded by mu.
 	activeConn *Connection // nil while the client is offline
-	// connNumber orders the client's last connection among its connections to all nodes; a later
-	// connection has a higher number. It is 0 on a standalone node.
+	// connNumber is the number of the client's last connection. A later connection of the same
+	// client has a higher number, on whichever node it is. connNumber is 0 on a standalone node.
 	connNumber uint64
 	// rare is nil until the client needs one of its fields.
 	rare *rareClientFields
 	// durable is nil unless the session is stored on disk.
 	durable *durableSession
 	// sess is the MQTT session. Its ClientID, Sender and Load methods need no lock, and the
-	// client's connection may also call KeepAlive without it.
+	// client's connection may also call KeepAlive without the lock.
 	sess session.Session
 }
 
@@ -67,8 +67,9 @@ func (c *Client) loopIndex() int { return int(c.state.Load() & loopMask >> loopS
 // setLoopIndex sets the result of loopIndex. The caller must hold c.mu.
 func (c *Client) setLoopIndex(i int) { c.state.Store(c.state.Load()&^loopMask | uint64(i)<<loopShift) }
 
-// lastBroadcast returns the number up to which broadcasts have been delivered to the client. newest
-// is the number of the node's newest broadcast, which supplies the bits that are not stored.
+// lastBroadcast returns the number up to which broadcasts have been delivered to the client.
+// Client.state stores only the low bits of that number. The high bits are derived from newest, the
+// number of the node's newest broadcast.
 func (c *Client) lastBroadcast(newest uint64) uint64 {
 	return newest - (newest-c.state.Load()>>broadcastShift)&(1<<(64-broadcastShift)-1)
 }

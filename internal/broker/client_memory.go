@@ -14,9 +14,9 @@ import (
 )
 
 // Clients that each stay within their own limits can together still exhaust the node's memory, so
-// there is also a node-wide limit. It adds no accounting to the message path. The broker reads the
-// heap size after each garbage collection, and measures individual clients only when the heap is
-// too large.
+// there is also a node-wide limit. That limit adds no accounting to the message path. The broker
+// reads the heap size after each garbage collection, and measures individual clients only when the
+// heap is too large.
 const (
 	// minReclaimBytes exempts small clients: memory is never reclaimed from a client that uses
 	// fewer bytes than this.
@@ -30,7 +30,7 @@ const (
 )
 
 // watchMemory checks the heap size after each garbage collection and reclaims memory from clients
-// if it is too large. It returns when stop is closed.
+// if the heap is too large. watchMemory returns when stop is closed.
 func (b *Broker) watchMemory(stop <-chan struct{}) {
 	collected := memory.Collections(stop)
 	var next time.Time
@@ -118,8 +118,9 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 	return paid
 }
 
-// shedBursts frees about excess bytes from queues that have exceeded their limit in a burst, so
-// that sessions within their limits are affected last. It returns the number of clients affected.
+// shedBursts frees about excess bytes from session queues that have exceeded their limit in a
+// burst. It runs first, so that sessions within their limits are affected last. It returns the
+// number of clients affected.
 func (b *Broker) shedBursts(all []memoryUse, excess int64) (clients int) {
 	for i := 0; i < len(all) && excess > 0; i++ {
 		b.poller.Turn(func(t *netpoll.Turn) {
@@ -170,8 +171,8 @@ func (b *Broker) shed(c *Client, bytes int) {
 	})
 }
 
-// evict disconnects a client to free memory. If its subscriptions are its largest use of memory,
-// the session is deleted too.
+// evict disconnects a client to free memory. If subscriptions are the client's largest use of
+// memory, the session is deleted too.
 func (b *Broker) evict(c *Client, why Counter) {
 	if l := c.connection(); l != nil {
 		l.do(func(t *netpoll.Turn) { l.evict(l.b.worker(t), why) })

@@ -64,15 +64,15 @@ func (r *clientRegistry) find(id string) *Client {
 	return s.mu.clients.find(id, h)
 }
 
-// remove removes c and marks it dead if still(c) returns true, and reports whether it did. The
-// callback runs with both the shard's lock and c.mu held.
-func (r *clientRegistry) remove(c *Client, still func(*Client) bool) bool {
+// remove removes c and marks it dead if shouldRemove(c) returns true. It reports whether c was
+// removed. shouldRemove runs with both the shard's lock and c.mu held.
+func (r *clientRegistry) remove(c *Client, shouldRemove func(*Client) bool) bool {
 	s, h := r.shard(c.id())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.hasFlag(dead) || !still(c) {
+	if c.hasFlag(dead) || !shouldRemove(c) {
 		return false
 	}
 	c.setFlag(dead, true)

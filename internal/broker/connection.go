@@ -22,9 +22,9 @@ type Connection struct {
 	client *Client // set when the CONNECT is accepted
 	rare   *rareConnectionFields
 	// lastSeen is the time of the client's last activity, in milliseconds of awake time (see
-	// package clock) modulo 2^32, which is 49 days. Activity is a complete packet, or another
-	// partSize bytes of a partial one. Partial packets count because a client cannot send PINGREQ
-	// in the middle of a large packet.
+	// package clock). It wraps around at 2^32, that is, every 49 days. Activity is a complete
+	// packet, or another partSize bytes of a partial one. Partial packets count because a client
+	// cannot send PINGREQ in the middle of a large packet.
 	lastSeen uint32
 	// sinceSeconds and sinceFraction (in units of 4 ms) hold the time on the node's clock at which
 	// the CONNECT was accepted. An int64 would make a Connection a third larger.
@@ -287,10 +287,11 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 	c.conn.Close(w.turn)
 }
 
-// hidesReason reports whether the connection closes without a DISCONNECT for a reason code. That
-// applies to a shutdown and to a publish with an unknown outcome, after which the client must
-// return. libmosquitto 2.0.11 never reconnects after a DISCONNECT from the server. A connector
-// does, and needs the code to tell an outage from a bad message.
+// hidesReason reports whether the DISCONNECT is omitted when the connection closes with this reason
+// code. That applies to a shutdown and to a publish with an unknown outcome. In both cases the
+// client must reconnect, and libmosquitto 2.0.11 never reconnects after a DISCONNECT from the
+// server. A connector is still sent the DISCONNECT: it does reconnect, and it needs the code to
+// tell an outage from a bad message.
 func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
 	isOutage := code == mqtt.ServerShuttingDown || code == mqtt.ImplementationSpecificError
 	return isOutage && !c.b.o.OutageReasonCodes && (c.rare == nil || !c.rare.connector)
@@ -322,8 +323,8 @@ func (c *Connection) encodeDisconnect(w *Worker, code mqtt.ReasonCode, reason, s
 // sendAck sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
 //
 // While the worker is reading this connection, acknowledgements are buffered until the read has
-// been handled. Otherwise they would be interleaved with the forwarded messages in the turn's
-// arena, and a subscriber could not be sent those messages as one contiguous slice.
+// been handled. Without the buffering, they would be interleaved with the forwarded messages in the
+// turn's arena, and a subscriber could not be sent those messages as one contiguous slice.
 // Acknowledgements keep their order, but a PUBLISH to the same client may overtake them.
 func (c *Connection) sendAck(w *Worker, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
 	w.Count(PacketsSent, 1)
@@ -358,7 +359,7 @@ func (c *Connection) writeNow(w *Worker, s netpoll.ArenaSlice) {
 	switch c.tracking {
 	case trackedHere:
 		c.rare.tracker.observeOutput(s.Bytes())
-	case replaced: // a late response; the next owner repeats it
+	case replaced: // drop a late response; the session's next owner sends it again
 		return
 	}
 	w.Count(BytesSent, s.Len())
@@ -370,9 +371,9 @@ type encodablePacket interface {
 	Append(dst []byte, v mqtt.Version) []byte
 }
 
-// sendPacket sends a packet other than a PUBLISH or an acknowledgement of one. Such a packet cannot
-// be dropped, so the connection is closed if it exceeds the client's Maximum Packet Size
-// ([MQTT-3.1.2-24]).
+// sendPacket sends any packet other than PUBLISH, PUBACK, PUBREC, PUBREL and PUBCOMP. Such a packet
+// cannot be dropped, so the connection is closed if the packet exceeds the client's Maximum Packet
+// Size ([MQTT-3.1.2-24]).
 func (c *Connection) sendPacket(w *Worker, p encodablePacket) {
 	if c.tracking != untracked && (c.client == nil || c.client.hasFlag(dead)) {
 		return // the session's next owner responds
@@ -403,8 +404,8 @@ func fits(p *mqtt.Connect, size int) bool {
 	return !p.Properties.Has.Contains(mqtt.PropMaximumPacketSize) || size <= int(p.Properties.MaximumPacketSize)
 }
 
-// smallPacket is the buffer size reserved for encoding a packet other than PUBLISH. Most are
-// smaller; a larger one costs a copy.
+// smallPacket is the buffer size reserved for encoding a packet other than PUBLISH. Most such
+// packets fit; a larger one needs an extra copy.
 const smallPacket = 128
 
 // codeAndReason returns the MQTT reason code and reason string for err.
@@ -473,7 +474,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 }
 
 // connectGracePeriod is the extra time allowed to process a CONNECT or an authentication step, so
-// that one that arrives just before the deadline does not time out.
+// that a packet that arrives just before the deadline does not time out.
 const connectGracePeriod = 10 * time.Second
 
 // keepAliveRemaining returns the milliseconds until the keep alive timeout.
@@ -553,8 +554,9 @@ func (c *Connection) isWaitingFor(pending *pendingConnect) bool {
 
 func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// suspend pauses reading while the CONNECT waits for an asynchronous step. It returns a version of
-// pending that owns its bytes, to be passed to isWaitingFor and resumeWith.
+// suspend pauses reading while the CONNECT waits for an asynchronous step. It returns a
+// pendingConnect that no longer points into the read buffer. Pass that result to isWaitingFor and
+// resumeWith.
 func (c *Connection) suspend(pending *pendingConnect) *pendingConnect {
 	own := pending.ensureOwned()
 	own.paused = true

@@ -10,7 +10,7 @@ import (
 // Some clients discard messages without acknowledging them; Telegraf does so when its buffer is
 // full. Each such message stays in the in-flight window permanently. Once the window is full, the
 // client stays connected and keeps sending pings, but receives no more messages. Only a reconnect
-// helps, because it redelivers the in-flight messages.
+// helps, because the broker then redelivers the in-flight messages.
 
 const (
 	// ackStallWarnAfter is how long acknowledgements must stall before the client is reported to

@@ -77,8 +77,8 @@ func (w *Worker) throttleStored(l *Connection) {
 }
 
 // resumeStored resumes reading from the event loop's paused publishers once the uncommitted bytes
-// in the session store have fallen to half of maxPending. It polls because those bytes may belong
-// to other publishers.
+// in the session store have fallen to half of maxPending. It has to poll, because the uncommitted
+// bytes may come from other publishers.
 func (b *Broker) resumeStored(t *netpoll.Turn) {
 	if b.sessions.Pending() > maxPending/2 {
 		loop := t.Loop()
@@ -95,8 +95,8 @@ func (b *Broker) resumeStored(t *netpoll.Turn) {
 }
 
 // resumeIfBelowReceiveMax resumes reading from a client that was paused for exceeding the server's
-// Receive Maximum (session.ErrQuota), if it is below the limit again. Call it after any step that
-// may have sent acknowledgements. The caller must hold c.mu.
+// Receive Maximum (session.ErrQuota), if the client is below that limit again. Call this method
+// after any step that may have sent acknowledgements. The caller must hold c.mu.
 func (w *Worker) resumeIfBelowReceiveMax(c *Client) {
 	if !c.sess.QuotaRestored() || c.activeConn == nil {
 		return
@@ -114,9 +114,10 @@ type resumeAfterAcks Connection
 
 func (a *resumeAfterAcks) RunTask(*netpoll.Turn) { (*Connection)(a).ResumeReading(stopQuota) }
 
-// quantum is the work that the packets of one connection may cause before it yields to the other
-// connections of its event loop, counted in subscribers and router nodes visited. It takes about a
-// millisecond. A single read can cause far more: it may contain thousands of messages.
+// quantum is how much work one connection's packets may cause before the connection yields to the
+// others on its event loop. Work is counted in subscribers and router nodes visited, and one
+// quantum takes about a millisecond. A single read can cause far more work, because it may contain
+// thousands of messages.
 const quantum = 32 << 10
 
 // connectionWorkMeter measures the work that a worker has done for the connection that it is
@@ -134,7 +135,7 @@ func (c *Connection) yield(w *Worker) {
 }
 
 // readLastPackets processes the pending input of a connection that is about to be taken over. It
-// does not wait for broadcasts, because unread messages and a DISCONNECT would be lost.
+// does not wait for broadcasts, because waiting would lose the unread messages and any DISCONNECT.
 func (c *Connection) readLastPackets(w *Worker) {
 	w.closing = c
 	c.ResumeReading(stopQuantum)

@@ -212,14 +212,15 @@ func (b *Broker) PendingLogins() int {
 }
 
 // UnfinishedLogins returns the number of logins whose connection closed before the result, and the
-// number that the broker ended because too many were pending or they took too long.
+// number of logins that the broker shed. A login is shed if too many are pending or if it takes too
+// long.
 func (b *Broker) UnfinishedLogins() (abandoned, shed uint64) {
 	return b.logins.abandoned.Load(), b.logins.shed.Load()
 }
 
-// watchLogin keeps reading during a login, so that a client that gives up is noticed at once, also
-// over TLS and WebSocket. Reading stops if the client has sent further packets, which must be
-// processed even if it leaves.
+// watchLogin keeps reading during a login, so that the broker notices immediately if the client
+// disconnects, even over TLS and WebSocket. Reading stops if the client has sent further packets,
+// because those must be processed even if the client disconnects.
 func (c *Connection) watchLogin(hasInput bool) {
 	switch {
 	case c.state != connWaiting || c.rare == nil || c.rare.login == nil:

@@ -11,8 +11,8 @@ import (
 )
 
 // pendingConnect is a CONNECT that has not been answered yet. It initially points into the read
-// buffer. It must be copied with ensureOwned before it waits, for example for authentication or for
-// the client's previous connection to close.
+// buffer. Copy it with ensureOwned before the CONNECT has to wait, for example for authentication
+// or for the client's previous connection to close.
 type pendingConnect struct {
 	packet      *mqtt.Connect
 	body        []byte
@@ -26,10 +26,11 @@ type pendingConnect struct {
 	paused      bool                // reading from the connection is paused
 	owned       bool                // body is a private copy
 	forwarded   bool                // another node authenticated and forwarded the client
-	proxyTracks bool                // that node can reattach the connection
+	proxyTracks bool                // the forwarding node can reattach the connection
 	discards    bool                // see forwardedConnectHeader.Discards
 	reattach    *reattachRequest    // nil for a CONNECT from the client
-	// Serve the client here: no peer has a stored session to discard for it.
+	// local means that this node serves the client, because no peer has a stored session to discard
+	// for the client.
 	local bool
 	// Peers have been asked to close their connections with this identifier.
 	claimed bool

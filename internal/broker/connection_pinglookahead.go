@@ -13,12 +13,13 @@ import (
 // delayed messages would be lost. To prevent this, the broker keeps reading, scans ahead for
 // PINGREQs and answers them early.
 //
-// The broker buffers at most maxLookahead bytes, and cannot see pings beyond them. If that lasts
-// for half the keep alive, QoS 0 messages over the rate limit are rejected until all input has been
-// read. QoS 1 and 2 messages are not rejected, because the client limits how many it has in flight.
+// The broker buffers at most maxLookahead bytes, and cannot see pings beyond that buffer. If the
+// buffer filled up half the keep alive ago, QoS 0 messages over the rate limit are rejected until
+// all input has been read. QoS 1 and 2 messages are not rejected, because the client limits how
+// many it has in flight.
 //
-// Other pauses, such as for a slow disk or peer, are usually short. If one lasts for half the keep
-// alive, the broker scans ahead in the same way.
+// Other pauses, such as for a slow disk or peer, are usually short. If such a pause lasts for half
+// the keep alive, the broker scans ahead in the same way.
 
 // maxLookahead is the number of bytes buffered for a paused connection, in addition to one packet.
 const maxLookahead = 1 << 20
@@ -27,7 +28,8 @@ const maxLookahead = 1 << 20
 type pingLookahead struct {
 	scanned int // bytes scanned, counted from the first unconsumed byte
 	pings   int // PINGREQs answered early and not yet consumed
-	// When the lookahead buffer filled up, in awake time; 0 if all input was read since.
+	// since is the awake time at which the lookahead buffer filled up. It is reset to 0 once all
+	// input has been read.
 	since          int64
 	checkScheduled bool // a call to checkPause is scheduled
 	longPause      bool // reading has been paused for half the keep alive

@@ -128,8 +128,9 @@ func (b *Broker) QuotaHitCounts() map[[2]string]uint64 { return b.o.Quotas.HitCo
 // QuotaUsage returns the current usage of the quotas, in no particular order.
 func (b *Broker) QuotaUsage() []access.QuotaUsage { return b.o.Quotas.Usage(b.awake()) }
 
-// SetQuotas replaces the quotas. They also apply to connected clients, except for the session
-// limits that were announced to those clients in CONNACK. It must not be called on an event loop.
+// SetQuotas replaces the quotas. The new quotas also apply to connected clients, except for the
+// session limits that were announced to those clients in CONNACK. SetQuotas must not be called on
+// an event loop.
 func (b *Broker) SetQuotas(list []*access.Quota) {
 	b.o.Quotas.Set(list)
 	b.clients.each(func(c *Client) {
@@ -161,14 +162,14 @@ func (q *quotaChangeTask) RunTask(t *netpoll.Turn) {
 var errAnonymousAutoCreate = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the queue does not exist, and queues are not created automatically for anonymous clients (see queues.auto_create)"}
 
 // QueueCreator returns the identity and limits under which queues are automatically created for
-// this client. Unless open is true, an anonymous client may create queues only if it connects from
-// the local machine.
-func (c *Connection) QueueCreator(open bool) (by queues.AutoCreator) {
+// this client. Unless allowAnonymous is true, an anonymous client may create queues only if it
+// connects from the local machine.
+func (c *Connection) QueueCreator(allowAnonymous bool) (by queues.AutoCreator) {
 	user := ""
 	if who := c.client.readRare().identity; who != nil {
 		user = who.User
 	}
-	if user == "" && !open && !access.IsLocal(c.conn.RemoteAddr()) {
+	if user == "" && !allowAnonymous && !access.IsLocal(c.conn.RemoteAddr()) {
 		by.Refused = errAnonymousAutoCreate
 		return by
 	}
@@ -181,8 +182,8 @@ func (c *Connection) QueueCreator(open bool) (by queues.AutoCreator) {
 	return by
 }
 
-// RecordQueueCreateFailure counts a failure to create a queue automatically in the statistics of
-// the client's quota, if that quota was the cause.
+// RecordQueueCreateFailure is called when a queue could not be created automatically. If the
+// client's quota was the cause, it counts the failure in that quota's statistics.
 func (c *Connection) RecordQueueCreateFailure(why error) {
 	if c.rare != nil && c.rare.quota != nil && errors.Is(why, catalog.ErrTooManyMade) {
 		c.rare.quota.RecordQueueLimitHit()

@@ -40,7 +40,8 @@ func (b *Broker) canTrack(pending *pendingConnect) bool {
 	return b.allows(feature.Reattach) && !pending.step.Done && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
-// newToken returns the token to store for a new connection, or 0 if it cannot be reattached.
+// newToken returns the token to store for a new connection, or 0 if the connection cannot be
+// reattached.
 func (b *Broker) newToken(pending *pendingConnect) uint64 {
 	if pending.proxyTracks || !pending.forwarded && b.canTrack(pending) {
 		return rand.Uint64() | 1
@@ -49,7 +50,8 @@ func (b *Broker) newToken(pending *pendingConnect) uint64 {
 }
 
 // expectReattach lets an offline session keep its burst allowance while its connection can still be
-// reattached, which requires a token. The caller must hold the client's mutex.
+// reattached. Only a session with a token can be reattached. The caller must hold the client's
+// mutex.
 func (d *durableSession) expectReattach(now int64) {
 	until := int64(0)
 	if d.token != 0 {
@@ -87,9 +89,9 @@ func (c *Connection) releaseConnack(token uint64) {
 	}
 }
 
-// isRepeated reports whether a previous owner may have delivered this QoS 1 message. A temporary
-// failure must then not be reported as a rejection, because the client has sent the message only
-// once and would conclude that it had no effect.
+// isRepeated reports whether a previous owner may have delivered this QoS 1 message. If so, a
+// temporary failure must not be reported as a rejection. The client has sent the message only once,
+// and would conclude from a rejection that the message had no effect.
 func (c *Connection) isRepeated(p *mqtt.Publish) bool {
 	return p.Dup && p.QoS == 1 && c.version == mqtt.V5 && c.rare != nil && c.rare.reattached
 }
@@ -124,17 +126,19 @@ func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 const (
 	// pauseTimeout limits how long a planned move waits for the publishes of connected clients.
 	pauseTimeout = 250 * time.Millisecond
-	// receiptTimeout limits how long it then waits for their QoS 0 messages to reach the peers.
+	// receiptTimeout limits how long the move then waits for those clients' QoS 0 messages to reach
+	// the peers.
 	receiptTimeout = time.Second
 )
 
-// PauseShards prepares the planned move of open shards. It pauses the input of their tracked
-// connections, and waits up to 1.25 s until the packets read so far are processed. The caller must
-// then close the shards. It must not be called on an event loop.
+// PauseShards prepares the planned move of open shards. It pauses the input of the tracked
+// connections whose sessions are in those shards, and waits up to 1.25 s until the packets read so
+// far are processed. The caller must then close the shards. It must not be called on an event loop.
 func (b *Broker) PauseShards(shards []*sessionstore.Shard) { b.pauseShards(shards, true) }
 
-// pauseShards implements PauseShards. Unless local is true, it pauses only proxied connections.
-func (b *Broker) pauseShards(shards []*sessionstore.Shard, local bool) {
+// pauseShards implements PauseShards. Unless includeLocal is true, it pauses only proxied
+// connections.
+func (b *Broker) pauseShards(shards []*sessionstore.Shard, includeLocal bool) {
 	if len(shards) == 0 {
 		return
 	}
@@ -142,7 +146,7 @@ func (b *Broker) pauseShards(shards []*sessionstore.Shard, local bool) {
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if l, d := c.activeConn, c.durable; l != nil && d != nil && d.token != 0 && (local || l.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
+		if l, d := c.activeConn, c.durable; l != nil && d != nil && d.token != 0 && (includeLocal || l.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
 			busy = append(busy, c)
 			l.do(l.pauseForMove)
 		}
@@ -220,9 +224,9 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 	c.conn.Close(t)
 }
 
-// reattach gives a socket that has lost its session a new handler, which attaches it to the
-// session's next owner. If err is not nil, it closes the socket for that reason instead. It must
-// not be called while the socket's input is being handled.
+// reattach installs a new handler on a socket that has lost its session. The handler attaches the
+// socket to the session's next owner. If err is not nil, reattach closes the socket with that error
+// instead. reattach must not be called while the socket's input is being handled.
 func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error) {
 	c := &Connection{ListenerInfo: k.ListenerInfo, conn: socket, version: k.version, tracking: reattaching}
 	c.rare = &rareConnectionFields{user: k.user, tracker: k}
@@ -244,7 +248,8 @@ func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error)
 	c.claimClient(w, pending)
 }
 
-// finishReattach records on the socket's node that an owner has accepted the connection.
+// finishReattach records that a session owner has accepted the connection. It runs on the node that
+// has the socket.
 func (w *Worker) finishReattach(c *Connection) {
 	w.Count(Reattached, 1)
 	if delete(w.reattaching, c); len(w.reattaching) == 0 {
@@ -276,7 +281,8 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 	if c.rare.peer = k.identity; k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
-	// The next owner may be this node. It derives the client's rights as any other node does.
+	// The next owner may be this node. Encode and decode the identity, so that this node derives
+	// the client's rights in the same way as any other node.
 	identity, err := c.b.encodeIdentity(c.rare.peer)
 	if err == nil {
 		c.rare.peer, pending.rights, err = c.b.decodeIdentity(identity)

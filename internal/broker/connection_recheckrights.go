@@ -19,14 +19,15 @@ type RightsRechecker interface {
 
 // needsIdentity reports whether p holds data that later authorization checks depend on and that
 // Connection.newIdentity cannot rebuild. This includes the certificates of a client that another
-// node has forwarded, because its connection to this node does not have them.
+// node has forwarded, because the proxied connection to this node carries no certificates.
 func needsIdentity(p *ClientIdentity, forwarded bool) bool {
 	return p.User != "" || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
 		len(p.Groups) > 0 || len(p.Attributes) > 0 || forwarded && len(p.Certificates) > 0
 }
 
-// finalizeIdentity returns the identity to keep with the client, or nil if it can be rebuilt from
-// the connection. It releases the state that only authentication needed.
+// finalizeIdentity returns the identity to keep with the client, or nil if the identity can be
+// rebuilt from the connection. finalizeIdentity also releases the state that only authentication
+// needed.
 func (c *Connection) finalizeIdentity(w *Worker, pending *pendingConnect) *ClientIdentity {
 	m := c.rare
 	if m == nil {
@@ -92,8 +93,8 @@ func (c *Connection) loginExpired(t *netpoll.Turn) bool {
 }
 
 // RecheckRights reauthorizes all connected clients after users or ACL rules have changed. Clients
-// that Access no longer accepts are disconnected, and the new rights of all other clients apply
-// by the time it returns. It must not be called on an event loop.
+// that Access no longer accepts are disconnected. The new rights of all other clients apply by the
+// time RecheckRights returns. It must not be called on an event loop.
 func (b *Broker) RecheckRights() {
 	r, ok := b.o.Access.(RightsRechecker)
 	if !ok {
@@ -121,8 +122,8 @@ func (c *Client) recheckRights(r RightsRechecker) {
 	}
 }
 
-// recheckIfStale reauthorizes a newly attached client if RecheckRights ran while its CONNECT was
-// pending, and so may have missed it. A reattached client is always reauthorized.
+// recheckIfStale reauthorizes a newly attached client if RecheckRights ran while the CONNECT was
+// pending, because that run may have missed the client. A reattached client is always reauthorized.
 func (c *Connection) recheckIfStale(pending *pendingConnect) {
 	if r, ok := c.b.o.Access.(RightsRechecker); ok && (pending.reattach != nil || pending.reviewCount != c.b.recheckCount.Load()) {
 		go c.client.recheckRights(r) // returns after one call to Access

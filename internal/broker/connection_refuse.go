@@ -12,25 +12,26 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// recordRefusal counts and traces a refused operation, and logs it unless it is a repetition. about
-// holds log fields as key-value pairs. If the refusal ends the connection, wait is how long to
-// delay the response in order to slow down a client that keeps retrying.
-func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.ReasonCode, ends bool, about ...any) (wait time.Duration) {
-	subject, why := refusalDetails(about)
+// recordRefusal counts and traces a refused operation, and logs it unless it is a repetition.
+// logFields holds key-value pairs. closesConn indicates that the refusal closes the connection. In
+// that case the result is how long to delay the response, in order to slow down a client that keeps
+// retrying.
+func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.ReasonCode, closesConn bool, logFields ...any) (wait time.Duration) {
+	subject, why := refusalDetails(logFields)
 	if w.traced() {
 		w.traceEvent(c, TraceEvent{What: traceEventName(what), Client: clientID, Topic: subject, Code: code, Detail: why})
 	}
-	times, wait := c.b.refusals.record(c.conn.RemoteAddr(), refusalKey{clientID, what, code}, subject, why, ends, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
+	times, wait := c.b.refusals.record(c.conn.RemoteAddr(), refusalKey{clientID, what, code}, subject, why, closesConn, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 	if !shouldLogRefusal(times) {
 		return wait
 	}
 	if c.client == nil && clientID != "" {
-		about = append([]any{"client", clientID}, about...)
+		logFields = append([]any{"client", clientID}, logFields...)
 	}
 	if times > 1 {
-		about = append(about, "times", times)
+		logFields = append(logFields, "times", times)
 	}
-	c.Log(slog.LevelInfo, what, append([]any{"reason", code.String()}, about...)...)
+	c.Log(slog.LevelInfo, what, append([]any{"reason", code.String()}, logFields...)...)
 	return wait
 }
 
@@ -57,8 +58,8 @@ func (c *Connection) clientID() string {
 }
 
 // rejectPacket closes the connection because of an invalid packet, like Fail, and logs details of
-// the packet. b starts at the packet's first byte. It returns err, or nil if the close is delayed
-// because the client has been refused repeatedly.
+// the packet. b starts at the packet's first byte. rejectPacket returns err, or nil if the close is
+// delayed because the client has been refused repeatedly.
 func (c *Connection) rejectPacket(w *Worker, err error, h mqtt.Header, b []byte) error {
 	w.Count(ProtocolErrors, 1)
 	code, reason := c.explainError(err)
@@ -88,15 +89,15 @@ func topicOf(h mqtt.Header, b []byte) []byte {
 	return b[2:min(len(b), 2+int(binary.BigEndian.Uint16(b)))]
 }
 
-// closeWithPacket sends a final packet, which may be nil, and closes the connection. If wait is
-// positive, both are delayed by that long to slow down a client that reconnects immediately. During
-// the delay the connection is detached from its session and is not read.
-func (c *Connection) closeWithPacket(w *Worker, last []byte, wait time.Duration) {
+// closeWithPacket sends a final packet, which may be nil, and closes the connection. If delay is
+// positive, both steps are postponed by that long, to slow down a client that reconnects
+// immediately. During the delay the connection is detached from its session and is not read.
+func (c *Connection) closeWithPacket(w *Worker, last []byte, delay time.Duration) {
 	c.state = connClosing
-	if wait > 0 {
+	if delay > 0 {
 		c.ensureRare().finalPacket = slices.Clone(last)
 		c.conn.Pause()
-		c.conn.SetAlarm(wait)
+		c.conn.SetAlarm(delay)
 		c.detach(w)
 		return
 	}

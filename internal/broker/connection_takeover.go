@@ -26,10 +26,12 @@ func (c *Client) user() string {
 	return ""
 }
 
-// blocksTakeover reports whether user is barred from taking over a connection or session that
-// belongs to the user named owner. If so, the connection is not closed and the session is not
-// resumed. All takeovers, local or between nodes, use this rule.
-func blocksTakeover(owner, user string) bool { return owner != "" && owner != user }
+// blocksTakeover reports whether newUser is barred from taking over a connection or session that
+// belongs to currentUser. If so, the connection is not closed and the session is not resumed. All
+// takeovers, local or between nodes, use this rule.
+func blocksTakeover(currentUser, newUser string) bool {
+	return currentUser != "" && currentUser != newUser
+}
 
 // claimFromPeers asks the peers to close their connections with the same client identifier, and
 // suspends the CONNECT until they respond. It returns false if there is no need to wait: the
@@ -76,9 +78,9 @@ func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
 	l.refuseConnect(w, errClientIDInUse, a.connect.packet)
 }
 
-// ReleaseClientID closes the connection of a client that is connecting to another node as user. It
-// calls the callback once the will message has been published. If the connection belongs to another
-// user, it stays open and the callback receives true.
+// ReleaseClientID closes the local connection of a client that is connecting to another node with
+// the given username. It calls the callback once the will message has been published. If the local
+// connection belongs to a different user, the connection stays open and the callback receives true.
 func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool)) {
 	c := b.clients.find(clientID)
 	if c == nil {
@@ -96,9 +98,9 @@ func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool
 }
 
 // TakeOver is called when a client has connected to another node, with the given connection number.
-// If the client has an older connection to this node, TakeOver closes it without publishing its
-// will ([MQTT-3.1.4-3]). If the older connection belongs to another user, it stays open and
-// TakeOver returns false; the newer connection must then be closed.
+// If the client has an older connection to this node, TakeOver closes that connection without
+// publishing the will ([MQTT-3.1.4-3]). If the older connection belongs to another user, that
+// connection stays open and TakeOver returns false; the newer connection must then be closed.
 func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	b.forgetHeldWill(clientID, user, number)
 	c := b.clients.find(clientID)
@@ -120,12 +122,12 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 }
 
 // closeForRemoteTakeover closes the connection of a client that has connected to another node. If
-// lives is true, the will message is discarded. The callback, if not nil, is called when the new
-// connection may proceed.
-func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, lives bool, then func()) {
+// discardWill is true, the will message is discarded. The callback, if not nil, is called when the
+// new connection may proceed.
+func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWill bool, then func()) {
 	wait := time.Duration(0)
 	if c.client == client { // false if the connection has closed in the meantime
-		if lives {
+		if discardWill {
 			client.dropWill()
 		}
 		wait = c.closeForTakeover(w, "a connection to another node")
@@ -176,10 +178,11 @@ func (c *Connection) closeForIDConflict(t *netpoll.Turn) {
 const disconnectAllTimeout = 5 * time.Second
 
 // DisconnectNonDurable closes the connections of all clients without a durable session, and waits
-// until that is done. It is called after the peers have declared this node dead. They have already
-// published the wills of connections numbered up to last, so those wills are discarded.
-func (b *Broker) DisconnectNonDurable(last uint64) {
-	b.dropHeldWills(func(h *heldWill) bool { return h.number <= last })
+// until that is done. It is called after the peers have declared this node dead. The peers have
+// already published the wills of connections numbered up to lastPublished, so those wills are
+// discarded.
+func (b *Broker) DisconnectNonDurable(lastPublished uint64) {
+	b.dropHeldWills(func(h *heldWill) bool { return h.number <= lastPublished })
 	var all sync.WaitGroup
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
@@ -190,7 +193,7 @@ func (b *Broker) DisconnectNonDurable(last uint64) {
 			all.Add(1)
 			l.conn.Loop().DoBulk(func(t *netpoll.Turn) {
 				defer all.Done()
-				l.dropAsDead(t, c, last)
+				l.dropAsDead(t, c, lastPublished)
 			})
 		}
 	})
@@ -207,13 +210,14 @@ func (b *Broker) DisconnectNonDurable(last uint64) {
 }
 
 // dropAsDead closes a client's connection after the peers have declared this node dead. It discards
-// the will if the connection number is at most last, because a peer has published that will.
-func (c *Connection) dropAsDead(t *netpoll.Turn, client *Client, last uint64) {
+// the will if the connection number is at most lastPublished, because a peer has published that
+// will.
+func (c *Connection) dropAsDead(t *netpoll.Turn, client *Client, lastPublished uint64) {
 	if c.client != client {
 		return
 	}
 	client.mu.Lock()
-	if client.connNumber <= last {
+	if client.connNumber <= lastPublished {
 		client.sess.DropWill()
 	}
 	client.mu.Unlock()

@@ -26,7 +26,7 @@ type connectionTracker struct {
 	version        mqtt.Version
 
 	mu           sync.Mutex
-	ended        bool  // the owner closes the connection, or will because of a bad packet
+	ended        bool  // the owner is closing the connection, or is going to after a bad packet
 	leaving      bool  // the client has sent DISCONNECT
 	pings        int32 // unanswered PINGREQs; negative if some were answered early
 	pinnedUntil  int64 // awake time before which another owner could reorder messages
@@ -169,8 +169,8 @@ func (k *connectionTracker) removeLastRequest() {
 	k.removeRequest(len(k.requests) - 1)
 }
 
-// removeRequest removes the request at index i, if i is not negative. Most requests are answered
-// in order, so it moves the earlier ones.
+// removeRequest removes the request at index i, if i is not negative. It closes the gap by shifting
+// the earlier requests. There are usually none, because most requests are answered in order.
 func (k *connectionTracker) removeRequest(i int) {
 	if i < 0 {
 		return
@@ -200,11 +200,12 @@ func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
 	k.next = d
 }
 
-// bufferingTime is how long an owner can buffer a message for a live node, in milliseconds. By
-// then, it has reached that node through a third one, or the cluster has declared the node dead.
+// bufferingTime is how long an owner can buffer a message for a live node, in milliseconds. After
+// that time, either the message has reached the destination node through a third node, or the
+// cluster has declared the destination node dead.
 const bufferingTime = 5000
 
-// observeBuffering records proxyBuffering or proxyFlushed at the awake time now.
+// observeBuffering records a proxyBuffering or proxyFlushed frame. now is the current awake time.
 func (k *connectionTracker) observeBuffering(now int64, kind byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -214,7 +215,7 @@ func (k *connectionTracker) observeBuffering(now int64, kind byte) {
 }
 
 // observeOutput records packets for the client, before the client can respond to them. The last
-// one may be cut off after its packet identifier.
+// packet in b may be truncated after its packet identifier.
 func (k *connectionTracker) observeOutput(b []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

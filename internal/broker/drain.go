@@ -11,16 +11,16 @@ import (
 // drainInterval is the time between two batches of disconnects.
 const drainInterval = 20 * time.Millisecond
 
-// DrainOptions selects the clients that Drain disconnects, and their pace.
+// DrainOptions selects which clients Drain disconnects, and how fast.
 type DrainOptions struct {
 	// Includes reports whether the clients of a listener are disconnected. It may run on an event
 	// loop.
 	Includes func(listener string) bool
 	// Rate is the number of clients to disconnect per second. If it is 0, Drain disconnects only
 	// the clients whose wills are held in memory, all at once, so that AwaitHeldWills can wait for
-	// them.
+	// those wills.
 	Rate int
-	// Within, if positive, raises the rate as far as necessary to finish in this time.
+	// Within, if positive, is a time limit. Drain raises the rate as far as necessary to meet it.
 	Within time.Duration
 }
 
@@ -87,8 +87,8 @@ func (b *Broker) listProxiedClients(ctx context.Context, o DrainOptions) (list [
 	return list
 }
 
-// prepareDisconnect returns a function that disconnects the client of a socket, wherever its
-// session is by then. The function may be called from any goroutine.
+// prepareDisconnect returns a function that disconnects the client of a socket, whichever node has
+// the client's session at the time of the call. The function may be called from any goroutine.
 func (b *Broker) prepareDisconnect(socket *netpoll.Conn) func() {
 	return func() {
 		socket.Loop().DoBulk(func(t *netpoll.Turn) {
@@ -103,15 +103,15 @@ func (b *Broker) prepareDisconnect(socket *netpoll.Conn) func() {
 }
 
 // AwaitHeldWills blocks until the wills that are held in memory have been published or their
-// clients have returned. It shortens their grace periods to at most within. It gives up when this
-// node loses contact with the cluster, or when ctx is done.
-func (b *Broker) AwaitHeldWills(ctx context.Context, within time.Duration) {
+// clients have reconnected. It shortens the wills' grace periods to at most maxGrace. It gives up
+// when this node loses contact with the cluster, or when ctx is done.
+func (b *Broker) AwaitHeldWills(ctx context.Context, maxGrace time.Duration) {
 	if !b.HasHeldWills() {
 		return
 	}
-	within = min(within, b.limits.Load().WillGrace)
-	b.o.Log.Info("waiting for clients with wills to reconnect to other nodes", "at_most", within.Round(time.Millisecond).String())
-	b.wills.deadline.Store(b.awake() + within.Milliseconds())
+	maxGrace = min(maxGrace, b.limits.Load().WillGrace)
+	b.o.Log.Info("waiting for clients with wills to reconnect to other nodes", "at_most", maxGrace.Round(time.Millisecond).String())
+	b.wills.deadline.Store(b.awake() + maxGrace.Milliseconds())
 	for b.HasHeldWills() && b.peers.IsConfirmedAlive() {
 		select {
 		case <-time.After(drainInterval):

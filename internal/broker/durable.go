@@ -46,8 +46,8 @@ type durableSession struct {
 	ending      bool // the session's deletion was appended; no more changes are stored
 	changed     bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
 	inputPaused bool // the connection has stopped its input; see Broker.PauseShards
-	// inBroadcast is set while a broadcast is delivered. Its steps share log entries, and its last
-	// step flushes them.
+	// inBroadcast is set while a broadcast is being delivered. The steps of a broadcast share log
+	// entries, and the last step flushes those entries.
 	inBroadcast bool
 	// will and expiry mirror the stored session: whether it has a will message, and its expiry
 	// interval.
@@ -56,8 +56,8 @@ type durableSession struct {
 
 	// token identifies the connection that is attached or may be reattached; 0 if there is none.
 	token uint64
-	// restored is the value of last when the session was restored or its connection was
-	// interrupted.
+	// restored is the value that the field named last had when the session was restored or its
+	// connection was interrupted.
 	restored uint64
 
 	// lane is the index of the event loop that routes the client's outbox messages. routing is the
@@ -73,7 +73,7 @@ type durableSession struct {
 	origin *sessionstore.OutboxOrigin
 	blob   *sessionstore.MessageBlob
 	// departure collects the messages that are being reassigned to other clients, so that their
-	// removal from this session is stored only afterwards. It is usually nil.
+	// removal from this session is stored only after the reassignment. The field is usually nil.
 	departure *deferredSessionCleanup
 }
 
@@ -106,8 +106,9 @@ const (
 // rejected permanently.
 func (k afterCommitKind) canFail() bool { return k == actRelease }
 
-// runAfterCommit schedules a to run once all of the session's changes so far are committed. Actions
-// run in the order in which they were scheduled. The caller must hold the client's mutex.
+// runAfterCommit schedules the action to run once all of the session's changes so far are
+// committed. Actions run in the order in which they were scheduled. The caller must hold the
+// client's mutex.
 func (d *durableSession) runAfterCommit(a afterCommitAction) {
 	a.gen, a.conn = d.gen, d.c.activeConn
 	if a.gen == d.refused && a.kind.canFail() {
@@ -119,8 +120,8 @@ func (d *durableSession) runAfterCommit(a afterCommitAction) {
 	}
 }
 
-// post posts the session as a task to the client's event loop, which runs the due actions. It does
-// nothing if the task is already posted.
+// post posts the session as a task to the client's event loop. The task runs the due actions. post
+// does nothing if the task is already posted.
 func (d *durableSession) post() {
 	if !d.posted.Swap(true) {
 		d.b.loops[d.c.loopIndex()].Post(d)
@@ -240,7 +241,7 @@ func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 		if a.err != nil {
 			c.sess.DropHeld(a.id, a.number) // the publisher has been notified of the failure
 			// Dropping the message freed space in the in-flight window. No acknowledgement will
-			// arrive to trigger sending, so resume it here.
+			// arrive to trigger sending, so resume sending here.
 			if l := c.activeConn; l != nil {
 				l.do(func(t *netpoll.Turn) {
 					if l.state == connLive {

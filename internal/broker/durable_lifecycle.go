@@ -41,8 +41,8 @@ func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *
 
 // storeHead stores the session's header, which excludes subscriptions and messages.
 //
-// If the only change is that the client went offline, the write may be delayed. Losing it is
-// harmless: the next shard owner just starts the expiry interval from the beginning. The caller
+// If the only change is that the client went offline, the write may be delayed. Losing that write
+// is harmless: the next shard owner just starts the expiry interval from the beginning. The caller
 // must hold the client's mutex, unless the client is not registered yet.
 func (d *durableSession) storeHead() {
 	had, expiry := d.will, d.expiry
@@ -85,21 +85,22 @@ func (c *Client) clearDurable() {
 }
 
 // deferConnect reports whether the connection must wait before it attaches to a client with a
-// durable session. If so, it suspends the CONNECT and schedules a retry. goesOn is true if the
-// session is resumed and stays durable. The caller must hold the client's mutex.
+// durable session. If so, it suspends the CONNECT and schedules a retry. staysDurable is true if
+// the session is resumed and remains durable. The caller must hold the client's mutex.
 //
 // A resumed session waits until the previous connection's changes are committed, because the client
 // may repeat those requests. Any other session must be deleted from disk before the client receives
 // the CONNACK.
-func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingConnect, goesOn bool) bool {
+func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingConnect, staysDurable bool) bool {
 	d := client.durable
 	switch {
 	case d.unroutedWills.Load() > 0 && d.isCommitted():
-		// The will must precede the new connection's messages, so wait behind it on its loop.
+		// The will must precede the new connection's messages, so queue the CONNECT behind the
+		// will, on the event loop that routes the will.
 		c.suspend(pending)
 		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
 		return true
-	case goesOn && !d.ending:
+	case staysDurable && !d.ending:
 		if d.isCommitted() {
 			return false
 		}
@@ -134,9 +135,9 @@ func (c *Client) pendingMessageNumbers() []uint64 {
 }
 
 // deferredSessionCleanup holds the session store updates for a client that disconnects or whose
-// session ends. They are written only after its shared subscription messages, and the will of an
-// ending session, are stored at their new destinations. A crash before then can duplicate those
-// messages but cannot lose them.
+// session ends. The updates are written only after the client's shared subscription messages are
+// stored at their new destinations. If the session ends, the updates also wait until the will is
+// stored. A crash before then can duplicate those messages but cannot lose them.
 type deferredSessionCleanup struct {
 	d       *durableSession
 	numbers []uint64 // messages to delete if the session ends

@@ -46,7 +46,7 @@ func (b *Broker) ServedShards() uint64 { return b.serving.Load().shards }
 
 // serves reports whether this node serves the client's session. It returns false while the
 // session's shard is opening or closing. A shard counts as closing as soon as this node loses its
-// leadership, although CloseShards may not run for another second.
+// leadership, although CloseShards may run up to a second later.
 func (b *Broker) serves(c *Client) bool {
 	if !c.hasFlag(isDurable) || b.peers == nil && b.serving.Load().shards == allShards {
 		return true
@@ -56,14 +56,14 @@ func (b *Broker) serves(c *Client) bool {
 	return b.ServesShard(shard) && (s == nil || !s.Closed())
 }
 
-// UseShards is the equivalent of UseState for a cluster node. The first set holds the session
-// shards, none of which may be open yet. The second holds this node's retained messages. It must be
-// called once, before Start.
-func (b *Broker) UseShards(ctx context.Context, kept, local *sessionstore.ShardSet, owners SessionOwners) error {
-	b.sessions, b.retainedState, b.owners = kept, local, owners
+// UseShards is the equivalent of UseState for a cluster node. sessionShards must not contain an
+// open shard yet. retainedShards holds this node's retained messages. UseShards must be called
+// once, before Start.
+func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *sessionstore.ShardSet, owners SessionOwners) error {
+	b.sessions, b.retainedState, b.owners = sessionShards, retainedShards, owners
 	b.SetServing(allShards, false)
 	r := b.newRestorer()
-	if err := r.load(ctx, local.Shards()); err != nil {
+	if err := r.load(ctx, retainedShards.Shards()); err != nil {
 		return err
 	}
 	b.persistRetainedExpiry()
@@ -81,10 +81,10 @@ func (b *Broker) allows(level feature.Level) bool {
 	return b.allowsLevel != nil && b.allowsLevel(level)
 }
 
-// OpenShards loads the numbered shards, starts serving their sessions, and calls opened for each
-// shard that opens. If it returns an error, none of the shards is open. Calls to OpenShards and
-// CloseShards must not run concurrently.
-func (b *Broker) OpenShards(ctx context.Context, numbers []int, opened func()) ([]*sessionstore.Shard, error) {
+// OpenShards loads the shards with the given numbers and starts serving their sessions. It calls
+// onOpen once for each shard that opens. If OpenShards returns an error, none of the shards is
+// open. Calls to OpenShards and CloseShards must not run concurrently.
+func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) ([]*sessionstore.Shard, error) {
 	r := b.newRestorer()
 	if b.peers != nil {
 		b.peers.Opening(numbers)
@@ -120,7 +120,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, opened func()) (
 			}
 			r.routeRecovered(r.outboxMessagesOf(s), nil)
 			if s.Open() {
-				opened()
+				onOpen()
 				return
 			}
 			lost[i] = s
@@ -145,8 +145,8 @@ func (b *Broker) MarkShardLost(shard int) {
 }
 
 // CloseShards unloads the sessions of shards that this node no longer leads, and returns the number
-// of sessions. The sessions continue on the new shard owner. Their connections follow them, and
-// writes that are still in flight are neither acknowledged nor rejected.
+// of sessions. The sessions continue on the new shard owner. The clients' connections follow their
+// sessions. Writes that are still in flight are neither acknowledged nor rejected.
 func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
 	mask := uint64(0)
 	for _, s := range shards {
@@ -201,8 +201,8 @@ func (b *Broker) notifyShardsClosed(shards []*sessionstore.Shard, mask uint64) {
 const drainTimeout = time.Second
 
 // drainShards waits up to drainTimeout until the messages already published to the shards' sessions
-// are committed. That normally succeeds in a planned leadership transfer, and saves the publishers
-// from resending them.
+// are committed. In a planned leadership transfer the commits normally finish in time, so the
+// publishers do not have to resend those messages.
 func (b *Broker) drainShards(shards []*sessionstore.Shard) {
 	limit := time.After(drainTimeout)
 	for _, l := range b.loops { // an event loop may still be routing a message
@@ -274,7 +274,7 @@ func (b *Broker) releaseClient(c *Client) {
 }
 
 // ownedShard returns the shard that stores the client's session, or nil if the session is not
-// durable. ok is false if this node does not serve the shard. It is also false during shutdown,
+// durable. ok is false if this node does not serve the shard. ok is also false during shutdown,
 // when leadership is being transferred and an accepted will might never be stored. The caller must
 // hold c.mu.
 func (b *Broker) ownedShard(c *Client, expiry uint32) (s *sessionstore.Shard, ok bool) {

@@ -30,8 +30,8 @@ type qos2OutboxEntry struct {
 }
 
 // publishOnce publishes a message from the client. A QoS 2 message from a durable session is
-// recorded on disk before any durable copy of it is made. If the message goes through the outbox,
-// it is routed later and receivers is -1.
+// recorded on disk before any destination stores a durable copy of the message. If the message goes
+// through the outbox, it is routed later and receivers is -1.
 func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture) (receivers int, err error) {
 	client := c.client
 	if p.m.QoS < 2 || !client.hasFlag(isDurable) {
@@ -80,8 +80,8 @@ func (p *Publication) SendViaOutbox(l *Connection, to AckTarget) bool {
 }
 
 // appendToOutbox writes a QoS 2 message to the outbox, to be routed once it is committed. The
-// result is reported to the publication's pending acknowledgement. It returns false if the session
-// is not durable.
+// result is reported to the publication's pending acknowledgement. appendToOutbox returns false if
+// the session is not durable.
 func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResend) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,8 +149,8 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 }
 
 // qos2OutboxRouting is an outbox message that is being routed. The publisher is acknowledged once
-// all destination queues have responded. It does not wait for the subscribers' sessions, because
-// the outbox guarantees delivery to them.
+// all destination queues have responded. The acknowledgement does not wait for the subscribers'
+// sessions, because the outbox guarantees delivery to those sessions.
 type qos2OutboxRouting struct {
 	b      *Broker
 	loop   *netpoll.Loop       // event loop that writes the message to queues
@@ -163,7 +163,8 @@ type qos2OutboxRouting struct {
 	// from is the publisher's session, or nil for a message recovered from disk. The session's
 	// later messages use the same event loop until the queues have responded.
 	from *durableSession
-	// restored is like from for a recovered message. It is nil if the session no longer exists.
+	// restored is the publisher's session for a recovered message, where the from field is nil.
+	// restored is nil if the session no longer exists.
 	restored *durableSession
 	ended    func() // called when routing of a recovered message ends; may be nil
 
@@ -176,9 +177,9 @@ type qos2OutboxRouting struct {
 // have stored it. The current event loop makes all deliveries itself, however many there are, so
 // that the message is appended to all shards at once.
 //
-// If the retained store is full, the message is rejected and not delivered. A recovered message
-// (old is true) is delivered anyway.
-func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, old bool) {
+// If the retained store is full, the message is rejected and not delivered. A message recovered
+// from disk (isRecovered is true) is delivered anyway.
+func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 	var r PublishResult
 	// The queues have reserved their own space by the time this runs.
 	defer o.reserved.release()
@@ -189,7 +190,7 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, old bool) {
 			w.setTimestamp(o.m)
 		}
 		p := o.begin(w)
-		p.maybeDuplicate, p.inherited, p.acknowledged, p.reserved = p.maybeDuplicate || old, old, o.s != nil, o.reserved
+		p.maybeDuplicate, p.inherited, p.acknowledged, p.reserved = p.maybeDuplicate || isRecovered, isRecovered, o.s != nil, o.reserved
 		n, err := p.publish()
 		switch {
 		case err != nil:
@@ -204,7 +205,7 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, old bool) {
 			w.recordMessage(o.from.c.id(), o.m, n)
 			// The shard's previous owner may not have recorded a recovered message in the history,
 			// so record a gap.
-		} else if h := w.b.history.recorder; old && h != nil {
+		} else if h := w.b.history.recorder; isRecovered && h != nil {
 			h.AddGap(w.turn.Now(), o.m.Topic)
 		}
 	}
@@ -221,7 +222,8 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, old bool) {
 }
 
 // begin starts the publication to subscribers. In a cluster the message may reach a session more
-// than once, so shards deduplicate it, and the outbox waits for all sessions to store it.
+// than once, so the shards deduplicate the message. The outbox then also waits until all sessions
+// have stored the message.
 func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	p := w.Begin(o.m)
 	if p.origin = &o.origin; w.b.sessions.Shared() {
@@ -300,8 +302,8 @@ func (o *qos2OutboxRouting) rejectable() bool {
 		return !recovered && o.s == nil
 	}
 	// In a cluster, a recovered message cannot be rejected: the publisher may already have resent
-	// it and received an acknowledgement. A standalone node can reject it, because it accepts no
-	// clients until it has the result.
+	// the message and received an acknowledgement. A standalone node can reject the message,
+	// because the node accepts no clients until the result is known.
 	return !recovered || !o.b.sessions.Shared()
 }
 

@@ -22,21 +22,21 @@ import (
 // called once, after UseQueues and before Start. If ctx is done first, it returns an error and the
 // broker must not be used.
 //
-// The first shard set is the store. The second is nil unless the node used to be in a cluster. It
-// then holds the retained messages from that time, which are moved into the store.
-func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.ShardSet) error {
-	b.sessions, b.retainedState = kept, kept
+// clusterRetained is nil unless the node used to be in a cluster. In that case it holds the
+// retained messages from that time, and UseState moves them into store.
+func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionstore.ShardSet) error {
+	b.sessions, b.retainedState = store, store
 	r := b.newRestorer()
-	shards := kept.Shards()
-	if left != nil {
-		shards = append(shards, left.Shards()...)
+	shards := store.Shards()
+	if clusterRetained != nil {
+		shards = append(shards, clusterRetained.Shards()...)
 	}
 	err := r.load(ctx, shards)
 	if err == nil {
 		err = r.moveRetained(ctx)
 	}
-	if err == nil && left != nil {
-		err = flushShardSet(ctx, left)
+	if err == nil && clusterRetained != nil {
+		err = flushShardSet(ctx, clusterRetained)
 	}
 	if err != nil {
 		return fmt.Errorf("restoring sessions: %w", err)
@@ -45,8 +45,8 @@ func (b *Broker) UseState(ctx context.Context, kept, left *sessionstore.ShardSet
 	if err := r.resume(ctx); err != nil {
 		return fmt.Errorf("routing recovered QoS 2 messages: %w", err)
 	}
-	kept.Restored()
-	kept.FlushDirty()
+	store.Restored()
+	store.FlushDirty()
 	r.report("sessions restored")
 	return nil
 }
@@ -177,9 +177,9 @@ const maxResumeWait = 30 * time.Second
 
 // resume routes the messages that were left in outboxes, and schedules the expiry of sessions.
 //
-// It waits until the queues have stored those messages, because a client that resends one is
-// acknowledged immediately. On a full disk, a queue cannot store them until consumers have freed
-// space, so resume stops waiting after maxResumeWait.
+// It waits until the queues have stored those messages, because the broker immediately acknowledges
+// such a message if a client resends it. On a full disk, a queue cannot store the messages until
+// consumers have freed space, so resume stops waiting after maxResumeWait.
 func (r *sessionRestorer) resume(ctx context.Context) error {
 	answered := make(chan struct{}, len(r.mu.posted))
 	r.routeRecovered(r.mu.posted, func() { answered <- struct{}{} })
@@ -208,9 +208,9 @@ func (r *sessionRestorer) outboxMessagesOf(s *sessionstore.Shard) (list []unrout
 	return list
 }
 
-// routeRecovered routes recovered outbox messages in their original order within each shard. ended,
-// if not nil, is called for each message when its routing completes.
-func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, ended func()) {
+// routeRecovered routes recovered outbox messages in their original order within each shard.
+// onRouted, if not nil, is called for each message when its routing completes.
+func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, onRouted func()) {
 	b := r.b
 	slices.SortFunc(list, func(x, y unroutedOutboxMessage) int {
 		return cmp.Or(x.origin.Shard-y.origin.Shard, cmp.Compare(x.origin.Seq, y.origin.Seq))
@@ -219,7 +219,7 @@ func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, ended fun
 		w := b.worker(t)
 		for i := range list {
 			p := &list[i]
-			w.routeFromOutbox(&qos2OutboxRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: ended}, true)
+			w.routeFromOutbox(&qos2OutboxRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: onRouted}, true)
 		}
 	})
 }
@@ -404,9 +404,9 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 }
 
 // moveRetained moves misplaced retained messages to the shard of their topic. Messages can be
-// misplaced because earlier versions spread them over all shards, and because a standalone node
-// stores them in the session shards. If the topic's own shard already has a message, that message
-// is newer and is kept.
+// misplaced because earlier Millrace versions spread them over all shards, and because a standalone
+// node stores them in the session shards. If the topic's own shard already has a message, that
+// message is newer and is kept.
 func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 	if len(r.mu.away) == 0 {
 		return nil
@@ -459,8 +459,8 @@ func errTooManyRetained(err error) error {
 
 // Posted implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
-	// The first event loop routes recovered messages. The session's new messages must follow them
-	// there, and its lane is still 0.
+	// The first event loop routes recovered messages. The session's new messages must follow the
+	// recovered ones on that loop. The session's lane is still 0, so it already selects that loop.
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)

@@ -35,7 +35,7 @@ type historyState struct {
 type HistorySource interface {
 	history.Source
 	// CutTimes is like Cut but does not wait for the history log, so the result has no End. A
-	// SUBACK waits for the call, so it gives up on an unresponsive node after a few seconds.
+	// SUBACK waits for the call, so CutTimes gives up on an unresponsive node after a few seconds.
 	CutTimes(ctx context.Context) *history.LiveCutover
 }
 
@@ -71,9 +71,9 @@ func (w *Worker) recordBurst(client string, m *message.Message, payloads [][]byt
 	}
 }
 
-// TimeBarrier returns a time on the node's clock that is later than the call. It blocks until every
-// event loop has finished the turns that began before that time. The history recorder then has all
-// older messages.
+// TimeBarrier returns a time on the node's clock that is later than the start of the call.
+// TimeBarrier blocks until every event loop has finished the turns that began before that time. The
+// history recorder then has all older messages.
 func (b *Broker) TimeBarrier(ctx context.Context) (int64, error) {
 	moment := b.clock.Now() + 1
 	for _, l := range b.loops {
@@ -107,8 +107,9 @@ func originalTopic(topic []byte) []byte {
 	return topic
 }
 
-// parseReplayRequest attaches a historyRewind to s if its filter or the user properties of the
-// SUBSCRIBE request a replay from history. If it returns an error, the filter must be rejected.
+// parseReplayRequest attaches a historyRewind to s if the client asks for a replay from history,
+// either in the filter of s or in the user properties of the SUBSCRIBE. If parseReplayRequest
+// returns an error, the filter must be rejected.
 func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties) error {
 	text, rest, inFilter := history.CutSince(s.Filter)
 	if !inFilter {

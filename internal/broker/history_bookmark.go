@@ -20,11 +20,11 @@ import (
 // durable session stores it in the subscription's consumer group field. The prefix is followed by a
 // replayProgress as JSON.
 //
-// Earlier versions wrote Unix milliseconds instead. They treat a subscription with a JSON bookmark
-// as live and leave its record unchanged, so the replay continues once this version owns the
-// session again. The format is deliberately not tied to the cluster's feature level: given
-// milliseconds, an earlier version would resume the replay with its own algorithm, which loses live
-// messages and repeats queued ones.
+// Earlier Millrace versions wrote Unix milliseconds instead of JSON. Those versions treat a
+// subscription with a JSON bookmark as live and leave its record unchanged, so the replay continues
+// once this version owns the session again. The format is deliberately not tied to the cluster's
+// feature level: given milliseconds, an earlier version would resume the replay with its own
+// algorithm, which loses live messages and repeats queued ones.
 const bookmarkPrefix = "history/"
 
 // replayProgress is the part of a replay that survives a restart or a change of the session's
@@ -68,8 +68,8 @@ func (r *historyRewind) bookmark() string {
 	return bookmarkPrefix + string(text)
 }
 
-// storeBookmark stores the replay's progress if the session is durable. It is ordered after the
-// messages delivered to the session so far.
+// storeBookmark stores the replay's progress if the session is durable. The write is ordered after
+// the messages delivered to the session so far.
 func (r *historyRewind) storeBookmark() {
 	if d := owner(r.s).durable; d != nil && !d.ending {
 		d.shard.Subscribe(sessionstore.CommitWaiters{}, d.sid, r.s.Filter, &r.s.SubOptions, r.bookmark())
@@ -81,7 +81,7 @@ func (r *historyRewind) storeBookmark() {
 func (b *Broker) restoreRewind(s *subscription) bool {
 	name, _ := sourceName(s.More)
 	text, marked := strings.CutPrefix(name, bookmarkPrefix)
-	// A queue subscription stores its consumer group in the same field, and that is never a
+	// A queue subscription stores its consumer group in the same field. A consumer group is never a
 	// bookmark.
 	marked = marked && !message.Reserved([]byte(routingFilter(s.Filter)))
 	if !marked && routingFilter(s.Filter) == s.Filter {
@@ -132,9 +132,9 @@ func isReplayed(m *message.Message, retain bool) bool {
 // restoreSession restores the client's session from n. restoreRewind must already have been called
 // for its subscriptions.
 //
-// The journal lists messages in the order in which the session accepted them, so replayed messages
-// can follow live ones that must wait for the replay. restoreSession moves the replayed messages to
-// the front, and defers the live messages of unfinished replays again.
+// The journal lists messages in the order in which the session accepted them, so a replayed message
+// can be listed after live messages that must be sent after the replay. restoreSession moves the
+// replayed messages to the front, and defers the live messages of unfinished replays again.
 func (c *Client) restoreSession(now int64, n *session.Snapshot) {
 	if !slices.ContainsFunc(n.Subscriptions, func(s *subscription) bool { return rewindOf(s) != nil }) {
 		c.sess.Restore(now, n)

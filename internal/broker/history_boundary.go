@@ -18,9 +18,9 @@ type boundaryRequests struct {
 	running bool
 }
 
-// requestCutTimes queries the nodes for their current times and calls answer with the result, on
-// another goroutine. The times are taken after this call. Callbacks run in the order of the
-// requests.
+// requestCutTimes queries the nodes for their current times, and passes the result to the callback
+// on another goroutine. The nodes read their clocks only after requestCutTimes is called. Callbacks
+// run in the order of the requests.
 func (h *historyState) requestCutTimes(answer func(*history.LiveCutover)) {
 	q := &h.boundaries
 	q.mu.Lock()
@@ -68,7 +68,7 @@ func (r *historyRewind) requestBoundary(w *Worker) {
 				r.setBoundary(r.b.worker(t), &history.Boundary{Times: cut.Times, Default: cut.Asked})
 			}
 			if len(r.subacks) == 0 {
-				r.schedule() // if a SUBACK is waiting, sending it resumes the replay instead
+				r.schedule() // otherwise, sending the waiting SUBACK resumes the replay
 			}
 			for _, send := range r.subacks {
 				send()
@@ -80,7 +80,7 @@ func (r *historyRewind) requestBoundary(w *Worker) {
 
 // forceBoundary sets the replay's boundary without waiting for the nodes' times. It is called when
 // the buffer for live messages is full. The client may then miss messages published in the same
-// millisecond as a node's first live message, so it is sent a gap notice.
+// millisecond as a node's first live message, so the client is sent a gap notice.
 func (r *historyRewind) forceBoundary(w *Worker) {
 	now := w.turn.Now()
 	r.gaps = append(r.gaps, history.Gap{Since: r.requested - 1, Until: now + 1, Why: history.Interrupted})
@@ -115,8 +115,9 @@ func (r *historyRewind) setBoundary(w *Worker, b *history.Boundary) {
 // answerFunc sends a SUBACK, possibly after a wait, and then calls the callback.
 type answerFunc func(c *Connection, w *Worker, suback encodablePacket, then func(*Connection, *Worker))
 
-// answerAfterBoundaries calls answer, on the connection's loop, once every replay of the client has
-// its boundary. Every message that is published after the SUBACK is then a live one.
+// answerAfterBoundaries calls the answerFunc once every replay of the client has its boundary. That
+// call runs on the connection's event loop. As a result, every message that is published after the
+// SUBACK is delivered live.
 func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, answer answerFunc, then func(*Connection, *Worker)) {
 	client := c.client
 	client.mu.Lock()

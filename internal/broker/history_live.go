@@ -32,8 +32,8 @@ const (
 type heldMessage struct {
 	m    *message.Message
 	opts session.SubOptions
-	// own is true if the message matches only the replaying subscription, so that the copy in the
-	// history can replace it.
+	// own is true if the message matches only the replaying subscription. The message's copy in the
+	// history can then be sent instead of this live copy.
 	own bool
 }
 
@@ -45,14 +45,14 @@ func (b *Broker) holdLimit() int {
 	return maxHeld
 }
 
-// deliverWithReplay completes deliverLocked if s requested a replay or c has an unfinished
-// replay. The caller must hold c.mu.
+// deliverWithReplay does the rest of deliverLocked's work if s requested a replay or c has an
+// unfinished replay. The caller must hold c.mu.
 func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	w, h := p.w, heldMessage{m: p.m, opts: s.SubOptions}
 	r := rewindOf(s)
 	if h.own = r != nil; h.own {
 		// Detach the replay from the options. Otherwise the session would try to return undelivered
-		// messages to it, as it does to a queue.
+		// messages to the replay, as if the replay were a queue.
 		h.opts.More = nil
 	} else if _, shared := sharedSource(s); !shared {
 		r = c.findOverlappingReplay(p.m.Topic)
@@ -84,9 +84,9 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	c.deliverLive(w, r, &h)
 }
 
-// findOverlappingReplay returns an unfinished replay without a topic prefix whose filter matches
-// name, or nil. To bound the publisher's work, replays beyond the first maxOverlapSearch are
-// assumed to match. The caller must hold c.mu.
+// findOverlappingReplay returns an unfinished replay that has no topic prefix and whose filter
+// matches the given topic name, or nil. To bound the publisher's work, replays beyond the first
+// maxOverlapSearch are assumed to match. The caller must hold c.mu.
 func (c *Client) findOverlappingReplay(name []byte) (found *historyRewind) {
 	for i, r := range c.readRare().rewinding {
 		if r.prefix == "" && (i >= maxOverlapSearch || topic.Match([]byte(r.s.Filter), name)) {
@@ -145,9 +145,9 @@ func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
 // precedesBoundary reports whether a message was published before the boundary, and so before the
 // SUBACK. Such a message is delivered from the history.
 //
-// If a node did not report its time, its clock cannot be compared with Boundary.Default. Its
-// boundary is then moved back to its first live message, unless the replay has already passed that
-// time.
+// If a node did not report its time, its clock cannot be compared with Boundary.Default. That
+// node's boundary is then moved back to the time of the node's first live message, unless the
+// replay has already passed that time.
 func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp) bool {
 	b, node := r.Boundary, stamp.Node()
 	if b == nil || stamp == 0 || w.turn.Awake() > r.boundaryUntil {
@@ -163,9 +163,9 @@ func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp)
 }
 
 // limitDeferred interrupts a connected client's replays if too many live messages are queued behind
-// them. The queue must exceed both the session's limits and Broker.holdLimit. It is called before a
-// QoS 1 or 2 message is queued; r is the replay that this message must wait for, or nil. The caller
-// must hold c.mu.
+// those replays. Too many means that the queue exceeds both the session's limits and
+// Broker.holdLimit. limitDeferred is called before a QoS 1 or 2 message is queued; r is the replay
+// that this message must wait for, or nil. The caller must hold c.mu.
 func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
 	if c.activeConn == nil || !c.sess.Deferring() && (r == nil || !r.defersLive()) {
 		return

@@ -16,8 +16,9 @@ import (
 
 // historyRewind replays the history to a subscription that starts in the past.
 //
-//  1. The subscription enters the router, and every node names a time from which it routes to it.
-//     These times are the history.Boundary. The SUBACK waits for it (history_boundary.go).
+//  1. The subscription enters the router, and every node reports a time from which it routes
+//     messages to the subscription. These times form the history.Boundary. The SUBACK waits for
+//     the boundary (history_boundary.go).
 //  2. Messages before the boundary are read from the history, a page at a time, and sent at the
 //     client's pace. Progress is stored with a persistent session (history_bookmark.go).
 //  3. Messages after the boundary are live (history_live.go). At QoS 1 and 2 they enter the session
@@ -26,7 +27,7 @@ import (
 //  4. Live QoS 0 messages are held in memory. If they do not fit, or the client is offline, they
 //     are dropped, and a further round reads the QoS 0 messages from the history.
 //
-// It is guarded by the mutex of its client.
+// A historyRewind is guarded by the mutex of its client.
 type historyRewind struct {
 	b      *Broker
 	s      *subscription
@@ -55,9 +56,9 @@ type historyRewind struct {
 	bytes   int // total size of held
 
 	roundEnd history.NodeTimes // per-node times at which the last pass for QoS 0 messages ended
-	// boundaryUntil and roundEndUntil limit how long live messages are checked against Boundary and
-	// roundEnd to detect duplicates of replayed messages. Both are in awake time. See
-	// lateCopyWindow.
+	// boundaryUntil and roundEndUntil are deadlines in awake time. Until those deadlines, live
+	// messages are checked against Boundary and roundEnd respectively, to detect duplicates of
+	// replayed messages. See lateCopyWindow.
 	boundaryUntil, roundEndUntil int64
 
 	notified *Connection // connection on which the client was first notified of the Missed range
@@ -100,8 +101,8 @@ func (r *historyRewind) attach(s *subscription) {
 }
 
 // beginReplay starts the replay r that a SUBSCRIBE asked for, and returns the replay that serves
-// the subscription. s is the subscription in the session; replaced is true if it existed before.
-// The caller holds c.mu.
+// the subscription. s is the subscription in the session; replaced is true if s replaces an
+// existing subscription. The caller holds c.mu.
 func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, replaced bool) *historyRewind {
 	if old := c.findReplay(s); old != nil && old.canRestart() {
 		old.restart(r.Since)
@@ -116,13 +117,13 @@ func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, repla
 }
 
 // canRestart reports whether a repeated SUBSCRIBE can restart this replay with its existing
-// boundary. That requires that all QoS 1 and 2 messages after the boundary are still in the
-// session. The client then receives none of them twice.
+// boundary. All QoS 1 and 2 messages after the boundary must still be in the session, so that the
+// client receives none of them twice.
 func (r *historyRewind) canRestart() bool {
 	return r.phase < draining && !r.OnlyQoS0 && !r.Overflowed && r.qos == r.s.QoS
 }
 
-// restart starts the replay over from since, a time on the node's clock.
+// restart starts the replay over from the given time on the node's clock.
 func (r *historyRewind) restart(since int64) {
 	r.stopReading()
 	r.Since, r.After = since, history.MessagePosition{}
@@ -199,8 +200,8 @@ func (r *historyRewind) defersLive() bool {
 	return (r.phase < isLive || r.phase == isAborted) && !r.OnlyQoS0
 }
 
-// resumeDeferred lets the session send the live messages that it has deferred, unless they must
-// still wait for a replay. The caller must hold c.mu.
+// resumeDeferred lets the session send its deferred live messages, unless those messages must still
+// wait for a replay. The caller must hold c.mu.
 func (c *Client) resumeDeferred() {
 	if !slices.ContainsFunc(c.readRare().rewinding, (*historyRewind).defersLive) {
 		c.sess.Resume()
@@ -306,7 +307,7 @@ func (r *historyRewind) readPage(ctx context.Context, cursor *history.Cursor) {
 	r.schedule()
 }
 
-// schedule posts a task to the client's event loop that continues the replays and sends the
+// schedule posts a task to the client's event loop. The task continues the replays and sends the
 // messages that the session no longer defers.
 func (r *historyRewind) schedule() {
 	if !r.posted {
@@ -332,7 +333,8 @@ func (r *historyRewind) RunTask(t *netpoll.Turn) {
 }
 
 // sendPage sends up to rewindStep messages of the current page. If the client cannot accept more,
-// the replay resumes when its outbound buffer drains or it sends an acknowledgement.
+// the replay resumes when the client's outbound buffer drains or the client sends an
+// acknowledgement.
 func (r *historyRewind) sendPage(w *Worker) {
 	p, before := r.page, r.After
 	n := 0
@@ -400,8 +402,8 @@ func (r *historyRewind) goLive(w *Worker) {
 // client may receive it.
 func (r *historyRewind) shouldReplay(old *history.PastMessage) bool {
 	c := owner(r.s)
-	// Check the boundary again. The cursor uses a copy of it, and precedesBoundary may have moved
-	// it since.
+	// Check the boundary again. The cursor uses a copy, and precedesBoundary may have moved the
+	// boundary since that copy was made.
 	if live := old.Time >= r.Boundary.At(old.Node); live != r.OnlyQoS0 || live && min(old.QoS, r.s.QoS) > 0 {
 		return false
 	}

@@ -54,10 +54,10 @@ type refusalCount struct {
 // Explanations are limited to a small multiple of it.
 const maxRecordedTopic = 100
 
-// truncateCopy returns a copy of text. Text longer than most bytes is truncated and ends in "...".
-func truncateCopy(text string, most int) string {
-	if len(text) > most {
-		text = strings.ToValidUTF8(text[:most], "") + "..."
+// truncateCopy returns a copy of text. Text longer than maxBytes is truncated and ends in "...".
+func truncateCopy(text string, maxBytes int) string {
+	if len(text) > maxBytes {
+		text = strings.ToValidUTF8(text[:maxBytes], "") + "..."
 	}
 	return strings.Clone(text)
 }
@@ -85,9 +85,9 @@ type rateLimit struct{ every, burst int64 }
 type rateLimitState int64
 
 // spend consumes one token and returns the number of milliseconds until that token is available.
-// The most argument caps the result.
-func (s *rateLimitState) spend(now int64, a rateLimit, most int64) int64 {
-	*s = min(max(*s, rateLimitState(now))+rateLimitState(a.every), rateLimitState(now+a.burst*a.every+most))
+// The result is at most maxWait.
+func (s *rateLimitState) spend(now int64, a rateLimit, maxWait int64) int64 {
+	*s = min(max(*s, rateLimitState(now))+rateLimitState(a.every), rateLimitState(now+a.burst*a.every+maxWait))
 	return max(0, int64(*s)-now-a.burst*a.every)
 }
 
@@ -100,13 +100,13 @@ func newRefusalTracker(patience time.Duration) *refusalTracker {
 	return r
 }
 
-// record counts a refusal and returns the total for its address and key. The about argument is the
-// topic or filter, why is a detailed reason, and ends indicates that the refusal closes the
+// record counts a refusal and returns the total for its address and key. subject is the topic or
+// filter, and detail is the detailed reason. closesConn indicates that the refusal closes the
 // connection.
 //
 // The wait result is how long to delay the response. It can be nonzero only for refusals that close
 // the connection and for repeated session takeovers.
-func (r *refusalTracker) record(peer net.Addr, who refusalKey, about, why string, ends bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
+func (r *refusalTracker) record(peer net.Addr, who refusalKey, subject, detail string, closesConn bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
 	now := t.awake
 	if strings.HasPrefix(who.client, assignedPrefix) {
 		// Assigned identifiers differ on every connect, so count them together.
@@ -127,17 +127,17 @@ func (r *refusalTracker) record(peer net.Addr, who refusalKey, about, why string
 	if c.times++; c.first == 0 {
 		c.first = t.node
 	}
-	if c.last = t.node; c.about != about || c.why != why {
-		c.about, c.why = truncateCopy(about, maxRecordedTopic), truncateCopy(why, 2*maxRecordedTopic)
+	if c.last = t.node; c.about != subject || c.why != detail {
+		c.about, c.why = truncateCopy(subject, maxRecordedTopic), truncateCopy(detail, 2*maxRecordedTopic)
 	}
 	// Two clients that share an identifier take the session over from each other indefinitely, so
 	// takeovers are rate limited too.
 	fight := who.code == mqtt.SessionTakenOver
-	if !ends && !fight {
+	if !closesConn && !fight {
 		return c.times, 0
 	}
 	most, ms := r.maxDelay.Milliseconds(), int64(0)
-	if ends {
+	if closesConn {
 		ms = o.pace.spend(now, addressRate, most)
 	}
 	if who.client != "" {
@@ -203,11 +203,11 @@ type Refusal struct {
 	To   drop.Destination
 }
 
-// RecordRejection records that a consumer rejected a queue message. The then argument describes how
-// the queue handles the message next.
-func (w *Worker) RecordRejection(c *Client, topic string, code mqtt.ReasonCode, then string) {
+// RecordRejection records that a consumer rejected a queue message. nextStep describes what the
+// queue does with the message next, such as "the message will be redelivered".
+func (w *Worker) RecordRejection(c *Client, topic string, code mqtt.ReasonCode, nextStep string) {
 	if l := c.connection(); l != nil {
-		w.b.refusals.record(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, then, false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
+		w.b.refusals.record(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, nextStep, false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
 	}
 }
 

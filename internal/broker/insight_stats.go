@@ -38,13 +38,14 @@ const (
 	SessionsResumed
 	SessionsExpired
 	Reattached       // connections that followed their session to another owner
-	ReattachFailures // connections that closed instead
+	ReattachFailures // connections that closed because they could not be reattached
 	Subscribes       // topic filters accepted
 	Unsubscribes
 	WillsPublished
 	RetainedSent
 	RetainedRefused // messages not retained because the retained store was full
-	// This and the next four count clients whose memory was reclaimed, by largest use.
+	// This and the next four count clients whose memory was reclaimed, by each client's largest use
+	// of memory.
 	ReclaimedOutput
 	ReclaimedInput
 	ReclaimedInflight
@@ -70,11 +71,11 @@ func (s *workerStats) add(c Counter, n uint64) {
 	v.Store(v.Load() + n)
 }
 
-// connectRefusalCounter returns the counter for a CONNECT refused with the given code. The answered
-// argument is false if the connection was closed without a CONNACK.
-func connectRefusalCounter(code mqtt.ReasonCode, answered bool) Counter {
+// connectRefusalCounter returns the counter for a CONNECT refused with the given code. sentConnack
+// is false if the connection was closed without a CONNACK.
+func connectRefusalCounter(code mqtt.ReasonCode, sentConnack bool) Counter {
 	switch {
-	case !answered:
+	case !sentConnack:
 		return RefusedUnanswered
 	case code == mqtt.BadUserNameOrPassword:
 		return RefusedPassword

@@ -52,8 +52,9 @@ type trafficCounts map[string]*TrafficCount
 const maxTalkers = 10_000
 
 // Busiest measures traffic for the given duration and returns clients and topics sorted by message
-// count, highest first. If a measurement is already running, Busiest returns its result instead;
-// counted is the duration actually measured. It blocks until the measurement ends or ctx is done.
+// count, highest first. If a measurement is already running, Busiest returns the result of that
+// measurement instead. The third result is the duration actually measured. Busiest blocks until the
+// measurement ends or ctx is done.
 func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
 	s := &b.topTalkers
 	s.mu.Lock()
@@ -94,13 +95,13 @@ func (t *topTalkers) finish(c *topTalkersRun) {
 	close(c.done)
 }
 
-// count records a message received from client c (if in is true) or sent to it.
-func (r *topTalkersRun) count(w *Worker, c *Client, m *message.Message, in bool) {
+// count records a message received from client c (if inbound is true) or sent to c.
+func (r *topTalkersRun) count(w *Worker, c *Client, m *message.Message, inbound bool) {
 	p := &r.parts[w.index-noLoop]
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.clients.find([]byte(c.id())).add(len(m.Payload), in)
-	p.topics.find(m.Topic).add(len(m.Payload), in)
+	p.clients.find([]byte(c.id())).add(len(m.Payload), inbound)
+	p.topics.find(m.Topic).add(len(m.Payload), inbound)
 }
 
 func (c *TrafficCount) add(bytes int, in bool) {

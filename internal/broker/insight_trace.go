@@ -177,13 +177,13 @@ func (t *Trace) State() (decisions, forgotten uint64, ended bool) {
 	return t.last, t.last - uint64(len(t.ring)), t.ended
 }
 
-// Events returns up to limit events with sequence numbers greater than after. The changed channel
-// is closed when another event is recorded or the trace ends.
-func (t *Trace) Events(after uint64, limit int) (list []TraceEvent, changed <-chan struct{}, ended bool) {
+// Events returns up to limit events with sequence numbers greater than afterSeq. The changed
+// channel is closed when another event is recorded or the trace ends.
+func (t *Trace) Events(afterSeq uint64, limit int) (list []TraceEvent, changed <-chan struct{}, ended bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range t.ring {
-		if d := &t.ring[(t.at+i)%len(t.ring)]; d.Seq > after && len(list) < limit {
+		if d := &t.ring[(t.at+i)%len(t.ring)]; d.Seq > afterSeq && len(list) < limit {
 			list = append(list, *d)
 		}
 	}

@@ -9,13 +9,14 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// nameSetting appends the setting behind a limit, and its value, to the reason of an error.
+// nameSetting appends to an error's reason the name and value of the setting that defines a limit.
 func nameSetting(reason, setting string, value any) string {
 	return fmt.Sprintf("%s (%s is %v)", reason, setting, value)
 }
 
-// explainError returns the reason code and the reason for an error. Package session knows no
-// settings, so explainError adds the one that each of its limits comes from.
+// explainError returns the reason code and the reason for an error. Package session does not know
+// the names of settings, so for an exceeded session limit explainError adds the setting that
+// defines the limit.
 func (c *Connection) explainError(err error) (mqtt.ReasonCode, string) {
 	code, reason := codeAndReason(err)
 	limits := &c.b.limits.Load().Session

@@ -15,19 +15,20 @@ import (
 // Peers is the interface through which the broker routes messages on ordinary (non-queue) topics to
 // the other nodes of a cluster. Package routing implements it. A standalone node has no Peers.
 type Peers interface {
-	// Subscribed reports that a subscription to filter was added (by is 1) or removed (by is -1).
-	// For a durable session, owner is the index of its shard. For any other session it is
-	// sessionstore.Shards, which stands for this node. It is called with the client's mutex held.
-	Subscribed(owner int, filter string, by int)
-	// Opening announces that this node is about to serve the given shards. It is followed by calls
-	// to Subscribed for their sessions, and then by Opened.
+	// Subscribed reports that a subscription to filter was added (delta is 1) or removed (delta is
+	// -1). For a durable session, owner is the index of the session's shard. For any other session,
+	// owner is sessionstore.Shards, which stands for this node. Subscribed is called with the
+	// client's mutex held.
+	Subscribed(owner int, filter string, delta int)
+	// Opening announces that this node is about to serve the given shards. The broker then calls
+	// Subscribed for the subscriptions of those shards' sessions, and finally Opened.
 	Opening(shards []int)
 	// Opened delivers the messages that were held for a shard, calls Broker.SetServing, and
 	// announces to the peers that this node owns the shard in the given Raft term. It blocks until
 	// that is complete or ctx is done.
 	Opened(ctx context.Context, shard int, term uint64)
-	// Leaving starts holding messages for a shard's sessions, because this node can no longer serve
-	// them. It is followed by Closing.
+	// Leaving reports that this node can no longer serve a shard. From then on, messages for the
+	// shard's sessions are held for the next owner. The broker calls Closing afterwards.
 	Leaving(shard int)
 	// Closing announces to the peers that this node no longer serves the shards in the bit mask.
 	// New messages for their sessions are held for the next owner.
@@ -36,12 +37,12 @@ type Peers interface {
 	// node has been reported.
 	Closed(shards uint64)
 	// Requeue sends a message to a shard's next owner, ahead of later messages. It is used for a
-	// message that may have been lost when this node lost the shard. If s is not nil, it is
+	// message that may have been lost when this node lost the shard. The waiter s, if not nil, is
 	// notified when the message has arrived.
 	Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// FindMember delivers a message to a member of a shared subscription group. An outbox message
-	// is delivered only if no member has received it yet. On completion, s is notified if it is not
-	// nil, and the message is released.
+	// is delivered only if no member has received it yet. On completion, the message is released
+	// and the waiter s, if not nil, is notified.
 	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// Disconnected reports the end of a connection whose will message was registered with
 	// WorkerPeers.Connected. number is the connection number.
@@ -50,19 +51,19 @@ type Peers interface {
 	// version. The newest version wins across the cluster. For a message published on this node,
 	// *version is 0 and Retain assigns it.
 	Retain(m *message.Message, version *uint64, set func() error) error
-	// DeferRetained is called after a retained message from a peer has been stored in memory. If it
-	// returns true, this node is low on disk space and must not write the message now. The Peers
-	// then calls Broker.SaveRetained once there is space.
+	// DeferRetained is called after a retained message from a peer has been stored in memory. A
+	// true result means that this node is low on disk space and must not write the message now. The
+	// implementation of Peers then calls Broker.SaveRetained once there is space.
 	DeferRetained(version uint64) bool
 	// Restored reports a retained message loaded from disk, with its stored version or 0 if it has
-	// none. An empty payload means that the topic was cleared. It returns false if a newer version
-	// is known.
+	// none. An empty payload means that the topic was cleared. Restored returns false if a newer
+	// version is known.
 	Restored(m *message.Message, version uint64) bool
 	// Expired reports that a topic's retained message has expired. It returns the message's
 	// version, which is needed to prevent an older message from reappearing.
 	Expired(topic []byte) (version uint64)
 	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
-	// so, they will not publish the will messages of its clients.
+	// so, the peers do not publish the will messages of this node's clients.
 	IsConfirmedAlive() bool
 	// WillPublishedByPeer reports whether a local client's will message was already published by a
 	// peer that considered this node dead.
@@ -73,8 +74,9 @@ type Peers interface {
 	// IsReassigning reports whether messages left by departed members of shared subscription groups
 	// are still being reassigned.
 	IsReassigning() bool
-	// BuffersForLivePeer reports whether acknowledged messages may not have reached a peer that the
-	// cluster considers alive, because the link to it was down. It takes no lock.
+	// BuffersForLivePeer reports whether a live peer may still be missing acknowledged messages
+	// because the link to that peer was down. A peer is live if the cluster considers it alive. The
+	// method takes no lock.
 	BuffersForLivePeer() bool
 	// AwaitReceipts blocks until the linked peers have received all messages routed so far, or ctx
 	// is done.
@@ -86,17 +88,18 @@ type Peers interface {
 // WorkerPeers sends one worker's messages to the other nodes. Only that worker may call its
 // methods.
 type WorkerPeers interface {
-	// CheckPeers returns an error if another node would have to store m, of QoS 1 or 2, and is
-	// known to be unable to. It has no side effects and does not block.
+	// CheckPeers returns an error if another node would have to store the QoS 1 or 2 message m, and
+	// that node is known to be unable to store it. CheckPeers has no side effects and does not
+	// block.
 	CheckPeers(m *message.Message) error
-	// Forward sends the message to the peers that have subscribers and returns their number. The
-	// publication's waiter is notified when those peers have the message.
+	// Forward sends the message to the peers that have subscribers, and returns the number of those
+	// peers. The publication's waiter is notified when those peers have the message.
 	//
-	// groups are the matching shared subscription groups that have local members; here is the
-	// subset that this node must deliver to. moved is a bit mask of the session shards that this
-	// node began serving after the publication was matched; the caller must deliver to them
-	// locally.
-	Forward(p *Publication, groups []*SharedGroup) (nodes int, here []*SharedGroup, moved uint64)
+	// groups are the matching shared subscription groups that have local members. localGroups is
+	// the subset of groups that this node must deliver to. gainedShards is a bit mask of the
+	// session shards that this node began serving after the publication was matched. The caller
+	// must deliver to those shards locally.
+	Forward(p *Publication, groups []*SharedGroup) (nodes int, localGroups []*SharedGroup, gainedShards uint64)
 	// ForwardToMember handles a QoS 1 or 2 message for a shared subscription group that currently
 	// has no local member. The message goes to a member on another node, or to one that later
 	// appears on this node.
@@ -108,18 +111,19 @@ type WorkerPeers interface {
 	// far, or until a timeout. It then runs the callback, from any goroutine. If the peers are
 	// already up to date, it returns false and does not run the callback.
 	WhenKnown(then func()) bool
-	// Claim requests that the peers close their connections for clientID before the client is
-	// accepted here as user. When they have, the callback runs, from any goroutine. Its contested
-	// argument is true if a connection belongs to a different user and remains open. If there are
-	// no peers to contact, Claim returns false and does not run the callback.
+	// Claim requests that the peers close their connections for clientID before this node accepts
+	// the client with the given username. Once the peers have responded, the callback runs, from
+	// any goroutine. The callback's contested argument is true if a connection belongs to a
+	// different user and remains open. If there are no peers to contact, Claim returns false and
+	// does not run the callback.
 	//
 	// durable means that the session will be durable and is owned by this node. The peers are then
 	// contacted only if one of them may have claimed clientID.
 	Claim(clientID, user string, durable bool, then func(contested bool)) bool
 	// Connected reports that a client has connected to this node and returns a connection number.
-	// For a given client, a later connection has a higher number, on whichever node it is. If will
-	// is not nil, a peer publishes it should this node fail. Connected is called with the client's
-	// mutex held.
+	// For a given client, a later connection has a higher number, on whichever node it is. If the
+	// will message is not nil, a peer publishes it if this node fails. Connected is called with the
+	// client's mutex held.
 	Connected(clientID, user string, will *message.Message) (number uint64)
 	// EndTurn sends the data buffered since the previous call.
 	EndTurn()
@@ -174,7 +178,7 @@ func (b *Broker) failoverWill(c *Client) *message.Message {
 
 // PublishWill publishes the will message of a client whose node has failed. The will is dropped if
 // its author is no longer authorized to publish it. A retained will is stored with the given
-// version, unless its topic has a newer one. Version 0 is newer than all known versions.
+// version, unless its topic has a newer version. Version 0 counts as newer than all known versions.
 func (b *Broker) PublishWill(clientID string, m *message.Message, version uint64) {
 	if !b.isStillAuthorized(m) {
 		b.reportDeniedWill(clientID, m.Topic)
@@ -205,14 +209,15 @@ func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, e
 
 var errWriteDeferred = errors.New("broker: the retained message is written when there is disk space")
 
-// SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained. The
-// function version returns the topic's current version. done is called on any goroutine with the
-// result, which is also nil if the message has been replaced or cleared in the meantime.
-func (b *Broker) SaveRetained(topic []byte, version func() uint64, done func(error)) {
+// SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained.
+// currentVersion returns the topic's current version. done is called on any goroutine with the
+// result. The result is nil on success, and also if the message has been replaced or cleared in the
+// meantime.
+func (b *Broker) SaveRetained(topic []byte, currentVersion func() uint64, done func(error)) {
 	a := newPendingAck(b, nil)
 	a.then = done
 	defer a.Done(0, nil)
-	v := version()
+	v := currentVersion()
 	m := b.Retained(topic)
 	if m == nil {
 		return
@@ -220,7 +225,7 @@ func (b *Broker) SaveRetained(topic []byte, version func() uint64, done func(err
 	defer m.Release()
 	// The only possible error is ErrOlder.
 	_, _ = b.retainedState.Shard(sessionstore.TopicShard(topic)).Retain(sessionstore.CommitWaiters{First: a}, m, nil, func(*message.Message) (uint64, error) {
-		if version() != v {
+		if currentVersion() != v {
 			return 0, ErrOlder
 		}
 		return v, nil
@@ -257,9 +262,9 @@ func (b *Broker) Now() int64 { return b.clock.Now() }
 // SharedStrategy returns the configured load balancing strategy for shared subscriptions.
 func (b *Broker) SharedStrategy() ShareStrategy { return b.o.SharedStrategy }
 
-// DeliverToGroup delivers a message to a local member of a shared subscription group. If it finds a
-// member, s is notified of the outcome and the message is released. place is the message's outbox
-// position; its Seq is 0 if the message is not from an outbox.
+// DeliverToGroup delivers a message to a local member of a shared subscription group. If there is
+// such a member, the waiter s is notified of the outcome and the message is released. place is the
+// message's outbox position; place.Seq is 0 if the message is not from an outbox.
 func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
 	a := b.newMemberDeliveryAck(m, with, place, s)
 	b.poller.Turn(func(t *netpoll.Turn) {
@@ -448,9 +453,10 @@ type EmptySharedGroup struct {
 	Later bool // a member may become available shortly
 }
 
-// Deliver delivers m, which may be borrowed, to the given recipients. If waits is false, o is the
-// final result and the callback is not used. Otherwise the callback runs, from any goroutine, once
-// durable sessions have the message on disk or the write has an unknown outcome.
+// Deliver delivers m, which may be borrowed, to the given recipients. If the second result is
+// false, the first result is final and the callback is not used. Otherwise the callback runs, from
+// any goroutine, once durable sessions have the message on disk or the write has an unknown
+// outcome.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
@@ -498,8 +504,8 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then fun
 	return o, true
 }
 
-// recordOutboxArrival records in each affected shard that it has received this outbox message, so
-// that duplicates can be detected. It does nothing for other messages.
+// recordOutboxArrival marks this outbox message as received in each affected shard, so that
+// duplicates can be detected. It does nothing for other messages.
 func (p *Publication) recordOutboxArrival() {
 	if p.origin != nil {
 		p.origin.Arrive(func(*sessionstore.Shard) sessionstore.CommitWaiter { return p.waiter() })
@@ -548,18 +554,18 @@ func (b *Broker) DeliveredHere(place *sessionstore.OutboxOrigin) bool { return b
 var ErrDelivered = errors.New("broker: message was already delivered to the shard")
 
 // Delivered checks whether the message at the given outbox position was delivered to the shard or
-// to a non-durable session on this node. This node must serve the shard. If the opening argument is
-// true, the shard may also still be opening.
+// to a non-durable session on this node. This node must serve the shard. If allowOpening is true,
+// the shard may also still be opening.
 //
 // The callback runs from any goroutine. It receives ErrDelivered if the message was delivered, nil
 // if it was not, or sessionstore.ErrLost if the caller must query another node.
-func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, opening bool, then func(error)) {
+func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, allowOpening bool, then func(error)) {
 	if b.DeliveredHere(&place) {
 		then(ErrDelivered)
 		return
 	}
 	s := b.sessions.Latest(shard)
-	if s == nil || s.Closed() || !opening && b.serving.Load().shards>>shard&1 == 0 {
+	if s == nil || s.Closed() || !allowOpening && b.serving.Load().shards>>shard&1 == 0 {
 		then(sessionstore.ErrLost)
 		return
 	}
@@ -580,8 +586,8 @@ func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, opening b
 }
 
 // Throttle pauses reading from the connection whose packets the worker is processing, and returns
-// that connection. It returns nil if there is none or it was not paused by this call. Use
-// Connection.ResumeReadingLater to resume.
+// that connection. It returns nil if there is no such connection, or if this call did not pause the
+// connection. Use Connection.ResumeReadingLater to resume.
 func (w *Worker) Throttle() *Connection {
 	if w.reading == nil || w.reading.state != connLive || !w.reading.PauseReading(StopPeers) {
 		return nil

@@ -30,13 +30,13 @@ type Publication struct {
 	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
 	// retained or the node is standalone.
 	version  uint64
-	fromPeer bool // received from a peer, which retries if the shared subscription delivery fails
+	fromPeer bool // sent by a peer; that peer retries a failed shared subscription delivery
 
 	// Position in the publisher's outbox; nil if the message is not from one.
 	origin   *sessionstore.OutboxOrigin
 	reserved *reservedSpace // space reserved for an outbox message; may be nil
-	// maybeDuplicate is set if the message may have been routed before. Shards detect duplicates by
-	// their outbox position.
+	// maybeDuplicate is set if the message may have been routed before. Shards detect a duplicate
+	// by its outbox position.
 	maybeDuplicate bool
 	// inherited is set if a previous shard owner may have routed the message, so members of shared
 	// subscription groups may already have it.
@@ -47,7 +47,8 @@ type Publication struct {
 	// durableOnly skips non-durable sessions, which have already received the message.
 	durableOnly bool
 	blob        *sessionstore.MessageBlob // stored copy shared by all sessions; usually nil
-	// Departed member of a shared subscription group; must not be picked.
+	// avoid is a departed member of a shared subscription group, which must not be picked to
+	// receive the message.
 	avoid     *Client
 	delivered localDeliveryState   // cached result of wasDelivered
 	retries   *willShardDeliveries // per-shard waiters created by waiterIn

@@ -159,8 +159,8 @@ func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (se
 
 // rejectPublish rejects a PUBLISH that has had no effect. MQTT 3.1.1 has no negative
 // acknowledgement, so the connection is closed instead. The exception is an unauthorized publish,
-// which would fail again after a reconnect. It is dropped and acknowledged, as [MQTT-3.3.5-2]
-// allows.
+// which would fail again after a reconnect. Such a message is dropped and acknowledged, as
+// [MQTT-3.3.5-2] allows.
 func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.AckTicket, err error) error {
 	answer := RefusedWith(err).Answer
 	if c.isRepeated(packet) && isTemporary(answer.Code) {
@@ -175,7 +175,8 @@ func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.Ac
 	}
 	c.recordRefusal(w, "publish refused", c.clientID(), answer.Code, false, "topic", string(packet.Topic), "detail", why)
 	// After a temporary rejection, a connector reconnects and resends the message. Mark the
-	// connection as failed, so that queues do not store its later messages first.
+	// connection as failed, so that queues do not store the connection's later messages before the
+	// resent one.
 	if c.rare != nil && c.rare.connector && why != message.TooLargeForQueue && why != message.TooLargeToStore {
 		AckTarget{ticket: t}.withConnection(c).Failed(PublishResult{Answer: answer})
 	}
@@ -201,8 +202,9 @@ func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckT
 	w.endSpan(client, t, v)
 	err := client.sess.Acknowledge(t, v, w.emit)
 	w.resumeIfBelowReceiveMax(client)
-	// If the connection fails before a rejection is sent, the client resends that message. It may
-	// be accepted then, so later messages must wait for the rejection.
+	// If the connection fails before a rejection is sent, the client resends that message. The
+	// resent message may be accepted, so later messages must wait until the rejection has been
+	// sent.
 	if c.version == mqtt.V5 && isTemporary(v.Code) && client.sess.AwaitAcks() {
 		c.PauseReading(stopQuota)
 	}

@@ -33,7 +33,7 @@ type AckTarget struct {
 	// admitted is set when the message has passed Publication.admit and can no longer be rejected.
 	admitted       bool
 	repeated       bool // see Connection.isRepeated
-	unacknowledged bool // the message has QoS 0, and resend only tells whether its connection moved
+	unacknowledged bool // QoS 0: the resend field only records whether the connection moved
 }
 
 // Admitted reports whether the message can no longer be rejected, so that a queue must store it
@@ -50,13 +50,13 @@ func (t AckTarget) Rejectable() AckTarget {
 // expectedResend records that a client will reconnect and resend a failed message, along with every
 // message it sent after that one. Queues must not store the later messages first.
 type expectedResend struct {
-	// movedAt is 0 until the connection leaves this node's session for the next owner. It is then
-	// the lowest ticket that was not answered.
+	// movedAt is 0 until the connection moves from this node to the session's next owner. After the
+	// move, movedAt is the lowest ticket that was not answered.
 	movedAt atomic.Uint64
 	due     atomic.Bool
 	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
 	// 3.1.1, which has no negative acknowledgement, and to connectors, which reconnect on their
-	// own. It is set before any AckTarget refers to this value.
+	// own. onRefusal is set before any AckTarget refers to this value.
 	onRefusal bool
 }
 
@@ -88,10 +88,11 @@ func isTemporary(code mqtt.ReasonCode) bool {
 }
 
 // Overtakes reports whether storing the message would break ordering, because another message from
-// its connection has failed. Such a message must not be stored; the client will resend both.
+// its connection has failed. Such a message must not be stored; the client will resend both
+// messages.
 //
-// It is also true for a QoS 0 message once its connection has moved to another owner, which may
-// already have stored later messages.
+// Overtakes also returns true for a QoS 0 message once its connection has moved to another owner,
+// because that owner may already have stored later messages.
 func (t AckTarget) Overtakes() bool {
 	if t.unacknowledged {
 		return t.resend.movedAt.Load() != 0
@@ -206,19 +207,19 @@ func reasonOf(v session.PublishAck) string {
 	return ""
 }
 
-// pendingAck counts the outstanding writes caused by one message. When all have finished, it posts
-// itself to the publisher's event loop to send the acknowledgement, or runs its callback. It
-// implements sessionstore.CommitWaiter.
+// pendingAck counts the outstanding writes caused by one message. When all writes have finished,
+// the pendingAck posts itself to the publisher's event loop to send the acknowledgement, or runs
+// its callback. It implements sessionstore.CommitWaiter.
 type pendingAck struct {
 	b      *Broker
 	loop   *netpoll.Loop // the publisher's event loop; nil if a callback is used instead
 	to     AckTarget
 	answer session.PublishAck
-	// then is an optional callback that runs instead of acknowledging the publisher. It runs on a
-	// goroutine of the Raft log or on an event loop, and must not block.
+	// The then field is an optional callback that replaces the acknowledgement to the publisher.
+	// The callback runs on a goroutine of the Raft log or on an event loop, and must not block.
 	then func(err error)
-	// sequence is marked as broken as soon as the outcome is unknown, which holds back the
-	// publisher's later messages. It may be nil.
+	// sequence may be nil. Otherwise it is marked as broken as soon as the outcome is unknown. A
+	// broken sequence holds back the publisher's later messages.
 	sequence *PublishSequence
 
 	left atomic.Int32 // outstanding writes, plus one until the message has been routed
@@ -392,8 +393,8 @@ func (w *Worker) answerPublisher(c *Client, t session.AckTicket, r PublishResult
 		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: reason}
 	}
 	w.endSpan(c, t, r.Answer)
-	// Use the client's current connection. It may have reconnected and resent the message since the
-	// original arrived.
+	// Use the client's current connection. The client may have reconnected and resent the message
+	// since the original arrived.
 	w.emitTo, w.emitFor = c.activeConn, c
 	err := c.sess.Acknowledge(t, r.Answer, w.emit)
 	w.resumeIfBelowReceiveMax(c)
@@ -425,7 +426,7 @@ func (w *Worker) failConnection(l *Connection, err error) {
 	}
 }
 
-// failSoon posts a task to the connection's event loop that closes it with err.
+// failSoon posts a task to the connection's event loop to close the connection with err.
 func (c *Connection) failSoon(err error) {
 	c.do(func(t *netpoll.Turn) {
 		if c.state == connLive {

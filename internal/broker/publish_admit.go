@@ -13,13 +13,13 @@ import (
 //
 // Publication.admit makes the decision to reject, before the message reaches any destination. From
 // then on the destinations store the message even if they have reached a limit in the meantime. If
-// one fails all the same, AckTarget.outcome turns its error into the unknown outcome.
+// a destination still fails, AckTarget.outcome turns its error into the unknown outcome.
 
 // admit returns the reason to reject a client's message to an ordinary (non-queue) topic, or nil.
 // capture is nil if no queue captures the topic. admit has no side effects.
 //
 // A QoS 0 message is always admitted, because it has no acknowledgement that could report a
-// rejection. A destination that cannot store it reports it as dropped.
+// rejection. A destination that cannot store the message reports a drop.
 func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 	if p.m.QoS == 0 {
 		return nil

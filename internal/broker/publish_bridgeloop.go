@@ -14,10 +14,11 @@ import (
 // When two brokers bridge a topic in both directions, each can retain a message while the other's
 // message is in flight. They would then end up with each other's value.
 //
-// To converge, the order at the remote broker is authoritative. A retained message sent there comes
-// back as an echo, after everything published there before it. The echo is normally redundant and
-// is discarded. But if the topic's latest local value came from that broker, the two messages
-// crossed. The echo is then published, because it is the value that the remote broker now retains.
+// So that both converge, the order at the remote broker is authoritative. A retained message sent
+// to the remote broker comes back as an echo, after all messages that were published there earlier.
+// The echo is normally redundant and is discarded. But if the topic's latest local value came from
+// the remote broker, the two messages crossed. The echo is then published, because it is the value
+// that the remote broker now retains.
 
 // connectorHops summarizes the path of a message through connectors (see message.ViaProperty).
 type connectorHops struct {
@@ -33,9 +34,9 @@ func pathOf(m *message.Message) (p connectorHops) {
 }
 
 // sanitizePath removes the record of traversed connectors (see message.ViaProperty) from props if
-// the client copied it from a different message. It modifies props in place and returns them.
-// Properties from a connector are returned unchanged, because connectors verify the record
-// themselves.
+// the client copied that record from a different message. sanitizePath modifies props in place and
+// returns the result. Properties from a connector are returned unchanged, because connectors verify
+// the record themselves.
 func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
 	if c.rare != nil && c.rare.connector {
 		return props
@@ -43,7 +44,7 @@ func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
 	return message.SanitizePath(props, m.Topic, m.Payload)
 }
 
-// selectProps returns the properties of m to send in a delivery. They are valid until the next
+// selectProps returns the properties of m to send in a delivery. The result is valid until the next
 // call.
 func (w *Worker) selectProps(m *message.Message, d *session.Delivery) []byte {
 	if d.Path != session.HidePath {

@@ -11,9 +11,10 @@ import (
 )
 
 // A burst is a sequence of PUBLISH packets from one read that differ from the preceding PUBLISH
-// only in payload and packet identifier. They reuse its topic validation, authorization and matched
-// subscribers. Each receiver gets its part of the burst under one lock acquisition, as one
-// contiguous arena slice. The observable result is the same as publishing the messages one by one.
+// only in payload and packet identifier. The packets of the burst reuse that PUBLISH's topic
+// validation, authorization and matched subscribers. Each receiver gets its part of the burst under
+// one lock acquisition, as one contiguous arena slice. The observable result is the same as
+// publishing the messages one by one.
 const (
 	burstMessages = 64
 	burstBytes    = 32 << 10 // maximum total packet size of a burst
@@ -24,13 +25,13 @@ type burstState struct {
 	// follows is set if the last packet processed was a PUBLISH that has been routed, so a burst
 	// may follow it.
 	follows bool
-	// rest holds the payloads that the current receiver gets after the current message. sendRest
-	// removes the ones it sends.
+	// The rest field holds the payloads that the current receiver gets after the current message.
+	// sendRest removes each payload that it sends.
 	rest    [][]byte
 	encoded [2]netpoll.ArenaSlice // cached encodings of rest for MQTT 3.1.1 and 5.0
 
-	// all holds the payloads of the burst. share holds the subset that goes to one member of a
-	// shared subscription group.
+	// The all field holds the payloads of the burst. The share field holds the subset that goes to
+	// one member of a shared subscription group.
 	all, share [burstMessages][]byte
 	members    [burstMessages]*subscription
 
@@ -39,9 +40,9 @@ type burstState struct {
 	ids     [burstMessages]uint16            // the receiver's packet identifiers for rest
 }
 
-// mayLeadBurst reports whether the message that was just routed can be followed by a burst. It must
-// have matched at most one filter or one shared subscription group, all on this node, and no
-// tracing or traffic measurement may be active.
+// mayLeadBurst reports whether the message that was just routed can be followed by a burst. The
+// message must have matched at most one filter or one shared subscription group, all on this node,
+// and no tracing or traffic measurement may be active.
 func (c *Connection) mayLeadBurst(p *Publication) bool {
 	w, m, sets, groups := p.w, p.m, p.matches.Sets, p.matches.Groups
 	switch {
@@ -239,8 +240,8 @@ func (p *Publication) deliverAll(s *subscription, payloads [][]byte) {
 	p.deliverTo(s)
 	left := p.burst.rest
 	p.burst.rest = nil
-	// Deliver the payloads that sendRest could not batch one by one, for example because the client
-	// is offline.
+	// sendRest may have been unable to batch some payloads, for example because the client is
+	// offline. Deliver those one by one.
 	for _, payload := range left {
 		p.setPayload(payload)
 		p.deliverTo(s)
@@ -257,9 +258,9 @@ func (p *Publication) setPayload(payload []byte) {
 	p.plain.reset()
 }
 
-// sendRest sends as many of the burst's remaining payloads to c as possible, reusing the delivery
-// decision d that its session made for the preceding message. Payloads that need a decision of
-// their own stay in the burst's rest field. The caller must hold c.mu.
+// sendRest sends as many of the burst's remaining payloads to c as possible, reusing d, the
+// delivery decision that the session of c made for the preceding message. Payloads that need a
+// decision of their own stay in the burst's rest field. The caller must hold c.mu.
 func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) {
 	w, m, rest, h := p.w, p.m, p.burst.rest, d.Head()
 	if d.Verdict != session.Send || d.Alias != 0 || d.QoS > 0 && c.durable != nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // Drops returns the node's drop reporter. Code that discards an accepted message outside a turn
-// calls its Report method; within a turn it calls Worker.ReportDrop.
+// calls the reporter's Report method. Within a turn, call Worker.ReportDrop instead.
 func (b *Broker) Drops() *drop.Reporter { return b.drops }
 
 // ReportDrop is like drop.Reporter.Report, for code that runs in a turn. The drop is recorded with
@@ -27,8 +27,8 @@ func (w *Worker) reportClientDrop(c *Client, m *message.Message, reason drop.Rea
 	w.ReportDrop(clientDrop(c, m, reason))
 }
 
-// clientDrop returns the event for a message that client c will not receive. It must be reported
-// while c.mu is held.
+// clientDrop returns the event for a message that client c will not receive. The event must be
+// reported while c.mu is held.
 func clientDrop(c *Client, m *message.Message, reason drop.Reason) drop.Event {
 	return drop.Event{Reason: reason, To: drop.Client(c.id()), Message: m, Source: drop.BrokerContext{Client: c}}
 }
@@ -111,8 +111,8 @@ func backlogOf(s *session.Snapshot) iter.Seq2[*message.Message, drop.Reason] {
 }
 
 // SendLeased is like Send, for a message that stays in its queue until it is settled. If the
-// message is too large for the client, the queue dead-letters it, so it is traced but not reported
-// as dropped. The caller must hold the client's mutex.
+// message is too large for the client, the queue dead-letters the message. SendLeased therefore
+// traces such a message but does not report it as dropped. The caller must hold the client's mutex.
 func (w *Worker) SendLeased(c *Client, m *message.Message, d *session.Delivery) {
 	if d.Reason != session.TooLarge {
 		w.Send(c, m, d)

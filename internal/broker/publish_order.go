@@ -54,8 +54,8 @@ func (p *Publication) publisher() *Connection {
 	return p.w.reading
 }
 
-// keepOrder fails the message and withholds it from all session shards if an earlier message from
-// its connection has failed.
+// keepOrder checks whether an earlier message from the same connection has failed. If so, it fails
+// the current message too and withholds that message from all session shards.
 //
 // It must be called after match, so that it cannot miss a failure: match determines which shards
 // this node serves, and a lost shard is served again only after its failures have been recorded.

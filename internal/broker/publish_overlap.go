@@ -11,9 +11,9 @@ import (
 //
 // If the subscriptions have different subscription identifiers, the client gets one copy per
 // subscription instead ([MQTT-3.3.4-5]). Clients look up their handler by identifier, and some,
-// such as Node-RED, drop a message that carries several. With more than maxOverlapCopies
-// subscriptions, the client gets one copy with all identifiers ([MQTT-3.3.4-4]). This limits how
-// much a subscriber can amplify another client's message.
+// such as Node-RED, drop a message that carries several identifiers. With more than
+// maxOverlapCopies subscriptions, the client gets one copy with all identifiers ([MQTT-3.3.4-4]).
+// This limits how much a subscriber can amplify another client's message.
 type overlapMerger struct {
 	index map[*Client]int // maps a client to its index in list
 	list  []matchedClient
@@ -104,8 +104,8 @@ func (m *overlapMerger) reset() {
 
 // mergeSubscriptions returns a subscription that covers both a and b, which must not have different
 // identifiers. It does not modify its arguments, because they belong to the router. The result has
-// no history replay attached, which signals to deliverWithReplay that more than one subscription
-// matched.
+// no history replay attached. The missing replay signals to deliverWithReplay that more than one
+// subscription matched.
 func mergeSubscriptions(a, b *subscription) *subscription {
 	if a.QoS >= b.QoS && a.ID >= b.ID && a.Reach <= b.Reach && !a.NoLocal && (a.RetainAsPublished || !b.RetainAsPublished) && rewindOf(a) == nil {
 		return a
@@ -135,8 +135,9 @@ func (p *Publication) mergeMatches() *overlapMerger {
 	return g
 }
 
-// mergeClient merges the matching subscriptions of one client, and calls give for each copy of a
-// message from sender. The caller must hold the client's mutex.
+// mergeClient merges the matching subscriptions of one client, and calls the callback once for each
+// copy of the message to deliver. sender identifies the publisher. The caller must hold the
+// client's mutex.
 func (m *overlapMerger) mergeClient(subs []*subscription, sender uint64, give func(*subscription) bool) {
 	m.client, m.at, m.sender = owner(subs[0]), -1, sender
 	for _, s := range subs {

@@ -109,14 +109,14 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 // By default, each shard writes its own copy of a message for durable sessions. The message is
 // instead written once, as a shared sessionstore.MessageBlob, if that saves at least blobGain
 // bytes. Payloads of blobSize bytes or more always use a blob, because blobs are written in pieces
-// and so do not delay other writes. Payloads smaller than blobLeast never do, because the saving
-// would not justify an extra log entry.
+// and so do not delay other writes. Payloads smaller than blobLeast never use a blob, because the
+// saving would not justify an extra log entry.
 const (
 	blobLeast = 1 << 10
 	blobGain  = 64 << 10
 	blobSize  = 256 << 10
-	// With more receivers than this, searching them for durable sessions would take too long for
-	// one turn, so a blob is written in any case.
+	// With more receivers than this, a blob is written without checking for durable sessions,
+	// because that check would take too long for one turn.
 	blobReceivers = 16 << 10
 )
 
@@ -197,8 +197,8 @@ func (p *Publication) wasDelivered() bool {
 // route delivers the message to all subscribers of its topic and returns the number of matching
 // subscriptions.
 //
-// Messages from one publisher reach each subscriber in publish order, because each is either
-// delivered or numbered as a broadcast before the next is routed.
+// Messages from one publisher reach each subscriber in publish order, because each message is
+// either delivered or numbered as a broadcast before the next message is routed.
 func (p *Publication) route() int {
 	p.match()
 	p.keepOrder()
@@ -371,10 +371,9 @@ func (w *Worker) Send(c *Client, m *message.Message, d *session.Delivery) { w.ap
 // caller must hold the client's mutex.
 func (w *Worker) Ready(c *Client) bool { return c.ready(w.b.limits.Load().MaxOutboundBuffer) }
 
-// apply carries out a session's delivery decision. The same argument caches the encoded packet for
-// other receivers of the message; it is nil if there is only one receiver. The caller must hold
-// c.mu.
-func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
+// apply carries out a session's delivery decision. cache holds the encoded packet for the other
+// receivers of the message; cache is nil if there is only one receiver. The caller must hold c.mu.
+func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache *encodedPublishCache) {
 	if w.traced() && m != nil {
 		w.traceDelivery(c, m, d)
 	}
@@ -389,7 +388,7 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, same 
 		if d.QoS == 1 && c.activeConn.tracking != untracked {
 			c.activeConn.describeDelivery(w, c.sess.DescribeDelivery(d.PacketID))
 		}
-		w.send(c.activeConn, m, d, same)
+		w.send(c.activeConn, m, d, cache)
 	case session.SendPubrel:
 		c.activeConn.sendAck(w, mqtt.PUBREL, d.PacketID, mqtt.Success)
 	case session.Held:

@@ -97,9 +97,9 @@ func (p *Publication) isOnlineMember(s *subscription) bool {
 	return owner(s).hasFlag(online) && p.isEligibleMember(s)
 }
 
-// pickSticky returns the member that received the previous message for as long as it has capacity,
-// even if other members join or leave. Otherwise it switches to a member that has capacity. If it
-// finds none, it prefers the previous member.
+// pickSticky returns the member that received the previous message for as long as that member has
+// capacity, even if other members join or leave. Otherwise pickSticky switches to a member that has
+// capacity. If none is found, pickSticky prefers the previous member.
 func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 	last := g.Last.Load()
 	if last != nil {
@@ -167,9 +167,9 @@ type sharedSubscriptionSource struct {
 	left                 bool // whether the subscription has been removed; guarded by Client.mu
 }
 
-// reassignReturned reassigns the messages that a departing client returned. Shared subscription
-// messages go to other group members, and queue messages go back to their queues. It releases the
-// messages' references. If s is not nil, it tracks the resulting writes.
+// reassignReturned reassigns the messages that a departing client's session handed back. Shared
+// subscription messages go to other group members, and queue messages go back to their queues.
+// reassignReturned releases the messages' references. s, if not nil, tracks the resulting writes.
 func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, s *pendingAck) {
 	for _, t := range left {
 		switch source := t.Source.(type) {
@@ -190,8 +190,8 @@ func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, 
 
 // reassignToGroup passes a departed member's message to another member of its shared subscription
 // group. In a cluster, that may be a member on another node. If there is no other member, the
-// message returns to the departed member's session. It is dropped if that session has ended or
-// unsubscribed.
+// message returns to the departed member's session. The message is dropped if that session has
+// ended or unsubscribed.
 func (p *Publication) reassignToGroup(source *sharedSubscriptionSource) {
 	defer p.end()
 	with := SharedGroupKey{source.group, source.filter}

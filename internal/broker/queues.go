@@ -26,10 +26,10 @@ type Queues interface {
 
 // WorkerQueues performs queue operations for one worker. Only that worker may call its methods.
 type WorkerQueues interface {
-	// Publish stores a message in the queue named by its topic. It is passed the properties of the
+	// Publish stores a message in the queue named by its topic. props are the properties of the
 	// PUBLISH packet. An error rejects the message. Otherwise the outcome is reported to the
 	// AckTarget later.
-	Publish(l *Connection, p *Publication, wishes *mqtt.Properties, to AckTarget) error
+	Publish(l *Connection, p *Publication, props *mqtt.Properties, to AckTarget) error
 	// Capture prepares m for the queues that capture its topic, and returns nil if no queue does.
 	// The result is valid until the next call. The PUBLISH properties hold the publisher's queue
 	// options and may be nil. Capture returns an error if the options are invalid.
@@ -40,10 +40,9 @@ type WorkerQueues interface {
 	Relay(m *message.Message, from partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(l *Connection)
-	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. The at
-	// argument lists the indexes of those filters, and codes holds the reason codes for the other
-	// filters.
-	Subscribe(l *Connection, packet *mqtt.Subscribe, at []int, codes []mqtt.ReasonCode)
+	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. queueIndexes
+	// lists the indexes of those filters, and codes holds the reason codes for the other filters.
+	Subscribe(l *Connection, packet *mqtt.Subscribe, queueIndexes []int, codes []mqtt.ReasonCode)
 	// EndTurn submits the work buffered since the previous call.
 	EndTurn()
 }
@@ -69,30 +68,31 @@ type QueueConsumers interface {
 	CapacityAvailable(w *Worker)
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
-	// Leave removes the consumers from their consumer groups: permanently if ends is true,
-	// otherwise until the session resumes. It appends one entry per consumer to the given list of
-	// returned messages. The caller must hold the client's mutex, and process the result after
-	// releasing it.
-	Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage
+	// Leave removes the consumers from their consumer groups. If sessionEnds is true, the removal
+	// is permanent. Otherwise it lasts until the session resumes. Leave appends one entry per
+	// consumer to list, the messages that the session hands back, and returns the extended list.
+	// The caller must hold the client's mutex, and must process the result after releasing the
+	// mutex.
+	Leave(list []session.ReturnedMessage, sessionEnds bool) []session.ReturnedMessage
 }
 
 // QueueLeaseSource is the queue consumer through which messages are leased to a client. It is
 // stored in session.RareSubOptions.Source.
 type QueueLeaseSource interface {
 	RequeueTarget
-	// Settling is called when the client acknowledges a leased message. oldest reports whether it
-	// was the oldest message in flight. The caller must hold the client's mutex.
+	// Settling is called when the client acknowledges a leased message. oldest is true if that
+	// message was the oldest one in flight. The caller must hold the client's mutex.
 	Settling(oldest bool, now int64)
 	// Settled passes the client's acknowledgement to the queue. The caller must not hold the
 	// client's mutex.
 	Settled(w *Worker, s session.SettledDelivery)
 	// Review checks that the client is still authorized to consume. If it is not, Review returns
 	// entries that remove the consumer from its queue. The subscription remains, and delivery
-	// resumes if authorization is restored. The caller must hold the client's mutex, and pass the
-	// entries to Return after releasing it.
+	// resumes if authorization is restored. The caller must hold the client's mutex, and must pass
+	// the entries to Return after releasing the mutex.
 	Review() []session.ReturnedMessage
-	// Unsubscribe cancels the subscription. The caller must hold the client's mutex, and pass the
-	// result to Return after releasing it.
+	// Unsubscribe cancels the subscription. The caller must hold the client's mutex, and must pass
+	// the result to Return after releasing the mutex.
 	Unsubscribe() session.ReturnedMessage
 }
 
@@ -106,8 +106,9 @@ type RequeueTarget interface {
 // connects.
 func (b *Broker) UseQueues(q Queues) { b.queues = q }
 
-// SetIdentity sets the identifier that all brokers of this cluster share and that distinguishes it
-// from other clusters; see session.IdentityProperty. It must be called before Start.
+// SetIdentity sets the cluster's identifier. All brokers of this cluster share the identifier, and
+// it differs between clusters; see session.IdentityProperty. SetIdentity must be called before
+// Start.
 func (b *Broker) SetIdentity(id string) { b.identity = id }
 
 var queuePrefix = []byte(queues.Prefix)

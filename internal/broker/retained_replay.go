@@ -28,8 +28,9 @@ const replayBacklog = 256 << 10
 // follows a newer one and that no value is sent twice:
 //   - Each message found is rechecked against the store under the client's mutex, just before the
 //     session receives it. A later replacement is therefore delivered later.
-//   - A live message enters the store before it is routed. While any message is between these two
-//     steps, the messages found are held. Unfinished broadcasts are delivered before them.
+//   - A live message enters the store before it is routed. While any live message is between
+//     these two steps, the retained messages that were found are held back. Unfinished broadcasts
+//     are delivered before those retained messages.
 //   - A topic that the client has received live is skipped (topicsSentDuringReplay).
 //
 // While the client is connected, only its event loop may use the retainedReplay. Otherwise the
@@ -48,7 +49,8 @@ type retainedWalk struct {
 	number int // sequence number of the walk; see topicsSentDuringReplay
 	// found holds the messages that the cursor has returned but that are not sent yet.
 	found []retained.WalkResult
-	// Retained publishes that must finish before the messages in found are sent.
+	// The after field lists the retained publishes that must finish before the messages in the
+	// found field are sent.
 	after []retainedReplayBarrier
 	over  bool // whether the cursor has reached the end
 }
@@ -198,8 +200,8 @@ func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
 	}
 	ripe := found
 	if w.b.isPublishingRetained() {
-		// Only the messages found in an earlier step are safe to send: any delivery that they could
-		// overtake was routed before this step.
+		// Only the messages found in an earlier step are safe to send: any live delivery that those
+		// messages could overtake was routed before this step.
 		ripe = found[:len(r.found)]
 	}
 	r.found = r.found[:0]

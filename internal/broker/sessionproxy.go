@@ -13,9 +13,9 @@ import (
 // Session proxying.
 //
 // A client may connect to any node of a cluster. If another node owns its session, the receiving
-// node authenticates the client and then proxies its bytes to and from the owner. All proxied
-// clients of an event loop share one multiplexed connection (mux) per owner. The owner serves them
-// like local clients.
+// node authenticates the client and then proxies the client's bytes to and from the owner. All
+// proxied clients of an event loop share one multiplexed connection (mux) per owner. The owner
+// serves proxied clients like local clients.
 
 // SessionOwners locates and connects to the node that serves a durable session. Callbacks are
 // invoked at most once, from any goroutine, and must not block.
@@ -75,7 +75,8 @@ type forwardedConnect struct {
 }
 
 // forwardToOwner reports whether the session for a CONNECT must be handled by another node. If so,
-// it starts forwarding the CONNECT, or closes the connection if it has already been forwarded once.
+// it starts forwarding the CONNECT, or closes the connection if the CONNECT has already been
+// forwarded once.
 func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	b, p := c.b, pending.packet
 	if b.owners == nil || pending.local {
@@ -109,8 +110,8 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 // forwarded.
 func (f *forwardedConnect) isPending() bool { return f.l.isWaitingFor(f.connect) && !f.connect.local }
 
-// findOwner looks up the shard's owner and resumes forwarding on the client's event loop once it is
-// known.
+// findOwner looks up the shard's owner and resumes forwarding on the client's event loop once the
+// owner is known.
 func (f *forwardedConnect) findOwner() {
 	f.l.b.owners.Owner(f.shard, func(node uint64) {
 		f.node = node
@@ -140,8 +141,9 @@ func (f *forwardedConnect) serveHere(w *Worker) {
 	f.l.resumeWith(w, f.connect)
 }
 
-// giveUp handles the timeout of a forwarded CONNECT. If it was only a probe for a Clean Start, the
-// client is served locally. Otherwise its connection is closed.
+// giveUp handles the timeout of a forwarded CONNECT. If this node was only probing for a stored
+// session for a Clean Start, the client is served locally. Otherwise the client's connection is
+// closed.
 func (f *forwardedConnect) giveUp(t *netpoll.Turn) {
 	if f.owner != nil {
 		f.owner.Abort() // the owner may never respond
@@ -169,7 +171,8 @@ func (c *Connection) closeForRetry(w *Worker) {
 }
 
 // discardSession ends the session of a client that the proxying node will serve itself, and closes
-// the stream. The stored session must already be deleted. It releases the client's mutex.
+// the stream. The stored session must already be deleted. discardSession releases the client's
+// mutex.
 func (c *Connection) discardSession(w *Worker, client *Client) {
 	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)
 	left := w.endSession(client)

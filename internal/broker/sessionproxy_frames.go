@@ -15,12 +15,13 @@ const (
 	proxyAttached = 1
 	// proxyDescription describes the next QoS 1 PUBLISH. Body: message number u64 | checksum u32.
 	proxyDescription = 2
-	// proxyPause tells the proxy to stop forwarding input. The proxy sends it back when it has.
+	// proxyPause tells the proxy to stop forwarding input. The proxy sends the same frame back once
+	// it has stopped.
 	proxyPause   = 3
 	proxyMoved   = 4 // the owner no longer serves the session
 	proxyRefused = 5 // the connection cannot be reattached
 	// proxyBuffering precedes the acknowledgement of a message that the owner may still have to
-	// send to another node. proxyFlushed reports that it has no such messages.
+	// send to another node. proxyFlushed reports that the owner has no such messages.
 	proxyBuffering = 6
 	proxyFlushed   = 7
 )

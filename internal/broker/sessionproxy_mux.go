@@ -15,9 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// muxClient is the proxying end of a multiplexed connection from one event loop to another node. It
-// carries the loop's clients whose sessions that node owns. It is created on first use, and only
-// its event loop may use it.
+// muxClient is the proxying end of a multiplexed connection from one event loop to another node.
+// The mux carries those clients of the loop whose sessions are owned by the other node. A muxClient
+// is created on first use, and only its event loop may use it.
 type muxClient struct {
 	b         *Broker
 	loop      *netpoll.Loop
@@ -200,8 +200,8 @@ func (c *muxClient) closeWhenIdle(*netpoll.Turn) {
 const movedPause = 250 * time.Millisecond
 
 // Moved notifies the broker that a shard is now owned by the given node, which may be this one.
-// Clients proxied to the previous owner are redirected, because that node may be hung or
-// partitioned and unable to disconnect them.
+// Clients proxied to the previous owner are redirected, because the previous owner may be hung or
+// partitioned, and so unable to disconnect those clients.
 func (b *Broker) Moved(shard int, node uint64) {
 	b.shardOwners[shard].Store(node)
 	for _, l := range b.loops {
@@ -213,8 +213,8 @@ func (b *Broker) Moved(shard int, node uint64) {
 }
 
 // ownerMoved redirects the CONNECTs that are being forwarded to a previous owner of the shard. If
-// all is true, it also aborts this loop's established streams to previous owners.
-func (w *Worker) ownerMoved(moved int, all bool) {
+// includeEstablished is true, it also aborts this loop's established streams to previous owners.
+func (w *Worker) ownerMoved(moved int, includeEstablished bool) {
 	node := w.b.shardOwners[moved].Load()
 	for _, k := range w.muxes {
 		if k.node == node {
@@ -223,7 +223,7 @@ func (w *Worker) ownerMoved(moved int, all bool) {
 		k.retryPending(func(shard int) bool { return shard == moved })
 		if k.mux != nil {
 			k.mux.Each(func(h netpoll.Handler) {
-				if e := h.(*proxyUpstream); e.shard == moved && (all || e.forwarded != nil) {
+				if e := h.(*proxyUpstream); e.shard == moved && (includeEstablished || e.forwarded != nil) {
 					e.moved = true
 					e.upstream.Abort()
 				}
@@ -376,15 +376,15 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 }
 
 // resumeForwarded continues a proxied CONNECT once it is known whether this node serves the
-// session. confirms reports whether the proxying node supports ownerRequestsConfirm.
-func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here, confirms bool) {
+// session. proxyConfirms is true if the proxying node supports ownerRequestsConfirm.
+func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here, proxyConfirms bool) {
 	if !c.isWaitingFor(pending) {
 		return // the client has disconnected
 	}
 	switch w := c.b.worker(t); {
 	case !here || c.b.closing.Load(): // the proxying node retries until it finds the next owner
 		c.closeForRetry(w)
-	case confirms:
+	case proxyConfirms:
 		sendBytes(t, c.conn, []byte{ownerRequestsConfirm})
 		c.conn.SetHandler(unconfirmedConnection{c})
 		c.conn.Resume()

@@ -18,10 +18,11 @@ type proxiedConnection struct {
 	forwarded        *forwardedConnect  // nil once the owner has accepted the client
 	tracker          *connectionTracker // nil if the connection cannot be reattached
 
-	// partialInput is the number of forwarded bytes of the client's incomplete packet. They stay in
-	// the unconsumed input, because the next owner needs the whole packet.
+	// partialInput is the number of forwarded bytes of the client's incomplete packet. Those bytes
+	// stay in the unconsumed input, because the next owner needs the whole packet.
 	partialInput int
-	// streaming is the number of bytes that remain of a large packet for the client.
+	// streaming is the number of bytes of a large packet that still have to be passed to the
+	// client.
 	streaming int
 	confirmed bool // the owner's first byte has arrived
 	attached  bool // the owner has sent proxyAttached
@@ -34,8 +35,9 @@ const (
 	// proxyBacklog is the number of unwritten bytes on one side of a proxy at which reading from
 	// the other side pauses.
 	proxyBacklog = 64 << 10
-	// streamFrom is the number of bytes after which an incomplete packet is passed to the client.
-	// They include the longest topic and the packet identifier.
+	// streamFrom is how many bytes of an incomplete packet must arrive before the proxy starts
+	// passing the packet to the client. That is enough for the longest topic and the packet
+	// identifier.
 	streamFrom = 72 << 10
 )
 
@@ -54,8 +56,8 @@ func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) 
 	}
 	used = d.trackInput(d.b.worker(t), b)
 	if d.tracker != nil && d.tracker.leaving {
-		// Keep the socket until an owner has the DISCONNECT, or the will would be published.
-		// Unlike Pause, LookAhead does so even if the client closes its side.
+		// Keep the socket until an owner has the DISCONNECT, because otherwise the will would be
+		// published. Unlike Pause, LookAhead keeps the socket even if the client closes its side.
 		defer d.client.LookAhead()
 		d.client.SetAlarm(forwardTimeout)
 	}
@@ -113,8 +115,8 @@ const (
 	ownerAccepted = 1 // accepted without confirmation; used if either node runs an older version
 	// ownerRequestsConfirm means that the owner accepts the client once the proxy sends this byte
 	// back. A CONNECT that a network partition has delayed may already have been resent. Without
-	// the confirmation, it would count as a second connection, which would disconnect the live
-	// client and publish its will message.
+	// the confirmation, the delayed CONNECT would count as a second connection. The owner would
+	// then disconnect the live client and publish the client's will message.
 	ownerRequestsConfirm = 2
 )
 
@@ -234,14 +236,14 @@ func (u *proxyUpstream) Drained(*netpoll.Turn) {
 	}
 }
 
-// Alarm aborts the stream when the owner has closed it but the client is not reading the remaining
-// data.
+// Alarm aborts the stream when the owner has closed the stream but the client is not reading the
+// remaining data.
 func (u *proxyUpstream) Alarm(*netpoll.Turn) { u.upstream.Abort() }
 
 var errPartialPacket = errors.New("the client has received only part of a large packet")
 
-// Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection
-// is reattached. Otherwise it is closed too.
+// Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
+// reattached. Otherwise the client's connection is closed along with the stream.
 func (u *proxyUpstream) Closed(t *netpoll.Turn, _ error) {
 	switch {
 	case u.forwarded != nil:

@@ -17,9 +17,9 @@ import (
 // publishWill publishes the will message of a client whose connection or session has ended.
 //
 // If the session is durable and continues, the will is moved atomically from the session to its
-// outbox, so that the session's next owner cannot publish it again. A reconnecting client waits for
-// this, so its new messages follow the will. Otherwise the will is published directly, and s tracks
-// the resulting writes.
+// outbox, so that the session's next owner cannot publish the will again. A reconnecting client
+// waits for that move, so the client's new messages follow the will. Otherwise the will is
+// published directly, and s tracks the resulting writes.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.continuingSession()
 	// Skip a will that a peer has already published. This can happen on a stopping node, which does
@@ -43,12 +43,12 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	w.MarkDirty()
 }
 
-// willOf converts a will to a message. If peers also have the will and could publish it on node
-// failure, guarded is the connection number. Otherwise it is 0.
-func willOf(will *session.Will, now int64, c *Client, guarded uint64) *message.Message {
+// willOf converts a will to a message. connNumber is the connection number if peers also have the
+// will and could publish it on node failure. Otherwise connNumber is 0.
+func willOf(will *session.Will, now int64, c *Client, connNumber uint64) *message.Message {
 	m := will.Message(now, c.sess.Sender())
-	if guarded != 0 {
-		m.Will, m.Sender = true, message.SenderOf(guarded)
+	if connNumber != 0 {
+		m.Will, m.Sender = true, message.SenderOf(connNumber)
 	}
 	return m
 }
@@ -61,8 +61,8 @@ func (w *Worker) countWill(client string, m *message.Message) {
 	w.recordMessage(client, m, -1)
 }
 
-// publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it
-// tracks the resulting writes. See Broker.PublishWill for the version.
+// publishWillNow publishes a will message directly, bypassing the outbox. s, if not nil, tracks the
+// resulting writes. See Broker.PublishWill for the version.
 func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck, version uint64) {
 	p := w.Begin(m)
 	p.waits, p.pending, p.lastAttempt, p.version = s != nil, s, true, version
@@ -78,15 +78,16 @@ func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingA
 }
 
 // needsWillOrigin reports whether the message is a QoS 2 will that bypasses the outbox in a
-// cluster. Without a position, a shard's next owner could not tell whether the shard has it.
+// cluster. Such a will needs a substitute outbox position. Without one, a shard's next owner could
+// not tell whether the shard already has the will.
 func (p *Publication) needsWillOrigin() bool {
 	b := p.w.b
 	return p.lastAttempt && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
 }
 
-// routeWillOnce is like route, but gives the deliveries to durable sessions a position, which each
-// shard replicates along with the will. Other receivers get no position, because they rely on the
-// order of an outbox lane.
+// routeWillOnce is like route, but gives the deliveries to durable sessions a substitute outbox
+// position. Each shard replicates that position along with the will. Other receivers get no
+// position, because they rely on the order of an outbox lane.
 func (p *Publication) routeWillOnce() int {
 	p.shards = 0
 	n := p.route()
@@ -99,8 +100,8 @@ func (p *Publication) routeWillOnce() int {
 }
 
 // absentWaiter is a no-op sessionstore.CommitWaiter for a message that no publisher waits for or
-// resends. When disk space is low, a shard stores only messages that have a waiter, so such a
-// message needs this one.
+// resends. When disk space is low, a shard stores only messages that have a waiter, so a message
+// without a publisher needs this placeholder.
 type absentWaiter struct{}
 
 // Expect implements sessionstore.CommitWaiter.
@@ -176,8 +177,8 @@ func (d *willShardDelivery) Done(generation uint64, err error) (again bool) {
 }
 
 // heldWills holds the will messages of clients that disconnected while this node was unsure whether
-// its peers consider it dead. If the peers have declared it dead, they publish these wills
-// themselves. It also holds the wills of sessions that are not durable during their grace period.
+// its peers consider it dead. If the peers have declared this node dead, they publish these wills
+// themselves. heldWills also holds the wills of non-durable sessions until their grace period ends.
 type heldWills struct {
 	// publishing keeps Stop from interrupting PublishHeldWills. It is acquired before other locks.
 	publishing sync.Mutex
@@ -195,10 +196,10 @@ type heldWill struct {
 	m              *message.Message
 }
 
-// holdWill defers a will message until due, and until it is certain that no peer publishes it. The
-// caller must hold c.mu.
-func (b *Broker) holdWill(c *Client, will *session.Will, due int64) {
-	m := willOf(will, b.clock.Now()+max(0, due-b.awake()), c, c.connNumber)
+// holdWill defers a will message until the awake time dueAt, and until this node is certain that no
+// peer will publish the message. The caller must hold c.mu.
+func (b *Broker) holdWill(c *Client, will *session.Will, dueAt int64) {
+	m := willOf(will, b.clock.Now()+max(0, dueAt-b.awake()), c, c.connNumber)
 	defer m.Return()
 	h := &b.wills
 	h.mu.Lock()
@@ -206,7 +207,7 @@ func (b *Broker) holdWill(c *Client, will *session.Will, due int64) {
 	if h.byClient == nil {
 		h.byClient = map[string][]heldWill{}
 	}
-	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, b.clock.Now(), due, m.Keep()})
+	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, b.clock.Now(), dueAt, m.Keep()})
 }
 
 // HasHeldWills reports whether any will message waits for PublishHeldWills.
@@ -217,8 +218,9 @@ func (b *Broker) HasHeldWills() bool {
 }
 
 // PublishHeldWills publishes the will messages that holdWill deferred before the given node time,
-// and whose grace period has ended. See PublishWill for the version. Call it periodically while it
-// is certain that no peer will publish them. It does nothing once Stop has been called.
+// and whose grace period has ended. See PublishWill for the version. Call PublishHeldWills
+// periodically while this node is certain that no peer will publish those wills. It does nothing
+// once Stop has been called.
 func (b *Broker) PublishHeldWills(before int64, version uint64) {
 	b.wills.publishing.Lock()
 	defer b.wills.publishing.Unlock()

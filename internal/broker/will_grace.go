@@ -15,7 +15,7 @@ import (
 const reattachGrace = 2 * time.Second
 
 // chooseWillGrace returns the grace period in milliseconds for a connection that is ending.
-// interrupted reports that the session moves or that the link to the proxy has failed.
+// interrupted is true if the session is moving or the link to the proxy has failed.
 func (c *Connection) chooseWillGrace(client *Client, interrupted bool) int64 {
 	grace := c.b.limits.Load().WillGrace
 	switch {
@@ -38,9 +38,10 @@ func (c *Connection) spareWillIfJustReattached(w *Worker) {
 	}
 }
 
-// postponeEndingWill takes the due will of a session that is not durable, if it must or may wait
-// for grace milliseconds. It returns the will if it is to be published now. The caller must hold
-// c.mu.
+// postponeEndingWill decides whether to postpone the due will of a non-durable session, either for
+// the grace period or because a peer might publish the will. grace is in milliseconds. The result
+// is nil if the will was postponed. Otherwise it is the will, to be published now. The caller must
+// hold c.mu.
 func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) *session.Will {
 	switch b := w.b; {
 	case will == nil || c.durable != nil:
@@ -75,7 +76,7 @@ func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
 	}
 	now, grace := r.b.awake(), time.Duration(0)
 	// A will without a delay is stored after a disconnect only during its grace period. That period
-	// starts again if the client had no node to return to.
+	// starts again if the client had no node to reconnect to.
 	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
 	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
 		grace = r.b.limits.Load().WillGrace

@@ -40,8 +40,8 @@ type Worker struct {
 
 	reading *Connection // connection whose packets are being processed
 	closing *Connection // connection whose last packets are being read; see readLastPackets
-	acks    []byte      // acknowledgements buffered for that connection; see sendAck
-	settled bool        // that connection has completed a delivery since pump last ran for it
+	acks    []byte      // acknowledgements buffered for w.reading; see sendAck
+	settled bool        // w.reading has completed a delivery since pump last ran for it
 	work    connectionWorkMeter
 	// leases holds the queue deliveries that the current connection has acknowledged, until
 	// afterAcks settles them.

@@ -20,8 +20,8 @@ import (
 type brokerConnection struct {
 	conn net.Conn
 	r    *bufio.Reader
-	// tcp is the connection below TLS and WebSocket, and batched is the layer below tcp. Both are
-	// nil for the local broker.
+	// The tcp field is the connection below TLS and WebSocket, and the batched field is the layer
+	// below that. Both are nil for the local broker.
 	tcp     *progressConn
 	batched *batchedReadConn
 	version mqtt.Version
@@ -199,8 +199,8 @@ func (c *brokerConnection) bufferControl(p packet) {
 	c.controlMu.Unlock()
 }
 
-// bufferAck is like bufferControl for an acknowledgement. It copies only the type and packet
-// identifier of a, not its reason code or properties.
+// bufferAck is like bufferControl for an acknowledgement. It copies only the acknowledgement's type
+// and packet identifier, not its reason code or properties.
 func (c *brokerConnection) bufferAck(a *mqtt.Ack) {
 	c.controlMu.Lock()
 	c.control = append(c.control, byte(a.Type)<<4, 2, byte(a.PacketID>>8), byte(a.PacketID))
@@ -266,8 +266,8 @@ func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) {
 	})
 }
 
-// flushLoop writes control packets on request until over is closed. It also sends PINGREQ
-// periodically, which keeps the connection alive and lets the reader detect a dead peer.
+// flushLoop writes control packets on request until the given channel is closed. It also sends
+// PINGREQ periodically, which keeps the connection alive and lets the reader detect a dead peer.
 func (c *brokerConnection) flushLoop(over <-chan struct{}) {
 	var ticks <-chan time.Time
 	if c.keepAlive > 0 {

@@ -16,7 +16,7 @@ import (
 )
 
 // brokerSink sends messages to a remote broker at QoS 1, or at QoS 2 with exactly_once. If the
-// broker supports only QoS 0, a ping confirms the messages before it.
+// broker supports only QoS 0, a PINGRESP confirms the messages that were sent before its PINGREQ.
 type brokerSink struct {
 	*brokerConnection
 	shared   *sharedConnection // nil if the sink has a connection of its own
@@ -160,8 +160,8 @@ func (b *brokerSink) send(ctx context.Context, list []*outgoingMessage) error {
 	return b.explainWriteError(b.write())
 }
 
-// explainWriteError returns the reason why the connection ended if the reader has found one, and
-// otherwise err, which may be nil. The caller must hold the writing mutex.
+// explainWriteError returns the reason why the connection ended, if the reading goroutine has found
+// one. Otherwise it returns err, which may be nil. The caller must hold the writing mutex.
 func (b *brokerSink) explainWriteError(err error) error {
 	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		return classifyTimeout(err)
@@ -219,15 +219,15 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	return false, nil
 }
 
-// shouldEcho reports whether m must be sent back to the broker that it came from. from is that
-// broker, the only hop in the path of m. Only retained messages are sent back, so that both brokers
-// end up with the same value after concurrent updates (see broker/publish_bridgeloop.go).
+// shouldEcho reports whether m must be sent back to the broker that it came from. sourceBroker is
+// that broker, the only hop in the path of m. Only retained messages are sent back, so that both
+// brokers end up with the same value after concurrent updates (see broker/publish_bridgeloop.go).
 //
-// Only one of two Millrace brokers sends them back. If this connector also receives the topic, that
-// is the remote broker.
-func (b *brokerSink) shouldEcho(m *outgoingMessage, from []byte) bool {
+// Between two Millrace brokers, only one sends retained messages back. If this connector also
+// receives the topic, the remote broker is the one that sends them back.
+func (b *brokerSink) shouldEcho(m *outgoingMessage, sourceBroker []byte) bool {
 	c := b.w.c
-	if !m.retain || !b.announcedID || string(from) != b.brokerID || c.set.self < b.brokerID {
+	if !m.retain || !b.announcedID || string(sourceBroker) != b.brokerID || c.set.self < b.brokerID {
 		return false
 	}
 	_, fetched := appendTopic(nil, c.receives, m.topic)
@@ -251,7 +251,7 @@ func hasBroker(via [][]byte, broker string) bool {
 const ackSize = 4
 
 // minBatchedWindow is the smallest in-flight limit at which acknowledgements are read in batches.
-// With a smaller one, the wait would limit the throughput.
+// With a smaller limit, waiting for a batch would reduce the throughput.
 const minBatchedWindow = 100
 
 // read reads acknowledgements and reports them to the sender in batches, until the connection
@@ -303,7 +303,8 @@ func (b *brokerSink) handlePacket(head mqtt.Header, body []byte) (err error) {
 	case mqtt.PUBACK, mqtt.PUBREC, mqtt.PUBCOMP:
 		b.results, err = b.handleAck(b.results, head, body)
 	case mqtt.PUBLISH, mqtt.PUBREL, mqtt.UNSUBACK:
-		// These belong to inbound routes that were removed. The messages stay in the session.
+		// These packets belong to inbound routes that were removed. The messages stay in the remote
+		// session.
 	default:
 		err = b.handleControlPacket(head, body)
 		b.confirmByPing()

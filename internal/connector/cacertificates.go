@@ -10,7 +10,8 @@ import (
 var hashedCertificateName = regexp.MustCompile(`^[0-9a-f]{8}\.[0-9]+$`)
 
 // readCACertificates returns the PEM contents of a file, or of the certificates in a directory. As
-// in OpenSSL, only the hashed names of a directory are trusted, and dangling links are skipped.
+// in OpenSSL, only the files with hashed names in a directory are trusted, and dangling links are
+// skipped.
 func readCACertificates(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err != nil || !info.IsDir() {
 		return os.ReadFile(path)

@@ -38,10 +38,10 @@ func newConnectionKeeper(c *connector, p *queues.Partition, does string) connect
 	return connectionKeeper{c: c, p: p, direction: does, retry: make(chan struct{}, 1), state: ConnectionState{Since: time.Now()}}
 }
 
-// run calls connect repeatedly until ctx is done. It does so only while the callback may returns
-// true. The callback done returns the number of messages transferred so far. The backoff is reset
-// after a connection that transferred messages or stayed up for a long time.
-func (k *connectionKeeper) run(ctx context.Context, may func() bool, done func() int64, connect func(context.Context) error) {
+// run calls connect repeatedly until ctx is done. It does so only while shouldConnect returns true.
+// countTransferred returns the number of messages transferred so far. The backoff is reset after a
+// connection that transferred messages or stayed up for a long time.
+func (k *connectionKeeper) run(ctx context.Context, shouldConnect func() bool, countTransferred func() int64, connect func(context.Context) error) {
 	pause := time.Duration(0)
 	for follows := false; ; {
 		if follows {
@@ -52,14 +52,14 @@ func (k *connectionKeeper) run(ctx context.Context, may func() bool, done func()
 		if ctx.Err() != nil {
 			return
 		}
-		if follows = !may(); follows {
+		if follows = !shouldConnect(); follows {
 			k.stateMu.Lock()
 			k.state = ConnectionState{Since: k.state.Since}
 			k.stateMu.Unlock()
 			pause = 0
 			continue
 		}
-		before, began := done(), time.Now()
+		before, began := countTransferred(), time.Now()
 		err := connect(ctx)
 		if errors.Is(err, errNotLeader) && !k.p.Leads() {
 			k.announced = nil // the new leader announces its own state
@@ -72,7 +72,7 @@ func (k *connectionKeeper) run(ctx context.Context, may func() bool, done func()
 		// Reset the backoff after a useful or long-lived connection. The threshold includes the
 		// timeout, so that an attempt that timed out does not count as long-lived.
 		_, atOnce := errors.AsType[*retryAtOnceError](err)
-		if atOnce || done() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
+		if atOnce || countTransferred() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
 			pause = 0
 		}
 		pause = min(max(2*pause, minBackoff), maxBackoff)

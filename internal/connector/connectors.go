@@ -60,7 +60,7 @@ type Options struct {
 	// Identity identifies the cluster, or the node if it is standalone.
 	Identity string
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
-	// together buffer outbound messages up to a sixteenth of it.
+	// together use up to a sixteenth of this limit to buffer outbound messages.
 	MemoryLimit int64
 }
 
@@ -234,9 +234,10 @@ type connector struct {
 	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
 	sessionsLost                 atomic.Int64 // see reportMissingSession
-	warnedExpiry                 atomic.Int64 // last value of warnAboutExpiry, plus one
+	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
-	// closesOnMQTT5 counts how often it closed an MQTT 5.0 connection just after accepting 3.1.1.
+	// closesOnMQTT5 counts how often the remote broker closed an MQTT 5.0 connection just after
+	// accepting 3.1.1.
 	closesOnMQTT5 atomic.Int32
 }
 
@@ -283,8 +284,8 @@ func (c *connector) clientID(p *queues.Partition) string {
 			id = fmt.Sprintf("%s-q%d", id, q.ID)
 		}
 	}
-	// A connector that only forwards one queue needs no suffix. At QoS 2 it keeps the suffix,
-	// because its session may hold packet identifiers.
+	// A connector that only forwards one queue needs no suffix. At QoS 2 the suffix stays, because
+	// the existing remote session may hold packet identifiers.
 	sole := c.o.ClientID != "" && !c.o.ExactlyOnce && len(c.in) == 0 && len(c.sources) == 2 && len(c.sources[0].out) == 0
 	if q.Name != QueueOf(c.Name) && !sole {
 		id += "-" + q.Name

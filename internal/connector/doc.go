@@ -37,5 +37,5 @@
 //
 // A message that the remote endpoint rejects permanently is dead-lettered, so that it does not
 // block the messages after it. This applies only if the message itself is the cause. If the
-// endpoint is unreachable or fails for all messages, they stay in the queue.
+// endpoint is unreachable or fails for all messages, the messages stay in the queue.
 package connector

@@ -13,16 +13,17 @@ import (
 )
 
 // exactlyOnceState tracks the packet identifiers of a QoS 2 connection. The identifier of a message
-// is derived from its offset, so the next leader of the partition resends it with the same
+// is derived from its offset, so the next leader of the partition resends the message with the same
 // identifier and the remote broker discards the duplicate. A message is settled when its PUBREC
 // arrives. PUBREL, which lets the remote broker release the identifier, is sent only after the
 // settlement is on disk, when no node can resend the message.
 //
 // If an identifier were reused while the remote broker still holds it, the new message would be
-// discarded as a duplicate. Two rules prevent this. First, no message is sent that is a full window
-// ahead of an identifier that awaits PUBCOMP. Second, a connection starts by releasing the window
-// of identifiers before its first message, so it needs no state from the previous leader. If the
-// queue has dropped messages, that range extends further back by their number.
+// discarded as a duplicate. Two rules prevent this. First, a message is not sent if it is a full
+// window ahead of an identifier that awaits PUBCOMP. Second, a new connection releases the window
+// of identifiers that precedes its first message, so the connection needs no state from the
+// previous leader. If the queue has dropped messages, the released range extends further back by
+// the number of dropped messages.
 type exactlyOnceState struct {
 	settling atomic.Int64  // batches of settlements that are not on disk yet
 	wake     chan struct{} // signaled when due is not empty
@@ -34,8 +35,8 @@ type exactlyOnceState struct {
 	// upto is the offset below which all messages were sent or had their packet identifier
 	// released. mu guards it and the fields below.
 	upto uint64
-	// known is the offset below which the open list is complete: it has every packet identifier
-	// that earlier connections left unreleased.
+	// known is the offset below which o.open is complete. Below this offset, o.open has every
+	// packet identifier that earlier connections left unreleased.
 	known    uint64
 	open     []qos2PacketID // identifiers that the remote broker may hold, sorted by offset
 	held     int            // number of entries in open at stepReceived or stepReleased
@@ -96,10 +97,10 @@ func (o *exactlyOnceState) entryFor(offset uint64) *qos2PacketID {
 	return &o.open[i]
 }
 
-// advance records that the connection has reached the message at offset. sends is true if the
+// advance records that the connection has reached the message at offset. willSend is true if the
 // message is about to be sent, and false if it is skipped. advance appends to buf a PUBREL for each
 // earlier packet identifier that previous connections may have left unreleased.
-func (o *exactlyOnceState) advance(buf []byte, offset uint64, sends bool) []byte {
+func (o *exactlyOnceState) advance(buf []byte, offset uint64, willSend bool) []byte {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if offset > o.upto {
@@ -120,7 +121,7 @@ func (o *exactlyOnceState) advance(buf []byte, offset uint64, sends bool) []byte
 			}
 		}
 	}
-	if o.upto = max(o.upto, offset+1); sends {
+	if o.upto = max(o.upto, offset+1); willSend {
 		o.entryFor(offset).step = stepSent
 	}
 	return buf
@@ -131,8 +132,8 @@ func appendPubrel(buf []byte, id uint16) []byte {
 }
 
 // bounds returns the first offset that must not be sent yet, and the number of packet identifiers
-// that await PUBCOMP. These still count against the remote broker's Receive Maximum. The receiver
-// may be nil.
+// that await PUBCOMP. Those identifiers still count against the remote broker's Receive Maximum.
+// The receiver may be nil.
 func (o *exactlyOnceState) bounds() (offset uint64, held int) {
 	if o == nil {
 		return math.MaxUint64, 0
@@ -147,8 +148,8 @@ func (o *exactlyOnceState) bounds() (offset uint64, held int) {
 	return math.MaxUint64, o.held
 }
 
-// find returns the index in open of the packet identifier at the given step, or -1. The caller must
-// hold mu.
+// find returns the index in o.open of the packet identifier at the given step, or -1. The caller
+// must hold mu.
 func (o *exactlyOnceState) find(packet uint16, at qos2Step) int {
 	return slices.IndexFunc(o.open, func(id qos2PacketID) bool { return id.step == at && packetID(id.offset) == packet })
 }
@@ -177,8 +178,8 @@ func (o *exactlyOnceState) handleAck(ack *mqtt.Ack) {
 }
 
 // takeReleaseCallback returns a callback that schedules PUBREL for the messages whose PUBREC has
-// arrived since the last call, or nil if there are none. The callback must be called once their
-// settlement is on disk.
+// arrived since the last call, or nil if there are none. The callback must be called once the
+// settlement of those messages is on disk.
 func (o *exactlyOnceState) takeReleaseCallback() func() {
 	if o == nil {
 		return nil
@@ -206,9 +207,9 @@ func (o *exactlyOnceState) takeReleaseCallback() func() {
 	}
 }
 
-// waitForSettlements blocks until the settlements of this connection are on disk, because the next
-// connection releases their identifiers. After a leader change they may never commit, and the wait
-// then ends when ctx is done.
+// waitForSettlements blocks until the settlements of this connection are on disk. The wait is
+// necessary because the next connection releases the packet identifiers of the settled messages.
+// After a leader change, the settlements may never commit, and the wait then ends when ctx is done.
 func (o *exactlyOnceState) waitForSettlements(ctx context.Context) {
 	for o != nil && o.settling.Load() > 0 && sleepWithJitter(ctx, time.Millisecond) {
 	}

@@ -31,7 +31,7 @@ type inboundBridge struct {
 	shared          *sharedConnection // nil unless the remote connection is shared with a sender
 	checkedSeparate bool              // checkSeparateSession has succeeded
 	subscriptions   subscriptions
-	// localFailed is set if the local broker has stopped accepting messages. Later ones are
+	// localFailed is set if the local broker has stopped accepting messages. Later messages are
 	// ignored, and the remote broker resends them on the next connection.
 	localFailed    atomic.Bool
 	tenure         uint64          // Partition.Tenure at the last connect, to detect a failover
@@ -47,7 +47,8 @@ type inboundBridge struct {
 }
 
 // serialMessageCount is the number of messages to publish one at a time after a rejection. It
-// exceeds the number that can be in flight, so it includes the rejected message.
+// exceeds the number of messages that can be in flight, so the rejected message is among those
+// published one at a time.
 const serialMessageCount = 2 * maxWindow
 
 func (c *connector) newInboundBridge(p *queues.Partition) *inboundBridge {
@@ -106,7 +107,7 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 }
 
 // supervise maintains the subscriptions until the connection must end. It returns the reason, and
-// reports whether that is a failure of the local broker.
+// reports whether the reason is a failure of the local broker.
 func (b *inboundBridge) supervise(ctx context.Context, fromLocal, fromRemote <-chan error) (local bool, err error) {
 	tick := time.NewTicker(b.c.checkInterval())
 	defer tick.Stop()
@@ -135,7 +136,8 @@ func (b *inboundBridge) supervise(ctx context.Context, fromLocal, fromRemote <-c
 }
 
 // open connects to both brokers. If the remote broker has no session, the local session is reset
-// too, because a packet identifier still held in it would make a new message look like a duplicate.
+// too, because a packet identifier that the local session still holds would make a new message look
+// like a duplicate.
 func (b *inboundBridge) open(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, b.c.o.Timeout)
 	defer cancel()
@@ -156,8 +158,8 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 		requestPersistentSession(&o)
 	}
 	o.Properties.ReceiveMaximum, o.Properties.Has = uint16(min(b.local.receiveMaximum, maxWindow)), o.Properties.Has.With(mqtt.PropReceiveMaximum)
-	// The local session exists only once the remote one does. It thus shows, even after a restart
-	// or a failover, that the remote broker should have a session.
+	// The local session is kept only once the remote session exists. A resumed local session thus
+	// shows, even after a restart or a failover, that the remote broker should have a session.
 	hadSession := b.local.resumed
 	if b.remote, err = b.dialAndAnnounce(ctx, &o); err != nil {
 		if hadSession {
@@ -168,7 +170,7 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 		return err
 	}
 	if b.c.warnAboutExpiry(b.remote); hadSession && !b.remote.resumed && !b.c.o.CleanSession {
-		b.c.reportMissingSession("messages that were published there while the connector was offline may be lost")
+		b.c.reportMissingSession("messages that were published on the remote broker while the connector was offline may be lost")
 	}
 	if !b.remote.resumed {
 		b.local.disconnect()
@@ -205,10 +207,10 @@ func (c *connector) dialLocal(ctx context.Context, suffix string, clean bool) (*
 	return l, nil
 }
 
-// relayFromRemote relays packets from the remote broker until that connection fails. It passes
-// failures of the local broker to fail. It flushes only when no more input is buffered, so that
+// relayFromRemote relays packets from the remote broker until that connection fails. It calls
+// onLocalFailure if the local broker fails. It flushes only when no more input is buffered, so that
 // packets are written in batches.
-func (b *inboundBridge) relayFromRemote(ctx context.Context, fail func(error)) error {
+func (b *inboundBridge) relayFromRemote(ctx context.Context, onLocalFailure func(error)) error {
 	var body []byte
 	defer b.reportOutboundResults()
 	for {
@@ -216,7 +218,7 @@ func (b *inboundBridge) relayFromRemote(ctx context.Context, fail func(error)) e
 			b.reportOutboundResults()
 			if b.remote.requestFlush(); !b.localFailed.Load() {
 				if err := b.local.flush(); err != nil {
-					fail(fmt.Errorf("local broker: %w", err))
+					onLocalFailure(fmt.Errorf("local broker: %w", err))
 				}
 			}
 		}
@@ -224,7 +226,7 @@ func (b *inboundBridge) relayFromRemote(ctx context.Context, fail func(error)) e
 		if err == nil {
 			body = packet
 			b.handling.Lock()
-			err = b.handleRemotePacket(ctx, head, packet, fail)
+			err = b.handleRemotePacket(ctx, head, packet, onLocalFailure)
 			b.handling.Unlock()
 		}
 		if err != nil {
@@ -278,16 +280,16 @@ var errNoRoute = errors.New(partition.NoRoute.String())
 
 var errReservedTopic = errors.New("the message maps to a reserved local topic")
 
-// verifyPath checks the list of brokers that p has passed through (its path) and returns it. It
-// copies the properties of p to b.props, without the path if that belongs to another message.
-// b.topic must be the local topic of p.
+// verifyPath checks and returns the path of p, which is the list of brokers that p has passed
+// through. It copies the properties of p to b.props, and omits the path if the path belongs to
+// another message. b.topic must be the local topic of p.
 func (b *inboundBridge) verifyPath(p *mqtt.Publish) (via [][]byte, hops int) {
 	var unsealed bool
 	b.props, unsealed = message.VerifyPath(p.Properties.AppendForward(b.props[:0]), p.Topic, b.topic, p.Payload)
 	via, hops = message.ReadPath(b.props)
-	// Earlier versions add no checksum (seal) to the path. Trust such a path that names this broker
-	// only if the message may have been sent from here before an upgrade. That requires a resumed
-	// remote session and routes that form a loop.
+	// Earlier versions add no checksum (seal) to the path. If an unsealed path names the local
+	// broker, trust the path only if the local broker may have sent the message before an upgrade.
+	// That requires a resumed remote session and routes that form a loop.
 	if unsealed && hasBroker(via, b.c.set.self) && (!b.remote.resumed || b.c.o.LoopingRoute() == "") {
 		b.props = message.AppendWithoutPath(b.props[:0], b.props)
 		return nil, 0

@@ -24,7 +24,8 @@ const (
 	// maxRefreshDelay is the longest time that a two-way bridge waits for its outbound backlog
 	// before it fetches the retained messages.
 	maxRefreshDelay = time.Minute
-	// replayPeriod is how long after a refresh a retained message can be part of its replay.
+	// replayPeriod is the time after a refresh during which a retained message can count as
+	// replayed by that refresh.
 	replayPeriod = time.Minute
 )
 
@@ -70,9 +71,10 @@ type relayedValue struct {
 	refresh    uint32 // the last refresh whose Subscription Identifier it carried
 }
 
-// beginSubscriptions determines what a new connection must subscribe to. If unconfirmed is true,
-// the connection counts as down until the local broker accepts a message or the timeout passes.
-func (b *inboundBridge) beginSubscriptions(unconfirmed bool) {
+// beginSubscriptions determines what a new connection must subscribe to. If awaitLocalAccept is
+// true, the connection counts as down until the local broker accepts a message or the timeout
+// passes.
+func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	s, remote := &b.subscriptions, b.remote
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,7 +83,8 @@ func (b *inboundBridge) beginSubscriptions(unconfirmed bool) {
 	known := remote.resumed && tenure == b.tenure
 	s.unsubscribe, b.tenure = remote.resumed && (s.unsubscribe || !known), tenure
 	// A session does not queue messages that were published at QoS 0, so retained values may have
-	// changed unnoticed. With exactly_once, unchanged values must be recognizable.
+	// changed unnoticed. With exactly_once, a refresh needs Subscription Identifiers to recognize
+	// the values that are unchanged.
 	refresh := remote.resumed && (remote.hidesRetain || b.c.o.Retained && remote.retain && (remote.subscriptionIDs || !b.c.o.ExactlyOnce))
 	for i := range s.routes {
 		r := &s.routes[i]
@@ -95,7 +98,7 @@ func (b *inboundBridge) beginSubscriptions(unconfirmed bool) {
 		s.refreshID = uint32(s.began.UnixMilli()%(1<<28-1)) + 1
 		s.refreshIDs = append(s.refreshIDs[max(0, len(s.refreshIDs)-16):], s.refreshID)
 	}
-	if unconfirmed {
+	if awaitLocalAccept {
 		s.received = b.c.received.Load()
 	}
 }
@@ -223,8 +226,9 @@ func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
 	return b.maintainSubscriptions()
 }
 
-// firstControlID returns the first of the offsets whose packet identifiers (see packetID) are used
-// for SUBSCRIBE and UNSUBSCRIBE. No outbound message of p that is in flight has those identifiers.
+// firstControlID returns the start of the range of offsets from which SUBSCRIBE and UNSUBSCRIBE
+// derive their packet identifiers (see packetID). No in-flight outbound message of p uses those
+// identifiers.
 func (c *connector) firstControlID(p *queues.Partition) uint64 {
 	if c.o.ExactlyOnce && !c.downgraded.Load() {
 		return groupStatus(p, c.sources[0].group).Floor + packetIDs/2
@@ -232,12 +236,12 @@ func (c *connector) firstControlID(p *queues.Partition) uint64 {
 	return packetIDs / 2
 }
 
-// unsubscribeRemoved unsubscribes from the inbound filters that were removed from the settings.
-// first is the offset that gives the first packet identifier.
-func (c *connector) unsubscribeRemoved(l *brokerConnection, first uint64) {
+// unsubscribeRemoved unsubscribes from the inbound filters that were removed from the settings. The
+// packet identifiers are derived from consecutive offsets, starting at firstOffset.
+func (c *connector) unsubscribeRemoved(l *brokerConnection, firstOffset uint64) {
 	for i, route := range c.removed {
 		if route.Inbound {
-			l.bufferControl(&mqtt.Unsubscribe{PacketID: packetID(first + uint64(i)), Filters: [][]byte{[]byte(route.Filter)}})
+			l.bufferControl(&mqtt.Unsubscribe{PacketID: packetID(firstOffset + uint64(i)), Filters: [][]byte{[]byte(route.Filter)}})
 		}
 	}
 	l.requestFlush()
@@ -246,8 +250,9 @@ func (c *connector) unsubscribeRemoved(l *brokerConnection, first uint64) {
 var hashSeed = maphash.MakeSeed()
 
 // isUnchangedReplay reports whether p is a retained message that the refresh has fetched again,
-// with the value that the local topic b.topic already has. Subscribers need not receive it twice.
-// The replay is the first message of a topic that carries the identifier of a refresh.
+// with the value that the local topic b.topic already has. Subscribers need not receive such a
+// message twice. On each topic, the first message that carries the Subscription Identifier of a
+// refresh counts as the replay.
 func (b *inboundBridge) isUnchangedReplay(p *mqtt.Publish) bool {
 	s := &b.subscriptions
 	if !p.Retain || s.refreshID == 0 {

@@ -12,19 +12,19 @@ import (
 var errTopicAlias = errors.New("the message uses a Topic Alias, but topic aliases were not negotiated")
 
 // refuseInvalid stores an invalid PUBLISH in the RefusedQueue, without its invalid parts, and
-// acknowledges it. Closing the connection would only make the remote broker send it again. If the
-// packet identifier or the payload cannot be located, refuseInvalid returns the error why, which
+// acknowledges it. Closing the connection would only make the remote broker resend the PUBLISH. If
+// the packet identifier or the payload cannot be located, refuseInvalid returns decodeErr, which
 // ends the connection.
-func (b *inboundBridge) refuseInvalid(ctx context.Context, head mqtt.Header, body []byte, why error) error {
+func (b *inboundBridge) refuseInvalid(ctx context.Context, head mqtt.Header, body []byte, decodeErr error) error {
 	p, ok := splitPublish(b.remote.version, head.Flags, body)
 	if !ok {
-		return why
+		return decodeErr
 	}
 	// Validate the topic alone by decoding it as an MQTT 3.1.1 PUBLISH at QoS 0 without a payload.
 	if new(mqtt.Publish).Decode(mqtt.V311, 0, body[:2+len(p.Topic)]) != nil {
-		why, p.Topic = fmt.Errorf("invalid topic %+.200q: %w", p.Topic, why), nil
+		decodeErr, p.Topic = fmt.Errorf("invalid topic %+.200q: %w", p.Topic, decodeErr), nil
 	}
-	return b.deadLetter(ctx, &p, why)
+	return b.deadLetter(ctx, &p, decodeErr)
 }
 
 // splitPublish reads a PUBLISH without validating its topic, and keeps only its valid properties.

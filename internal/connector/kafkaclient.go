@@ -18,15 +18,16 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-// connectKafka returns an authenticated Kafka client with the options own, whose connections meter
-// opens. It also returns the options that all clients of the connector share.
-func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, own ...kgo.Opt) (client *kgo.Client, common []kgo.Opt, err error) {
-	// Kafka does not tell which SCRAM credential a user has, so try both.
+// connectKafka returns an authenticated Kafka client that uses extraOptions and opens its
+// connections through the given trafficMeter. connectKafka also returns the options that all
+// clients of the connector share.
+func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, extraOptions ...kgo.Opt) (client *kgo.Client, common []kgo.Opt, err error) {
+	// Kafka does not report which SCRAM credential a user has, so try both SHA-256 and SHA-512.
 	for prefer256, attempt := c.spokeSCRAM256.Load(), 0; ; prefer256, attempt = !prefer256, attempt+1 {
 		if common, err = c.kafkaOptions(meter, prefer256); err != nil {
 			return nil, nil, err
 		}
-		if client, err = kgo.NewClient(slices.Concat(own, common)...); err != nil {
+		if client, err = kgo.NewClient(slices.Concat(extraOptions, common)...); err != nil {
 			return nil, nil, err
 		}
 		if err = client.Ping(ctx); err == nil {
@@ -85,7 +86,7 @@ func (c *connector) kafkaOptions(meter *trafficMeter, prefer256 bool) ([]kgo.Opt
 	}
 	return append(o, kgo.SASL(slices.DeleteFunc(all, func(m sasl.Mechanism) bool {
 		if c.o.SASLMechanism == "auto" {
-			return m.Name() == "PLAIN" && secure == nil // it would reveal the password
+			return m.Name() == "PLAIN" && secure == nil // PLAIN without TLS reveals the password
 		}
 		return !strings.EqualFold(m.Name(), c.o.SASLMechanism)
 	})...)), nil

@@ -22,7 +22,7 @@ import (
 )
 
 // kafkaConsumer publishes Kafka records on the local broker. It commits the Kafka offsets only
-// after the local broker has acknowledged the records, so it needs no state of its own and its
+// after the local broker has acknowledged the records, so the consumer needs no state of its own. A
 // successor resumes from the committed offsets. All nodes use the same static member ID in the
 // Kafka consumer group, so a successor replaces its predecessor immediately.
 type kafkaConsumer struct {
@@ -60,7 +60,7 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 		return err
 	}
 	defer there.Close()
-	// A missing topic is reported, but does not stop the others.
+	// A missing topic is reported, but the other topics are still consumed.
 	var problem error
 	var checked time.Time
 	unconfirmed, began := k.currentState().Error != "", time.Now()

@@ -133,11 +133,12 @@ func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage)
 // Names of the record headers that a connector sets. User properties cannot replace them.
 const idHeader, topicHeader = "millrace-id", "mqtt-topic"
 
-// encodeRecord returns the record for m. It returns nil if m has already passed through the Kafka
-// topic, and also an error if m must be dead-lettered.
+// encodeRecord returns the record for m. The record is nil in two cases: with a nil error if m has
+// already passed through the Kafka topic, and with an error if m must be dead-lettered.
 func (k *kafkaSink) encodeRecord(m *outgoingMessage) (*kgo.Record, error) {
 	c := k.w.c
-	// The path names each Kafka topic separately, so that a message can pass through several.
+	// Each Kafka topic is a separate hop in the message's path, so that a message can pass through
+	// several Kafka topics.
 	sum := sha256.Sum256(append([]byte(c.set.self), m.topic...))
 	hop := hex.EncodeToString(sum[:6])
 	if via, hops := message.ReadPath(m.props); hasBroker(via, hop) {
@@ -168,9 +169,10 @@ func (k *kafkaSink) encodeRecord(m *outgoingMessage) (*kgo.Record, error) {
 	return r, nil
 }
 
-// classifyKafkaError classifies the error for one record. It returns it in the first result if the
-// record is permanently rejected, and in the second if the record can be retried. Kafka rejects
-// whole batches, so a rejection is attributed to a record only if it was sent alone.
+// classifyKafkaError classifies the error for one record. The error is returned as the first result
+// if the record is permanently rejected, and as the second result if the record can be retried.
+// Kafka rejects whole batches, so a rejection is attributed to a record only if the record was sent
+// alone.
 func classifyKafkaError(err error, alone bool) (never, later error) {
 	for _, e := range []error{kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp} {
 		switch {

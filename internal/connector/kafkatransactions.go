@@ -26,9 +26,9 @@ const progressTopic = "millrace-progress"
 // kafkaTransactions implements exactly-once delivery to Kafka. Each transaction contains the
 // records and a progress record in progressTopic. The progress record lists the offsets of all
 // messages that Kafka has but that the queue may not have settled yet. The next connection uses the
-// same transactional ID, which fences the previous producer. It reads the offsets and settles those
-// messages without sending them again. The offsets are a set rather than a high-water mark, because
-// a delayed message is delivered after later ones.
+// same transactional ID, which fences the previous producer. The new connection reads the offsets
+// and settles those messages without sending them again. The offsets are a set rather than a
+// high-water mark, because a delayed message is delivered after later ones.
 type kafkaTransactions struct {
 	*kafkaSink
 	id string
@@ -58,7 +58,7 @@ func (p kafkaPartitioner) ForTopic(topic string) kgo.TopicPartitioner {
 
 // recover resolves any transaction that the previous connection left open and loads the last
 // committed progress. It writes a marker record and reads progressTopic up to that marker, using a
-// client created with options.
+// client with the given options.
 func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) error {
 	// A failure is not fatal: the topic may already exist even if this user may not create topics.
 	made := t.createProgressTopic(ctx)
@@ -92,7 +92,7 @@ func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) erro
 }
 
 // createProgressTopic creates progressTopic unless it exists. The topic uses small segments,
-// because Kafka does not compact the active segment and every connect reads it.
+// because Kafka does not compact the active segment, and every new connection reads that segment.
 func (t *kafkaTransactions) createProgressTopic(ctx context.Context) error {
 	topic := kmsg.NewCreateTopicsRequestTopic()
 	topic.Topic, topic.NumPartitions, topic.ReplicationFactor = progressTopic, 1, -1
@@ -134,7 +134,8 @@ func (t *kafkaTransactions) produce(ctx context.Context, list []*outgoingMessage
 		if err != nil {
 			return err
 		}
-		// A rejection by Kafka fails the transaction, so the next connection resends the others.
+		// A rejection by Kafka fails the transaction, so the next connection resends the messages
+		// that were not rejected.
 		if refused := slices.DeleteFunc(each, func(r sendResult) bool { return r.err == nil }); len(refused) > 0 {
 			t.w.handleResults(refused, nil)
 			return &retryAfterError{refused[0].err, 0}

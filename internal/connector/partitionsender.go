@@ -20,15 +20,15 @@ import (
 type sink interface {
 	// send starts sending messages in order, and may block under back pressure. The sink reports
 	// the result of each message to partitionSender.handleResults. The connection is over once send
-	// returns an error or the channel from ended is closed. The next connection resends the
+	// returns an error or the ended() channel is closed. The next connection resends the
 	// unacknowledged messages. send must return soon after ctx is done.
 	send(ctx context.Context, list []*outgoingMessage) error
-	// meter returns the source of the byte counts by which a timeout is detected, or nil if the
-	// sink detects timeouts itself.
+	// meter returns the function whose byte counts the sender uses to detect a timeout, or nil if
+	// the sink detects timeouts itself.
 	meter() trafficFunc
 	window() int // maximum number of unacknowledged messages
 	ended() <-chan struct{}
-	err() error // why the connection ended; valid once the channel from ended is closed
+	err() error // why the connection ended; valid once the ended() channel is closed
 	close()
 }
 
@@ -125,7 +125,7 @@ type partitionSender struct {
 	once        *exactlyOnceState // state of the last connection; nil unless it used QoS 2
 	hadSession  bool              // the remote broker should have a persistent session
 	connectedAt atomic.Int64      // node time at which the last connection was started
-	pacing      atomic.Bool       // the sender is waiting for pace
+	pacing      atomic.Bool       // the sender is waiting for the rate limiter
 	kafkaBatch  int               // size limit of a Kafka batch in bytes; 0 until a batch is too large
 
 	mu                sync.Mutex
@@ -139,17 +139,18 @@ type partitionSender struct {
 	// once the queue has been notified of free space.
 	fullAt       int
 	lastActivity time.Time // time of the last response, or of the first send after it
-	// suspect marks the messages that may be causing connection failures: all messages before this
-	// ring position. Until they have a final result, each connection starts with one message in
-	// flight and allows one more per accepted message. If the network was at fault, throughput
-	// recovers quickly.
+	// suspect is a ring position. Any message before it may be causing connection failures. Until
+	// all those messages have a final result, each connection starts with one message in flight and
+	// allows one more per accepted message. If the network was at fault, throughput recovers
+	// quickly.
 	suspect           uint64
 	isolation         isolation
 	accepted          int    // messages accepted on the current connection
 	acceptedTotal     uint64 // messages accepted on all connections
 	failedConnections int    // connections that failed since a message was last accepted
 	rejections        int    // messages rejected since a message was last accepted
-	// doublings is the number of large transfers that timed out. A proxy can hide their progress.
+	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
+	// large transfers, because a proxy can hide a transfer's progress.
 	doublings int
 	down      bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
@@ -249,9 +250,9 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Confirm leadership after connecting. A deposed leader would resend messages whose packet
-	// identifiers its successor has already released. Any later leader connects after this check
-	// and takes over the session, which closes this connection.
+	// Confirm leadership after connecting. Otherwise a deposed leader would resend messages with
+	// packet identifiers that the new leader has already released. Any later leader connects after
+	// this check and takes over the session, and the takeover closes this connection.
 	if ps.c.o.ExactlyOnce && !ps.c.downgraded.Load() {
 		if err := ps.p.ConfirmLeadership(); err != nil {
 			s.close()
@@ -296,7 +297,7 @@ func (ps *partitionSender) send(ctx context.Context, s sink) error {
 		select {
 		case <-ps.wake:
 		case <-ps.retry:
-			if hook, ok := s.(*webhookSink); ok { // it waits between retries without reconnecting
+			if hook, ok := s.(*webhookSink); ok { // this sink retries without reconnecting
 				hook.retryNow()
 			}
 		case <-s.ended():
@@ -388,7 +389,7 @@ func (ps *partitionSender) hasInFlight() bool {
 
 // beginConnection rewinds the send position so that a new connection, started at the given node
 // time, resends all unacknowledged messages. After a failure, a connection with messages to send
-// counts as up only once one of them is accepted.
+// counts as up only after a message is accepted.
 func (ps *partitionSender) beginConnection(began int64) {
 	failed := ps.currentState().Error != ""
 	ps.mu.Lock()
@@ -431,9 +432,9 @@ func (ps *partitionSender) isLimitedByBytes() bool {
 	return ps.bytes > minBytes && ps.next-ps.first < maxWindow/2
 }
 
-// nextBatch advances the send position. It appends the messages to send to list, and results for
-// expired messages to stale.
-func (ps *partitionSender) nextBatch(list []*outgoingMessage, stale []sendResult, window int) ([]*outgoingMessage, []sendResult) {
+// nextBatch advances the send position. Messages that must be sent are appended to toSend. For each
+// expired message, a result is appended to expiredResults.
+func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults []sendResult, window int) ([]*outgoingMessage, []sendResult) {
 	now := ps.c.set.o.Queues.Clock().Now()
 	bound, held := ps.once.bounds()
 	ps.mu.Lock()
@@ -445,15 +446,15 @@ func (ps *partitionSender) nextBatch(list []*outgoingMessage, stale []sendResult
 		switch {
 		case m == nil || m.done:
 		case ps.c.isStale(m, now, ps.connectedAt.Load()):
-			stale = append(stale, sendResult{at: m.at, expired: true})
+			expiredResults = append(expiredResults, sendResult{at: m.at, expired: true})
 		default:
-			list = append(list, m)
+			toSend = append(toSend, m)
 		}
 	}
 	if ps.isolation.active {
 		add(ps.pickIsolated())
 	}
-	for ; !ps.isolation.active && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(list) < ps.pace.Burst(); ps.sent++ {
+	for ; !ps.isolation.active && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
 		m := ps.ring[ps.sent%maxWindow]
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message
@@ -463,7 +464,7 @@ func (ps *partitionSender) nextBatch(list []*outgoingMessage, stale []sendResult
 		}
 		add(m)
 	}
-	return list, stale
+	return toSend, expiredResults
 }
 
 // ringIndex returns the ring index of the in-flight message with the given QoS 2 packet identifier.
@@ -491,9 +492,10 @@ func (ps *partitionSender) handlePubcomp() {
 	ps.signalWake()
 }
 
-// handleResults settles accepted and expired messages, and dead-letters rejected ones. If then is
-// not nil, it is called once the settlements are on disk. The messages must not be used afterward.
-func (ps *partitionSender) handleResults(list []sendResult, then func()) {
+// handleResults settles accepted and expired messages, and dead-letters rejected ones. If onSettled
+// is not nil, it is called once the settlements are on disk. The messages must not be used
+// afterward.
+func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	if len(list) == 0 {
 		return
 	}
@@ -518,7 +520,8 @@ func (ps *partitionSender) handleResults(list []sendResult, then func()) {
 	if room {
 		ps.fullAt = 0
 	}
-	// The connection has nothing left to prove if its backlog has expired.
+	// If the whole backlog has expired, no message is left to confirm the connection, so mark the
+	// connection as up.
 	if ps.down && ps.first == ps.next && ps.rejections < alarmingRejections {
 		ps.down = false
 		ps.recordConnected()
@@ -533,8 +536,8 @@ func (ps *partitionSender) handleResults(list []sendResult, then func()) {
 		ps.consumer.NotifyRoom(ps.p)
 	}
 	switch {
-	case then != nil || has >= maxWindow/2:
-		ps.settle(then)
+	case onSettled != nil || has >= maxWindow/2:
+		ps.settle(onSettled)
 	case had == 0 && has > 0:
 		time.AfterFunc(ackBatchDelay, func() { ps.settle(nil) })
 	}
@@ -575,15 +578,15 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 	}
 }
 
-// settle settles the acknowledged messages in the queue. The optional callback then is called once
+// settle settles the acknowledged messages in the queue. If onSettled is not nil, it is called once
 // the settlements are on disk.
-func (ps *partitionSender) settle(then func()) {
+func (ps *partitionSender) settle(onSettled func()) {
 	ps.mu.Lock()
 	taken := ps.unsettled
 	ps.unsettled = nil
 	ps.mu.Unlock()
-	if len(taken) > 0 || then != nil {
-		ps.p.SettleAll(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), then)
+	if len(taken) > 0 || onSettled != nil {
+		ps.p.SettleAll(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), onSettled)
 	}
 }
 
@@ -597,7 +600,7 @@ func (ps *partitionSender) shouldSend() bool {
 }
 
 // resetBuffer discards the buffered messages after a leadership change. Another node may have sent
-// them in the meantime, and the queue redelivers any that are unsettled.
+// those messages in the meantime, and the queue redelivers any that are unsettled.
 func (ps *partitionSender) resetBuffer(tenure uint64) {
 	ps.once = nil
 	ps.discardBuffer(tenure)

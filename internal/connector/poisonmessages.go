@@ -12,20 +12,20 @@ import (
 // cannot show whether the message or an outage is the cause, so a sender gathers evidence:
 //
 //  1. After several failed connections, it sends one message at a time.
-//  2. It leaves a new connection quiet for a while. If that connection fails too, the endpoint is
-//     down, and no message is blamed.
+//  2. It sends nothing on a new connection for a while. If that connection fails too, the endpoint
+//     is down, and no message is blamed.
 //  3. It parks a message that keeps failing, and tries later ones. This is called isolation.
 //  4. It dead-letters a parked message that fails again after another message was accepted.
 
 const (
-	// parkAfter is the number of failures of a message, sent alone, that starts isolation.
+	// parkAfter is how often a message that is sent alone must fail before isolation starts.
 	parkAfter = 3
-	// maxStrikes is the number of failures after step 4 that dead-letters a parked message.
+	// maxStrikes is how often a parked message must fail in step 4 before it is dead-lettered.
 	maxStrikes = 2
-	// maxOvertaken is the number of parked messages that one with the same key may overtake.
+	// maxOvertaken is how many parked messages a later message with the same key may overtake.
 	maxOvertaken = 3
-	// maxOrderedFailures is the number of failures that dead-letters a message at QoS 2. Isolation
-	// is not possible there, because packet identifiers must be used in order.
+	// maxOrderedFailures is how often a message must fail at QoS 2 before it is dead-lettered.
+	// Isolation is not possible at QoS 2, because packet identifiers must be used in order.
 	maxOrderedFailures = 5
 	maxQuietPeriod     = 2 * time.Second
 )
@@ -42,7 +42,7 @@ type suspicion struct {
 type isolation struct {
 	active     bool             // some message is parked
 	alone      *outgoingMessage // the message in flight while active, or nil
-	justFailed bool             // the last attempt failed, with a message of lastKey
+	justFailed bool             // the last attempt failed; lastKey is its message's key
 	lastKey    uint64
 	quiet      time.Duration // how long the next connection sends nothing
 	// When every eligible message is parked, the next round starts after a growing pause.
@@ -60,8 +60,8 @@ func (ps *partitionSender) quietPeriod() time.Duration {
 // pickIsolated returns the next message to send during isolation, or nil. It ends isolation if no
 // message is parked. The caller must hold mu.
 //
-// A message overtakes one with the same key only immediately after that one failed, which makes it
-// unlikely that an outage ends between the two attempts.
+// A message may overtake a parked message with the same key only immediately after the parked
+// message has failed. An outage is then unlikely to end between the two attempts.
 func (ps *partitionSender) pickIsolated() *outgoingMessage {
 	iso := &ps.isolation
 	if iso.alone != nil {

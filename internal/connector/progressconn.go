@@ -17,9 +17,9 @@ import (
 const minProgress = 256
 
 // progressConn is a TCP connection whose deadlines limit the time without progress, not the
-// duration of a transfer. A deadline that was set d ahead moves d ahead again whenever data
-// arrives, or the peer has acknowledged more of the written data. A deadline in the past still
-// interrupts I/O at once.
+// duration of a transfer. A deadline restarts with its original duration whenever data arrives or
+// the peer acknowledges more of the written data. A deadline in the past still interrupts I/O at
+// once.
 type progressConn struct {
 	net.Conn
 	socket         net.Conn // the TCP connection at the bottom of Conn
@@ -38,7 +38,7 @@ type slidingDeadline struct {
 
 // delivered returns the number of written bytes that the peer's TCP stack has acknowledged. If the
 // system does not report that, it returns the number of written bytes. The result is too low while
-// a Write is in progress, so only a change of it is meaningful.
+// a Write is in progress, so only the difference between two results is meaningful.
 func (c *progressConn) delivered() int64 { return c.written.Load() - countUnsent(c.socket) }
 
 // traffic is a trafficFunc.
@@ -154,8 +154,8 @@ func (m *trafficMeter) traffic() (delivered, received int64) {
 	return delivered, received
 }
 
-// maxInboundDelay is the longest time that incoming data can excuse a missing response, which may
-// be queued behind that data.
+// maxInboundDelay is the longest time for which incoming data postpones a timeout. The awaited
+// response may be queued behind that data.
 const maxInboundDelay = 10 * time.Minute
 
 // stallDetector decides whether a wait for a response has timed out. Time during which the request
@@ -178,16 +178,18 @@ func outboundOnly(traffic trafficFunc) trafficFunc {
 	}
 }
 
-// stalledFor returns the time without progress of a wait that began at the given time, for the
-// response to size bytes. It must be called several times per timeout.
+// stalledFor returns how long a wait for a response has made no progress. The arguments are the
+// start of the wait and the size of the request in bytes. stalledFor must be called several times
+// per timeout.
 func (s *stallDetector) stalledFor(began time.Time, size int) time.Duration {
 	if began != s.began {
 		s.began, s.progressed, s.uploaded = began, began, 0
 	}
 	now := time.Now()
 	delivered, received := s.traffic()
-	// Limit the upload, so that other traffic and endless retransmissions cannot hide a stall. The
-	// factor allows for escaping.
+	// Limit the uploaded bytes that count as progress, so that other traffic and endless
+	// retransmissions cannot hide a stall. The factor 8 allows for payloads that grow when they are
+	// escaped.
 	if hasAdvanced(s.delivered, delivered) && s.uploaded < 8*int64(size)+writeSize {
 		s.progressed, s.uploaded = now, s.uploaded+max(minProgress, delivered-s.delivered)
 	}

@@ -19,8 +19,9 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l 
 		o.Version = mqtt.V5
 		l, p, err = openConnection(ctx, o)
 		// Some brokers, such as ActiveMQ 5.17.2, close the connection instead of refusing the
-		// version. So does a broker that is starting, so it must happen repeatedly while MQTT 3.1.1
-		// works. A wrong downgrade can make RabbitMQ 4.2 lose the session's subscriptions.
+		// version. A broker that is starting also closes connections. The connector therefore
+		// downgrades only if MQTT 5.0 connections are closed repeatedly while MQTT 3.1.1 works. A
+		// wrong downgrade can make RabbitMQ 4.2 lose the session's subscriptions.
 		const proofs = 2
 		unexplained := func() bool { return isClosedByPeer(err) && !c.spokeMQTT5.Load() }
 		for unexplained() && c.closesOnMQTT5.Load() < proofs {
@@ -48,8 +49,8 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l 
 	return l, p, err
 }
 
-// acceptsMQTT311 reports whether a test connection with MQTT 3.1.1 gets a CONNACK, even a refusal
-// of its client ID.
+// acceptsMQTT311 reports whether a test connection with MQTT 3.1.1 gets a CONNACK. A CONNACK that
+// refuses the client ID counts too.
 func (c *connector) acceptsMQTT311(ctx context.Context, o client.Options) bool {
 	if c.o.Version != "5" {
 		return false

@@ -20,8 +20,8 @@ func requestPersistentSession(o *client.Options) {
 	o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
 }
 
-// warnAboutExpiry logs a warning if the remote broker has shortened the session's expiry interval,
-// once for each value.
+// warnAboutExpiry logs a warning if the remote broker has shortened the session's expiry interval.
+// The warning is repeated only if the granted interval changes.
 func (c *connector) warnAboutExpiry(l *brokerConnection) {
 	if l.grantedExpiry >= 0 && c.warnedExpiry.Swap(l.grantedExpiry+1) != l.grantedExpiry+1 {
 		c.set.o.Log.Warn("remote broker shortened the session expiry interval; a longer outage ends the session and can lose or duplicate messages",

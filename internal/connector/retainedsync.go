@@ -19,8 +19,8 @@ import (
 // nodes.
 const retainedPropagationDelay = 2 * time.Second
 
-// Sync adds all retained messages that match the named connector's outbound routes to its queue, so
-// that they are sent again. It returns the number of messages.
+// Sync adds all retained messages that match the named connector's outbound routes to the
+// connector's queue, so that the messages are sent again. It returns the number of messages.
 func (con *Connectors) Sync(ctx context.Context, name string) (int, error) {
 	for _, c := range con.list() {
 		if c.Name != name {
@@ -105,7 +105,7 @@ func (c *connector) enqueueRetained(ctx context.Context, q *queues.Queue, s *ret
 
 // resyncLoop resends the retained messages whenever c.resync is signaled while this node leads the
 // first partition of q, until ctx is done. It skips a request if the messages of the previous sync
-// are still queued, so that an unreliable link does not multiply them.
+// are still queued, so that frequent reconnects do not queue the same messages many times.
 func (c *connector) resyncLoop(ctx context.Context, q *queues.Queue) {
 	const leaderWait = 30 * time.Second // covers an election after a restart
 	var sentEnough int64
@@ -158,8 +158,9 @@ func (c *connector) isLiveOnly(name []byte) bool {
 	return slices.ContainsFunc(c.liveOnly, func(filter []byte) bool { return topic.Match(filter, name) })
 }
 
-// isStale reports whether m must be dropped at the node time now: it has expired, or it is live
-// only and was stored before the connection began. A topic's current retained message stays valid.
+// isStale reports whether m must be dropped at the given node time. That is the case if m has
+// expired, or if m matches live_only and was stored before the connection began. The live_only rule
+// does not apply to a topic's current retained message.
 func (c *connector) isStale(m *outgoingMessage, now, connectedAt int64) bool {
 	if m.expires != 0 && m.expires <= now {
 		return true

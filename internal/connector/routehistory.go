@@ -29,7 +29,7 @@ type routeRecord struct {
 	// outbound routes.
 	Summary bool `json:"summary,omitempty"`
 	// Removed is when the filter was removed, in Unix milliseconds, or 0 while it is configured. If
-	// it was the connector's last filter for its queue, Removed is updated when a new filter for
+	// the filter was the connector's last one for a queue, Removed is updated when a new filter for
 	// that queue is added.
 	Removed int64 `json:"removed,omitempty"`
 }
@@ -41,9 +41,9 @@ func (r routeRecord) sharesGroup(other routeRecord) bool {
 	return !r.Inbound && !other.Inbound && !r.Summary && !other.Summary && r.Connector == other.Connector && a.Queue() == b.Queue()
 }
 
-// isReplacedNow reports whether the current filters replace r. That is the case if they include a
-// filter for the same connector and queue, and no previous filter for that queue outlasted r.
-// Messages accumulate for the connector's consumer group until such a replacement.
+// isReplacedNow reports whether the current filters replace r. That is the case if a current filter
+// has the same connector and queue as r, and no previous filter for that queue stayed configured
+// longer than r. Messages accumulate for the connector's consumer group until such a replacement.
 func isReplacedNow(r routeRecord, previous, current []routeRecord) bool {
 	outlasted := func(other routeRecord) bool {
 		return (other.Removed == 0 || other.Removed > r.Removed) && r.sharesGroup(other)
@@ -85,9 +85,9 @@ func (con *Connectors) loadRoutes() {
 	}
 }
 
-// recordRoutes updates the filter records for new settings and saves them, and stops the queues of
-// removed connectors from capturing. It returns the connectors whose URL or outbound routes have
-// changed. The caller must hold the changing mutex.
+// recordRoutes updates and saves the filter records after the settings have changed. It also stops
+// the queues of removed connectors from capturing. It returns the connectors whose URL or outbound
+// routes have changed. The caller must hold the changing mutex.
 func (con *Connectors) recordRoutes(all map[string]config.Connector) (changed []string) {
 	current := listRoutes(all)
 	var removed []routeRecord

@@ -18,8 +18,9 @@ const (
 )
 
 // sharedConnection carries both directions of a bridge under exactly the configured client ID, as
-// cloud brokers require. The inbound bridge opens and reads it. The sender with the same client ID,
-// if there is one, takes it once; a failure of either direction closes it.
+// cloud brokers require. The inbound bridge opens the connection and reads from it. If a sender has
+// the same client ID, that sender takes the connection once. A failure in either direction closes
+// the connection.
 type sharedConnection struct {
 	*brokerConnection
 	sink   atomic.Pointer[brokerSink]
@@ -38,8 +39,8 @@ func (ps *partitionSender) usesSharedConnection() bool {
 	return ps.c.sharesConnection() && ps.c.clientID(ps.p) == ps.c.o.ClientID
 }
 
-// waitForSharedConnection blocks while the sender needs the inbound connection and that is not
-// open. It returns false if the sender must stop.
+// waitForSharedConnection blocks until the inbound connection is open, if the sender needs that
+// connection. It returns false if the sender must stop.
 func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
 	for ps.usesSharedConnection() && ps.c.shared.Load() == nil {
 		if cause := ps.c.receiver.Load().currentState().Error; cause != "" && cause != ps.currentState().Error {
@@ -54,7 +55,8 @@ func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
 
 // checkSeparateSession sets keepsSeparate if the connector still has a session on the remote broker
 // from when it used a separate inbound connection. Abandoning that session would lose its queued
-// messages. The local session is the replicated evidence that such a session was created.
+// messages. The matching local session is replicated, so it shows on any node that the remote
+// session was created.
 func (c *connector) checkSeparateSession(ctx context.Context) error {
 	local, err := c.dialLocal(ctx, separateSuffix, false)
 	if err != nil {

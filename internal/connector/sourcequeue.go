@@ -34,7 +34,8 @@ type sourceQueue struct {
 	heldSince atomic.Pointer[time.Time]
 }
 
-// newSources returns the connector's own queue, followed by the queues named in the routes out.
+// newSources returns the connector's own queue, followed by the queues named in the given outbound
+// routes.
 func newSources(c *connector, out []config.ConnectorRoute) []*sourceQueue {
 	all := []*sourceQueue{{c: c, queue: QueueOf(c.Name), group: "connector"}}
 	at := map[string]*sourceQueue{"": all[0]}
@@ -124,9 +125,10 @@ func (s *sourceQueue) open() (*queues.Queue, error) {
 	}
 }
 
-// join creates the connector's consumer group if it does not exist, which means that the connector
-// is new. If the connector sends existing retained messages, the leader of the first partition
-// enqueues them first. A failed attempt is therefore repeated, because the group is still missing.
+// join creates the connector's consumer group if the group does not exist. A missing group means
+// that the connector is new. If the connector sends existing retained messages, the leader of the
+// first partition enqueues those messages before it creates the group. If enqueuing fails, the
+// group is still missing, so the next call tries again.
 func (s *sourceQueue) join(q *queues.Queue) error {
 	c := s.c
 	leads := q.Partitions[0].Leads() // only the leader has an up-to-date list of consumer groups
@@ -256,8 +258,8 @@ func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) 
 // Lost implements queues.DeliveryHandler.
 func (s *sourceQueue) Lost() { signal(s.lost) }
 
-// appendName appends to dst the topic that a stored message was published to. Unless this is the
-// connector's own queue, that is $queue/<name> followed by the stored topic levels.
+// appendName appends to dst the topic that a stored message was published to. For any queue other
+// than the connector's own, the topic is $queue/<name> followed by the stored topic levels.
 func (s *sourceQueue) appendName(dst, stored []byte) []byte {
 	if s.isOwnQueue() {
 		return append(dst, stored...)

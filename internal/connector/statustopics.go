@@ -13,14 +13,15 @@ import (
 const statusTimeout = 2 * time.Second
 
 // dialAndAnnounce connects to the remote broker. On the connector's primary connection, it
-// publishes 1 on the status topics, and registers a will that publishes 0 on the remote one.
+// publishes "1" on the local and remote status topics, and registers a will that publishes "0" on
+// the remote status topic.
 func (k *connectionKeeper) dialAndAnnounce(ctx context.Context, o *client.Options) (*brokerConnection, error) {
 	name := []byte(k.c.o.RemoteStatusTopic)
 	if k.primary && len(name) > 0 {
 		o.Will = &mqtt.Will{Topic: name, Payload: []byte("0"), QoS: 1, Retain: true}
 	}
 	l, err := k.c.dial(ctx, o)
-	for range 2 { // the broker names one unsupported feature of the will at a time
+	for range 2 { // each CONNACK reports only one unsupported feature of the will
 		refused, ok := errors.AsType[*client.ConnectRefusedError](err)
 		switch {
 		case !ok || o.Will == nil:

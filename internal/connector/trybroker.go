@@ -13,7 +13,8 @@ import (
 // tryBroker opens a test connection and returns a description of the remote broker's capabilities.
 func (c *connector) tryBroker(ctx context.Context) (string, error) {
 	l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
-	// A broker may admit only the configured client ID, which a test must not take over.
+	// A broker may accept only the configured client ID. A test must not use that ID, because it
+	// would take over the connector's session.
 	if _, refused := errors.AsType[*client.ConnectRefusedError](err); c.o.ClientID != "" && (refused || isClosedByPeer(err)) {
 		if slices.ContainsFunc(c.keepers(), func(k *connectionKeeper) bool { return k.currentState().Up }) {
 			return fmt.Sprintf("the connector is connected; the remote broker does not admit the test's client ID %s", c.probeID()), nil
@@ -21,7 +22,7 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 		err = fmt.Errorf("client ID %s: %w", c.probeID(), err)
 	}
 	if isClosedByPeer(err) && c.o.Version == "5" {
-		err = fmt.Errorf("%w: the remote broker closed the connection; if it supports only MQTT 3.1.1, set version: 3.1.1", err)
+		err = fmt.Errorf(`%w: the remote broker closed the connection; if that broker supports only MQTT 3.1.1, set "version: 3.1.1" for the connector`, err)
 	}
 	if err != nil {
 		return "", err

@@ -116,7 +116,7 @@ func (r *webhookResponse) Error() string {
 }
 
 // do sends one request. It fails with errNoResponse once the request has made no progress for
-// timeout. The configured headers take precedence over those in header.
+// timeout. The configured headers take precedence over the headers that the caller passes.
 func (h *webhookClient) do(ctx context.Context, method string, header http.Header, body []byte, timeout time.Duration) (*webhookResponse, error) {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)

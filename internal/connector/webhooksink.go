@@ -16,14 +16,16 @@ const (
 	maxBatchBytes = 512 << 10
 	// maxUploadBytes is the payload size in flight above which no more requests start.
 	maxUploadBytes = 4 << 20
-	// maxLaneStrikes is the number of error responses that dead-letters a message if other messages
-	// were accepted between all of them. After that, two are enough until the key succeeds again.
+	// maxLaneStrikes is the number of error responses after which a message is dead-lettered. An
+	// error counts only if another message was accepted since the previous error. After one message
+	// is dead-lettered, two such errors are enough for later messages with the same key, until a
+	// message with that key is accepted.
 	maxLaneStrikes = 8
 )
 
-// webhookSink sends concurrent HTTP requests. Messages with the same partition key form a lane, of
-// which at most one request is in flight, so they stay in order. A lane that fails waits without
-// delaying the others.
+// webhookSink sends concurrent HTTP requests. Messages with the same partition key form a lane.
+// Each lane has at most one request in flight, so its messages stay in order. A lane that fails
+// waits without delaying the other lanes.
 type webhookSink struct {
 	*webhookClient
 	w       *partitionSender
@@ -48,8 +50,8 @@ type lane struct {
 	messages []*outgoingMessage
 	taken    int // number of messages in the request that is in flight
 
-	// The first split messages were in a batch that failed, and are sent in batches of at most
-	// limit.
+	// split is the number of leading messages that were in a failed batch. limit is the maximum
+	// batch size for resending those messages.
 	split, limit int
 	retry        *time.Timer // not nil while the lane waits
 	backoff      time.Duration
@@ -130,8 +132,8 @@ func (s *webhookSink) dispatch() {
 	}
 }
 
-// takeBatch removes lanes from ready, and returns them with the messages for one request and their
-// size. It drops messages that have expired. The caller must hold mu.
+// takeBatch removes lanes from s.ready. It returns those lanes, the messages for one request, and
+// the total size of the messages. It drops messages that have expired. The caller must hold mu.
 func (s *webhookSink) takeBatch() (lanes []*lane, list []*outgoingMessage, size int) {
 	limit := max(1, s.c.o.Batch)
 	for len(s.ready) > 0 && len(list) < limit && size < maxBatchBytes {
@@ -229,19 +231,20 @@ func (s *webhookSink) finish(lanes []*lane, list []*outgoingMessage, rejection e
 	s.w.handleResults(results, nil)
 }
 
-// retryLater makes a lane wait after its first message failed. If blame is true and the endpoint
-// keeps accepting other messages, the message is eventually dead-lettered. The caller must hold mu.
-func (s *webhookSink) retryLater(l *lane, why error, blame bool) {
+// retryLater makes a lane wait after its first message failed. If blameMessage is true and the
+// endpoint keeps accepting other messages, the message is eventually dead-lettered. The caller must
+// hold mu.
+func (s *webhookSink) retryLater(l *lane, why error, blameMessage bool) {
 	switch l.idle = l.backoff > 0 && s.accepted == l.accepted; {
 	case l.backoff == 0: // one failure proves nothing
 	case l.idle:
 		s.w.recordDeliveryFailure(why)
-	case blame:
+	case blameMessage:
 		if l.strikes++; l.strikes >= maxLaneStrikes {
 			s.finish([]*lane{l}, l.messages[:1], fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why))
 			return
 		}
-		l.backoff = minBackoff << (l.strikes - 1) // forget the waits of an outage
+		l.backoff = minBackoff << (l.strikes - 1) // discard backoff that built up in an outage
 	}
 	l.accepted, l.backoff = s.accepted, min(max(2*l.backoff, minBackoff), maxBackoff)
 	l.retry, s.failing = time.AfterFunc(addJitter(l.backoff), func() {

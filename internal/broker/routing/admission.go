@@ -10,9 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// Only the publisher's node rejects a message, and it does so before any delivery. A node stores
-// messages that a peer has admitted even if its own disk space is low. It reports the low disk
-// space (frameDiskState) so that its peers stop admitting messages that it would have to store.
+// Only the publisher's node rejects a message, and it does so before any delivery. Once a message
+// is admitted, a receiving node stores it even if that node is low on disk space. The receiving
+// node reports its low disk space (frameDiskState), so that its peers stop admitting messages for
+// it to store.
 //
 // If a node still fails to store a message, the outcome is unknown and the client resends it. Each
 // attempt would deliver another copy to the other subscribers, so publishes to the topic are then
@@ -34,7 +35,7 @@ const (
 func (n *PeerNodes) WatchDisk(low func() bool) { n.diskLow = low }
 
 // reportDiskState notifies a peer whenever this node's free disk space becomes low or recovers. A
-// link starts in the state "not low". It returns when the link closes.
+// link starts in the state "not low". The function returns when the link closes.
 func (n *PeerNodes) reportDiskState(s *mesh.Stream) {
 	tick := time.NewTicker(diskCheckInterval)
 	defer tick.Stop()
@@ -82,7 +83,7 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 	if anyLow {
 		// Treat shards without an owner as full too. A node with low disk space may reject Raft
 		// entries, so such a shard may have no quorum until space is freed. A message that waited
-		// for it would time out, and every resend would deliver another copy to the other
+		// for the shard would time out, and every resend would deliver another copy to the other
 		// subscribers.
 		lowShards |= ^(peerShards | w.n.localShards())
 	}
@@ -100,8 +101,8 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 	return nil
 }
 
-// clearsRetained reports whether m deletes a retained message. That frees space, so it is accepted
-// on a low disk.
+// clearsRetained reports whether m deletes a retained message. Such a message frees space, so it is
+// accepted even if disk space is low.
 func clearsRetained(m *message.Message) bool { return m.Retain && len(m.Payload) == 0 }
 
 // subscribedShards returns a bit mask of the session shards that have a subscription, shared or

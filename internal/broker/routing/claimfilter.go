@@ -10,10 +10,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// All connections of a durable session end on its shard's owner. The owner therefore needs a claim
-// (see clienttakeover.go) only if a non-durable session elsewhere may use the client identifier.
-// Such a session has claimed the identifier from every peer before its CONNACK, so each node keeps
-// a Bloom filter of each peer's claims. A false positive only costs a claim.
+// Every connection to a durable session is served by the owner of the session's shard. The owner
+// therefore needs a claim (see clienttakeover.go) only if a non-durable session elsewhere may use
+// the client identifier. The node of such a session sent a claim to every peer before the CONNACK.
+// To detect this case, each node keeps a Bloom filter of each peer's claims. A false positive only
+// causes an unnecessary claim.
 //
 // A node sends its complete filter on each new link. It also rebuilds the filter from time to time,
 // to remove the clients that have left.
@@ -23,12 +24,14 @@ const (
 	// per 10,000 identifiers.
 	claimFilterBits = 1 << 20
 	// claimRebuildInterval is the minimum time between rebuilds. A claim stays in the filter for at
-	// least this long, which covers the time until its client is connected.
+	// least this long. That is enough for the client to finish connecting, after which a rebuild
+	// finds its identifier in use.
 	claimRebuildInterval = time.Minute
 	// claimRebuildFrom is the number of bits that must have been added to justify a rebuild.
 	claimRebuildFrom = 1000
 	// newOwnerClaimTime is how long the new owner of a shard sends a claim for every CONNECT. The
-	// response follows all messages and wills that the previous owner has published for the client.
+	// previous owner's response arrives after all messages and wills that it has published for the
+	// client.
 	newOwnerClaimTime = 3 * claimTime
 )
 
@@ -44,7 +47,8 @@ func (f *claimFilter) setBit(bit uint64) bool { return f[bit/64].Or(1<<(bit%64))
 // hasBit reports whether a bit is set. A nil filter is empty.
 func (f *claimFilter) hasBit(bit uint64) bool { return f != nil && f[bit/64].Load()>>(bit%64)&1 != 0 }
 
-// encodeBits returns one uvarint per set bit: its distance from the previous one, or from bit 0.
+// encodeBits returns one uvarint per set bit: the distance from the previous set bit, or from bit 0
+// for the first set bit.
 func (f *claimFilter) encodeBits() (b []byte) {
 	previous := 0
 	for i := range f {
@@ -71,16 +75,17 @@ func (r *frameReader) readClaimFilter() *claimFilter {
 
 // localClaims holds the identifiers that this node has claimed and may still use.
 type localClaims struct {
-	// mu guards the fields below. It is held while the filter is sent, so that a filter never lacks
-	// a claim that precedes it on the stream. It is acquired before peerStream.mu.
+	// mu guards the fields below. It is held while the filter is sent, so that the filter includes
+	// every claim that was sent earlier on the stream. mu is acquired before peerStream.mu.
 	mu      sync.Mutex
 	all     claimFilter // may be read without mu
 	recent  claimFilter // claims since the last rebuild began
-	added   int         // bits of all that a rebuild may remove
+	added   int         // number of bits in the all filter that a rebuild may remove
 	rebuilt time.Time
 }
 
-// recordClaim must be called before a claim is sent, and also if there is no peer to send it to.
+// recordClaim adds a client identifier to the filter. It must be called before the claim is sent,
+// and even if there is no peer to send the claim to.
 func (c *localClaims) recordClaim(clientID string) {
 	bit := hashClientID(clientID)
 	c.mu.Lock()
@@ -90,7 +95,7 @@ func (c *localClaims) recordClaim(clientID string) {
 	}
 }
 
-// sendFilter sends the filter to those of the peers that support it.
+// sendFilter sends the filter to each given peer whose protocol supports claim filters.
 func (c *localClaims) sendFilter(peers ...*peerNode) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -62,7 +62,8 @@ func (c *connectionSequencer) next(node uint64) uint64 {
 	return uint64(c.last)<<nodeBits | node&(1<<nodeBits-1)
 }
 
-// observe ensures that all future numbers are higher than the given number from a peer.
+// observe takes a connection number from a peer, and ensures that all numbers assigned later are
+// higher.
 func (c *connectionSequencer) observe(number uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -226,8 +227,8 @@ func (c *pendingClientIDClaims) end(question uint64, contested bool) {
 	}
 }
 
-// recordResponse records a peer's response to a claim. It completes the claim if the claim is
-// contested or no response is outstanding.
+// recordResponse records a peer's response to a claim. The claim is complete once it is contested
+// or all peers have responded.
 func (c *pendingClientIDClaims) recordResponse(by *peerNode, question uint64, contested bool) {
 	c.mu.Lock()
 	q := c.open[question]

@@ -140,8 +140,8 @@ func (n *PeerNodes) handleFilterDigest(o *peerNode, r *frameReader) (same bool) 
 		s.filterMu.Lock()
 		same = s.filterSource != o || s.digest == digest
 		s.filterMu.Unlock()
-		// Only a shard's owner sends a digest. If no owner is known here, request the full filter
-		// set, which also announces the sender as the owner.
+		// Only the node that owns a shard sends the shard's digest. If no owner is known here,
+		// request the full filter set, which also announces the sender as the owner.
 		if same && s.ownerless() {
 			o.out.sendFrame(frameAskFilters, []byte{byte(owner)})
 		}
@@ -227,8 +227,8 @@ func (f *remoteFilters) replace(all map[string]int) {
 				filter = "$share/" + group + "/" + filter
 			}
 			if _, there := all[filter]; !there {
-				// The filter may belong to another owner in the same router. Removing it for this
-				// owner then does nothing.
+				// The filter may belong to another owner in the same router. In that case, removing
+				// the filter for this owner does nothing.
 				gone = append(gone, filter)
 			}
 		})
@@ -284,8 +284,8 @@ func (n *PeerNodes) handleFilterSet(o *peerNode, r *frameReader) {
 	}
 }
 
-// ackChanges sends the peer the number of its filter changes that this node has applied, if that
-// number has changed.
+// ackChanges reports to the peer how many of the peer's filter changes this node has applied. It
+// sends nothing if that number is unchanged.
 func (r *peerFilterReport) ackChanges(to *peerStream) {
 	if r.acked != r.seen {
 		r.acked = r.seen

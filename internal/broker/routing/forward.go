@@ -74,7 +74,8 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	shards, single := w.remoteShards(p), uint64(0)
 	if m.Will && m.QoS > 0 {
 		// Send the will to each shard separately. A peer that loses one shard reports failure for
-		// all shards that the message was addressed to, and the others would receive a duplicate.
+		// all shards that the message was addressed to, so the retry would duplicate the will in
+		// the other shards.
 		shards, single = 0, shards
 	}
 	w.choice.unreachable = w.choice.unreachable[:0]
@@ -128,9 +129,9 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 				w.n.queueForGroup(p, with, o.number)
 			}
 		}
-		// Count the peer as a receiver even if the message was dropped. If no peer counted, the
-		// broker would publish the following messages as a local burst, which bypasses Forward, and
-		// their drops would not be reported.
+		// Count the peer as a receiver even if the message was dropped. With a count of zero, the
+		// broker would publish the following messages as a local burst. A burst bypasses Forward,
+		// so drops of those messages would not be reported.
 		if to.shards != 0 {
 			nodes++
 		}
@@ -195,8 +196,8 @@ func (n *PeerNodes) matchShards(name []byte, into *topic.Matches[remoteSubscribe
 	return shards
 }
 
-// holdForShards queues the message for the owners of the given shards. It returns the shards that
-// this node has begun to serve in the meantime, for which nothing is queued.
+// holdForShards queues the message for the owners of the given shards. It skips the shards that
+// this node has begun to serve in the meantime, and returns them as a bit mask.
 func (w *forwardingWorker) holdForShards(p *broker.Publication, shards uint64) (moved uint64) {
 	for ; shards != 0; shards &= shards - 1 {
 		if i := bits.TrailingZeros64(shards); !w.n.shards[i].enqueue(p) {

@@ -30,8 +30,8 @@ type inboundPeerStream struct {
 	clean uint64
 
 	// refusing is a bit mask of the shards that have rejected a message or have left this node. To
-	// preserve order, later messages for them are rejected too, until the peer sends frameResume
-	// and restarts from the first rejected message.
+	// preserve order, later messages for these shards are rejected too, until the peer sends
+	// frameResume and restarts from the first rejected message.
 	refusing atomic.Uint64
 }
 
@@ -103,9 +103,9 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 }
 
 // mustDefer reports whether the current message must wait on the sending node because this node's
-// disk space is low. This applies only to a sender with an older protocol, which cannot be told to
-// reject publishes. Such a sender retries the messages that a shard did not accept, and closes
-// their publisher's connection after ownerTimeout.
+// disk space is low. This applies only to a sender with an older protocol, because that protocol
+// has no frame to report low disk space. Such a sender retries a message that a shard did not
+// accept, and closes the publisher's connection after ownerTimeout.
 func (s *inboundPeerStream) mustDefer() bool {
 	return s.from.legacy && s.to.Origin.Seq == 0 && !s.m.Will && !clearsRetained(&s.m) && s.n.diskLow()
 }
@@ -126,9 +126,9 @@ func (s *inboundPeerStream) isDuplicateWill(done *ackOwedToPeer, again bool) boo
 	return true
 }
 
-// deliver delivers the current message. If it is a will message that non-durable sessions on this
-// node have already received, they are skipped. Durable sessions still receive it, because they may
-// have been on another node at that time.
+// deliver delivers the current message. If the message is a will that was already delivered to this
+// node's non-durable sessions, those sessions are skipped. Durable sessions still receive the will,
+// because they may have been on another node during the first delivery.
 func (s *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
 	if heard := &s.n.wills.delivered; s.m.Will && s.to.Clean {
 		s.to.Clean = !heard.isDuplicate(&s.m)
@@ -171,8 +171,8 @@ func (p *ackOwedToPeer) sendResult(o broker.PeerDeliveryResult) {
 	}
 	a.unknown = o.Err != nil && (!lost || p.forSharedGroups || p.shards == 0)
 	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin) && !errors.Is(o.Err, broker.ErrDelivered)
-	// Do not report a full retained store to a peer with an older protocol. It would make its
-	// client resend the message endlessly, without backoff.
+	// Do not report a full retained store to a peer with an older protocol. Such a peer would make
+	// the publisher resend the message endlessly, without backoff.
 	a.notRetained = o.NotRetained && !p.legacy
 	if p.stored {
 		p.link.Add(frameDone, a.append(binary.AppendUvarint(nil, p.number)))
@@ -195,32 +195,32 @@ func (s *inboundPeerStream) answerQuery(d *ackOwedToPeer) {
 	})
 }
 
-// readDestination decodes the output of appendDestination into to and returns the destination
+// readDestination decodes the output of appendDestination into dst and returns the destination
 // flags.
-func (r *frameReader) readDestination(to *broker.LocalRecipients) (whom byte) {
+func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 	whom = r.Byte()
 	r.Byte() // reserved, always 0
-	to.Clean, to.Version, to.SharedGroups = whom&toClean != 0, r.Uvarint(), to.SharedGroups[:0]
-	to.Shards, to.Origin = 0, sessionstore.OutboxOrigin{}
+	dst.Clean, dst.Version, dst.SharedGroups = whom&toClean != 0, r.Uvarint(), dst.SharedGroups[:0]
+	dst.Shards, dst.Origin = 0, sessionstore.OutboxOrigin{}
 	if whom&toShards != 0 {
 		if b := r.Take(8); b != nil {
-			to.Shards = binary.LittleEndian.Uint64(b)
+			dst.Shards = binary.LittleEndian.Uint64(b)
 		}
 	}
 	if whom&fromOutbox != 0 {
-		to.Origin = sessionstore.OutboxOrigin{Shard: int(r.Byte()), Lane: uint16(r.Uvarint()), Seq: r.Uvarint(), Floor: r.Uvarint()}
-		r.Bad = r.Bad || to.Origin.Shard >= sessionstore.Shards
+		dst.Origin = sessionstore.OutboxOrigin{Shard: int(r.Byte()), Lane: uint16(r.Uvarint()), Seq: r.Uvarint(), Floor: r.Uvarint()}
+		r.Bad = r.Bad || dst.Origin.Shard >= sessionstore.Shards
 	}
 	if whom&hasTerm != 0 {
-		to.Origin.Term = r.Uvarint()
+		dst.Origin.Term = r.Uvarint()
 	}
-	if to.Stamp = 0; whom&stamped != 0 {
+	if dst.Stamp = 0; whom&stamped != 0 {
 		if b := r.Take(8); b != nil {
-			to.Stamp = message.NodeTimestamp(binary.LittleEndian.Uint64(b))
+			dst.Stamp = message.NodeTimestamp(binary.LittleEndian.Uint64(b))
 		}
 	}
 	for n := r.Uvarint(); n > 0 && !r.Bad; n-- {
-		to.SharedGroups = append(to.SharedGroups, broker.SharedGroupKey{Group: r.Text(), Filter: r.Text()})
+		dst.SharedGroups = append(dst.SharedGroups, broker.SharedGroupKey{Group: r.Text(), Filter: r.Text()})
 	}
 	return whom
 }

@@ -38,8 +38,8 @@ type forwardResult struct {
 	notRetained bool // the peer's retained message store was full
 }
 
-// Flags of an encoded forwardResult. A node older than mesh.DiskStateProtocol sends only
-// resultUnknown, and interprets any flag as resultUnknown.
+// Flags of an encoded forwardResult. A node whose protocol is older than mesh.DiskStateProtocol
+// sends only resultUnknown, and interprets any flag as resultUnknown.
 const (
 	resultUnknown = 1 << iota
 	resultRefused
@@ -96,10 +96,10 @@ func (r *frameReader) readResult() (a forwardResult) {
 // inferRefusal sets a.refused for a result from a node with an older protocol, which does not
 // report whether its storage rejected the message.
 //
-// If such a node loses a shard, it lists all of the message's shards in a.left. A failure with an
-// unlisted shard is therefore a rejection. For a shared subscription the two cases look alike, so
-// the first failure is treated as a lost shard and any further one as a rejection. Outbox messages
-// are never rejected.
+// If such a node loses a shard, it lists all of the message's shards in a.left. If a.left omits one
+// of the message's shards, the failure is therefore a rejection. For a shared subscription the two
+// cases look alike, so the first failure is treated as a lost shard and any further one as a
+// rejection. Outbox messages are never rejected.
 func (f *unackedForward) inferRefusal(a *forwardResult) {
 	if a.unknown && f.origin.Seq == 0 {
 		a.refused = f.shards&^a.left != 0 || f.retained || f.failedBefore

@@ -37,7 +37,8 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 
 // SetLiveNodes implements replicas.DeadNodeHandler.
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
-	// Skip ahead, because message.SenderOf ignores a number's low bits.
+	// Advance the sequencer well past the given connection number, because message.SenderOf ignores
+	// the low bits of a connection number.
 	n.connects.observe(last + 1<<(64-message.SenderBits))
 	n.living.Store(&nodes)
 }
@@ -47,8 +48,9 @@ func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
 // two nodes.
 const returnTime = 3 * time.Second
 
-// mayReturn reports whether o is unreachable but may still have live clients. This node may itself
-// be the one that is partitioned, so it relies on the catalog's view where possible.
+// mayReturn reports whether o is unreachable but may still have live clients. The network partition
+// may have isolated this node instead of o, so mayReturn relies on the catalog's list of live nodes
+// where possible.
 func (n *PeerNodes) mayReturn(o *peerNode) bool {
 	away, since := o.out.downSince()
 	others, living := n.tombstones.others, n.living.Load()
@@ -125,10 +127,10 @@ const confirmedAliveTime = 2 * time.Second
 
 // awaitsClientLists reports whether some live peer has not yet sent its list of connected clients.
 //
-// Until it has, this node must not publish deferred wills or the wills of a dead node's clients.
-// Those clients may have reconnected to that peer, and a will would then follow the client's newer
-// messages. No timeout is needed, because a node that cannot be reached, even through a third node,
-// is soon declared dead.
+// Until all lists have arrived, this node must not publish deferred wills or the wills of a dead
+// node's clients. Those clients may have reconnected to that peer, and a will would then follow the
+// client's newer messages. No timeout is needed, because a node that cannot be reached, even
+// through a third node, is soon declared dead.
 func (n *PeerNodes) awaitsClientLists() bool {
 	unheard := func(node uint64) bool { return node != n.self && !n.wills.knowsClientsOf(n.findPeer(node)) }
 	return slices.ContainsFunc(*n.living.Load(), unheard)
@@ -150,9 +152,8 @@ func (n *PeerNodes) IsConfirmedAlive() bool {
 	return at != 0 && time.Since(n.connects.began)-time.Duration(at) < confirmedAliveTime
 }
 
-// finishTime is how long a stopping node waits for its peers to receive the messages that it has
-// published. By then, a peer whose link is down has been reached through a third node or declared
-// dead.
+// finishTime is how long a stopping node waits for its published messages to reach its peers. By
+// then, a peer whose link is down has been reached through a third node or declared dead.
 const finishTime = 3 * time.Second
 
 // FlushForShutdown implements replicas.DeadNodeHandler.
@@ -167,9 +168,9 @@ func (n *PeerNodes) FlushForShutdown() (last uint64, done bool) {
 	return last, !n.b.HasHeldWills() // otherwise a peer must publish them
 }
 
-// HasLinkedMajority reports whether this node and the peers with a link to it are a majority, and
-// the cluster has recently confirmed that this node is alive. It returns false if there are no
-// peers, or if the receiver is nil.
+// HasLinkedMajority reports whether two conditions hold: this node and its linked peers form a
+// majority, and the cluster has recently confirmed that this node is alive. It returns false if
+// there are no peers, or if the receiver is nil.
 func (n *PeerNodes) HasLinkedMajority() bool {
 	if n == nil || n.tombstones.others == nil {
 		return false

@@ -14,13 +14,15 @@ import (
 )
 
 // A node learns a shard's filters from the shard's owner. Until then, every QoS 1 and 2 message
-// must wait for the shard. If the node starts while the shard has no quorum, there is no owner, so
-// it requests the filters that its peers last received. A shard without an owner accepts no
-// subscription, and each earlier SUBACK has waited for the peers, so their copies are complete.
+// must wait for the shard. A shard without a quorum has no owner, so a node that starts at such a
+// time requests the filters that its peers last received. The peers' copies are complete for two
+// reasons: a shard without an owner accepts no subscriptions, and each earlier SUBACK waited until
+// the peers had the filter.
 //
 // A peer can have missed a subscription during a network partition. The node therefore uses the
-// union of the copies of all live peers. It never uses a replica of the shard, which may lack
-// committed subscriptions. If no live peer has a copy, messages keep waiting.
+// union of the copies of all live peers. The node never reads the filters from a replica of the
+// shard, because a replica may lack committed subscriptions. If no live peer has a copy, messages
+// keep waiting.
 
 // filterRequestInterval is how long a node waits for a shard's owner before it requests the filters
 // from its peers, and the interval between further requests.
@@ -120,7 +122,7 @@ func (n *PeerNodes) handleCopies(o *peerNode, r *frameReader) {
 		n.copies.byPeer[o.number] = response
 	}
 	n.copies.mu.Unlock()
-	go n.adoptCopies() // exits when done; it completes messages, which a peer's turn must not do
+	go n.adoptCopies() // exits when done; messages must not be completed during a peer's turn
 }
 
 // takeCopies ends the round and returns its responses if all live peers have responded.

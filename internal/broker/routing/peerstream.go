@@ -51,8 +51,8 @@ type peerStream struct {
 	changes     uint64                    // number of filter changes sent on this link
 	known       uint64                    // number of filter changes that the peer has acknowledged
 	syncWaiters []pendingSubscriptionSync // waiters for filter acknowledgements, oldest first
-	// greeted is the value that known reaches once the peer has processed the link's initial frames
-	// (see requestReceipt). It is 0 until all of them have been sent.
+	// greeted is the receipt number for the link's initial frames (see requestReceipt). It is 0
+	// until all of those frames have been sent.
 	greeted uint64
 }
 
@@ -150,16 +150,16 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 	n.handleShardsDrained(node, allShards)
 }
 
-// handleProcessFrame handles a frameProcess, which contains the peer's process ID, the last process
-// ID that the peer saw for this node, and the number of messages that it received from that
-// process.
+// handleProcessFrame handles a frameProcess, which contains three values: the peer's process ID,
+// this node's process ID as the peer last saw it, and the number of messages that the peer received
+// from that process of this node.
 //
 // If the peer's process is unchanged, messages that already arrived are removed from the resend
-// buffer. Otherwise the buffer is discarded, because its recipients no longer exist. The new
-// process may still lack messages: those that this node published before the two first linked, and
-// those that an earlier process of this node had buffered. Clients that were connected to the peer
-// then, for example during a network partition, must learn of the gap, so all topics are marked as
-// missed.
+// buffer. Otherwise the buffer is discarded, because its recipients no longer exist. The peer's new
+// process may still lack two kinds of message: messages that this node published before its first
+// link to that process, and messages that an earlier process of this node had buffered. The peer
+// may have had clients at that time, for example during a network partition. Those clients must
+// learn of the gap, so all topics are marked as missed.
 func (n *PeerNodes) handleProcessFrame(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
@@ -186,8 +186,8 @@ func (n *PeerNodes) handleProcessFrame(node *peerNode, process uint64, r *frameR
 	o.received = had
 }
 
-// catchUp sends a peer the buffered messages that match its filters, which must be known by now,
-// and then switches the stream to sending directly.
+// catchUp sends a peer the buffered messages that match the peer's filters, and then switches the
+// stream to sending directly. The peer's filters must already be known.
 func (n *PeerNodes) catchUp(node *peerNode) {
 	const batch = 256
 	o, f := &node.out, node.filters.Load()
@@ -195,8 +195,8 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 		o.mu.Lock()
 		if more = o.stream != nil && !o.direct; more {
 			for _, h := range o.resend.popFront(batch) {
-				// A message that another node routes again could overtake its predecessors, which
-				// need not be in this buffer.
+				// Discard a message that another node routes again. The buffered copy could
+				// overtake the publisher's earlier messages, which may not be in this buffer.
 				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
 					n.sendBuffered(o, h)
 				} else {
@@ -231,7 +231,7 @@ func (ps *peerStream) sendMissedTopics() {
 }
 
 // unlock releases mu and then completes the messages that the resend buffer has discarded.
-// Completion may call into an outbox, which takes its own lock, so it must not run under mu.
+// Completion must not run under mu, because it may call into an outbox, which takes its own lock.
 func (ps *peerStream) unlock() {
 	over := ps.resend.discarded
 	ps.resend.discarded = nil
@@ -265,8 +265,8 @@ func (ps *peerStream) removeShard(shard int) (owes bool) {
 	return count > 0
 }
 
-// resumeShard sends the messages that were held for a shard, given as a one-bit mask, and lets
-// later messages go to the peer directly. It returns false if the link is down.
+// resumeShard sends the messages that were held for a shard, and lets later messages go to the peer
+// directly. The shard is given as a mask with one bit set. It returns false if the link is down.
 func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMessage) bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -293,39 +293,40 @@ func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMe
 }
 
 // publish adds a message to the stream and returns the stream, which the caller must flush. s is
-// nil if the message was not added, for example because the link is down or congested. full reports
-// congestion: the message was dropped if s is nil, and otherwise the publisher should be paused.
-// Shards that the peer no longer serves are removed from to and returned in left.
-func (ps *peerStream) publish(head []byte, p *broker.Publication, to *remoteRecipients) (s *mesh.Stream, full bool, left uint64) {
+// nil if the message was not added, for example because the link is down or congested. The result
+// full is true if the stream is congested. In that case a nil s means that the message was dropped,
+// and a non-nil s means that the publisher should be paused. Shards that the peer no longer serves
+// are removed from recipients.shards, and the result left is their bit mask.
+func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *remoteRecipients) (s *mesh.Stream, full bool, left uint64) {
 	m := p.Message()
 	ps.mu.Lock()
 	defer ps.unlock()
 	// Check under mu whether an earlier message of the publisher has failed. resumeShard holds mu
-	// too, so this message cannot overtake a failed one that it skipped.
-	if left = to.shards; left != 0 && ps.stream != nil && !p.Sequence().Broken() {
+	// too, so this message cannot overtake a failed message that resumeShard skipped.
+	if left = recipients.shards; left != 0 && ps.stream != nil && !p.Sequence().Broken() {
 		left &^= ps.serves.Load()
 	}
-	to.shards &^= left
-	if to.clean && !ps.direct {
-		if to.clean = false; m.QoS > 0 {
+	recipients.shards &^= left
+	if recipients.clean && !ps.direct {
+		if recipients.clean = false; m.QoS > 0 {
 			l := published(p)
 			ps.resend.add(l.buffered())
 		}
 	}
-	if ps.stream == nil || to.none() {
+	if ps.stream == nil || recipients.none() {
 		return nil, false, left
 	}
-	droppable := m.QoS == 0 && to.version == 0 // retained messages must reach every node
+	droppable := m.QoS == 0 && recipients.version == 0 // retained messages must reach every node
 	if droppable && !ps.hasCapacity() {
 		return nil, true, left
 	}
 	if m.QoS > 0 {
-		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: to.clean, needsResult: to.needsResult(), retained: to.version != 0, shards: to.shards, sharedGroups: slices.Clone(to.sharedGroups)})
+		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), retained: recipients.version != 0, shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
 	}
-	ps.setFencingTerm(to)
-	to.timestamp = m.Stamp
+	ps.setFencingTerm(recipients)
+	recipients.timestamp = m.Stamp
 	var room [64]byte
-	if ps.stream.Add(framePublish, appendDestination(room[:0], to), head, m.Topic, m.Props, m.Payload) > maxUnsent {
+	if ps.stream.Add(framePublish, appendDestination(room[:0], recipients), head, m.Topic, m.Props, m.Payload) > maxUnsent {
 		ps.congested = true
 	}
 	return ps.stream, ps.congested && !droppable, left
@@ -385,9 +386,9 @@ func (n *PeerNodes) handleReceived(node *peerNode, count uint64) {
 	node.done = done
 }
 
-// handleResult handles a peer's result for one message, which also confirms its receipt. The
-// message stays in flight until any retry has been queued, so that later messages cannot overtake
-// it.
+// handleResult handles a peer's result for one message, which also confirms that the peer received
+// the message. The message stays in flight until any retry has been queued, so that later messages
+// cannot overtake it.
 func (n *PeerNodes) handleResult(node *peerNode, number uint64, a forwardResult) {
 	n.handleReceived(node, number)
 	o := &node.out
@@ -453,9 +454,9 @@ func (f *unackedForward) failure(a *forwardResult) error {
 	case f.isResent() && (a.refused || a.notRetained):
 		return errPeerRefused
 	case !a.unknown:
-		// This is success even if notRetained is set. The message is then a will or comes from an
-		// outbox, so it cannot be rejected. The peer has reported the drop, and is sent the
-		// retained message again on its next link.
+		// This counts as success even if notRetained is set. A message that gets here with
+		// notRetained is a will or comes from an outbox, so it cannot be rejected. The peer has
+		// reported the drop, and receives the retained message again on the next link.
 		return nil
 	case f.shards&^a.left != 0:
 		return sessionstore.ErrLost

@@ -5,12 +5,13 @@ import (
 	"slices"
 )
 
-// After a connection is reattached, another node routes its messages. They must not overtake the
-// ones that the previous node still has for a peer's non-durable sessions. See "Message order" in
-// docs/design/reattach.md.
+// After a connection is reattached, another node routes its messages. These messages must not
+// overtake the ones that the previous node still buffers for a peer's non-durable sessions. See
+// "Message order" in docs/design/reattach.md.
 
-// isAlive reports whether the cluster has not declared o stopped or dead. A peer that has returned
-// counts as dead for the messages of that outage, because it has disconnected their recipients.
+// isAlive returns false if the cluster has declared o stopped or dead. A peer that has returned
+// since then still counts as dead for the messages buffered during its outage, because the peer has
+// disconnected the recipients of those messages.
 func (n *PeerNodes) isAlive(o *peerNode) bool {
 	living := n.living.Load()
 	return !o.out.declaredDead.Load() && (living == nil || slices.Contains(*living, o.number))
@@ -24,8 +25,9 @@ func (n *PeerNodes) BuffersForLivePeer() bool {
 }
 
 // dropBuffersOfDeadPeers is called when a shard moves to or from this node. It makes the resend
-// buffers for dead peers record only topics. The clients of such a peer are disconnected when it
-// returns, and must not receive a publisher's messages from two buffers before that.
+// buffers for dead peers record only topics. When a dead peer returns, its clients are
+// disconnected. Until then, those clients must not receive one publisher's messages from the
+// buffers of two nodes.
 func (n *PeerNodes) dropBuffersOfDeadPeers() {
 	for _, o := range *n.all.Load() {
 		o.out.mu.Lock()

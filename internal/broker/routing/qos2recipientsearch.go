@@ -13,15 +13,16 @@ import (
 
 // qos2RecipientSearch determines whether a member of a shared subscription group has already
 // received a QoS 2 message, for example after the node that chose the member has failed. The
-// message goes to another member only if none has ([MQTT-4.8.2-4], [MQTT-4.8.2-5]).
+// message goes to another member only if no member has received it ([MQTT-4.8.2-4],
+// [MQTT-4.8.2-5]).
 //
 // A delivery query is sent to each shard that has durable members, as soon as the shard has an
-// owner. Shards recognize a message by its outbox position. So do the nodes of non-durable members,
-// each of which is queried through one of the shards that it serves.
+// owner. Shards recognize a message by its outbox position. Nodes with non-durable members
+// recognize it in the same way. Each such node is queried through one of the shards that it serves.
 //
 // A query is routed like a message for the shard, so it waits for the next owner and is ordered
-// after the messages sent to the previous one. Its topic has no subscribers, so an older node that
-// does not support queries responds that the message was not delivered.
+// after the messages sent to the previous one. The query's topic has no subscribers, so an older
+// node that does not support queries responds that the message was not delivered.
 type qos2RecipientSearch struct {
 	n     *PeerNodes
 	m     *unassignedShareMessage

@@ -7,9 +7,9 @@ import (
 )
 
 // resendBuffer holds messages for a peer's non-durable sessions while the link to the peer is down.
-// It holds all QoS 1 and 2 messages, in order, because the peer's subscriptions are unknown during
-// that time. On overflow it keeps only the topics. When the link is restored, the peer disconnects
-// the subscribers of those topics, so no client misses a message without noticing.
+// The buffer holds all QoS 1 and 2 messages, in order, because the peer's subscriptions are unknown
+// during that time. On overflow it keeps only the topics. When the link is restored, the peer
+// disconnects the subscribers of those topics, so no client misses a message without noticing.
 //
 // Publishers are acknowledged without waiting for the buffer. Outboxes do wait, because a message
 // that is removed from an outbox is assumed to have reached all destinations.
@@ -119,15 +119,15 @@ func (b *resendBuffer) popFront(n int) []outgoingMessage {
 	return list
 }
 
-// discardAll discards all messages and missed topics. It is called when the peer has restarted and
-// their recipients no longer exist.
+// discardAll discards all messages and missed topics. It is called when the peer has restarted,
+// because the recipients of the messages then no longer exist.
 func (b *resendBuffer) discardAll() {
 	*b = resendBuffer{discarded: append(b.discarded, b.list...)}
 }
 
 // restoreMissed is called when a link closes, with the last receipt number that the peer
-// acknowledged. If the report of missed topics was not acknowledged, it is sent again on the next
-// link.
+// acknowledged. If the peer did not acknowledge the report of missed topics, the report is sent
+// again on the next link.
 func (b *resendBuffer) restoreMissed(known uint64) {
 	if b.reported != nil && known < b.receipt {
 		b.missed = b.reported

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// A node that is low on disk space must not block retained messages for the whole cluster. While
-// most nodes have space, it keeps retained messages from its peers only in memory, and writes them
-// when it has space again. If it restarts before then, it receives them from its peers like any
-// node that was down.
+// A node that is low on disk space must not block retained messages for the whole cluster. As long
+// as most nodes have space, such a node keeps retained messages from its peers only in memory, and
+// writes the messages to disk when it has space again. If the node restarts before then, it
+// receives the messages from its peers, like any node that was down.
 
 const (
 	// saveRetryDelay is the time between two attempts to write the unsaved retained messages.
@@ -19,7 +19,7 @@ const (
 )
 
 // unsavedRetained tracks the retained messages that are not on this node's disk. It records only
-// their lowest version, so it does not grow with their number.
+// the lowest unsaved version, so its size is constant.
 type unsavedRetained struct {
 	mu     sync.Mutex
 	from   uint64 // guarded by mu; lowest version that may be unsaved, or 0 if there is none

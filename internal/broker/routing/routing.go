@@ -27,8 +27,8 @@
 //
 // Each node notifies its peers when a filter gains its first subscriber or loses its last. The
 // owner of each session shard does the same for the shard's durable sessions. A message is sent
-// once to each node that has subscribers, regardless of their number, and that node does not
-// forward it further.
+// once to each node that has subscribers, no matter how many. The receiving node does not forward
+// the message.
 package routing
 
 import (
@@ -62,8 +62,8 @@ type PeerNodes struct {
 	// were not buffered for peers that link later.
 	serves atomic.Bool
 
-	// willFences holds the fences in progress, by the node whose wills wait for them. It is owned
-	// by the epoch tracker's goroutine.
+	// willFences holds the fences in progress. The key is the node whose clients' wills wait for
+	// the fence. The map is owned by the epoch tracker's goroutine.
 	willFences map[uint64]*willFence
 
 	self       uint64 // this node's number; constant after Use
@@ -103,17 +103,17 @@ type peerNode struct {
 	// possible.
 	synced     chan struct{}
 	markSynced func()
-	// isStarting is set if the peer has reported that it is starting. It therefore had no clients
+	// isStarting is set if the peer has reported that it is starting. Such a peer had no clients
 	// before this node was running.
 	isStarting atomic.Bool
 	diskLow    atomic.Bool // the peer has reported low disk space on the current link
-	// lost is when the link to the peer last closed, expressed as a connection number, or 0 if it
-	// never has. Links whose initial frames the peer did not confirm are ignored. It is accessed
-	// only by the link's goroutine.
+	// lost is the time at which the link to the peer last closed, expressed as a connection number.
+	// It is 0 if no link has closed yet. Links whose initial frames the peer did not confirm are
+	// ignored. The field is accessed only by the link's goroutine.
 	lost uint64
 	peerFilterReport
 	// claimed holds the identifiers that the peer has claimed. It is nil until the peer has sent
-	// its filter on the current link.
+	// its claim filter on the current link.
 	claimed atomic.Pointer[claimFilter]
 	// settled is set after the peer was declared dead. Another node has published the wills of the
 	// peer's connections up to this connection number.
@@ -176,7 +176,7 @@ const allShards = 1<<sessionstore.Shards - 1
 // state.
 //
 // Start blocks, without a timeout, until this node has the subscriptions of all live peers.
-// Otherwise the node would acknowledge messages as having no subscribers. It waits at most
+// Otherwise the node would acknowledge messages as having no subscribers. Start waits at most
 // initialSyncTimeout for other state, such as retained messages. It returns an error only if ctx is
 // done.
 func (n *PeerNodes) Start(ctx context.Context) error {

@@ -69,7 +69,8 @@ func (s *sessionShardRoute) applyRemoteChange(from *peerNode, filter string, sub
 }
 
 // applyFilterSet replaces the shard's filters with those from a peer that announces itself as the
-// owner. It returns false, and ignores them, if the shard has had another owner in a later term.
+// owner. It ignores the peer's filters and returns false if the shard has had another owner in a
+// later term.
 func (s *sessionShardRoute) applyFilterSet(from *peerNode, term, digest uint64, r *frameReader) bool {
 	s.filterMu.Lock()
 	defer s.filterMu.Unlock()
@@ -213,8 +214,8 @@ func (n *PeerNodes) Closing(shards uint64) {
 // Closed implements broker.Peers.
 func (n *PeerNodes) Closed(shards uint64) {
 	for _, from := range *n.all.Load() {
-		// Set the bits again. A frameResume that was in flight when Closing sent frameLeft may have
-		// cleared them.
+		// Set the bits again. They may have been cleared by a frameResume that was in flight when
+		// Closing sent frameLeft.
 		from.inbound.refusing.Or(shards)
 	}
 	for ; shards != 0; shards &= shards - 1 {
@@ -297,8 +298,8 @@ func (n *PeerNodes) handleShardsDrained(o *peerNode, shards uint64) {
 }
 
 // requeue queues a message that a node did not accept, or may not have accepted, for another
-// attempt. A peer's results can arrive in any order, so its messages are sorted back into their
-// original order.
+// attempt. A peer's results can arrive in any order, so the messages that were sent to that peer
+// are sorted back into their original order.
 func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -316,8 +317,9 @@ func (s *sessionShardRoute) requeue(l outgoingMessage) {
 }
 
 // ownerRecheckDelay is the delay before a peer that rejected a message is asked whether it still
-// owns the shard. It may have rejected the message only because it lost another destination shard.
-// If it is no longer the owner, it does not respond, and the next owner announces itself.
+// owns the shard. The peer may have rejected the message only because it lost another of the
+// message's shards. If the peer is no longer the owner, it does not respond, and the next owner
+// announces itself.
 const ownerRecheckDelay = 20 * time.Millisecond
 
 // enqueue holds a message that was published while the shard had no available owner. It returns
@@ -351,9 +353,9 @@ func (s *sessionShardRoute) flushBacklog() {
 	}
 }
 
-// failBroken fails each waiting message whose publisher must resend an earlier message. Delivering
-// it would let it overtake the resent one. It is called just before the backlog is delivered. The
-// caller must hold s.mu.
+// failBroken fails each waiting message whose publisher must resend an earlier message. Otherwise
+// the waiting message would overtake the resent one. failBroken is called just before the backlog
+// is delivered. The caller must hold s.mu.
 func (s *sessionShardRoute) failBroken() {
 	var failed []outgoingMessage
 	for _, list := range [...]*[]outgoingMessage{&s.retries, &s.backlog} {

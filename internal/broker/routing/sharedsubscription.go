@@ -36,8 +36,8 @@ type shareNodeChoice struct {
 // nodeRotation is a worker's round-robin position among the members of a group.
 //
 // Spreading a busy group's messages one by one costs a write, a read and an acknowledgement on
-// every node for each small batch. So a busy group stays at each position for a run of messages.
-// The members' shares do not change.
+// every node for each small batch. A busy group therefore stays at each position for several
+// consecutive messages (a run). Each member still receives the same share of the messages.
 type nodeRotation struct {
 	position uint32
 	repeats  uint32 // remaining messages of the current run
@@ -49,7 +49,8 @@ type nodeRotation struct {
 const (
 	// shareRunLength is the number of consecutive messages per position in a busy group.
 	shareRunLength = 8
-	// busyShareRate is the number of messages per second and worker from which a group is busy.
+	// busyShareRate is the rate at which a group counts as busy, in messages per second on one
+	// worker.
 	busyShareRate = 256
 )
 

@@ -8,9 +8,9 @@ import (
 )
 
 // subscriptionSyncTimeout is the maximum time that a SUBACK waits for peers to learn of the
-// subscription. The client misses messages published on a peer that has not learned of it yet. The
-// timeout matters only for a slow peer, because the wait ends when a link closes. It is shorter
-// than common client timeouts.
+// subscription. The client misses messages published on a peer that does not have the subscription
+// yet. The timeout matters only for a slow peer, because the wait ends when a link closes. The
+// value is shorter than common client timeouts.
 const subscriptionSyncTimeout = 3 * time.Second
 
 // subscriptionSyncWaiter waits until other nodes know this node's filters.

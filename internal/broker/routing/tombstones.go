@@ -8,16 +8,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 )
 
-// A tombstone records that a retained topic was cleared. It must be kept as long as any node may
-// have an older value for the topic, however long that node is down. In periodic rounds, all nodes
-// exchange per-bucket digests of their tombstones up to a common version. If all digests of a
-// bucket match, every node has received any older value that was still in flight on its links, so
-// all nodes delete those tombstones. Otherwise the nodes send each other their tombstones for that
-// bucket.
+// A tombstone records that a retained topic was cleared. The tombstone must be kept as long as any
+// node may have an older value for the topic, however long that node is down. In periodic rounds,
+// all nodes exchange per-bucket digests of their tombstones up to a common version. If all digests
+// of a bucket match, no older value can still be in flight on any link, so all nodes delete the
+// bucket's tombstones up to that version. Otherwise the nodes send each other their tombstones for
+// that bucket.
 
 const (
 	// tombstoneSyncTime is the interval between rounds. settleTime is the minimum age of the
-	// versions that a round covers; by then they have reached all nodes.
+	// versions that a round covers. A version of that age has reached all nodes.
 	tombstoneSyncTime = 30 * time.Second
 	settleTime        = 10 * time.Second
 )
@@ -51,8 +51,8 @@ func (n *PeerNodes) isOnlyNode() bool {
 	return n.tombstones.others != nil && len(n.tombstones.others()) == 0
 }
 
-// round returns the highest version that the current tombstone round covers. It is the same on all
-// nodes, because their sequencers track each other's clocks.
+// round returns the highest version that the current tombstone round covers. The result is the same
+// on all nodes, because their sequencers track each other's clocks.
 func (c *connectionSequencer) round() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,10 +60,10 @@ func (c *connectionSequencer) round() uint64 {
 	return uint64(now/tombstoneSyncTime.Microseconds()*tombstoneSyncTime.Microseconds()) << nodeBits
 }
 
-// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. The told
-// argument is the version that the previous report to this peer covered; a report is sent only if
-// it is newer. The result is the value to pass as told next time.
-func (n *PeerNodes) sendTombstones(to *peerNode, told, upTo uint64) uint64 {
+// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. lastSent is
+// the version that the previous report to this peer covered. Nothing is sent unless the new report
+// covers a higher version. The caller passes the result as lastSent in the next call.
+func (n *PeerNodes) sendTombstones(to *peerNode, lastSent, upTo uint64) uint64 {
 	a := &n.tombstones
 	a.mu.Lock()
 	if a.mine == nil || a.mine.upTo < upTo {
@@ -71,8 +71,8 @@ func (n *PeerNodes) sendTombstones(to *peerNode, told, upTo uint64) uint64 {
 	}
 	mine := a.mine
 	a.mu.Unlock()
-	if mine.upTo <= told {
-		return told
+	if mine.upTo <= lastSent {
+		return lastSent
 	}
 	b := binary.AppendUvarint(nil, mine.upTo)
 	for _, d := range mine.digests {

@@ -16,14 +16,14 @@ import (
 
 // unassignedShareMessage is a QoS 1 or 2 message that could not be assigned to a member of its
 // shared subscription group immediately. The publisher's node tries the candidate nodes one at a
-// time. It concludes that the group has no member only when every possible member is accounted for;
-// until then the message waits.
+// time. The message waits until a member is found, or until it is certain that the group has no
+// member on any node.
 type unassignedShareMessage struct {
 	outgoingMessage
 	group broker.SharedGroupKey
 	// exceptGroups is used only if the group field has no name. The message is then for all
-	// matching shared subscription groups except these. It waits until the filters of all shards
-	// are known.
+	// matching shared subscription groups except these. Such a message waits until the filters of
+	// all shards are known.
 	exceptGroups []broker.SharedGroupKey
 	search       bool     // a member may already have the message; see findMember
 	asked        []uint64 // nodes that were tried and had no member
@@ -122,8 +122,8 @@ func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroup
 	n.groups.add(&unassignedShareMessage{outgoingMessage: l, group: with, asked: but})
 }
 
-// reassignedShareCounter counts the messages that departed group members left behind and that are
-// being reassigned. Their publishers have already been acknowledged. It implements
+// reassignedShareCounter counts the messages that are being reassigned because their group member
+// has left. The publishers of these messages have already been acknowledged. The type implements
 // sessionstore.CommitWaiter.
 type reassignedShareCounter struct{ atomic.Int32 }
 
@@ -143,8 +143,8 @@ func (n *PeerNodes) IsReassigning() bool { return n.leftovers.Load() > 0 }
 // off, dropped or failed, and false if m must keep waiting.
 func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 	if m.origin.Seq != 0 && !n.b.ServesShard(m.origin.Shard) || n.isStaleOrigin(&m.origin) {
-		// The message's outbox has moved to another node, which routes it again. Give up here,
-		// because another member may already have it.
+		// The message's outbox has moved to another node, which routes the message again. Give up
+		// here, because another member may already have the message.
 		m.end(sessionstore.ErrLost)
 		return true
 	}

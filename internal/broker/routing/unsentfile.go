@@ -12,9 +12,9 @@ import (
 
 // unsentFile is the on-disk list of peers for which a resendBuffer may hold messages. The buffered
 // messages are already acknowledged to their publishers, but are lost if this node exits. When this
-// node restarts, it reads the list and makes each listed peer disconnect its subscribers, as it
-// does after a buffer overflow. Each entry includes the peer's process ID, so it no longer applies
-// once that peer has restarted.
+// node restarts, it reads the list and makes each listed peer disconnect its subscribers, just as
+// after a buffer overflow. Each entry includes the peer's process ID, so the entry no longer
+// applies once that peer has restarted.
 type unsentFile struct {
 	mu      sync.Mutex
 	dir     *datadir.Dir // nil disables writing; mu guards this and the fields below
@@ -27,8 +27,9 @@ type unsentFile struct {
 // closes. Ordinary messages must keep flowing even if the disk hangs.
 const unsentTime = 250 * time.Millisecond
 
-// UseDataDir loads from dir the list of peers for which this node's previous process had unsent
-// messages, and keeps the list up to date until Stop. It must be called before Start.
+// UseDataDir loads the list of peers for which this node's previous process had unsent messages.
+// The list is stored in dir, and is kept up to date until Stop. UseDataDir must be called before
+// Start.
 func (n *PeerNodes) UseDataDir(dir *datadir.Dir) {
 	f := &n.unsent
 	f.mu.Lock()

@@ -7,19 +7,21 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// A will that is published late, by a successor or after it was held, races with its client's next
-// connection. That connection may be on a node whose announcement is still in transit. If the will
-// took its retained version when it is published, it would replace the client's newer status.
+// A will is published late if it was held back, or if another node publishes it for a dead node.
+// Such a will races with the client's next connection, whose announcement may still be in transit.
+// If the will got its retained version at the time of publishing, the will would replace the
+// client's newer retained status message.
 //
-// The will therefore takes the version of a fence: a number that every live node has confirmed. A
-// node announces its earlier connections ahead of its confirmation, which cancels their wills. Its
-// later retained messages get versions above the fence, and so win over the will.
+// The will therefore takes the version of a fence: a number that every live node has confirmed.
+// Before a node confirms, it announces the connections that it has accepted so far, and each
+// announcement cancels that client's old will. Retained messages that the node publishes after
+// confirming get versions above the fence, and so win over the will.
 
 const (
 	// fenceTime is how long a fence waits for confirmations before a new one replaces it.
 	fenceTime = 10 * time.Second
-	// fenceWait is how long the epoch tracker blocks on a new fence. It normally suffices, and the
-	// wills then need not wait for the tracker's next round.
+	// fenceWait is how long the epoch tracker blocks on a new fence. The confirmations normally
+	// arrive within this time, so the wills need not wait for the tracker's next round.
 	fenceWait = 50 * time.Millisecond
 )
 
@@ -59,9 +61,9 @@ func (n *PeerNodes) passWillFence(node uint64) *willFence {
 	return f
 }
 
-// beginWillFence sends a new version to the live peers. It uses frames that all versions of the
-// protocol know: the announcement and then a claim of the empty client identifier, which no client
-// has.
+// beginWillFence sends a new version to the live peers. It uses frames that all protocol versions
+// support: a frameConnected followed by a frameClaim. Both name the empty client identifier, which
+// no client has.
 func (n *PeerNodes) beginWillFence() *willFence {
 	f := &willFence{began: n.b.Now(), version: n.connects.next(n.self), nodes: *n.living.Load(), result: make(chan bool, 1)}
 	var asked []*peerNode

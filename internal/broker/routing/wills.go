@@ -11,8 +11,8 @@ import (
 )
 
 // The will message of a non-durable session would be lost if its node failed, so all peers hold a
-// copy. When the catalog records that the node's epoch has ended, one of them publishes the will;
-// see nodefailure.go. If the client reconnects to any node, its earlier will is discarded.
+// copy. When the catalog records that the node's epoch has ended, one of the peers publishes the
+// will; see nodefailure.go. If the client reconnects to any node, its earlier will is discarded.
 
 // remoteWills holds the wills of clients that are connected to other nodes.
 type remoteWills struct {
@@ -91,7 +91,8 @@ func (w *remoteWills) recordConnection(o *peerNode, clientID string, e *remoteWi
 	}
 }
 
-// remove deletes a client's will message if its connection number is at most number.
+// remove deletes a client's will message, unless the will belongs to a connection with a higher
+// number than the given one.
 func (w *remoteWills) remove(clientID string, number uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -162,12 +163,12 @@ func (w *remoteWills) pop(o *peerNode, clientID string) *remoteWill {
 }
 
 // clients returns the IDs of o's clients that have a will message and a connection number of at
-// most last.
-func (w *remoteWills) clients(o *peerNode, last uint64) (list []string) {
+// most lastNumber.
+func (w *remoteWills) clients(o *peerNode, lastNumber uint64) (list []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id, e := range w.byClient {
-		if e.by == o && e.number <= last {
+		if e.by == o && e.number <= lastNumber {
 			list = append(list, id)
 		}
 	}
@@ -202,10 +203,11 @@ func (n *PeerNodes) recordLinkLoss(o *peerNode) {
 	t.downSince, t.listReceived = time.Now(), false
 }
 
-// publishWills publishes the will messages of o's connections with numbers up to last. It skips
-// clients that reconnect in the meantime. Retained wills get the given version; see willFence.
-func (n *PeerNodes) publishWills(o *peerNode, last, version uint64) {
-	for _, id := range n.wills.clients(o, last) {
+// publishWills publishes the will messages of o's connections with numbers up to lastNumber. It
+// skips clients that reconnect in the meantime. Retained wills get the given version; see
+// willFence.
+func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
+	for _, id := range n.wills.clients(o, lastNumber) {
 		e := n.wills.pop(o, id)
 		if e == nil {
 			continue
@@ -229,15 +231,16 @@ func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	}
 }
 
-// willAlreadyPublished reports whether another node has already published the will message m, which
-// was received from this peer. This happens if the peer lost the client during a network partition
-// and was declared dead.
+// willAlreadyPublished reports whether the will message m, which this peer sent, has already been
+// published by another node. That happens if the peer lost the client's connection during a network
+// partition and the cluster declared the peer dead.
 func (n *peerNode) willAlreadyPublished(m *message.Message) bool {
 	return m.Sender <= message.SenderOf(n.settled.Load())
 }
 
-// WillPublishedByPeer implements broker.Peers. It returns false if this node is certain that it was
-// not declared dead, because a matching will from a peer must then belong to a different client.
+// WillPublishedByPeer implements broker.Peers. It returns false while this node is confirmed to be
+// alive. No peer publishes wills for a live node, so a matching will from a peer must belong to a
+// different client.
 func (n *PeerNodes) WillPublishedByPeer(will *message.Message) bool {
 	return !n.IsConfirmedAlive() && n.wills.inherited.has(willKey(will))
 }
@@ -283,9 +286,9 @@ func (w *recentWills) add(key uint64) {
 	w.keys[0][key] = struct{}{}
 }
 
-// willKey returns a hash that identifies a will message. It covers the sender, topic and payload,
-// because clients that connect at the same instant have the same Sender, and many clients may share
-// one will topic.
+// willKey returns a hash that identifies a will message. The hash covers the sender, topic and
+// payload. Fewer fields would not be enough: clients that connect at the same instant have the same
+// Sender, and many clients may share one will topic.
 func willKey(m *message.Message) uint64 {
 	return hash(hash(hashOf(m.Topic)^m.Sender&^inherited) ^ hashOf(m.Payload))
 }
@@ -305,7 +308,7 @@ func (w *recentWills) has(key uint64) bool {
 }
 
 // storedWills tracks the will messages from peers that were recently delivered to local shards. If
-// the result for a will is lost with its link, the peer sends the will again.
+// a link closes before the peer has received the result for a will, the peer sends the will again.
 type storedWills struct {
 	recent  recentWills // wills that the shards have on disk
 	pending sync.Map    // set of the keys of wills that are being written
@@ -329,12 +332,11 @@ const (
 // admit returns the state of the will message with the given key. A new will stays pending until
 // recordResult is called.
 //
-// It checks for an earlier copy only if the will is being resent (again is true) or was published
-// on behalf of a dead node. In any other case, an earlier will with the same key belongs to a
-// different client.
-func (w *storedWills) admit(key uint64, again bool) willProgress {
+// admit checks for an earlier copy only if isResend is true or the will was published on behalf of
+// a dead node. In any other case, an earlier will with the same key belongs to a different client.
+func (w *storedWills) admit(key uint64, isResend bool) willProgress {
 	var same []uint64
-	if again {
+	if isResend {
 		same = append(same, key)
 	}
 	if key&inherited != 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// open starts connecting c. The connect latency is measured from the scheduled time, due.
+// open starts connecting c. The connect latency is measured from the given scheduled time.
 func (e *eventLoop) open(c *client, due int64) {
 	c.since, c.flags = due, 0
 	var local netip.Addr

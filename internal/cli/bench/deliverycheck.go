@@ -31,8 +31,8 @@ type deliveryChecker struct {
 	sharedOrUnordered bool
 	members           int // subscribers per shared subscription group; 1 if not shared
 	publishers        int // number of publishers across all workers
-	// A subscriber receives from the publishers whose number equals its own modulo stride. With a
-	// stride of 1 it receives from all publishers.
+	// A subscriber receives from a publisher if their two numbers are equal modulo stride. With a
+	// stride of 1, each subscriber receives from all publishers.
 	stride  int
 	sources int // maximum number of publishers that one subscriber receives from
 	first   int // number of the first subscriber
@@ -89,16 +89,16 @@ func (d *deliveryChecker) record(sub int, publisher, seq uint32) (fresh bool) {
 	return d.recordOutOfSequence(stream, next, seq)
 }
 
-// recordOutOfSequence records that seq arrived although sequence number next was expected. It
-// returns false if seq is a duplicate.
-func (d *deliveryChecker) recordOutOfSequence(stream int, next, seq uint32) bool {
+// recordOutOfSequence records that seq arrived instead of expectedSeq. It returns false if seq is a
+// duplicate.
+func (d *deliveryChecker) recordOutOfSequence(stream int, expectedSeq, seq uint32) bool {
 	m := d.missing[stream]
-	if seq > next {
+	if seq > expectedSeq {
 		if m == nil {
 			m = &missingRanges{}
 			d.missing[stream] = m
 		}
-		m.add(next, seq)
+		m.add(expectedSeq, seq)
 		d.next[stream] = seq + 1
 		d.Received++
 		return true

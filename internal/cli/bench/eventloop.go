@@ -48,9 +48,9 @@ type clientBuffers struct {
 // transportCodec is a layer between the socket and MQTT: TLS, WebSocket or both.
 type transportCodec interface {
 	// unwrap decodes bytes read from the socket and returns the MQTT bytes, which are valid until
-	// the next call. The caller must write replies to the socket unchanged.
+	// the next call. The caller must write the second result, replies, to the socket unchanged.
 	unwrap(b []byte) (plain, replies []byte, err error)
-	// wrap encodes the MQTT bytes in plain for the socket and appends them to dst.
+	// wrap encodes the given MQTT bytes for the socket and appends the result to dst.
 	wrap(dst, plain []byte) []byte
 }
 
@@ -98,7 +98,7 @@ type eventLoop struct {
 	// including this stage. It is nil until the coordinator has sent the totals.
 	sent []uint32
 	// announce reports to the coordinator how many messages this worker's publishers have sent. The
-	// coordinator replies with the totals for the sent field.
+	// coordinator replies with the totals, which are stored in eventLoop.sent.
 	announce func(sent []uint32)
 	// reportEvent reports this worker's part of a fleet event to the coordinator, which ends the
 	// event once it has all parts.
@@ -249,11 +249,11 @@ func (e *eventLoop) run(index int, start int64, stop func() bool, report func(in
 	e.reported = e.counters
 }
 
-// turn runs one iteration of the event loop. It waits for socket events or for the deadline until,
+// turn runs one iteration of the event loop. It waits for socket events until the given deadline,
 // and handles the events.
-func (e *eventLoop) turn(until int64) {
+func (e *eventLoop) turn(deadline int64) {
 	e.sendScheduled() // the wait must not count toward the latency of messages that are due
-	n := e.poll.wait(time.Duration(until - e.clock.now()))
+	n := e.poll.wait(time.Duration(deadline - e.clock.now()))
 	for i := range n {
 		ev := e.poll.event(i)
 		if ev.client == wakeup {

@@ -9,7 +9,8 @@ import (
 )
 
 // Events of a fleet scenario. Every run begins with EventConnect and EventRest, and Scenario.Events
-// lists the others. If it begins with EventStorm, that replaces EventConnect.
+// lists the events that follow. If Scenario.Events begins with EventStorm, the storm replaces
+// EventConnect.
 const (
 	EventConnect    = "connect"    // the devices connect for the first time, a few at a time
 	EventRest       = "rest"       // the devices only send pings
@@ -88,8 +89,8 @@ func (p *planner) addFleetGroups() []int {
 	return []int{p.publishers(), p.subscribers()}
 }
 
-// buildFleet plans a fleet scenario. All workers have the same sequence of stages, but each has its
-// own part in them.
+// buildFleet plans a fleet scenario. All workers have the same sequence of stages, but the work in
+// a stage depends on the worker's role.
 func (p *planner) buildFleet() {
 	persistent := p.s.Persistent
 	groups := p.addFleetGroups()

@@ -41,8 +41,8 @@ func (e *eventLoop) publishFromBackEnd(head mqtt.PublishHead, topic string, payl
 	}
 }
 
-// eventStage performs the part of the devices or of the back end in a fleet event. It reports its
-// outcome, and then keeps its clients connected until the coordinator ends the event.
+// eventStage runs a fleet event on a worker that simulates devices or the back end. The stage
+// reports its outcome, and then keeps its clients connected until the coordinator ends the event.
 type eventStage struct {
 	e        *eventLoop
 	group    *clientGroupState // the only group of the worker
@@ -155,8 +155,9 @@ func (s *eventStage) progress(now int64) float64 {
 }
 
 // takeEventLatency returns the latencies of the bystander messages that were scheduled before the
-// event ended, and discards all samples. The end is known only afterward: the time spent waiting
-// for a message that never arrives is not part of the event.
+// event ended, and discards all samples. The samples cannot be filtered earlier, because the
+// event's end is known only afterward: time spent waiting for a message that never arrives is not
+// part of the event.
 func (e *eventLoop) takeEventLatency() histogram {
 	if len(e.samples) == 0 {
 		return histogram{}

@@ -32,8 +32,8 @@ func newStormDialler(e *eventLoop, start int64) *stormDialler {
 	return d
 }
 
-// step starts the attempts that are due. It returns when to call it again, and whether the storm is
-// over.
+// step starts the attempts that are due. It returns the time of the next call, and whether the
+// storm is over.
 func (d *stormDialler) step(now int64) (next int64, over bool) {
 	e := d.e
 	if now >= d.end {
@@ -61,7 +61,8 @@ func (d *stormDialler) retry(c *client) {
 }
 
 // isExpectedFailure reports whether a failure is a normal part of a storm: an attempt that timed
-// out or that the broker closed. An explicit refusal is not, because many clients never retry it.
+// out or that the broker closed. An explicit refusal is not expected, because many clients never
+// retry after a refusal.
 func (e *eventLoop) isExpectedFailure(c *client, why string) bool {
 	return e.stage.Event == EventStorm && e.groups[c.group].Role == roleDevice && c.state != stateUp &&
 		!strings.HasPrefix(why, "CONNACK") && !strings.HasPrefix(why, "SUBACK") && !strings.HasPrefix(why, "protocol") &&

@@ -55,8 +55,8 @@ func parseFixedHeader(b []byte) (size, remaining int) {
 }
 
 // publishParts extracts the packet identifier and payload of a PUBLISH. It skips topic validation,
-// which would take a third of the load generator's CPU time. It returns ok false if the lengths are
-// inconsistent.
+// which would take a third of the load generator's CPU time. The result ok is false if the lengths
+// are inconsistent.
 func publishParts(version mqtt.Version, flags byte, body []byte) (id uint16, payload []byte, ok bool) {
 	if len(body) < 2 {
 		return 0, nil, false

@@ -21,9 +21,9 @@ type planner struct {
 }
 
 // clientRange divides n clients among the workers and returns the range that this worker runs. Each
-// block of size consecutive clients stays on one worker.
-func (p *planner) clientRange(n, size int) (first, count int) {
-	units := n / max(1, size)
+// block of blockSize consecutive clients stays on one worker.
+func (p *planner) clientRange(n, blockSize int) (first, count int) {
+	units := n / max(1, blockSize)
 	from, to := units*p.worker/p.workers, units*(p.worker+1)/p.workers
 	if units == 1 { // worker 0 runs a lone block, because it also runs the first publisher
 		from, to = 0, 0
@@ -31,7 +31,7 @@ func (p *planner) clientRange(n, size int) (first, count int) {
 			to = 1
 		}
 	}
-	return from * size, (to - from) * size
+	return from * blockSize, (to - from) * blockSize
 }
 
 func (p *planner) group(g ClientGroup, n, size int) int {
@@ -97,8 +97,8 @@ func (p *planner) stage(s Stage) {
 	p.plan.Stages = append(p.plan.Stages, s)
 }
 
-// rateForWorker returns this worker's part of a total rate. The part is proportional to how many of
-// the given groups' clients the worker runs.
+// rateForWorker returns this worker's part of a total rate. The part is proportional to the
+// worker's share of the clients in the given groups.
 func (p *planner) rateForWorker(rate float64, groups ...int) float64 {
 	n, all := 0, 0
 	for _, i := range groups {

@@ -114,7 +114,8 @@ func (r *stageRecorder) sample(w int, s intervalSample) {
 	r.advance(w, second)
 }
 
-// addEventOutcome adds one worker's part of a fleet event and reports whether it was the last.
+// addEventOutcome adds one worker's part of a fleet event and reports whether all parts have now
+// arrived.
 func (r *stageRecorder) addEventOutcome(o eventOutcome) bool {
 	r.event = eventOutcome{r.event.Completed + o.Completed, max(r.event.End, o.End)}
 	r.eventParts++

@@ -47,8 +47,9 @@ type StageResult struct {
 	Seconds float64  `json:"seconds"`
 	Units   uint64   `json:"units"`
 	Counts  counters `json:"counts"`
-	// Event is the fleet event of the stage, if any. Seconds is then the length of the event,
-	// Latency is that of the bystanders during it, and Expected is the correct value of Units.
+	// Event is the fleet event of the stage, if any. For such a stage, Seconds is the length of the
+	// event, and Latency is the bystanders' latency during the event. Expected is the value that
+	// Units has if nothing failed.
 	Event    string `json:"event,omitempty"`
 	Expected uint64 `json:"expected,omitempty"`
 	// The next four fields are the CPU seconds used by the broker and by the load generator, in

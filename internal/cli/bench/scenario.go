@@ -35,13 +35,14 @@ type Scenario struct {
 	// Version is the MQTT version: "3.1.1" (the default) or "5".
 	Version string `yaml:"version,omitempty" json:"version,omitempty"`
 	// Clients is the number of clients that neither publish nor receive messages. It applies to the
-	// kinds "idle", "connect", "churn" and "storm". For "connect", it is the number of concurrent
-	// connections. For "fleet", it is the number of devices, and Publishers and Subscribers are the
-	// bystanders.
+	// kinds "idle", "connect", "churn" and "storm". For "connect", Clients is the number of
+	// concurrent connections. For "fleet", Clients is the number of devices. Publishers and
+	// Subscribers then count the bystanders: other clients whose latency is measured during each
+	// event.
 	Clients int `yaml:"clients,omitempty" json:"clients,omitempty"`
 	// Events is the comma-separated sequence of events in a fleet scenario: "broadcast",
-	// "disconnect", "reconnect" and "storm". They follow a rest of Duration, except for a storm at
-	// the start.
+	// "disconnect", "reconnect" and "storm". The events begin after the devices have been idle for
+	// Duration. Only a storm at the start of the sequence comes before that idle period.
 	Events string `yaml:"events,omitempty" json:"events,omitempty"`
 	// StormLimit is the time after which the devices of a storm stop retrying. 0 means 2 minutes.
 	StormLimit time.Duration `yaml:"storm_limit,omitempty" json:"storm_limit,omitempty"`
@@ -56,8 +57,8 @@ type Scenario struct {
 	// Topics.
 	Topics int `yaml:"topics,omitempty" json:"topics,omitempty"`
 	// Subscribe selects the subscriptions. With "own" (the default), subscriber n subscribes to
-	// topic n modulo Topics. With "each", it subscribes to every topic by name. With "all", it uses
-	// a wildcard.
+	// topic n modulo Topics. With "each", every subscriber subscribes to every topic by name. With
+	// "all", every subscriber uses a wildcard.
 	Subscribe string `yaml:"subscribe,omitempty" json:"subscribe,omitempty"`
 	// Members is the size of each shared subscription group or queue consumer group. 0 means no
 	// sharing.
@@ -161,13 +162,13 @@ func (s *Scenario) Validate() error {
 			errs = append(errs, &fieldError{field, fmt.Sprintf(format, args...)})
 		}
 	}
-	bad(s.Name == "", "name", "name is required")
+	bad(s.Name == "", "name", `"name" is required`)
 	bad(!slices.Contains(kinds, s.Kind), "kind", "kind is %q, but must be one of %s", s.Kind, strings.Join(kinds, ", "))
 	bad(!slices.Contains([]string{"", "3.1.1", "5"}, s.Version), "version", "version is %q, but must be 3.1.1 or 5", s.Version)
 	bad(!slices.Contains([]string{"", "own", "each", "all"}, s.Subscribe), "subscribe", "subscribe is %q, but must be one of own, each, all", s.Subscribe)
 	bad(s.QoS > 2, "qos", "qos is %d, but must be 0, 1 or 2", s.QoS)
 	bad(s.Payload != 0 && s.Payload < stampSize, "payload", "payload is %d bytes, but must be at least %d to hold the message ID and timestamp", s.Payload, stampSize)
-	bad(s.Members > 0 && s.Subscribers%s.Members != 0, "members", "%d subscribers cannot be split into groups of %d; subscribers must be a multiple of members", s.Subscribers, s.Members)
+	bad(s.Members > 0 && s.Subscribers%s.Members != 0, "members", `%d subscribers cannot be split into groups of %d; "subscribers" must be a multiple of "members"`, s.Subscribers, s.Members)
 	for _, x := range []struct {
 		name string
 		n    float64
@@ -177,35 +178,35 @@ func (s *Scenario) Validate() error {
 		{"messages", float64(s.Messages)}, {"keep_alive", float64(s.KeepAlive)},
 		{"rate", s.Rate}, {"connect_rate", s.ConnectRate}, {"churn_rate", s.ChurnRate},
 	} {
-		bad(x.n < 0, x.name, "%s must not be negative", x.name)
+		bad(x.n < 0, x.name, `%q must not be negative`, x.name)
 	}
-	bad(s.Keys > 0 && s.Kind != KindQueue, "keys", "keys can only be used with kind queue")
-	bad(s.Keys > maxKeys, "keys", "keys must be at most %d", maxKeys)
+	bad(s.Keys > 0 && s.Kind != KindQueue, "keys", `"keys" can only be used with kind "queue"`)
+	bad(s.Keys > maxKeys, "keys", `"keys" must be at most %d`, maxKeys)
 	bad(s.KeepAlive > 65535, "keep_alive", "keep_alive is %d seconds, but MQTT allows at most 65535", s.KeepAlive)
-	bad(s.Events != "" && s.Kind != KindFleet, "events", "events can only be used with kind fleet")
-	bad(s.StormLimit < 0 || s.StormLimit > 0 && !slices.Contains(s.listEvents(), EventStorm), "storm_limit", "storm_limit must be positive, and requires the event storm")
-	bad(s.Persistent && s.Kind != KindFleet && s.Kind != KindFlow, "persistent", "persistent can only be used with kind fleet or flow")
+	bad(s.Events != "" && s.Kind != KindFleet, "events", `"events" can only be used with kind "fleet"`)
+	bad(s.StormLimit < 0 || s.StormLimit > 0 && !slices.Contains(s.listEvents(), EventStorm), "storm_limit", `"storm_limit" must be positive, and can only be used if "events" includes "storm"`)
+	bad(s.Persistent && s.Kind != KindFleet && s.Kind != KindFlow, "persistent", `"persistent" can only be used with kind "fleet" or "flow"`)
 	switch s.Kind {
 	case KindFleet:
-		bad(s.Clients == 0 || s.Publishers == 0 || s.Subscribers == 0 || s.Rate == 0, "kind", "kind fleet requires clients, publishers, subscribers and rate to be set")
-		bad(s.QoS == 0, "qos", "kind fleet requires qos 1 or 2, because it checks that every will arrives")
-		bad(s.Messages > 0, "messages", "messages cannot be used with kind fleet, because the bystanders publish until each event ends")
+		bad(s.Clients == 0 || s.Publishers == 0 || s.Subscribers == 0 || s.Rate == 0, "kind", `kind "fleet" requires "clients", "publishers", "subscribers" and "rate" to be set`)
+		bad(s.QoS == 0, "qos", `kind "fleet" requires "qos" to be 1 or 2, because the scenario checks that every will message arrives`)
+		bad(s.Messages > 0, "messages", `"messages" cannot be used with kind "fleet", because the publishers keep publishing until each event ends`)
 		event := s.findInvalidEvent()
-		bad(event != "", "events", "event %q is unknown or out of order; use broadcast or disconnect while the devices are connected, reconnect after disconnect, and storm first or after disconnect", event)
+		bad(event != "", "events", `event %q is unknown or out of order; "broadcast" and "disconnect" require connected devices, "reconnect" must follow "disconnect", and "storm" must come first or follow "disconnect"`, event)
 	case KindIdle, KindConnect:
-		bad(s.Clients == 0, "kind", "kind %s requires clients to be set", s.Kind)
+		bad(s.Clients == 0, "kind", `kind %q requires "clients" to be set`, s.Kind)
 	case KindChurn, KindStorm:
-		bad(s.Clients == 0 || s.Publishers == 0 || s.Subscribers == 0, "kind", "kind %s requires clients, publishers and subscribers to be set", s.Kind)
+		bad(s.Clients == 0 || s.Publishers == 0 || s.Subscribers == 0, "kind", `kind %q requires "clients", "publishers" and "subscribers" to be set`, s.Kind)
 	case KindFlow:
-		bad(s.Publishers == 0, "kind", "kind flow requires publishers to be set")
+		bad(s.Publishers == 0, "kind", `kind "flow" requires "publishers" to be set`)
 	case KindRetained, KindOffline:
-		bad(s.Publishers == 0 || s.Subscribers == 0 || s.Messages == 0, "kind", "kind %s requires publishers, subscribers and messages to be set", s.Kind)
-		bad(s.Kind == KindOffline && s.QoS == 0, "qos", "kind offline requires qos 1 or 2, because QoS 0 messages are not queued for offline clients")
-		bad(s.Kind == KindRetained && s.Messages > 99_999_999, "messages", "messages must be at most 99999999 for kind retained")
+		bad(s.Publishers == 0 || s.Subscribers == 0 || s.Messages == 0, "kind", `kind %q requires "publishers", "subscribers" and "messages" to be set`, s.Kind)
+		bad(s.Kind == KindOffline && s.QoS == 0, "qos", `kind "offline" requires "qos" to be 1 or 2, because QoS 0 messages are not queued for offline clients`)
+		bad(s.Kind == KindRetained && s.Messages > 99_999_999, "messages", `"messages" must be at most 99999999 for kind "retained", because each topic ends in an 8-digit message number`)
 	case KindQueue:
-		bad(s.Publishers == 0, "kind", "kind queue requires publishers to be set")
+		bad(s.Publishers == 0, "kind", `kind "queue" requires "publishers" to be set`)
 	}
-	bad(s.Messages == 0 && s.Duration <= 0 && s.Kind != KindIdle, "duration", "either messages or duration must be set")
+	bad(s.Messages == 0 && s.Duration <= 0 && s.Kind != KindIdle, "duration", `either "messages" or "duration" must be set`)
 	return errors.Join(errs...)
 }
 

@@ -75,7 +75,7 @@ func TestScenarioErrors(t *testing.T) {
 		good + "version: \"4\"\n":                   "version",
 		"kind: fleet\nevents: reconnect\n":          "out of order",
 		good + "rate: -1\n":                         "rate",
-		"name: x\nkind: flow\npublishers: 1\n":      "either messages or duration",
+		"name: x\nkind: flow\npublishers: 1\n":      `either "messages" or "duration"`,
 		"name: x\nkind: idle\nduration: 1s\n":       "clients",
 		"name: x\nkind: storm\nduration: 1s\n":      "clients",
 		"name: x\nkind: offline\nduration: 1s\n":    "messages",

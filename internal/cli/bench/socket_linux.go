@@ -109,8 +109,8 @@ func (p *poller) event(i int) pollEvent {
 	return pollEvent{uint32(e.Fd), e.Events&^unix.EPOLLOUT != 0, e.Events&unix.EPOLLOUT != 0}
 }
 
-// dial starts a non-blocking connect from local, or from any address if local is the zero value. It
-// returns inProgress if the connection is not established yet.
+// dial starts a non-blocking connect from the given local address, or from any address if that is
+// the zero value. It returns inProgress if the connection is not established yet.
 func dial(local netip.Addr, remote netip.AddrPort) (int32, errno) {
 	domain := unix.AF_INET
 	if remote.Addr().Is6() {
@@ -180,8 +180,8 @@ func sysWrite(fd int32, b []byte) (int, errno) {
 
 // delayAcks enables delayed TCP ACKs, so that the kernel acknowledges only every second segment.
 // The kernel does this automatically for clients that send data while receiving. A receive-only
-// client would otherwise acknowledge every read until its first ping, which costs a sixth of the
-// load generator's CPU time and skews the first minute of a run. The kernel may reset the option
+// client would otherwise acknowledge every read until its first ping, which would cost a sixth of
+// the load generator's CPU time and skew the first minute of a run. The kernel may reset the option
 // after an idle period.
 func delayAcks(fd int32) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_QUICKACK, 0) }
 

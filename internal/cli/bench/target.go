@@ -22,8 +22,8 @@ var defaultPorts = map[string]string{"tcp": "1883", "tls": "8883", "ws": "8080",
 
 // ParseTarget parses a broker address: host, host:port, or a URL with the scheme tcp, mqtt, tls,
 // ssl, mqtts, ws or wss. Further cluster nodes may follow as a comma-separated list of host or
-// host:port, which may repeat the scheme and path of the first. Clients are assigned to the nodes
-// round-robin.
+// host:port. Each of these entries may repeat the scheme and path of the first address. Clients are
+// assigned to the nodes round-robin.
 func ParseTarget(s string) (Target, error) {
 	at := strings.LastIndexByte(s, '@') + 1 // a password may contain commas
 	hosts := strings.Split(s[at:], ",")
@@ -54,7 +54,7 @@ func ParseTarget(s string) (Target, error) {
 	for i, h := range hosts {
 		h = strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(h), scheme+"://"), t.Path)
 		if strings.Contains(h, "/") {
-			return t, fmt.Errorf("broker %q: all nodes must have the scheme and path of the first; list the others as HOST:PORT", hosts[i])
+			return t, fmt.Errorf("broker %q: all nodes must use the same scheme and path as the first node; list the other nodes as HOST:PORT", hosts[i])
 		}
 		host, port, err := net.SplitHostPort(h)
 		if err != nil {

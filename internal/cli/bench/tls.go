@@ -68,7 +68,7 @@ func (h *tlsHandshaker) init(e *eventLoop) error {
 }
 
 // secure starts the TLS handshake of c. Unless the handshake runs inline, the socket is removed
-// from the poller until it ends.
+// from the poller until the handshake ends.
 func (h *tlsHandshaker) secure(e *eventLoop, c *client) {
 	if e.groups[c.group].Role == roleDevice {
 		h.startInline(e, c)
@@ -120,8 +120,8 @@ func (e *eventLoop) finishHandshake(c *client, codec *tlsCodec, err error) {
 }
 
 // inlineHandshake is a TLS handshake that runs as a coroutine of the event loop. It needs no
-// thread, so thousands can wait for the broker at once, as in a real reconnect storm. It delays the
-// loop, and so suits only workers that measure no message latency.
+// thread, so thousands can wait for the broker at once, as in a real reconnect storm. The handshake
+// delays the event loop, and so suits only workers that measure no message latency.
 type inlineHandshake struct {
 	codec  *tlsCodec
 	err    error

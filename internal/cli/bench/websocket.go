@@ -107,8 +107,8 @@ func (w *wsCodec) unwrap(b []byte) (plain, replies []byte, err error) {
 	return w.plain, w.replies, err
 }
 
-// header parses a frame header, which may have started in an earlier read. It returns ok false if
-// the header is still incomplete.
+// header parses a frame header, which may have started in an earlier read. The result ok is false
+// if the header is still incomplete.
 func (w *wsCodec) header(b []byte) (rest []byte, ok bool) {
 	had := len(w.head)
 	h := b

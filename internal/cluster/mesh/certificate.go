@@ -29,9 +29,10 @@ const (
 // forgotten expiry date does not take down a cluster.
 const certificateLifetime = 10 * 365 * 24 * time.Hour
 
-// MakeCertificates writes a certificate authority (CA) for a new cluster, and one certificate that
-// all of its nodes can use, to dir. It creates dir if necessary. If dir already contains a CA, that
-// CA signs the new certificate. Validity periods are computed from now.
+// MakeCertificates writes two certificates to dir: a certificate authority (CA) for a new cluster,
+// and one certificate that all of the cluster's nodes can use. It creates dir if necessary. If dir
+// already contains a CA, that CA signs the new certificate. Validity periods are relative to the
+// given time.
 func MakeCertificates(dir string, now time.Time) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err

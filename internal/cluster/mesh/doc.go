@@ -17,22 +17,23 @@
 //
 // Every connection except gRPC starts with an exchange of hello messages, which carry the supported
 // protocol versions and the IDs of the cluster, the node and its data directory. A node is refused,
-// with a reason, if it belongs to another cluster, has an unknown number, or has a different data
-// directory than the one recorded for its number.
+// and is sent the reason, if it belongs to another cluster, has an unknown number, or has a
+// different data directory than the one recorded for its number.
 //
 // If two nodes cannot connect directly, all connections between them are relayed through a third
-// node (relayvianode.go). A node that cannot reach a peer announces its own address wherever that
-// peer might be (rediscover.go).
+// node (relayvianode.go). A node that cannot reach a peer announces its own address to every
+// address that the peer might have (rediscover.go).
 //
 // A link fails as a whole. It closes when any of its connections closes, when sent data is not
 // acknowledged for two seconds (stalldetector.go), or after 150 ms without a heartbeat. Time during
-// which this node was paused does not count, and the timeout grows if recent heartbeats were late
-// or the peer reports that it sent them late. A closed link is always reported as NodeDown, even if
-// a new link replaces it at once, because messages may have been lost.
+// which this node was paused does not count toward the heartbeat timeout. That timeout grows if
+// recent heartbeats arrived late, or if the peer reports that it sent heartbeats late. A closed
+// link is always reported as NodeDown, even if a new link replaces it at once, because messages may
+// have been lost.
 //
 // # Authentication
 //
 // With TLS, both sides present a certificate that is signed by the cluster's CA and valid for
-// PeerName. Without TLS, only loopback addresses are accepted, and unless a token is configured,
-// the peer must run as the same OS user or as root. The token is checked in every case.
+// PeerName. Without TLS, only loopback addresses are accepted. With neither TLS nor a token, the
+// peer must also run as the same OS user or as root. The token is checked in every case.
 package mesh

@@ -25,7 +25,7 @@ type failureDetector struct {
 	mu     sync.Mutex
 	maxGap int32 // longest recent gap between heartbeats, in heartbeat intervals
 	// reportedGap is the longest recent gap between heartbeats as measured by the peer itself. The
-	// peer notices its own delays before they cause a timeout on this node.
+	// peer can measure its own delays before those delays cause a timeout on this node.
 	reportedGap int32
 	maxGapTime  time.Time // when maxGap was recorded
 	lastBeat    time.Time // time of the last heartbeat
@@ -78,8 +78,8 @@ func (d *failureDetector) recordReconnect() {
 }
 
 // recordSent measures how regularly this node sends its own heartbeats. beats is the total number
-// sent so far. It returns the longest recent gap between them, in heartbeat intervals, which is
-// reported to peers.
+// sent so far. It returns the longest recent gap between two sent heartbeats, measured in heartbeat
+// intervals. That value is reported to peers.
 func (d *failureDetector) recordSent(now time.Time, beats uint32) (late byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

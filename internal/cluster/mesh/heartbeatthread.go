@@ -16,8 +16,8 @@ import (
 // Heartbeats are therefore encoded in advance and sent by a thread that does not need the Go
 // scheduler; see heartbeatThread.
 
-// beatQueueSize is the number of heartbeats encoded in advance. It determines how long a running
-// process still appears alive while none of its Go code is scheduled.
+// beatQueueSize is the number of heartbeats encoded in advance. The number determines how long a
+// running process still appears alive while none of its Go code is scheduled.
 const beatQueueSize = maxMissedBeats
 
 // heartbeatQueue is a ring buffer of heartbeats for one peer, already encoded for the wire. One
@@ -78,8 +78,8 @@ func (s *rawSocket) Write(b []byte) (int, error) {
 	return s.data.Write(b)
 }
 
-// unwrapSocket removes the rawSocket wrapper from a connection, if it has one. Event loops can poll
-// only an unwrapped connection directly, and vectored writes also require one.
+// unwrapSocket removes the rawSocket wrapper from a connection, if it has one. Direct polling by an
+// event loop and vectored writes both require an unwrapped connection.
 func unwrapSocket(c net.Conn) net.Conn {
 	if s, ok := c.(*rawSocket); ok {
 		return s.Conn

@@ -185,10 +185,10 @@ func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 }
 
 // serverHandshake reads and answers the hello on an accepted connection, and returns the peer and
-// its hello. stranger is the error from the socket owner check; if it is not nil, the connection is
+// its hello. ownerErr is the error from the socket owner check; if it is not nil, the connection is
 // refused with that error. A peer that fails authentication receives no information about the
 // cluster.
-func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, stranger error) (*peer, *hello, error) {
+func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, *hello, error) {
 	theirs, err := readHello(r)
 	if err != nil {
 		return nil, nil, err
@@ -197,14 +197,14 @@ func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, stranger error) (*peer, 
 	answer.Removed = m.isFromRemovedNode(theirs)
 	p, why := m.validateHello(theirs)
 	switch {
-	case stranger != nil:
-		answer, why = &hello{Oldest: oldestProtocol, Newest: newestProtocol}, stranger.Error()
+	case ownerErr != nil:
+		answer, why = &hello{Oldest: oldestProtocol, Newest: newestProtocol}, ownerErr.Error()
 	case !sameToken(theirs.Token, m.o.Token):
 		answer, why = &hello{Oldest: oldestProtocol, Newest: newestProtocol}, "the two nodes have different values for cluster.token"
 	case why == "" && theirs.To != m.o.Self.Number && theirs.For != forContact:
 		why = fmt.Sprintf("expected node %d at this address, but found node %d", theirs.To, m.o.Self.Number)
 	case theirs.To == m.o.Self.Number && m.checkRollback(theirs):
-		// Check for a rollback only if the hello is addressed to this node. Otherwise its
+		// Check for a rollback only if the hello is addressed to this node. Otherwise the hello's
 		// ReceiverEnd describes the log of a different node.
 		why = errOutdated.Error()
 	}
@@ -242,9 +242,9 @@ func (m *Mesh) validateHello(h *hello) (p *peer, why string) {
 	}
 	if before := m.o.RollbackDetector.peerEnd(h.Node); h.Start.rolledBackFrom(&before) {
 		if !p.rollbackLogged.Swap(true) {
-			m.o.Log.Warn("refused a node whose data directory is an outdated copy; keep this node's data directory, which is newer", "node", h.Node, "name", p.name)
+			m.o.Log.Warn("refused a peer whose data directory is an outdated copy; the local node has newer data, so do not delete the local data directory", "node", h.Node, "name", p.name)
 		}
-		return nil, fmt.Sprintf("the data directory of node %d is an outdated copy; start it with an empty data directory to join as a new node", h.Node)
+		return nil, fmt.Sprintf("the data directory of node %d is an outdated copy; start that node with an empty data directory to join as a new node", h.Node)
 	}
 	return p, ""
 }

@@ -43,7 +43,7 @@ func newLink(p *peer, id, over uint64) *link {
 	return l
 }
 
-// logEndFrame returns a frame with the current end of this node's log, or nil if that has not
+// logEndFrame returns a frame with the current end of this node's log, or nil if the end has not
 // changed since the last such frame. The frame is written before any message that might acknowledge
 // the new data; see RollbackDetector.
 func (l *link) logEndFrame() []byte {
@@ -177,7 +177,7 @@ func (l *link) handleFrame(f *frameReader, kind byte, body []byte) error {
 	select {
 	case <-l.ended:
 		// The handlers may already have been notified that the link is down. A late frame must not
-		// undo their reaction.
+		// undo what the handlers did in response.
 		return net.ErrClosed
 	default:
 	}

@@ -11,9 +11,9 @@ import (
 )
 
 // needsOwnerCheck reports whether peers must be authenticated by the OS user that owns their
-// socket. This applies with neither TLS nor a token. Nodes then communicate only over loopback,
-// where any local user could connect, or listen on the port of a node that is down. Simulated
-// networks have no OS users.
+// socket. That is the case if neither TLS nor a token is configured. Nodes then communicate only
+// over loopback, where any local user could connect, or listen on the port of a node that is down.
+// Simulated networks have no OS users.
 func needsOwnerCheck(n Network, conf *tls.Config, token string) bool {
 	return n == nil && conf == nil && token == ""
 }

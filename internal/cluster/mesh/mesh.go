@@ -34,7 +34,8 @@ type RaftGroups interface {
 	ReportSnapshot(group, replica uint64, ok bool)
 	// Export opens the bulk data that accompanies a Raft group's snapshot message, or returns nil
 	// if the message is self-contained. Import stores that data on the receiving node, before
-	// Receive is called, and returns once it is on disk. Both may block for a long time.
+	// Receive is called, and returns once the data is on disk. Export and Import may block for a
+	// long time.
 	Export(group uint64) (io.ReadCloser, error)
 	Import(group uint64, from io.Reader) error
 	NodeDown(node uint64)
@@ -216,9 +217,9 @@ func (m *Mesh) PeerLevel(node uint64) feature.Level {
 	return feature.Base
 }
 
-// RequireLevel makes the mesh refuse new connections with nodes that do not support the feature
-// level that current returns. current may be called by any goroutine.
-func (m *Mesh) RequireLevel(current func() feature.Level) { m.level.Store(&current) }
+// RequireLevel makes the mesh refuse new connections with nodes that do not support the cluster's
+// feature level. currentLevel returns that level, and may be called by any goroutine.
+func (m *Mesh) RequireLevel(currentLevel func() feature.Level) { m.level.Store(&currentLevel) }
 
 // requiredLevel returns the feature level that other nodes must support.
 func (m *Mesh) requiredLevel() feature.Level {

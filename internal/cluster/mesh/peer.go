@@ -65,7 +65,8 @@ func (p *peer) setAddress(a string) {
 }
 
 // setListedAddress records the peer's address from the node list. The list may be older than the
-// address that the peer advertised, so it takes precedence only when it has changed.
+// address that the peer advertised, so the listed address replaces the advertised one only when the
+// listed address has changed.
 func (p *peer) setListedAddress(a string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -123,12 +124,12 @@ func (p *peer) dialLoop() {
 	}
 }
 
-// connect dials all connections of a new link. over is the node that relays them, or nil for direct
-// connections.
-func (p *peer) connect(ctx context.Context, over *peer) (*link, error) {
-	l := newLink(p, rand.Uint64()|1, over.id())
+// connect dials all connections of a new link. relayNode is the node that relays them, or nil for
+// direct connections.
+func (p *peer) connect(ctx context.Context, relayNode *peer) (*link, error) {
+	l := newLink(p, rand.Uint64()|1, relayNode.id())
 	for _, what := range p.mesh.purposes() {
-		c, err := p.openVia(ctx, over, connectRequest{For: what, Link: l.id, Relay: l.via})
+		c, err := p.openVia(ctx, relayNode, connectRequest{For: what, Link: l.id, Relay: l.via})
 		if err != nil {
 			return nil, errors.Join(err, l.Close())
 		}
@@ -144,10 +145,10 @@ func (p *peer) open(what connectionPurpose) (net.Conn, error) {
 	})
 }
 
-// openVia dials the peer and performs the handshake. over is the node that relays the connection,
-// or nil for a direct connection.
-func (p *peer) openVia(ctx context.Context, over *peer, w connectRequest) (net.Conn, error) {
-	c, err := p.dialVia(ctx, over)
+// openVia dials the peer and performs the handshake. relayNode is the node that relays the
+// connection, or nil for a direct connection.
+func (p *peer) openVia(ctx context.Context, relayNode *peer, w connectRequest) (net.Conn, error) {
+	c, err := p.dialVia(ctx, relayNode)
 	if err != nil {
 		return nil, err
 	}
@@ -187,16 +188,16 @@ func (p *peer) dialDirect(ctx context.Context, conf *tls.Config) (net.Conn, erro
 	return c, err
 }
 
-// dial connects to an address, using TLS unless conf is nil. If owned is true, the accepting
+// dial connects to an address, using TLS unless conf is nil. If checkOwner is true, the accepting
 // process must pass the socket owner check.
-func dial(ctx context.Context, n Network, address string, conf *tls.Config, owned bool) (net.Conn, error) {
+func dial(ctx context.Context, n Network, address string, conf *tls.Config, checkOwner bool) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, helloTimeout)
 	defer cancel()
 	c, err := networkOrDefault(n).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	if owned {
+	if checkOwner {
 		if err := awaitOwner(ctx, c); err != nil {
 			return nil, err
 		}
@@ -290,8 +291,8 @@ func (p *peer) linkUp(l *link) {
 }
 
 // linkDown notifies the handlers that l has ended, unless l was already replaced. A nil l means
-// that dialing failed, which is reported only if the handlers have never been notified about this
-// peer.
+// that dialing failed. That failure is reported only if the handlers have never been notified about
+// this peer.
 func (p *peer) linkDown(l *link) {
 	p.notifyMu.Lock()
 	defer p.notifyMu.Unlock()

@@ -139,10 +139,10 @@ func (p *PeerListener) serve(c net.Conn) error {
 	return p.dispatch(talk, stranger, know)
 }
 
-// dispatch reads the start of a connection to determine its purpose, and serves it accordingly. The
-// callback know is called once the peer has authenticated. stranger is the error from the socket
-// owner check; if it is not nil, the peer is refused with that error.
-func (p *PeerListener) dispatch(c net.Conn, stranger error, know func()) error {
+// dispatch reads the start of a connection to determine its purpose, and serves it accordingly.
+// markAuthenticated is called once the peer has authenticated. ownerErr is the error from the
+// socket owner check; if it is not nil, the peer is refused with that error.
+func (p *PeerListener) dispatch(c net.Conn, ownerErr error, markAuthenticated func()) error {
 	r := bufio.NewReader(c)
 	head, err := r.Peek(len(magic))
 	if err != nil {
@@ -150,17 +150,17 @@ func (p *PeerListener) dispatch(c net.Conn, stranger error, know func()) error {
 	}
 	if string(head) != magic {
 		_ = c.SetDeadline(time.Time{})
-		return p.serveRPC(&rpcConn{Conn: c, r: r, addr: rpcClientAddr{c.RemoteAddr(), stranger, know}})
+		return p.serveRPC(&rpcConn{Conn: c, r: r, addr: rpcClientAddr{c.RemoteAddr(), ownerErr, markAuthenticated}})
 	}
 	m := p.mesh.Load()
 	if m == nil || m.closing.Err() != nil {
 		return nil // this node is starting or stopping; the peer will retry
 	}
-	from, h, err := m.serverHandshake(c, r, stranger)
+	from, h, err := m.serverHandshake(c, r, ownerErr)
 	if err != nil {
 		return err
 	}
-	know()
+	markAuthenticated()
 	// It is safe to read from c directly. The reader r has no buffered data, because the peer waits
 	// for the hello response before it sends more.
 	switch {

@@ -10,12 +10,13 @@ import (
 )
 
 // This file finds peers whose addresses have changed. Any number of nodes may change address at
-// once, and two may swap addresses. The node list in the catalog is not enough: updating it
+// once, and two may swap addresses. The node list in the catalog is not enough: updating the list
 // requires a quorum, and the address changes may have broken the quorum.
 //
 // A node that has no link to a peer therefore probes every address at which a node might be. If a
 // cluster member answers, both sides learn each other's current address. A starting node probes
-// immediately, because its peers may have cached a failed DNS lookup of its name.
+// immediately, because its peers may have cached a failed DNS lookup of the starting node's host
+// name.
 
 const (
 	// probeInterval is the time between two rounds of probes, and also how long a peer must be down

@@ -43,13 +43,13 @@ func (p *peer) id() uint64 {
 	return p.number
 }
 
-// dialVia returns a connection to the peer on which no hello has been sent yet. over is the node
-// that relays the connection, or nil for a direct connection.
-func (p *peer) dialVia(ctx context.Context, over *peer) (net.Conn, error) {
-	if over == nil {
+// dialVia returns a connection to the peer on which no hello has been sent yet. relayNode is the
+// node that relays the connection, or nil for a direct connection.
+func (p *peer) dialVia(ctx context.Context, relayNode *peer) (net.Conn, error) {
+	if relayNode == nil {
 		return p.dialDirect(ctx, p.mesh.o.TLS)
 	}
-	c, err := over.openVia(ctx, nil, connectRequest{For: forRelay, RelayTarget: p.number})
+	c, err := relayNode.openVia(ctx, nil, connectRequest{For: forRelay, RelayTarget: p.number})
 	if err != nil {
 		return nil, err
 	}
@@ -64,9 +64,10 @@ type dialResult[T any] struct {
 	err error
 }
 
-// dialAnyRoute calls try to connect to a peer, and returns the first successful result. If the
-// current link is relayed, it tries that relay first. Then it tries the direct route. If the direct
-// route has not worked for relayDelay, it also tries other relays in parallel.
+// dialAnyRoute connects to a peer by calling the try callback for one or more routes, and returns
+// the first successful result. If the current link is relayed, dialAnyRoute tries that relay first.
+// Then it tries the direct route. If the direct route has not worked for relayDelay, it also tries
+// other relays in parallel.
 func dialAnyRoute[T io.Closer](p *peer, try func(ctx context.Context, over *peer) (T, error)) (none T, err error) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
@@ -124,7 +125,7 @@ func dialAnyRoute[T io.Closer](p *peer, try func(ctx context.Context, over *peer
 	}
 }
 
-// tryRelays calls try with each relay candidate in turn, until one succeeds.
+// tryRelays calls the try callback with each relay candidate in turn, until one succeeds.
 func tryRelays[T any](ctx context.Context, p *peer, try func(ctx context.Context, over *peer) (T, error)) (got T, err error) {
 	err = errNoRelay
 	for _, over := range p.relayCandidates() {
@@ -185,8 +186,8 @@ func (p *peer) retryDirect(ctx context.Context, l *link) *link {
 	}
 }
 
-// relay dials the given node and copies bytes between that node and the accepted connection near,
-// until either side closes.
+// relay dials the given node and copies bytes between that node and the accepted connection, until
+// either side closes.
 func (m *Mesh) relay(near net.Conn, to uint64) error {
 	p := m.peer(to)
 	if p == nil || !p.hasDirectLink() {
@@ -198,7 +199,7 @@ func (m *Mesh) relay(near net.Conn, to uint64) error {
 	}
 	defer closeOnStall(near, far)()
 	// One end may vanish without closing its connection. The other end cannot detect that, because
-	// this node keeps acknowledging its data.
+	// this relay keeps acknowledging the data that it receives.
 	setTCPTimeout(near, relayTimeout)
 	setTCPTimeout(far, relayTimeout)
 	var both sync.WaitGroup

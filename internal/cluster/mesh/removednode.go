@@ -1,13 +1,14 @@
 package mesh
 
-// A node that was removed while it was unreachable still considers itself a member. Members refuse
-// it, but several such nodes could form the quorum of a Raft group and acknowledge writes that the
-// cluster never sees. A refusal therefore states the removal, and the node then isolates itself.
+// A node that was removed while it was unreachable still considers itself a member. The real
+// members refuse such a node, but several such nodes could form the quorum of a Raft group and
+// acknowledge writes that the cluster never sees. A refusal therefore reports the removal, and the
+// removed node then closes all its links.
 
 const removedReason = "the node was removed from the cluster"
 
-// ReportRemovals makes the mesh notify connecting nodes for which isRemoved returns true. isRemoved
-// may be called by any goroutine.
+// ReportRemovals makes the mesh report to a connecting node that it was removed from the cluster,
+// if isRemoved returns true for that node. isRemoved may be called by any goroutine.
 func (m *Mesh) ReportRemovals(isRemoved func(node uint64) bool) { m.isRemoved.Store(&isRemoved) }
 
 // isFromRemovedNode reports whether the sender of a hello was removed from this cluster.

@@ -54,11 +54,11 @@ func readLogEnd(b []byte) (r LogEnd, err error) {
 
 // RollbackDetector detects a node that was started from an outdated copy of its data directory, by
 // tracking the end of every node's log. Such a node has lost entries and votes that its peers rely
-// on, and could cause acknowledged data to be overwritten. Its peers therefore refuse it, and it
-// closes its own links.
+// on, and could cause acknowledged data to be overwritten. The peers therefore refuse the outdated
+// node, and the outdated node closes its own links.
 //
-// Each node sends the end of its log before any message that might acknowledge the data, so even a
-// very recent copy is detected. The methods are safe for concurrent use.
+// Each node sends the end of its log before any message that might acknowledge data in that log, so
+// even a very recent copy is detected. The methods are safe for concurrent use.
 type RollbackDetector struct {
 	// SyncedEnd returns the position up to which this node's log is on disk. It need not set the
 	// Run field, which the detector fills in.

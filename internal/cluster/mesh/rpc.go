@@ -48,13 +48,13 @@ func NewRPCMethod[Q, A any](name string, answer func(context.Context, *Q) (*A, e
 }
 
 // NewLateBoundRPCMethod is like NewRPCMethod, for a handler whose receiver is created after the
-// listener has started. The receiver is loaded from part on each call. While it is nil, calls fail
-// with the error passed as missing.
-func NewLateBoundRPCMethod[P, Q, A any](part *atomic.Pointer[P], missing error, name string, answer func(*P, context.Context, *Q) (*A, error)) RPCMethod {
+// listener has started. Each call loads the receiver from receiverPtr. While the receiver is nil,
+// calls fail with errNotReady.
+func NewLateBoundRPCMethod[P, Q, A any](receiverPtr *atomic.Pointer[P], errNotReady error, name string, answer func(*P, context.Context, *Q) (*A, error)) RPCMethod {
 	return NewRPCMethod(name, func(ctx context.Context, q *Q) (*A, error) {
-		p := part.Load()
+		p := receiverPtr.Load()
 		if p == nil {
-			return nil, missing
+			return nil, errNotReady
 		}
 		return answer(p, ctx, q)
 	})

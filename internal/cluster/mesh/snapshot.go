@@ -31,8 +31,8 @@ const (
 var errSnapshotRejected = errors.New("the receiving node rejected the snapshot")
 
 // sendSnapshot sends a snapshot message on a dedicated connection, so that it does not delay other
-// traffic. It reports both success and failure to the Raft group, which pauses replication to that
-// replica until then.
+// traffic. It reports the outcome to the Raft group, whether success or failure, because the group
+// pauses replication to the receiving replica until it has the report.
 func (p *peer) sendSnapshot(group uint64, m *raftpb.Message) {
 	select {
 	case p.snapshots <- struct{}{}: // at most two concurrent transfers per peer

@@ -10,8 +10,8 @@ import (
 const (
 	// chunkSize is the size in bytes of the pooled buffers into which small frames are copied.
 	chunkSize = 32 << 10
-	// minZeroCopySize is the size in bytes from which data is queued by reference instead of being
-	// copied.
+	// minZeroCopySize is the smallest size, in bytes, at which data is queued by reference instead
+	// of being copied.
 	minZeroCopySize = 2 << 10
 	// ShortPost is the size in bytes up to which Mesh.Post copies a message instead of retaining
 	// it.
@@ -108,7 +108,8 @@ func (w *writeChunks) seal() {
 }
 
 // prependBytes puts b before the sealed pieces. TLS needs one record and one system call per piece,
-// so a small first piece is joined with b in buf. It returns buf for reuse after the write.
+// so a small first piece is joined with b in buf. The function returns buf for reuse after the
+// write.
 func (w *writeChunks) prependBytes(buf, b []byte) []byte {
 	if len(w.pieces) == 0 || len(w.pieces[0]) > readSize {
 		w.pieces = slices.Insert(w.pieces, 0, b)

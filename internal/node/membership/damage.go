@@ -43,10 +43,12 @@ var errOtherCluster = errors.New("the node belongs to a different cluster")
 
 // RepairEntry replaces a damaged log entry with the copy of any connected peer. By Raft's log
 // matching property, entries with the same index and term are identical, so the peer need not be
-// the leader. The error lists why each peer failed. It may be called once Connect has returned.
+// the leader. The error lists why each peer failed. RepairEntry may be called once Connect has
+// returned.
 func (m *LocalMember) RepairEntry(ctx context.Context, damaged wal.DamagedRecord) error {
 	errs := []error{errors.New("no connected node has an intact copy")}
-	// The groups between the session shards and the queues have different contents on each node.
+	// The Raft groups that are numbered after the session shards and before the queues have
+	// different contents on each node.
 	if g := damaged.Group; m.mesh == nil || catalog.FirstShard+catalog.SessionShards <= g && g < catalog.FirstGroup {
 		return errs[0]
 	}
@@ -97,8 +99,8 @@ func (m *LocalMember) handleReadEntry(_ context.Context, q *entryRequest) (*entr
 	return &entryResponse{entries[0].Tag, rest[:min(len(rest), entryChunkSize)]}, nil
 }
 
-// CheckRebuild returns nil if a peer confirms that the cluster does not need the data of this node,
-// which must not be running. Otherwise the error lists the response of each peer.
+// CheckRebuild returns nil if a peer confirms that the cluster does not need this node's data.
+// Otherwise the error lists the response of each peer. This node must not be running.
 func CheckRebuild(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity) error {
 	var nodes []catalog.Node
 	client, err := newRPCClient(&o.Config.Cluster, o.Network)

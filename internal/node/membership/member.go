@@ -121,8 +121,8 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 // PlacementSettings returns the settings of cfg that affect the placement of replicas.
 func PlacementSettings(cfg *config.Config) catalog.NodeSettings {
 	s := catalog.NodeSettings{Zone: cfg.Node.Zone}
-	// A queue default is rounded up to an odd number. A low one must not reduce the replicas of
-	// sessions.
+	// The default replication factor of queues is rounded up to an odd number. A low factor is
+	// ignored, because it must not reduce the number of session replicas.
 	if factor := cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1); factor > catalog.DefaultReplicationFactor {
 		s.ReplicationFactor = factor
 	}
@@ -201,9 +201,9 @@ func (m *LocalMember) advertisedAddress() string {
 }
 
 // dialableAddress converts a listen address to one that peers can dial. A specific address is
-// returned unchanged. For a wildcard address, it returns its previous result (the second argument)
-// if the machine still has that address, and otherwise the first global unicast address.
-func dialableAddress(a net.Addr, before string) string {
+// returned unchanged. For a wildcard address, the function returns previousResult if the machine
+// still has that address, and otherwise the machine's first global unicast address.
+func dialableAddress(a net.Addr, previousResult string) string {
 	host, port, err := net.SplitHostPort(a.String())
 	if ip := net.ParseIP(host); err != nil || !ip.IsUnspecified() {
 		return a.String()
@@ -215,8 +215,8 @@ func dialableAddress(a net.Addr, before string) string {
 			now = append(now, net.JoinHostPort(n.IP.String(), port))
 		}
 	}
-	if slices.Contains(now, before) {
-		return before
+	if slices.Contains(now, previousResult) {
+		return previousResult
 	}
 	return append(now, net.JoinHostPort("localhost", port))[0]
 }
@@ -249,22 +249,23 @@ func (m *LocalMember) Transport() replog.Transport {
 	return m.mesh
 }
 
-// Connect starts the links to the peers and fills in the cluster-related fields of o. visit handles
-// client connections forwarded by peers, and is nil if the node has no durable sessions.
-func (m *LocalMember) Connect(host *replog.Host, nodes *routing.PeerNodes, visit func(uint64, net.Conn), o *replicas.Options) {
+// Connect starts the links to the peers and fills in the cluster-related fields of o.
+// serveForwarded handles client connections forwarded by peers, and is nil if the node has no
+// durable sessions.
+func (m *LocalMember) Connect(host *replog.Host, nodes *routing.PeerNodes, serveForwarded func(uint64, net.Conn), o *replicas.Options) {
 	if m.mesh == nil {
 		o.Logs = replicas.NewStandaloneLogs(host, m.id.Node)
 		return
 	}
 	o.Peers = replicas.NewPeers(m.id.Node, m.mesh.Post, m.mesh.PauseCount)
-	m.visit, o.Settings = visit, m.settings
+	m.visit, o.Settings = serveForwarded, m.settings
 	o.Logs = replicas.NewClusterLogs(host, o.Peers)
 	o.Self, o.Nodes, o.Successor, o.PeerLevel = &m.self, m.updateNodes, nodes, m.mesh.PeerLevel
 	all := make([]mesh.Node, len(m.nodes))
 	for i, n := range m.nodes {
 		all[i] = mesh.Node(n)
 	}
-	nodes.Use(m.id.Node, visit != nil)
+	nodes.Use(m.id.Node, serveForwarded != nil)
 	nodes.SetPeerLister(m.mesh.PeerNumbers)
 	m.mesh.HandleStreams("publish", nodes)
 	m.mesh.Start(m.listener, all, host, o.Peers)
@@ -296,8 +297,8 @@ func (m *LocalMember) Close() error {
 // that the remaining nodes have all data.
 var errRemoveSelf = fmt.Errorf("%w: a node cannot remove itself; send the request to another node", replicas.ErrNodeInUse)
 
-// Remove removes a node from the cluster. Its replicas move to the node successor, or are spread
-// over all remaining nodes if successor is 0.
+// Remove removes a node from the cluster. The removed node's replicas move to the given successor
+// node, or are spread over all remaining nodes if successor is 0.
 func (m *LocalMember) Remove(ctx context.Context, number, successor uint64) error {
 	if number == m.id.Node {
 		return errRemoveSelf
@@ -307,12 +308,12 @@ func (m *LocalMember) Remove(ctx context.Context, number, successor uint64) erro
 
 var errDown = errors.New("the node is not connected")
 
-// Call invokes an RPC method on node n. If n is this node, it calls the given function instead. It
-// fails immediately if there is no link to n.
-func Call[A, Q any](ctx context.Context, m *LocalMember, n *catalog.Node, method string, q *Q, own func() (*A, error)) (*A, error) {
+// Call invokes an RPC method on node n. If n is this node, Call runs callLocal instead. Call fails
+// immediately if there is no link to n.
+func Call[A, Q any](ctx context.Context, m *LocalMember, n *catalog.Node, method string, q *Q, callLocal func() (*A, error)) (*A, error) {
 	switch {
 	case n.Number == m.id.Node:
-		return own()
+		return callLocal()
 	case !m.mesh.Up(n.Number):
 		return nil, errDown
 	}

@@ -12,9 +12,9 @@ import (
 
 // readinessCheck decides when a started node is ready. In a rolling restart, readiness is the
 // signal to stop the next node. The node serves clients immediately, but is not ready until it has
-// a link to every live peer. If it were linked to only one of two peers, stopping that peer would
-// isolate it. Its replicas must also have caught up, because writes depend on them once the next
-// node stops.
+// a link to every live peer. If the node were linked to only one of two peers, stopping that peer
+// would isolate the node. The node's replicas must also have caught up, because writes depend on
+// these replicas once the next node stops.
 //
 // A node that joined with an empty data directory also waits until all Raft logs are fully
 // replicated. Otherwise each restart without a persistent volume would lose a replica, and the
@@ -29,8 +29,9 @@ type readinessCheck struct {
 	lastReason string
 }
 
-// AwaitReady blocks until the node is ready or ctx is done. After each check, it passes the
-// callback the reason why the node is not ready, or "" once it is. The node must have a Mesh.
+// AwaitReady blocks until the node is ready or ctx is done. After each check, it calls the callback
+// with the reason why the node is not ready, or with "" once the node is ready. The node must have
+// a Mesh.
 func (m *LocalMember) AwaitReady(ctx context.Context, waits func(why string)) {
 	s := &readinessCheck{m: m, fresh: m.justJoined || slices.ContainsFunc(m.replicas.Load().Nodes(), m.isPredecessor), began: time.Now()}
 	s.run(ctx, waits)
@@ -90,9 +91,9 @@ func (c *readinessCheck) isBehind(ctx context.Context) bool {
 	return lagging
 }
 
-// CheckLag returns an error if this node must report that it is not ready because it has fallen
-// behind while running. That applies only to the lagging node with the lowest number. Under
-// overload all nodes can lag at once, and a load balancer must not take all of them out of service.
+// CheckLag returns an error if this node has fallen behind while running and must report that it is
+// not ready. If several nodes lag, only the one with the lowest number reports that. Under overload
+// all nodes can lag at once, and a load balancer must not take all of them out of service.
 func (m *LocalMember) CheckLag() error {
 	all := m.replicas.Load()
 	for _, n := range all.Nodes() {
@@ -127,7 +128,7 @@ func (c *readinessCheck) notReadyReason(ctx context.Context) string {
 	}
 	for _, o := range all.Nodes() {
 		if !m.isPredecessor(o) && !m.mesh.Up(o.Number) {
-			return fmt.Sprintf("node %s is down, so its data is under-replicated: start it, or replace it with this node (millrace cluster replace %d %d)", o.Name, o.Number, m.id.Node)
+			return fmt.Sprintf("node %s is down, so its data is under-replicated: start that node, or replace it with the local node (millrace cluster replace %d %d)", o.Name, o.Number, m.id.Node)
 		}
 	}
 	switch left, err := all.Moves(); {
@@ -150,8 +151,8 @@ func missingLink(nodes []catalog.Node, up, lives func(node uint64) bool) string 
 	return ""
 }
 
-// isPredecessor reports whether o is an earlier instance of this node: it has the same name and
-// address but a different node number, or this node gave up that number in a rebuild.
+// isPredecessor reports whether o is an earlier instance of this node: either o has the same name
+// and address but a different node number, or this node gave up o's number in a rebuild.
 func (m *LocalMember) isPredecessor(o catalog.Node) bool {
 	return o.Number != m.id.Node && o.Name == m.self.Name && o.Address == m.self.Address || slices.Contains(m.rebuild.Predecessors, o.Number)
 }

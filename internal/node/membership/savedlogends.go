@@ -16,11 +16,13 @@ import (
 const (
 	outdated = "node.data_dir is an old copy of this node's data: peers have seen a newer state, and using the copy could lose acknowledged writes. "
 	// startEmpty applies when the other nodes have a quorum without this node.
-	startEmpty = outdated + "Start the node with an empty data directory. If its name and address are unchanged, it automatically takes its former place in the cluster. Otherwise, run millrace cluster replace OLD NEW"
+	startEmpty = outdated + "Start the node with an empty data directory. If the node's name and address are unchanged, the node automatically takes its former place in the cluster. If either has changed, also run `millrace cluster replace OLD NEW`, where OLD is the former node and NEW is the restarted node"
 	// keepNewest applies when there is no quorum, for example because all nodes were rolled back to
 	// different points in time.
-	keepNewest = outdated + "The cluster has no quorum without this node. If this persists, do not delete any data: the node that does not report this error has the newest copy. " +
-		"Stop all nodes, recover that node (millrace cluster recover --data DIR) and start it, and only then start the other nodes with empty data directories"
+	keepNewest = outdated + "The cluster has no quorum without this node. If this error persists, do not delete any data yet, and follow these steps in order: " +
+		"(1) Find the node that does not report this error. That node has the newest data. (2) Stop all nodes. " +
+		"(3) Run `millrace cluster recover --data DIR` on the node with the newest data, and start that node. " +
+		"(4) Only then, start the other nodes with empty data directories"
 )
 
 // savedLogEnds persists the last known log position of each peer in the data directory, for

@@ -47,7 +47,8 @@ type DamageReport struct {
 	Scrubs, Repairs uint64
 }
 
-// ReportDamage returns the current DamageReport. It lists the data directory.
+// ReportDamage returns the current DamageReport. Each call lists the data directory, to find
+// quarantined data.
 func (s *Storage) ReportDamage() DamageReport {
 	h := &s.healer
 	r := DamageReport{Problems: s.WAL.ListDamage(), Scrubs: h.scrubs.Load(), Repairs: h.repairs.Load()}
@@ -95,8 +96,9 @@ func (s *Storage) keepRepairingLog(log *slog.Logger, peers *replicas.Peers) {
 	}
 }
 
-// repairRecords fetches damaged entries from peers, and returns how many it repaired. For the other
-// records it starts a snapshot and a compaction, which may make them unnecessary.
+// repairRecords fetches damaged entries from peers, and returns how many it repaired. For each
+// record that it cannot repair, it starts a snapshot and a compaction, after which the record may
+// no longer be needed.
 func (s *Storage) repairRecords(log *slog.Logger, peers *replicas.Peers, records []wal.DamagedRecord) (repaired int) {
 	var blocked []uint64
 	for _, r := range records {
@@ -126,8 +128,8 @@ func (s *Storage) repairRecords(log *slog.Logger, peers *replicas.Peers, records
 	return repaired
 }
 
-// keepScrubbing verifies all stored data periodically, until Close is called. It does not wake
-// between two scrubs, unless a rebuild is due.
+// keepScrubbing verifies all stored data periodically, until Close is called. The goroutine sleeps
+// from one scrub to the next, unless a rebuild is due.
 func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 	h := &s.healer
 	for next := time.Now().Add(min(cfg.ScrubInterval, firstScrubDelay)); clock.Sleep(h.ctx, time.Until(next)); {
@@ -144,7 +146,8 @@ func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 			log.Error("session store is damaged", "error", err)
 			h.scrubs.Add(1)
 			h.tableDamage.Store(&err)
-			// The node still works, so it stops for a rebuild only when the cluster can spare it.
+			// The node still works, so it stops for a rebuild only when no Raft group would lose
+			// its quorum.
 			for ok := s.clustered; ok; ok = time.Until(next) > maxRepairDelay && clock.Sleep(h.ctx, maxRepairDelay) {
 				if s.canSpareNode() {
 					s.fail(err)
@@ -155,8 +158,9 @@ func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 	}
 }
 
-// scrubData reads the log and the tables once, at up to rate bytes per second. Damage in the tables
-// is returned, whereas the log reports its damage to keepRepairingLog.
+// scrubData reads the log and the tables once, at up to rate bytes per second. It returns an error
+// if the tables are damaged. Damage in the log causes no error here, because the log reports it to
+// keepRepairingLog.
 func (s *Storage) scrubData(rate int64) error {
 	ctx, unpaced := s.healer.ctx, int64(0)
 	pace := func(bytes int64) error {

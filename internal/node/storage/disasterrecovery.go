@@ -25,8 +25,8 @@ var ErrIncomplete = errors.New("the data is incomplete")
 // had not received are lost.
 //
 // If the node lacks any queues or sessions, Recover returns ErrIncomplete and changes nothing,
-// unless incomplete is set to accept their loss.
-func Recover(dir string, incomplete bool) error {
+// unless allowIncomplete is true, which accepts the loss of those queues and sessions.
+func Recover(dir string, allowIncomplete bool) error {
 	folder, _, err := datadir.OpenReadOnly(vfs.OS{}, dir)
 	if err != nil {
 		return err
@@ -39,7 +39,7 @@ func Recover(dir string, incomplete bool) error {
 		known, err = expectedLogEnd(folder, func(int) uint64 { return 0 })
 	}
 	if err == nil {
-		err = convertToSingleNode(vfs.OS{}, dir, nil, known, incomplete, func() error {
+		err = convertToSingleNode(vfs.OS{}, dir, nil, known, allowIncomplete, func() error {
 			// Change the identity first. The old peers may still be running, and must no longer
 			// recognize this node.
 			id.Reset()
@@ -100,8 +100,8 @@ func openForRecovery(fs vfs.FS, dir string, known wal.ExpectedEnd) (*disasterRec
 
 func (d *disasterRecovery) close() error { return errors.Join(d.state.Close(), d.wal.Close()) }
 
-// survey inspects the local Raft logs, and records in the missing field which of the cluster's logs
-// this node lacks.
+// survey inspects the local Raft logs, and sets d.missing to the cluster's logs that this node
+// lacks.
 func (d *disasterRecovery) survey() (*replog.DisasterRecovery, error) {
 	q := replicas.NewDisasterRecovery()
 	all, err := replog.PrepareRecovery(d.wal, catalog.Group, func(group uint64) replog.StateMachine {

@@ -21,20 +21,21 @@ import (
 //
 // Damage that cannot be repaired in place may have destroyed votes or acknowledged entries, so the
 // node must not take part in any Raft group under its old identity. It quarantines its data, joins
-// the cluster as a new member and replaces its predecessor. It does so only after a peer has
-// confirmed that every group has a quorum without it.
+// the cluster as a new member and replaces its predecessor. The rebuild begins only after a peer
+// has confirmed that every group has a quorum without the damaged node.
 
 // ErrRebuildRequested is returned by Open and Close when a cluster member has failed because of
 // damaged data. The next Open tries to rebuild the node from its peers.
 var ErrRebuildRequested = errors.New("the node will be rebuilt from its peers when it starts again")
 
 const (
-	// rebuildPatience is how long a node that may still be able to start waits for its peers to
-	// allow a rebuild. They may need its votes.
+	// rebuildPatience is how long a damaged node waits for its peers to allow a rebuild, before it
+	// tries to start with its damaged data. The wait is limited because the peers may need the
+	// node's votes.
 	rebuildPatience   = 10 * time.Second
 	rebuildRetryDelay = 500 * time.Millisecond
-	// maxQuarantined is the number of quarantined directories, two for each rebuild, at which
-	// rebuilds stop. A failing disk would otherwise cause an endless series.
+	// maxQuarantined is the number of quarantined directories at which rebuilds stop. Each rebuild
+	// adds two. Without this limit, a failing disk would cause endless rebuilds.
 	maxQuarantined = 6
 )
 
@@ -51,8 +52,9 @@ func (s *Storage) hasPeers() bool {
 	return s.clustered && s.identity.IsMember() && s.Dir.ReadJSON(datadir.NodesFile, &nodes) == nil && len(nodes) > 1
 }
 
-// requestRebuild records a rebuild for the next start and returns ErrRebuildRequested, if cause is
-// damage and the node has peers. Otherwise it returns nil.
+// requestRebuild records a rebuild for the next start and returns ErrRebuildRequested. It does
+// nothing and returns nil if the given error is not caused by damaged data, or if the node has no
+// peers.
 func (s *Storage) requestRebuild(cause error) error {
 	if !IsDamage(cause) || !s.hasPeers() {
 		return nil
@@ -77,7 +79,7 @@ func (s *Storage) quarantineIfRequested(ctx context.Context, o *Options, tables 
 	}
 	node := s.identity.Node
 	if !slices.Contains(r.Predecessors, node) {
-		o.Log.Error("node data is damaged; asking peers whether it can be rebuilt", "error", r.Cause)
+		o.Log.Error("node data is damaged; asking peers whether the node can be rebuilt", "error", r.Cause)
 		if err := s.awaitRebuildApproval(ctx, o); ctx.Err() != nil {
 			return errors.Join(context.Cause(ctx), err)
 		} else if err != nil {
@@ -100,8 +102,9 @@ func (s *Storage) quarantineIfRequested(ctx context.Context, o *Options, tables 
 	return nil
 }
 
-// awaitRebuildApproval blocks until the node may give up its data. It returns the last refusal when
-// ctx is done or, unless Options.MustRebuild is set, after rebuildPatience.
+// awaitRebuildApproval blocks until the node may give up its data. If ctx is done first, it returns
+// the last refusal. Unless Options.MustRebuild is set, it also returns that refusal after
+// rebuildPatience.
 func (s *Storage) awaitRebuildApproval(ctx context.Context, o *Options) error {
 	const step = "the data is damaged; waiting to rebuild it from peers"
 	o.Step(step)

@@ -16,7 +16,8 @@ import (
 )
 
 // placeholderUsersFile is the password file written when restoring a backup from a version that did
-// not save users. It has no users, so the node refuses all clients that no other setting accepts.
+// not save users. The file has no users, so the node refuses a client unless another setting
+// accepts it.
 const placeholderUsersFile = "# The restored backup was made by a version that did not save users or ACL rules.\n# Clients are refused until you add a user: millrace user add NAME\n"
 
 // BackupInfo describes a backup.
@@ -54,13 +55,13 @@ func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, e
 
 // Restore extracts a backup into dir, which can then be used as node.data_dir. The directory must
 // be empty or not exist. No node can use it until all files are verified and synced. After an
-// error, it is left empty. progress is as for VerifyBackup.
+// error, the directory is left empty. The progress callback works as in VerifyBackup.
 //
 // The backup of a cluster member is restored as the first node of a new cluster. Raft logs that are
-// missing from it are taken from the remaining arguments, which are backups of other members.
-// Restore returns ErrIncomplete if a log is in none of the backups.
-func Restore(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
-	return restore(vfs.OS{}, r, dir, progress, others...)
+// missing from that backup are taken from otherBackups, which are backups of other members. Restore
+// returns ErrIncomplete if a log is in none of the backups.
+func Restore(r io.Reader, dir string, progress func(done, total int64), otherBackups ...io.Reader) (*BackupInfo, error) {
+	return restore(vfs.OS{}, r, dir, progress, otherBackups...)
 }
 
 func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {

@@ -31,9 +31,9 @@ type Sessions struct {
 	shards [sessionstore.Machines]*ownership.ShardMachine
 }
 
-// open opens the Raft groups of the unreplicated session shards. They start together at the next
-// call of the host's Begin method. In a cluster, the replicated shards are opened later, with the
-// queues. open does nothing on a nil receiver.
+// open opens the Raft groups of the unreplicated session shards. The groups start together at the
+// next call of the host's Begin method. In a cluster, the replicated shards are opened later, with
+// the queues. open does nothing on a nil receiver.
 func (ses *Sessions) open(host *replog.Host, node uint64) error {
 	if ses == nil {
 		return nil

@@ -66,8 +66,9 @@ type Storage struct {
 	backup   sync.Mutex // held during a backup
 	// failed is closed on a fatal storage error. stopped is closed by Close.
 	failed, stopped chan struct{}
-	// fatal is canceled by fail, with a reason to stop that neither store reports itself: data that
-	// this version cannot apply, damage found by a scrub, or a failed startup.
+	// fatal is canceled by calling fail. Its cause is a reason to stop that neither the log nor the
+	// session store reports: data that this version cannot apply, damage found by a scrub, or a
+	// failed startup.
 	fatal context.Context
 	fail  context.CancelCauseFunc
 
@@ -113,7 +114,7 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 }
 
 // openFiles opens the data directory, the session store and the write-ahead log. The log is opened
-// last, to verify that it does not end before the session store.
+// last, to verify that it contains all entries that the session store has applied.
 func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	cfg, d := o.Config, o.Disk
 	o.Step("opening the data directory")
@@ -127,8 +128,8 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	}
 	s.ballast = s.Dir.Ballast(d.Ballast)
 	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release}
-	// Request the rebuild at once, in case the process crashes. Close repeats it and reports
-	// errors.
+	// Request the rebuild at once, in case the process crashes. Close repeats the request and
+	// reports errors.
 	so.OnCorruption = func(err *sessionstore.CorruptError) { _ = s.requestRebuild(err) }
 	if err := sessionstore.RemoveCheckpoint(so, filepath.Join(s.root, datadir.Checkpoint)); err != nil {
 		return err
