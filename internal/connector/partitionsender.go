@@ -126,7 +126,7 @@ type partitionSender struct {
 	hadSession  bool              // the remote broker should have a persistent session
 	connectedAt atomic.Int64      // node time when the last connection began
 	pacing      atomic.Bool       // the sender is waiting for the rate limiter
-	kafkaBatch  int               // size limit of a Kafka batch in bytes; 0 until a batch is too large
+	kafkaBatch  int               // Kafka batch limit in bytes; 0 until a batch is too large
 
 	mu                sync.Mutex
 	ring              [maxWindow]*outgoingMessage // mu guards ring and the fields below
