@@ -249,6 +249,10 @@ type ClientAuth = config.ClientAuth
 // or "drop_newest".
 type SessionOverflow = config.SessionOverflow
 
+// HistoryOverflow is a string that selects which messages a full history gives up: "omit_heaviest"
+// or "delete_oldest".
+type HistoryOverflow = config.HistoryOverflow
+
 // SharedStrategy is a string that selects the member of a shared subscription that receives a
 // message: "round_robin", "least_inflight", "sticky", "hash_client", "hash_topic" or "random".
 type SharedStrategy = config.SharedStrategy
