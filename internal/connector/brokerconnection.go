@@ -254,7 +254,10 @@ func (c *brokerConnection) endSession() {
 	c.disconnectWith(&d)
 }
 
-func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) {
+func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) { c.end(d, c.conn.Close) }
+
+// end sends d and then calls closeConn. Only the first call has an effect.
+func (c *brokerConnection) end(d *mqtt.Disconnect, closeConn func() error) {
 	c.closing.Do(func() {
 		timer := time.AfterFunc(time.Second, func() { _ = c.bottom().Close() })
 		defer timer.Stop()
@@ -262,8 +265,29 @@ func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) {
 			c.bufferControl(d)
 		}
 		_ = c.flush() // the connection may already be broken
-		_ = c.conn.Close()
+		_ = closeConn()
 	})
+}
+
+// closeWrite is like disconnect, but keeps a TCP connection open for reading; the caller must then
+// call closeAfter. Closing a socket with unread data resets the connection, which can make the
+// broker discard the last acknowledgements and resend their messages.
+func (c *brokerConnection) closeWrite() {
+	if c.tcp != nil {
+		if tcp, ok := c.tcp.socket.(*net.TCPConn); ok {
+			c.end(new(mqtt.Disconnect), tcp.CloseWrite)
+		}
+	}
+	c.disconnect()
+}
+
+// closeAfter closes the connection when done is closed, or after one second.
+func (c *brokerConnection) closeAfter(done <-chan struct{}) {
+	select {
+	case <-done:
+	case <-time.After(time.Second):
+	}
+	_ = c.bottom().Close()
 }
 
 // flushLoop writes control packets on request until the given channel is closed. It also sends

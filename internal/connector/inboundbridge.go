@@ -68,7 +68,7 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 	}
 	b.beginSubscriptions(b.localFailed.Swap(false))
 	b.serialResults = make(chan error, 1)
-	over := make(chan struct{})
+	over, remoteClosed := make(chan struct{}), make(chan struct{})
 	fromLocal, fromRemote := make(chan error, 1), make(chan error, 1)
 	fail := func(err error) {
 		if !b.localFailed.Swap(true) {
@@ -77,7 +77,10 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 	}
 	var running sync.WaitGroup
 	// These goroutines exit when the connections close.
-	running.Go(func() { fromRemote <- b.relayFromRemote(ctx, fail) })
+	running.Go(func() {
+		fromRemote <- b.relayFromRemote(ctx, fail)
+		close(remoteClosed)
+	})
 	running.Go(func() {
 		fail(b.relayFromLocal())
 		close(b.serialResults)
@@ -92,8 +95,14 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 	close(over)
 	b.local.disconnect()
 	b.handling.Lock()
-	b.remote.disconnect()
-	b.handling.Unlock()
+	if local {
+		b.remote.closeWrite()
+		b.handling.Unlock() // the reader ignores further messages, because localFailed is set
+		b.remote.closeAfter(remoteClosed)
+	} else {
+		b.remote.disconnect()
+		b.handling.Unlock()
+	}
 	running.Wait()
 	b.localFailed.Store(local)
 	b.endSubscriptions(err)
