@@ -29,6 +29,9 @@ type adminFlags struct {
 	// client returns an HTTP client, created once, that trusts the CA certificates in the
 	// --admin-ca file. If client is nil, http.DefaultClient is used.
 	client func() (*http.Client, error)
+
+	errs          io.Writer // receives warnings; may be nil
+	warnedPartial bool      // see warnIfPartial
 }
 
 func (a *adminFlags) addFlags(f *pflag.FlagSet) {
@@ -183,6 +186,7 @@ func eachPage[T any](ctx context.Context, o *adminFlags, path, cursor string, pa
 		if err := o.call(ctx, http.MethodGet, path+"?"+v.Encode(), nil, &page); err != nil {
 			return err
 		}
+		o.warnIfPartial(page.Missing)
 		more, err := each(page.Items)
 		if err != nil || !more || page.Next == "" {
 			return err

@@ -86,7 +86,7 @@ func configCommand() *cobra.Command {
 		Args:  argRange(0, 0),
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(configCheckCommand(), configImportCommand(), configPrintCommand())
+	c.AddCommand(configShowCommand(), configDiffCommand(), configCheckCommand(), configImportCommand(), configPrintCommand())
 	return c
 }
 

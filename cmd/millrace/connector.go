@@ -79,6 +79,12 @@ func connectorShowCommand() *cobra.Command {
 		}
 		fmt.Fprintf(q.out, "connector %s, %s, %s\n", d.Name, d.To, d.State)
 		fmt.Fprintf(q.out, "%d sent, %d received, %d queued, lag %s, %d dead-lettered, %d dropped\n", d.Sent, d.Received, d.Waiting, formatLag(&d.ConnectorState), d.SetAside, d.Dropped)
+		for _, route := range d.Out {
+			fmt.Fprintln(q.out, "out:", route)
+		}
+		for _, route := range d.In {
+			fmt.Fprintln(q.out, "in:", route)
+		}
 		if d.SecondsUntilFull > 0 {
 			fmt.Fprintf(q.out, "the queue will be full in %s at the current rate\n", (time.Duration(d.SecondsUntilFull) * time.Second).String())
 		}

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,16 +24,20 @@ type deliveryExplanation struct {
 	Refusals  []admin.Refusal     `json:"refusals"`
 	Message   *admin.PastMessage  `json:"message,omitempty"`
 	Receivers []deliveryOutcome   `json:"receivers,omitempty"`
+	Missing   []string            `json:"missing,omitempty"` // nodes that did not respond
+
+	node string // if set, only the refusals of this node are described
 }
 
 func explainCommand() *cobra.Command {
 	var q adminCommand
 	var past pastMessageQuery
+	var node string
 	c := &cobra.Command{
 		Use:   "explain [CLIENT|ADDRESS [TOPIC]]",
 		Short: "Troubleshoot a refused client or a missing message",
 		Long: `Explain why a client was refused or why messages do not reach it. The diagnosis uses the
-client's session, its subscriptions, and the operations that the node rejected in the last
+client's session, its subscriptions, and the operations that any node rejected in the last
 hour. Pass an IP address to cover all clients that connect from it. To watch live events
 instead, use "millrace trace".
 
@@ -40,7 +45,7 @@ With --topic, --at or --payload, the command looks up a message in the message h
 shows the publisher and the delivery outcome for each subscriber, or only for CLIENT. Each
 finding states whether it was recorded, observed in the session, or inferred.
 
-To list the messages that this node dropped for a destination other than a client, pass one of
+To list the messages that were dropped for a destination other than a client, pass one of
 these names instead of CLIENT: $queue/NAME, $share/GROUP, $connector/NAME, $node/NUMBER,
 $retained or $subscribers.`,
 		Example: `  millrace explain sensor-7
@@ -59,8 +64,9 @@ $retained or $subscribers.`,
 	c.Flags().StringVarP(&past.filter, "topic", "t", "", "explain the latest message that matches this topic `filter`")
 	c.Flags().Var(&past.at, "at", "explain the message published closest to this time: "+timeFlagHelp)
 	c.Flags().StringVar(&past.payloadText, "payload", "", "explain the latest message whose payload contains this `text`")
+	c.Flags().StringVar(&node, "node", "", "list only the refusals and drops on this `node`")
 	return q.bind(c, func(args []string) error {
-		var x deliveryExplanation
+		x := deliveryExplanation{node: node}
 		var err error
 		if past.isSet() {
 			err = q.explainPast(&x, &past, strings.Join(args, ""))
@@ -74,6 +80,9 @@ $retained or $subscribers.`,
 		}
 		if err != nil {
 			return err
+		}
+		if len(x.Missing) > 0 {
+			x.addFinding("This result is partial, because %s did not respond.", strings.Join(x.Missing, " and "))
 		}
 		if q.json() {
 			return writeJSON(q.out, &x)
@@ -89,11 +98,12 @@ func (e *deliveryExplanation) addFinding(format string, args ...any) {
 
 func (a *adminCommand) explainAddress(x *deliveryExplanation, address string) error {
 	var page admin.Page[admin.Refusal]
-	if err := a.call(a.ctx, http.MethodGet, "/api/v1/refusals?address="+url.QueryEscape(address), nil, &page); err != nil {
+	if err := a.call(a.ctx, http.MethodGet, withNode("/api/v1/refusals?address="+url.QueryEscape(address), x.node), nil, &page); err != nil {
 		return err
 	}
+	x.Missing = page.Missing
 	if x.describeRefusals(page.Items); len(page.Items) == 0 {
-		x.addFinding("This node rejected no requests from %s in the last hour. If a client at that address cannot connect, its packets are not reaching this node.", address)
+		x.addFinding("No requests from %s were rejected in the last hour. If a client at that address cannot connect, its packets are not reaching the broker.", address)
 	}
 	return nil
 }
@@ -104,16 +114,18 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 	err := a.call(a.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", id), nil, &c)
 	if errors.As(err, &f) && f.Code == "not_found" {
 		var page admin.Page[admin.Refusal]
-		if err := a.call(a.ctx, http.MethodGet, "/api/v1/refusals?client="+url.QueryEscape(id), nil, &page); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, withNode("/api/v1/refusals?client="+url.QueryEscape(id), x.node), nil, &page); err != nil {
 			return err
 		}
+		x.Missing = page.Missing
 		x.describeMissingSession(id, page.Items)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	x.Client = &c
+	x.Client, x.Missing = &c, c.Missing
+	c.Refusals = slices.DeleteFunc(c.Refusals, func(r admin.Refusal) bool { return x.node != "" && r.Node != x.node })
 	x.describeSession(&c)
 	x.describeRefusals(c.Refusals)
 	if topic != "" {
@@ -125,10 +137,10 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 // describeMissingSession adds findings for a name that has no session on the node. The name is a
 // client ID or a destination such as a queue.
 func (e *deliveryExplanation) describeMissingSession(name string, refusals []admin.Refusal) {
-	none := "This node has no record of messages dropped for " + printable(name) + ". In a cluster, also query the other nodes."
+	none := "There is no record of messages dropped for " + printable(name) + "."
 	if !strings.HasPrefix(name, "$") {
-		e.addFinding("%s is not connected to this node and has no session here, so no messages are queued for it.", printable(name))
-		none = "This node rejected no requests from it in the last hour. If it is trying to connect, it is not reaching this node or is using a different client ID."
+		e.addFinding("%s is not connected and has no session, so no messages are queued for it.", printable(name))
+		none = "No requests from it were rejected in the last hour. If it is trying to connect, it is not reaching the broker or is using a different client ID."
 	}
 	if e.describeRefusals(refusals); len(refusals) == 0 {
 		e.addFinding("%s", none)
@@ -163,6 +175,9 @@ func (e *deliveryExplanation) describeRefusals(list []admin.Refusal) {
 		when := "at " + formatLocalTime(r.Last)
 		if r.Times > 1 {
 			when = fmt.Sprintf("%d times, most recently %s", r.Times, when)
+		}
+		if r.Node != "" {
+			when = "on " + r.Node + " " + when
 		}
 		text := fmt.Sprintf("%s %s: %s", r.What, when, cmp.Or(r.Drop, r.Reason))
 		if r.Client != "" {

@@ -26,10 +26,10 @@ func TestExplain(t *testing.T) {
 			t.Errorf("explain %v: %v, no %q in\n%s", args, err, want, out)
 		}
 	}
-	explained("writer is not connected to this node and has no session here", "writer")
+	explained("writer is not connected and has no session", "writer")
 	explained("writer: publish refused at ", "writer")
 	explained("Not authorized, cellar", "127.0.0.1")
-	explained("rejected no requests from 10.0.0.7", "10.0.0.7")
+	explained("No requests from 10.0.0.7 were rejected", "10.0.0.7")
 	explained("reader has been connected from 127.0.0.1:", "reader")
 	explained("reach the client through its subscription lamp/#, with maximum QoS 1", "reader", "lamp/1")
 	explained("rules.acl:2 denies it", "reader", "lamp/secret")

@@ -34,7 +34,7 @@ func kubernetesCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			o.name, o.admin = args[0], adminCommand{ctx: ctx, out: c.OutOrStdout(), errs: c.ErrOrStderr()}
+			o.name, o.admin = args[0], adminCommand{ctx: ctx, out: c.OutOrStdout(), adminFlags: adminFlags{errs: c.ErrOrStderr()}}
 			o.admin.url = fmt.Sprintf("%[1]s://%[2]s-0.%[2]s-nodes:18083", scheme, o.name)
 			return o.run(api)
 		},

@@ -28,7 +28,6 @@ type adminCommand struct {
 	output  string
 	csv     bool // whether -o csv is supported
 	out     io.Writer
-	errs    io.Writer
 	ctx     context.Context
 	printed int                // number of history messages printed
 	unknown []history.GapCause // causes of the unknown values that were printed

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,6 +17,7 @@ import (
 type topOptions struct {
 	adminFlags
 	output   string
+	node     string
 	interval time.Duration
 }
 
@@ -23,8 +25,8 @@ func topCommand() *cobra.Command {
 	o := new(topOptions)
 	c := &cobra.Command{
 		Use:   "top",
-		Short: "Monitor a running node in the terminal",
-		Long: `Show live metrics of a running node: message rates, connections, memory usage, dropped messages,
+		Short: "Monitor a running node or cluster in the terminal",
+		Long: `Show live metrics of a node or cluster: message rates, connections, memory usage, dropped messages,
 refused requests, queues, and the busiest clients and topics. Press ? for keyboard shortcuts.
 
 With -o json, the command measures rates over one --interval, prints the sample and exits.`,
@@ -37,6 +39,7 @@ With -o json, the command measures rates over one --interval, prints the sample 
 	f := c.Flags()
 	o.addFlags(f)
 	durationVar(f, &o.interval, "interval", "", time.Second, "refresh interval")
+	f.StringVar(&o.node, "node", "", "show only this `node` (default: the whole cluster)")
 	f.StringVarP(&o.output, "output", "o", "text", "output `format`: text (requires a terminal) or json")
 	return c
 }
@@ -58,17 +61,17 @@ func (o *topOptions) run(c *cobra.Command) error {
 	}
 	// Take one sample first, so that an unreachable node produces an error instead of an empty
 	// screen.
-	if _, err := (&top.Sampler{Node: topAdminClient{&o.adminFlags}}).Sample(ctx); err != nil {
+	if _, err := (&top.Sampler{Node: topAdminClient{&o.adminFlags, o.node}}).Sample(ctx); err != nil {
 		return err
 	}
-	if err := top.View(ctx, topAdminClient{&o.adminFlags}, o.interval); !errors.Is(err, context.Canceled) {
+	if err := top.View(ctx, topAdminClient{&o.adminFlags, o.node}, o.interval); !errors.Is(err, context.Canceled) {
 		return err
 	}
 	return nil
 }
 
 func (o *topOptions) sample(ctx context.Context, out io.Writer) error {
-	s := top.Sampler{Node: topAdminClient{&o.adminFlags}}
+	s := top.Sampler{Node: topAdminClient{&o.adminFlags, o.node}}
 	if _, err := s.Sample(ctx); err != nil {
 		return err
 	}
@@ -91,10 +94,16 @@ func (o *topOptions) sample(ctx context.Context, out io.Writer) error {
 }
 
 // topAdminClient implements top.AdminClient using the admin API flags.
-type topAdminClient struct{ *adminFlags }
+type topAdminClient struct {
+	*adminFlags
+	node string // if set, measurements cover only this node
+}
 
 // Get sends a GET request and decodes the JSON response.
 func (c topAdminClient) Get(ctx context.Context, path string, into any) error {
+	if strings.HasPrefix(path, "/api/v1/overview") || strings.HasPrefix(path, "/api/v1/busiest") {
+		path = withNode(path, c.node)
+	}
 	return c.call(ctx, http.MethodGet, path, nil, into)
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,11 +21,12 @@ func traceCommand() *cobra.Command {
 		q       adminCommand
 		query   admin.TraceQuery
 		lasting time.Duration
+		node    string
 	)
 	c := q.bind(&cobra.Command{
 		Use:   "trace [CLIENT|ADDRESS] [TOPIC]",
 		Short: "Trace live events for a client, topic or IP address",
-		Long: `Stream the decisions that a running node makes for a client, topic or IP address:
+		Long: `Stream the decisions that a running node or cluster makes for a client, topic or IP address:
 
   - accepted and refused connections
   - incoming messages, and how many subscriptions each one matches
@@ -56,12 +58,13 @@ Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.
 		if lasting < time.Second || lasting > time.Hour {
 			return fmt.Errorf("invalid --for %s: must be between 1s and 1h", config.FormatDuration(lasting))
 		}
-		return q.trace(admin.NewTrace{TraceQuery: query, Duration: config.FormatDuration(lasting)})
+		return q.trace(admin.NewTrace{TraceQuery: query, Node: node, Duration: config.FormatDuration(lasting)})
 	})
 	f := c.Flags()
 	f.StringVar(&query.Client, "client", "", "trace this client `ID`")
 	f.StringVar(&query.Topic, "topic", "", "trace messages that match this topic `filter`")
 	f.StringVar(&query.Address, "address", "", "trace clients from this IP `address` or CIDR range")
+	f.StringVar(&node, "node", "", "trace only on this `node` (default: all nodes)")
 	durationVar(f, &lasting, "for", "", 5*time.Minute, "stop tracing after this duration (maximum 1h)")
 	return c
 }
@@ -82,17 +85,21 @@ func (a *adminCommand) trace(n admin.NewTrace) error {
 	if !a.json() {
 		fmt.Fprintf(a.out, "tracing until %s; press Ctrl-C to stop\n", formatLocalTime(t.Ends))
 	}
+	a.warnIfPartial(t.Missing)
 	for r := (admin.TraceRecords{}); !r.Ended; {
-		after := r.Next
+		position := fmt.Sprint("after=", r.Next) // earlier versions have no cursor
+		if r.Cursor != "" {
+			position = "cursor=" + r.Cursor
+		}
 		r = admin.TraceRecords{}
-		if err := a.call(a.ctx, http.MethodGet, fmt.Sprintf("%s/records?wait=10&limit=1000&after=%d", own, after), nil, &r); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, own+"/records?wait=10&limit=1000&"+position, nil, &r); err != nil {
 			if errors.Is(err, context.Canceled) {
 				return nil
 			}
 			return err
 		}
-		if len(r.Items) > 0 && r.Items[0].Seq > after+1 && !a.json() {
-			fmt.Fprintf(a.out, "skipped %d events that arrived too fast to read\n", r.Items[0].Seq-after-1)
+		if a.warnIfPartial(r.Missing); r.Skipped > 0 && !a.json() {
+			fmt.Fprintf(a.out, "skipped %d events that arrived too fast to read\n", r.Skipped)
 		}
 		for i := range r.Items {
 			if err := a.printResult(&r.Items[i], "%s", formatTraceRecord(&r.Items[i])); err != nil {
@@ -118,6 +125,9 @@ func formatLocalTime(date string) string {
 // Connects, disconnects and refusals also show the client's address.
 func formatTraceRecord(r *admin.TraceRecord) string {
 	words := []string{formatLocalTime(r.Time), fmt.Sprintf("%-14s", strings.ReplaceAll(r.Event, "_", " "))}
+	if r.Node != "" {
+		words = slices.Insert(words, 1, r.Node)
+	}
 	if r.Client != "" {
 		words = append(words, printable(r.Client))
 	}

@@ -354,21 +354,3 @@ func printUsers(w io.Writer, output string, users []*access.User) error {
 	}
 	return fmt.Errorf("invalid --output %s: must be text or json", output)
 }
-
-func reloadCommand() *cobra.Command {
-	var o adminFlags
-	c := &cobra.Command{
-		Use:   "reload",
-		Short: "Reload the configuration, users and certificates of a running node",
-		Long: `Reload the configuration, users and TLS certificates of a running node. This is equivalent to
-sending SIGHUP.
-
-If a file is invalid, the command prints the error and the node keeps its previous settings.`,
-		Args: argRange(0, 0),
-		RunE: func(c *cobra.Command, _ []string) error {
-			return o.call(c.Context(), http.MethodPost, "/api/v1/reload", nil, nil)
-		},
-	}
-	o.addFlags(c.Flags())
-	return c
-}

@@ -28,7 +28,7 @@ func (c *Connection) authorizeWill(pending *pendingConnect) error {
 	if err == nil {
 		return nil
 	}
-	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) {
+	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) || isEventTopic(p.Will.Topic) {
 		c.discardWill(p, denialDetail(err))
 		return nil
 	}
@@ -38,7 +38,7 @@ func (c *Connection) authorizeWill(pending *pendingConnect) error {
 // authorizePublish returns an error if the topic is reserved for the server ([MQTT-4.7.2-1]) or the
 // client's rights do not allow the message.
 func (c *Connection) authorizePublish(p *mqtt.Publish) error {
-	if message.Reserved(p.Topic) && !c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) {
+	if message.Reserved(p.Topic) && !c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || isEventTopic(p.Topic) {
 		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
 	}
 	if g := c.client.readRare().rights; g != nil {

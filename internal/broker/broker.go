@@ -176,6 +176,10 @@ type Broker struct {
 	// relayed counts the connections whose socket is on another node. The connections field counts
 	// them too.
 	relayed atomic.Int64
+
+	bans          atomic.Pointer[banList] // nil if there are none
+	flapping      flappingDetector
+	eventSequence eventSequence
 }
 
 // New returns a broker that runs on the event loops of poller. Call Start to start its background

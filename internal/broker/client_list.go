@@ -2,9 +2,11 @@ package broker
 
 import (
 	"cmp"
+	"context"
 	"hash/maphash"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -77,6 +79,48 @@ func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientI
 		return true
 	})
 	return list, next
+}
+
+// SortedClients returns the first limit clients that match q and whose IDs sort after the given
+// one, ordered bytewise by ID. It scans the whole registry, but locks only the clients that may
+// belong in the result, and yields the processor between the parts of the scan.
+func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (list []ClientInfo, err error) {
+	consider := func(c *Client) {
+		id := c.id()
+		if id <= after || len(list) == limit && id >= list[limit-1].ID || !q.mayMatch(c) {
+			return
+		}
+		at, listed := slices.BinarySearchFunc(list, id, func(i ClientInfo, id string) int { return strings.Compare(i.ID, id) })
+		if info, ok := b.inspect(c, q); ok && !listed {
+			list = slices.Insert(list[:min(len(list), limit-1)], at, info)
+		}
+	}
+	batch, few := b.subscribers(q)
+	for i := 0; ; i++ {
+		if !few {
+			batch = b.clients.appendShard(batch[:0], i)
+		}
+		for _, c := range batch {
+			consider(c)
+		}
+		if few || i == registryShards-1 || ctx.Err() != nil {
+			return list, context.Cause(ctx)
+		}
+		runtime.Gosched()
+	}
+}
+
+// appendShard appends the clients of one registry shard to list.
+func (r *clientRegistry) appendShard(list []*Client, shard int) []*Client {
+	s := &r.shards[shard]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.mu.clients.slots {
+		if c != nil {
+			list = append(list, c)
+		}
+	}
+	return list
 }
 
 // scanCandidates calls visit for the clients that may match q, starting at cursor from, until visit
@@ -245,15 +289,7 @@ func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) 
 		if most <= 0 {
 			return i << rankBits
 		}
-		s := &r.shards[i]
-		batch = batch[:0]
-		s.mu.Lock()
-		for _, c := range s.mu.clients.slots {
-			if c != nil {
-				batch = append(batch, c)
-			}
-		}
-		s.mu.Unlock()
+		batch = r.appendShard(batch[:0], int(i))
 		most -= len(batch)
 		batch = slices.DeleteFunc(batch, func(c *Client) bool { return !mayBe(c) })
 		if next = r.visitInOrder(batch, from, visit); next != 0 {

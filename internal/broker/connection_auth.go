@@ -60,6 +60,9 @@ func (c *Connection) finishAuthentication(w *Worker, pending *pendingConnect) er
 			return err
 		}
 	}
+	if err := c.checkBans(w, pending.id, c.loginUser()); err != nil {
+		return err
+	}
 	return c.applyConnectRateLimit(w, pending)
 }
 

@@ -44,6 +44,9 @@ func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 	if reserved := w.b.o.IsReservedClientID; reserved != nil && reserved(c.listener, p.ClientID) {
 		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is reserved for the server's own clients; use another one"}
 	}
+	if err := c.checkBans(w, pending.id, ""); err != nil { // before the costly password check
+		return err
+	}
 	if p.HasWill {
 		if err := c.checkWill(p); err != nil {
 			return err
@@ -247,6 +250,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	client.setFlag(online, true)
 	w.recordConnection(history.Resumed, client)
 	c.reportConnection(w, client, ConnectionEvent{Connected: true, Resumed: resumed})
+	number := w.eventNumber(client)
 	client.mu.Unlock()
 	if owned != nil && owned.Shared() && owned.Closed() {
 		go w.b.removeIfInShard(client, owned) // returns once the client is removed
@@ -254,15 +258,9 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	if pending.paused {
 		c.conn.Resume()
 	}
-	c.b.connected.Add(1)
-	if c.b.closing.Load() {
-		// Broker.Stop may have missed this client, so disconnect it here.
-		c.Post((*disconnectAtStop)(c))
-	}
-	c.resetTimer(w.turn, c.keepAliveTimeout())
-	c.recheckIfStale(pending)
+	c.beginSupervision(w, pending)
 	c.logConnect(w, client, resumed, &accept)
-	if !moved {
+	if c.announceConnect(w, client, number, resumed, moved); !moved {
 		c.publishConnectedEvent(w, client, resumed)
 	}
 	w.processLeftovers(client, left)
@@ -272,6 +270,24 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.Count(SessionsCreated, 1)
 	}
 	return true
+}
+
+// beginSupervision counts an attached connection and starts its timer. It also applies the checks
+// that may have missed the connection while its CONNECT was pending.
+func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
+	c.b.connected.Add(1)
+	if c.b.closing.Load() {
+		// Broker.Stop may have missed this client, so disconnect it here.
+		c.Post((*disconnectAtStop)(c))
+	}
+	c.resetTimer(w.turn, c.keepAliveTimeout())
+	c.recheckIfStale(pending)
+	if c.b.bans.Load() != nil {
+		c.Post((*banRecheck)(c))
+	}
+	if pending.reattach == nil {
+		c.b.flapping.count(w, c.client.id())
+	}
 }
 
 // logConnect counts, logs and traces an accepted CONNECT.

@@ -78,7 +78,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		left.moved = client.removeSharedMessages(false)
 	}
 	left.will, left.guarded = end.Will, guarded
-	who := client.readRare().identity
+	who, number := client.readRare().identity, w.eventNumber(client)
 	client.mu.Unlock()
 	w.b.connected.Add(-1)
 	w.Count(Disconnects+Counter(c.end), 1)
@@ -90,6 +90,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	}
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
 		c.publishDisconnectedEvent(w, client, who, c.end)
+		c.announceDisconnect(w, client, who, number)
 	}
 	w.processLeftovers(client, left)
 	if end.Ends {

@@ -169,6 +169,7 @@ func (nobody) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGrou
 func (nobody) ForwardToMember(*Publication, SharedGroupKey)      {}
 func (nobody) Connected(string, string, *message.Message) uint64 { return 1 }
 func (nobody) Claim(string, string, bool, func(bool)) bool       { return false }
+func (nobody) HasSubscribers([]byte) bool                        { return false }
 func (nobody) Pace()                                             {}
 func (nobody) WhenKnown(func()) bool                             { return false }
 func (nobody) EndTurn()                                          {}

@@ -96,8 +96,9 @@ func (c *Connection) subscribedEventTopic(w *Worker, client *Client, what string
 
 // eventSubscriberScratch is scratch space for finding the subscribers of client events.
 type eventSubscriberScratch struct {
-	name []byte
-	to   topic.Matches[subscription]
+	name  []byte
+	to    topic.Matches[subscription]
+	probe message.Message // asks whether a queue captures name
 }
 
 func (c *Connection) publishClientEvent(w *Worker, client *Client, name []byte, who *ClientIdentity, e *clientEvent) {

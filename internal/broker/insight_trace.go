@@ -39,6 +39,7 @@ type TraceEvent struct {
 
 // TraceQuery selects the events that a trace records. An event must match every field that is set.
 type TraceQuery struct {
+	Number int // identifies the trace; if it is 0, StartTrace assigns the next number
 	// Client selects the events of this client and of the messages that it published. An empty
 	// string matches all clients.
 	Client  string
@@ -59,7 +60,6 @@ var ErrTraces = errors.New("the maximum of 16 traces is already running; stop on
 
 // Trace records the events that match a query for a limited time. It is safe for concurrent use.
 type Trace struct {
-	Number int
 	TraceQuery
 	Ends int64 // when the trace ends, on the node's clock
 
@@ -106,8 +106,11 @@ func (b *Broker) StartTrace(q TraceQuery, lasting time.Duration) (*Trace, error)
 		}
 		s.all = slices.Delete(s.all, at, at+1)
 	}
-	s.number++
-	t := &Trace{Number: s.number, TraceQuery: q, Ends: b.clock.Now() + lasting.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
+	if q.Number == 0 {
+		s.number++
+		q.Number = s.number
+	}
+	t := &Trace{TraceQuery: q, Ends: b.clock.Now() + lasting.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
 	if q.Client != "" {
 		t.sender = session.SenderOf(q.Client)
 	}

@@ -40,8 +40,11 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 			w := b.worker(t)
 			c.mu.Lock()
 			c.sess.ForceExpiry(t.Awake())
+			number := w.eventNumber(c)
 			c.mu.Unlock()
-			found = w.expire(c, t.Awake())
+			if found = w.expire(c, t.Awake()); found {
+				w.announceExpiry(c, number)
+			}
 		})
 	}
 	return found, nil

@@ -88,6 +88,8 @@ type Peers interface {
 // WorkerPeers sends one worker's messages to the other nodes. Only that worker may call its
 // methods.
 type WorkerPeers interface {
+	// HasSubscribers reports whether a subscription on another node matches the topic.
+	HasSubscribers(topic []byte) bool
 	// CheckPeers returns an error if another node would have to store the QoS 1 or 2 message m, and
 	// that node is known to be unable to store it. CheckPeers has no side effects and does not
 	// block.

@@ -36,7 +36,9 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		if err != nil {
 			return err
 		}
-		if code.IsError() && c.version != mqtt.V5 {
+		if !code.IsError() {
+			c.announceFilter(w, p.Subscriptions[i].Filter, int(code))
+		} else if c.version != mqtt.V5 {
 			code = mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
 		}
 		ack.Codes = append(ack.Codes, code)
@@ -283,7 +285,10 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	ack := &w.unsuback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
 	for _, f := range p.Filters {
-		ack.Codes = append(ack.Codes, c.unsubscribe(w, string(f)))
+		code := c.unsubscribe(w, string(f))
+		if ack.Codes = append(ack.Codes, code); code == mqtt.Success {
+			c.announceFilter(w, f, -1)
+		}
 	}
 	c.replyAfterCommit(w, ack, nil)
 	return nil

@@ -316,8 +316,12 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 				c.mu.Unlock()
 				w.processLeftovers(c, left)
 			}
+			c.mu.Lock()
+			number := w.eventNumber(c)
+			c.mu.Unlock()
 			if ends && w.expire(c, now) {
 				w.Count(SessionsExpired, 1)
+				w.announceExpiry(c, number)
 			}
 		})
 	}

@@ -324,6 +324,9 @@ func TestWriteYAMLRoundTrips(t *testing.T) {
 			}
 			again.Listeners[name] = l
 		}
+		if len(again.Admin.OIDC.Scopes) == 0 {
+			again.Admin.OIDC.Scopes = nil
+		}
 		if !reflect.DeepEqual(again, c) {
 			t.Errorf("comments %v: read back\n%+v\nwant\n%+v", comments, again, c)
 		}

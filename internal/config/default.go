@@ -35,6 +35,8 @@ func Default() *Config {
 			MaxSubscriptionBytes: 16 * MiB,
 			MaxGroupsPerFilter:   16,
 			MaxFilterForms:       256,
+			FlappingWindow:       time.Minute,
+			FlappingBan:          5 * time.Minute,
 			MaxSessionExpiry:     7 * 24 * time.Hour,
 			MaxRetainedMessages:  10_000_000,
 			MaxRetainedBytes:     4 * GiB,

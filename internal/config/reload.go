@@ -25,7 +25,7 @@ func reloadSection(section, next reflect.Value, path string, taken, restart *[]s
 		case f.value.Kind() == reflect.Struct:
 			reloadSection(f.value, value, key, taken, restart)
 		case f.value.Kind() == reflect.Map && f.tag.Get("reload") == "":
-			diffEntries(f.value, value, key, restart)
+			reloadEntries(f.value, value, key, taken, restart)
 		case equalValues(f.value, value):
 		case f.tag.Get("reload") != "":
 			f.value.Set(value)
@@ -36,22 +36,26 @@ func reloadSection(section, next reflect.Value, path string, taken, restart *[]s
 	}
 }
 
-// diffEntries compares two maps of entries that cannot be reloaded, and appends the key of each
-// added or removed entry and each changed setting to restart.
-func diffEntries(old, next reflect.Value, path string, restart *[]string) {
+// reloadEntries is like reloadSection for a map whose entries cannot be added or removed without a
+// restart. It replaces the map instead of modifying it.
+func reloadEntries(old, next reflect.Value, path string, taken, restart *[]string) {
 	names := append(entryNames(old), entryNames(next)...)
 	slices.Sort(names)
+	now, before := reflect.MakeMap(old.Type()), len(*taken)
 	for _, name := range slices.Compact(names) {
 		a, b := old.MapIndex(reflect.ValueOf(name)), next.MapIndex(reflect.ValueOf(name))
 		if !a.IsValid() || !b.IsValid() {
 			*restart = append(*restart, joinKey(path, name))
+			now.SetMapIndex(reflect.ValueOf(name), a)
 			continue
 		}
 		entry := reflect.New(a.Type()).Elem() // map elements are not settable, so use a copy
 		entry.Set(a)
-		var taken []string
-		reloadSection(entry, b, joinKey(path, name), &taken, restart)
-		*restart = append(*restart, taken...)
+		reloadSection(entry, b, joinKey(path, name), taken, restart)
+		now.SetMapIndex(reflect.ValueOf(name), entry)
+	}
+	if len(*taken) > before {
+		old.Set(now)
 	}
 }
 

@@ -27,6 +27,17 @@ type Limits struct {
 	// delay.
 	RefusalDelay time.Duration `yaml:"refusal_delay" min:"0" max:"1m"`
 
+	// Number of accepted connections of one client ID within flapping_window that bans the ID for
+	// flapping_ban. Each node counts the sessions that it serves. 0: flapping clients are not
+	// banned.
+	FlappingConnects int `yaml:"flapping_connects" min:"0" max:"1000000" reload:"yes"`
+
+	// Period in which connections are counted for flapping_connects.
+	FlappingWindow time.Duration `yaml:"flapping_window" min:"1s" max:"24h" reload:"yes"`
+
+	// Duration of the ban of a flapping client.
+	FlappingBan time.Duration `yaml:"flapping_ban" min:"1s" max:"8760h" reload:"yes"`
+
 	// Maximum size of a CONNECT or AUTH packet before the client is accepted. It limits the memory
 	// that an unauthenticated client can use. A larger packet closes the connection. If
 	// max_packet_size is smaller, that limit applies instead.

@@ -13,14 +13,14 @@ type Admin struct {
 	// Bearer token with the admin role. If it is set, every request except /livez and /readyz must
 	// be authenticated. Empty: no token is required, and /api/ grants the admin role to local
 	// requests from root and from the operating system user that runs the node.
-	Token string `yaml:"token" secret:"true"`
+	Token string `yaml:"token" secret:"true" reload:"yes"`
 
 	// Bearer token with the operator role, which can view, disconnect, pause, purge and redrive,
 	// but cannot create or delete resources. Empty: no operator token.
-	OperatorToken string `yaml:"operator_token" secret:"true"`
+	OperatorToken string `yaml:"operator_token" secret:"true" reload:"yes"`
 
 	// Bearer token with the read-only viewer role. Empty: no viewer token.
-	ViewerToken string `yaml:"viewer_token" secret:"true"`
+	ViewerToken string `yaml:"viewer_token" secret:"true" reload:"yes"`
 
 	// Whether /metrics is served without authentication, for Prometheus scrapers that have no
 	// token. The metrics reveal the names of listeners, queues and connectors.
@@ -59,6 +59,10 @@ type OIDC struct {
 	// External URL of the dashboard, such as https://mqtt.example.com:18083. At the provider,
 	// register this URL followed by /api/v1/sign-on/done as the redirect URI.
 	URL string `yaml:"url"`
+
+	// OAuth scopes to request, in addition to openid. Empty: profile and email, and groups if the
+	// provider's discovery document lists that scope.
+	Scopes []string `yaml:"scopes"`
 
 	// Token claim that contains the list of the user's groups.
 	GroupsClaim string `yaml:"groups_claim"`

@@ -317,6 +317,7 @@ func (c *connector) address() string {
 // ConnectorStatus is the status of a connector on this node.
 type ConnectorStatus struct {
 	Name, Address string
+	Out, In       []string // the configured routes
 	Partitions    []ConnectionState
 	Receives      ConnectionState // the inbound connection; zero if there is none
 	// Number of messages that this node sent and that were acknowledged.
@@ -337,7 +338,7 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 }
 
 func (c *connector) status() ConnectorStatus {
-	s := ConnectorStatus{Name: c.Name, Address: c.address(), Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
+	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
 	for _, k := range c.keepers() {
 		if k.wake != nil {
 			s.Partitions = append(s.Partitions, k.currentState())

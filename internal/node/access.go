@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -156,7 +157,7 @@ type defaultAccess struct {
 	*access.Authenticator
 	rules     *access.Rules
 	authors   *access.RetainedAuthorChecker
-	listeners listenerLogins
+	listeners *listenerLogins
 	// hasExternal reports whether an embedding program also authenticates clients.
 	hasExternal bool
 }
@@ -227,6 +228,7 @@ func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 		return err
 	}
 	a.rules.Set(set)
+	a.listeners.set(cfg)
 	return nil
 }
 
@@ -240,7 +242,7 @@ func (a defaultAccess) warnIfNoUsers(log *slog.Logger) {
 
 // Review implements broker.RightsRechecker.
 func (a defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
-	if err := a.CheckStillValid(p); err != nil {
+	if err := cmp.Or(a.CheckStillValid(p), a.listeners.recheck(p)); err != nil {
 		return nil, err
 	}
 	return a.rights(a.WithCurrentGroups(p)), nil
@@ -256,7 +258,7 @@ func (a defaultAccess) rights(p *broker.ClientIdentity) broker.Rights {
 // Prove starts MQTT 5 enhanced authentication. Enhanced authentication verifies a password, so
 // Prove fails on a listener that accepts only client certificates.
 func (a defaultAccess) Prove(p *broker.ClientIdentity, method string) (session.Mechanism, error) {
-	if a.listeners[p.Listener] == "certificate" {
+	if a.listeners.modeOf(p.Listener) == "certificate" {
 		return nil, errCertificateRequired
 	}
 	return a.BeginEnhancedAuth(p, method)

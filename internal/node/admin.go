@@ -31,7 +31,7 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	}
 	if p := &a.OIDC; p.Issuer != "" {
 		o.SignOn = &admin.SingleSignOn{
-			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: p.ClientSecret, URL: p.URL, GroupsClaim: p.GroupsClaim,
+			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: p.ClientSecret, URL: p.URL, GroupsClaim: p.GroupsClaim, Scopes: p.Scopes,
 			Groups: map[admin.Role][]string{admin.Admin: p.Admins, admin.Operator: p.Operators, admin.Viewer: p.Viewers},
 		}
 	}
@@ -41,9 +41,12 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 // serveAdmin connects the fully started node to the admin API. The node then handles admin RPCs
 // from peers, and requests on its own admin listener if it has one.
 func (n *Node) serveAdmin(cfg *config.Config) {
+	n.settings.Store(new(cfg.ListSettings()))
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
 		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Routing: n.routing,
+		Zone: cfg.Node.Zone, Bans: n.bans, Monitor: n.newMonitor(), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
+		Settings: func() []config.Setting { return *n.settings.Load() },
 	}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
@@ -54,18 +57,11 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	}
 	o := n.adminOptions(cfg)
 	o.NodeComponents = parts
-	o.Monitor = n.startMonitor()
+	n.watchers.Go(func() { parts.Monitor.Run(n.watchCtx.Done()) })
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
 	o.Backup, o.Reload, o.Access = n.Backup, n.ReloadFiles, n.accessFiles
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)
-}
-
-// startMonitor starts the monitor, which runs until the node stops.
-func (n *Node) startMonitor() *monitor.Monitor {
-	m := n.newMonitor()
-	n.watchers.Go(func() { m.Run(n.watchCtx.Done()) })
-	return m
 }
 
 func (n *Node) newMonitor() *monitor.Monitor {

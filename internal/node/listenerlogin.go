@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"strings"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
@@ -10,19 +11,53 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// listenerLogins maps listener names to their login mode, for listeners that override the default.
-// See config.Listener.Login.
-type listenerLogins map[string]string
-
-func newListenerLogins(cfg *config.Config) listenerLogins {
-	all := listenerLogins{adminListenerName: internalLogin}
-	for name, l := range cfg.Listeners {
-		if l.Login != "auto" {
-			all[name] = l.Login
-		}
-	}
-	return all
+// listenerLogins holds the login mode of each listener; see config.Listener.Login. It is safe for
+// concurrent use.
+type listenerLogins struct {
+	modes atomic.Pointer[map[string]listenerLogin]
 }
+
+type listenerLogin struct {
+	mode    string
+	changed bool // a reload has changed the mode
+}
+
+func newListenerLogins(cfg *config.Config) *listenerLogins {
+	l := new(listenerLogins)
+	l.modes.Store(new(map[string]listenerLogin))
+	l.set(cfg)
+	return l
+}
+
+// set applies the modes in cfg. Calls must not overlap.
+func (l *listenerLogins) set(cfg *config.Config) {
+	all := map[string]listenerLogin{adminListenerName: {mode: internalLogin}}
+	for name, c := range cfg.Listeners {
+		old, existed := (*l.modes.Load())[name]
+		all[name] = listenerLogin{c.Login, old.changed || existed && old.mode != c.Login}
+	}
+	l.modes.Store(&all)
+}
+
+// modeOf returns the login mode of a listener, or "" for a pseudo-listener without one.
+func (l *listenerLogins) modeOf(listener string) string { return (*l.modes.Load())[listener].mode }
+
+var errLoginModeChanged = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the listener now requires authentication"}
+
+// recheck returns an error for a connected client that skipped authentication, if a reload has
+// since made its listener stricter.
+func (l *listenerLogins) recheck(p *broker.ClientIdentity) error {
+	login := (*l.modes.Load())[p.Listener]
+	if !login.changed || login.mode == "off" || p.User != "" {
+		return nil
+	}
+	if login.mode != "auto" || len(p.Rules) == 1 && p.Rules[0].Place == loginSetting(p.Listener) {
+		return errLoginModeChanged
+	}
+	return nil
+}
+
+func loginSetting(listener string) string { return "listeners." + listener + ".login" }
 
 // internalLogin is the login mode of the admin API's in-process connections. These connections
 // originate inside the node, so they are not authenticated. The same applies to connectors.
@@ -64,12 +99,12 @@ func isReservedClientID(listener string, id []byte) bool {
 // acceptWithoutLogin reports whether the client's listener skips authentication. If so, it gives p
 // an allow rule: for all actions with `login: off` and on trusted connections, and for publishing
 // only on the connections of connectors and the admin API.
-func (l listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
+func (l *listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
 	const all = rules.Publish | rules.Subscribe | rules.Receive | rules.History
 	actions, place := rules.Publish, p.Listener
-	switch login := l[p.Listener]; {
+	switch login := l.modeOf(p.Listener); {
 	case login == "off":
-		actions, place = all, "listeners."+p.Listener+".login"
+		actions, place = all, loginSetting(p.Listener)
 	case p.Listener == trustedListenerName:
 		actions = all
 	case login != internalLogin && !strings.HasPrefix(p.Listener, connectorListenerName("")):
@@ -85,8 +120,8 @@ var errCredentialsRequired = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this
 var errCertificateRequired = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this listener requires a client certificate that contains a user name"}
 
 // check returns an error if the client did not authenticate in the way that its listener requires.
-func (l listenerLogins) check(p *broker.ClientIdentity) error {
-	switch login := l[p.Listener]; {
+func (l *listenerLogins) check(p *broker.ClientIdentity) error {
+	switch login := l.modeOf(p.Listener); {
 	case login == "required" && !p.IsAuthenticated():
 		return errCredentialsRequired
 	case login == "certificate" && !p.AuthenticatedByCertificate():

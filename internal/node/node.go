@@ -25,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/node/storage"
@@ -168,6 +169,9 @@ type Node struct {
 
 	// staleCRL holds the error of the last reload if it failed while access.crl was set.
 	staleCRL atomic.Pointer[error]
+
+	bans     *bans.List
+	settings atomic.Pointer[[]config.Setting] // config, for readers that must not wait for a reload
 }
 
 // Start starts a node and returns once every listener accepts connections. It does not modify cfg.
@@ -260,10 +264,13 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}
 	n.history.Store(historyservice.Open(past))
 	n.eraser = historyservice.StartEraser(past)
+	n.bans = bans.Open(n.store.Replicas, n.broker, n.poller.Clock(), n.log)
+	n.bans.SetFlappingPolicy(flappingPolicy(cfg))
 	n.broker.Start()
 	if err := n.startRouting(ctx); err != nil {
 		return errors.Join(err, n.Stop(ctx))
 	}
+	n.announceNode(n.name, "started")
 	if owners := n.store.Owners(); owners != nil {
 		owners.Begin(n.broker)
 	}
@@ -281,11 +288,19 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		}
 	}
 	n.access.warnIfNoUsers(n.log)
-	if n.accessSync != nil {
-		n.watchers.Go(n.watchAccessChanges)
-	}
+	n.watchers.Go(n.watchAccessChanges)
+	n.watchers.Go(func() { n.bans.RecordFlapping(n.watchCtx) })
 	n.serveAdmin(cfg)
 	return nil
+}
+
+// announceNode publishes the event that the named node has started or is down.
+func (n *Node) announceNode(name, what string) {
+	var number uint64
+	if n.routing != nil {
+		number = n.routing.NextConnectionNumber()
+	}
+	n.broker.AnnounceNode(name, what, number)
 }
 
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
@@ -306,6 +321,13 @@ func (n *Node) startRouting(ctx context.Context) error {
 		return nil
 	}
 	n.routing.UseDataDir(n.store.Dir)
+	n.routing.OnNodeDown(func(number uint64) {
+		for _, peer := range n.store.Member.Nodes() {
+			if peer.Number == number {
+				n.announceNode(peer.Name, "down")
+			}
+		}
+	})
 	n.routing.WatchDisk(n.store.WAL.Full)
 	n.starting.setStep("waiting for subscriptions from all live nodes")
 	ctx, cancel := context.WithCancelCause(ctx)

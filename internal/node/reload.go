@@ -12,6 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 )
 
@@ -20,6 +22,12 @@ import (
 // the other. All errors are logged and returned joined. Existing connections stay open, except
 // those of removed users.
 func (n *Node) ReloadFiles() error {
+	_, err := n.reloadFiles()
+	return err
+}
+
+// reloadFiles implements ReloadFiles, and returns what it has applied.
+func (n *Node) reloadFiles() (report admin.ReloadReport, err error) {
 	names, err := n.ReloadCertificates()
 	for _, err := range splitErrors(err) {
 		n.log.Error("failed to reload certificate, keeping the previous one", "error", err)
@@ -35,14 +43,15 @@ func (n *Node) ReloadFiles() error {
 		next, wrong = n.source()
 	}
 	if wrong == nil {
-		wrong = n.Reload(next)
+		report, wrong = n.applySettings(next)
 	} else {
 		n.recordAccessReload(nil, wrong)
 	}
 	for _, err := range splitErrors(wrong) {
 		n.log.Error("failed to reload settings, keeping the previous ones", "error", err)
 	}
-	return errors.Join(err, wrong)
+	report.Certificates = names
+	return report, errors.Join(err, wrong)
 }
 
 // splitErrors splits a joined error into its parts, so that each can be logged separately.
@@ -56,25 +65,32 @@ func splitErrors(err error) []error {
 	return nil
 }
 
-// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors, the
-// replication factor and the log level. It does not modify cfg. Limits that a client received when
-// it connected apply until it reconnects. Other changed settings require a restart and are logged.
-// The files named in the access section are reread even if no setting has changed.
+// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors, admin
+// tokens, the login mode of listeners, the replication factor and the log level. It does not modify
+// cfg. Limits that a client received when it connected apply until it reconnects. Other changed
+// settings require a restart and are logged. The files named in the access section are reread even
+// if no setting has changed.
 //
 // If cfg or one of those files is invalid, Reload returns an error and applies nothing. If a
 // connector's queue cannot be created or updated, it returns an error and leaves all connectors
 // unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
+	_, err := n.applySettings(cfg)
+	return err
+}
+
+// applySettings implements Reload, and returns the changed settings.
+func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err error) {
 	if err := cfg.Validate(); err != nil {
 		n.recordAccessReload(cfg, err)
-		return err
+		return report, err
 	}
 	n.reload.Lock()
 	defer n.reload.Unlock()
 	now, taken, restart := n.config.Reloaded(cfg.Completed())
 	untold, err := n.reloadAccess(now)
 	if n.recordAccessReload(cfg, err); err != nil {
-		return err
+		return report, err
 	}
 	if slices.Contains(taken, "connectors") {
 		if err := n.setConnectors(now); err != nil {
@@ -82,13 +98,18 @@ func (n *Node) Reload(cfg *config.Config) error {
 			taken = slices.DeleteFunc(taken, func(key string) bool { return key == "connectors" })
 		}
 	}
-	n.config = now
+	n.config, report.Applied, report.RestartRequired = now, taken, restart
+	n.settings.Store(new(now.ListSettings()))
+	if n.admin != nil {
+		n.admin.SetTokens(now.Admin.Token, now.Admin.OperatorToken, now.Admin.ViewerToken)
+	}
+	n.bans.SetFlappingPolicy(flappingPolicy(now))
 	if slices.Contains(taken, "cluster.replication_factor") {
 		n.store.Replicas.Configure(membership.PlacementSettings(now))
 	}
 	if slices.Contains(taken, "log.level") {
 		if err := n.logs.SetLevel(now.Log.Level); err != nil {
-			return err
+			return report, err
 		}
 	}
 	if len(taken) > 0 {
@@ -106,7 +127,7 @@ func (n *Node) Reload(cfg *config.Config) error {
 	if len(taken)+len(restart) == 0 {
 		n.log.Info("no settings changed")
 	}
-	return untold
+	return report, untold
 }
 
 // declareTimeout is how long a reload waits for connector queues to be created or updated.
@@ -196,7 +217,7 @@ func (n *Node) applyClusterQuotas() {
 	}
 }
 
-// watchAccessChanges applies changes that other nodes make to users, ACL rules and quotas. It
+// watchAccessChanges applies changes that other nodes make to bans, users, ACL rules and quotas. It
 // returns when the node stops.
 func (n *Node) watchAccessChanges() {
 	for {
@@ -204,7 +225,9 @@ func (n *Node) watchAccessChanges() {
 		case <-n.watchCtx.Done():
 			return
 		case <-n.store.Replicas.DocumentsChanged():
-			n.applyAccessChanges()
+			if n.bans.Refresh(); n.accessSync != nil {
+				n.applyAccessChanges()
+			}
 		}
 	}
 }
@@ -233,4 +256,8 @@ func (n *Node) recordAccessReload(cfg *config.Config, err error) {
 	} else if n.access.HasRevocationList() || cfg != nil && cfg.Access.CRL != "" {
 		n.staleCRL.Store(&err)
 	}
+}
+
+func flappingPolicy(cfg *config.Config) bans.FlappingPolicy {
+	return bans.FlappingPolicy{Connects: cfg.Limits.FlappingConnects, Window: cfg.Limits.FlappingWindow, Ban: cfg.Limits.FlappingBan}
 }

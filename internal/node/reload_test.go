@@ -53,7 +53,7 @@ func TestReloadedSettingsReachTheNode(t *testing.T) {
 			next := config.Default().Completed()
 			changeSetting(reflect.ValueOf(next).Elem().FieldByName(section).Field(i), fields.Field(i).Tag)
 			now, taken, restart := old.Reloaded(next)
-			told := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level
+			told := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level || flappingPolicy(old) != flappingPolicy(now)
 			could := !reflect.DeepEqual(brokerLimits(old), brokerLimits(next)) || listenerLimits(old) != listenerLimits(next)
 			if len(taken)+len(restart) != 1 || (len(taken) == 1) != told || could && !told {
 				t.Errorf("%s.%s: taken %v, need a restart %v, the node is told: %v", section, fields.Field(i).Name, taken, restart, told)

@@ -59,6 +59,18 @@ func (n *PeerNodes) Worker(w *broker.Worker) broker.WorkerPeers {
 	return &forwardingWorker{Worker: w, n: n}
 }
 
+// HasSubscribers implements broker.WorkerPeers.
+func (w *forwardingWorker) HasSubscribers(name []byte) bool {
+	for _, o := range *w.n.all.Load() {
+		if f := o.filters.Load(); f != nil {
+			if f.router.Match(name, &w.matches); len(w.matches.Sets)+len(w.matches.Groups) > 0 {
+				return true
+			}
+		}
+	}
+	return w.subscribedShards(name) != 0
+}
+
 // Forward implements broker.WorkerPeers.
 func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (nodes int, here []*broker.SharedGroup, moved uint64) {
 	m, all := p.Message(), *w.n.all.Load()

@@ -29,11 +29,21 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	}
 	if !o.out.linked.Load() {
 		o.filters.Store(nil) // ignore the peer's shared subscription members from now on
+		if n.onNodeDown != nil {
+			n.onNodeDown(node)
+		}
 	}
 	if o.out.buffering.Load() {
 		o.out.declaredDead.Store(true)
 	}
 }
+
+// OnNodeDown sets a function that is called when an unreachable peer is declared stopped or dead.
+// OnNodeDown must be called before Start.
+func (n *PeerNodes) OnNodeDown(report func(node uint64)) { n.onNodeDown = report }
+
+// NextConnectionNumber returns a number above that of every connection known to this node.
+func (n *PeerNodes) NextConnectionNumber() uint64 { return n.connects.next(n.self) }
 
 // SetLiveNodes implements replicas.DeadNodeHandler.
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {

@@ -94,6 +94,8 @@ type PeerNodes struct {
 	claims           pendingClientIDClaims
 	claimed          localClaims
 	copies           filterCopies
+
+	onNodeDown func(node uint64) // see OnNodeDown; may be nil
 }
 
 // peerNode holds the state for one peer. It persists when the link to the peer closes.

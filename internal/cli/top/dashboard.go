@@ -194,7 +194,14 @@ func (d *dashboard) Draw(c *screen.Canvas) {
 	x := d.latest
 	title := []screen.StyledText{{Text: "millrace top", Style: screen.Strong}}
 	if x != nil {
-		title = append(title, screen.StyledText{Text: fmt.Sprintf("   node %s, version %s, %s", x.Node, x.Version, x.Time.Format("15:04:05"))})
+		scope := "node " + x.Node
+		if len(x.Load) > 1 {
+			scope = fmt.Sprintf("cluster of %d nodes", len(x.Load)+len(x.Missing))
+		}
+		title = append(title, screen.StyledText{Text: fmt.Sprintf("   %s, version %s, %s", scope, x.Version, x.Time.Format("15:04:05"))})
+		if len(x.Missing) > 0 {
+			title = append(title, screen.StyledText{Text: ", partial: no response from " + strings.Join(x.Missing, ", "), Style: screen.Bad})
+		}
 		if !x.Started.IsZero() {
 			title = append(title, screen.StyledText{Text: ", up " + screen.Span(x.Time.Sub(x.Started))})
 		}

@@ -45,6 +45,11 @@ type Sample struct {
 	Queues []QueueSample       `json:"queues"` // largest backlog first
 	Nodes  []admin.ClusterNode `json:"nodes,omitempty"`
 	TopTalkers
+
+	// In a cluster, Load lists the nodes that the sample covers, and Missing those that did not
+	// respond.
+	Load    []admin.NodeSummary `json:"load,omitempty"`
+	Missing []string            `json:"missing,omitempty"`
 }
 
 // Rates holds per-second rates, averaged since the previous sample.
@@ -98,12 +103,39 @@ type AdminClient interface {
 type Sampler struct {
 	Node AdminClient
 
-	last   *metricTotals
-	depths map[string]uint64 // queue depths in the previous sample
+	last     *metricTotals
+	overview *admin.Overview   // previous overview of a cluster
+	sampled  time.Time         // time of the previous sample
+	depths   map[string]uint64 // queue depths in the previous sample
 }
 
 // Sample queries the node and returns a new sample. The rates of the first sample are zero.
 func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
+	var o admin.Overview
+	if err := s.Node.Get(ctx, "/api/v1/overview", &o); err != nil {
+		return nil, err
+	}
+	x, err := s.measure(ctx, &o)
+	if err != nil {
+		return nil, err
+	}
+	if x.Queues, err = s.queues(ctx, x.Time.Sub(cmp.Or(s.sampled, x.Time))); err != nil {
+		return nil, err
+	}
+	x.Alarms, x.Missing, s.sampled = o.Alarms, o.Missing, x.Time
+	var c admin.Cluster
+	if s.Node.Get(ctx, "/api/v1/cluster", &c) == nil { // fails on a standalone node
+		x.Nodes = c.Nodes
+	}
+	return x, nil
+}
+
+// measure returns the counts and rates of a standalone node from its metrics, and those of a
+// cluster from its overview.
+func (s *Sampler) measure(ctx context.Context, o *admin.Overview) (*Sample, error) {
+	if len(o.Nodes) > 0 {
+		return s.measureCluster(o), nil
+	}
 	r, err := s.Node.Metrics(ctx)
 	if err != nil {
 		return nil, err
@@ -113,23 +145,31 @@ func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	before := cmp.Or(s.last, now)
 	x := now.sample()
-	x.Rates = ratesOf(before, now)
-	if x.Queues, err = s.queues(ctx, now.at.Sub(before.at)); err != nil {
-		return nil, err
-	}
-	var o admin.Overview
-	if err := s.Node.Get(ctx, "/api/v1/overview", &o); err != nil {
-		return nil, err
-	}
-	x.Alarms = o.Alarms
-	var c admin.Cluster
-	if s.Node.Get(ctx, "/api/v1/cluster", &c) == nil { // fails on a standalone node
-		x.Nodes = c.Nodes
-	}
-	s.last = now
+	x.Rates, s.last = ratesOf(cmp.Or(s.last, now), now), now
 	return x, nil
+}
+
+func (s *Sampler) measureCluster(o *admin.Overview) *Sample {
+	x := &Sample{
+		Time: time.Now(), Node: o.Node, Version: o.Version, Connections: o.Connections, Connected: o.Clients, Sessions: o.Sessions,
+		Subscriptions: o.Subscriptions, Retained: o.RetainedMessages, Dropped: o.Dropped, Refused: o.Refused, Load: o.Nodes,
+	}
+	x.Memory.Used, x.Memory.Limit = o.Memory.Used, o.Memory.Limit
+	x.Disk.Free, x.Disk.MinFree, x.Disk.Full = o.Disk.Free, o.Disk.MinFree, o.Disk.Full
+	// The totals are comparable only if they come from the same processes.
+	sameProcess := func(a, b admin.NodeSummary) bool { return a.Name == b.Name && a.Started == b.Started }
+	if before := s.overview; before != nil && slices.EqualFunc(before.Nodes, o.Nodes, sameProcess) {
+		rate := func(name string) float64 {
+			return float64(o.Totals[name]-before.Totals[name]) / x.Time.Sub(s.sampled).Seconds()
+		}
+		x.Rates = Rates{
+			MessagesIn: rate("messages_in"), MessagesOut: rate("messages_out"), BytesIn: rate("bytes_in"), BytesOut: rate("bytes_out"),
+			Connects: rate("connects"), QueueIn: rate("queue_in"), QueueOut: rate("queue_out"), Dropped: rate("dropped"), Refused: rate("refused"),
+		}
+	}
+	s.overview = o
+	return x
 }
 
 // sample builds a Sample, without rates, from the scraped metrics.

@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"net/http"
+	"time"
 )
 
 // AccessInfo holds the paths of the files that configure authentication and authorization.
@@ -14,14 +16,26 @@ type AccessInfo struct {
 	Rules string `json:"rules"`
 }
 
+// ReloadReport describes the result of a reload on one node.
+type ReloadReport struct {
+	Node            string   `json:"node"`
+	Applied         []string `json:"applied,omitempty" doc:"Changed settings that are now in effect."`
+	RestartRequired []string `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
+	Certificates    []string `json:"certificates,omitempty" doc:"Listeners whose certificates were reloaded."`
+	Error           string   `json:"error,omitempty" doc:"Reason why the reload failed on this node."`
+}
+
 // Reloaded is the response to a reload request.
 type Reloaded struct {
-	Status string `json:"status" enum:"reloaded"`
+	Status  string         `json:"status" enum:"reloaded,restart_required,incomplete" doc:"'restart_required': some changed settings are not in effect. 'incomplete': a node failed to reload or did not respond."`
+	Nodes   []ReloadReport `json:"nodes"`
+	Missing []string       `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They may not have reloaded."`
 }
 
 func (a *api) registerNodeEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "me", role: Viewer, summary: "Get the caller's name and role"}, a.me)
-	registerJSON(a, endpoint{request: "POST " + prefix + "reload", role: Operator, summary: "Reload settings, users and certificates (same as SIGHUP)"}, a.reload)
+	registerJSON(a, endpoint{request: "POST " + prefix + "reload", role: Operator, summary: "Reload settings, users and certificates (same as SIGHUP)", timeout: 2 * reloadTimeout}, a.reload)
+	registerJSON(a, endpoint{request: "GET " + prefix + "config", role: Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access", role: Viewer, summary: "Get the paths of the password file and the ACL file"}, a.access)
 	registerStream(a, endpoint{request: "POST " + prefix + "backup", role: Admin, summary: "Create a backup of the node and stream it", timeout: noTimeout}, "application/zstd", a.backup)
 }
@@ -29,11 +43,43 @@ func (a *api) registerNodeEndpoints() {
 // access returns the paths of the password and ACL files, for local tools that read or edit them.
 func (a *api) access(context.Context, *struct{}) (AccessInfo, error) { return a.Access(), nil }
 
-// reload reloads the node's files. It responds when they have been applied, or with status 422 if
-// the reload fails.
-func (a *api) reload(context.Context, *struct{}) (out Reloaded, err error) {
-	if err := a.Reload(); err != nil {
-		return out, &Failure{Message: err.Error(), Code: "invalid", status: http.StatusUnprocessableEntity}
+// reloadTimeout is how long a node may take to reload.
+const reloadTimeout = 30 * time.Second
+
+func (nc *NodeComponents) localReload(context.Context, *struct{}) (*ReloadReport, error) {
+	report, err := nc.ReloadNode()
+	if report.Node = nc.Name; err != nil {
+		report.Error = err.Error()
 	}
-	return Reloaded{"reloaded"}, nil
+	return &report, nil
+}
+
+// reload makes nodes reload their files. It responds with status 422 if a single node was asked and
+// failed.
+func (a *api) reload(ctx context.Context, in *struct {
+	Node string `query:"node" doc:"Node to reload. The default is the node that receives the request."`
+	All  bool   `query:"all" doc:"Whether to reload all nodes of a cluster. Each reads its own files."`
+}) (out Reloaded, err error) {
+	call := peerCall{method: "Reload", node: in.Node, timeout: reloadTimeout}
+	if !in.All {
+		call.node = cmp.Or(in.Node, a.Name)
+	}
+	all, missing, err := callNodes(ctx, &a.NodeComponents, call, &struct{}{}, a.localReload)
+	if err != nil {
+		return out, err
+	}
+	out = Reloaded{Status: "reloaded", Missing: missing}
+	failed := len(missing) > 0
+	for _, r := range all {
+		if r.value.Error != "" && !in.All {
+			return out, &Failure{Message: r.value.Error, Code: "invalid", status: http.StatusUnprocessableEntity}
+		}
+		if out.Nodes, failed = append(out.Nodes, *r.value), failed || r.value.Error != ""; len(r.value.RestartRequired) > 0 {
+			out.Status = "restart_required"
+		}
+	}
+	if failed {
+		out.Status = "incomplete"
+	}
+	return out, nil
 }

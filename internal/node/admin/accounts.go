@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"net/http"
 	"net/netip"
 	"os"
 	"slices"
@@ -77,7 +78,7 @@ func (a *api) registerAccountEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
 	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
-	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log of admin API changes since the node started, newest first"}, a.listAudit)
+	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log of admin API changes on all nodes since each started, newest first"}, a.listAudit)
 }
 
 var (
@@ -101,7 +102,8 @@ func (a *api) listAccounts(_ context.Context, in *Paging) (page Page[Account], e
 
 func (a *api) setAccount(_ context.Context, in *struct {
 	UserParams
-	Body AccountChange
+	Create bool `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
+	Body   AccountChange
 }) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -112,7 +114,9 @@ func (a *api) setAccount(_ context.Context, in *struct {
 	}
 	return a.editUsers(func(f *access.UserFile) error {
 		u := &access.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
-		if old := f.Find(name); hash == "" && old != nil {
+		if old := f.Find(name); old != nil && in.Create {
+			return &Failure{Message: "user " + name + " already exists; edit that user, or choose another name", Code: "exists", status: http.StatusConflict}
+		} else if hash == "" && old != nil {
 			u.Hash = old.Hash
 		} else if hash == "" {
 			return Invalid("a password is required for a new user")

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,8 +20,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/admin/web"
+	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
@@ -64,6 +67,7 @@ type Options struct {
 	NodeComponents
 
 	logins  *loginSessions
+	audit   *auditLog
 	guesses *access.GuessLimiter // rate-limits attempts with invalid tokens
 	conns   *listener.UnauthenticatedConns
 }
@@ -77,8 +81,14 @@ type NodeComponents struct {
 	Queues        *queues.Set
 	Replicas      *replicas.Controller
 	Connectors    *connector.Connectors
-	Monitor       *monitor.Monitor
-	Past          *historyservice.History // nil if message history is disabled
+	Monitor       *monitor.Monitor // measures rates only if the node has an admin listener
+	Bans          *bans.List
+	Zone          string
+	CheckReady    func() error // like Options.Ready
+	// ReloadNode is like Options.Reload, and also returns what changed.
+	ReloadNode func() (ReloadReport, error)
+	Settings   func() []config.Setting // returns the settings in effect
+	Past       *historyservice.History // nil if message history is disabled
 	// Users authenticates password logins. It is nil if an embedding program replaced
 	// authentication; password login is then unavailable.
 	Users *access.Authenticator
@@ -92,7 +102,11 @@ type Server struct {
 	http         http.Server
 	conns        *listener.UnauthenticatedConns
 	logins       *loginSessions
+	audit        auditLog
+	guesses      *access.GuessLimiter
 	handler      atomic.Pointer[http.Handler]
+	servingMu    sync.Mutex
+	serving      Options // the options of handler; guarded by servingMu
 	listener     net.Listener
 	certificates *listener.Certificates // nil for plain HTTP
 	profiles     bool
@@ -122,7 +136,7 @@ func Start(o Options) (*Server, error) {
 		}
 		l = tls.NewListener(l, secure.Config())
 	}
-	s := &Server{listener: l, certificates: secure, conns: listener.NewUnauthenticatedConns(maxUnauthenticatedConns, maxAuthenticatedConns), logins: new(loginSessions), profiles: o.Pprof, done: make(chan struct{})}
+	s := &Server{listener: l, certificates: secure, conns: listener.NewUnauthenticatedConns(maxUnauthenticatedConns, maxAuthenticatedConns), logins: new(loginSessions), guesses: access.NewGuessLimiter(), profiles: o.Pprof, done: make(chan struct{})}
 	s.Serve(o)
 	s.http = http.Server{
 		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*s.handler.Load()).ServeHTTP(w, r) }),
@@ -164,9 +178,27 @@ func (w serverErrorWriter) Write(text []byte) (int, error) {
 
 // Serve replaces the handler with one built from o. The listening address does not change.
 func (s *Server) Serve(o Options) {
-	o.conns, o.logins = s.conns, s.logins
-	h := handler(o)
-	s.handler.Store(&h)
+	s.servingMu.Lock()
+	defer s.servingMu.Unlock()
+	s.serving = o
+	s.replaceHandler()
+}
+
+// replaceHandler builds a handler from s.serving. The caller must hold servingMu.
+func (s *Server) replaceHandler() {
+	o := s.serving
+	o.conns, o.logins, o.audit, o.guesses = s.conns, s.logins, &s.audit, s.guesses
+	s.handler.Store(new(handler(o)))
+}
+
+// SetTokens replaces the configured tokens for all later requests.
+func (s *Server) SetTokens(admin, operator, viewer string) {
+	s.servingMu.Lock()
+	defer s.servingMu.Unlock()
+	if o := &s.serving; o.Token != admin || o.OperatorToken != operator || o.ViewerToken != viewer {
+		o.Token, o.OperatorToken, o.ViewerToken = admin, operator, viewer
+		s.replaceHandler()
+	}
 }
 
 // trackConnState is the http.Server.ConnState callback. It counts connections against the
@@ -213,7 +245,6 @@ func (s *Server) Stop(ctx context.Context) error {
 }
 
 func handler(o Options) http.Handler {
-	o.guesses = access.NewGuessLimiter()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {

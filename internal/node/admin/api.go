@@ -28,8 +28,7 @@ type api struct {
 	Options
 	huma           huma.API
 	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
-	audit          auditLog
-	mu             sync.Mutex // serializes read-modify-write updates
+	mu             sync.Mutex               // serializes read-modify-write updates
 }
 
 // Limits for publish requests, whose body is mostly a base64-encoded payload.
@@ -93,6 +92,8 @@ func newAPI(o Options, mux *http.ServeMux) *api {
 	a.registerSignOnEndpoints(mux)
 	a.registerMonitorEndpoints()
 	a.registerClientEndpoints()
+	a.registerBanEndpoints()
+	a.registerKeyEndpoints()
 	a.registerRetainedEndpoints()
 	a.registerHistoryEndpoints()
 	a.registerTopicEndpoints()

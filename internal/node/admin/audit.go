@@ -2,14 +2,12 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/platform/logging"
 )
 
 // Deed is an audit log entry. It records a request that made or attempted a change.
@@ -21,6 +19,7 @@ type Deed struct {
 	Method  string `json:"method"`
 	Path    string `json:"path"`
 	Status  int    `json:"status" doc:"HTTP status of the response. 400 or higher means that the request failed."`
+	Node    string `json:"node,omitempty" doc:"Node that received the request. Only set in a cluster."`
 }
 
 // auditLog keeps the most recent audit entries in memory. Every entry is also written to the node's
@@ -38,40 +37,72 @@ func (a *api) recordAudit(c *caller, status int) {
 	if status == 0 {
 		status = http.StatusOK // streaming responses do not set a status
 	}
-	who := logging.Masked(c.name)
-	if who == "" {
-		who = c.authMethod
-	}
+	who := c.displayName()
 	if len(who) > maxAuditNameLen {
 		who = strings.ToValidUTF8(who[:maxAuditNameLen], "") + "..."
 	}
 	a.Log.Info("admin request", append([]any{
 		"request", c.method + " " + c.path, "status", status, "who", who, "role", c.role.String(), "by", c.authMethod, "remote", c.remote,
 	}, c.auditFields...)...)
-	l := &a.audit
+	l := a.audit
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.entries.add(c.role, c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, status})
+	l.entries.add(c.role, c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, status, a.clusterNodeName()})
 }
 
-func (a *api) listAudit(_ context.Context, in *struct {
-	After int `query:"after" minimum:"0" doc:"Pagination cursor: the value of 'next' in the previous page."`
-	LimitParam
-}) (page Page[Deed], err error) {
-	l := &a.audit
+// sortedDeed is an audit log entry with the key that orders it among the entries of all nodes.
+type sortedDeed struct {
+	Key string
+	Deed
+}
+
+// auditQuery requests the newest entries whose keys sort before Before, if that is set.
+type auditQuery struct {
+	Before string
+	Limit  int
+}
+
+// list returns the entries that q selects, newest first.
+func (l *auditLog) list(_ context.Context, q *auditQuery) (*[]sortedDeed, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	page.Items = []Deed{}
-	for _, e := range slices.Backward(l.entries.list) {
-		switch {
-		case in.After > 0 && e.number >= in.After:
-		case len(page.Items) == in.Limit:
-			return page, nil
-		default:
-			page.Items = append(page.Items, e.value)
-			page.Next = strconv.Itoa(e.number)
+	var all []sortedDeed
+	for _, e := range l.entries.list {
+		if key := fmt.Sprintf("%s_%010d_%s", e.value.Time, e.number, e.value.Node); q.Before == "" || key < q.Before {
+			all = append(all, sortedDeed{key, e.value})
 		}
 	}
-	page.Next = ""
-	return page, nil
+	sortNewestFirst(all)
+	return new(all[:min(len(all), q.Limit)]), nil
+}
+
+func sortNewestFirst(all []sortedDeed) {
+	slices.SortFunc(all, func(a, b sortedDeed) int { return strings.Compare(b.Key, a.Key) })
+}
+
+// handleAuditRPC returns this node's audit log entries to a peer.
+func (h *PeerRPCHandlers) handleAuditRPC(ctx context.Context, q *auditQuery) (*[]sortedDeed, error) {
+	if h.server == nil {
+		return new([]sortedDeed), nil
+	}
+	return h.server.audit.list(ctx, q)
+}
+
+func (a *api) listAudit(ctx context.Context, in *struct {
+	Paging
+	NodeParam
+}) (page Page[Deed], err error) {
+	responses, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Audit", node: in.Node}, &auditQuery{in.After, in.Limit + 1}, a.audit.list)
+	var all []sortedDeed
+	for _, r := range responses {
+		all = append(all, *r.value...)
+	}
+	if sortNewestFirst(all); len(all) > in.Limit {
+		all, page.Next = all[:in.Limit], all[in.Limit-1].Key
+	}
+	page.Items, page.Missing = make([]Deed, len(all)), missing
+	for i := range all {
+		page.Items[i] = all[i].Deed
+	}
+	return page, err
 }

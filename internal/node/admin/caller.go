@@ -36,7 +36,7 @@ type caller struct {
 	// name is the user name or the name of the token setting. It is empty for a local caller.
 	name       string
 	role       Role
-	authMethod string // "token", "login" or "local"
+	authMethod string // "token", "key", "login" or "local"
 	token      string // the bearer token, for logins only
 
 	method, path, remote string
@@ -65,7 +65,7 @@ func (c *caller) addAuditField(key string, value any) {
 type Me struct {
 	Name string `json:"name,omitempty" doc:"User name, or name of the token setting. Omitted for a local caller."`
 	Role string `json:"role" enum:"viewer,operator,admin"`
-	By   string `json:"by" enum:"token,login,local" doc:"How the caller was authenticated. The value 'local' means that the request came from the node's own machine, from root or the user that runs the node."`
+	By   string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request came from the node's own machine, from root or the user that runs the node."`
 }
 
 func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {
@@ -98,9 +98,9 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 		return c, nil
 	}
 	if !ok {
-		return c, &Failure{Message: "a bearer token is required: send admin.token or a login token", Code: "login", status: http.StatusUnauthorized}
+		return c, &Failure{Message: "a bearer token is required: send admin.token, an API key or a login token", Code: "login", status: http.StatusUnauthorized}
 	}
-	if o.applyLogin(c, given, o.logins.find(hashToken(given))) {
+	if o.applyLogin(c, given, o.logins.find(hashToken(given))) || o.applyKey(c, given) {
 		return c, nil
 	}
 	return c, o.authenticateToken(r.Context(), c, given)

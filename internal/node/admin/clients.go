@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -40,7 +41,8 @@ type ClientDetail struct {
 	Will                *ClientMessage  `json:"will,omitempty"`
 	Filters             []Subscription  `json:"filters" doc:"The first 100 subscriptions. Use /subscriptions to list all of them."`
 	Messages            []ClientMessage `json:"messages" doc:"The first 100 in-flight and queued messages, oldest first."`
-	Refusals            []Refusal       `json:"refusals" doc:"Recent errors and refusals for this client."`
+	Refusals            []Refusal       `json:"refusals" doc:"Recent errors and refusals for this client, on all nodes."`
+	Missing             []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their refusals are missing."`
 }
 
 // ClientMessage describes an in-flight or queued message of a client, or its will message.
@@ -79,6 +81,7 @@ type Refusal struct {
 	Times   uint64 `json:"times"`
 	First   string `json:"first" format:"date-time"`
 	Last    string `json:"last" format:"date-time"`
+	Node    string `json:"node,omitempty" doc:"Node that recorded the event. Only set in a cluster."`
 }
 
 // Usage is the quota usage of a client, a user, or all clients that a quota matches.
@@ -101,6 +104,8 @@ type ClientQuery struct {
 	Connected string `query:"connected" enum:"true,false"`
 	Waiting   int    `query:"waiting" minimum:"0" doc:"Only clients with at least this many queued messages. Use it to find slow subscribers."`
 
+	NodeParam
+
 	Network netip.Prefix // parsed form of Address
 	Lasting bool         // match only persistent sessions
 }
@@ -115,7 +120,7 @@ type ClientParams struct {
 
 func (a *api) registerClientEndpoints() {
 	const c, s = prefix + "clients", prefix + "sessions"
-	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connected clients and offline clients with a persistent session"}, a.clients(false))
+	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connected clients and offline clients with a persistent session, sorted by client ID"}, a.clients(false))
 	registerJSON(a, endpoint{request: "GET " + c + "/{client}", role: Viewer, summary: "Get a client with its session, pending messages and recent errors"}, a.client)
 	registerAction(a, endpoint{request: "DELETE " + c + "/{client}", role: Operator, summary: "Disconnect a client and keep its session"}, a.disconnect(false))
 	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
@@ -155,11 +160,25 @@ func parseNetworkParam(text string) (netip.Prefix, error) {
 func errNoClient(id string) error { return NotFound("client %q not found", id) }
 
 func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, err error) {
-	d := a.findClient(ctx, in.Client)
-	if d == nil {
-		return out, errNoClient(in.Client)
+	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Clients"}, &clientsRPCRequest{Client: in.Client}, a.handleClientsRPC)
+	var found *ClientDetail
+	for _, r := range all {
+		// Prefer the connected client: another node may still hold an old session that is about to
+		// be removed.
+		if d := r.value.Client; d != nil && (found == nil || d.Connected) {
+			found = d
+		}
 	}
-	return *d, nil
+	if found == nil {
+		return out, cmp.Or(err, errNoClient(in.Client))
+	}
+	if found.Missing = missing; a.Member != nil {
+		page, err := a.findRefusals(ctx, "", &refusalQuery{Client: in.Client, Limit: maxDetailItems})
+		if err == nil {
+			found.Refusals = page.Items
+		}
+	}
+	return *found, nil
 }
 
 func (a *api) disconnect(ends bool) func(context.Context, *ClientParams) error {
@@ -200,9 +219,10 @@ func (a *api) usage(_ context.Context, in *struct {
 	return paginate(all, &in.Paging, func(u Usage) string { return u.Key }), nil
 }
 
-func (a *api) refusals(_ context.Context, in *struct {
+func (a *api) refusals(ctx context.Context, in *struct {
 	Client  string `query:"client"`
 	Address string `query:"address"`
+	NodeParam
 	LimitParam
 }) (page Page[Refusal], err error) {
 	var from netip.Addr
@@ -211,6 +231,5 @@ func (a *api) refusals(_ context.Context, in *struct {
 			return page, Invalid("parameter address: %q is not an IP address", in.Address)
 		}
 	}
-	page.Items = a.localRefusals(in.Client, from, in.Limit)
-	return page, nil
+	return a.findRefusals(ctx, in.Node, &refusalQuery{in.Client, from, in.Limit})
 }

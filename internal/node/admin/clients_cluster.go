@@ -1,8 +1,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -19,6 +22,7 @@ type clientsRPCRequest struct {
 	Subscriptions *subscriptionQuery `json:",omitempty"`
 	After         string
 	Limit         int
+	Sorted        bool // sort Clients by ID; After is then a client ID
 
 	Client     string
 	Disconnect bool
@@ -32,12 +36,16 @@ type clientsRPCResponse struct {
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
 	Found         bool
+	Sorted        bool // false if the node's version cannot sort
 }
 
 // handleClientsRPC executes a clientsRPCRequest on this node.
 func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
 	a = new(clientsRPCResponse)
 	switch s := q.Subscriptions; {
+	case q.Clients != nil && q.Sorted:
+		a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit)
+		a.Sorted = true
 	case q.Clients != nil:
 		a.Clients, err = nc.localClients(q.Clients, q.After, q.Limit)
 	case s != nil:
@@ -95,17 +103,47 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 	return page, nil
 }
 
-func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (Page[Client], error) {
-	if nc.Member == nil {
-		return nc.localClients(q, after, limit)
-	}
-	return paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Client], err error) {
-		a, err := nc.callClientsRPC(ctx, n, &clientsRPCRequest{Clients: q, After: after, Limit: limit})
-		if err == nil {
-			page = a.Clients
+// findClients returns a page of the clients of all nodes, sorted by ID.
+func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
+	request := &clientsRPCRequest{Clients: q, After: after, Limit: limit + 1, Sorted: true}
+	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Clients", node: q.Node}, request, nc.handleClientsRPC)
+	all := []Client{}
+	for _, r := range responses {
+		if r.value.Sorted {
+			all = append(all, r.value.Clients.Items...)
+		} else {
+			missing = append(missing, r.node)
 		}
-		return page, err
-	})
+	}
+	// During a takeover, two nodes can list a client. The newer connection sorts first.
+	slices.SortFunc(all, func(a, b Client) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(b.Since, a.Since)) })
+	if all = slices.CompactFunc(all, func(a, b Client) bool { return a.ID == b.ID }); len(all) > limit {
+		all, page.Next = all[:limit], all[limit-1].ID
+	}
+	page.Items, page.Missing = all, missing
+	return page, err
+}
+
+// refusalQuery selects the refusals of a client or an address.
+type refusalQuery struct {
+	Client  string
+	Address netip.Addr
+	Limit   int
+}
+
+func (nc *NodeComponents) handleRefusalsRPC(_ context.Context, q *refusalQuery) (*[]Refusal, error) {
+	return new(nc.localRefusals(q.Client, q.Address, q.Limit)), nil
+}
+
+// findRefusals returns the newest refusals of the named node, or of all nodes if node is empty.
+func (nc *NodeComponents) findRefusals(ctx context.Context, node string, q *refusalQuery) (page Page[Refusal], err error) {
+	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Refusals", node: node}, q, nc.handleRefusalsRPC)
+	all := []Refusal{}
+	for _, r := range responses {
+		all = append(all, *r.value...)
+	}
+	slices.SortStableFunc(all, func(a, b Refusal) int { return cmp.Compare(b.Last, a.Last) })
+	return Page[Refusal]{Items: all[:min(len(all), q.Limit)], Missing: missing}, err
 }
 
 func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
@@ -119,21 +157,6 @@ func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscription
 		}
 		return page, err
 	})
-}
-
-func (nc *NodeComponents) findClient(ctx context.Context, id string) (found *ClientDetail) {
-	if nc.Member == nil {
-		return nc.localClient(id)
-	}
-	for _, n := range nc.Member.Nodes() {
-		a, err := nc.callClientsRPC(ctx, &n, &clientsRPCRequest{Client: id})
-		// Prefer the connected client: another node may still hold an old session that is about to
-		// be removed.
-		if err == nil && a.Client != nil && (found == nil || a.Client.Connected) {
-			found = a.Client
-		}
-	}
-	return found
 }
 
 // disconnectClient disconnects a client on any node, and also deletes its session if ends is true.

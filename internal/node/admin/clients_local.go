@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"math"
 	"net"
 	"net/netip"
@@ -19,7 +20,26 @@ import (
 // maxDetailItems is the maximum length of each list in a ClientDetail.
 const maxDetailItems = 100
 
-// localClients returns a page of this node's clients. A page may be short and still have a next
+// localSortedClients returns the first limit clients of this node whose IDs sort after the given
+// one.
+func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
+	list, err := nc.Broker.SortedClients(ctx, q.forBroker(), after, limit)
+	for i := range list {
+		page.Items = append(page.Items, nc.describeClient(&list[i]))
+	}
+	return page, err
+}
+
+func (q *ClientQuery) forBroker() *broker.ClientQuery {
+	look := &broker.ClientQuery{Prefix: q.Prefix, User: q.User, Address: q.Network, Filter: q.Filter, Topic: q.Topic, Persistent: q.Lasting, Waiting: q.Waiting}
+	if q.Connected != "" {
+		look.Connected = new(q.Connected == "true")
+	}
+	return look
+}
+
+// localClients returns an unsorted page of this node's clients, as nodes of earlier versions
+// request it. A page may be short and still have a next
 // page, because each call scans only a bounded part of a registry that may hold millions of
 // clients.
 func (nc *NodeComponents) localClients(q *ClientQuery, after string, limit int) (page Page[Client], err error) {
@@ -27,12 +47,7 @@ func (nc *NodeComponents) localClients(q *ClientQuery, after string, limit int) 
 	if err != nil {
 		return page, err
 	}
-	look := &broker.ClientQuery{Prefix: q.Prefix, User: q.User, Address: q.Network, Filter: q.Filter, Topic: q.Topic, Persistent: q.Lasting, Waiting: q.Waiting}
-	if q.Connected != "" {
-		connected := q.Connected == "true"
-		look.Connected = &connected
-	}
-	list, next := nc.Broker.Clients(look, from.Client, limit)
+	list, next := nc.Broker.Clients(q.forBroker(), from.Client, limit)
 	page.Items, page.Next = make([]Client, len(list)), formatCursor(broker.SubscriptionCursor{Client: next})
 	for i := range list {
 		page.Items[i] = nc.describeClient(&list[i])
@@ -128,7 +143,7 @@ func (nc *NodeComponents) localRefusals(client string, from netip.Addr, limit in
 	for _, r := range nc.Broker.Refusals(client, from, limit) {
 		a := Refusal{
 			Client: r.Client, What: r.What, Code: int(r.Code), Reason: r.Code.String(), About: r.About, Detail: r.Why,
-			Times: r.Times, First: nc.date(r.First), Last: nc.date(r.Last),
+			Times: r.Times, First: nc.date(r.First), Last: nc.date(r.Last), Node: nc.clusterNodeName(),
 		}
 		if r.What == broker.MessagesDropped {
 			a.Drop = r.Drop.Label()

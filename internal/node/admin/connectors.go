@@ -35,6 +35,8 @@ type ConnectorState struct {
 // ConnectorDetail is a connector with its connections.
 type ConnectorDetail struct {
 	ConnectorState
+	Out         []string        `json:"out,omitempty" doc:"Outbound routes."`
+	In          []string        `json:"in,omitempty" doc:"Inbound routes."`
 	Connections []ConnectorLink `json:"connections"`
 }
 
@@ -195,7 +197,7 @@ func (a *api) connectorDetail(ctx context.Context, in *connectorParams) (d Conne
 		}
 		s := &byNode[node][at]
 		if !known {
-			d.ConnectorState, known = a.describeConnector(s), true
+			d.ConnectorState, d.Out, d.In, known = a.describeConnector(s), s.Out, s.In, true
 		}
 		d.add(node, s)
 		for i, c := range s.Connections() {

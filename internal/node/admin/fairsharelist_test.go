@@ -37,7 +37,7 @@ func TestLoginFloodDoesNotEvictOtherLogins(t *testing.T) {
 
 // A flood of failed logins does not evict the audit entries of other callers.
 func TestFailedLoginsDoNotEvictAuditEntries(t *testing.T) {
-	a := &api{Options: Options{Log: slog.New(slog.DiscardHandler)}}
+	a := &api{Options: Options{Log: slog.New(slog.DiscardHandler), audit: new(auditLog)}}
 	did := func(role Role, name, remote string) {
 		a.recordAudit(&caller{name: name, role: role, remote: remote, method: "POST", path: "/api/v1/" + name}, 200)
 	}
@@ -48,13 +48,10 @@ func TestFailedLoginsDoNotEvictAuditEntries(t *testing.T) {
 	}
 	var seen []string
 	pages, in := 0, struct {
-		After int `query:"after" minimum:"0" doc:"Pagination cursor: the value of 'next' in the previous page."`
-		LimitParam
-	}{LimitParam: LimitParam{Limit: 100}}
-	for next := "0"; next != ""; pages++ {
-		if _, err := fmt.Sscan(next, &in.After); err != nil {
-			t.Fatal(err)
-		}
+		Paging
+		NodeParam
+	}{}
+	for in.Limit = 100; pages == 0 || in.After != ""; pages++ {
 		page, err := a.listAudit(t.Context(), &in)
 		if err != nil {
 			t.Fatal(err)
@@ -62,7 +59,7 @@ func TestFailedLoginsDoNotEvictAuditEntries(t *testing.T) {
 		for _, d := range page.Items {
 			seen = append(seen, d.Who)
 		}
-		next = page.Next
+		in.After = page.Next
 	}
 	if n := len(seen); n != maxEntriesPerRole+1 || pages != 4 || seen[0] != fmt.Sprint("guess ", 3*maxEntriesPerRole-1) || !slices.Equal(seen[n-2:], []string{"anna", "boss"}) {
 		t.Errorf("%d on %d pages, from %s to %s", n, pages, seen[0], seen[n-2:])

@@ -185,7 +185,7 @@ func (a *api) logout(ctx context.Context, _ *struct{}) error {
 		a.broadcastLoginRPC(ctx, &loginRPCRequest{Key: key[:], Ends: true})
 	}
 	if !a.logins.end(key) {
-		return NotFound("cannot log out: this request did not use a login token. To revoke a token from the configuration, remove the setting and restart the node")
+		return NotFound("cannot log out: this request did not use a login token. To revoke a token from the configuration, remove the setting and reload the node")
 	}
 	return nil
 }

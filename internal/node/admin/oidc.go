@@ -28,6 +28,7 @@ type SingleSignOn struct {
 	Issuer, ClientID, ClientSecret string
 	URL                            string // public URL of the dashboard
 	GroupsClaim                    string
+	Scopes                         []string // empty means the defaults; see chooseScopes
 	Groups                         map[Role][]string
 
 	mu       sync.Mutex
@@ -121,8 +122,24 @@ func (s *SingleSignOn) discover(ctx context.Context) (*oidc.Provider, *oauth2.Co
 	}
 	return s.provider, &oauth2.Config{
 		ClientID: s.ClientID, ClientSecret: s.ClientSecret, Endpoint: s.provider.Endpoint(),
-		RedirectURL: strings.TrimSuffix(s.URL, "/") + signOnPath + "/done", Scopes: []string{oidc.ScopeOpenID, "profile", "email"},
+		RedirectURL: strings.TrimSuffix(s.URL, "/") + signOnPath + "/done", Scopes: s.chooseScopes(),
 	}, nil
+}
+
+// chooseScopes returns the scopes to request. By default they include groups only if the provider
+// advertises it: Dex issues no groups without that scope, and others reject it as unknown. The
+// caller must hold mu.
+func (s *SingleSignOn) chooseScopes() []string {
+	scopes := slices.DeleteFunc(slices.Clone(s.Scopes), func(scope string) bool { return scope == oidc.ScopeOpenID })
+	if len(s.Scopes) == 0 {
+		var metadata struct {
+			Scopes []string `json:"scopes_supported"`
+		}
+		if scopes = []string{"profile", "email"}; s.provider.Claims(&metadata) == nil && slices.Contains(metadata.Scopes, "groups") {
+			scopes = append(scopes, "groups")
+		}
+	}
+	return append([]string{oidc.ScopeOpenID}, scopes...)
 }
 
 func providerContext(r *http.Request) (context.Context, context.CancelFunc) {
@@ -183,7 +200,7 @@ func (a *api) finishSignOn(w http.ResponseWriter, r *http.Request) (token string
 	c := &caller{name: user, authMethod: "login", role: a.loginRole(proof), method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
 	if c.role == Anyone {
 		a.recordAudit(c, http.StatusForbidden)
-		return "", fmt.Errorf("%s is not in any group that admin.oidc maps to a role", user)
+		return "", fmt.Errorf("%s is not in any group that admin.oidc maps to a role; the provider sent the groups %q (see admin.oidc.scopes and groups_claim)", user, groups)
 	}
 	a.recordAudit(c, http.StatusOK)
 	token = rand.Text()
@@ -217,6 +234,13 @@ func (s *SingleSignOn) exchangeCode(ctx context.Context, code, nonce, verifier s
 	claims := map[string]json.RawMessage{}
 	if err := errors.Join(id.Claims(&who), id.Claims(&claims)); err != nil {
 		return "", nil, fmt.Errorf("failed to parse the claims of the ID token: %w", err)
+	}
+	// A provider may return the claims of a scope only from its UserInfo endpoint (OpenID Connect
+	// Core 1.0, section 5.4). Without them the user gets no role, so an error is not fatal.
+	if claims[s.GroupsClaim] == nil && provider.UserInfoEndpoint() != "" {
+		if info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(answer)); err == nil && info.Subject == id.Subject {
+			_ = errors.Join(info.Claims(&who), info.Claims(&claims))
+		}
 	}
 	if text := claims[s.GroupsClaim]; text != nil && json.Unmarshal(text, &groups) != nil {
 		return "", nil, fmt.Errorf("claim %s of the ID token is not a list of group names", s.GroupsClaim)

@@ -2,13 +2,16 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
+	"math"
 	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/monitor"
+	"github.com/millrace-mq/millrace/internal/platform/memory"
 )
 
-// Overview summarizes the health and activity of a node.
+// Overview summarizes the health and activity of a node or of all nodes of a cluster.
 type Overview struct {
 	Node           string `json:"node"`
 	Version        string `json:"version"`
@@ -35,6 +38,9 @@ type Overview struct {
 
 	Listeners []Listener `json:"listeners"`
 	Alarms    []Alarm    `json:"alarms"`
+
+	Nodes   []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. Counts, rates and memory are then sums, latencies are the highest, and disk is that of the node with the least free space. The fields node, version, started and ready describe the responding node."`
+	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview is partial."`
 }
 
 // QueueTotals holds totals over the durable queues on this node.
@@ -52,8 +58,9 @@ type Latency struct {
 
 // Memory describes the heap usage of the process, in bytes.
 type Memory struct {
-	Used  uint64 `json:"used" doc:"Heap in use at the last garbage collection, in bytes."`
-	Limit uint64 `json:"limit" doc:"Memory limit (node.memory_limit) in bytes. 0 means no limit."`
+	Used     uint64 `json:"used" doc:"Heap in use at the last garbage collection, in bytes."`
+	Resident uint64 `json:"resident" doc:"Resident set size (RSS) of the process, in bytes. 0 if the system does not report it."`
+	Limit    uint64 `json:"limit" doc:"Memory limit (node.memory_limit) in bytes. 0 means no limit."`
 }
 
 // Disk describes the free space on the disk of the data directory, in bytes.
@@ -74,18 +81,20 @@ type Listener struct {
 
 // Alarm is a condition that needs an operator's attention.
 type Alarm struct {
-	Code     string `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, queue_full, queue_grows, no_members, dead_letters, certificate, contested_client, denied_client, losing_client, stuck_client, connector_waits, node_down, node_lagging, no_quorum."`
-	Severity string `json:"severity" enum:"critical,warning"`
-	Subject  string `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
-	Text     string `json:"text"`
-	Since    string `json:"since" format:"date-time" doc:"Time when the condition began, accurate to about a minute."`
+	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, queue_full, queue_grows, no_members, dead_letters, certificate, contested_client, denied_client, losing_client, stuck_client, connector_waits, node_down, node_lagging, no_quorum, config_differs."`
+	Severity string   `json:"severity" enum:"critical,warning"`
+	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
+	Text     string   `json:"text"`
+	Since    string   `json:"since" format:"date-time" doc:"Time when the condition began, accurate to about a minute."`
+	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that raise the alarm. Only set in a cluster."`
 }
 
 // History holds time series of the node's main metrics, sampled at a fixed interval.
 type History struct {
-	Start  string             `json:"start" format:"date-time"`
-	Step   int64              `json:"step" doc:"Interval between points, in seconds."`
-	Series map[string][]Point `json:"series" doc:"Time series by name: the rates from the overview, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A null point was not measured."`
+	Start   string             `json:"start" format:"date-time"`
+	Step    int64              `json:"step" doc:"Interval between points, in seconds."`
+	Series  map[string][]Point `json:"series" doc:"Time series by name: the rates from the overview, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A null point was not measured."`
+	Missing []string           `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their values are missing from the series."`
 }
 
 // Point is one value of a time series: the mean over its interval, or NaN if nothing was measured.
@@ -99,49 +108,65 @@ func (p Point) MarshalJSON() ([]byte, error) {
 	return strconv.AppendFloat(nil, float64(p), 'g', 6, 32), nil
 }
 
+// UnmarshalJSON implements json.Unmarshaler.
+func (p *Point) UnmarshalJSON(text []byte) error {
+	*p = Point(math.NaN())
+	return json.Unmarshal(text, (*float32)(p)) // null leaves the value unchanged
+}
+
 func (a *api) registerMonitorEndpoints() {
-	registerJSON(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, summary: "Get the node's health, activity and active alarms"}, a.overview)
+	registerJSON(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, summary: "Get the health, activity and active alarms of the cluster or of one node"}, a.overview)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history", role: Viewer, summary: "Get metric time series"}, a.timeSeries)
 }
 
-func (a *api) overview(context.Context, *struct{}) (Overview, error) {
-	r, state := a.Monitor.Report(), a.Broker.State()
+// nodeOverview is one node's part of the overview.
+type nodeOverview struct {
+	Overview
+	Zone     string
+	Settings string // digest of the settings that all nodes should share
+}
+
+func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOverview, error) {
+	r, state := nc.Monitor.Report(), nc.Broker.State()
 	s := &r.Sample
 	o := Overview{
-		Node: a.Name, Version: a.Version, Started: a.date(r.Started), Now: a.date(a.Clock.Now()), Ready: true,
+		Node: nc.Name, Version: nc.Version, Started: nc.date(r.Started), Now: nc.date(nc.Clock.Now()), Ready: true,
 		Connections: state.Connections, Clients: state.Clients, Sessions: state.Sessions, Subscriptions: state.Subscriptions,
 		RetainedMessages: state.RetainedMessages, RetainedBytes: state.RetainedBytes,
 		Rates: r.Rates, Totals: r.Totals, Dropped: s.ByReason("Dropped"), Refused: s.ByReason("ConnectsRefused"),
 		Queues:    QueueTotals{Count: s.Queues, Messages: s.QueueDepth, Bytes: s.QueueBytes},
 		Latency:   Latency{Loops: monitor.Milliseconds(r.LoopWait), Disk: monitor.Milliseconds(r.DiskWait)},
-		Memory:    Memory{Used: s.MemoryInUse, Limit: s.MemoryLimit},
+		Memory:    Memory{Used: s.MemoryInUse, Resident: memory.Resident(), Limit: s.MemoryLimit},
 		Disk:      Disk{Free: s.DiskFree, MinFree: s.DiskMinFree, Full: s.LogFull == 1},
 		Listeners: []Listener{}, Alarms: []Alarm{},
 	}
 	o.Refused["publish"] = s.PublishRefused
-	if err := a.Ready(); err != nil {
+	if err := nc.CheckReady(); err != nil {
 		o.Ready, o.NotReadyReason = false, err.Error()
 	}
-	for _, l := range a.Listeners.Listeners() {
+	for _, l := range nc.Listeners.Listeners() {
 		o.Listeners = append(o.Listeners, Listener{
 			Name: l.Name(), Type: string(l.Type()), Address: l.Addr().String(), Path: l.Path(), Connections: l.Connections(),
 		})
 	}
 	for _, x := range r.Alarms {
-		o.Alarms = append(o.Alarms, Alarm{Code: x.Code, Severity: x.Severity, Subject: x.Subject, Text: x.Text, Since: a.date(x.Since)})
+		o.Alarms = append(o.Alarms, Alarm{Code: x.Code, Severity: x.Severity, Subject: x.Subject, Text: x.Text, Since: nc.date(x.Since)})
 	}
-	return o, nil
+	return &nodeOverview{o, nc.Zone, digestSharedSettings(nc.Settings())}, nil
 }
 
 // timeRanges maps the allowed values of the last parameter to durations.
 var timeRanges = map[string]time.Duration{"10m": 10 * time.Minute, "1h": time.Hour, "6h": 6 * time.Hour, "24h": 24 * time.Hour, "7d": 7 * 24 * time.Hour}
 
-func (a *api) timeSeries(_ context.Context, in *struct {
+// TimeSeriesParams selects the range and resolution of the time series.
+type TimeSeriesParams struct {
 	Last   string `query:"last" enum:"10m,1h,6h,24h,7d" default:"1h"`
 	Points int    `query:"points" minimum:"1" maximum:"1500" default:"360" doc:"Maximum number of points per series."`
-}) (History, error) {
-	start, step, series := a.Monitor.Series(timeRanges[in.Last], in.Points)
-	h := History{Start: a.date(start), Step: step, Series: make(map[string][]Point, len(series))}
+}
+
+func (nc *NodeComponents) localTimeSeries(_ context.Context, in *TimeSeriesParams) (*History, error) {
+	start, step, series := nc.Monitor.Series(timeRanges[in.Last], in.Points)
+	h := History{Start: nc.date(start), Step: step, Series: make(map[string][]Point, len(series))}
 	for name, values := range series {
 		points := make([]Point, len(values))
 		for i, v := range values {
@@ -149,5 +174,5 @@ func (a *api) timeSeries(_ context.Context, in *struct {
 		}
 		h.Series[name] = points
 	}
-	return h, nil
+	return &h, nil
 }

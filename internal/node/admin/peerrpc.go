@@ -1,9 +1,14 @@
 package admin
 
 import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 )
@@ -31,7 +36,82 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 	return []mesh.RPCMethod{
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Clients", (*NodeComponents).handleClientsRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Retained", (*NodeComponents).handleRetainedRPC),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Overview", (*NodeComponents).localOverview),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "TimeSeries", (*NodeComponents).localTimeSeries),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Refusals", (*NodeComponents).handleRefusalsRPC),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Busiest", (*NodeComponents).localBusiest),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Traces", (*NodeComponents).handleTracesRPC),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Settings", (*NodeComponents).localSettings),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Reload", (*NodeComponents).localReload),
+		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),
 		mesh.NewRPCMethod("Connectors", h.handleConnectorsRPC),
 	}
+}
+
+// NodeParam holds the query parameter that restricts a request to one node.
+type NodeParam struct {
+	Node string `query:"node" doc:"Only this node. By default, the request covers all nodes of a cluster."`
+}
+
+// nodeResponse is one node's response to an RPC.
+type nodeResponse[A any] struct {
+	node  string // name of the node
+	value *A
+}
+
+// peerCall describes an RPC to the nodes of a cluster.
+type peerCall struct {
+	method  string
+	node    string        // name of the only node to call; empty means all nodes
+	timeout time.Duration // in addition to peerRPCTimeout
+}
+
+// callNodes sends an RPC to the nodes concurrently, and calls local for this node. It returns the
+// responses in the order of the nodes, and the names of the nodes that gave none. It returns an
+// error if no node responded.
+func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall, q *Q, local func(context.Context, *Q) (*A, error)) (all []nodeResponse[A], missing []string, err error) {
+	nodes := []catalog.Node{{Name: nc.Name}}
+	if nc.Member != nil {
+		nodes = nc.Member.Nodes()
+	}
+	if call.node != "" {
+		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n catalog.Node) bool { return n.Name != call.node })
+	}
+	if len(nodes) == 0 {
+		return nil, nil, NotFound("node %q not found; run millrace cluster status to list the nodes", call.node)
+	}
+	values, errs := make([]*A, len(nodes)), make([]error, len(nodes))
+	limited, cancel := context.WithTimeout(ctx, peerRPCTimeout+call.timeout)
+	defer cancel()
+	var calling sync.WaitGroup
+	for i := range nodes {
+		calling.Go(func() { // exits when the RPC returns or times out
+			if nc.Member == nil || nodes[i].Number == nc.Member.ID().Node {
+				values[i], errs[i] = local(ctx, q)
+			} else if values[i], errs[i] = membership.Call[A](limited, nc.Member, &nodes[i], call.method, q, nil); errs[i] != nil {
+				errs[i] = fmt.Errorf("%w: %s: %w", errNodeUnreachable, nodes[i].Name, errs[i])
+			}
+		})
+	}
+	calling.Wait()
+	for i, n := range nodes {
+		if errs[i] != nil {
+			missing = append(missing, n.Name)
+		} else {
+			all = append(all, nodeResponse[A]{n.Name, values[i]})
+		}
+	}
+	if len(all) == 0 {
+		return nil, missing, errs[0]
+	}
+	return all, missing, nil
+}
+
+// clusterNodeName returns the node's name in a cluster, and "" on a standalone node.
+func (nc *NodeComponents) clusterNodeName() string {
+	if nc.Member == nil {
+		return ""
+	}
+	return nc.Name
 }

@@ -1,7 +1,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"encoding/base64"
+	"encoding/json"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
@@ -22,6 +26,7 @@ type TraceQuery struct {
 // NewTrace is the body of a request to start a trace.
 type NewTrace struct {
 	TraceQuery
+	Node     string `json:"node,omitempty" doc:"Only trace on this node. By default, the trace covers all nodes of a cluster that are running when it starts."`
 	Duration string `json:"lasting,omitempty" doc:"Duration of the trace. The default is 5m and the maximum is 1h."`
 }
 
@@ -29,10 +34,11 @@ type NewTrace struct {
 type Trace struct {
 	ID int `json:"id"`
 	TraceQuery
-	Ends    string `json:"ends" format:"date-time"`
-	Ended   bool   `json:"ended"`
-	Records uint64 `json:"records"`
-	Lost    uint64 `json:"lost" doc:"Number of records discarded because the trace buffer was full. The oldest records are discarded first."`
+	Ends    string   `json:"ends" format:"date-time"`
+	Ended   bool     `json:"ended"`
+	Records uint64   `json:"records"`
+	Lost    uint64   `json:"lost" doc:"Number of records discarded because the trace buffer was full. The oldest records are discarded first."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes on which the trace did not start. Only set in the response to a start."`
 }
 
 // TraceRecord is one event in a trace.
@@ -48,13 +54,17 @@ type TraceRecord struct {
 	Code     int    `json:"code" doc:"MQTT 5.0 reason code."`
 	Reason   string `json:"reason,omitempty" doc:"Name of the reason code. Omitted for Success (0x00)."`
 	Detail   string `json:"detail,omitempty"`
+	Node     string `json:"node,omitempty" doc:"Node that recorded the event. Only set in a cluster, where each node numbers its records separately."`
 }
 
 // TraceRecords is a page of the records of a trace.
 type TraceRecords struct {
-	Items []TraceRecord `json:"items"`
-	Next  uint64        `json:"next" doc:"Value to pass as the after parameter of the next request."`
-	Ended bool          `json:"ended" doc:"Whether the trace has ended and all its records have been returned."`
+	Items   []TraceRecord `json:"items"`
+	Next    uint64        `json:"next" doc:"Value to pass as the after parameter of the next request, if the trace runs on one node."`
+	Cursor  string        `json:"cursor" doc:"Value to pass as the cursor parameter of the next request."`
+	Skipped uint64        `json:"skipped,omitempty" doc:"Number of records before these that were discarded unread."`
+	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond."`
+	Ended   bool          `json:"ended" doc:"Whether the trace has ended and all its records have been returned."`
 }
 
 // TraceParams holds the path parameter that identifies a trace.
@@ -71,15 +81,91 @@ func (a *api) registerTraceEndpoints() {
 	registerAction(a, endpoint{request: "DELETE " + t + "/{trace}", role: Operator, summary: "Stop and delete a trace"}, a.endTrace)
 }
 
-func (a *api) listTraces(context.Context, *struct{}) (page Page[Trace], err error) {
-	page.Items = []Trace{}
-	for _, t := range a.Broker.Traces() {
-		page.Items = append(page.Items, a.describeTrace(t))
-	}
-	return page, nil
+// tracesRPCRequest lists a node's traces, after it starts one if Start is set. If ID is set, it
+// instead reads or deletes that trace.
+type tracesRPCRequest struct {
+	Start    *broker.TraceQuery
+	Duration time.Duration
+
+	ID     int
+	Delete bool
+	After  map[string]uint64 // last record that was read, by node name
+	Limit  int
+	Wait   time.Duration // how long to wait for a record
 }
 
-func (a *api) startTrace(_ context.Context, in *struct{ Body NewTrace }) (out Trace, err error) {
+type tracesRPCResponse struct {
+	Traces  []Trace // the traces that the request selects
+	Records []TraceRecord
+	Ended   bool // the trace has ended, and has no further records
+}
+
+// handleTracesRPC executes a tracesRPCRequest on this node.
+func (nc *NodeComponents) handleTracesRPC(ctx context.Context, q *tracesRPCRequest) (*tracesRPCResponse, error) {
+	a := new(tracesRPCResponse)
+	if q.Start != nil {
+		t, err := nc.Broker.StartTrace(*q.Start, q.Duration)
+		if err != nil {
+			return nil, Conflict(err)
+		}
+		return &tracesRPCResponse{Traces: []Trace{nc.describeTrace(t)}}, nil
+	}
+	for _, t := range nc.Broker.Traces() {
+		if q.ID != 0 && t.Number != q.ID {
+			continue
+		}
+		if a.Traces = append(a.Traces, nc.describeTrace(t)); q.Delete {
+			nc.Broker.EndTrace(t.Number)
+		} else if q.ID != 0 {
+			a.Records, a.Ended = nc.readTrace(ctx, t, q)
+		}
+	}
+	return a, nil
+}
+
+// readTrace returns the records of t that q selects, and reports whether they are the last ones.
+func (nc *NodeComponents) readTrace(ctx context.Context, t *broker.Trace, q *tracesRPCRequest) (records []TraceRecord, last bool) {
+	ctx, cancel := context.WithTimeout(ctx, q.Wait)
+	defer cancel()
+	list, changed, ended := t.Events(q.After[nc.Name], q.Limit)
+	for len(list) == 0 && !ended && ctx.Err() == nil {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+		list, changed, ended = t.Events(q.After[nc.Name], q.Limit)
+	}
+	for i := range list {
+		records = append(records, nc.describeTraceEvent(&list[i]))
+	}
+	return records, ended && len(list) < q.Limit
+}
+
+func (a *api) callTraces(ctx context.Context, node string, q *tracesRPCRequest) ([]nodeResponse[tracesRPCResponse], []string, error) {
+	return callNodes(ctx, &a.NodeComponents, peerCall{method: "Traces", node: node, timeout: q.Wait}, q, a.handleTracesRPC)
+}
+
+// mergeTraces combines the parts that the nodes have of each trace.
+func mergeTraces(responses []nodeResponse[tracesRPCResponse]) []Trace {
+	all := []Trace{}
+	for _, r := range responses {
+		for _, t := range r.value.Traces {
+			if at := slices.IndexFunc(all, func(other Trace) bool { return other.ID == t.ID }); at >= 0 {
+				all[at].Records, all[at].Lost, all[at].Ended = all[at].Records+t.Records, all[at].Lost+t.Lost, all[at].Ended && t.Ended
+			} else {
+				all = append(all, t)
+			}
+		}
+	}
+	return all
+}
+
+func (a *api) listTraces(ctx context.Context, in *NodeParam) (Page[Trace], error) {
+	responses, missing, err := a.callTraces(ctx, in.Node, new(tracesRPCRequest))
+	return Page[Trace]{Items: mergeTraces(responses), Missing: missing}, err
+}
+
+func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out Trace, err error) {
 	q, lasting := &in.Body, 5*time.Minute
 	if q.Client == "" && q.Topic == "" && q.Address == "" {
 		return out, Invalid("set at least one of client, topic and address")
@@ -103,53 +189,90 @@ func (a *api) startTrace(_ context.Context, in *struct{ Body NewTrace }) (out Tr
 			return out, Invalid(`invalid field "topic": %v`, err)
 		}
 	}
-	started, err := a.Broker.StartTrace(broker.TraceQuery{Client: q.Client, Topic: q.Topic, Address: from}, lasting)
+	start := &broker.TraceQuery{Client: q.Client, Topic: q.Topic, Address: from}
+	if a.Member != nil { // any node can start a trace, so choose an ID without coordination
+		start.Number = 1e8 + rand.IntN(9e8)
+	}
+	responses, missing, err := a.callTraces(ctx, q.Node, &tracesRPCRequest{Start: start, Duration: lasting})
 	if err != nil {
-		return out, Conflict(err)
+		return out, err
 	}
-	return a.describeTrace(started), nil
-}
-
-func (a *api) traceRecords(ctx context.Context, in *struct {
-	TraceParams
-	After uint64 `query:"after" doc:"Pagination cursor: the value of 'next' in the previous response."`
-	LimitParam
-	Wait int `query:"wait" minimum:"0" maximum:"15" default:"0" doc:"Seconds to wait for a record if none is available yet (long polling)."`
-}) (out TraceRecords, err error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(in.Wait)*time.Second)
-	defer cancel()
-	all := a.Broker.Traces()
-	at := slices.IndexFunc(all, func(t *broker.Trace) bool { return t.Number == in.Trace })
-	if at < 0 {
-		return out, errNoTrace(in.Trace)
-	}
-	list, changed, ended := all[at].Events(in.After, in.Limit)
-	for len(list) == 0 && !ended && ctx.Err() == nil {
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
-		list, changed, ended = all[at].Events(in.After, in.Limit)
-	}
-	out = TraceRecords{Items: []TraceRecord{}, Next: in.After, Ended: ended && len(list) < in.Limit}
-	for i := range list {
-		out.Items = append(out.Items, a.describeTraceEvent(&list[i]))
-		out.Next = list[i].Seq
-	}
+	out = mergeTraces(responses)[0]
+	out.Missing = missing
 	return out, nil
 }
 
-func (a *api) endTrace(_ context.Context, in *TraceParams) error {
-	if !a.Broker.EndTrace(in.Trace) {
+// clusterTraceWait is how long one RPC waits for records in a cluster. The response of a node that
+// has records is delayed by at most this time.
+const clusterTraceWait = 250 * time.Millisecond
+
+func (a *api) traceRecords(ctx context.Context, in *struct {
+	TraceParams
+	Cursor string `query:"cursor" doc:"The value of 'cursor' in the previous response."`
+	After  uint64 `query:"after" doc:"Alternative to cursor for a trace that runs only on the responding node: the value of 'next' in the previous response."`
+	LimitParam
+	Wait int `query:"wait" minimum:"0" maximum:"15" default:"0" doc:"Seconds to wait for a record if none is available yet (long polling)."`
+}) (out TraceRecords, err error) {
+	q := &tracesRPCRequest{ID: in.Trace, After: map[string]uint64{a.Name: in.After}, Limit: in.Limit, Wait: time.Duration(in.Wait) * time.Second}
+	if text, err := base64.RawURLEncoding.DecodeString(in.Cursor); err != nil || in.Cursor != "" && json.Unmarshal(text, &q.After) != nil || q.After == nil {
+		return out, Invalid(`invalid parameter "cursor"; use the value of "cursor" from the previous response`)
+	}
+	end := time.Now().Add(q.Wait)
+	if a.Member != nil {
+		q.Wait = min(q.Wait, clusterTraceWait)
+	}
+	for {
+		responses, missing, err := a.callTraces(ctx, "", q)
+		if err != nil || in.Trace == 0 || len(mergeTraces(responses)) == 0 {
+			return out, cmp.Or(err, errNoTrace(in.Trace))
+		}
+		out = mergeRecords(responses, q)
+		if out.Next, out.Missing = q.After[a.Name], missing; len(out.Items) > 0 || out.Ended || !time.Now().Before(end) {
+			return out, nil
+		}
+	}
+}
+
+// mergeRecords returns the oldest q.Limit records of the nodes, and advances q.After past them.
+func mergeRecords(responses []nodeResponse[tracesRPCResponse], q *tracesRPCRequest) TraceRecords {
+	out := TraceRecords{Items: []TraceRecord{}, Ended: true}
+	for len(out.Items) < q.Limit {
+		var oldest *nodeResponse[tracesRPCResponse]
+		for i, r := range responses {
+			if len(r.value.Records) > 0 && (oldest == nil || r.value.Records[0].Time < oldest.value.Records[0].Time) {
+				oldest = &responses[i]
+			}
+		}
+		if oldest == nil {
+			break
+		}
+		record := oldest.value.Records[0]
+		out.Items, out.Skipped = append(out.Items, record), out.Skipped+record.Seq-q.After[oldest.node]-1
+		oldest.value.Records, q.After[oldest.node] = oldest.value.Records[1:], record.Seq
+	}
+	for _, r := range responses {
+		out.Ended = out.Ended && (len(r.value.Traces) == 0 || r.value.Ended && len(r.value.Records) == 0)
+	}
+	text, _ := json.Marshal(q.After) // cannot fail for this type
+	out.Cursor = base64.RawURLEncoding.EncodeToString(text)
+	return out
+}
+
+func (a *api) endTrace(ctx context.Context, in *TraceParams) error {
+	if in.Trace == 0 {
+		return errNoTrace(0)
+	}
+	responses, _, err := a.callTraces(ctx, "", &tracesRPCRequest{ID: in.Trace, Delete: true})
+	if err == nil && len(mergeTraces(responses)) == 0 {
 		return errNoTrace(in.Trace)
 	}
-	return nil
+	return err
 }
 
 func errNoTrace(id int) error { return NotFound("trace %d not found", id) }
 
-func (a *api) describeTrace(x *broker.Trace) Trace {
-	t := Trace{ID: x.Number, TraceQuery: TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: a.date(x.Ends)}
+func (nc *NodeComponents) describeTrace(x *broker.Trace) Trace {
+	t := Trace{ID: x.Number, TraceQuery: TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: nc.date(x.Ends)}
 	if x.Address.IsValid() {
 		t.Address = x.Address.String()
 	}
@@ -157,10 +280,10 @@ func (a *api) describeTrace(x *broker.Trace) Trace {
 	return t
 }
 
-func (a *api) describeTraceEvent(d *broker.TraceEvent) TraceRecord {
+func (nc *NodeComponents) describeTraceEvent(d *broker.TraceEvent) TraceRecord {
 	r := TraceRecord{
-		Seq: d.Seq, Time: a.date(d.Time), Event: d.What, Client: d.Client, Topic: d.Topic, QoS: int(d.QoS), PacketID: int(d.ID),
-		Code: int(d.Code), Detail: d.Detail,
+		Seq: d.Seq, Time: nc.date(d.Time), Event: d.What, Client: d.Client, Topic: d.Topic, QoS: int(d.QoS), PacketID: int(d.ID),
+		Code: int(d.Code), Detail: d.Detail, Node: nc.clusterNodeName(),
 	}
 	if d.Remote != nil {
 		r.Address = d.Remote.String()
@@ -180,22 +303,44 @@ type Busy struct {
 	BytesOut    float64 `json:"bytes_out"`
 }
 
-func (a *api) busiest(ctx context.Context, in *struct {
+// BusiestParams selects what is measured for the list of the busiest clients or topics.
+type BusiestParams struct {
 	By      string `query:"by" enum:"clients,topics" required:"true"`
 	Seconds int    `query:"seconds" minimum:"1" maximum:"10" default:"2" doc:"Seconds to measure traffic. The response is sent after this time."`
 	LimitParam
-}) (page Page[Busy], err error) {
-	list, topics, counted, err := a.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second)
-	if err != nil {
-		return page, err
-	}
+}
+
+func (nc *NodeComponents) localBusiest(ctx context.Context, in *BusiestParams) (*[]Busy, error) {
+	list, topics, counted, err := nc.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second)
 	if in.By == "topics" {
 		list = topics
 	}
-	page.Items = make([]Busy, min(len(list), in.Limit))
-	for i, x := range list[:len(page.Items)] {
+	all := make([]Busy, min(len(list), in.Limit))
+	for i, x := range list[:len(all)] {
 		s := counted.Seconds()
-		page.Items[i] = Busy{Name: x.Name, MessagesIn: float64(x.In) / s, MessagesOut: float64(x.Out) / s, BytesIn: float64(x.BytesIn) / s, BytesOut: float64(x.BytesOut) / s}
+		all[i] = Busy{Name: x.Name, MessagesIn: float64(x.In) / s, MessagesOut: float64(x.Out) / s, BytesIn: float64(x.BytesIn) / s, BytesOut: float64(x.BytesOut) / s}
 	}
-	return page, nil
+	return &all, err
+}
+
+func (a *api) busiest(ctx context.Context, in *struct {
+	BusiestParams
+	NodeParam
+}) (Page[Busy], error) {
+	call := peerCall{method: "Busiest", node: in.Node, timeout: time.Duration(in.Seconds) * time.Second}
+	responses, missing, err := callNodes(ctx, &a.NodeComponents, call, &in.BusiestParams, a.localBusiest)
+	all, index := []Busy{}, map[string]int{}
+	for _, r := range responses {
+		for _, b := range *r.value {
+			at, known := index[b.Name]
+			if !known {
+				at, index[b.Name], all = len(all), len(all), append(all, Busy{Name: b.Name})
+			}
+			sum := &all[at]
+			sum.MessagesIn, sum.MessagesOut = sum.MessagesIn+b.MessagesIn, sum.MessagesOut+b.MessagesOut
+			sum.BytesIn, sum.BytesOut = sum.BytesIn+b.BytesIn, sum.BytesOut+b.BytesOut
+		}
+	}
+	slices.SortStableFunc(all, func(x, y Busy) int { return cmp.Compare(y.MessagesIn+y.MessagesOut, x.MessagesIn+x.MessagesOut) })
+	return Page[Busy]{Items: all[:min(len(all), in.Limit)], Missing: missing}, err
 }

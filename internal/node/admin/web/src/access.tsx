@@ -1,27 +1,32 @@
-// Access control: the permission test, users, ACL rules and the audit log of the admin API.
+// Access control: the permission test, users, ACL rules, bans, API keys and the audit log of the admin API.
 import { useEffect, useRef } from 'preact/hooks'
+import { Bans } from './bans'
 import { callApi, pathOf, withQuery } from './client'
 import { useData, useList } from './data'
 import { sentence } from './format'
+import { Keys } from './keys'
 import { useHasRole } from './me'
+import { NodeFilter, nodeOf } from './nodes'
 import { Pagination } from './queues'
 import { ReasonText } from './refusals'
 import { href, type Route } from './route'
-import { DialogButton, ErrorMessage, Field, Head, Table, Tabs, text, Time } from './ui'
+import { DialogButton, ErrorMessage, Field, Head, PartialNote, Table, Tabs, text, Time } from './ui'
 
 export function Access({ route }: { route: Route }) {
   const tab = route.path[1] ?? 'test'
   const hasRole = useHasRole()
-  const names: [string, string][] = [['test', 'Test permissions'], ['users', 'Users'], ['rules', 'ACL rules']]
-  if (hasRole('admin')) names.push(['audit', 'Audit log'])
+  const names: [string, string][] = [['test', 'Test permissions'], ['users', 'Users'], ['rules', 'ACL rules'], ['bans', 'Bans']]
+  if (hasRole('admin')) names.push(['keys', 'API keys'], ['audit', 'Audit log'])
   return (
     <>
-      <Head title="Access control" />
+      <Head title="Access control">{tab === 'audit' && <NodeFilter route={route} />}</Head>
       <div>
         <Tabs label="Access control sections" current={tab} items={names.map(([name, title]) => [name, title, href(name === 'test' ? ['access'] : ['access', name])])} />
         {tab === 'test' && <Test route={route} />}
         {tab === 'users' && <Users route={route} />}
         {tab === 'rules' && <Rules line={Number(route.query.get('line'))} />}
+        {tab === 'bans' && <Bans route={route} />}
+        {tab === 'keys' && <Keys />}
         {tab === 'audit' && <Audit route={route} />}
       </div>
     </>
@@ -108,7 +113,7 @@ function EditUser({ user }: { user?: User }) {
       run={async (form) => {
         const name = user?.name ?? text(form, 'name')
         const password = String(form.get('password') ?? '')
-        await callApi('PUT', pathOf('users', name), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), ...(password && { password }) })
+        await callApi('PUT', pathOf('users', name) + (user ? '' : '?create=true'), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), ...(password && { password }) })
         return `User ${name} saved.`
       }}
     >
@@ -172,14 +177,16 @@ interface AuditEntry {
   method: string
   path: string
   status: number
+  node?: string
 }
 
 function Audit({ route }: { route: Route }) {
   const after = route.query.get('after') ?? ''
-  const { data, failure } = useList<AuditEntry>(withQuery('audit', { limit: 100, after }), 100, after ? 0 : 5)
+  const { data, failure } = useList<AuditEntry>(withQuery('audit', { limit: 100, after, node: nodeOf(route) }), 100, after ? 0 : 5)
   return (
     <>
       <ErrorMessage failure={failure} />
+      <PartialNote missing={data?.missing} />
       {(data || !failure) && (
         <Table
           label="Audit log" rows={data?.items.map((d, i) => ({ ...d, i }))} id={(d) => d.i}
@@ -187,13 +194,14 @@ function Audit({ route }: { route: Route }) {
             { head: 'Time', cell: (d) => <Time at={d.time} /> },
             { head: 'User', cell: (d) => <>{d.who} <small>{d.role}</small></> },
             { head: 'Address', wide: true, cell: (d) => <span class="mono">{d.address}</span> },
+            ...(data?.items[0]?.node ? [{ head: 'Node', wide: true, cell: (d: AuditEntry) => d.node }] : []),
             { head: 'Request', cell: (d) => <span class="mono">{d.method} {d.path}</span> },
             { head: 'Status', num: true, cell: (d) => <span class={d.status < 400 ? '' : 'bad'}>{d.status}</span> },
           ]}
           empty="No changes have been made through the admin API since the node started."
         />
       )}
-      <Pagination after={after} next={data?.next} path={['access', 'audit']} />
+      <Pagination after={after} next={data?.next} path={['access', 'audit']} keep={{ node: nodeOf(route) ?? '' }} />
     </>
   )
 }

@@ -11,6 +11,7 @@ export interface Alarm {
   subject?: string
   text: string
   since: string
+  nodes?: string[]
 }
 
 const queueAlarm = /queue|members|letters/
@@ -18,6 +19,8 @@ const clientAlarm = /client/
 
 /** Returns the URL of the view that shows the cause of an alarm, if there is one. */
 function alarmLink(a: Alarm): string | undefined {
+  if (a.code === 'connector_waits') return href(['connectors', a.subject!])
+  if (a.code === 'config_differs') return href(['settings'], { differing: 'true' })
   if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
   if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
   if (['node_down', 'node_lagging', 'no_quorum'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])
@@ -32,10 +35,10 @@ export function Alarms({ list, own }: { list: Alarm[]; own?: boolean }) {
       {[...list].sort((a, b) => a.severity.localeCompare(b.severity)).map((a) => { // critical before warning
         const to = alarmLink(a)
         return (
-          <li key={a.code + a.subject}>
+          <li key={a.code + a.subject + a.nodes}>
             <span class={a.severity === 'critical' ? 'bad' : 'warn'}>{a.severity}</span>
             <span>{a.subject && !own && <>{to ? <a href={to}>{a.subject}</a> : <b>{a.subject}</b>}: </>}<ReasonText text={a.text} />{!a.subject && to && <> (<a href={to}>details</a>)</>}</span>
-            <small>since <Time at={a.since} /></small>
+            <small>{a.nodes && `${a.nodes.join(', ')}, `}since <Time at={a.since} /></small>
           </li>
         )
       })}

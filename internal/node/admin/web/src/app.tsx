@@ -20,6 +20,7 @@ import { type Route, useRoute } from './route'
 import { Announcements, Head } from './ui'
 
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
+const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
@@ -30,6 +31,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   topics: ['Topics', (route) => <Topics route={route} />],
   access: ['Access control', (route) => <Access route={route} />],
   cluster: ['Cluster', () => <ClusterView />],
+  settings: ['Configuration', (route) => <Configuration route={route} />],
   try: ['Test client', (route) => <TryIt route={route} />],
   explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView id={route.path[1]} key={route.path[1]} /> : <Explain route={route} />)],
 }

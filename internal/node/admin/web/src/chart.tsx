@@ -39,6 +39,9 @@ export function useThemeVersion(): number {
   return themeVersion
 }
 
+/** Returns the width that the longest label of a value axis needs, in pixels. */
+const axisWidth = (_: uPlot, labels: string[] | null) => Math.max(58, ...(labels ?? []).map((label) => 7 * label.length + 14))
+
 function options(at: HTMLElement, lines: Line[], show: (n: number) => string, moved: (index?: number) => void): uPlot.Options {
   const line = colour(at, '--line'), quiet = colour(at, '--quiet'), accent = colour(at, '--accent')
   const font = '11px system-ui, sans-serif'
@@ -48,7 +51,7 @@ function options(at: HTMLElement, lines: Line[], show: (n: number) => string, mo
     scales: { y: { range: (_, __, most) => [0, Math.max(most * 1.08, 1)] } },
     axes: [
       { stroke: quiet, font, size: 24, gap: 4, grid: { show: false }, ticks: { show: false }, space: 64, incrs: minutes.map((m) => m * 60), values: (_, at) => at.map((s) => (new Date(s * 1000).getHours() + new Date(s * 1000).getMinutes() ? hour : day).format(s * 1000)) },
-      { stroke: quiet, font, size: 58, gap: 6, grid: { stroke: line, width: 1 }, ticks: { show: false }, space: 34, values: (_, at) => at.map(show) },
+      { stroke: quiet, font, size: axisWidth, gap: 6, grid: { stroke: line, width: 1 }, ticks: { show: false }, space: 34, values: (_, at) => at.map(show) },
     ],
     series: [{}, ...lines.map((_, i) => ({ stroke: i ? quiet : accent, width: 1.5, points: { show: false }, fill: i || lines.length > 1 ? undefined : accent.replace(/^rgb\((.*)\)$/, 'rgba($1, .08)') }))],
     hooks: { setCursor: [(u) => moved(u.cursor.idx ?? undefined)] },

@@ -11,6 +11,7 @@ export class Failure extends Error {
 export interface Page<T> {
   items: T[]
   next?: string
+  missing?: string[] // cluster nodes that did not respond
 }
 
 /** The connection and login status, shared by all requests. Each change creates a new object. */
@@ -102,7 +103,7 @@ export async function collect<T>(path: string, want: number, signal?: AbortSigna
   for (;;) {
     const page = await callApi<Page<T>>('GET', path, undefined, signal)
     items.push(...page.items)
-    if (!page.next || items.length >= want) return { items, next: page.next }
+    if (!page.next || items.length >= want) return { items, next: page.next, missing: page.missing }
     path = withQuery(path, { [cursor]: page.next, limit: want - items.length })
   }
 }

@@ -1,9 +1,10 @@
 // The list of connected clients and offline sessions, with server-side search.
 import { withQuery } from './client'
 import { useList } from './data'
+import { NodeFilter } from './nodes'
 import { countCell, Pagination } from './queues'
 import { href, type Route } from './route'
-import { ErrorMessage, Field, Head, Table, text, Time } from './ui'
+import { ErrorMessage, Field, Head, PartialNote, Table, text, Time } from './ui'
 
 export interface Client {
   id: string
@@ -11,6 +12,7 @@ export interface Client {
   user: string
   address: string
   listener: string
+  node?: string
   protocol: string
   keep_alive: number
   since: string
@@ -32,19 +34,19 @@ const fields: [string, string, string][] = [
 ]
 
 export function Clients({ route }: { route: Route }) {
-  const keep = Object.fromEntries([...fields.map(([name]) => name), 'connected'].map((name) => [name, route.query.get(name) ?? '']).filter(([, v]) => v))
+  const keep = Object.fromEntries([...fields.map(([name]) => name), 'connected', 'node'].map((name) => [name, route.query.get(name) ?? '']).filter(([, v]) => v))
   const after = route.query.get('after') ?? ''
   const searched = Object.keys(keep).length > 0
   const { data, failure } = useList<Client>(withQuery('clients', { ...keep, limit: 50, after }), 50, searched ? 0 : 5) // a search may scan every client, so it is not polled
   return (
     <>
-      <Head title="Clients" />
+      <Head title="Clients"><a href={href(['access', 'bans'])}>Bans</a><NodeFilter route={route} /></Head>
       <form
         class="filters" role="search" key={JSON.stringify(keep)}
         onSubmit={(e) => {
           e.preventDefault()
           const form = new FormData(e.currentTarget)
-          location.hash = href(['clients'], Object.fromEntries([...form.keys()].map((name) => [name, text(form, name)])))
+          location.hash = href(['clients'], { node: keep.node, ...Object.fromEntries([...form.keys()].map((name) => [name, text(form, name)])) })
         }}
       >
         {fields.map(([name, label, example]) => (
@@ -55,14 +57,16 @@ export function Clients({ route }: { route: Route }) {
         {searched && <a class="reset" href={href(['clients'])}>Reset</a>}
       </form>
       <ErrorMessage failure={failure} />
+      <PartialNote missing={data?.missing} />
       {(data || !failure) && (
         <div>
           <Table
-            label="Clients" rows={data && [...data.items].sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }))} id={(c) => c.id}
+            label="Clients" rows={data?.items} id={(c) => c.id}
             columns={[
               { head: 'Client ID', cell: (c) => <a href={href(['clients', c.id])}>{c.id}</a> },
               { head: 'Username', wide: true, cell: (c) => c.user || <span class="zero">–</span> },
               { head: 'Address', wide: true, cell: (c) => <span class="mono">{c.address}</span> },
+              ...(data?.items[0]?.node ? [{ head: 'Node', wide: true, cell: (c: Client) => c.node }] : []),
               { head: 'Status', cell: (c) => (c.connected ? <>connected since <Time at={c.since} /></> : <span class="warn">offline</span>) },
               { head: 'Subscriptions', num: true, wide: true, cell: (c) => countCell(c.subscriptions) },
               { head: 'In flight', num: true, wide: true, cell: (c) => countCell(c.in_flight) },

@@ -73,7 +73,7 @@ export function Connectors({ route }: { route: Route }) {
 export function ConnectorView({ name }: { name: string }) {
   const hasRole = useHasRole()
   const path = pathOf('connectors', name)
-  const { data: c, failure } = useData<Connector & { connections: Connection[] }>(path, 2)
+  const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; in?: string[] }>(path, 2)
   return (
     <>
       <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}</Head>
@@ -89,6 +89,12 @@ export function ConnectorView({ name }: { name: string }) {
             <Figure name="Sent">{count(c.sent)}</Figure>
             <Figure name="Received">{count(c.received)}</Figure>
           </Figures>
+          <Section title="Routes">
+            <Table
+              label="Routes" rows={[...(c.out ?? []).map((route) => ['out', route]), ...(c.in ?? []).map((route) => ['in', route])]} id={String} empty="No routes."
+              columns={[{ head: 'Direction', cell: ([direction]) => direction }, { head: 'Topic filter and mapping', cell: ([, route]) => <span class="mono">{route}</span> }]}
+            />
+          </Section>
           <Section title="Connections">
             <Table
               label="Connections" rows={c.connections} id={(l) => l.direction + l.partition} empty="No connections."

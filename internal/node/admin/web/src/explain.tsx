@@ -4,9 +4,10 @@ import { callApi, Failure, pathOf, withQuery } from './client'
 import { useList } from './data'
 import { count } from './format'
 import { useHasRole } from './me'
+import { NodeFilter, nodeOf } from './nodes'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
-import { ActionButton, ErrorMessage, Field, Head, Section, Table, text, Time } from './ui'
+import { ActionButton, ErrorMessage, Field, Head, PartialNote, Section, Table, text, Time } from './ui'
 
 interface Trace {
   id: number
@@ -31,17 +32,19 @@ interface Decision {
   code: number
   reason?: string
   detail?: string
+  node?: string
 }
 
 const subject = (t: Trace) => (t.client ? `client ${t.client}` : t.topic ? `topic ${t.topic}` : `address ${t.address}`)
 
 export function Explain({ route }: { route: Route }) {
   const hasRole = useHasRole()
-  const { data: refusals, failure } = useList<Refusal>('refusals?limit=100', 100, 3)
+  const { data: refusals, failure } = useList<Refusal>(withQuery('refusals', { limit: 100, node: nodeOf(route) }), 100, 3)
   const { data: traces, failure: traceFailure } = useList<Trace>('traces', 100, 3)
   return (
     <>
-      <Head title="Diagnostics" />
+      <Head title="Diagnostics"><NodeFilter route={route} /></Head>
+      <PartialNote missing={refusals?.missing} />
       <Section title="Traces" note="record broker events for a client, topic or IP address">
         {hasRole('operator') && <StartTrace route={route} key={String(route.query)} />}
         <ErrorMessage failure={traceFailure} />
@@ -77,7 +80,7 @@ function StartTrace({ route }: { route: Route }) {
         e.preventDefault()
         const form = new FormData(e.currentTarget)
         try {
-          const t = await callApi<Trace>('POST', 'traces', { [kind[0]]: text(form, 'subject'), lasting: text(form, 'lasting') })
+          const t = await callApi<Trace>('POST', 'traces', { [kind[0]]: text(form, 'subject'), lasting: text(form, 'lasting'), node: nodeOf(route) })
           location.hash = href(['explain', t.id])
         } catch (e) {
           setFailure(e as Failure)
@@ -97,7 +100,7 @@ const maxEvents = 500 // maximum number of events shown
 
 interface Decisions {
   items: Decision[]
-  next: number
+  cursor: string
   ended: boolean
 }
 
@@ -107,18 +110,18 @@ function useDecisions(id: string): { list: Decision[]; failure?: Failure } {
   useEffect(() => {
     const left = new AbortController()
     let timer = 0
-    const follow = async (after: number) => {
+    const follow = async (cursor?: string) => {
       try {
-        const got = await callApi<Decisions>('GET', withQuery(pathOf('traces', id, 'records'), { after, wait: 10, limit: maxEvents }), undefined, left.signal)
+        const got = await callApi<Decisions>('GET', withQuery(pathOf('traces', id, 'records'), { cursor, wait: 10, limit: maxEvents }), undefined, left.signal)
         set(({ list }) => ({ list: [...got.items.reverse(), ...list].slice(0, maxEvents) }))
-        if (!got.ended) void follow(got.next)
+        if (!got.ended) void follow(got.cursor)
       } catch (e) {
         if (left.signal.aborted) return
         set(({ list }) => ({ list, failure: e as Failure }))
-        if ((e as Failure).status !== 404) timer = window.setTimeout(() => void follow(after), 2000)
+        if ((e as Failure).status !== 404) timer = window.setTimeout(() => void follow(cursor), 2000)
       }
     }
-    void follow(0)
+    void follow()
     return () => { left.abort(); clearTimeout(timer) }
   }, [id])
   return state
@@ -153,9 +156,10 @@ export function TraceView({ id }: { id: string }) {
       <ErrorMessage failure={failure} />
       {failure?.status !== 404 && (
         <Table
-          log label="Trace events, newest first" rows={list} id={(d) => d.seq}
+          log label="Trace events, newest first" rows={list} id={(d) => `${d.node} ${d.seq}`}
           columns={[
             { head: 'Time', cell: (d) => <Time at={d.time} exact /> },
+            ...(list[0]?.node ? [{ head: 'Node', wide: true, cell: (d: Decision) => d.node }] : []),
             { head: 'Event', cell: (d) => <span class={isError(d) ? 'bad' : undefined}>{events[d.event] ?? d.event}</span> },
             { head: 'Client ID', cell: (d) => (d.client ? <a class="name" href={href(['clients', d.client])}>{d.client}</a> : '–') },
             { head: 'Topic', cell: (d) => d.topic && <span class="mono">{d.topic}</span> },

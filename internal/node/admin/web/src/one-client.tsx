@@ -1,5 +1,6 @@
 // Client details: session, subscriptions, queued messages and recent errors.
 import { AlarmsOf } from './alarms'
+import { AddBan } from './bans'
 import { callApi, pathOf } from './client'
 import type { Client } from './clients'
 import { useData, useList } from './data'
@@ -65,6 +66,7 @@ export function ClientView({ id }: { id: string }) {
       <Head title={id} trail={['Clients', href(['clients'])]}>
         {hasRole('operator') && <a href={href(['explain'], { client: id })}>Trace client</a>}
         {c?.connected && hasRole('operator') && <ActionButton label="Disconnect" run={async () => { await callApi('DELETE', path); return `Client ${id} was disconnected. A persistent session is not deleted.` }} />}
+        {hasRole('operator') && <AddBan client={id} />}
         {c && hasRole('operator') && (
           <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={id} danger run={async () => { await callApi('DELETE', pathOf('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
             <p>Disconnects the client and deletes its {c.subscriptions} subscriptions and {count(c.waiting + c.in_flight)} queued and in-flight messages.</p>

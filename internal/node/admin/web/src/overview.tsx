@@ -1,11 +1,13 @@
 // The overview: node health, throughput and recent errors.
 import { type Alarm, Alarms } from './alarms'
+import { withQuery } from './client'
 import { useData, useList } from './data'
 import { Chart, type Span } from './chart'
 import { brief, byteRate, bytes, count, duration, rate, wait } from './format'
+import { NodeFilter, NodeLoad, nodeOf, type NodeSummary } from './nodes'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
-import { ErrorMessage, Figure, Figures, Head, Section, Table, Tabs } from './ui'
+import { ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Tabs } from './ui'
 
 export interface Listener {
   name: string
@@ -31,12 +33,14 @@ export interface Overview {
   queues: { count: number; messages: number; bytes: number }
   rates: Record<string, number>
   latency: { loops: number; disk: number }
-  memory: { used: number; limit: number }
+  memory: { used: number; resident: number; limit: number }
   disk: { free: number; min_free: number; full: boolean }
   dropped: Record<string, number>
   refused: Record<string, number>
   listeners: Listener[]
   alarms: Alarm[]
+  nodes?: NodeSummary[] // only in a cluster
+  missing?: string[]
 }
 
 interface History extends Omit<Span, 'start'> {
@@ -45,15 +49,19 @@ interface History extends Omit<Span, 'start'> {
 }
 
 export function OverviewPage({ route }: { route: Route }) {
-  const { data: o, failure } = useData<Overview>('overview', 2)
-  const { data: refusals } = useList<Refusal>('refusals?limit=5', 5, 5)
-  if (!o) return <><Head title="Overview" /><ErrorMessage failure={failure} /></>
+  const node = nodeOf(route)
+  const { data: o, failure } = useData<Overview>(node ? withQuery('overview', { node }) : 'overview', 2)
+  const { data: refusals } = useList<Refusal>(withQuery('refusals', { limit: 5, node }), 5, 5)
+  if (!o) return <><Head title="Overview"><NodeFilter route={route} /></Head><ErrorMessage failure={failure} /></>
+  const whole = o.nodes && !node
   return (
     <>
-      <Head title={o.node || 'Overview'}>
-        <small>{o.version}, uptime {duration((Date.parse(o.now) - Date.parse(o.started)) / 1000)}</small>
+      <Head title={whole ? 'Overview' : o.node || 'Overview'}>
+        {!whole && <small>{o.version}, uptime {duration((Date.parse(o.now) - Date.parse(o.started)) / 1000)}</small>}
+        <NodeFilter route={route} />
       </Head>
-      {!o.ready && <p class="trouble" role="alert">This node is not accepting connections: {o.trouble}</p>}
+      <PartialNote missing={o.missing} />
+      {!o.ready && <p class="trouble" role="alert">{o.nodes ? `Node ${o.node}` : 'This node'} is not accepting connections: {o.trouble}</p>}
       <Alarms list={o.alarms} />
       <Figures>
         <Figure name="Messages in" note={byteRate(o.rates.bytes_in)}>{rate(o.rates.messages_in)}</Figure>
@@ -61,10 +69,11 @@ export function OverviewPage({ route }: { route: Route }) {
         <Figure name="Broker latency" note={`disk ${wait(o.latency.disk)}`}>{wait(o.latency.loops)}</Figure>
         <Figure name="Clients" note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(o.clients)}</a></Figure>
         <Figure name="Queue depth" note={`in ${brief(o.queues.count)} ${o.queues.count === 1 ? 'queue' : 'queues'}`}><a href={href(['queues'])}>{brief(o.queues.messages)}</a></Figure>
-        <Figure name="Memory" note={o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}>{bytes(o.memory.used)}</Figure>
-        <Figure name="Free disk space" note={`minimum ${bytes(o.disk.min_free)}`} alarm={o.disk.full}>{bytes(o.disk.free)}</Figure>
+        <Figure name="Memory" note={`heap ${bytes(o.memory.used)}, ${o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}`}>{bytes(o.memory.resident || o.memory.used)}</Figure>
+        <Figure name={whole ? 'Least free disk space' : 'Free disk space'} note={`minimum ${bytes(o.disk.min_free)}`} alarm={o.disk.full}>{bytes(o.disk.free)}</Figure>
       </Figures>
-      <Charts last={route.query.get('last') ?? '1h'} now={o} />
+      {whole && <NodeLoad nodes={o.nodes!} />}
+      <Charts last={route.query.get('last') ?? '1h'} node={node} now={o} />
       <Section title="Recent errors" note={refusals?.items.length ? <a href={href(['explain'])}>View all</a> : undefined}>
         <Refusals rows={refusals?.items} />
       </Section>
@@ -89,13 +98,13 @@ export function OverviewPage({ route }: { route: Route }) {
 const spans: [string, string][] = [['10m', '10 minutes'], ['1h', '1 hour'], ['6h', '6 hours'], ['24h', '24 hours'], ['7d', '7 days']]
 
 /** Charts of the metric time series. The legends take current values from the overview, so that they match the tiles above. */
-function Charts({ last, now }: { last: string; now: Overview }) {
-  const { data: h, failure } = useData<History>(`history?points=240&last=${encodeURIComponent(last)}`, last === '10m' ? 5 : 15)
+function Charts({ last, node, now }: { last: string; node?: string; now: Overview }) {
+  const { data: h, failure } = useData<History>(withQuery('history', { points: 240, last, node }), last === '10m' ? 5 : 15)
   const s = h?.series
   const span = h && { start: Date.parse(h.start) / 1000, step: h.step }
   return (
     <section aria-label="Metric charts">
-      <Tabs label="Time range" current={last} items={spans.map(([name, text]) => [name, text, href([], { last: name })])} />
+      <Tabs label="Time range" current={last} items={spans.map(([name, text]) => [name, text, href([], { last: name, node })])} />
       <ErrorMessage failure={failure} />
       {s && span && (
         <div class="charts">
@@ -103,7 +112,7 @@ function Charts({ last, now }: { last: string; now: Overview }) {
           <Chart title="Clients" span={span} show={brief} lines={[{ name: 'connected', values: s.clients, now: now.clients }]} />
           <Chart title="Queue depth" span={span} show={brief} lines={[{ name: 'messages', values: s.queue_messages, now: now.queues.messages }]} />
           <Chart title="Latency" span={span} show={wait} lines={[{ name: 'disk', values: s.disk_latency, now: now.latency.disk }, { name: 'broker', values: s.loop_latency, now: now.latency.loops }]} />
-          <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'used', values: s.memory_used, now: now.memory.used }]} />
+          <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'heap', values: s.memory_used, now: now.memory.used }]} />
           <Chart title="Dropped and refused per second" span={span} show={brief} lines={[{ name: 'dropped', values: s.dropped, now: now.rates.dropped }, { name: 'refused', values: s.refused, now: now.rates.refused }]} />
         </div>
       )}

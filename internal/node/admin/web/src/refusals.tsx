@@ -14,6 +14,7 @@ export interface Refusal {
   times: number
   first: string
   last: string
+  node?: string
 }
 
 /** Shows a reason text. If the text cites an ACL rule as file:line, the citation links to that rule. */
@@ -26,10 +27,11 @@ export function ReasonText({ text }: { text: string }) {
 export function Refusals({ rows, one }: { rows?: Refusal[]; one?: boolean }) {
   return (
     <Table
-      log label="Client errors" rows={rows} id={(r) => [r.client, r.address, r.what, r.code, r.first].join('\n')} empty="No errors in the last hour."
+      log label="Client errors" rows={rows} id={(r) => [r.client, r.address, r.what, r.code, r.first, r.node].join('\n')} empty="No errors in the last hour."
       columns={[
         { head: 'Last seen', cell: (r) => <Time at={r.last} /> },
         ...(one ? [] : [{ head: 'Client ID', cell: (r: Refusal) => (r.client ? <a class="name" href={href(['clients', r.client])}>{r.client}</a> : '–') }]),
+        ...(rows?.[0]?.node ? [{ head: 'Node', wide: true, cell: (r: Refusal) => r.node }] : []),
         { head: 'Address', wide: true, cell: (r) => <span class="mono whole">{r.address}</span> },
         { head: 'Event', cell: (r) => <span class="bad whole">{r.what}</span> },
         { head: 'Reason', cell: (r) => <>{r.about && <span class="mono">{r.about} </span>}{r.detail ? <ReasonText text={r.detail} /> : r.reason} <small>0x{r.code.toString(16)}{r.detail && ' ' + r.reason}</small></> },

@@ -34,6 +34,8 @@ async function loadFittingTree(get: (depth: number) => Promise<Tree>, scope: Sco
     tree = deeper
     depth++
   }
+  // A long list of levels without values says nothing, so page through the topics themselves.
+  if (tree.items.length > few && !tree.items.some((b) => b.known)) return [0, await get(0)]
   return [depth, tree]
 }
 

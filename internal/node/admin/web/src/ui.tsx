@@ -100,6 +100,11 @@ export function ErrorMessage({ failure }: { failure?: Failure }) {
   return <p class="trouble" role="alert">{sentence(failure.message)} {advice[failure.code]}</p>
 }
 
+/** Warns that a result lacks the data of the given nodes. */
+export function PartialNote({ missing }: { missing?: string[] }) {
+  return missing?.length ? <p class="trouble" role="status">This result is partial: no response from {missing.join(', ')}.</p> : null
+}
+
 let showAnnouncement = (_: string) => {}
 
 /** Shows a notification for a few seconds. Screen readers announce it. */

@@ -1,0 +1,72 @@
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+)
+
+const keysPath = "/api/v1/keys"
+
+func keyCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "key",
+		Short: "Manage API keys for the admin API",
+		Long: `Manage named API keys. A key is a bearer token with a role and an optional expiry. It is valid on
+all nodes of a cluster, which store only its hash. These commands require the admin role.`,
+		Example: "  millrace key create prometheus --role viewer --for 365d\n  millrace key revoke prometheus",
+		Args:    argRange(0, 0),
+		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(keyCreateCommand(), keyListCommand(), keyRevokeCommand())
+	return c
+}
+
+func keyCreateCommand() *cobra.Command {
+	var q adminCommand
+	var role string
+	var lifetime time.Duration
+	c := q.bind(&cobra.Command{
+		Use: "create KEY", Short: "Create an API key and print its token", Args: argRange(1, 1),
+		Example: "  millrace key create deploy --role operator --for 90d > deploy.token",
+	}, func(args []string) error {
+		var k admin.APIKey
+		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), admin.NewAPIKey{Role: role, Duration: formatOptionalDuration(lifetime)}, &k); err != nil {
+			return err
+		}
+		if !q.json() {
+			fmt.Fprintf(q.errs, "created the key %s with the role %s; store the token now, because it cannot be shown again\n", k.Name, k.Role)
+		}
+		return q.printResult(k, "%s", k.Token)
+	})
+	c.Flags().StringVar(&role, "role", "viewer", "the key's `role`: viewer, operator or admin")
+	durationVar(c.Flags(), &lifetime, "for", "", 0, "let the key expire after this duration (default: never)")
+	return c
+}
+
+func keyListCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "list", Aliases: []string{"ls"}, Short: "List the API keys", Args: argRange(0, 0), Example: "  millrace key list",
+	}, func([]string) error {
+		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES"), func(k *admin.APIKey) []string {
+			return []string{k.Name, k.Role, formatLocalDate(k.Created, "-"), printable(k.By), formatLocalDate(k.Expires, "never")}
+		})
+	})
+}
+
+func keyRevokeCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "revoke KEY", Short: "Revoke an API key", Args: argRange(1, 1), Example: "  millrace key revoke deploy",
+	}, func(args []string) error {
+		if err := q.call(q.ctx, http.MethodDelete, admin.PathOf(keysPath, args[0]), nil, nil); err != nil {
+			return err
+		}
+		return q.printResult(map[string]string{"revoked": args[0]}, "revoked the key %s", args[0])
+	})
+}

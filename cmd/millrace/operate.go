@@ -1,0 +1,241 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	terminal "github.com/millrace-mq/millrace/internal/cli/screen"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+)
+
+// This file has the commands that inspect or reload all nodes of a cluster.
+
+// withNode adds the node parameter to path, unless node is empty.
+func withNode(path, node string) string {
+	switch {
+	case node == "":
+		return path
+	case strings.Contains(path, "?"):
+		return path + "&node=" + url.QueryEscape(node)
+	}
+	return path + "?node=" + url.QueryEscape(node)
+}
+
+// warnIfPartial warns, once per command, that the given nodes did not respond.
+func (a *adminFlags) warnIfPartial(missing []string) {
+	if len(missing) > 0 && a.errs != nil && !a.warnedPartial {
+		a.warnedPartial = true
+		fmt.Fprintf(a.errs, "warning: the result is partial; no response from %s\n", strings.Join(missing, ", "))
+	}
+}
+
+func reloadCommand() *cobra.Command {
+	var q adminCommand
+	var node string
+	var all bool
+	c := q.bind(&cobra.Command{
+		Use:   "reload",
+		Short: "Reload the configuration, users and certificates of a running node",
+		Long: `Reload the configuration, users and TLS certificates of a running node. This is equivalent to
+sending SIGHUP. In a cluster, each node reads its own files; use --all to reload every node.
+
+The command prints the settings that it applied and those that require a restart. It exits with
+status 1 if any changed setting is not in effect. If a file is invalid, the node keeps its
+previous settings.`,
+		Example: "  millrace reload\n  millrace reload --all",
+		Args:    argRange(0, 0),
+	}, func([]string) error {
+		var r admin.Reloaded
+		path := withNode("/api/v1/reload", node)
+		if all {
+			path = withNode("/api/v1/reload?all=true", node)
+		}
+		if err := q.call(q.ctx, http.MethodPost, path, nil, &r); err != nil {
+			return err
+		}
+		if err := q.printResult(r, "%s", describeReload(&r)); err != nil {
+			return err
+		}
+		switch r.Status {
+		case "restart_required":
+			return errors.New("some changed settings are not in effect until you restart the node")
+		case "incomplete":
+			return errors.New("not all nodes have reloaded")
+		}
+		return nil
+	})
+	c.Flags().StringVar(&node, "node", "", "reload this `node` instead of the one that --admin names")
+	c.Flags().BoolVar(&all, "all", false, "reload all nodes of the cluster")
+	return c
+}
+
+// describeReload returns the lines that describe the result on each node.
+func describeReload(r *admin.Reloaded) string {
+	var lines []string
+	for _, n := range r.Nodes {
+		switch {
+		case n.Error != "":
+			lines = append(lines, n.Node+": failed: "+n.Error)
+		case len(n.Applied)+len(n.RestartRequired) == 0:
+			lines = append(lines, n.Node+": reloaded users, ACL rules and certificates; no settings changed")
+		}
+		if len(n.Applied) > 0 {
+			lines = append(lines, n.Node+": applied "+strings.Join(n.Applied, ", "))
+		}
+		if len(n.RestartRequired) > 0 {
+			lines = append(lines, n.Node+": restart required for "+strings.Join(n.RestartRequired, ", "))
+		}
+	}
+	for _, name := range r.Missing {
+		lines = append(lines, name+": no response")
+	}
+	return cmp.Or(strings.Join(lines, "\n"), "reloaded") // earlier versions report no details
+}
+
+func configShowCommand() *cobra.Command {
+	var q adminCommand
+	var node string
+	c := q.bind(&cobra.Command{
+		Use: "show [PREFIX]", Short: "Show the settings in effect on a running node or cluster, with secrets masked", Args: argRange(0, 1),
+		Example: "  millrace config show limits.\n  millrace config show --node n2",
+	}, func(args []string) error {
+		_, err := q.printSettings(withNode("/api/v1/config", node), func(s *admin.Setting) bool { return strings.HasPrefix(s.Key, cmp.Or(args...)) })
+		return err
+	})
+	c.Flags().StringVar(&node, "node", "", "show only this `node`")
+	return c
+}
+
+func configDiffCommand() *cobra.Command {
+	var q adminCommand
+	var all bool
+	c := q.bind(&cobra.Command{
+		Use: "diff", Short: "Show the settings that differ between the nodes of a running cluster", Args: argRange(0, 0),
+		Long: `Show the settings that differ between the nodes of a running cluster. Secrets are compared, but
+not shown. The command exits with status 1 if there are differences.`,
+		Example: "  millrace config diff",
+	}, func([]string) error {
+		count, err := q.printSettings("/api/v1/config?differing=true", func(s *admin.Setting) bool { return all || !s.PerNode })
+		if err == nil && count > 0 {
+			return fmt.Errorf("the nodes differ in %s", pluralize(uint64(count), "setting"))
+		}
+		if err == nil && !q.json() {
+			fmt.Fprintln(q.out, "the nodes have the same settings")
+		}
+		return err
+	})
+	c.Flags().BoolVar(&all, "all", false, "include settings that normally differ, such as names, addresses and file locations")
+	return c
+}
+
+// printSettings prints the selected settings with one column per node, and returns their number.
+func (a *adminCommand) printSettings(path string, selected func(*admin.Setting) bool) (int, error) {
+	var all admin.Settings
+	if err := a.call(a.ctx, http.MethodGet, path, nil, &all); err != nil {
+		return 0, err
+	}
+	a.warnIfPartial(all.Missing)
+	all.Items = slices.DeleteFunc(all.Items, func(s admin.Setting) bool { return !selected(&s) })
+	var rows [][]string
+	for _, s := range all.Items {
+		if a.json() {
+			if err := writeJSON(a.out, &s); err != nil {
+				return 0, err
+			}
+			continue
+		}
+		row := []string{s.Key}
+		for _, node := range all.Nodes {
+			value, set := s.Values[node]
+			if !set {
+				value = "(not set)"
+			}
+			row = append(row, printable(cmp.Or(value, `""`)))
+		}
+		rows = append(rows, row)
+	}
+	if len(rows) == 0 {
+		return len(all.Items), nil
+	}
+	return len(rows), newTextTable(a.out, append([]string{"SETTING"}, all.Nodes...)...).write(rows)
+}
+
+func statusCommand() *cobra.Command {
+	var q adminCommand
+	var node string
+	c := q.bind(&cobra.Command{
+		Use: "status", Short: "Show the load of each node and the active alarms", Args: argRange(0, 0),
+		Example: "  millrace status\n  millrace status -o json | jq .alarms",
+	}, func([]string) error {
+		var o admin.Overview
+		if err := q.call(q.ctx, http.MethodGet, withNode("/api/v1/overview", node), nil, &o); err != nil {
+			return err
+		}
+		if q.warnIfPartial(o.Missing); q.json() {
+			return writeJSON(q.out, &o)
+		}
+		return q.printStatus(&o)
+	})
+	c.Flags().StringVar(&node, "node", "", "show only this `node`")
+	return c
+}
+
+func (a *adminCommand) printStatus(o *admin.Overview) error {
+	if len(o.Nodes) == 0 {
+		o.Nodes = []admin.NodeSummary{{
+			Name: o.Node, Version: o.Version, Ready: o.Ready, Clients: o.Clients, MessagesIn: o.Rates["messages_in"], MessagesOut: o.Rates["messages_out"], Memory: o.Memory, Disk: o.Disk,
+		}}
+	}
+	var rows [][]string
+	for _, n := range o.Nodes {
+		state := "ready"
+		if !n.Ready {
+			state = "not ready"
+		}
+		rows = append(rows, []string{
+			n.Name, state, cmp.Or(n.Zone, "-"), fmt.Sprint(n.Clients), fmt.Sprintf("%.0f", n.MessagesIn), fmt.Sprintf("%.0f", n.MessagesOut),
+			terminal.Size(float64(cmp.Or(n.Memory.Resident, n.Memory.Used))), terminal.Size(float64(n.Disk.Free)), n.Version,
+		})
+	}
+	if err := newTextTable(a.out, "NODE", "STATE", "ZONE", "CLIENTS", "IN/S", "OUT/S", "MEMORY", "FREE DISK", "VERSION").write(rows); err != nil {
+		return err
+	}
+	if len(o.Alarms) == 0 {
+		_, err := fmt.Fprintln(a.out, "\nno alarms")
+		return err
+	}
+	rows = nil
+	for _, x := range o.Alarms {
+		rows = append(rows, []string{x.Severity, x.Code, cmp.Or(printable(x.Subject), "-"), cmp.Or(strings.Join(x.Nodes, ","), o.Node), printable(x.Text)})
+	}
+	fmt.Fprintln(a.out)
+	return newTextTable(a.out, "SEVERITY", "ALARM", "SUBJECT", "REPORTED BY", "DETAILS").write(rows)
+}
+
+func auditCommand() *cobra.Command {
+	var q adminCommand
+	var node string
+	var limit int
+	c := q.bind(&cobra.Command{
+		Use: "audit", Short: "List recent changes made through the admin API, newest first", Args: argRange(0, 0),
+		Example: "  millrace audit -n 20",
+	}, func([]string) error {
+		v := url.Values{}
+		if node != "" {
+			v.Set("node", node)
+		}
+		return printList(&q, "/api/v1/audit", v, limit, newTextTable(q.out, "TIME", "NODE", "CALLER", "ROLE", "STATUS", "REQUEST"), func(d *admin.Deed) []string {
+			return []string{formatLocalDate(d.Time, "-"), cmp.Or(d.Node, "-"), printable(d.Who), d.Role, fmt.Sprint(d.Status), d.Method + " " + printable(d.Path)}
+		})
+	})
+	c.Flags().StringVar(&node, "node", "", "list only the requests that this `node` received")
+	c.Flags().IntVarP(&limit, "limit", "n", 100, "stop after this `number` of entries; 0 lists all")
+	return c
+}

@@ -1,0 +1,169 @@
+package broker
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// Ban keeps clients from connecting. Exactly one of Client, User and Network is set.
+type Ban struct {
+	Client  string
+	User    string // an authenticated user name
+	Network netip.Prefix
+	Until   int64 // node time at which the ban ends, in milliseconds; 0 means never
+}
+
+// banList indexes bans. The values of its maps are Ban.Until. It is immutable.
+type banList struct {
+	clients, users map[string]int64
+	networks       map[netip.Prefix]int64
+	lengths        []int // distinct prefix lengths in networks
+}
+
+// SetBans replaces all bans, and disconnects the clients that the new ones match. It returns before
+// their connections have closed, and must not be called from an event loop.
+func (b *Broker) SetBans(all []Ban) {
+	if len(all) == 0 {
+		b.bans.Store(nil)
+		return
+	}
+	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}}
+	for _, ban := range all {
+		switch {
+		case ban.Client != "":
+			l.clients[ban.Client] = ban.Until
+		case ban.User != "":
+			l.users[ban.User] = ban.Until
+		default:
+			if l.networks[ban.Network] = ban.Until; !slices.Contains(l.lengths, ban.Network.Bits()) {
+				l.lengths = append(l.lengths, ban.Network.Bits())
+			}
+		}
+	}
+	old := cmp.Or(b.bans.Swap(l), new(banList))
+	recheck := func(c *Client) {
+		if conn := c.connection(); conn != nil {
+			conn.conn.Loop().PostBulk((*banRecheck)(conn))
+		}
+	}
+	if hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks) {
+		b.clients.each(recheck)
+		return
+	}
+	for id := range l.clients {
+		if c := b.clients.find(id); c != nil {
+			recheck(c)
+		}
+	}
+}
+
+// hasNewEntry reports whether next has a ban that old lacks, or has with another end.
+func hasNewEntry[K comparable](next, old map[K]int64) bool {
+	for key, until := range next {
+		if before, ok := old[key]; !ok || before != until {
+			return true
+		}
+	}
+	return false
+}
+
+func isInForce[K comparable](bans map[K]int64, key K, now int64) bool {
+	until, ok := bans[key]
+	return ok && (until == 0 || now < until)
+}
+
+// checkBans returns an error if the connection's client ID, user or address is banned. user may be
+// empty. id is a function because the ID is needed only if there are bans.
+func (c *Connection) checkBans(w *Worker, id func() string, user string) error {
+	l, now := c.b.bans.Load(), w.turn.Now()
+	if l == nil || c.b.isOwnClient(id()) {
+		return nil
+	}
+	if isInForce(l.clients, id(), now) {
+		return &mqtt.Error{Code: mqtt.Banned, Reason: "the client ID is banned"}
+	}
+	if isInForce(l.users, user, now) {
+		return &mqtt.Error{Code: mqtt.Banned, Reason: "the user is banned"}
+	}
+	if len(l.lengths) == 0 {
+		return nil
+	}
+	address := fairshare.AddressOf(c.conn.RemoteAddr())
+	for _, bits := range l.lengths {
+		if network, err := address.Prefix(bits); err == nil && address.IsValid() && isInForce(l.networks, network, now) {
+			return &mqtt.Error{Code: mqtt.Banned, Reason: "the address is banned"}
+		}
+	}
+	return nil
+}
+
+// banRecheck is a task that closes a connection if its client is banned.
+type banRecheck Connection
+
+func (r *banRecheck) RunTask(t *netpoll.Turn) {
+	c := (*Connection)(r)
+	if c.state != connLive {
+		return
+	}
+	w, client := c.b.worker(t), c.client
+	client.mu.Lock()
+	user := client.user()
+	client.mu.Unlock()
+	if err := c.checkBans(w, client.id, user); err != nil {
+		_, reason := codeAndReason(err)
+		c.end = session.Kicked
+		c.closeWithReason(w, mqtt.AdministrativeAction, reason, "") // DISCONNECT has no Banned code
+		if c.conn.Backlog() > 0 {
+			c.conn.Abort() // the client is not reading, so a graceful close would stall
+		}
+		c.detach(w)
+	}
+}
+
+// FlappingLimit defines when a client reconnects too often.
+type FlappingLimit struct {
+	Connects int // accepted connections of one client ID that count as flapping; 0 disables this
+	Window   time.Duration
+	// Report is called once per window for a client that reaches the limit. It runs on an event
+	// loop and must not block.
+	Report func(clientID string)
+}
+
+// SetFlappingLimit replaces the limit. It is safe for concurrent use.
+func (b *Broker) SetFlappingLimit(l FlappingLimit) { b.flapping.limit.Store(&l) }
+
+// maxFlappingClients limits the client IDs that are counted in one window.
+const maxFlappingClients = 200_000
+
+// flappingDetector counts the connections of each client ID in fixed windows.
+type flappingDetector struct {
+	limit atomic.Pointer[FlappingLimit]
+
+	mu       sync.Mutex
+	connects map[string]int // guarded by mu, like began
+	began    int64          // node time at which the window began
+}
+
+func (d *flappingDetector) count(w *Worker, id string) {
+	l := d.limit.Load()
+	if l == nil || l.Connects == 0 || w.b.isOwnClient(id) {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if now := w.turn.Now(); now-d.began > l.Window.Milliseconds() || len(d.connects) == maxFlappingClients {
+		d.connects, d.began = map[string]int{}, now
+	}
+	if d.connects[id]++; d.connects[id] == l.Connects {
+		l.Report(id)
+	}
+}

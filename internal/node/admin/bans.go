@@ -1,0 +1,116 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/bans"
+	"github.com/millrace-mq/millrace/internal/platform/logging"
+)
+
+// Ban keeps a client ID, a user or an address range from connecting to any node.
+type Ban struct {
+	Kind    string `json:"kind" enum:"client,user,address"`
+	Value   string `json:"value" doc:"Client ID, user name, or network in CIDR notation."`
+	Reason  string `json:"reason,omitempty"`
+	By      string `json:"by" doc:"Caller who created the ban, or limits.flapping_connects for an automatic ban."`
+	Created string `json:"created" format:"date-time"`
+	Expires string `json:"expires,omitempty" format:"date-time" doc:"Time when the ban ends. Omitted for a permanent ban."`
+}
+
+// NewBan is the body of a request to create a ban.
+type NewBan struct {
+	Duration string `json:"duration,omitempty" doc:"Duration of the ban, such as 30m or 7d. Omit it for a permanent ban."`
+	Reason   string `json:"reason,omitempty" doc:"Note for other operators, up to 200 bytes. Clients do not see it."`
+}
+
+// BanParams holds the path parameters that identify a ban.
+type BanParams struct {
+	Kind  string `path:"kind" enum:"client,user,address"`
+	Value string `path:"value" doc:"Client ID, user name, IP address or network such as 10.0.0.0/8, percent-encoded."`
+}
+
+func (a *api) registerBanEndpoints() {
+	const b = prefix + "bans"
+	registerJSON(a, endpoint{request: "GET " + b, role: Viewer, summary: "List the banned client IDs, users and addresses"}, a.listBans)
+	registerJSON(a, endpoint{request: "PUT " + b + "/{kind}/{value}", role: Operator, summary: "Ban a client ID, user or address range on all nodes, and disconnect its clients"}, a.addBan)
+	registerAction(a, endpoint{request: "DELETE " + b + "/{kind}/{value}", role: Operator, summary: "Remove a ban"}, a.removeBan)
+}
+
+func (a *api) describeBan(e *bans.Record) Ban {
+	return Ban{Kind: e.Kind, Value: e.Value, Reason: e.Reason, By: e.By, Created: a.date(e.Created), Expires: a.optionalDate(e.Until)}
+}
+
+func (a *api) listBans(_ context.Context, in *Paging) (Page[Ban], error) {
+	entries := paginate(a.Bans.Entries(), in, func(e bans.Record) string { return e.Key() })
+	page := Page[Ban]{Items: []Ban{}, Next: entries.Next}
+	for i := range entries.Items {
+		page.Items = append(page.Items, a.describeBan(&entries.Items[i]))
+	}
+	return page, nil
+}
+
+// canonicalValue returns the form of the value under which the ban is stored.
+func (p *BanParams) canonicalValue() (string, error) {
+	if p.Kind != bans.Address {
+		return p.Value, nil
+	}
+	network, err := rules.ParseNetwork(p.Value)
+	if err != nil {
+		return "", Invalid("invalid address: %v", err)
+	}
+	return network.Masked().String(), nil
+}
+
+// parseExpiry returns the node time at which a duration from now ends, or 0 if text is empty.
+func (a *api) parseExpiry(text string) (int64, error) {
+	if text == "" {
+		return 0, nil
+	}
+	d, err := config.ParseDuration(text)
+	if err != nil || d < time.Second {
+		return 0, Invalid(`invalid field "duration": %q is not a duration of at least 1s, such as 30m or 7d`, text)
+	}
+	return a.Clock.Now() + d.Milliseconds(), nil
+}
+
+// displayName returns the name under which the caller's changes are recorded.
+func (c *caller) displayName() string { return cmp.Or(logging.Masked(c.name), c.authMethod) }
+
+func (a *api) addBan(ctx context.Context, in *struct {
+	BanParams
+	Body NewBan
+}) (out Ban, err error) {
+	c := callerFromContext(ctx)
+	e := bans.Record{Kind: in.Kind, Reason: in.Body.Reason, By: c.displayName(), Created: a.Clock.Now()}
+	if e.Value, err = in.canonicalValue(); err != nil {
+		return out, err
+	}
+	if e.Until, err = a.parseExpiry(in.Body.Duration); err != nil {
+		return out, err
+	}
+	if len(e.Reason) > 200 {
+		return out, Invalid(`field "reason" is longer than 200 bytes`)
+	}
+	c.addAuditField("duration", cmp.Or(in.Body.Duration, "permanent"))
+	if err = a.Bans.Add(ctx, e); errors.Is(err, bans.ErrFull) {
+		err = Conflict(err)
+	}
+	return a.describeBan(&e), err
+}
+
+func (a *api) removeBan(ctx context.Context, in *BanParams) error {
+	value, err := in.canonicalValue()
+	if err != nil {
+		return err
+	}
+	found, err := a.Bans.Remove(ctx, in.Kind, value)
+	if err == nil && !found {
+		return NotFound("%s %s is not banned; run millrace client bans to list the bans", in.Kind, value)
+	}
+	return err
+}

@@ -1,0 +1,177 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file merges the overviews and time series of the nodes of a cluster.
+
+// NodeSummary describes one node in the overview of a cluster.
+type NodeSummary struct {
+	Name        string  `json:"name"`
+	Zone        string  `json:"zone,omitempty"`
+	Version     string  `json:"version"`
+	Started     string  `json:"started" format:"date-time"`
+	Ready       bool    `json:"ready"`
+	Clients     uint64  `json:"clients" doc:"Number of connected clients whose sessions the node serves."`
+	Connections uint64  `json:"connections" doc:"Number of open connections to the node."`
+	MessagesIn  float64 `json:"messages_in" doc:"Messages received per second."`
+	MessagesOut float64 `json:"messages_out" doc:"Messages sent per second."`
+	Latency     Latency `json:"latency"`
+	Memory      Memory  `json:"memory"`
+	Disk        Disk    `json:"disk"`
+}
+
+func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err error) {
+	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Overview", node: in.Node}, &struct{}{}, a.localOverview)
+	if err != nil {
+		return o, err
+	}
+	if a.Member == nil {
+		return all[0].value.Overview, nil
+	}
+	own := all[max(0, slices.IndexFunc(all, func(r nodeResponse[nodeOverview]) bool { return r.node == a.Name }))].value
+	o = Overview{
+		Node: own.Node, Version: own.Version, Started: own.Started, Now: own.Now, Ready: own.Ready, NotReadyReason: own.NotReadyReason, Disk: own.Disk,
+		Rates: map[string]float64{}, Totals: map[string]uint64{}, Dropped: map[string]uint64{}, Refused: map[string]uint64{},
+		Queues: own.Queues, Listeners: []Listener{}, Alarms: []Alarm{}, Missing: missing,
+	}
+	for _, r := range all {
+		o.addNode(r.value)
+	}
+	if in.Node == "" { // a node holds only some replicas
+		o.Queues.Messages, o.Queues.Bytes = 0, 0
+		for _, q := range a.Queues.Queues() {
+			sum := a.queueSummary(q)
+			o.Queues.Messages, o.Queues.Bytes = o.Queues.Messages+sum.Depth, o.Queues.Bytes+sum.Bytes
+		}
+	}
+	o.checkSettings(all)
+	// The word critical sorts before warning.
+	slices.SortStableFunc(o.Alarms, func(x, y Alarm) int { return strings.Compare(x.Severity, y.Severity) })
+	return o, nil
+}
+
+// addNode merges one node's overview into o.
+func (o *Overview) addNode(n *nodeOverview) {
+	o.Nodes = append(o.Nodes, NodeSummary{
+		Name: n.Node, Zone: n.Zone, Version: n.Version, Started: n.Started, Ready: n.Ready, Clients: n.Clients, Connections: n.Connections,
+		MessagesIn: n.Rates["messages_in"], MessagesOut: n.Rates["messages_out"], Latency: n.Latency, Memory: n.Memory, Disk: n.Disk,
+	})
+	o.Connections, o.Clients, o.Sessions, o.Subscriptions = o.Connections+n.Connections, o.Clients+n.Clients, o.Sessions+n.Sessions, o.Subscriptions+n.Subscriptions
+	// Every node has a copy of the retained messages.
+	o.RetainedMessages, o.RetainedBytes = max(o.RetainedMessages, n.RetainedMessages), max(o.RetainedBytes, n.RetainedBytes)
+	o.Latency = Latency{max(o.Latency.Loops, n.Latency.Loops), max(o.Latency.Disk, n.Latency.Disk)}
+	o.Memory = Memory{o.Memory.Used + n.Memory.Used, o.Memory.Resident + n.Memory.Resident, o.Memory.Limit + n.Memory.Limit}
+	if n.Disk.Full && !o.Disk.Full || n.Disk.Full == o.Disk.Full && n.Disk.Free < o.Disk.Free {
+		o.Disk = n.Disk
+	}
+	addValues(o.Rates, n.Rates)
+	addValues(o.Totals, n.Totals)
+	addValues(o.Dropped, n.Dropped)
+	addValues(o.Refused, n.Refused)
+	for _, l := range n.Listeners {
+		at := slices.IndexFunc(o.Listeners, func(other Listener) bool { return other.Name == l.Name })
+		if at < 0 {
+			o.Listeners = append(o.Listeners, l)
+			continue
+		}
+		l.Connections += o.Listeners[at].Connections
+		if n.Node == o.Node { // prefer this node's address
+			o.Listeners[at] = l
+		}
+		o.Listeners[at].Connections = l.Connections
+	}
+	for _, alarm := range n.Alarms {
+		o.addAlarm(n.Node, alarm)
+	}
+}
+
+func addValues[V uint64 | float64](sums, values map[string]V) {
+	for key, v := range values {
+		sums[key] += v
+	}
+}
+
+// addAlarm adds an alarm of a node. Several nodes that report the same problem with the same
+// subject share one entry.
+func (o *Overview) addAlarm(node string, alarm Alarm) {
+	at := slices.IndexFunc(o.Alarms, func(other Alarm) bool {
+		return other.Code == alarm.Code && other.Subject == alarm.Subject && (alarm.Subject != "" || other.Text == alarm.Text) && !slices.Contains(other.Nodes, node)
+	})
+	if at < 0 {
+		at, o.Alarms = len(o.Alarms), append(o.Alarms, alarm)
+	}
+	merged := &o.Alarms[at]
+	merged.Nodes, merged.Since = append(merged.Nodes, node), min(merged.Since, alarm.Since)
+}
+
+// checkSettings raises an alarm if nodes of the same version differ in settings that they should
+// share. It names the nodes outside the largest group with equal settings.
+func (o *Overview) checkSettings(all []nodeResponse[nodeOverview]) {
+	count, usual := map[string]int{}, all[0].value
+	for _, r := range all {
+		if count[r.value.Settings]++; count[r.value.Settings] > count[usual.Settings] {
+			usual = r.value
+		}
+	}
+	for _, r := range all {
+		if n := r.value; n.Version == usual.Version && n.Settings != usual.Settings {
+			o.addAlarm(n.Node, Alarm{
+				Code: "config_differs", Severity: "warning", Subject: n.Node, Since: o.Now,
+				Text: "the node's settings differ from those of " + usual.Node + "; run millrace config diff to list the differences",
+			})
+		}
+	}
+}
+
+func (a *api) timeSeries(ctx context.Context, in *struct {
+	TimeSeriesParams
+	NodeParam
+}) (h History, err error) {
+	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "TimeSeries", node: in.Node}, &in.TimeSeriesParams, a.localTimeSeries)
+	if err != nil {
+		return h, err
+	}
+	// The node that has run longest has the earliest start.
+	slices.SortStableFunc(all, func(x, y nodeResponse[History]) int { return cmp.Compare(x.value.Start, y.value.Start) })
+	h = *all[0].value
+	for _, r := range all[1:] {
+		h.addNode(r.value)
+	}
+	h.Missing = missing
+	return h, nil
+}
+
+// addNode merges one node's series into h, using the node's point that is nearest in time.
+func (h *History) addNode(n *History) {
+	own, _ := time.Parse(time.RFC3339, h.Start) // both were formatted by Date
+	other, _ := time.Parse(time.RFC3339, n.Start)
+	for name, points := range h.Series {
+		for i, sum := range points {
+			at := int(math.Round((own.Sub(other).Seconds() + float64(int64(i)*h.Step)) / float64(max(1, n.Step))))
+			if at == len(n.Series[name]) && i == len(points)-1 { // the node has not measured it yet
+				at--
+			}
+			if at < 0 || at >= len(n.Series[name]) {
+				continue
+			}
+			switch p := n.Series[name][at]; {
+			case math.IsNaN(float64(p)):
+			case math.IsNaN(float64(sum)):
+				points[i] = p
+			case name == "disk_free":
+				points[i] = min(sum, p)
+			case name == "queue_messages" || strings.HasSuffix(name, "_latency"):
+				points[i] = max(sum, p)
+			default:
+				points[i] = sum + p
+			}
+		}
+	}
+}

@@ -1,0 +1,54 @@
+// Named API keys for the admin API.
+import { useState } from 'preact/hooks'
+import { callApi, pathOf } from './client'
+import { useList } from './data'
+import { DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
+
+interface Key {
+  name: string
+  role: string
+  by: string
+  created: string
+  expires?: string
+  token?: string
+}
+
+export function Keys() {
+  const { data, failure } = useList<Key>('keys?limit=1000', 1000, 5)
+  const [created, setCreated] = useState<Key>()
+  const create = async (form: FormData) => {
+    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { role: text(form, 'role'), duration: text(form, 'duration') })
+    setCreated(key)
+    return `API key ${key.name} created.`
+  }
+  const revoke = (k: Key) => (
+    <DialogButton label="Revoke…" title={`Revoke API key ${k.name}`} verb="Revoke key" typed={k.name} danger run={async () => { await callApi('DELETE', pathOf('keys', k.name)); setCreated(undefined); return `API key ${k.name} revoked.` }}>
+      <p>Programs that use this key lose their access immediately.</p>
+    </DialogButton>
+  )
+  return (
+    <>
+      <div class="actions bar">
+        <DialogButton label="New API key" title="New API key" verb="Create" run={create}>
+          <Field label="Name"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+          <Field label="Role"><select name="role">{['viewer', 'operator', 'admin'].map((role) => <option key={role}>{role}</option>)}</select></Field>
+          <Field label="Lifetime" hint="For example 90d. Leave empty for a key that does not expire."><input name="duration" defaultValue="90d" autocomplete="off" autocapitalize="none" /></Field>
+        </DialogButton>
+      </div>
+      {created && <p class="verdict" role="status">Copy the token of {created.name} now. It cannot be shown again: <code>{created.token}</code></p>}
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <Table
+          label="API keys" rows={data?.items} id={(k) => k.name} empty="No API keys."
+          columns={[
+            { head: 'Name', cell: (k) => k.name },
+            { head: 'Role', cell: (k) => k.role },
+            { head: 'Created', wide: true, cell: (k) => <><Time at={k.created} /> <small>by {k.by}</small></> },
+            { head: 'Expires', cell: (k) => (k.expires ? <Time at={k.expires} /> : 'never') },
+            { head: 'Actions', cell: revoke },
+          ]}
+        />
+      )}
+    </>
+  )
+}

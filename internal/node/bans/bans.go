@@ -1,0 +1,201 @@
+// Package bans stores the list of banned clients, users and networks in the cluster catalog, and
+// applies it to the broker.
+package bans
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+)
+
+// The kinds of ban.
+const Client, User, Address = "client", "user", "address"
+
+// Record is one ban. Times are node times in milliseconds.
+type Record struct {
+	Kind    string `json:"kind"`
+	Value   string `json:"value"` // client ID, user name, or network in canonical CIDR notation
+	Reason  string `json:"reason,omitempty"`
+	By      string `json:"by,omitempty"`
+	Created int64  `json:"created"`
+	Until   int64  `json:"until,omitempty"` // 0 means that the ban never ends
+}
+
+// Key returns the string by which entries are identified and sorted.
+func (e *Record) Key() string { return e.Kind + "/" + e.Value }
+
+const (
+	document = "bans" // name of the catalog document, which holds a JSON array of Record
+	// maxBytes limits the document, which is rewritten on each change. Bans for flapping may use
+	// half of it, so that they cannot crowd out those of operators.
+	maxBytes = 1 << 20
+)
+
+// ErrFull means that the list has no room for another ban.
+var ErrFull = errors.New("the ban list is full; remove bans, or ban an address range instead of single addresses")
+
+// List is a node's view of the bans. It is safe for concurrent use.
+type List struct {
+	replicas *replicas.Controller
+	broker   *broker.Broker
+	clock    *clock.Clock
+	log      *slog.Logger
+	flapping chan Record // bans that RecordFlapping has not stored yet
+
+	mu      sync.Mutex
+	version uint64   // of the applied document; guarded by mu, like entries
+	entries []Record // sorted by key
+}
+
+// Open applies the stored bans to b.
+func Open(all *replicas.Controller, b *broker.Broker, c *clock.Clock, log *slog.Logger) *List {
+	l := &List{replicas: all, broker: b, clock: c, log: log, flapping: make(chan Record, 1000)}
+	l.Refresh()
+	return l
+}
+
+// Refresh applies the changes that other nodes have made.
+func (l *List) Refresh() { l.apply(l.replicas.Document(document)) }
+
+func (l *List) apply(d catalog.ConfigDocument) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if d.Version <= l.version {
+		return
+	}
+	entries, err := decode(d)
+	if err != nil {
+		l.log.Error("failed to read the ban list, keeping the previous one", "error", err)
+		return
+	}
+	all := make([]broker.Ban, 0, len(entries))
+	for _, e := range entries {
+		switch network, err := netip.ParsePrefix(e.Value); {
+		case e.Kind == Client:
+			all = append(all, broker.Ban{Client: e.Value, Until: e.Until})
+		case e.Kind == User:
+			all = append(all, broker.Ban{User: e.Value, Until: e.Until})
+		case e.Kind == Address && err == nil:
+			all = append(all, broker.Ban{Network: network, Until: e.Until})
+		}
+	}
+	l.version, l.entries = d.Version, entries
+	l.broker.SetBans(all)
+}
+
+func decode(d catalog.ConfigDocument) (entries []Record, err error) {
+	err = json.Unmarshal([]byte(cmp.Or(d.Text, "[]")), &entries)
+	return entries, err
+}
+
+func (l *List) hasEnded(e Record) bool { return e.Until != 0 && e.Until <= l.clock.Now() }
+
+// Entries returns the bans that are in force, sorted by key.
+func (l *List) Entries() []Record {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(l.entries), l.hasEnded)
+}
+
+// update replicates an edit of the entries and applies the result. It also removes ended bans.
+func (l *List) update(ctx context.Context, limit int, edit func([]Record) []Record) error {
+	d, err := l.replicas.UpdateDocument(ctx, document, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
+		entries, err := decode(now)
+		if err != nil {
+			return now, fmt.Errorf("the stored ban list is invalid: %w", err)
+		}
+		entries = edit(slices.DeleteFunc(entries, l.hasEnded))
+		slices.SortFunc(entries, func(a, b Record) int { return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Value, b.Value)) })
+		text, err := json.Marshal(entries)
+		if len(text) > max(limit, len(now.Text)) {
+			return now, ErrFull
+		}
+		return catalog.ConfigDocument{Text: string(text)}, err
+	})
+	if err == nil {
+		l.apply(d)
+	}
+	return err
+}
+
+// Add stores a ban, replacing one with the same key. It needs a majority of the nodes.
+func (l *List) Add(ctx context.Context, e Record) error {
+	return l.update(ctx, maxBytes, func(all []Record) []Record {
+		return append(slices.DeleteFunc(all, e.hasKeyOf), e)
+	})
+}
+
+func (e *Record) hasKeyOf(other Record) bool { return e.Kind == other.Kind && e.Value == other.Value }
+
+// Remove deletes a ban and reports whether it existed. It needs a majority of the nodes.
+func (l *List) Remove(ctx context.Context, kind, value string) (found bool, err error) {
+	e := Record{Kind: kind, Value: value}
+	err = l.update(ctx, maxBytes, func(all []Record) []Record {
+		// An earlier attempt may have succeeded.
+		found = found || slices.ContainsFunc(all, e.hasKeyOf)
+		return slices.DeleteFunc(all, e.hasKeyOf)
+	})
+	return found, err
+}
+
+// FlappingPolicy bans a client ID for the duration Ban once it has connected Connects times within
+// Window. A Connects of 0 disables the policy.
+type FlappingPolicy struct {
+	Connects    int
+	Window, Ban time.Duration
+}
+
+// SetFlappingPolicy replaces the node's policy.
+func (l *List) SetFlappingPolicy(p FlappingPolicy) {
+	reason := fmt.Sprintf("connected %d times within %v", p.Connects, p.Window)
+	l.broker.SetFlappingLimit(broker.FlappingLimit{Connects: p.Connects, Window: p.Window, Report: func(id string) {
+		now := l.clock.Now()
+		select {
+		case l.flapping <- Record{Kind: Client, Value: id, Reason: reason, By: "limits.flapping_connects", Created: now, Until: now + p.Ban.Milliseconds()}:
+		default: // the client is reported again in the next window
+		}
+	}})
+}
+
+// RecordFlapping stores the bans of flapping clients, in at most one batch per second, until ctx is
+// done. Such a ban never replaces an existing one.
+func (l *List) RecordFlapping(ctx context.Context) {
+	for {
+		var batch []Record
+		select {
+		case <-ctx.Done():
+			return
+		case e := <-l.flapping:
+			for batch = append(batch, e); len(l.flapping) > 0 && len(batch) < cap(l.flapping); {
+				batch = append(batch, <-l.flapping)
+			}
+		}
+		storing, cancel := context.WithTimeout(ctx, 10*time.Second)
+		err := l.update(storing, maxBytes/2, func(all []Record) []Record {
+			for _, e := range batch {
+				if !slices.ContainsFunc(all, e.hasKeyOf) {
+					all = append(all, e)
+				}
+			}
+			return all
+		})
+		if cancel(); err != nil {
+			l.log.Warn("failed to ban flapping clients", "clients", len(batch), "error", err)
+		} else {
+			l.log.Warn("banned flapping clients", "clients", len(batch), "first", batch[0].Value, "reason", batch[0].Reason)
+		}
+		clock.Sleep(ctx, time.Second)
+	}
+}

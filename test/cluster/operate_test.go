@@ -1,0 +1,313 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
+)
+
+// command runs the CLI against a node, and returns the output and whether the exit status was 0.
+func (no *nodes) command(ctx context.Context, node int, args ...string) (out string, ok bool) {
+	no.t.Helper()
+	program, err := process.Binary()
+	if err != nil {
+		no.t.Fatal(err)
+	}
+	text, err := exec.CommandContext(ctx, program, append(args, "--admin", no.admin[node])...).CombinedOutput()
+	return string(text), err == nil
+}
+
+// awaitOutput repeats a command until its output contains all the texts.
+func (no *nodes) awaitOutput(t *testing.T, node int, command string, texts ...string) {
+	t.Helper()
+	eventually(t, func(ctx context.Context) error {
+		out, _ := no.command(ctx, node, strings.Fields(command)...)
+		if i := slices.IndexFunc(texts, func(text string) bool { return !strings.Contains(out, text) }); i >= 0 {
+			return fmt.Errorf("the output of millrace %s lacks %q:\n%s", command, texts[i], out)
+		}
+		return nil
+	})
+}
+
+// eventually repeats check until it returns nil.
+func eventually(t *testing.T, check func(context.Context) error) {
+	t.Helper()
+	for ctx, last := within(t), error(nil); ; time.Sleep(50 * time.Millisecond) {
+		err := check(ctx)
+		if err == nil {
+			return
+		}
+		if ctx.Err() != nil {
+			t.Fatal(errors.Join(last, err))
+		}
+		last = err
+	}
+}
+
+// awaitConnack waits until a node responds to a client's CONNECT with the given code.
+func (no *nodes) awaitConnack(t *testing.T, node int, id string, want mqtt.ReasonCode) {
+	t.Helper()
+	eventually(t, func(ctx context.Context) error {
+		c, err := no.connect(ctx, node, client.Options{CleanStart: true, ClientID: id})
+		if err == nil {
+			_ = c.Close()
+		}
+		if err == nil && want == mqtt.Success || err != nil && strings.Contains(err.Error(), want.String()) {
+			return nil
+		}
+		return fmt.Errorf("%s on node %d: got %v, want %v", id, node+1, err, want)
+	})
+}
+
+func TestClusterIsOperatedFromAnyNode(t *testing.T) {
+	c := start(t, 3, "limits.flapping_connects=25", "limits.refusal_delay=0", "limits.flapping_window=1h")
+	t.Run("client list", c.checkClientList)
+	t.Run("bans", c.checkBans)
+	t.Run("flapping", c.checkFlappingBan)
+	t.Run("API keys", c.checkAPIKeys)
+	t.Run("events", c.checkEvents)
+	t.Run("trace", c.checkTrace)
+	t.Run("node down", c.checkPartialResults)
+}
+
+func (no *nodes) checkClientList(t *testing.T) {
+	ctx := within(t)
+	var want, got []string
+	for i := range 30 {
+		want = append(want, fmt.Sprintf("press-%02d", i))
+		no.client(t, ctx, i%3, want[i])
+	}
+	for query := "limit=7"; query != "" && len(got) <= len(want); {
+		var page admin.Page[admin.Client]
+		if err := get(ctx, "http://"+no.admin[len(got)%3]+"/api/v1/clients?"+query, &page); err != nil {
+			t.Fatal(err)
+		}
+		for _, c := range page.Items {
+			got = append(got, c.ID)
+		}
+		if query = ""; page.Next != "" {
+			query = "limit=7&after=" + page.Next
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the pages list %v, want %v", got, want)
+	}
+	var o admin.Overview
+	if err := get(ctx, "http://"+no.admin[0]+"/api/v1/overview", &o); err != nil || o.Clients != 30 || len(o.Nodes) != 3 || o.Nodes[1].Clients != 10 {
+		t.Errorf("the overview has %d clients on the nodes %+v, error %v; want 10 on each of 3", o.Clients, o.Nodes, err)
+	}
+}
+
+func (no *nodes) checkBans(t *testing.T) {
+	ctx := within(t)
+	for _, target := range []string{"noisy", "--address 127.0.0.0/8"} {
+		noisy := no.client(t, ctx, 1, "noisy")
+		no.awaitOutput(t, 0, "client ban --reason floods "+target, "banned")
+		select {
+		case <-noisy.Done():
+		case <-ctx.Done():
+			t.Fatalf("the ban of %s did not disconnect the client", target)
+		}
+		for node := range 3 {
+			no.awaitOutput(t, node, "client bans", "floods")
+			no.awaitConnack(t, node, "noisy", mqtt.Banned)
+		}
+		no.awaitOutput(t, 2, "client unban "+target, "unbanned")
+		for node := range 3 {
+			no.awaitConnack(t, node, "noisy", mqtt.Success)
+		}
+	}
+	no.awaitOutput(t, 0, "explain noisy", "on n1", "on n2", "on n3", "banned")
+	no.awaitOutput(t, 1, "audit", "PUT /api/v1/bans/client/noisy", "DELETE /api/v1/bans/client/noisy")
+	no.awaitOutput(t, 0, "client ban brief --for 1s", "banned")
+	no.awaitConnack(t, 0, "brief", mqtt.Success)
+}
+
+func (no *nodes) checkFlappingBan(t *testing.T) {
+	no.awaitConnack(t, 0, "flapper", mqtt.Banned)
+	no.awaitOutput(t, 1, "client bans", "flapper", "limits.flapping_connects")
+}
+
+func (no *nodes) checkAPIKeys(t *testing.T) {
+	ctx := within(t)
+	out, _ := no.command(ctx, 0, "key", "create", "monitor", "-o", "json")
+	var key admin.APIKey
+	if err := json.Unmarshal([]byte(out), &key); err != nil {
+		t.Fatal(out)
+	}
+	no.awaitOutput(t, 1, "key list", "monitor")
+	no.checkToken(ctx, 1, key.Token, "GET", "/api/v1/clients", http.StatusOK)
+	no.checkToken(ctx, 1, key.Token, "DELETE", "/api/v1/bans/client/flapper", http.StatusForbidden)
+	if out, ok := no.command(ctx, 1, "key", "create", "monitor"); ok {
+		t.Errorf("a second key with the same name was created: %s", out)
+	}
+	no.awaitOutput(t, 1, "key revoke monitor", "revoked")
+	no.checkToken(ctx, 1, key.Token, "GET", "/api/v1/clients", http.StatusUnauthorized)
+}
+
+func (no *nodes) checkEvents(t *testing.T) {
+	ctx := within(t)
+	no.callAPI(ctx, 0, "POST", "/api/v1/queues", `{"name": "presence", "settings": {"partitions": 1, "capture": ["$events/clients/lamp/connected"]}}`)
+	no.settle("presence", 3)
+	watcher := no.client(t, ctx, 0, "watcher")
+	if err := watcher.SubscribeTo(ctx, 1, "$events/clients/lamp/+", "$queue/presence"); err != nil {
+		t.Fatal(err)
+	}
+	lamp := no.client(t, ctx, 1, "lamp")
+	if err := lamp.SubscribeTo(ctx, 1, "light/on"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := lamp.Unsubscribe(ctx, "light/on"); err != nil {
+		t.Fatal(err)
+	}
+	if err := lamp.Publish(ctx, &mqtt.Publish{Topic: []byte("$events/clients/lamp/expired"), QoS: 1}); err == nil {
+		t.Error("a client published an event")
+	}
+	_ = lamp.Close()
+	want, got := map[string]int{"connected": 2, "subscribed": 1, "unsubscribed": 1, "disconnected": 1}, map[string]int{}
+	for range 5 {
+		m, err := watcher.Receive(ctx)
+		var e clientEvent
+		if err != nil || json.Unmarshal(m.Payload, &e) != nil || e.Node != "n2" {
+			t.Fatalf("got %+v and the error %v after %v", e, err, got)
+		}
+		got[e.Event]++
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("got the events %v, want %v", got, want)
+	}
+}
+
+func (no *nodes) checkTrace(t *testing.T) {
+	ctx := within(t)
+	_, body, err := request(ctx, "POST", "http://"+no.admin[0]+"/api/v1/traces", `{"client": "traced"}`)
+	var trace admin.Trace
+	if err != nil || json.Unmarshal(body, &trace) != nil {
+		t.Fatalf("%s: %v", body, err)
+	}
+	publish(t, ctx, no.client(t, ctx, 1, "traced"), "traced/topic", 1, "x")
+	eventually(t, func(ctx context.Context) error {
+		_, body, err := request(ctx, "GET", fmt.Sprintf("http://%s/api/v1/traces/%v/records", no.admin[2], trace.ID), "")
+		if !strings.Contains(string(body), "traced/topic") {
+			return fmt.Errorf("the trace lacks the publish: %s, %v", body, err)
+		}
+		return nil
+	})
+}
+
+// checkPartialResults stops a node and restarts it with a different setting.
+func (no *nodes) checkPartialResults(t *testing.T) {
+	no.awaitOutput(t, 0, "config diff", "the nodes have the same settings")
+	no.awaitOutput(t, 0, "client ban forever", "banned")
+	no.kill(2)
+	for _, command := range []string{"status", "client list", "audit", "explain noisy", "config show limits."} {
+		no.awaitOutput(t, 0, command, "partial", "n3")
+	}
+	no.list[2].Set("limits.max_queued_messages=77")
+	no.up(2)
+	no.awaitConnack(t, 2, "forever", mqtt.Banned)
+	no.awaitOutput(t, 0, "status", "settings differ")
+	no.awaitOutput(t, 1, "config diff", "limits.max_queued_messages", "77")
+}
+
+type clientEvent struct{ Event, Client, Order, Node string }
+
+// onlineTracker derives the online state of clients from events, as docs/managing-clients.md
+// describes. It is safe for concurrent use.
+type onlineTracker struct {
+	mu      sync.Mutex
+	clients map[string]clientEvent
+	nodes   map[string]string // highest order of each node's events
+}
+
+func (o *onlineTracker) apply(e clientEvent) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if e.Client == "" {
+		o.nodes[e.Node] = max(o.nodes[e.Node], e.Order)
+	} else if e.Order > o.clients[e.Client].Order {
+		o.clients[e.Client] = e
+	}
+}
+
+// online returns the sorted IDs of the online clients that start with prefix.
+func (o *onlineTracker) online(prefix string) (ids []string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for id, e := range o.clients {
+		if strings.HasPrefix(id, prefix) && e.Event != "disconnected" && e.Event != "expired" && e.Order > o.nodes[e.Node] {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// After takeovers and node failures, the online state derived from events equals the client list.
+func TestEventsYieldOnlineState(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
+	c, ctx := start(t, 3), within(t)
+	tracker := &onlineTracker{clients: map[string]clientEvent{}, nodes: map[string]string{}}
+	watcher := c.client(t, ctx, 0, "watcher")
+	if err := watcher.SubscribeTo(ctx, 1, "$events/#"); err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		for m, err := watcher.Receive(t.Context()); err == nil; m, err = watcher.Receive(t.Context()) {
+			var e clientEvent
+			_ = json.Unmarshal(m.Payload, &e) // a missing event fails the comparison
+			tracker.apply(e)
+		}
+	}()
+	compare := func(ctx context.Context) error {
+		var page admin.Page[admin.Client]
+		err := get(ctx, "http://"+c.admin[0]+"/api/v1/clients?connected=true&id=device&limit=1000", &page)
+		var listed []string
+		for _, item := range page.Items {
+			listed = append(listed, item.ID)
+		}
+		if derived := tracker.online("device"); err != nil || len(listed) == 0 || !slices.Equal(derived, listed) {
+			return fmt.Errorf("events yield %v, but the list has %v (error %v)", derived, listed, err)
+		}
+		return nil
+	}
+	for round := range 4 {
+		for i := range 60 {
+			// Half of the devices are persistent. A third stay as they are in each round.
+			o := client.Options{ClientID: fmt.Sprintf("device-%02d", i), CleanStart: i%2 == 0, Version: mqtt.V311}
+			if round > 0 && i/6%3 == round%3 {
+				continue
+			}
+			eventually(t, func(ctx context.Context) error {
+				device, err := c.connect(ctx, (i+round)%3, o)
+				if err == nil {
+					t.Cleanup(func() { _ = device.Close() })
+				}
+				return err
+			})
+		}
+		victim := 1 + round%2
+		c.kill(victim)
+		if round < 2 { // in later rounds, the node returns before it is declared down
+			eventually(t, compare)
+		}
+		c.up(victim)
+		c.moved(0)
+		eventually(t, compare)
+	}
+}
