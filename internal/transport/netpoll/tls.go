@@ -27,7 +27,7 @@ type tlsLayer struct {
 	active    bool  // owned by the loop; the handshake is complete
 	counted   bool  // owned by the loop; tlsClientBytes is reported as long-lived memory
 	closeSent bool  // owned by the loop; close_notify was sent
-	record    int32 // ListenConfig.MaxRecord
+	record    int32 // guarded by mu; ListenConfig.MaxRecord, or the client's lower limit
 
 	mu   sync.Mutex
 	conn *tls.Conn // guarded by mu once active
@@ -59,6 +59,7 @@ type tlsHandshakeState struct {
 	// These fields are owned by the handshake goroutine; see tlsqueue.go.
 	slot  fairshare.Slot
 	phase fairshare.Phase // Continuing once the server has responded
+	hello clientHelloReader
 
 	queued      time.Duration // guarded by tlsLayer.mu; total of the finished waits for a slot
 	queuedSince time.Time     // guarded by tlsLayer.mu; zero unless waiting for a slot
@@ -400,6 +401,9 @@ func (s *tlsSocket) Read(b []byte) (int, error) {
 	n := copy(b, s.src[:s.whole])
 	s.src = s.src[n:]
 	s.whole -= n
+	if !s.active {
+		s.applyClientLimit(b[:n])
+	}
 	return n, nil
 }
 
