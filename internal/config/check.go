@@ -191,7 +191,7 @@ func ParseNetworks(list []string) (all []netip.Prefix, err error) {
 func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	t := l.TLS
 	if !l.Type.Secure() {
-		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize || t.TicketKeys == "memory" {
+		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize || t.TicketKeys == "memory" || len(t.CipherSuites) > 0 {
 			ps.add(key, fmt.Sprintf("applies only to mqtts and wss listeners, not to %s", l.Type))
 		}
 		return
@@ -201,6 +201,11 @@ func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	}
 	if t.Key == "" {
 		ps.add(key+".key", "missing value; a TLS listener needs a private key file")
+	}
+	if _, err := ParseCipherSuites(t.CipherSuites); err != nil {
+		ps.add(key+".cipher_suites", err.Error())
+	} else if len(t.CipherSuites) > 0 && t.MinVersion == "1.3" {
+		ps.add(key+".cipher_suites", "applies only to TLS 1.2, which min_version disables; remove one of the two settings")
 	}
 	if t.ClientAuth != ClientAuthNone && t.ClientCA == "" {
 		ps.add(key+".client_ca", fmt.Sprintf("missing value; client_auth: %s needs a CA file to verify client certificates", t.ClientAuth))

@@ -121,6 +121,14 @@ func TestLoadRejectsInvalidSettings(t *testing.T) {
 			"millrace.yaml:2: limits.max_packt_size: unknown setting; closest match: max_packet_size"},
 		{"history beyond its age", "history:\n  topics:\n    a:\n      filters: [a]\n      max_age: 2d\n", "", "",
 			"millrace.yaml:5: history.topics.a.max_age: must not exceed history.max_age; lower this value or raise history.max_age"},
+		{"OpenSSL cipher name", "listeners:\n  a: {type: mqtts, tls: {cert: c, key: k, cipher_suites: [AES128-SHA]}}\n", "", "",
+			`listeners.a.tls.cipher_suites: "AES128-SHA" is not a supported cipher suite`},
+		{"TLS 1.3 cipher", "listeners:\n  a: {type: mqtts, tls: {cert: c, key: k, cipher_suites: [TLS_AES_128_GCM_SHA256]}}\n", "", "",
+			"is a TLS 1.3 cipher suite"},
+		{"broken cipher", "listeners:\n  a: {type: mqtts, tls: {cert: c, key: k, cipher_suites: [TLS_RSA_WITH_RC4_128_SHA]}}\n", "", "",
+			"uses a broken cipher"},
+		{"ciphers without TLS 1.2", "listeners:\n  a: {type: mqtts, tls: {cert: c, key: k, min_version: \"1.3\", cipher_suites: [TLS_RSA_WITH_AES_128_CBC_SHA]}}\n", "", "",
+			"applies only to TLS 1.2"},
 		{"unknown section", "limitz: {}\n", "", "", "millrace.yaml:1: limitz: unknown setting; closest match: limits"},
 		{"key of another section", "max_packet_size: 1MiB\n", "", "",
 			"millrace.yaml:1: max_packet_size: unknown setting; closest match: limits.max_packet_size"},
@@ -317,7 +325,7 @@ func TestWriteYAMLRoundTrips(t *testing.T) {
 			t.Fatalf("%v in\n%s", err, out.String())
 		}
 		for name, l := range again.Listeners { // nil and empty lists are equivalent
-			for _, list := range []*[]string{&l.AllowedOrigins, &l.ForwardedBy} {
+			for _, list := range []*[]string{&l.AllowedOrigins, &l.ForwardedBy, &l.TLS.CipherSuites} {
 				if len(*list) == 0 {
 					*list = nil
 				}

@@ -143,6 +143,7 @@ func listenerOptions(name string, l *config.Listener, n *config.Network) listene
 		return o
 	}
 	o.TLS = &listener.TLS{CertFile: l.TLS.Cert, KeyFile: l.TLS.Key, MinVersion: l.TLS.MinVersion, MaxRecord: int(l.TLS.MaxRecordSize)}
+	o.TLS.CipherSuites, _ = config.ParseCipherSuites(l.TLS.CipherSuites) // already validated
 	if l.TLS.ClientAuth != config.ClientAuthNone {
 		o.TLS.ClientCAFile, o.TLS.ClientOptional = l.TLS.ClientCA, l.TLS.ClientAuth == config.ClientAuthOptional
 	}

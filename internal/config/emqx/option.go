@@ -101,7 +101,7 @@ var optionRules = []optionRule{
 	{paths: "listeners.*.*.mountpoint", same: []string{""}, refuse: "mount points are not supported, so this listener's clients would share topics with all other clients; isolate them with ACL rules, and remove this option"},
 	{paths: "listeners.*.*.access_rules", same: []string{"allow all", emptyList}, refuse: "listeners do not filter addresses; use a firewall or ACL rules with addresses, and remove this option"},
 	{paths: "listeners.*.*.authorization", refuse: "a node has one set of ACL rules; move this section to the top level, or write rules with `listeners: [NAME]`"},
-	{paths: "listeners.*.*.ssl_options.ciphers", same: []string{emptyList, ""}, refuse: "cipher suites are not configurable, so suites that you excluded could be used; remove this option to accept the defaults of Go's TLS library"},
+	{paths: "listeners.*.*.ssl_options.ciphers", same: []string{emptyList, ""}, refuse: "OpenSSL cipher lists are not imported; remove this option, and list the IANA names of the TLS 1.2 suites in the listener's tls.cipher_suites"},
 	{paths: "listeners.*.*.ssl_options.enable_crl_check", same: []string{"false"}, refuse: "CRLs are not fetched, so revoked certificates would be accepted; remove this option, and set access.crl after the import"},
 	{paths: "listeners.*.*.ssl_options.ocsp.enable_ocsp_stapling", same: []string{"false"}, refuse: "OCSP stapling is not supported; remove this option"},
 	{paths: "listeners.*.*.ssl_options.ocsp", note: "has no effect: OCSP stapling is disabled"},

@@ -132,7 +132,7 @@ var specs = map[string]optionSpec{
 	"use_identity_as_username":        {scope: listenerScope},
 	"websockets_origin":               {scope: listenerScope, text: true},
 	"bind_interface":                  {scope: listenerScope, refuse: "this option is not supported, so the listener would be open on all interfaces; give the interface's address in the listener line, and remove this line"},
-	"ciphers":                         {scope: listenerScope, refuse: noCiphers},
+	"ciphers":                         {scope: listenerScope, refuse: "OpenSSL cipher lists are not imported; remove this line, and list the IANA names in the listener's tls.cipher_suites"},
 	"ciphers_tls1.3":                  {scope: listenerScope, refuse: noCiphers},
 	"dhparamfile":                     {scope: listenerScope, refuse: "finite-field Diffie-Hellman is not supported; remove this line if your clients support elliptic curves"},
 	"disable_client_cert_date_checks": {scope: listenerScope, same: whenFalse, note: "expired client certificates are always rejected"},

@@ -174,6 +174,24 @@ func TestOldTLSIsRefused(t *testing.T) {
 	}
 }
 
+// A list of cipher suites replaces the defaults, and must fit the certificate.
+func TestCipherSuites(t *testing.T) {
+	const usual, legacy = tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256
+	cert, key := newAuthority(t, "ca").issue("localhost")
+	for accepted, list := range map[uint16][]uint16{usual: nil, legacy: {legacy}} {
+		s := open(t, listener.Limits{}, listener.Options{Type: listener.MQTTS, Address: "127.0.0.1:0", TLS: &listener.TLS{CertFile: cert, KeyFile: key, CipherSuites: list}})
+		for _, offered := range []uint16{usual, legacy} {
+			_, err := greet(tls.Dial("tcp", s.Listeners()[0].Addr().String(), &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{offered}}))
+			if (err == nil) != (offered == accepted) {
+				t.Errorf("suites %x, client with %s: error %v", list, tls.CipherSuiteName(offered), err)
+			}
+		}
+	}
+	if _, err := listener.NewCertificates(listener.TLS{CertFile: cert, KeyFile: key, CipherSuites: []uint16{tls.TLS_RSA_WITH_AES_128_GCM_SHA256}}); err == nil {
+		t.Error("an ECDSA certificate was accepted with only an RSA suite")
+	}
+}
+
 func TestLimitsOfConnections(t *testing.T) {
 	s := open(t, listener.Limits{MaxConnections: 3},
 		listener.Options{Name: "a", Type: listener.MQTT, Address: "127.0.0.1:0", MaxConnections: 2},

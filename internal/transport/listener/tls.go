@@ -1,11 +1,14 @@
 package listener
 
 import (
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -26,6 +29,8 @@ type TLS struct {
 	ClientOptional bool
 	// MinVersion is "1.2" or "1.3"; empty means 1.2.
 	MinVersion string
+	// CipherSuites lists the enabled TLS 1.2 cipher suites; nil means the defaults of crypto/tls.
+	CipherSuites []uint16
 	// MaxRecord is the maximum size in bytes of TLS records sent after the handshake; 0 means the
 	// protocol maximum of 16 KiB.
 	MaxRecord int
@@ -47,6 +52,12 @@ func (t *TLS) load() (*tls.Config, []byte, error) {
 	cfg := &tls.Config{
 		Certificates: []tls.Certificate{cert},
 		MinVersion:   tls.VersionTLS12,
+		CipherSuites: t.CipherSuites,
+	}
+	_, isRSA := cert.PrivateKey.(*rsa.PrivateKey)
+	fitsKey := func(id uint16) bool { return strings.Contains(tls.CipherSuiteName(id), "_RSA_") == isRSA }
+	if len(t.CipherSuites) > 0 && !slices.ContainsFunc(t.CipherSuites, fitsKey) {
+		return nil, nil, fmt.Errorf("no configured cipher suite works with certificate %s; add an RSA suite for an RSA key, or an ECDSA suite for any other key", t.CertFile)
 	}
 	switch t.MinVersion {
 	case "", "1.2":
