@@ -14,6 +14,20 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
+// A stopping broker closes a connecting client without a CONNACK. MQTT.js 5.16 would never retry
+// after a refusal.
+func TestStoppingBrokerSendsNoConnack(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.OutageReasonCodes = false })
+	r.closing.Store(true)
+	for _, v := range []mqtt.Version{mqtt.V311, mqtt.V5} {
+		p := r.open(t, v)
+		p.write((&mqtt.Connect{Version: v, CleanStart: true, ClientID: []byte("c")}).Append(nil, v))
+		if last, _ := p.closed(); last.Type == mqtt.CONNACK {
+			t.Errorf("version %v: the client received a CONNACK", v)
+		}
+	}
+}
+
 // logBuffer is a log buffer that can be read while it is being written.
 type logBuffer struct {
 	mu   sync.Mutex

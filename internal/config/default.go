@@ -22,7 +22,7 @@ func Default() *Config {
 			MaxConnectSize:       64 * KiB,
 			MaxPacketSize:        16 * MiB,
 			ReceiveMaximum:       1024,
-			MaxInflight:          256,
+			MaxInflight:          1024,
 			MaxQueuedMessages:    1000,
 			MaxBurstMessages:     100_000,
 			MaxQueuedBytes:       16 * MiB,

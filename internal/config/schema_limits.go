@@ -45,7 +45,8 @@ type Limits struct {
 
 	// Maximum number of unacknowledged QoS 1 and 2 messages in flight to one client. If the
 	// client's Receive Maximum is lower, that limit applies. Further messages are queued in the
-	// client's session.
+	// client's session. A client that acknowledges in batches, such as Telegraf, needs a value of
+	// at least its batch size.
 	MaxInflight int `yaml:"max_inflight" min:"1" max:"65535" reload:"yes"`
 
 	// Maximum time that a client may go without acknowledging any message while its in-flight

@@ -59,3 +59,18 @@ func TestShutdownReasonCodeIsOptional(t *testing.T) {
 		}
 	}
 }
+
+// With default settings, a client that acknowledges only full batches of 1,000 messages, as
+// Telegraf does, receives a whole batch.
+func TestDefaultWindowHoldsBatchOfThousand(t *testing.T) {
+	const batch = 1000
+	n := start(t, t.TempDir(), nil, InMemory())
+	subscriber, publisher := join(t, n, "s", true), join(t, n, "p", false)
+	subscriber.Subscribe("t", 1)
+	for range batch {
+		publisher.Publish(wire.Publish{Topic: "t", QoS: 1})
+	}
+	for range batch {
+		subscriber.Expect(wire.PUBLISH)
+	}
+}
