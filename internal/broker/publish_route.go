@@ -87,7 +87,8 @@ func (p *Publication) retain() error {
 	if m.QoS > 0 { // QoS 0 has no acknowledgement to defer
 		waiter = p.waiter()
 	}
-	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter}, m, p.origin, set)
+	// A will is not delayed, because its session forgets it as soon as it is published.
+	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && !p.lastAttempt}, m, p.origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {
 		return nil

@@ -42,6 +42,7 @@ func (c *Config) check(ps *errorCollector) {
 	c.checkConnectors(ps)
 	c.History.check(ps)
 	c.Cluster.check(ps)
+	c.checkSyncInterval(ps)
 	if len(names) == 0 {
 		ps.add("listeners", "no listener is configured; add at least one so that clients can connect")
 	}
@@ -57,6 +58,21 @@ func (c *Config) check(ps *errorCollector) {
 	c.Admin.check(ps)
 	if e := c.Telemetry.Endpoint; e != "" && !isURL(e) {
 		ps.add("telemetry.endpoint", fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as http://collector:4318", e))
+	}
+}
+
+// checkSyncInterval reports the features that would break if the node lost acknowledged writes.
+func (c *Config) checkSyncInterval(ps *errorCollector) {
+	if c.Storage.SyncInterval == 0 {
+		return
+	}
+	if c.Cluster.Address != "" {
+		ps.add("storage.sync_interval", "not supported in a cluster, where a replica must not lose what it has confirmed; set it to 0")
+	}
+	for _, name := range entryNames(reflect.ValueOf(c.Connectors)) {
+		if c.Connectors[name].ExactlyOnce {
+			ps.add("connectors."+name+".exactly_once", "not supported with storage.sync_interval, because new messages could be discarded as duplicates after a crash; remove one of the two settings")
+		}
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 // Append stores payloads as messages and returns the offset after the last one. The messages get
 // consecutive deduplication sequence numbers, starting at first; duplicates are not stored again.
 // Append blocks until the result is known. After an error, the messages may or may not be stored.
+// A standalone node defers their sync, so a power loss can undo them; see replog.DeferringProposer.
 func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, payloads [][]byte) (end uint64, err error) {
 	size := 0
 	for _, payload := range payloads {
@@ -34,7 +35,7 @@ func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, pay
 		}
 	}
 	ended := make(chan replog.Outcome, 1)
-	if err := p.Propose(b.Command(), replog.ProposerFunc(func(o replog.Outcome) { ended <- o })); err != nil {
+	if err := p.Propose(b.Command(), unsyncedAppend(ended)); err != nil {
 		return 0, err
 	}
 	select {
@@ -51,6 +52,15 @@ func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, pay
 		return 0, context.Cause(ctx)
 	}
 }
+
+// unsyncedAppend receives the outcome of Append. Its capacity must be 1.
+type unsyncedAppend chan replog.Outcome
+
+// Proposed implements replog.Proposer.
+func (a unsyncedAppend) Proposed(o replog.Outcome) { a <- o }
+
+// MayDeferSync implements replog.DeferringProposer.
+func (unsyncedAppend) MayDeferSync() bool { return true }
 
 var appendBuffers = sync.Pool{New: func() any { return new([]byte) }}
 

@@ -591,7 +591,9 @@ func (p *Partition) clearLeaderState() {
 
 // proposeSettle proposes a settle command. The caller must not hold p.mu.
 func (p *Partition) proposeSettle(command []byte) {
-	s := &pendingSettle{p, command}
+	p.mu.Lock()
+	s := &pendingSettle{p, command, len(p.mu.inFlightCallbacks) > 0}
+	p.mu.Unlock()
 	if err := p.log.Propose(command, true, s); err != nil {
 		s.complete(err)
 	}
@@ -601,7 +603,11 @@ func (p *Partition) proposeSettle(command []byte) {
 type pendingSettle struct {
 	p       *Partition
 	command []byte
+	awaited bool // callbacks are waiting until the command is on disk
 }
+
+// MayDeferSync implements replog.DeferringProposer. A lost settlement only causes a redelivery.
+func (s *pendingSettle) MayDeferSync() bool { return !s.awaited }
 
 // Proposed implements replog.Proposer.
 func (s *pendingSettle) Proposed(o replog.Outcome) { s.complete(o.Err) }

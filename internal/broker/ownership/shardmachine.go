@@ -54,6 +54,9 @@ type proposalErrorMapper struct{ done sessionstore.ProposalWaiter }
 // Proposed implements replog.Proposer.
 func (p proposalErrorMapper) Proposed(o replog.Outcome) { p.done.Proposed(mapProposalError(o.Err)) }
 
+// MayDeferSync implements replog.DeferringProposer.
+func (p proposalErrorMapper) MayDeferSync() bool { return p.done.MayDeferSync() }
+
 func mapProposalError(err error) error {
 	switch {
 	case err == nil:

@@ -49,6 +49,9 @@ type Options struct {
 	// PaceFrom is the number of busy groups at which the host starts to run healthy groups less
 	// often, to save CPU time; see pace.go. The default is 128.
 	PaceFrom int
+	// DeferSyncs, if not nil, reports whether all proposals of a group are treated like those of a
+	// DeferringProposer.
+	DeferSyncs func(group uint64) bool
 	// Logger receives log messages for operators. If it is nil, they are discarded.
 	Logger *slog.Logger
 	// Broken, if not nil, is called with the cause when a replica stops after an unrecoverable

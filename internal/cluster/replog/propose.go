@@ -25,6 +25,7 @@ type commandFrame struct {
 	proposers []Proposer
 	typ       raftpb.EntryType
 	essential uint64 // bit i is set if command i is essential; covers the first 64 commands
+	deferring int    // number of commands whose sync may be deferred
 }
 
 // pendingCommandFrame is a frame that has been proposed but not yet applied.
@@ -72,6 +73,9 @@ func (g *Group) Propose(p Proposal) error {
 	g.mu.waiting += len(f.data) - before
 	if p.Essential {
 		f.essential |= 1 << len(f.proposers)
+	}
+	if d, ok := p.Proposer.(DeferringProposer); ok && d.MayDeferSync() {
+		f.deferring++
 	}
 	f.proposers = append(f.proposers, p.Proposer)
 	g.wakeIfNeeded()

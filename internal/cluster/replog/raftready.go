@@ -24,6 +24,7 @@ type pendingLogWrite struct {
 	leaderResponse *raftpb.Message   // response to the leader, sent directly by Durable; immutable
 	leader         uint64            // destination node of leaderResponse
 	direct         bool              // the write bypassed Raft; see singlereplica.go
+	deferSync      bool              // see wal.GroupUpdate.DeferSync; only for a direct write
 	done           bool
 	reserved       int64 // bytes of disk space reserved by admit
 	err            error
@@ -84,7 +85,7 @@ func (g *Group) persist(es []*raftpb.Entry, st *wal.HardState, snap *raftpb.Snap
 	if w == nil {
 		return g.check(g.host.opt.Log.Append(&u, nil))
 	}
-	g.writing, g.store.voted, u.Admitted = w, false, w.reserved
+	g.writing, g.store.voted, u.Admitted, u.DeferSync = w, false, w.reserved, w.deferSync
 	switch {
 	case len(es) > 0:
 		last := es[len(es)-1]

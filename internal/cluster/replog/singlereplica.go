@@ -2,6 +2,7 @@ package replog
 
 import (
 	"bytes"
+	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -53,7 +54,15 @@ func (g *Group) writeDirectly(frames []commandFrame) {
 		putBuffer(frames[i].data)
 	}
 	g.store.unreported += uint64(len(es))
-	g.persist(es, nil, nil, &pendingLogWrite{g: g, direct: true, reserved: room})
+	g.persist(es, nil, nil, &pendingLogWrite{g: g, direct: true, deferSync: g.mayDeferSync(frames), reserved: room})
+}
+
+// mayDeferSync reports whether frames may be applied and acknowledged before they are synced.
+func (g *Group) mayDeferSync(frames []commandFrame) bool {
+	if always := g.host.opt.DeferSyncs; always != nil && always(g.id) {
+		return true
+	}
+	return !slices.ContainsFunc(frames, func(f commandFrame) bool { return f.deferring < len(f.proposers) })
 }
 
 // applyDirectly applies the entries up to last, which were written by writeDirectly and are now on

@@ -97,6 +97,7 @@ func Open(o Options) *History {
 	// completed receives the number of each finished run (a fixed-length sequence of history
 	// blocks) that needs a topic summary. If the channel is full, the run gets no summary.
 	completed := make(chan uint64, 1)
+	opened := false // whether the first block of this run is synced
 	p.Recorder = history.NewRecorder(history.Options{
 		Node: node, Now: o.Queues.Clock().Now, Loops: o.Loops, Exclude: h.Exclude, MaxRate: int(h.MaxRate), Budgets: budgets, MaxBatch: o.Log.QuotaMaxEntry(),
 		Usage: usage, MaxAge: h.MaxAge, HasRetained: o.Broker.RetainedStore().Len() > 0,
@@ -104,6 +105,12 @@ func Open(o Options) *History {
 			p.trim(ctx) // trim first, so that the node stores no faster than it frees space
 			end, err := log.Append(ctx, partition.DedupOrigin{Lane: uint32(node), Seq: seq, Floor: seq}, blocks)
 			p.usage.add(end, blocks)
+			// The first block must survive a power loss, or readers could not detect that later
+			// blocks are missing.
+			if err == nil && !opened {
+				err = o.Log.Sync()
+				opened = err == nil
+			}
 			if run, ok := history.CompletedRun(end, len(blocks)); ok && len(completed) == 0 {
 				completed <- run
 			}

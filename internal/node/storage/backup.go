@@ -62,6 +62,9 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 	if err != nil {
 		return err
 	}
+	if err := s.storeHeld(ctx); err != nil {
+		return err
+	}
 	i, err := s.captureImage()
 	if err != nil {
 		return err
@@ -115,7 +118,7 @@ type backupImage struct {
 // captureImage captures a consistent set of files for a backup. It checkpoints the session tables,
 // and pins the write-ahead log before any entry newer than the checkpoint can be dropped. The
 // captured log therefore has every entry that the tables lack. The tables are never ahead of the
-// log either, because entries are applied only after they are on disk.
+// log either, because the log is synced before tables are written.
 func (s *Storage) captureImage() (i *backupImage, err error) {
 	if s.WAL.Full() {
 		return nil, ErrBackupFull

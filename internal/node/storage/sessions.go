@@ -83,6 +83,7 @@ func (ses *Sessions) awaitLeaders(ctx context.Context, log *slog.Logger, w *wal.
 		ses.Local, ses.Set = local(), ses.Owners.NewSet(ses.Tables)
 	} else {
 		ses.Set = sessionstore.NewShardSet(ses.Tables, log, func(i int) sessionstore.ShardLog { return ses.shards[i] })
+		ses.Set.CoalesceRetained()
 		if ses.shards[sessionstore.LocalMachine] != nil {
 			ses.Local = local()
 		}

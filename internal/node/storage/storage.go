@@ -127,6 +127,9 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	}
 	s.ballast = s.Dir.Ballast(d.Ballast)
 	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release}
+	if !s.clustered {
+		so.SyncLog = func() error { return s.WAL.Sync() }
+	}
 	// Request the rebuild at once, in case the process crashes. Close repeats it and reports
 	// errors.
 	so.OnCorruption = func(err *sessionstore.CorruptError) { _ = s.requestRebuild(err) }
@@ -150,8 +153,9 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	o.Step("reading the log")
+	logFS, syncDelay := s.chooseSyncPolicy(&cfg.Storage)
 	s.WAL, err = wal.Open(wal.Options{
-		FS: s.fs, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
+		FS: logFS, SyncDelay: syncDelay, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
 		Reserve: s.minFree, Resume: resumeAt(&cfg.Storage), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
 		Repairable: s.clustered,
 	})
@@ -172,9 +176,10 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		case <-ctx.Done():
 		}
 	}()
-	node := s.Member.ID().Node
+	node, deferSyncs := s.Member.ID().Node, o.Config.Storage.SyncInterval > 0
 	s.logs = replog.New(replog.Options{
 		Log: s.WAL, Node: node, Transport: s.Member.Transport(), MaxUncommitted: 2 * int(o.Config.Queues.MaxUnsynced), Logger: o.Log,
+		DeferSyncs: func(group uint64) bool { return deferSyncs && group != catalog.Group },
 		// A failed replica aborts startup. After startup, a failure stops the node only if this
 		// version is too old for the data. For any other failure, the node's remaining replicas
 		// keep running.
@@ -305,6 +310,7 @@ func (s *Storage) Close() error {
 		return nil
 	}
 	s.healer.stop()
+	_ = s.storeHeld(context.Background()) // fails only if the context is canceled
 	if s.Queues != nil {
 		s.Queues.Stop()
 	}

@@ -154,6 +154,11 @@ func (w *tableWriter) commit() error {
 	if w.batch == nil {
 		return nil
 	}
+	if sync := w.store.syncLog; sync != nil {
+		if err := sync(); err != nil {
+			return fmt.Errorf("session store: failed to sync the log: %w", err)
+		}
+	}
 	err := w.batch.Commit(pebble.NoSync)
 	if e := w.batch.Close(); err == nil {
 		err = e

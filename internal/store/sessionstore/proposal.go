@@ -25,11 +25,15 @@ type CommitWaiters struct {
 	First, Second CommitWaiter
 	// MayDelay is true if no acknowledgement depends on the command being durable, or if the caller
 	// flushes it later. The command may then be delayed for up to lingerTime to be batched with
-	// other commands, which saves the fixed cost of a proposal.
+	// other commands, which saves the fixed cost of a proposal. A proposal that has only such
+	// commands, and no waiters, needs no sync of its own.
 	MayDelay bool
 	// Interleaved tells Shard.Keep that further sessions may receive the message after other
 	// messages have been stored. They then still share one copy per proposal.
 	Interleaved bool
+	// Replaceable tells Shard.Retain that nothing depends on the message being stored, so that a
+	// later message for its topic may be stored in its place. There must be no waiters.
+	Replaceable bool
 }
 
 // proposal is a batch of a shard's commands that is proposed to the log as a unit. The proposals of
@@ -40,6 +44,7 @@ type proposal struct {
 	data       []byte
 	waiters    []CommitWaiter
 	essential  bool // if true, accepted on a full disk and retried after a rejection
+	urgent     bool // a command was appended without CommitWaiters.MayDelay
 	// The blob log's proposal that must be on disk first; 0 if no blob is needed.
 	blobGeneration uint64
 
@@ -100,6 +105,9 @@ func (p *proposal) addWaiter(w CommitWaiter) {
 
 // Proposed implements ProposalWaiter.
 func (p *proposal) Proposed(err error) { p.shard.handleOutcome(p, err) }
+
+// MayDeferSync implements ProposalWaiter.
+func (p *proposal) MayDeferSync() bool { return !p.urgent && len(p.waiters) == 0 }
 
 // failAsLost reports ErrLost to the proposal's waiters. It does not recycle the proposal, because
 // the last goroutine that appended to it may still read it.

@@ -41,7 +41,12 @@ type ShardLog interface {
 }
 
 // ProposalWaiter receives the outcome of a proposal.
-type ProposalWaiter interface{ Proposed(err error) }
+type ProposalWaiter interface {
+	Proposed(err error)
+	// MayDeferSync reports whether the log may report success before the commands are synced,
+	// because no acknowledgement depends on them.
+	MayDeferSync() bool
+}
 
 // maxSealSize is the size in bytes at which the open proposal is sealed and a new one is started.
 // LimitProposals can lower the threshold.
@@ -81,6 +86,8 @@ type Shard struct {
 		arrived dedupByLane
 		lost    bool // the shard is closed; see Close
 		losing  bool // a goroutine is running failUnproposed
+		// held maps topics to the opRetain commands that are held for coalescing; see coalesce.go.
+		held map[string][]byte
 	}
 }
 
@@ -135,7 +142,7 @@ func (s *Shard) afterAppend(p *proposal, w CommitWaiters) {
 		s.discard()
 		return
 	}
-	s.mu.due = s.mu.due || !w.MayDelay
+	s.mu.due, p.urgent = s.mu.due || !w.MayDelay, p.urgent || !w.MayDelay
 	s.set.markDirty(s.index, w.MayDelay)
 	if len(p.data) >= s.set.sealSize && s.mu.pins == 0 {
 		s.seal()
@@ -144,9 +151,12 @@ func (s *Shard) afterAppend(p *proposal, w CommitWaiters) {
 
 // sealIfNoSpace seals the open proposal if adding m would exceed the log's size limit. It must be
 // called before the proposal is pinned for m. The caller must hold mu.
-func (s *Shard) sealIfNoSpace(m *message.Message) {
+func (s *Shard) sealIfNoSpace(m *message.Message) { s.sealIfNoSpaceFor(m.Size()) }
+
+// sealIfNoSpaceFor is like sealIfNoSpace for the given number of bytes.
+func (s *Shard) sealIfNoSpaceFor(size int) {
 	most := s.set.longest
-	if most > 0 && s.mu.pins == 0 && !s.mu.open.empty() && len(s.mu.open.data)+m.Size() > most {
+	if most > 0 && s.mu.pins == 0 && !s.mu.open.empty() && len(s.mu.open.data)+size > most {
 		s.seal()
 	}
 }
@@ -387,7 +397,7 @@ func (s *Shard) handleRejection(p *proposal, err error) bool {
 	if len(rest) == 0 && len(again) == 0 {
 		return false
 	}
-	q := &proposal{shard: s, generation: p.generation, data: append([]byte{commandVersion}, rest...), waiters: again, essential: true}
+	q := &proposal{shard: s, generation: p.generation, data: append([]byte{commandVersion}, rest...), waiters: again, essential: true, urgent: p.urgent}
 	s.set.pending.Add(int64(len(q.data) - len(p.data)))
 	s.mu.Lock()
 	s.mu.flying = q
@@ -560,7 +570,7 @@ func (s *Shard) ReleasePacketID(w CommitWaiters, sid uint64, id uint16) uint64 {
 // order. A message without a payload clears its topic.
 //
 // set returns the message's cluster-wide version for its topic, or 0 on a standalone node. Retain
-// returns the proposal's generation, or the error from set.
+// returns the proposal's generation (0 if m is coalesced), or the error from set.
 func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, set func(*message.Message) (version uint64, err error)) (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -568,6 +578,10 @@ func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, se
 	version, err := set(m)
 	if err != nil {
 		return 0, err
+	}
+	s.discardHeld(m.Topic)
+	if w.Replaceable && at == nil && len(m.Payload) > 0 && s.coalesce(m) {
+		return 0, nil
 	}
 	s.pin(at)
 	p := s.mu.open
@@ -593,6 +607,7 @@ func (s *Shard) Clear(topic []byte, gone func() (version uint64, yes bool)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if version, yes := gone(); yes {
+		s.discardHeld(topic)
 		s.mu.open.clear(topic, version)
 		s.afterAppend(s.mu.open, CommitWaiters{MayDelay: true})
 	}

@@ -40,6 +40,7 @@ type ShardSet struct {
 	grown             atomic.Int64 // bytes requested from Grow since disk space became low
 
 	stampsAllowed func() bool // see AllowStamps; nil means never
+	window        retainedWindow
 }
 
 // NewShardSet returns the shards of a standalone node. All logs must have been applied, and the

@@ -34,6 +34,7 @@ type Store struct {
 	// flushThreshold is the size in bytes of buffered commands at which tables are written.
 	flushThreshold int64
 	writeFailure   *tableWriteFailure
+	syncLog        func() error // see StoreOptions.SyncLog
 
 	flush   sync.Mutex     // serializes writing tables
 	writers sync.WaitGroup // tracks the writeTables goroutines
@@ -64,6 +65,9 @@ type StoreOptions struct {
 	// Cache is the size in bytes of Pebble's block cache, which is used for compactions and at
 	// startup; 0 means 8 MiB.
 	Cache int64
+	// SyncLog, if not nil, is called before applied commands are written to tables, and must sync
+	// their log. It is required if the log defers syncs, so that the tables are never ahead of it.
+	SyncLog func() error
 	// OnFull, if not nil, is called to free disk space when the disk is full. It may be called from
 	// any goroutine, and is called repeatedly while the disk stays full.
 	OnFull func() error
@@ -93,7 +97,7 @@ func OpenStore(o StoreOptions) (*Store, error) {
 }
 
 func newStore(o *StoreOptions) *Store {
-	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o)}
+	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o), syncLog: o.SyncLog}
 	s.failure.c = make(chan struct{})
 	s.buffer.less.L = &s.buffer
 	return s

@@ -13,6 +13,11 @@ type writeBatch struct {
 	offs    []uint32 // record offsets of entries, in units of align; ops index into this slice
 	waiters []SyncWaiter
 	err     error
+
+	// See deferredsync.go for these fields.
+	deferrable int      // number of waiters that need no sync
+	unsynced   bool     // the batch is written without a sync
+	earlier    *segment // segment with unsynced writes that the batch's sync must cover, or nil
 }
 
 // segmentWrite is the part of a batch that is written to one segment with a single call.
@@ -42,6 +47,7 @@ func (b *writeBatch) reset() {
 	clear(b.parts)
 	b.buf, b.parts, b.ops = nil, b.parts[:0], b.ops[:0]
 	b.offs, b.waiters, b.err = b.offs[:0], b.waiters[:0], nil
+	b.deferrable, b.unsynced, b.earlier = 0, false, nil
 }
 
 // Append adds an update to the log. If w is not nil, the update is written and synced immediately,
@@ -77,6 +83,9 @@ func (l *Log) Append(u *GroupUpdate, w SyncWaiter) error {
 		return err
 	}
 	if w != nil {
+		if u.mayDeferSync() {
+			l.mu.cur.deferrable++
+		}
 		l.mu.cur.waiters = append(l.mu.cur.waiters, w)
 		l.wakeWriter()
 	}
@@ -390,9 +399,11 @@ func (l *Log) awaitSpace() error {
 func (l *Log) write(s *segment, r *record) (off int64) {
 	b := l.mu.cur
 	if n := len(b.parts); n == 0 || b.parts[n-1].seg != s {
-		s.batch++
 		b.parts = append(b.parts, segmentWrite{seg: s, off: s.off, from: len(b.buf), to: len(b.buf)})
-		r.first = true
+		// A write that follows an unsynced one continues its batch.
+		if r.first = l.mu.deferred.seg != s; r.first {
+			s.batch++
+		}
 	}
 	r.epoch, r.batch = s.epoch32(), s.batch
 	off = s.off

@@ -16,7 +16,8 @@
 //
 //   - Log.Append accepts a GroupUpdate for one group: entries, hard state, base and snapshot. A
 //     SyncWaiter is notified when the update is on disk. The writer (writer.go) batches concurrent
-//     updates into one write and one sync.
+//     updates into one write and one sync. Updates that nothing depends on can leave the sync to
+//     a later batch (deferredsync.go).
 //   - Segment files are preallocated and reused (preallocate.go), and their size grows with the
 //     load (segmentsize.go). Every record carries its segment's epoch, so data from an earlier use
 //     is never mistaken for current data.

@@ -53,6 +53,9 @@ type GroupUpdate struct {
 	Entries  []Entry
 	State    *HardState
 	Admitted int64 // bytes that Admit reserved for Entries
+	// DeferSync lets the log notify the waiter once the update is written, and sync it up to
+	// Options.SyncDelay later. It has an effect only if the update consists of entries.
+	DeferSync bool
 }
 
 // SyncWaiter is notified when an update is on disk.
@@ -82,6 +85,9 @@ type Options struct {
 	MaxEntry int
 	// MaxPending is the number of unwritten bytes above which Append blocks. The default is 8 MiB.
 	MaxPending int
+	// SyncDelay is the longest time that an update with DeferSync stays unsynced. With 0, DeferSync
+	// has no effect.
+	SyncDelay time.Duration
 	// MaxBytes limits the total size of all segments; 0 means no limit.
 	MaxBytes int64
 	// Reserve is the number of bytes of the disk (or of MaxBytes) reserved for updates that free
@@ -186,6 +192,7 @@ type Log struct {
 		waits    uint64 // number of times an append released mu in awaitSpace
 		dirty    []*groupLog
 		quota    groupQuota
+		deferred deferredSync
 	}
 	quotaGroup atomic.Uint64 // ID of the group with the quota, or 0; written with mu held
 
@@ -377,7 +384,7 @@ func (l *Log) End() Position {
 }
 
 // Reached returns the current end of the synced data. After a restart, End never returns an earlier
-// position.
+// position. It must not be used with Options.SyncDelay.
 func (l *Log) Reached() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()

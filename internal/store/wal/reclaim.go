@@ -375,6 +375,7 @@ func (l *Log) sync() error {
 		return err
 	}
 	if l.opt.Manual {
+		l.mu.deferred.due = true
 		l.mu.Unlock()
 		l.flush()
 		return l.Err()

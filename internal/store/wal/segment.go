@@ -39,7 +39,7 @@ type segment struct {
 	// refs counts the readers and backup images that pin the segment. A free segment is reused only
 	// when refs is 0.
 	refs atomic.Int32
-	// end is the offset up to which the segment's records are synced.
+	// end is the offset up to which the segment's records are synced, or have a deferred sync.
 	end atomic.Int64
 	// damage is the first damage found in the segment, or nil. evacuating is true if the reclaimer
 	// must move the live data out of the segment. See damage.go.

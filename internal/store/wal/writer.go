@@ -40,7 +40,7 @@ func (l *Log) runWriter() {
 		for !l.mu.urgent && !l.mu.closed && l.mu.err == nil {
 			l.workCond.Wait()
 		}
-		if l.mu.closed && len(l.mu.cur.buf) == 0 && len(l.mu.dirty) == 0 || l.mu.err != nil {
+		if l.mu.closed && len(l.mu.cur.buf) == 0 && len(l.mu.dirty) == 0 && l.mu.deferred.seg == nil || l.mu.err != nil {
 			b := l.abandonBatch()
 			l.mu.Unlock()
 			l.sendToNotifier(b)
@@ -107,6 +107,7 @@ func (l *Log) flush() {
 func (l *Log) swap() *writeBatch {
 	l.encodeDirty()
 	b := l.mu.cur
+	l.planSync(b)
 	l.mu.cur = &writeBatch{}
 	if n := len(l.mu.spare); n > 0 {
 		l.mu.cur, l.mu.spare = l.mu.spare[n-1], l.mu.spare[:n-1]
@@ -177,18 +178,30 @@ func (l *Log) recycleBuf(b *writeBatch) {
 func (l *Log) writeOut(b *writeBatch) error {
 	l.writeTimer.startWrite()
 	defer l.writeTimer.endWrite()
-	for _, p := range b.parts {
-		if _, err := p.seg.file.WriteAt(b.buf[p.from:p.to], p.off); err != nil {
-			return err
-		}
-		began := time.Now()
-		if err := p.seg.file.Sync(); err != nil {
-			return err
-		}
-		l.stats.syncTime.Add(int64(time.Since(began)))
-		l.stats.written.Add(int64(p.to - p.from))
-		l.stats.syncs.Add(1)
+	if len(b.parts) == 0 && b.earlier != nil { // otherwise the first part is in the same segment
+		return l.syncSegment(b.earlier)
 	}
+	for _, p := range b.parts {
+		_, err := p.seg.file.WriteAt(b.buf[p.from:p.to], p.off)
+		if err == nil && !b.unsynced {
+			err = l.syncSegment(p.seg)
+		}
+		if err != nil {
+			return err
+		}
+		l.stats.written.Add(int64(p.to - p.from))
+	}
+	return nil
+}
+
+// syncSegment syncs a hot segment and updates the statistics.
+func (l *Log) syncSegment(s *segment) error {
+	began := time.Now()
+	if err := s.file.Sync(); err != nil {
+		return err
+	}
+	l.stats.syncTime.Add(int64(time.Since(began)))
+	l.stats.syncs.Add(1)
 	return nil
 }
 

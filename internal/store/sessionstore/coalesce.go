@@ -1,0 +1,133 @@
+package sessionstore
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+)
+
+// Coalescing retained messages.
+//
+// Devices publish their state as retained QoS 0 messages, each of which replaces the previous one.
+// No acknowledgement waits for them, so a shard holds them in memory until the end of a window, and
+// then stores only the newest message of each topic. Any other change of a topic discards its held
+// message, so the log never has a topic's changes out of order.
+const (
+	// coalesceWindow is the longest time that a message is held.
+	coalesceWindow = 30 * time.Second
+	// promptBytes is the size of the messages in each window that are not held, because holding
+	// them would save less than a page of the disk.
+	promptBytes = 4 << 10
+	// Messages beyond these limits are not held. The first is per shard.
+	maxHeldTopics = 1024
+	maxHeldBytes  = 8 << 20
+)
+
+// retainedWindow is the coalescing state of a ShardSet.
+type retainedWindow struct {
+	enabled bool         // see ShardSet.CoalesceRetained
+	offered atomic.Int64 // size of the window's messages; 0 if no window is open
+	held    atomic.Int64 // size of the commands that all shards hold
+}
+
+// CoalesceRetained lets the shards hold messages that have CommitWaiters.Replaceable set. It must
+// be called before the set is used, and only for the shards of a standalone node.
+func (ss *ShardSet) CoalesceRetained() { ss.window.enabled = true }
+
+// coalesce holds the retained message m, or appends it as a command that may be delayed. It returns
+// false if m must be stored in the ordinary way. The caller must hold mu.
+func (s *Shard) coalesce(m *message.Message) bool {
+	w, size := &s.set.window, int64(m.Size())
+	if !w.enabled || len(s.mu.held) >= maxHeldTopics || w.held.Load()+size > maxHeldBytes {
+		return false
+	}
+	command := appendSizedRecord(append(make([]byte, 0, size+recordOverhead), opRetain), m, m.Sender)
+	offered := w.offered.Add(size)
+	if offered == size {
+		time.AfterFunc(coalesceWindow, s.set.endWindow)
+	}
+	if offered <= promptBytes {
+		s.appendRetained(command)
+		return true
+	}
+	if s.mu.held == nil {
+		s.mu.held = map[string][]byte{}
+	}
+	s.mu.held[string(m.Topic)] = command
+	w.held.Add(int64(len(command)))
+	return true
+}
+
+// discardHeld discards the held message of a topic, if any. The caller must hold mu.
+func (s *Shard) discardHeld(topic []byte) {
+	if command, ok := s.mu.held[string(topic)]; ok {
+		delete(s.mu.held, string(topic))
+		s.set.window.held.Add(-int64(len(command)))
+	}
+}
+
+// appendRetained appends an encoded opRetain command. The caller must hold mu.
+func (s *Shard) appendRetained(command []byte) {
+	s.sealIfNoSpaceFor(len(command))
+	s.mu.open.data = append(s.mu.open.data, command...)
+	s.afterAppend(s.mu.open, CommitWaiters{MayDelay: true})
+}
+
+// releaseHeld appends the held messages to the open proposal. It returns false if that proposal is
+// pinned, because it could then outgrow the log's size limit.
+func (s *Shard) releaseHeld() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.pins > 0 {
+		return len(s.mu.held) == 0
+	}
+	for _, command := range s.mu.held {
+		s.appendRetained(command)
+		s.set.window.held.Add(-int64(len(command)))
+	}
+	s.mu.held = nil
+	return true
+}
+
+// endWindow stores the held messages of all shards. It runs on a timer's goroutine.
+func (ss *ShardSet) endWindow() {
+	ss.window.offered.Store(0)
+	for i := range topicShards {
+		if !ss.Shard(i).releaseHeld() {
+			time.AfterFunc(lingerTime, ss.endWindow)
+			return
+		}
+	}
+}
+
+// StoreHeld stores the retained messages that are held for coalescing. It returns when the log has
+// written or rejected them, or when ctx is done.
+func (ss *ShardSet) StoreHeld(ctx context.Context) error {
+	if !ss.window.enabled {
+		return nil
+	}
+	tick := time.NewTicker(time.Millisecond)
+	defer tick.Stop()
+	var last [topicShards]uint64
+	var released [topicShards]bool
+	for {
+		done := true
+		for i := range topicShards {
+			s := ss.Shard(i)
+			if !released[i] && s.releaseHeld() {
+				released[i], last[i] = true, s.Last()
+			}
+			done = done && (released[i] && s.Passed(last[i]) || s.Closed())
+		}
+		if done {
+			return nil
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
