@@ -49,6 +49,9 @@ func (c *Config) check(ps *errorCollector) {
 	if c.Node.Name == "" {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}
+	if free := c.Storage.MinFree; free > 0 && free < 4*MiB {
+		ps.add("storage.min_free", fmt.Sprintf("%s leaves too little space for deleting data; use at least 4MiB, or 0 for a value that fits the disk", free))
+	}
 	if s := &c.Storage; s.ResumeFree > 0 && s.ResumeFree < s.MinFree {
 		ps.add("storage.resume_free", fmt.Sprintf("%s must not be less than min_free (%s)", s.ResumeFree, s.MinFree))
 	}

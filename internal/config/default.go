@@ -52,7 +52,7 @@ func Default() *Config {
 		Connectors: map[string]Connector{},
 		Cluster:    Cluster{Join: []string{}},
 		Sessions:   Sessions{Durable: true},
-		Storage:    Storage{MinFree: 256 * MiB, ScrubInterval: 24 * time.Hour, ScrubRate: 8 * MiB},
+		Storage:    Storage{ScrubInterval: 24 * time.Hour, ScrubRate: 8 * MiB},
 		Queues: Queues{
 			AutoCreate: "auto", MaxQueues: 10_000, MaxPartitions: 100_000, MaxUnsynced: 16 * MiB, ReadCache: 64 * MiB,
 			Defaults: Queue{

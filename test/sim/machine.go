@@ -84,7 +84,7 @@ func (m *Machine) move() {
 func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	settings := append(m.plan.listSettings(),
 		"listeners.mqtt.address="+m.at(clientPort), "admin.address=", "node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
-		"network.backend=portable", "limits.max_queued_messages=100000",
+		"network.backend=portable", "limits.max_queued_messages=100000", "storage.min_free=256MiB",
 	)
 	if !m.plan.Standalone {
 		join := make([]string, len(m.all))
@@ -173,7 +173,7 @@ func (m *Machine) failNextSync() {
 	m.logs.FailSync(1)
 }
 
-// lowCapacity is the disk size in bytes during a lowDisk fault. It is below the default of
+// lowCapacity is the disk size in bytes during a lowDisk fault. It is below the nodes'
 // storage.min_free, but larger than the data that a simulation writes.
 const lowCapacity = 200 << 20
 

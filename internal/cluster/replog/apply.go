@@ -261,7 +261,7 @@ func (g *Group) compact() {
 	if g.snap.index <= g.store.base.Index || !g.store.worthCompacting(g.snap.index) {
 		return // the last snapshot covers too few of the remaining entries
 	}
-	if g.snap.early && g.store.uncompactedBytes < g.host.opt.SnapshotBytes {
+	if g.snap.early && len(g.conf().nodes) > 1 && g.store.uncompactedBytes < g.host.opt.SnapshotBytes {
 		return // keep the log, or a slightly lagging follower would need a full state transfer
 	}
 	base := min(g.snap.index, g.raft.BasicStatus().Applied, g.store.durable)

@@ -13,6 +13,14 @@ func (g *Group) ForceCompaction() {
 	})
 }
 
+// AwaitTurn blocks until the group has finished the turn that handles all earlier calls, or has
+// stopped.
+func (g *Group) AwaitTurn() {
+	for range 2 { // the first call can return in the middle of that turn
+		_, _ = runOnWorker(g, func() struct{} { return struct{}{} })
+	}
+}
+
 // AdvancePast makes a leader append an empty entry, unless its log already extends beyond index.
 // The WAL stores one snapshot per index, so a replica of an idle group needs such an entry to
 // replace a damaged snapshot. It does not block, and does nothing on a follower.

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -79,7 +80,7 @@ type Storage struct {
 // returns an error, nothing is left open.
 func Open(ctx context.Context, o *Options) (*Storage, error) {
 	cfg, log := o.Config, o.Log
-	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, minFree: int64(cfg.Storage.MinFree), clustered: cfg.Cluster.Address != ""}
+	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, clustered: cfg.Cluster.Address != ""}
 	s.healer.ctx, s.healer.stop = context.WithCancel(context.Background())
 	s.fatal, s.fail = context.WithCancelCause(context.Background())
 	if err := s.openFiles(ctx, o); err != nil {
@@ -106,6 +107,9 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 		s.reserveBallast(log)
 	}
 	s.watchFailures()
+	if s.Sessions != nil {
+		s.healer.running.Go(func() { s.keepReclaiming(log) })
+	}
 	if settings := cfg.Storage; settings.ScrubInterval > 0 {
 		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
 	}
@@ -125,8 +129,13 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	if s.identity, err = s.Dir.Identity(); err != nil {
 		return err
 	}
-	s.ballast = s.Dir.Ballast(d.Ballast)
-	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release}
+	space, err := s.fs.Space(s.root)
+	if err != nil {
+		return err
+	}
+	sizes := chooseDiskSizes(space.Total)
+	s.minFree, s.ballast = cmp.Or(int64(cfg.Storage.MinFree), sizes.minFree), s.Dir.Ballast(min(d.Ballast, sizes.ballast))
+	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release, FlushThreshold: sizes.flush}
 	if !s.clustered {
 		so.SyncLog = func() error { return s.WAL.Sync() }
 	}
@@ -156,8 +165,8 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	logFS, syncDelay := s.chooseSyncPolicy(&cfg.Storage)
 	s.WAL, err = wal.Open(wal.Options{
 		FS: logFS, SyncDelay: syncDelay, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
-		Reserve: s.minFree, Resume: resumeAt(&cfg.Storage), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
-		Repairable: s.clustered,
+		Reserve: s.minFree, Resume: cmp.Or(int64(cfg.Storage.ResumeFree), s.minFree+s.minFree/4), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
+		Repairable: s.clustered, BusySegment: sizes.segment,
 	})
 	if err != nil {
 		return err
@@ -238,22 +247,13 @@ func (s *Storage) Owners() *ownership.Owners {
 	return s.Sessions.Owners
 }
 
-// MinFree returns storage.min_free, in bytes.
+// MinFree returns storage.min_free or its default for this disk, in bytes.
 func (s *Storage) MinFree() int64 { return s.minFree }
 
 func (s *Storage) reserveBallast(log *slog.Logger) {
 	if err := s.ballast.Reserve(); err != nil {
 		log.Warn("failed to reserve emergency disk space", "err", err)
 	}
-}
-
-// resumeAt returns the free disk space, in bytes, at which the node accepts messages again after
-// the disk was full.
-func resumeAt(s *config.Storage) int64 {
-	if s.ResumeFree > 0 {
-		return int64(s.ResumeFree)
-	}
-	return int64(s.MinFree + s.MinFree/4)
 }
 
 // watchFailures starts a goroutine that closes the failed channel on a fatal storage error.

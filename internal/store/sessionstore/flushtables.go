@@ -116,6 +116,12 @@ func (s *Store) Sync() error {
 	for i, m := range s.machines {
 		s.flushed[i].Store(m.written)
 	}
+	if w.total >= largeFlush {
+		select {
+		case s.flushes <- struct{}{}:
+		default:
+		}
+	}
 	return nil
 }
 
@@ -125,6 +131,7 @@ type tableWriter struct {
 	store *Store
 	batch *pebble.Batch // nil if there is nothing to commit
 	size  int64         // bytes of buffered commands that batch covers
+	total int64         // bytes of buffered commands in all batches
 	any   bool
 }
 
@@ -139,7 +146,7 @@ func (w *tableWriter) add(m *Machine) error {
 		w.batch = w.store.db.NewBatchWithSize(w.store.batchCapacity())
 	}
 	w.any = true
-	w.size += size
+	w.size, w.total = w.size+size, w.total+size
 	if err := m.write(w.batch, commands, index); err != nil {
 		return err
 	}

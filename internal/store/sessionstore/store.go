@@ -34,7 +34,8 @@ type Store struct {
 	// flushThreshold is the size in bytes of buffered commands at which tables are written.
 	flushThreshold int64
 	writeFailure   *tableWriteFailure
-	syncLog        func() error // see StoreOptions.SyncLog
+	syncLog        func() error  // see StoreOptions.SyncLog
+	flushes        chan struct{} // see Flushed
 
 	flush   sync.Mutex     // serializes writing tables
 	writers sync.WaitGroup // tracks the writeTables goroutines
@@ -98,7 +99,7 @@ func OpenStore(o StoreOptions) (*Store, error) {
 
 func newStore(o *StoreOptions) *Store {
 	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o), syncLog: o.SyncLog}
-	s.failure.c = make(chan struct{})
+	s.failure.c, s.flushes = make(chan struct{}), make(chan struct{}, 1)
 	s.buffer.less.L = &s.buffer
 	return s
 }

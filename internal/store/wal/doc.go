@@ -19,8 +19,8 @@
 //     updates into one write and one sync. Updates that nothing depends on can leave the sync to
 //     a later batch (deferredsync.go).
 //   - Segment files are preallocated and reused (preallocate.go), and their size grows with the
-//     load (segmentsize.go). Every record carries its segment's epoch, so data from an earlier use
-//     is never mistaken for current data.
+//     load (segmentsize.go) and shrinks after it (shrink.go). Every record carries its segment's
+//     epoch, so data from an earlier use is never mistaken for current data.
 //   - The in-memory index (group.go) takes 4 bytes per entry. Log.Read uses it to read ranges of
 //     entries, and verifies each checksum.
 //   - The reclaimer (reclaim.go, coldsegments.go) frees the oldest segments. Data that a slow group

@@ -74,6 +74,9 @@ type Options struct {
 	// quarter of a segment holds a 16 MiB packet plus overhead. FirstSegment is the initial segment
 	// size; the default is 128 KiB.
 	SegmentSize, FirstSegment int64
+	// BusySegment is the size beyond which segments grow only for a large entry, and not with the
+	// load. The default is SegmentSize.
+	BusySegment int64
 	// HotSegments is the number of hot segments (the segments replayed during recovery) above which
 	// live entries are moved out of the oldest one. The default is 8.
 	HotSegments int
@@ -136,6 +139,7 @@ func (o *Options) setDefaults() {
 	set(&o.indexFrom, indexFrom)
 	o.SegmentSize = max(o.SegmentSize, 4*headerPage) &^ (headerPage - 1)
 	o.FirstSegment = min(max(o.FirstSegment, 4*headerPage)&^(headerPage-1), o.SegmentSize)
+	set(&o.BusySegment, o.SegmentSize)
 	set(&o.Reserve, 4*o.SegmentSize)
 	o.Resume = max(o.Resume, o.Reserve)
 	setInt(&o.HotSegments, 8)
@@ -193,6 +197,7 @@ type Log struct {
 		dirty    []*groupLog
 		quota    groupQuota
 		deferred deferredSync
+		shrink   shrinkState
 	}
 	quotaGroup atomic.Uint64 // ID of the group with the quota, or 0; written with mu held
 

@@ -31,7 +31,7 @@ func (l *Log) runPreparer() {
 		case <-l.failed:
 			return
 		case <-tick.C:
-			if l.mayHaveReclaimable() {
+			if shrink := l.measureLoad(time.Now()); l.mayHaveReclaimable() || shrink {
 				notify(l.reclaimWanted)
 			}
 		case <-l.prepare:
@@ -84,7 +84,7 @@ func (l *Log) prepareNext() error {
 	if err := l.updateFreeSpace(cause); err != nil {
 		return err
 	}
-	return l.replaceSmall()
+	return l.replaceOddSpares()
 }
 
 // acquireHotSegment returns a segment for the log to continue in, or errNoSegmentSpace. It never

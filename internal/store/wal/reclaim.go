@@ -43,7 +43,11 @@ func (l *Log) runReclaimer() {
 			task()
 			continue
 		}
-		if err := l.reclaimAndNotify(); err != nil {
+		err := l.reclaimAndNotify()
+		if err == nil {
+			err = l.shrink()
+		}
+		if err != nil {
 			l.mu.Lock()
 			if !l.mu.closed {
 				l.fail(err)

@@ -37,11 +37,13 @@ func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int6
 			return 0, false
 		case l.mu.next != nil && (grown == 3 || l.HasQuota(group) && l.mu.next.size >= l.mu.quota.segment):
 			return 0, true
+		case l.mu.next != nil && l.mu.next.size >= l.opt.BusySegment && l.opt.BusySegment < l.opt.SegmentSize:
+			return 0, essential || room <= l.free.Load()-l.opt.Reserve/2
 		case l.mu.next != nil: // the prepared segment is too small for these entries
 			if l.HasQuota(group) {
 				l.growTo(min(4*room, l.mu.quota.segment))
 			} else {
-				l.growTo(4 * room)
+				l.growTo(min(4*room, l.opt.BusySegment))
 			}
 			l.rotate()
 			grown++

@@ -9,7 +9,8 @@ import (
 // The segment size grows with the load. An idle node should not allocate or write hundreds of
 // megabytes on a small disk, and a busy node should not have to switch segments constantly. A log
 // starts with segments of Options.FirstSegment bytes. Whenever a segment fills up in less than
-// fillTime, the size of new segments is multiplied by growthFactor, up to Options.SegmentSize.
+// fillTime, the size of new segments is multiplied by growthFactor, up to Options.BusySegment.
+// See shrink.go for the way back.
 const (
 	growthFactor = 2
 	fillTime     = 10 * time.Second
@@ -43,6 +44,7 @@ func (l *Log) initSegmentSize(writes int64) {
 		bytes += s.off
 	}
 	l.mu.began, l.mu.small = time.Now(), bytes <= smallWrite*writes
+	l.mu.shrink.since = l.mu.began
 }
 
 // growTo raises the size of new segments to at least size, up to Options.SegmentSize. l.mu must be
@@ -50,6 +52,9 @@ func (l *Log) initSegmentSize(writes int64) {
 func (l *Log) growTo(size int64) {
 	for l.mu.size < min(size, l.opt.SegmentSize) {
 		l.mu.size = min(l.mu.size*growthFactor, l.opt.SegmentSize)
+		if s := &l.mu.shrink; s.shrunk {
+			s.shrunk, s.backoff = false, s.backoff+1
+		}
 	}
 }
 
@@ -62,7 +67,9 @@ func (l *Log) recordSegmentFilled() {
 	if soon && l.mu.active.size >= l.mu.size {
 		size = max(size, l.mu.size+1)
 	}
-	l.growTo(min(size, l.maxSegmentSize()))
+	if !l.mu.shrink.running {
+		l.growTo(min(size, l.maxSegmentSize(), l.opt.BusySegment))
+	}
 	syncs := l.stats.syncs.Load()
 	l.mu.small = l.mu.active.off < smallWrite*(syncs-l.mu.syncs)
 	l.mu.began, l.mu.syncs = time.Now(), syncs
@@ -115,12 +122,13 @@ func (l *Log) fitsPayload(s *segment, payload int) bool {
 	return false
 }
 
-// replaceSmall replaces free segments that are smaller than the current segment size. Once the disk
+// replaceOddSpares replaces free segments that do not have the current segment size. Once the disk
 // is full, the free segments are the only ones available.
-func (l *Log) replaceSmall() error {
+func (l *Log) replaceOddSpares() error {
+	isOdd := func(s *segment) bool { return s.size != l.mu.size && s.refs.Load() == 0 }
 	for {
 		l.mu.Lock()
-		i := slices.IndexFunc(l.mu.free, func(s *segment) bool { return s.size < l.mu.size && s.refs.Load() == 0 })
+		i := slices.IndexFunc(l.mu.free, isOdd)
 		l.mu.Unlock()
 		if i < 0 {
 			return nil
@@ -133,16 +141,16 @@ func (l *Log) replaceSmall() error {
 			return err
 		}
 		l.mu.Lock()
-		i = slices.IndexFunc(l.mu.free, func(s *segment) bool { return s.size < l.mu.size && s.refs.Load() == 0 })
-		if i < 0 { // the small segment was reused in the meantime
+		i = slices.IndexFunc(l.mu.free, isOdd)
+		if i < 0 { // the segment was reused in the meantime
 			l.mu.free = append(l.mu.free, s)
 			l.mu.Unlock()
 			return nil
 		}
-		small := l.mu.free[i]
+		odd := l.mu.free[i]
 		l.mu.free[i] = s
 		l.mu.Unlock()
-		if err := l.discard(small); err != nil {
+		if err := l.discard(odd); err != nil {
 			return err
 		}
 	}

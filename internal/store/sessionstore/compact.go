@@ -1,0 +1,33 @@
+package sessionstore
+
+import (
+	"context"
+	"fmt"
+)
+
+// largeFlush is the number of bytes of commands from which a flush is reported by Flushed.
+const largeFlush = 1 << 20
+
+// Flushed returns a channel that is signaled after a large amount of commands was written to
+// tables. It supports only one receiver.
+func (s *Store) Flushed() <-chan struct{} { return s.flushes }
+
+// Compact merges the tables to free the space of replaced and deleted records. Pebble does so by
+// itself only after many flushes, which leaves a small store with many copies of its data.
+//
+// Compact does nothing unless the recent tables make up half of the store, which bounds its writes
+// by twice those of the flushes. It also does nothing if it might need more than free bytes.
+func (s *Store) Compact(ctx context.Context, free int64) error {
+	m := s.db.Metrics()
+	recent, total := m.Levels[0].TablesSize, int64(0)
+	for i := range m.Levels {
+		total += m.Levels[i].TablesSize
+	}
+	if recent < max(s.flushThreshold, total)/2 || total > free {
+		return nil
+	}
+	if err := s.db.Compact(ctx, []byte{0}, []byte{0xff, 0xff}, false); err != nil {
+		return fmt.Errorf("session store: failed to compact tables: %w", err)
+	}
+	return nil
+}

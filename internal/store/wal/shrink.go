@@ -1,0 +1,172 @@
+package wal
+
+import (
+	"slices"
+	"time"
+)
+
+// Shrinking.
+//
+// The log keeps about a dozen segments however little of their data is live, so a burst of writes
+// that are soon obsolete leaves hundreds of megabytes of files. When the load has fallen, the
+// reclaimer therefore lowers the segment size and replaces the oversized segments.
+const (
+	// firstShrinkWindow is the period over which the load is measured. It doubles whenever segments
+	// grow again after shrinking, so that a recurring load eventually keeps its segments.
+	firstShrinkWindow = 8 * time.Second
+	// minShrunkSegment is the size below which segments do not shrink.
+	minShrunkSegment = 1 << 20
+	// shrinkFactor is the least factor by which segments shrink.
+	shrinkFactor = 4
+	// toleratedWaste is the number of bytes, in addition to twice the live data, that the files may
+	// use without causing the log to shrink.
+	toleratedWaste = 32 << 20
+)
+
+// shrinkState decides when the log shrinks. It is guarded by Log.mu.
+type shrinkState struct {
+	since    time.Time // start of the current window
+	appended int64     // bytes that had been written to hot segments by then
+	backoff  int       // number of times that the window has doubled
+	shrunk   bool      // segments have not grown since they last shrank
+	running  bool      // shrink is running, and its rotations must not grow the segments
+	// wanted is the segment size that the load of the last window needs. It is 0 unless the
+	// reclaimer should try to shrink the log.
+	wanted int64
+}
+
+// measureLoad ends the current window if it is over at the time now. It reports whether the
+// reclaimer should try to shrink the log.
+func (l *Log) measureLoad(now time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s, appended := &l.mu.shrink, l.stats.written.Load()-l.stats.copied.Load()
+	elapsed := now.Sub(s.since)
+	if elapsed < firstShrinkWindow<<min(s.backoff, 20) {
+		return false
+	}
+	// A segment must last twice fillTime, or it would grow again.
+	wanted := int64(float64(appended-s.appended) * float64(2*fillTime) / float64(elapsed))
+	s.since, s.appended = now, appended
+	wanted = max(wanted, minShrunkSegment)
+	if l.usedBytes() <= toleratedWaste || shrinkFactor*wanted > l.mu.size && !l.hasOversized() {
+		return false
+	}
+	s.wanted = wanted
+	return true
+}
+
+// shrink lowers the segment size if measureLoad has asked for it and most of the files hold no live
+// data. It then frees the oversized segments. It runs on the reclaimer's goroutine.
+func (l *Log) shrink() error {
+	l.mu.Lock()
+	wanted := l.mu.shrink.wanted
+	l.mu.shrink.wanted = 0
+	l.mu.Unlock()
+	if wanted == 0 || l.SpaceCritical() || !l.lowerSegmentSize(wanted) {
+		return nil
+	}
+	defer func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.mu.shrink.running = false
+	}()
+	if err := l.replaceOddSpares(); err != nil {
+		return err
+	}
+	l.leaveOversized()
+	if err := l.sync(); err != nil { // afterwards, the index lists all records of the full segments
+		return err
+	}
+	for range l.markOversized() { // a pass evacuates only one cold segment
+		if err := l.reclaimSegments(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// lowerSegmentSize lowers the size of new segments to what the load and the live data need, if that
+// is worthwhile. It reports whether the log has oversized segments, and then sets running.
+func (l *Log) lowerSegmentSize(wanted int64) bool {
+	live, largest := l.measureLiveData()
+	size := int64(minShrunkSegment)
+	for size < max(wanted, live/targetMaxSegments, 4*largest) {
+		size *= growthFactor
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := &l.mu.shrink
+	if l.usedBytes() <= 2*live+toleratedWaste {
+		return false
+	}
+	if shrinkFactor*size <= l.mu.size {
+		l.mu.size, s.shrunk = size, true
+	}
+	s.running = l.hasOversized()
+	return s.running
+}
+
+// measureLiveData returns the size of all live data, and an estimate of its largest entry.
+func (l *Log) measureLiveData() (bytes, largest int64) {
+	for _, n := range l.liveBytes() {
+		bytes += n
+	}
+	for _, g := range l.allGroups() {
+		g.mu.RLock()
+		for i := range g.mu.runs {
+			r := &g.mu.runs[i]
+			largest = max(largest, r.bytes/int64(max(1, len(r.offs))))
+		}
+		g.mu.RUnlock()
+	}
+	return bytes, largest
+}
+
+// isOversized reports whether s is much larger than a new segment. l.mu must be held.
+func (l *Log) isOversized(s *segment) bool { return s.size >= shrinkFactor*l.mu.size }
+
+// hasOversized reports whether any segment in use is oversized. l.mu must be held.
+func (l *Log) hasOversized() bool {
+	return slices.ContainsFunc(l.mu.hot, l.isOversized) || slices.ContainsFunc(l.mu.cold, l.isOversized)
+}
+
+// leaveOversized rotates until neither the active nor the next segment is oversized, or until no
+// next segment can be created.
+func (l *Log) leaveOversized() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for range 3 { // the active and the next segment, and a spare that was pinned
+		for l.mu.next == nil {
+			if l.mu.stuck || l.checkOpen() != nil || l.awaitSpace() != nil {
+				return
+			}
+		}
+		if l.checkOpen() != nil || !l.isOversized(l.mu.active) && !l.isOversized(l.mu.next) {
+			return
+		}
+		l.rotate()
+	}
+}
+
+// markOversized makes the reclaimer evacuate the full, oversized segments that are mostly dead. It
+// returns their number.
+func (l *Log) markOversized() (marked int) {
+	if slices.ContainsFunc(l.allGroups(), (*groupLog).isWritingSnapshot) {
+		return 0
+	}
+	live := l.liveBytes()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range slices.Concat(l.mu.hot, l.mu.cold) {
+		if s == l.mu.active || !l.isOversized(s) || isMostlyLive(s, live) || s.damage.Load() != nil || s.end.Load() < s.off {
+			continue
+		}
+		if s == l.mu.coldOpen {
+			l.closeCold()
+		}
+		s.evacuating.Store(true)
+		marked++
+	}
+	return marked
+}
