@@ -328,6 +328,7 @@ const sweepStep = 10_000
 func (b *Broker) sweepRetained(stop <-chan struct{}) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
+	defer b.clock.SlowWhenIdle(tick, time.Second)()
 	for {
 		select {
 		case <-stop:

@@ -105,6 +105,7 @@ var errTooManyLargeBodies = &Failure{Message: "too many large requests are in pr
 // limits the number of concurrent large bodies.
 func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
+		a.Clock.Refresh()
 		r, w := humago.Unwrap(ctx)
 		setJSONHeaders(w)
 		if err := validateRequest(ctx.Operation(), r); err != nil {

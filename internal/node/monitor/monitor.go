@@ -83,22 +83,31 @@ func New(p Sources) *Monitor {
 
 // Run takes periodic measurements until stop is closed.
 func (m *Monitor) Run(stop <-chan struct{}) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
+	probe, measure := time.NewTicker(time.Second), time.NewTicker(time.Second)
+	defer probe.Stop()
+	defer measure.Stop()
+	defer m.clock.SlowWhenIdle(probe, time.Second)()
 	var probes []time.Duration
 	var turns [60]time.Duration // the longest turn of each second, newest first
-	for next := time.Now(); ; { // measure on the first tick
+	for probed, first := time.Now(), true; ; {
 		select {
 		case <-stop:
 			return
-		case <-tick.C:
-		}
-		probes = append(probes, m.measureLoops(stop))
-		copy(turns[1:], turns[:])
-		turns[0] = m.sources.Poller.TakeLongestTurn()
-		m.longestTurn.Store(uint64(slices.Max(turns[:]).Microseconds()))
-		if now := time.Now(); !now.Before(next) {
-			next = now.Add(measureInterval - time.Second/2)
+		case now := <-probe.C:
+			probes = append(probes, m.measureLoops(stop))
+			seconds := min(max(1, int(now.Sub(probed).Round(time.Second)/time.Second)), len(turns))
+			copy(turns[seconds:], turns[:])
+			clear(turns[:seconds])
+			probed, turns[0] = now, m.sources.Poller.TakeLongestTurn()
+			m.longestTurn.Store(uint64(slices.Max(turns[:]).Microseconds()))
+		case <-measure.C:
+			if first { // only the first measurement is taken after one second
+				measure.Reset(measureInterval)
+				first = false
+			}
+			if len(probes) == 0 {
+				probes = append(probes, m.measureLoops(stop))
+			}
 			m.measure(probes)
 			probes = probes[:0]
 		}

@@ -166,7 +166,7 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	s.WAL, err = wal.Open(wal.Options{
 		FS: logFS, SyncDelay: syncDelay, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
 		Reserve: s.minFree, Resume: cmp.Or(int64(cfg.Storage.ResumeFree), s.minFree+s.minFree/4), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
-		Repairable: s.clustered, BusySegment: sizes.segment,
+		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock,
 	})
 	if err != nil {
 		return err
@@ -232,6 +232,9 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	}
 	if err := s.Replicas.StartEpoch(ctx); err != nil {
 		return err
+	}
+	if !s.clustered { // a cluster node is never idle, because it exchanges heartbeats
+		o.Clock.AllowIdle()
 	}
 	s.time = startClockWriter(o.Clock, s.Dir, o.Log)
 	s.Member.Serve(s.Replicas)

@@ -13,8 +13,9 @@ type Clock struct {
 	start   time.Time // monotonic reference point for all elapsed times
 	offsets atomic.Pointer[clockOffsets]
 	// lastPoll is when the process was last seen running, in milliseconds since start. It is 0
-	// while Run is not polling.
+	// while Run is not polling, and is ahead by the longer wait for a poll while the node is idle.
 	lastPoll   atomic.Int64
+	idle       idleState
 	dateOffset atomic.Int64 // system date minus node time, in milliseconds
 	// floorLimit is the latest node time that NotBefore accepts. It is 0 unless the machine has
 	// rebooted since the time was saved.
@@ -68,6 +69,7 @@ const (
 // New returns a Clock whose node time starts at the system date.
 func New(s TimeSource) *Clock {
 	c := &Clock{source: s, start: time.Now()}
+	c.idle.wake = make(chan struct{}, 1)
 	now := s.Wall().UnixMilli()
 	c.offsets.Store(&clockOffsets{node: now, awake: now, up: s.Up().Milliseconds()})
 	return c
@@ -126,17 +128,21 @@ func (c *Clock) updateOffsets(ms int64, change func(*clockOffsets)) {
 func (c *Clock) Run(stop <-chan struct{}, saved bool, save func(set time.Duration) bool) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	for n := 1; ; n++ {
-		if set := c.poll(); set != 0 || n%pollsPerSave == 0 || !saved {
-			c.lastPoll.Store(0) // do not mistake a slow save for a pause
-			saved = save(set)
+	defer c.pace(&pacedTicker{tick, pollInterval, idlePollInterval})()
+	defer c.suspendPolling()
+	for savedAt := time.Now(); ; {
+		if set := c.check(); set != 0 || time.Since(savedAt) >= time.Duration(pollsPerSave)*pollInterval || !saved {
+			c.suspendPolling() // do not mistake a slow save for a pause
+			if saved, savedAt = save(set), time.Now(); !saved {
+				c.NoteActivity()
+			}
 			c.poll()
 		}
 		select {
 		case <-stop:
-			c.lastPoll.Store(0)
 			return
 		case <-tick.C:
+		case <-c.idle.wake:
 		}
 	}
 }

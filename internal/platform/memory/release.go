@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"cmp"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
@@ -21,6 +22,9 @@ const (
 	// releasePause is the minimum time between releases, so that a process with a bursty load does
 	// not have to reacquire its memory for each burst.
 	releasePause = time.Minute
+	// restInterval is how long an idle process with nothing to release sleeps between checks,
+	// unless a garbage collection shows that it is allocating again.
+	restInterval = 30 * time.Second
 )
 
 // ReleaseWhenIdle collects garbage and returns free memory to the operating system whenever the
@@ -32,18 +36,30 @@ func ReleaseWhenIdle(stop <-chan struct{}) {
 		return
 	}
 	r := releaser{last: now, allocated: now.allocated}
-	tick := time.NewTicker(idleInterval)
-	defer tick.Stop()
+	collections := Collections(stop)
 	for {
 		select {
 		case <-stop:
 			return
-		case <-tick.C:
+		case <-time.After(idleInterval):
 		}
+		before := r.last
 		if now, _ = usageNow(); r.shouldRelease(now) {
 			runtime.GC() // sync.Pool releases its buffers only at the second collection
 			debug.FreeOSMemory()
 		}
+		if now.cpu-before.cpu > idleMaxCPU {
+			continue
+		}
+		began := time.Now()
+		select {
+		case <-stop:
+			return
+		case <-collections:
+		case <-time.After(min(restInterval, cmp.Or(r.pause, restInterval))):
+		}
+		r.last, _ = usageNow()
+		r.pause = max(0, r.pause-time.Since(began))
 	}
 }
 

@@ -83,6 +83,9 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	s := newStore(&o)
 	po.EventListener = s.writeFailure.eventListener()
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
+	// Pebble's default scheduler polls ten times a second for a higher concurrency limit, which
+	// wakes an idle node. The limit is constant here, and a finished compaction starts the next.
+	po.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
 		return nil, fmt.Errorf("session store: failed to open the database: %w", classifyOpenError(err))

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -119,6 +120,8 @@ type Options struct {
 	indexFrom int64
 	// Salt seeds the record checksums; 0 selects a random salt. It is set by the simulator.
 	Salt uint64
+	// Clock, if not nil, lets the log check the free space less often while the node is idle.
+	Clock *clock.Clock
 	// Logger receives messages for the operator; nil disables logging.
 	Logger *slog.Logger
 }
@@ -272,7 +275,7 @@ func (l *Log) Full() bool { return l.full.Load() }
 func (l *Log) SpaceCritical() bool { return l.spaceCritical.Load() }
 
 // FreeBytes returns the free space on the disk (or within MaxBytes), including free segments. The
-// value is at most one second old.
+// value is at most one second old, or ten on an idle node.
 func (l *Log) FreeBytes() int64 { return l.free.Load() }
 
 // Failed returns a channel that is closed when a disk error has stopped the log. Err returns the

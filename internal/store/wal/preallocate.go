@@ -24,6 +24,7 @@ func (l *Log) runPreparer() {
 	defer l.done.Done()
 	tick := time.NewTicker(spaceInterval)
 	defer tick.Stop()
+	defer l.opt.Clock.SlowWhenIdle(tick, spaceInterval)()
 	for {
 		select {
 		case <-l.stop:
@@ -40,6 +41,9 @@ func (l *Log) runPreparer() {
 			l.mu.Lock()
 			l.fail(err)
 			l.mu.Unlock()
+		}
+		if l.Full() {
+			l.opt.Clock.NoteActivity() // notice promptly when space is freed
 		}
 	}
 }

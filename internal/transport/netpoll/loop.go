@@ -156,6 +156,7 @@ func (l *Loop) timeout(now time.Time) int64 {
 // runTurn runs one turn of the loop. It handles input before alarms, so that a delayed loop does
 // not time out a client whose packet arrived in time.
 func (l *Loop) runTurn(now time.Time) {
+	l.poller.options.Clock.Refresh()
 	l.turn.now, l.turn.awake = l.poller.options.Clock.At(now)
 	l.wheel.setTime(l.turn.awake - l.poller.start)
 	l.turn.budget, l.inputWork, l.hangups = l.poller.options.TurnBudget, 0, 0
@@ -177,6 +178,9 @@ func (l *Loop) runTurn(now time.Time) {
 		l.runQueued()
 	}
 	l.turn.end(&l.calls)
+	if l.inputWork > 0 {
+		l.poller.options.Clock.NoteActivity()
+	}
 }
 
 // hangupFlood is the number of postponed hangups from which a turn skips its jobs. More hangups are
