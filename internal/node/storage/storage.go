@@ -164,7 +164,8 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	o.Step("reading the log")
 	logFS, syncDelay := s.chooseSyncPolicy(&cfg.Storage)
 	s.WAL, err = wal.Open(wal.Options{
-		FS: logFS, SyncDelay: syncDelay, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
+		FS: logFS, SyncDelay: syncDelay, SkipZeroing: cfg.Storage.SyncInterval >= journalInterval,
+		Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
 		Reserve: s.minFree, Resume: cmp.Or(int64(cfg.Storage.ResumeFree), s.minFree+s.minFree/4), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
 		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock,
 	})

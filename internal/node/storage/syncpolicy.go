@@ -13,6 +13,10 @@ import (
 // acknowledgement waits for.
 const unacknowledgedSyncDelay = 10 * time.Second
 
+// journalInterval is how often a typical file system commits its journal while a file is written.
+// Syncs that are further apart each cause a commit, whether or not their blocks were zeroed.
+const journalInterval = 5 * time.Second
+
 // chooseSyncPolicy returns the file system of the write-ahead log and its wal.Options.SyncDelay.
 //
 // A cluster node syncs every write, because even a group with one replica can gain a second one

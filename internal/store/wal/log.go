@@ -92,6 +92,9 @@ type Options struct {
 	// SyncDelay is the longest time that an update with DeferSync stays unsynced. With 0, DeferSync
 	// has no effect.
 	SyncDelay time.Duration
+	// SkipZeroing leaves new segments unwritten. It suits a log whose syncs are seconds apart,
+	// which gains nothing from faster syncs and would write every block twice.
+	SkipZeroing bool
 	// MaxBytes limits the total size of all segments; 0 means no limit.
 	MaxBytes int64
 	// Reserve is the number of bytes of the disk (or of MaxBytes) reserved for updates that free
@@ -187,6 +190,7 @@ type Log struct {
 		began    time.Time // when the active segment became active
 		syncs    int64     // sync count when the active segment became active
 		small    bool      // whether the mean write size is below smallWrite
+		slow     bool      // whether the last segment took longer than fillTime to fill
 		oldest   uint64    // epoch of the oldest hot segment, as recorded in the log
 		stuck    bool      // whether the last attempt to prepare a segment failed
 		admitted int64     // bytes reserved by Admit and not yet appended

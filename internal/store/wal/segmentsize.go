@@ -72,7 +72,7 @@ func (l *Log) recordSegmentFilled() {
 	}
 	syncs := l.stats.syncs.Load()
 	l.mu.small = l.mu.active.off < smallWrite*(syncs-l.mu.syncs)
-	l.mu.began, l.mu.syncs = time.Now(), syncs
+	l.mu.began, l.mu.syncs, l.mu.slow = time.Now(), syncs, !soon
 }
 
 // zeroPieces returns a function that yields the size, in bytes, of each write used to zero a new
@@ -85,8 +85,11 @@ func (l *Log) recordSegmentFilled() {
 //
 // l.mu must be held, but the returned function does not need it.
 func (l *Log) zeroPieces() func() int {
-	if !l.mu.small {
+	if !l.mu.small || l.opt.SkipZeroing {
 		return nil
+	}
+	if l.mu.slow && l.mu.size <= int64(len(zeros)) { // each piece would cost a journal commit
+		return func() int { return len(zeros) }
 	}
 	piece, before := shortZeroPiece, l.stats.written.Load()
 	if l.mu.syncs == 0 { // no segment has been filled since Open
