@@ -197,9 +197,9 @@ func (l *Log) dropOddSizes() error {
 	return l.discard(odd...)
 }
 
-// fillPool creates the spare segments of a new log.
+// fillPool creates the missing spare segments, as far as there is space.
 func (l *Log) fillPool() error {
-	for len(l.mu.free) < l.opt.SpareSegments {
+	for range l.opt.SpareSegments - l.Stats().FreeSegments {
 		s, err := l.newSegment(l.opt.SegmentSize)
 		if errors.Is(err, errNoSegmentSpace) {
 			return nil
@@ -207,7 +207,9 @@ func (l *Log) fillPool() error {
 		if err != nil {
 			return err
 		}
+		l.mu.Lock()
 		l.mu.free = append(l.mu.free, s)
+		l.mu.Unlock()
 	}
 	return nil
 }

@@ -83,7 +83,7 @@ func (l *Log) shrink() error {
 			return err
 		}
 	}
-	return nil
+	return l.fillPool() // the copies have used the spares, and oversized segments are not kept
 }
 
 // lowerSegmentSize lowers the size of new segments to what the load and the live data need, if that

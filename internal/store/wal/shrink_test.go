@@ -55,6 +55,9 @@ func TestLogShrinksAfterBurst(t *testing.T) {
 		if got := totalSize(l); got > 16<<20 {
 			t.Errorf("round %d: the log takes %d bytes for 1 MB of entries", round, got)
 		}
+		if got := l.Stats().FreeSegments; got < l.opt.SpareSegments {
+			t.Errorf("round %d: only %d spare segments are left for a full disk", round, got)
+		}
 	}
 	l = reopen(t, l)
 	wantEntries(t, l, 1, last-9, last, 1, burstEntry)
