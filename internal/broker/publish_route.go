@@ -90,7 +90,8 @@ func (p *Publication) retain() error {
 	if waiter == nil && p.lastAttempt { // a will cannot be rejected, so it may use the disk reserve
 		waiter = absentWaiter{}
 	}
-	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter}, m, p.origin, set)
+	// A will is not delayed, because its session forgets it as soon as it is published.
+	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && !p.lastAttempt}, m, p.origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {
 		return nil

@@ -42,11 +42,15 @@ func (c *Config) check(ps *errorCollector) {
 	c.checkConnectors(ps)
 	c.History.check(ps)
 	c.Cluster.check(ps)
+	c.checkSyncInterval(ps)
 	if len(names) == 0 {
 		ps.add("listeners", "no listener is configured; add at least one so that clients can connect")
 	}
 	if c.Node.Name == "" {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
+	}
+	if free := c.Storage.MinFree; free > 0 && free < 4*MiB {
+		ps.add("storage.min_free", fmt.Sprintf("%s leaves too little space for deleting data; use at least 4MiB, or 0 for a value that fits the disk", free))
 	}
 	if s := &c.Storage; s.ResumeFree > 0 && s.ResumeFree < s.MinFree {
 		ps.add("storage.resume_free", fmt.Sprintf("%s must not be less than min_free (%s)", s.ResumeFree, s.MinFree))
@@ -57,6 +61,21 @@ func (c *Config) check(ps *errorCollector) {
 	c.Admin.check(ps)
 	if e := c.Telemetry.Endpoint; e != "" && !isURL(e) {
 		ps.add("telemetry.endpoint", fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as http://collector:4318", e))
+	}
+}
+
+// checkSyncInterval reports the features that would break if the node lost acknowledged writes.
+func (c *Config) checkSyncInterval(ps *errorCollector) {
+	if c.Storage.SyncInterval == 0 {
+		return
+	}
+	if c.Cluster.Address != "" {
+		ps.add("storage.sync_interval", "not supported in a cluster, where a replica must not lose what it has confirmed; set it to 0")
+	}
+	for _, name := range entryNames(reflect.ValueOf(c.Connectors)) {
+		if c.Connectors[name].ExactlyOnce {
+			ps.add("connectors."+name+".exactly_once", "not supported with storage.sync_interval, because new messages could be discarded as duplicates after a crash; remove one of the two settings")
+		}
 	}
 }
 
@@ -191,7 +210,7 @@ func ParseNetworks(list []string) (all []netip.Prefix, err error) {
 func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	t := l.TLS
 	if !l.Type.Secure() {
-		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize || t.TicketKeys == "memory" {
+		if t.Cert != "" || t.Key != "" || t.ClientCA != "" || t.ClientAuth != ClientAuthNone || t.MaxRecordSize != maxRecordSize || t.TicketKeys == "memory" || len(t.CipherSuites) > 0 {
 			ps.add(key, fmt.Sprintf("applies only to mqtts and wss listeners, not to %s", l.Type))
 		}
 		return
@@ -201,6 +220,11 @@ func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	}
 	if t.Key == "" {
 		ps.add(key+".key", "missing value; a TLS listener needs a private key file")
+	}
+	if _, err := ParseCipherSuites(t.CipherSuites); err != nil {
+		ps.add(key+".cipher_suites", err.Error())
+	} else if len(t.CipherSuites) > 0 && t.MinVersion == "1.3" {
+		ps.add(key+".cipher_suites", "applies only to TLS 1.2, which min_version disables; remove one of the two settings")
 	}
 	if t.ClientAuth != ClientAuthNone && t.ClientCA == "" {
 		ps.add(key+".client_ca", fmt.Sprintf("missing value; client_auth: %s needs a CA file to verify client certificates", t.ClientAuth))

@@ -22,7 +22,7 @@ func Default() *Config {
 			MaxConnectSize:       64 * KiB,
 			MaxPacketSize:        16 * MiB,
 			ReceiveMaximum:       1024,
-			MaxInflight:          256,
+			MaxInflight:          1024,
 			MaxQueuedMessages:    1000,
 			MaxBurstMessages:     100_000,
 			MaxQueuedBytes:       16 * MiB,
@@ -54,7 +54,7 @@ func Default() *Config {
 		Connectors: map[string]Connector{},
 		Cluster:    Cluster{Join: []string{}},
 		Sessions:   Sessions{Durable: true},
-		Storage:    Storage{MinFree: 256 * MiB, ScrubInterval: 24 * time.Hour, ScrubRate: 8 * MiB},
+		Storage:    Storage{ScrubInterval: 24 * time.Hour, ScrubRate: 8 * MiB},
 		Queues: Queues{
 			AutoCreate: "auto", MaxQueues: 10_000, MaxPartitions: 100_000, MaxUnsynced: 16 * MiB, ReadCache: 64 * MiB,
 			Defaults: Queue{

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,7 +81,7 @@ type Storage struct {
 // returns an error, nothing is left open.
 func Open(ctx context.Context, o *Options) (*Storage, error) {
 	cfg, log := o.Config, o.Log
-	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, minFree: int64(cfg.Storage.MinFree), clustered: cfg.Cluster.Address != ""}
+	s := &Storage{fs: o.Disk.Log, root: cfg.Node.DataDir, clustered: cfg.Cluster.Address != ""}
 	s.healer.ctx, s.healer.stop = context.WithCancel(context.Background())
 	s.fatal, s.fail = context.WithCancelCause(context.Background())
 	if err := s.openFiles(ctx, o); err != nil {
@@ -107,6 +108,9 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 		s.reserveBallast(log)
 	}
 	s.watchFailures()
+	if s.Sessions != nil {
+		s.healer.running.Go(func() { s.keepReclaiming(log) })
+	}
 	if settings := cfg.Storage; settings.ScrubInterval > 0 {
 		s.healer.running.Go(func() { s.keepScrubbing(log, settings) })
 	}
@@ -126,8 +130,16 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	if s.identity, err = s.Dir.Identity(); err != nil {
 		return err
 	}
-	s.ballast = s.Dir.Ballast(d.Ballast)
-	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release}
+	space, err := s.fs.Space(s.root)
+	if err != nil {
+		return err
+	}
+	sizes := chooseDiskSizes(space.Total)
+	s.minFree, s.ballast = cmp.Or(int64(cfg.Storage.MinFree), sizes.minFree), s.Dir.Ballast(min(d.Ballast, sizes.ballast))
+	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release, FlushThreshold: sizes.flush}
+	if !s.clustered {
+		so.SyncLog = func() error { return s.WAL.Sync() }
+	}
 	// Request the rebuild at once, in case the process crashes. Close repeats the request and
 	// reports errors.
 	so.OnCorruption = func(err *sessionstore.CorruptError) { _ = s.requestRebuild(err) }
@@ -151,10 +163,12 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	o.Step("reading the log")
+	logFS, syncDelay := s.chooseSyncPolicy(&cfg.Storage)
 	s.WAL, err = wal.Open(wal.Options{
-		FS: s.fs, Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
-		Reserve: s.minFree, Resume: resumeAt(&cfg.Storage), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
-		Repairable: s.clustered,
+		FS: logFS, SyncDelay: syncDelay, SkipZeroing: cfg.Storage.SyncInterval >= journalInterval,
+		Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
+		Reserve: s.minFree, Resume: cmp.Or(int64(cfg.Storage.ResumeFree), s.minFree+s.minFree/4), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
+		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock,
 	})
 	if err != nil {
 		return err
@@ -173,9 +187,10 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		case <-ctx.Done():
 		}
 	}()
-	node := s.Member.ID().Node
+	node, deferSyncs := s.Member.ID().Node, o.Config.Storage.SyncInterval > 0
 	s.logs = replog.New(replog.Options{
 		Log: s.WAL, Node: node, Transport: s.Member.Transport(), MaxUncommitted: 2 * int(o.Config.Queues.MaxUnsynced), Logger: o.Log,
+		DeferSyncs: func(group uint64) bool { return deferSyncs && group != catalog.Group },
 		// A failed replica aborts startup. After startup, a failure stops the node only if this
 		// version is too old for the data. For any other failure, the node's remaining replicas
 		// keep running.
@@ -220,6 +235,9 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if err := s.Replicas.StartEpoch(ctx); err != nil {
 		return err
 	}
+	if !s.clustered { // a cluster node is never idle, because it exchanges heartbeats
+		o.Clock.AllowIdle()
+	}
 	s.time = startClockWriter(o.Clock, s.Dir, o.Log)
 	s.Member.Serve(s.Replicas)
 	return s.Sessions.awaitLeaders(ctx, o.Log, s.WAL, s.Replicas.Allows)
@@ -234,22 +252,13 @@ func (s *Storage) Owners() *ownership.Owners {
 	return s.Sessions.Owners
 }
 
-// MinFree returns storage.min_free, in bytes.
+// MinFree returns storage.min_free or its default for this disk, in bytes.
 func (s *Storage) MinFree() int64 { return s.minFree }
 
 func (s *Storage) reserveBallast(log *slog.Logger) {
 	if err := s.ballast.Reserve(); err != nil {
 		log.Warn("failed to reserve emergency disk space", "err", err)
 	}
-}
-
-// resumeAt returns the free disk space, in bytes, at which the node accepts messages again after
-// the disk was full.
-func resumeAt(s *config.Storage) int64 {
-	if s.ResumeFree > 0 {
-		return int64(s.ResumeFree)
-	}
-	return int64(s.MinFree + s.MinFree/4)
 }
 
 // watchFailures starts a goroutine that closes the failed channel on a fatal storage error.
@@ -306,6 +315,7 @@ func (s *Storage) Close() error {
 		return nil
 	}
 	s.healer.stop()
+	_ = s.storeHeld(context.Background()) // fails only if the context is canceled
 	if s.Queues != nil {
 		s.Queues.Stop()
 	}

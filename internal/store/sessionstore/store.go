@@ -34,6 +34,8 @@ type Store struct {
 	// flushThreshold is the size in bytes of buffered commands at which tables are written.
 	flushThreshold int64
 	writeFailure   *tableWriteFailure
+	syncLog        func() error  // see StoreOptions.SyncLog
+	flushes        chan struct{} // see Flushed
 
 	flush   sync.Mutex     // serializes writing tables
 	writers sync.WaitGroup // tracks the writeTables goroutines
@@ -64,6 +66,9 @@ type StoreOptions struct {
 	// Cache is the size in bytes of Pebble's block cache, which is used for compactions and at
 	// startup; 0 means 8 MiB.
 	Cache int64
+	// SyncLog, if not nil, is called before applied commands are written to tables, and must sync
+	// their log. It is required if the log defers syncs, so that the tables are never ahead of it.
+	SyncLog func() error
 	// OnFull, if not nil, is called to free disk space when the disk is full. It may be called from
 	// any goroutine, and is called repeatedly while the disk stays full.
 	OnFull func() error
@@ -78,6 +83,9 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	s := newStore(&o)
 	po.EventListener = s.writeFailure.eventListener()
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
+	// Pebble's default scheduler polls ten times a second for a higher concurrency limit, which
+	// wakes an idle node. The limit is constant here, and a finished compaction starts the next.
+	po.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
 		return nil, fmt.Errorf("session store: failed to open the database: %w", classifyOpenError(err))
@@ -93,8 +101,8 @@ func OpenStore(o StoreOptions) (*Store, error) {
 }
 
 func newStore(o *StoreOptions) *Store {
-	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o)}
-	s.failure.c = make(chan struct{})
+	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o), syncLog: o.SyncLog}
+	s.failure.c, s.flushes = make(chan struct{}), make(chan struct{}, 1)
 	s.buffer.less.L = &s.buffer
 	return s
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -53,6 +54,9 @@ type GroupUpdate struct {
 	Entries  []Entry
 	State    *HardState
 	Admitted int64 // bytes that Admit reserved for Entries
+	// DeferSync lets the log notify the waiter once the update is written, and sync it up to
+	// Options.SyncDelay later. It has an effect only if the update consists of entries.
+	DeferSync bool
 }
 
 // SyncWaiter is notified when an update is on disk.
@@ -71,6 +75,9 @@ type Options struct {
 	// quarter of a segment holds a 16 MiB packet plus overhead. FirstSegment is the initial segment
 	// size; the default is 128 KiB.
 	SegmentSize, FirstSegment int64
+	// BusySegment is the size beyond which segments grow only for a large entry, and not with the
+	// load. The default is SegmentSize.
+	BusySegment int64
 	// HotSegments is the number of hot segments (the segments replayed during recovery) above which
 	// live entries are moved out of the oldest one. The default is 8.
 	HotSegments int
@@ -82,6 +89,12 @@ type Options struct {
 	MaxEntry int
 	// MaxPending is the number of unwritten bytes above which Append blocks. The default is 8 MiB.
 	MaxPending int
+	// SyncDelay is the longest time that an update with DeferSync stays unsynced. With 0, DeferSync
+	// has no effect.
+	SyncDelay time.Duration
+	// SkipZeroing leaves new segments unwritten. It suits a log whose syncs are seconds apart,
+	// which gains nothing from faster syncs and would write every block twice.
+	SkipZeroing bool
 	// MaxBytes limits the total size of all segments; 0 means no limit.
 	MaxBytes int64
 	// Reserve is the number of bytes of the disk (or of MaxBytes) reserved for updates that free
@@ -110,6 +123,8 @@ type Options struct {
 	indexFrom int64
 	// Salt seeds the record checksums; 0 selects a random salt. It is set by the simulator.
 	Salt uint64
+	// Clock, if not nil, lets the log check the free space less often while the node is idle.
+	Clock *clock.Clock
 	// Logger receives messages for the operator; nil disables logging.
 	Logger *slog.Logger
 }
@@ -130,6 +145,7 @@ func (o *Options) setDefaults() {
 	set(&o.indexFrom, indexFrom)
 	o.SegmentSize = max(o.SegmentSize, 4*headerPage) &^ (headerPage - 1)
 	o.FirstSegment = min(max(o.FirstSegment, 4*headerPage)&^(headerPage-1), o.SegmentSize)
+	set(&o.BusySegment, o.SegmentSize)
 	set(&o.Reserve, 4*o.SegmentSize)
 	o.Resume = max(o.Resume, o.Reserve)
 	setInt(&o.HotSegments, 8)
@@ -174,6 +190,7 @@ type Log struct {
 		began    time.Time // when the active segment became active
 		syncs    int64     // sync count when the active segment became active
 		small    bool      // whether the mean write size is below smallWrite
+		slow     bool      // whether the last segment took longer than fillTime to fill
 		oldest   uint64    // epoch of the oldest hot segment, as recorded in the log
 		stuck    bool      // whether the last attempt to prepare a segment failed
 		admitted int64     // bytes reserved by Admit and not yet appended
@@ -186,6 +203,8 @@ type Log struct {
 		waits    uint64 // number of times an append released mu in awaitSpace
 		dirty    []*groupLog
 		quota    groupQuota
+		deferred deferredSync
+		shrink   shrinkState
 	}
 	quotaGroup atomic.Uint64 // ID of the group with the quota, or 0; written with mu held
 
@@ -260,7 +279,7 @@ func (l *Log) Full() bool { return l.full.Load() }
 func (l *Log) SpaceCritical() bool { return l.spaceCritical.Load() }
 
 // FreeBytes returns the free space on the disk (or within MaxBytes), including free segments. The
-// value is at most one second old.
+// value is at most one second old, or ten on an idle node.
 func (l *Log) FreeBytes() int64 { return l.free.Load() }
 
 // Failed returns a channel that is closed when a disk error has stopped the log. Err returns the
@@ -377,7 +396,7 @@ func (l *Log) End() Position {
 }
 
 // Reached returns the current end of the synced data. After a restart, End never returns an earlier
-// position.
+// position. It must not be used with Options.SyncDelay.
 func (l *Log) Reached() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -24,6 +24,7 @@ func (l *Log) runPreparer() {
 	defer l.done.Done()
 	tick := time.NewTicker(spaceInterval)
 	defer tick.Stop()
+	defer l.opt.Clock.SlowWhenIdle(tick, spaceInterval)()
 	for {
 		select {
 		case <-l.stop:
@@ -31,7 +32,7 @@ func (l *Log) runPreparer() {
 		case <-l.failed:
 			return
 		case <-tick.C:
-			if l.mayHaveReclaimable() {
+			if shrink := l.measureLoad(time.Now()); l.mayHaveReclaimable() || shrink {
 				notify(l.reclaimWanted)
 			}
 		case <-l.prepare:
@@ -40,6 +41,9 @@ func (l *Log) runPreparer() {
 			l.mu.Lock()
 			l.fail(err)
 			l.mu.Unlock()
+		}
+		if l.Full() {
+			l.opt.Clock.NoteActivity() // notice promptly when space is freed
 		}
 	}
 }
@@ -84,7 +88,7 @@ func (l *Log) prepareNext() error {
 	if err := l.updateFreeSpace(cause); err != nil {
 		return err
 	}
-	return l.replaceSmall()
+	return l.replaceOddSpares()
 }
 
 // acquireHotSegment returns a segment for the log to continue in, or errNoSegmentSpace. It never
