@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -73,10 +74,10 @@ type peerCall struct {
 func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall, q *Q, local func(context.Context, *Q) (*A, error)) (all []nodeResponse[A], missing []string, err error) {
 	nodes := []catalog.Node{{Name: nc.Name}}
 	if nc.Member != nil {
-		nodes = nc.Member.Nodes()
+		nodes = slices.SortedFunc(slices.Values(nc.Member.Nodes()), func(a, b catalog.Node) int { return cmp.Compare(a.Name, b.Name) })
 	}
 	if call.node != "" {
-		nodes = slices.DeleteFunc(slices.Clone(nodes), func(n catalog.Node) bool { return n.Name != call.node })
+		nodes = slices.DeleteFunc(nodes, func(n catalog.Node) bool { return n.Name != call.node })
 	}
 	if len(nodes) == 0 {
 		return nil, nil, NotFound("node %q not found; run millrace cluster status to list the nodes", call.node)
