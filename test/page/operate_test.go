@@ -61,7 +61,7 @@ func startCluster(t *testing.T) (nodes []*server, url string) {
 	if starting.Wait(); t.Failed() {
 		t.FailNow()
 	}
-	proxy := httptest.NewServer(&httputil.ReverseProxy{Director: func(*http.Request) {}, Transport: balancer})
+	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(*httputil.ProxyRequest) {}, Transport: balancer})
 	t.Cleanup(proxy.Close)
 	return nodes, proxy.URL
 }

@@ -110,7 +110,7 @@ func (a *api) removeBan(ctx context.Context, in *BanParams) error {
 	}
 	found, err := a.Bans.Remove(ctx, in.Kind, value)
 	if err == nil && !found {
-		return NotFound("%s %s is not banned; run millrace client bans to list the bans", in.Kind, value)
+		return NotFound(`%s %s is not banned; to list the current bans, run "millrace client bans"`, in.Kind, value)
 	}
 	return err
 }

@@ -124,7 +124,7 @@ func (o *Overview) checkSettings(all []nodeResponse[nodeOverview]) {
 		if n := r.value; n.Version == usual.Version && n.Settings != usual.Settings {
 			o.addAlarm(n.Node, Alarm{
 				Code: "config_differs", Severity: "warning", Subject: n.Node, Since: o.Now,
-				Text: "the node's settings differ from those of " + usual.Node + "; run millrace config diff to list the differences",
+				Text: "the node's settings differ from those of " + usual.Node + `; to list the differences, run "millrace config diff"`,
 			})
 		}
 	}

@@ -80,7 +80,7 @@ func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall,
 		nodes = slices.DeleteFunc(nodes, func(n catalog.Node) bool { return n.Name != call.node })
 	}
 	if len(nodes) == 0 {
-		return nil, nil, NotFound("node %q not found; run millrace cluster status to list the nodes", call.node)
+		return nil, nil, NotFound(`node %q not found; to list the nodes, run "millrace cluster status"`, call.node)
 	}
 	values, errs := make([]*A, len(nodes)), make([]error, len(nodes))
 	limited, cancel := context.WithTimeout(ctx, peerRPCTimeout+call.timeout)
