@@ -83,8 +83,8 @@ type CachingAccess interface {
 	// microseconds. If it cannot decide from memory, it returns false for known and leaves p
 	// unchanged.
 	//
-	// If the client has neither a username nor its own rights, the broker reuses p for another
-	// client. In that case Recall must not keep a reference to p or p.Remote.
+	// The broker reuses p for another client if this client is anonymous and has nil rights. Recall
+	// must therefore not keep a reference to p or p.Remote for such a client.
 	Recall(p *ClientIdentity, password []byte) (r Rights, known bool, err error)
 }
 

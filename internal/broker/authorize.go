@@ -17,8 +17,10 @@ type IgnorableWillError interface {
 	Lenient() bool
 }
 
-// authorizeWill returns an error if the client may not publish its will message. If the error is
-// ignorable or the topic is reserved, it discards the will and returns nil instead.
+// authorizeWill checks that the client may publish its will message, and returns an error if the
+// CONNECT must be refused. A denied will refuses the CONNECT except in two cases: the denial is an
+// IgnorableWillError whose Lenient method returns true, or the will's topic is reserved for the
+// server. In those cases the will is discarded and the CONNECT continues.
 func (c *Connection) authorizeWill(pending *pendingConnect) error {
 	p := pending.packet
 	if pending.rights == nil || !p.HasWill {
@@ -48,8 +50,9 @@ func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 }
 
 // author returns the encoded identity to store with the client's messages, so that the messages can
-// be reauthorized later. The result is "" for an unauthenticated client without restrictions. An
-// authenticated client always gets an identity, because ACL rules may restrict the client later.
+// be reauthorized later. It returns "" for an unauthenticated client without restrictions. An
+// authenticated client gets an identity even without restrictions, because ACL rules may restrict
+// that client later.
 //
 // l is the client's connection, or nil. The caller must run on that connection's event loop or hold
 // c.mu.
@@ -166,9 +169,9 @@ func (p *Publication) memberMayReceive(s *subscription) bool {
 	return s.Reach == session.ReachAll || c.mayReceive(s.Reach, p.m.Topic)
 }
 
-// filterDueWill takes a will message that is due, and returns it if the client may still publish
-// it. Otherwise filterDueWill reports the will as dropped and returns nil. The caller must hold
-// c.mu.
+// filterDueWill returns the given will message, which is due for publication, if the client is
+// still authorized to publish it. Otherwise filterDueWill reports the will as dropped and returns
+// nil. The caller must hold c.mu.
 func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 	if will != nil && !b.mayPublishWill(c, will) {
 		b.reportDeniedWill(c.id(), will.Topic)
@@ -177,8 +180,9 @@ func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 	return will
 }
 
-// mayPublishWill reports whether the client is still authorized to publish its will. After a
-// restart only the will's author is known. The caller holds c.mu.
+// mayPublishWill reports whether the client is still authorized to publish its will. It checks both
+// the client's rights and the author stored with the will, because only the author is known after a
+// restart. The caller must hold c.mu.
 func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 	granted := c.readRare().rights
 	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) && b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)

@@ -66,7 +66,8 @@ func (b *Broker) SetBans(all []Ban) {
 	}
 }
 
-// hasNewEntry reports whether next has a ban that old lacks, or has with another end.
+// hasNewEntry reports whether next contains a ban that is missing from old or has a different end
+// time in old.
 func hasNewEntry[K comparable](next, old map[K]int64) bool {
 	for key, until := range next {
 		if before, ok := old[key]; !ok || before != until {
@@ -141,7 +142,7 @@ type FlappingLimit struct {
 // SetFlappingLimit replaces the limit. It is safe for concurrent use.
 func (b *Broker) SetFlappingLimit(l FlappingLimit) { b.flapping.limit.Store(&l) }
 
-// maxFlappingClients limits the client IDs that are counted in one window.
+// maxFlappingClients is the maximum number of client IDs that are counted in one window.
 const maxFlappingClients = 200_000
 
 // flappingDetector counts the connections of each client ID in fixed windows.

@@ -38,9 +38,9 @@ func (c *Connection) isOwnBridgeState(p *mqtt.Publish) bool {
 	return client.sess.HasWillOn(p.Topic)
 }
 
-// checkWill returns an error if the will message of a CONNECT has a topic that clients cannot
-// publish to. A will under $SYS is never an error, because every Mosquitto bridge has one. Such a
-// will is discarded unless it is the client's own bridge notification.
+// checkWill validates the will topic of a CONNECT, and returns an error if the CONNECT must be
+// refused. A will under $SYS does not refuse the CONNECT, because every Mosquitto bridge has one.
+// Such a will is kept if it is the client's own bridge notification, and is discarded otherwise.
 func (c *Connection) checkWill(p *mqtt.Connect) error {
 	name := p.Will.Topic
 	err := topic.ValidateName(name, c.b.limits.Load().MaxTopicLevels)

@@ -12,8 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// A broadcast is a message with too many subscribers to serve in one turn. It is numbered and added
-// to a list, and the event loops then visit its subscribers in steps (broadcastPass).
+// A broadcast is a message with too many subscribers to serve in one turn of an event loop. The
+// message is numbered and added to a list, and the event loops then visit its subscribers in steps
+// (see broadcastPass).
 //
 // Each client records the broadcast number up to which it has been served. Code that delivers to a
 // client, or changes its subscriptions or its session, first calls Worker.deliverBroadcasts. Every
@@ -28,10 +29,11 @@ const (
 	// unfinished passes.
 	passesPerThreshold = 16
 
-	// A pass is full at this many messages or bytes. The publishers of those messages then wait
-	// until the pass starts.
+	// A pass is full at this many messages or bytes. A publisher that fills a pass is paused until
+	// the pass starts.
 	maxPassMessages, maxPassBytes = 256, 256 << 10
-	// With this many unfinished broadcasts or bytes, publishers wait until their pass ends.
+	// With this many unfinished broadcasts or bytes, the publisher of a further broadcast is paused
+	// until that broadcast's pass ends.
 	busyBroadcasts, busyBroadcastBytes = 1024, 16 << 20
 	// With this many unfinished broadcasts or bytes, new messages are delivered immediately instead
 	// of as broadcasts. This bounds the backlog from sources that cannot be paused.
@@ -55,8 +57,8 @@ type broadcastList struct {
 	last uint64       // see broadcastState
 }
 
-// broadcast is one message of a broadcastPass. Its message, blob and pendingAck may be used only
-// with a reference to the pass.
+// broadcast is one message of a broadcastPass. Code that uses the m, blob or pending field must
+// hold a reference to the pass (see broadcastPass.acquire).
 type broadcast struct {
 	number uint64
 	pass   *broadcastPass
@@ -189,7 +191,7 @@ func (p *Publication) choosePass(filters []string) *broadcastPass {
 	if q.passes = append(q.passes, pass); last != nil {
 		last.next = pass
 	} else {
-		pass.home.Do(pass.start) // as a task, so that the rest of the publisher's read can join
+		pass.home.Do(pass.start) // posted, so that more messages from this read can join the pass
 	}
 	return pass
 }
@@ -265,8 +267,8 @@ func (p *broadcastPass) release() {
 	}
 }
 
-// finish removes the pass's broadcasts, lets their acknowledgements proceed and starts the next
-// pass over the same sets.
+// finish removes the pass's broadcasts from the list of unfinished broadcasts, allows their
+// publishers to be acknowledged, and starts the next pass over the same subscription sets.
 func (p *broadcastPass) finish(t *netpoll.Turn) {
 	waited := false
 	for _, x := range p.messages {

@@ -162,8 +162,9 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 	w.turn.Spend(cost + len(batch)*len(subs)/4)
 }
 
-// minSharedEncoding is the minimum size in bytes of a broadcast that is encoded only once for all
-// turns. Subscribers that cannot take such a message immediately share one copy of it.
+// minSharedEncoding is the message size in bytes from which a broadcast is encoded once for all
+// turns, instead of once per turn. Subscribers that cannot receive such a message immediately share
+// one copy of the encoded packet.
 const minSharedEncoding = 4 << 10
 
 // sharedEncodings is the equivalent of encodedPublishCache across turns and event loops.

@@ -70,8 +70,8 @@ type Options struct {
 	Version        string
 	Node           string // name of the node
 	SharedStrategy ShareStrategy
-	// BroadcastFrom is a number of subscribers. A message with at least this many is delivered in
-	// steps, by all event loops; 0 means 128.
+	// BroadcastFrom is the number of subscribers from which a message is delivered as a broadcast:
+	// in steps, by all event loops. A value of 0 means 128.
 	BroadcastFrom int
 	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit. MemoryInUse
 	// returns the heap in use as of the last garbage collection. When the heap in use exceeds three
@@ -119,7 +119,8 @@ type Broker struct {
 	router   *topic.Router[subscription]
 	retained *retained.Store
 	clock    *clock.Clock
-	// Expires sessions and will delays; uses awake time (see Broker.awake).
+	// expiry is the timer for session expiry and delayed wills. It runs on the clock of
+	// Broker.awake.
 	expiry  *clock.Timer[*Client]
 	seed    maphash.Seed
 	queues  Queues // nil if the node has no durable queues
@@ -140,9 +141,9 @@ type Broker struct {
 	serving       atomic.Pointer[servedShards]
 	// delivered detects duplicate QoS 2 deliveries to non-durable sessions.
 	delivered sessionstore.QoS2DedupCache
-	// identity identifies the cluster to connectors. It is set by SetIdentity.
+	// identity is the cluster's identifier, which is sent to connectors. It is set by SetIdentity.
 	identity string
-	// Detects retained messages that return through a two-way bridge.
+	// bridgedRetained is used to detect retained messages that return through a two-way bridge.
 	bridgedRetained bridgedRetainedTable
 
 	connections atomic.Int64 // open connections, including ones without an accepted CONNECT
@@ -173,8 +174,8 @@ type Broker struct {
 	running sync.WaitGroup
 
 	queueSubscriptions atomic.Int64 // subscriptions that are not in the router
-	// relayed counts the connections whose socket is on another node. The connections field counts
-	// them too.
+	// relayed counts the connections that another node proxies to this node. These connections are
+	// also included in the connections field.
 	relayed atomic.Int64
 
 	bans          atomic.Pointer[banList] // nil if there are none

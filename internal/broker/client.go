@@ -11,15 +11,17 @@ import (
 // connection. It stays in the registry from the first CONNECT until the session ends, across any
 // number of connections.
 type Client struct {
-	// state packs the flags, loopIndex and lastBroadcast, to keep the struct in its size class. It
-	// is written with mu held. It may be read without the lock if a stale value is acceptable.
+	// state packs the flags, the loop index and the last broadcast number into one word, so that
+	// Client stays in its allocation size class. state is written with mu held. It may be read
+	// without the lock if a stale value is acceptable.
 	state atomic.Uint64
 
 	mu sync.Mutex
 	// The following fields are guarded by mu.
 	activeConn *Connection // nil while the client is offline
 	// connNumber is the number of the client's last connection. A later connection of the same
-	// client has a higher number, on whichever node it is. connNumber is 0 on a standalone node.
+	// client has a higher number, even if that connection is to another node. connNumber is 0 on a
+	// standalone node.
 	connNumber uint64
 	// rare is nil until the client needs one of its fields.
 	rare *rareClientFields
@@ -38,7 +40,7 @@ const (
 	isDurable                                // Client.durable is not nil
 	willGuarded                              // a peer publishes the will if this node fails
 	willInGrace                              // any reconnect cancels the will; see will_grace.go
-	hasPrefixedFilter                        // a filter has differed from its routingFilter
+	hasPrefixedFilter                        // a filter with a history prefix was subscribed to
 	// dead means that the client was removed from the registry. Code that sees this flag must look
 	// the client identifier up again.
 	dead
@@ -64,7 +66,7 @@ const (
 // loopIndex returns the index of the event loop that served the client's last connection.
 func (c *Client) loopIndex() int { return int(c.state.Load() & loopMask >> loopShift) }
 
-// setLoopIndex sets the result of loopIndex. The caller must hold c.mu.
+// setLoopIndex records the index of the client's event loop. The caller must hold c.mu.
 func (c *Client) setLoopIndex(i int) { c.state.Store(c.state.Load()&^loopMask | uint64(i)<<loopShift) }
 
 // lastBroadcast returns the number up to which broadcasts have been delivered to the client.
@@ -74,7 +76,8 @@ func (c *Client) lastBroadcast(newest uint64) uint64 {
 	return newest - (newest-c.state.Load()>>broadcastShift)&(1<<(64-broadcastShift)-1)
 }
 
-// setLastBroadcast sets the result of lastBroadcast. The caller must hold c.mu.
+// setLastBroadcast records that the broadcasts up to number n have been delivered to the client.
+// The caller must hold c.mu.
 func (c *Client) setLastBroadcast(n uint64) {
 	c.state.Store(c.state.Load()&(1<<broadcastShift-1) | n<<broadcastShift)
 }
@@ -101,8 +104,8 @@ type rareClientFields struct {
 	sentDuringReplay *topicsSentDuringReplay
 	// rewinding lists the unfinished replays from history. Only the first one is active.
 	rewinding []*historyRewind
-	// interrupted lists the interrupted replays from history. The notice of their missing messages
-	// is sent again on the client's next connection.
+	// interrupted lists the replays from history that were cut short. For each one, the notice
+	// about the missing messages is sent again on the client's next connection.
 	interrupted []*historyRewind
 }
 

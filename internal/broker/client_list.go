@@ -335,8 +335,8 @@ type ClientDetail struct {
 	Messages      []MessageInfo
 	WaitingBytes  int // memory used by queued messages
 	// Window is the maximum number of in-flight messages, and MaxWaiting the maximum number of
-	// queued messages. Unacknowledged is the time on the node's clock since which the client has
-	// acknowledged no message, or 0 if no message is in flight.
+	// queued messages. Unacknowledged is the time since which the client has acknowledged no
+	// message, in milliseconds on the node's clock. Unacknowledged is 0 if no message is in flight.
 	Window, MaxWaiting int
 	Unacknowledged     int64
 }
@@ -351,7 +351,7 @@ type MessageInfo struct {
 }
 
 // Client returns the details of the client with the given identifier, or nil if there is none. The
-// second argument limits the length of each list.
+// result lists up to most subscriptions and up to most messages.
 func (b *Broker) Client(id string, most int) *ClientDetail {
 	c := b.clients.find(id)
 	if c == nil {

@@ -119,8 +119,8 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 }
 
 // shedBursts frees about excess bytes from session queues that have exceeded their limit in a
-// burst. It runs first, so that sessions within their limits are affected last. It returns the
-// number of clients affected.
+// burst, and returns the number of clients affected. Broker.reclaim tries shedBursts first, so that
+// sessions within their limits are affected last.
 func (b *Broker) shedBursts(all []memoryUse, excess int64) (clients int) {
 	for i := 0; i < len(all) && excess > 0; i++ {
 		b.poller.Turn(func(t *netpoll.Turn) {

@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// This file publishes the events of clients and nodes under $events/. Unlike the $SYS topics, they
-// are routed like ordinary messages, so they reach subscribers on all nodes and queues can capture
-// them. Only the broker may publish them. An event is encoded only if it has a destination.
+// This file publishes client and node events under $events/. Unlike $SYS messages, events are
+// routed like ordinary messages: they reach subscribers on all nodes, and queues can capture them.
+// Only the broker may publish events. An event is encoded only if it has a destination.
 
 const eventPrefix = "$events/"
 
@@ -28,7 +28,8 @@ func isEventTopic(name []byte) bool {
 type event struct {
 	Event  string `json:"event"`
 	Client string `json:"client,omitempty"`
-	// Order sorts the events of a client as a string: the connection number, then its phase.
+	// Order is a key that puts a client's events in order when compared as a string. It consists of
+	// the connection number and the connection's phase.
 	Order    string `json:"order"`
 	Time     string `json:"time"`
 	Node     string `json:"node"`
@@ -94,8 +95,8 @@ func (w *Worker) wantedEventTopic(kind, name, what string) []byte {
 	return bytes.Clone(e.name)
 }
 
-// wantedClientEventTopic is like wantedEventTopic for a client. The node's own clients have no
-// events.
+// wantedClientEventTopic is like wantedEventTopic for a client event. It returns nil for the node's
+// in-process clients, for which no events are published.
 func (w *Worker) wantedClientEventTopic(c *Client, what string) []byte {
 	name := w.wantedEventTopic("clients", c.id(), what)
 	if name != nil && w.b.isOwnClient(c.id()) {
@@ -136,8 +137,8 @@ func (c *Connection) newEvent(client *Client, who *ClientIdentity, number uint64
 	return e
 }
 
-// announceConnect publishes the event for an accepted connection. moved reports that the connection
-// was already open, and that this node has taken over its session.
+// announceConnect publishes the event for an accepted connection. moved is true if the connection
+// was already open and this node has just taken over the client's session.
 func (c *Connection) announceConnect(w *Worker, client *Client, number uint64, resumed, moved bool) {
 	what := "connected"
 	if moved {
@@ -180,17 +181,17 @@ func (c *Connection) announceFilter(w *Worker, filter []byte, qos int) {
 	w.publishEvent(name, e)
 }
 
-// announceExpiry publishes the event for the end of an offline client's session. number must have
-// been taken while the client was offline.
+// announceExpiry publishes the event for the end of an offline client's session. number must come
+// from a call to eventNumber that was made while the client was offline.
 func (w *Worker) announceExpiry(c *Client, number uint64) {
 	if name := w.wantedClientEventTopic(c, "expired"); name != nil {
 		w.publishEvent(name, &event{Client: c.id(), Order: formatOrder(number, phaseExpired)})
 	}
 }
 
-// AnnounceNode publishes the event what, which is "started" or "down", for the named node. It tells
-// consumers that the node's connections with lower numbers have ended. A standalone node passes 0
-// as the number. AnnounceNode must not be called from an event loop.
+// AnnounceNode publishes an event for the named node; what is "started" or "down". The event tells
+// consumers that the node's connections with a connection number below number have ended. A
+// standalone node passes 0 as number. AnnounceNode must not be called from an event loop.
 func (b *Broker) AnnounceNode(node, what string, number uint64) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)

@@ -22,16 +22,16 @@ type Connection struct {
 	client *Client // set when the CONNECT is accepted
 	rare   *rareConnectionFields
 	// lastSeen is the time of the client's last activity, in milliseconds of awake time (see
-	// package clock). It wraps around at 2^32, that is, every 49 days. Activity is a complete
-	// packet, or another partSize bytes of a partial one. Partial packets count because a client
-	// cannot send PINGREQ in the middle of a large packet.
+	// package clock). The value wraps around at 2^32, that is, every 49 days. Activity means that a
+	// complete packet has arrived, or another partSize bytes of an incomplete packet. Incomplete
+	// packets count because a client cannot send PINGREQ in the middle of a large packet.
 	lastSeen uint32
 	// sinceSeconds and sinceFraction (in units of 4 ms) hold the time on the node's clock at which
 	// the CONNECT was accepted. An int64 would make a Connection a third larger.
 	sinceSeconds  uint32
 	sinceFraction uint8
-	// tracking does not change while the connection is attached, so holders of the client's mutex
-	// may read it and rare.tracker.
+	// The tracking field does not change while the connection is attached to a client. Any
+	// goroutine that holds the client's mutex may therefore read this field and rare.tracker.
 	tracking trackingMode
 	// parts is how much of an incomplete packet had arrived at lastSeen, in units of partSize
 	// bytes, modulo 65536.
@@ -45,7 +45,7 @@ type Connection struct {
 // rareConnectionFields holds the fields that few connections need, or that are needed only briefly.
 type rareConnectionFields struct {
 	connector      bool // the client is a Millrace connector (see session.IdentityProperty)
-	reattached     bool // the connection began with another owner; see isRepeated
+	reattached     bool // another session owner served it earlier; see isRepeated
 	pauseRequested bool // proxyPause was sent to the proxy
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
@@ -287,11 +287,13 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 	c.conn.Close(w.turn)
 }
 
-// hidesReason reports whether the DISCONNECT is omitted when the connection closes with this reason
-// code. That applies to a shutdown and to a publish with an unknown outcome. In both cases the
-// client must reconnect, and libmosquitto 2.0.11 never reconnects after a DISCONNECT from the
-// server. A connector is still sent the DISCONNECT: it does reconnect, and it needs the code to
-// tell an outage from a bad message.
+// hidesReason reports whether the connection closes without a DISCONNECT for this reason code. The
+// DISCONNECT is omitted for a shutdown and for a publish with an unknown outcome, unless
+// Options.OutageReasonCodes is set or the client is a connector.
+//
+// In both situations the client must reconnect, and libmosquitto 2.0.11 never reconnects after a
+// DISCONNECT from the server. A connector does reconnect, and it needs the code to tell an outage
+// from a bad message.
 func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
 	isOutage := code == mqtt.ServerShuttingDown || code == mqtt.ImplementationSpecificError
 	return isOutage && !c.b.o.OutageReasonCodes && (c.rare == nil || !c.rare.connector)

@@ -22,8 +22,8 @@ const (
 // ackStall tracks how long a client has sent no acknowledgement although its in-flight window is
 // full and more messages are queued.
 type ackStall struct {
-	since int64 // start of the stall according to the session; a new value means a new stall
-	first int64 // when the stall was first seen, on a clock that stops while the node is suspended
+	since int64 // start time reported by the session; a new value means a new stall
+	first int64 // when the stall was first seen, in milliseconds of awake time (see Broker.awake)
 }
 
 // checkAckStall checks whether the client has stopped sending acknowledgements. It reports a long

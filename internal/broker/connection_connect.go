@@ -159,9 +159,9 @@ func describeEndpoint(at net.Addr, user string) string {
 	return text
 }
 
-// closeForTakeover closes the connection because its client identifier has connected again; by
-// describes the new connection. It returns how long the new connection's CONNACK must be delayed,
-// which throttles repeated takeovers.
+// closeForTakeover closes the connection because a new connection uses the same client identifier.
+// The by argument describes the new connection for the log. The result is how long to delay the new
+// connection's CONNACK; the delay throttles repeated takeovers.
 func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration) {
 	c.readLastPackets(w)
 	if c.state != connLive {
@@ -272,8 +272,9 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	return true
 }
 
-// beginSupervision counts an attached connection and starts its timer. It also applies the checks
-// that may have missed the connection while its CONNECT was pending.
+// beginSupervision counts an attached connection and starts its timer. It also repeats the checks
+// for shutdown, changed rights and bans, which may have missed the connection while its CONNECT was
+// pending.
 func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
 	c.b.connected.Add(1)
 	if c.b.closing.Load() {
@@ -305,8 +306,9 @@ func (c *Connection) logConnect(w *Worker, client *Client, resumed bool, accept 
 	}
 }
 
-// openSession applies the client's quota, and connects or reattaches its session. The caller must
-// hold the client's mutex, and must process the leftovers even if there is an error.
+// openSession applies the client's quota, and connects or reattaches the client's session. The
+// caller must hold the client's mutex, and must pass left to processLeftovers even if err is not
+// nil.
 func (c *Connection) openSession(w *Worker, client *Client, pending *pendingConnect, resumed bool) (accept session.ConnectResult, left disconnectLeftovers, err error) {
 	p, now := pending.packet, w.turn.Awake()
 	if err = c.acquireQuota(client, now); err != nil {

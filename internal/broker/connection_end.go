@@ -35,8 +35,8 @@ func (c *Connection) onDisconnect(w *Worker, h mqtt.Header, body []byte) error {
 // message is published if it is due. Further calls do nothing.
 func (c *Connection) detach(w *Worker) { c.detachClient(w, false) }
 
-// detachClient implements detach. interrupted reports that the session moves or that the link to
-// the proxy has failed, so that the client's socket may still be open.
+// detachClient implements detach. interrupted is true if the session is moving to another node or
+// the link to the proxying node has failed. In both cases the client's socket may still be open.
 func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client := c.client
 	if client == nil {
@@ -100,8 +100,8 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	w.b.scheduleExpiry(client)
 }
 
-// closeSession takes the session offline. guarded is the connection number if peers also have the
-// will. The caller must hold the client's mutex.
+// closeSession takes the session offline. If peers hold a copy of the will, the guarded result is
+// the connection number; otherwise it is 0. The caller must hold the client's mutex.
 func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
 	grace := c.chooseWillGrace(client, interrupted)
 	if d := client.durable; d != nil {
@@ -143,9 +143,9 @@ func (w *Worker) endSession(c *Client) (left disconnectLeftovers) {
 // session, and returns them. It also removes the client's queue consumers from their consumer
 // groups. The caller must hold c.mu.
 //
-// In a cluster, a durable member of a shared subscription group keeps its queued QoS 2 messages.
-// Moving one to another session would change two Raft logs, and either could change its leader
-// between the two steps.
+// In a cluster, a durable session that continues keeps its queued QoS 2 messages from shared
+// subscriptions. Moving such a message to another session would take a write to each of two Raft
+// logs, and the leader of either log could change between the two writes.
 func (c *Client) removeSharedMessages(ends bool) []session.ReturnedMessage {
 	var stays func(any) bool
 	if !ends && c.durable != nil && c.durable.shard.Shared() {

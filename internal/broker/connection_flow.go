@@ -12,7 +12,8 @@ const (
 	StopThrottle             // the event loop has too many queue writes in flight
 	stopStored               // too many bytes are waiting to be written to the session store
 	stopQuota                // acknowledgements must be sent first; see session.ErrQuota
-	// The connection has used up its quantum, or waits for its broadcasts.
+	// stopQuantum means that the connection has used up its share of work (see quantum), or is
+	// waiting for a broadcast pass that holds its messages.
 	stopQuantum
 	StopPeers   // back pressure from a peer that receives the client's messages
 	stopRate    // the client exceeds its publish rate limit
@@ -149,7 +150,8 @@ type resumeAfterYield Connection
 // RunTask implements netpoll.Task.
 func (r *resumeAfterYield) RunTask(*netpoll.Turn) { (*Connection)(r).ResumeReading(stopQuantum) }
 
-// RunStep implements netpoll.Job. It charges the turn for the connection's next quantum.
+// RunStep implements netpoll.Job. It resumes reading, and deducts the cost of the connection's next
+// quantum from the turn's budget.
 func (r *resumeAfterYield) RunStep(t *netpoll.Turn) bool {
 	r.RunTask(t)
 	t.Spend(netpoll.DefaultTurnBudget)

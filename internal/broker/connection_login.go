@@ -198,8 +198,8 @@ func classifyLoginError(err error) error {
 	return &authUnavailableError{err.Error()}
 }
 
-// isLoginQueued reports whether the connection waits for a password check, which has its own time
-// limit.
+// isLoginQueued reports whether the connection is waiting for a queued password check. Such a check
+// has its own time limit.
 func (c *Connection) isLoginQueued() bool {
 	return c.rare != nil && c.rare.login != nil && c.rare.login.ctx.WasQueued()
 }
@@ -211,9 +211,9 @@ func (b *Broker) PendingLogins() int {
 	return b.logins.all
 }
 
-// UnfinishedLogins returns the number of logins whose connection closed before the result, and the
-// number of logins that the broker shed. A login is shed if too many are pending or if it takes too
-// long.
+// UnfinishedLogins returns two counts. abandoned is the number of logins whose connection closed
+// before the result was known. shed is the number of logins that the broker gave up because too
+// many were pending or because they took too long.
 func (b *Broker) UnfinishedLogins() (abandoned, shed uint64) {
 	return b.logins.abandoned.Load(), b.logins.shed.Load()
 }

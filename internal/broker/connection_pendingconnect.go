@@ -32,7 +32,8 @@ type pendingConnect struct {
 	// local means that this node serves the client, because no peer has a stored session to discard
 	// for the client.
 	local bool
-	// Peers have been asked to close their connections with this identifier.
+	// claimed means that the peers have been asked to close their connections with this client
+	// identifier.
 	claimed bool
 }
 

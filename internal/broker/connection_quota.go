@@ -104,7 +104,8 @@ func (c *Connection) chargePublish(w *Worker, qos byte, size int) error {
 		return nil
 	}
 	share, now := c.rare.quota, w.turn.Awake()
-	// While a ping may be overdue, QoS 0 messages are limited by rejection instead of by pauses.
+	// If an unread PINGREQ may be overdue, enforce the rate limit for QoS 0 by rejecting messages
+	// instead of by pausing.
 	rejecting := qos == 0 && c.rare.lookahead.overdue(c, now)
 	if rejecting && share.OverRate(now) {
 		return errTooFast

@@ -18,7 +18,8 @@ import (
 // This file keeps a client connected when its session gets a new owner. See
 // docs/design/reattach.md.
 
-// trackingMode describes a Connection's part in reattachment.
+// trackingMode describes whether and how a Connection is reattached when its session moves to
+// another node.
 type trackingMode uint8
 
 const (
@@ -49,9 +50,9 @@ func (b *Broker) newToken(pending *pendingConnect) uint64 {
 	return 0
 }
 
-// expectReattach lets an offline session keep its burst allowance while its connection can still be
-// reattached. Only a session with a token can be reattached. The caller must hold the client's
-// mutex.
+// expectReattach lets an offline session keep queuing messages up to its burst limit for as long as
+// its connection can still be reattached. Only a session with a reattachment token (see newToken)
+// can be reattached. The caller must hold the client's mutex.
 func (d *durableSession) expectReattach(now int64) {
 	until := int64(0)
 	if d.token != 0 {
@@ -82,16 +83,17 @@ func (c *Connection) beginTracking(w *Worker, pending *pendingConnect) {
 	c.tracking, c.rare.tracker.attachment = trackedHere, a
 }
 
-// releaseConnack sends the CONNACK, and the packets after it, once the token is committed.
+// releaseConnack sends the buffered CONNACK and the packets after it. It is called once the
+// session, including its reattachment token, is committed.
 func (c *Connection) releaseConnack(token uint64) {
 	if c.conn.Uncork(); c.tracking == trackedHere {
 		c.rare.tracker.token = token
 	}
 }
 
-// isRepeated reports whether a previous owner may have delivered this QoS 1 message. If so, a
-// temporary failure must not be reported as a rejection. The client has sent the message only once,
-// and would conclude from a rejection that the message had no effect.
+// isRepeated reports whether a previous owner of the session may already have delivered this QoS 1
+// message. If so, a temporary failure must not be reported as a rejection. The client has sent the
+// message only once, and would conclude from a rejection that the message had no effect.
 func (c *Connection) isRepeated(p *mqtt.Publish) bool {
 	return p.Dup && p.QoS == 1 && c.version == mqtt.V5 && c.rare != nil && c.rare.reattached
 }
@@ -131,9 +133,10 @@ const (
 	receiptTimeout = time.Second
 )
 
-// PauseShards prepares the planned move of open shards. It pauses the input of the tracked
-// connections whose sessions are in those shards, and waits up to 1.25 s until the packets read so
-// far are processed. The caller must then close the shards. It must not be called on an event loop.
+// PauseShards prepares a planned move of open shards to another node. It pauses reading from the
+// reattachable connections whose sessions are in those shards, and waits up to 1.25 s until the
+// packets read so far are processed. The caller must then close the shards. PauseShards must not be
+// called on an event loop.
 func (b *Broker) PauseShards(shards []*sessionstore.Shard) { b.pauseShards(shards, true) }
 
 // pauseShards implements PauseShards. Unless includeLocal is true, it pauses only proxied
@@ -201,8 +204,8 @@ func (c *Connection) markInputPaused() {
 }
 
 // leaveSession detaches a connection from a session that this node no longer serves. A tracked
-// connection follows the session. Any other connection closes without a DISCONNECT, because some
-// clients never reconnect after receiving one.
+// connection (see trackingMode) is reattached to the session's next owner. Any other connection
+// closes without a DISCONNECT, because some clients never reconnect after receiving one.
 func (c *Connection) leaveSession(t *netpoll.Turn) {
 	if c.state != connLive {
 		return
@@ -333,7 +336,7 @@ func (r *reattachRequest) apply(c *Client, now int64, p *mqtt.Connect) (session.
 	return c.sess.Reattach(now, p, r.state)
 }
 
-// refuseReattach closes a connection that cannot follow its session.
+// refuseReattach closes a connection that cannot be reattached to its session.
 func (c *Connection) refuseReattach(w *Worker, clientID string, err error) {
 	c.Log(slog.LevelInfo, "connection closed: cannot reattach it to its session", "client", clientID, "detail", err.Error())
 	if c.conn.Multiplexed() {

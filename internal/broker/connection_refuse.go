@@ -12,10 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// recordRefusal counts and traces a refused operation, and logs it unless it is a repetition.
-// logFields holds key-value pairs. closesConn indicates that the refusal closes the connection. In
-// that case the result is how long to delay the response, in order to slow down a client that keeps
-// retrying.
+// recordRefusal counts and traces a refused operation. It logs the first refusal but only some of
+// the repetitions; see shouldLogRefusal. logFields holds key-value pairs. closesConn is true if the
+// refusal closes the connection. In that case the result is how long to delay the response, in
+// order to slow down a client that keeps retrying.
 func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.ReasonCode, closesConn bool, logFields ...any) (wait time.Duration) {
 	subject, why := refusalDetails(logFields)
 	if w.traced() {

@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// connectionTracker holds the state that the socket's node needs to reattach a connection to
-// another owner of its session. It observes the packets in both directions. See
-// docs/design/reattach.md.
+// connectionTracker holds the state needed to reattach a connection when its session moves to
+// another node. The tracker lives on the node that has the client's socket, and observes the
+// packets in both directions. See docs/design/reattach.md.
 //
 // The observe methods are safe for concurrent use. Only the connection's event loop may use the
 // fields above mu.
@@ -26,10 +26,10 @@ type connectionTracker struct {
 	version        mqtt.Version
 
 	mu           sync.Mutex
-	ended        bool  // the owner is closing the connection, or is going to after a bad packet
+	ended        bool  // the session owner is closing the connection, or will after a bad packet
 	leaving      bool  // the client has sent DISCONNECT
 	pings        int32 // unanswered PINGREQs; negative if some were answered early
-	pinnedUntil  int64 // awake time before which another owner could reorder messages
+	pinnedUntil  int64 // no reattachment before this awake time (ms); it could reorder messages
 	requestBytes int
 	requests     []unansweredRequest      // in arrival order
 	next         session.ObservedDelivery // describes the next outbound QoS 1 PUBLISH
@@ -50,7 +50,8 @@ type unansweredRequest struct {
 	answer mqtt.Type
 }
 
-// maxRequestBytes limits the copies of one connection's unanswered packets.
+// maxRequestBytes is the maximum total size of the unanswered packets that are copied for one
+// connection.
 const maxRequestBytes = 1 << 20
 
 // newTracker returns a tracker for the connection. identity may be nil.
@@ -200,9 +201,9 @@ func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
 	k.next = d
 }
 
-// bufferingTime is how long an owner can buffer a message for a live node, in milliseconds. After
-// that time, either the message has reached the destination node through a third node, or the
-// cluster has declared the destination node dead.
+// bufferingTime is how long a session owner can buffer a message for a node that the cluster
+// considers alive, in milliseconds. After that time, either the message has reached the destination
+// node through a third node, or the cluster has declared the destination node dead.
 const bufferingTime = 5000
 
 // observeBuffering records a proxyBuffering or proxyFlushed frame. now is the current awake time.

@@ -87,8 +87,9 @@ func (b *Broker) listProxiedClients(ctx context.Context, o DrainOptions) (list [
 	return list
 }
 
-// prepareDisconnect returns a function that disconnects the client of a socket, whichever node has
-// the client's session at the time of the call. The function may be called from any goroutine.
+// prepareDisconnect returns a function that disconnects the client of a socket. The function works
+// no matter which node owns the client's session when it runs, and may be called from any
+// goroutine.
 func (b *Broker) prepareDisconnect(socket *netpoll.Conn) func() {
 	return func() {
 		socket.Loop().DoBulk(func(t *netpoll.Turn) {

@@ -46,18 +46,20 @@ type durableSession struct {
 	ending      bool // the session's deletion was appended; no more changes are stored
 	changed     bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
 	inputPaused bool // the connection has stopped its input; see Broker.PauseShards
-	// inBroadcast is set while a broadcast is being delivered. The steps of a broadcast share log
-	// entries, and the last step flushes those entries.
+	// inBroadcast is set while a broadcast is being delivered to the session. The writes of all
+	// steps of a broadcast are batched into shared log entries, which are flushed after the last
+	// step.
 	inBroadcast bool
 	// will and expiry mirror the stored session: whether it has a will message, and its expiry
 	// interval.
 	will   bool
 	expiry uint32
 
-	// token identifies the connection that is attached or may be reattached; 0 if there is none.
+	// token identifies the connection that is attached to the session or may be reattached to it
+	// (see newToken). It is 0 if there is no such connection.
 	token uint64
-	// restored is the value that the field named last had when the session was restored or its
-	// connection was interrupted.
+	// restored is the sequence number of the last stored message at the time when the session was
+	// restored or last lost its connection.
 	restored uint64
 
 	// lane is the index of the event loop that routes the client's outbox messages. routing is the
@@ -73,7 +75,8 @@ type durableSession struct {
 	origin *sessionstore.OutboxOrigin
 	blob   *sessionstore.MessageBlob
 	// departure collects the messages that are being reassigned to other clients, so that their
-	// removal from this session is stored only after the reassignment. The field is usually nil.
+	// removal from this session is stored only after the reassignment. departure is nil except
+	// during that cleanup.
 	departure *deferredSessionCleanup
 }
 

@@ -42,8 +42,9 @@ func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *
 // storeHead stores the session's header, which excludes subscriptions and messages.
 //
 // If the only change is that the client went offline, the write may be delayed. Losing that write
-// is harmless: the next shard owner just starts the expiry interval from the beginning. The caller
-// must hold the client's mutex, unless the client is not registered yet.
+// is harmless: the next shard owner just restarts the expiry interval.
+//
+// The caller must hold the client's mutex, unless the client is not registered yet.
 func (d *durableSession) storeHead() {
 	had, expiry := d.will, d.expiry
 	head := d.head()
@@ -88,9 +89,10 @@ func (c *Client) clearDurable() {
 // durable session. If so, it suspends the CONNECT and schedules a retry. staysDurable is true if
 // the session is resumed and remains durable. The caller must hold the client's mutex.
 //
-// A resumed session waits until the previous connection's changes are committed, because the client
-// may repeat those requests. Any other session must be deleted from disk before the client receives
-// the CONNACK.
+// If the session is resumed and remains durable, the connection waits until the previous
+// connection's changes are committed, because the client may repeat the requests that made those
+// changes. Otherwise it waits until the stored session is deleted from disk, which must happen
+// before the client receives the CONNACK.
 func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingConnect, staysDurable bool) bool {
 	d := client.durable
 	switch {

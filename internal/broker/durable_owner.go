@@ -45,8 +45,8 @@ func (b *Broker) ServesShard(shard int) bool { return b.serving.Load().shards>>s
 func (b *Broker) ServedShards() uint64 { return b.serving.Load().shards }
 
 // serves reports whether this node serves the client's session. It returns false while the
-// session's shard is opening or closing. A shard counts as closing as soon as this node loses its
-// leadership, although CloseShards may run up to a second later.
+// session's shard is opening or closing. A shard counts as closing from the moment this node stops
+// leading it, which can be up to a second before CloseShards runs.
 func (b *Broker) serves(c *Client) bool {
 	if !c.hasFlag(isDurable) || b.peers == nil && b.serving.Load().shards == allShards {
 		return true
@@ -145,8 +145,9 @@ func (b *Broker) MarkShardLost(shard int) {
 }
 
 // CloseShards unloads the sessions of shards that this node no longer leads, and returns the number
-// of sessions. The sessions continue on the new shard owner. The clients' connections follow their
-// sessions. Writes that are still in flight are neither acknowledged nor rejected.
+// of sessions. The sessions continue on the new shard owner, and their connections are reattached
+// to that owner where possible. Writes that are still in flight are neither acknowledged nor
+// rejected.
 func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
 	mask := uint64(0)
 	for _, s := range shards {
@@ -233,10 +234,10 @@ func (b *Broker) removeIfInShard(c *Client, s *sessionstore.Shard) {
 	}
 }
 
-// removeOfflineClient removes the client with the given identifier from the registry, so that its
-// stored session can be loaded from a newly owned shard. A CONNECT in progress then looks the
-// client up again. It returns false if the client is connected, which implies a session that is not
-// durable.
+// removeOfflineClient removes the client with the given identifier from the registry, so that the
+// client's stored session can be loaded from a newly owned shard. A CONNECT in progress then looks
+// the client up again. If the client is connected, removeOfflineClient does nothing and returns
+// false; the session of such a client is not durable.
 func (b *Broker) removeOfflineClient(id string) bool {
 	c := b.clients.find(id)
 	return c == nil || b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil }) || c.hasFlag(dead)

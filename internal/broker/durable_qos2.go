@@ -30,8 +30,8 @@ type qos2OutboxEntry struct {
 }
 
 // publishOnce publishes a message from the client. A QoS 2 message from a durable session is
-// recorded on disk before any destination stores a durable copy of the message. If the message goes
-// through the outbox, it is routed later and receivers is -1.
+// recorded on disk before any destination stores a durable copy of the message. A message that goes
+// through the outbox is routed later; publishOnce then returns -1 as the number of receivers.
 func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture) (receivers int, err error) {
 	client := c.client
 	if p.m.QoS < 2 || !client.hasFlag(isDurable) {
@@ -61,8 +61,8 @@ func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture
 }
 
 // SendViaOutbox routes a message for a queue through the outbox if exactly-once delivery requires
-// it, which is the case for QoS 2 from a durable session. The result is then reported to the
-// AckTarget. For any other message it does nothing and returns false.
+// that, which is the case for a QoS 2 message from a durable session. It then returns true, and the
+// outcome is reported to the AckTarget. For any other message it does nothing and returns false.
 func (p *Publication) SendViaOutbox(l *Connection, to AckTarget) bool {
 	if p.m.QoS < 2 || !to.client.hasFlag(isDurable) {
 		return false
@@ -163,8 +163,8 @@ type qos2OutboxRouting struct {
 	// from is the publisher's session, or nil for a message recovered from disk. The session's
 	// later messages use the same event loop until the queues have responded.
 	from *durableSession
-	// restored is the publisher's session for a recovered message, where the from field is nil.
-	// restored is nil if the session no longer exists.
+	// restored is the publisher's session if the message was recovered from disk and that session
+	// still exists. Otherwise it is nil.
 	restored *durableSession
 	ended    func() // called when routing of a recovered message ends; may be nil
 
@@ -177,8 +177,8 @@ type qos2OutboxRouting struct {
 // have stored it. The current event loop makes all deliveries itself, however many there are, so
 // that the message is appended to all shards at once.
 //
-// If the retained store is full, the message is rejected and not delivered. A message recovered
-// from disk (isRecovered is true) is delivered anyway.
+// If the retained store is full, a new message is rejected and not delivered, whereas a message
+// recovered from disk (isRecovered is true) is still delivered.
 func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 	var r PublishResult
 	// The queues have reserved their own space by the time this runs.
@@ -237,12 +237,12 @@ func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	return p
 }
 
-// onStored removes the message from the outbox once all destinations have stored it. It may be
-// called from any goroutine.
+// onStored is called, from any goroutine, once all destinations have reported a result. It removes
+// the message from the outbox if err is nil, or if err is ErrTooLarge, for which a retry would fail
+// again.
 //
-// The message is also removed after ErrTooLarge, because a retry would fail again. Any other error
-// means that this node is stopping. The message then stays in the outbox, and the next owner of the
-// publisher's session routes it again.
+// Any other error means that this node is stopping. The message then stays in the outbox, and the
+// next owner of the publisher's session routes it again.
 func (o *qos2OutboxRouting) onStored(err error) {
 	if !o.b.sessions.Shared() {
 		o.shard.Sent(&o.origin)

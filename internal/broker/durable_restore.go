@@ -177,9 +177,9 @@ const maxResumeWait = 30 * time.Second
 
 // resume routes the messages that were left in outboxes, and schedules the expiry of sessions.
 //
-// It waits until the queues have stored those messages, because the broker immediately acknowledges
-// such a message if a client resends it. On a full disk, a queue cannot store the messages until
-// consumers have freed space, so resume stops waiting after maxResumeWait.
+// resume waits until the queues have stored those messages, because if a client resends one of
+// them, the broker acknowledges it immediately. The wait is limited to maxResumeWait, because on a
+// full disk a queue cannot store the messages until consumers have freed space.
 func (r *sessionRestorer) resume(ctx context.Context) error {
 	answered := make(chan struct{}, len(r.mu.posted))
 	r.routeRecovered(r.mu.posted, func() { answered <- struct{}{} })
@@ -459,8 +459,8 @@ func errTooManyRetained(err error) error {
 
 // Posted implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
-	// The first event loop routes recovered messages. The session's new messages must follow the
-	// recovered ones on that loop. The session's lane is still 0, so it already selects that loop.
+	// Recovered messages are routed by event loop 0, and the session's new messages must follow
+	// them on the same loop. Incrementing d.routing keeps d.lane at its initial value of 0.
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)

@@ -35,8 +35,9 @@ type historyState struct {
 // concurrent use.
 type HistorySource interface {
 	history.Source
-	// CutTimes is like Cut but does not wait for the history log, so the result has no End. A
-	// SUBACK waits for the call, so CutTimes gives up on an unresponsive node after a few seconds.
+	// CutTimes is like Cut but does not wait for the history log, so the result's End field is not
+	// set. Because a SUBACK waits for the call, CutTimes gives up on an unresponsive node after a
+	// few seconds.
 	CutTimes(ctx context.Context) *history.LiveCutover
 }
 
@@ -44,7 +45,8 @@ const (
 	// maxReaders is the maximum number of history pages that are requested for subscribers
 	// concurrently. The history.Scheduler of the node that serves them limits the actual work.
 	maxReaders = 256
-	// replayPageBytes is divided among the pages of all replays, but each gets minReplayPage.
+	// replayPageBytes is the total size in bytes of the history pages of all replays. Each replay
+	// gets an equal share, but at least minReplayPage bytes.
 	replayPageBytes, minReplayPage = 8 << 20, 64 << 10
 )
 

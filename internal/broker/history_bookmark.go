@@ -22,9 +22,11 @@ import (
 //
 // Earlier Millrace versions wrote Unix milliseconds instead of JSON. Those versions treat a
 // subscription with a JSON bookmark as live and leave its record unchanged, so the replay continues
-// once this version owns the session again. The format is deliberately not tied to the cluster's
-// feature level: given milliseconds, an earlier version would resume the replay with its own
-// algorithm, which loses live messages and repeats queued ones.
+// once this version owns the session again.
+//
+// JSON is deliberately written at every cluster feature level. Given a bookmark in milliseconds, an
+// earlier version would resume the replay with its own algorithm, which loses live messages and
+// repeats queued ones.
 const bookmarkPrefix = "history/"
 
 // replayProgress is the part of a replay that survives a restart or a change of the session's

@@ -14,9 +14,10 @@ import (
 // for the overall design.
 
 const (
-	// maxHeld limits the live messages that one replay buffers, in bytes. While the total for the
-	// node exceeds maxAllHeld, the limit drops to leastHeld. The same limit applies to a session's
-	// deferred messages, even if the session's own limits are lower.
+	// maxHeld is the maximum size in bytes of the live messages that one replay buffers. While all
+	// replays on the node together buffer more than maxAllHeld bytes, that maximum drops to
+	// leastHeld. A session may also defer this many bytes of live messages, even if the session's
+	// own limits are lower.
 	maxHeld    = 4 << 20
 	maxAllHeld = 64 << 20
 	leastHeld  = 128 << 10
@@ -27,8 +28,8 @@ const (
 	maxOverlapSearch = 32
 )
 
-// heldMessage is a live message that is buffered in memory until a replay catches up. It either has
-// QoS 0 or arrived before the SUBACK.
+// heldMessage is a live message that is buffered in memory until a replay catches up. A message is
+// buffered only if it has QoS 0 or arrived before the SUBACK.
 type heldMessage struct {
 	m    *message.Message
 	opts session.SubOptions
@@ -37,7 +38,7 @@ type heldMessage struct {
 	own bool
 }
 
-// holdLimit returns how many bytes a replay may hold now.
+// holdLimit returns the current limit on the live messages that one replay buffers, in bytes.
 func (b *Broker) holdLimit() int {
 	if b.history.held.Load() > maxAllHeld {
 		return leastHeld
@@ -146,8 +147,8 @@ func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
 // SUBACK. Such a message is delivered from the history.
 //
 // If a node did not report its time, its clock cannot be compared with Boundary.Default. That
-// node's boundary is then moved back to the time of the node's first live message, unless the
-// replay has already passed that time.
+// node's boundary is then moved back to the time of the node's first live message, but never to
+// before a message from that node that has already been replayed.
 func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp) bool {
 	b, node := r.Boundary, stamp.Node()
 	if b == nil || stamp == 0 || w.turn.Awake() > r.boundaryUntil {
@@ -240,7 +241,7 @@ func (r *historyRewind) sendHeld(w *Worker, h *heldMessage) {
 	c.deliverLive(w, r, h)
 }
 
-// drainHeld sends up to rewindStep held messages, at the client's pace.
+// drainHeld sends up to rewindStep buffered live messages, as long as the client can accept them.
 func (r *historyRewind) drainHeld(w *Worker) {
 	n := 0
 	for ; n < min(len(r.held), rewindStep) && r.writable(w); n++ {

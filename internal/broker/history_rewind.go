@@ -51,14 +51,14 @@ type historyRewind struct {
 
 	retrying bool // the timer of retryLater is running
 
-	holding bool // all live QoS 0 messages of this pass are buffered in held
+	holding bool // all live QoS 0 messages of this pass are buffered in the held field
 	held    []heldMessage
-	bytes   int // total size of held
+	bytes   int // total size of the buffered messages
 
 	roundEnd history.NodeTimes // per-node times at which the last pass for QoS 0 messages ended
-	// boundaryUntil and roundEndUntil are deadlines in awake time. Until those deadlines, live
-	// messages are checked against Boundary and roundEnd respectively, to detect duplicates of
-	// replayed messages. See lateCopyWindow.
+	// boundaryUntil and roundEndUntil are deadlines, in milliseconds of awake time, for detecting
+	// live messages that duplicate replayed ones. Live messages are checked against Boundary until
+	// boundaryUntil, and against roundEnd until roundEndUntil. See lateCopyWindow.
 	boundaryUntil, roundEndUntil int64
 
 	notified *Connection // connection on which the client was first notified of the Missed range

@@ -98,7 +98,7 @@ func (c *Connection) subscribedEventTopic(w *Worker, client *Client, what string
 type eventSubscriberScratch struct {
 	name  []byte
 	to    topic.Matches[subscription]
-	probe message.Message // asks whether a queue captures name
+	probe message.Message // scratch message for checking whether a queue captures the topic
 }
 
 func (c *Connection) publishClientEvent(w *Worker, client *Client, name []byte, who *ClientIdentity, e *clientEvent) {

@@ -51,7 +51,7 @@ type refusalCount struct {
 }
 
 // maxRecordedTopic is the maximum number of bytes of a topic stored in diagnostic records.
-// Explanations are limited to a small multiple of it.
+// Explanations in those records are limited to a small multiple of maxRecordedTopic.
 const maxRecordedTopic = 100
 
 // truncateCopy returns a copy of text. Text longer than maxBytes is truncated and ends in "...".
@@ -168,8 +168,8 @@ func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 	return o
 }
 
-// shouldLogRefusal reports whether a refusal with the given repeat count is logged. Only the 1st,
-// 10th, 100th and so on are.
+// shouldLogRefusal reports whether a refusal that has occurred the given number of times is logged.
+// Only the 1st, 10th, 100th and so on occurrences are logged.
 func shouldLogRefusal(times uint64) bool {
 	for times >= 10 && times%10 == 0 {
 		times /= 10

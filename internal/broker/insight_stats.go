@@ -37,15 +37,15 @@ const (
 	SessionsCreated
 	SessionsResumed
 	SessionsExpired
-	Reattached       // connections that followed their session to another owner
+	Reattached       // connections reattached to a new owner of their session
 	ReattachFailures // connections that closed because they could not be reattached
 	Subscribes       // topic filters accepted
 	Unsubscribes
 	WillsPublished
 	RetainedSent
 	RetainedRefused // messages not retained because the retained store was full
-	// This and the next four count clients whose memory was reclaimed, by each client's largest use
-	// of memory.
+	// ReclaimedOutput and the next four counters count the clients whose memory was reclaimed. Each
+	// client is counted under its largest use of memory.
 	ReclaimedOutput
 	ReclaimedInput
 	ReclaimedInflight

@@ -72,9 +72,9 @@ func (b *Broker) RetainedStore() *retained.Store { return b.retained }
 // clearRetainedBatch is the number of retained messages that ClearRetained clears per turn.
 const clearRetainedBatch = 100
 
-// ClearRetained clears the retained messages that match filter; the most argument limits their
-// number. Like a client, it publishes an empty retained message to each topic, which subscribers
-// also receive. The done result reports that no matching messages remain.
+// ClearRetained clears retained messages that match filter, up to the number given by most. It
+// clears a topic as a client would, by publishing an empty retained message, which subscribers also
+// receive. The done result is true if no matching messages remain.
 //
 // ClearRetained can be slow and must not be called from an event loop.
 func (b *Broker) ClearRetained(ctx context.Context, filter string, most int) (cleared int, done bool, err error) {

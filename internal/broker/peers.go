@@ -33,8 +33,8 @@ type Peers interface {
 	// Closing announces to the peers that this node no longer serves the shards in the bit mask.
 	// New messages for their sessions are held for the next owner.
 	Closing(shards uint64)
-	// Closed follows Closing, once the outcome of every message delivered to these shards on this
-	// node has been reported.
+	// Closed is called after Closing, once the outcome has been reported for every message that
+	// this node delivered to the shards in the bit mask.
 	Closed(shards uint64)
 	// Requeue sends a message to a shard's next owner, ahead of later messages. It is used for a
 	// message that may have been lost when this node lost the shard. The waiter s, if not nil, is
@@ -68,8 +68,8 @@ type Peers interface {
 	// WillPublishedByPeer reports whether a local client's will message was already published by a
 	// peer that considered this node dead.
 	WillPublishedByPeer(will *message.Message) bool
-	// NewWillOrigin returns a unique position for a will message that is in no outbox; see
-	// sessionstore.NewWillOrigin.
+	// NewWillOrigin returns a unique substitute outbox position for a will message that does not go
+	// through an outbox; see sessionstore.NewWillOrigin.
 	NewWillOrigin() sessionstore.OutboxOrigin
 	// IsReassigning reports whether messages left by departed members of shared subscription groups
 	// are still being reassigned.
@@ -97,10 +97,10 @@ type WorkerPeers interface {
 	// Forward sends the message to the peers that have subscribers, and returns the number of those
 	// peers. The publication's waiter is notified when those peers have the message.
 	//
-	// groups are the matching shared subscription groups that have local members. localGroups is
-	// the subset of groups that this node must deliver to. gainedShards is a bit mask of the
-	// session shards that this node began serving after the publication was matched. The caller
-	// must deliver to those shards locally.
+	// groups lists the matching shared subscription groups that have local members. Forward returns
+	// as localGroups those of the groups that this node must deliver to. gainedShards is a bit mask
+	// of the session shards that this node began serving after the publication was matched. The
+	// caller must deliver to those shards locally.
 	Forward(p *Publication, groups []*SharedGroup) (nodes int, localGroups []*SharedGroup, gainedShards uint64)
 	// ForwardToMember handles a QoS 1 or 2 message for a shared subscription group that currently
 	// has no local member. The message goes to a member on another node, or to one that later
@@ -109,9 +109,9 @@ type WorkerPeers interface {
 	// Pace applies back pressure: it pauses reading from the worker's current publisher while too
 	// many messages are held for shard owners.
 	Pace()
-	// WhenKnown waits until all live peers have learned of the subscriptions made on this node so
-	// far, or until a timeout. It then runs the callback, from any goroutine. If the peers are
-	// already up to date, it returns false and does not run the callback.
+	// WhenKnown arranges for the callback to run, from any goroutine, once all live peers have
+	// learned of the subscriptions made on this node so far, or after a timeout. If the peers are
+	// already up to date, WhenKnown returns false and does not run the callback.
 	WhenKnown(then func()) bool
 	// Claim requests that the peers close their connections for clientID before this node accepts
 	// the client with the given username. Once the peers have responded, the callback runs, from
@@ -122,10 +122,10 @@ type WorkerPeers interface {
 	// durable means that the session will be durable and is owned by this node. The peers are then
 	// contacted only if one of them may have claimed clientID.
 	Claim(clientID, user string, durable bool, then func(contested bool)) bool
-	// Connected reports that a client has connected to this node and returns a connection number.
-	// For a given client, a later connection has a higher number, on whichever node it is. If the
-	// will message is not nil, a peer publishes it if this node fails. Connected is called with the
-	// client's mutex held.
+	// Connected reports that a client has connected to this node and returns a connection number. A
+	// later connection of the same client has a higher number, even if that connection is to
+	// another node. If the will message is not nil, a peer publishes it if this node fails.
+	// Connected is called with the client's mutex held.
 	Connected(clientID, user string, will *message.Message) (number uint64)
 	// EndTurn sends the data buffered since the previous call.
 	EndTurn()
@@ -134,8 +134,8 @@ type WorkerPeers interface {
 // SharedGroup holds the members of a shared subscription on this node.
 type SharedGroup = topic.Group[session.Subscription]
 
-// peerWorkerIndexes is the number of values of Worker.index for the receivers of peers' messages.
-// In a larger cluster, several receivers use the same index.
+// peerWorkerIndexes is the number of Worker.index values reserved for PeerReceivers. If the cluster
+// has more peers than that, several receivers share an index.
 const peerWorkerIndexes = 8
 
 // UsePeers connects the broker to the other nodes. It must be called before any client connects.
@@ -455,10 +455,10 @@ type EmptySharedGroup struct {
 	Later bool // a member may become available shortly
 }
 
-// Deliver delivers m, which may be borrowed, to the given recipients. If the second result is
-// false, the first result is final and the callback is not used. Otherwise the callback runs, from
-// any goroutine, once durable sessions have the message on disk or the write has an unknown
-// outcome.
+// Deliver delivers m, whose bytes may be borrowed from a read buffer, to the given recipients. If
+// waits is false, o is the final result and the callback is not called. Otherwise the callback
+// receives the final result, from any goroutine, once the durable sessions have the message on disk
+// or the write has an unknown outcome.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
@@ -525,9 +525,9 @@ func (p *Publication) DurableOnly() bool { return p.durableOnly }
 // Origin returns the message's outbox position, or nil if it is not from an outbox.
 func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
 
-// DeliverHeld delivers a message that was buffered while a shard had no owner. It is called for the
-// shard's sessions before this node starts serving them. The callback always runs, once the message
-// is on disk or the write has failed.
+// DeliverHeld delivers a message that was buffered while a shard had no owner to the sessions of
+// that shard. It is called before this node starts serving the shard. The callback always runs,
+// once the message is on disk or the write has failed.
 func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, then func(error)) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)

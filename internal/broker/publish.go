@@ -159,9 +159,9 @@ func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (se
 }
 
 // rejectPublish rejects a PUBLISH that has had no effect. MQTT 3.1.1 has no negative
-// acknowledgement, so the connection is closed instead. The exception is an unauthorized publish,
-// which would fail again after a reconnect. Such a message is dropped and acknowledged, as
-// [MQTT-3.3.5-2] allows.
+// acknowledgement, so for that version the handling depends on the error. An unauthorized message
+// is dropped and acknowledged, as [MQTT-3.3.5-2] allows, because it would fail again after a
+// reconnect. Any other error closes the connection.
 func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.AckTicket, err error) error {
 	answer := RefusedWith(err).Answer
 	if c.isRepeated(packet) && isTemporary(answer.Code) {

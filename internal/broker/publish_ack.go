@@ -51,7 +51,8 @@ func (t AckTarget) Rejectable() AckTarget {
 // message it sent after that one. Queues must not store the later messages first.
 type expectedResend struct {
 	// movedAt is 0 until the connection moves from this node to the session's next owner. After the
-	// move, movedAt is the lowest ticket that was not answered.
+	// move, movedAt is the session.AckTicket of the first message that this node did not
+	// acknowledge.
 	movedAt atomic.Uint64
 	due     atomic.Bool
 	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
@@ -73,8 +74,8 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 	return t
 }
 
-// Failed records a failure before the publisher is notified, so that Overtakes holds back later
-// messages from the same connection. Both methods may be called from any goroutine.
+// Failed records a failure before the publisher is notified, so that Overtakes returns true for
+// later messages from the same connection. Failed and Overtakes may be called from any goroutine.
 func (t AckTarget) Failed(r PublishResult) {
 	r = t.outcome(r)
 	if t.resend != nil && !t.unacknowledged && (r.Unknown || isTemporary(r.Answer.Code) && t.resend.onRefusal) {
@@ -218,8 +219,8 @@ type pendingAck struct {
 	// The then field is an optional callback that replaces the acknowledgement to the publisher.
 	// The callback runs on a goroutine of the Raft log or on an event loop, and must not block.
 	then func(err error)
-	// sequence may be nil. Otherwise it is marked as broken as soon as the outcome is unknown. A
-	// broken sequence holds back the publisher's later messages.
+	// sequence, if not nil, is marked as broken as soon as the message's outcome is unknown. The
+	// publisher's later messages are then withheld from the session shards.
 	sequence *PublishSequence
 
 	left atomic.Int32 // outstanding writes, plus one until the message has been routed

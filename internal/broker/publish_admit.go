@@ -11,9 +11,10 @@ import (
 //   - Accepted: every destination has it.
 //   - Unknown: some destinations may have it. The connection closes without an acknowledgement.
 //
-// Publication.admit makes the decision to reject, before the message reaches any destination. From
-// then on the destinations store the message even if they have reached a limit in the meantime. If
-// a destination still fails, AckTarget.outcome turns its error into the unknown outcome.
+// Publication.admit decides whether to reject a message, before the message reaches any
+// destination. Destinations must store an admitted message even if they have reached a limit in the
+// meantime. If a destination fails anyway, AckTarget.outcome converts the error to the unknown
+// outcome.
 
 // admit returns the reason to reject a client's message to an ordinary (non-queue) topic, or nil.
 // capture is nil if no queue captures the topic. admit has no side effects.

@@ -12,13 +12,13 @@ import (
 )
 
 // When two brokers bridge a topic in both directions, each can retain a message while the other's
-// message is in flight. They would then end up with each other's value.
+// message is in flight. Each broker would then end up retaining the other's value.
 //
-// So that both converge, the order at the remote broker is authoritative. A retained message sent
-// to the remote broker comes back as an echo, after all messages that were published there earlier.
-// The echo is normally redundant and is discarded. But if the topic's latest local value came from
-// the remote broker, the two messages crossed. The echo is then published, because it is the value
-// that the remote broker now retains.
+// To make both brokers converge, the order at the remote broker is authoritative. A retained
+// message sent to the remote broker comes back as an echo, after all messages that were published
+// there earlier. If the topic's latest local value came from the remote broker, the two messages
+// crossed, and the echo is published because it is the value that the remote broker now retains.
+// Otherwise the echo is redundant and is discarded.
 
 // connectorHops summarizes the path of a message through connectors (see message.ViaProperty).
 type connectorHops struct {

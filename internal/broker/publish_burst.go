@@ -30,7 +30,7 @@ type burstState struct {
 	rest    [][]byte
 	encoded [2]netpoll.ArenaSlice // cached encodings of rest for MQTT 3.1.1 and 5.0
 
-	// The all field holds the payloads of the burst. The share field holds the subset that goes to
+	// The all field holds every payload of the burst. The share field holds the payloads that go to
 	// one member of a shared subscription group.
 	all, share [burstMessages][]byte
 	members    [burstMessages]*subscription
@@ -258,9 +258,9 @@ func (p *Publication) setPayload(payload []byte) {
 	p.plain.reset()
 }
 
-// sendRest sends as many of the burst's remaining payloads to c as possible, reusing d, the
-// delivery decision that the session of c made for the preceding message. Payloads that need a
-// decision of their own stay in the burst's rest field. The caller must hold c.mu.
+// sendRest sends as many of the burst's remaining payloads to c as possible. It reuses d, the
+// delivery decision that the client's session made for the preceding message. Payloads that need
+// their own decision stay in p.burst.rest. The caller must hold c.mu.
 func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) {
 	w, m, rest, h := p.w, p.m, p.burst.rest, d.Head()
 	if d.Verdict != session.Send || d.Alias != 0 || d.QoS > 0 && c.durable != nil {

@@ -46,8 +46,8 @@ func (c *matchCache) slot(p *Publication) (r *matchCacheEntry, hash uint64) {
 }
 
 // loadCachedMatches fills the publication's matches from the cache and reports whether it
-// succeeded. On a miss, it may select a cache entry for cacheMatches to fill. It does so if the
-// topic was expensive to match before and its subscriptions have not changed since.
+// succeeded. On a miss, it selects a cache entry for cacheMatches to fill if the topic was
+// expensive to match before and the topic's subscriptions have not changed since.
 func (p *Publication) loadCachedMatches() bool {
 	p.cacheFill = nil
 	if p.w.turn.Now() >= p.cache.until {

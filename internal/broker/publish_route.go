@@ -90,7 +90,8 @@ func (p *Publication) retain() error {
 	if waiter == nil && p.lastAttempt { // a will cannot be rejected, so it may use the disk reserve
 		waiter = absentWaiter{}
 	}
-	// A will is not delayed, because its session forgets it as soon as it is published.
+	// Only a QoS 0 message that is not a will may be written late. A will must be written promptly,
+	// because its session deletes the will as soon as it is published.
 	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && !p.lastAttempt}, m, p.origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {
@@ -180,8 +181,8 @@ const (
 )
 
 // wasDelivered reports whether this node's non-durable sessions have already received this outbox
-// message. That can happen if the previous owner of the publisher's shard routed it but did not
-// remove it from the outbox. The first call also marks the message as delivered for later
+// message. That can happen if the previous owner of the publisher's shard routed the message but
+// did not remove it from the outbox. The first call also marks the message as delivered for later
 // publications.
 func (p *Publication) wasDelivered() bool {
 	if !p.maybeDuplicate {

@@ -57,7 +57,7 @@ const memberSampleSize = 8
 
 // pick chooses the member of a shared subscription group that receives the message, preferring
 // connected members ([MQTT-4.8.2-4] leaves the choice to the server). It returns nil if no member
-// is eligible, for example if the only member is the departed client in the avoid field.
+// is eligible, for example if the only member is the departed client p.avoid.
 func (p *Publication) pick(g *SharedGroup) *subscription {
 	if p.w.b.o.SharedStrategy == Sticky {
 		return p.pickSticky(g)

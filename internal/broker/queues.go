@@ -68,11 +68,10 @@ type QueueConsumers interface {
 	CapacityAvailable(w *Worker)
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
-	// Leave removes the consumers from their consumer groups. If sessionEnds is true, the removal
-	// is permanent. Otherwise it lasts until the session resumes. Leave appends one entry per
-	// consumer to list, the messages that the session hands back, and returns the extended list.
-	// The caller must hold the client's mutex, and must process the result after releasing the
-	// mutex.
+	// Leave removes the consumers from their consumer groups: permanently if sessionEnds is true,
+	// and otherwise until the session resumes. list holds the messages that the session returns.
+	// Leave appends one entry per consumer to list and returns the extended list. The caller must
+	// hold the client's mutex, and must process the result after releasing the mutex.
 	Leave(list []session.ReturnedMessage, sessionEnds bool) []session.ReturnedMessage
 }
 
@@ -106,9 +105,8 @@ type RequeueTarget interface {
 // connects.
 func (b *Broker) UseQueues(q Queues) { b.queues = q }
 
-// SetIdentity sets the cluster's identifier. All brokers of this cluster share the identifier, and
-// it differs between clusters; see session.IdentityProperty. SetIdentity must be called before
-// Start.
+// SetIdentity sets the cluster's identifier, which is the same on all nodes of a cluster and
+// differs between clusters; see session.IdentityProperty. SetIdentity must be called before Start.
 func (b *Broker) SetIdentity(id string) { b.identity = id }
 
 var queuePrefix = []byte(queues.Prefix)

@@ -19,10 +19,11 @@ const replayStep = 256
 // the client reads.
 const replayBacklog = 256 << 10
 
-// retainedReplay delivers the retained messages that match a client's new subscriptions. It is part
-// of the session: a client that reconnects receives the remainder, and a durable session starts
-// over after a node restart. Delivery runs in steps on the connection's event loop, at the client's
-// pace. No message is dropped however large the store is, and other clients are not blocked.
+// retainedReplay delivers the retained messages that match a client's new subscriptions. Its
+// progress is part of the session: a client that reconnects receives the remaining messages, and a
+// durable session receives all of them again after a node restart. Delivery runs in steps on the
+// connection's event loop, as fast as the client reads. No message is dropped however large the
+// store is, and other clients are not blocked.
 //
 // Live messages are delivered concurrently. Three rules ensure that an older value of a topic never
 // follows a newer one and that no value is sent twice:
@@ -49,8 +50,8 @@ type retainedWalk struct {
 	number int // sequence number of the walk; see topicsSentDuringReplay
 	// found holds the messages that the cursor has returned but that are not sent yet.
 	found []retained.WalkResult
-	// The after field lists the retained publishes that must finish before the messages in the
-	// found field are sent.
+	// The after field lists the publishes of retained messages that were in progress at the
+	// previous step. They must finish before the messages in the found field are sent.
 	after []retainedReplayBarrier
 	over  bool // whether the cursor has reached the end
 }
@@ -59,7 +60,7 @@ type retainedWalk struct {
 // a retainedReplay was in progress. The client's mutex guards it.
 type topicsSentDuringReplay struct {
 	walks   int            // number of replays started
-	byTopic map[uint64]int // by topic hash: the value of walks at the latest live message
+	byTopic map[uint64]int // topic hash to the walks count at the topic's last live message
 }
 
 // add records that the client received a live retained message on topic. It does nothing on a nil

@@ -171,8 +171,8 @@ func (c *Connection) closeForRetry(w *Worker) {
 }
 
 // discardSession ends the session of a client that the proxying node will serve itself, and closes
-// the stream. The stored session must already be deleted. discardSession releases the client's
-// mutex.
+// the stream to that node. The session must already be deleted from the session store. The caller
+// must hold the client's mutex, which discardSession releases.
 func (c *Connection) discardSession(w *Worker, client *Client) {
 	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)
 	left := w.endSession(client)

@@ -117,7 +117,8 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, what []byte) {
 	w := c.b.worker(t)
 	switch what[0] {
 	case muxHasSession:
-		// After the owner has discarded the session, the next probe lets the client stay here.
+		// Once the owner has discarded the session, the next probe finds none, and this node serves
+		// the client itself.
 		j.probe = j.connect.packet.CleanStart && c.b.allows(feature.Reattach)
 		if !j.stored && j.probe {
 			j.timeout.Reset(forwardTimeout - probeTimeout)
@@ -283,7 +284,8 @@ type forwardedClient interface {
 	leaveWithNode(w *Worker, server string)
 }
 
-// leaveWithNode disconnects a client because the node with its socket is stopping or drained.
+// leaveWithNode disconnects a client because the node that has the client's socket is stopping or
+// being drained.
 func (c *Connection) leaveWithNode(w *Worker, server string) {
 	if c.state == connWaiting {
 		c.closeForRetry(w)

@@ -56,8 +56,9 @@ func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) 
 	}
 	used = d.trackInput(d.b.worker(t), b)
 	if d.tracker != nil && d.tracker.leaving {
-		// Keep the socket until an owner has the DISCONNECT, because otherwise the will would be
-		// published. Unlike Pause, LookAhead keeps the socket even if the client closes its side.
+		// Keep the socket open until a session owner has received the DISCONNECT, because otherwise
+		// the will would be published. Unlike Pause, LookAhead keeps the socket open even if the
+		// client closes its side.
 		defer d.client.LookAhead()
 		d.client.SetAlarm(forwardTimeout)
 	}
@@ -114,9 +115,9 @@ type proxyUpstream proxiedConnection
 const (
 	ownerAccepted = 1 // accepted without confirmation; used if either node runs an older version
 	// ownerRequestsConfirm means that the owner accepts the client once the proxy sends this byte
-	// back. A CONNECT that a network partition has delayed may already have been resent. Without
-	// the confirmation, the delayed CONNECT would count as a second connection. The owner would
-	// then disconnect the live client and publish the client's will message.
+	// back. The confirmation guards against a stale CONNECT that a network partition has delayed
+	// and that has been resent since. The owner would treat the stale CONNECT as a second
+	// connection, disconnect the live client and publish the client's will message.
 	ownerRequestsConfirm = 2
 )
 

@@ -220,12 +220,13 @@ func (b *Broker) announceSubscription(s *subscription) {
 	b.updatePeerInterest(s, s.Shard, 1)
 }
 
-// updatePeerInterest announces that a subscription of a shard, or of this node, was added (by is 1)
-// or removed (by is -1).
+// updatePeerInterest announces to the peers that a subscription was added (by is 1) or removed (by
+// is -1). shard is the shard of the subscription's durable session, or sessionstore.Shards, which
+// stands for this node.
 //
-// A shared subscription is always attributed to this node, which picks among its members. If the
-// session is durable, the subscription is also attributed to the shard, so that peers still know it
-// while the shard has no owner.
+// A shared subscription is always attributed to this node, because this node picks among the
+// group's local members. If the session is durable, the subscription is also attributed to the
+// shard, so that peers still know of the subscription while the shard has no owner.
 func (b *Broker) updatePeerInterest(s *subscription, shard uint8, by int) {
 	if s.Shared() && shard != sessionstore.Shards {
 		b.peers.Subscribed(sessionstore.Shards, s.Filter, by)

@@ -86,8 +86,9 @@ func (p *Publication) needsWillOrigin() bool {
 }
 
 // routeWillOnce is like route, but gives the deliveries to durable sessions a substitute outbox
-// position. Each shard replicates that position along with the will. Other receivers get no
-// position, because they rely on the order of an outbox lane.
+// position. Each shard replicates that position along with the will. Deliveries to other receivers
+// get no position, because duplicate detection for those receivers relies on the order of messages
+// in an outbox lane.
 func (p *Publication) routeWillOnce() int {
 	p.shards = 0
 	n := p.route()
@@ -176,11 +177,13 @@ func (d *willShardDelivery) Done(generation uint64, err error) (again bool) {
 	return false
 }
 
-// heldWills holds the will messages of clients that disconnected while this node was unsure whether
-// its peers consider it dead. If the peers have declared this node dead, they publish these wills
-// themselves. heldWills also holds the wills of non-durable sessions until their grace period ends.
+// heldWills holds two kinds of deferred will messages. The first are the wills of clients that
+// disconnected while this node could not tell whether its peers had declared it dead; if they had,
+// the peers publish these wills themselves. The second are the wills of non-durable sessions whose
+// grace period has not ended.
 type heldWills struct {
-	// publishing keeps Stop from interrupting PublishHeldWills. It is acquired before other locks.
+	// publishing is held by PublishHeldWills so that Stop cannot interrupt that method. It is
+	// acquired before other locks.
 	publishing sync.Mutex
 	mu         sync.Mutex
 	byClient   map[string][]heldWill // guarded by mu
@@ -217,10 +220,10 @@ func (b *Broker) HasHeldWills() bool {
 	return len(b.wills.byClient) > 0
 }
 
-// PublishHeldWills publishes the will messages that holdWill deferred before the given node time,
-// and whose grace period has ended. See PublishWill for the version. Call PublishHeldWills
-// periodically while this node is certain that no peer will publish those wills. It does nothing
-// once Stop has been called.
+// PublishHeldWills publishes the will messages whose grace period has ended and that holdWill
+// deferred before the given time, in milliseconds on the node's clock. See PublishWill for the
+// version argument. Call PublishHeldWills periodically while this node is certain that no peer will
+// publish those wills. It does nothing once Stop has been called.
 func (b *Broker) PublishHeldWills(before int64, version uint64) {
 	b.wills.publishing.Lock()
 	defer b.wills.publishing.Unlock()

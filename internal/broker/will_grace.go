@@ -68,15 +68,16 @@ type restoredWill struct {
 	grace  int64
 }
 
-// postponeRestoredWill gives the client of a restored session time to return. The deadlines of n
-// must be in awake time. The caller must hold c.mu.
+// postponeRestoredWill postpones the will of a restored session, to give the client time to
+// reconnect. The deadlines in n must be in awake time (see Broker.awake). The caller must hold
+// c.mu.
 func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
 	if n.Will == nil {
 		return
 	}
 	now, grace := r.b.awake(), time.Duration(0)
-	// A will without a delay is stored after a disconnect only during its grace period. That period
-	// starts again if the client had no node to reconnect to.
+	// If the client had already disconnected, a stored will without a Will Delay Interval must have
+	// been in its grace period. That period restarts if the client had no node to reconnect to.
 	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
 	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
 		grace = r.b.limits.Load().WillGrace

@@ -19,7 +19,7 @@ type Worker struct {
 	index int // index of the event loop, or noLoop
 	stats workerStats
 	// retaining is odd while the worker is storing and routing a retained message. It is
-	// incremented before and after.
+	// incremented once before and once after that work; see retainedReplayBarrier.
 	retaining atomic.Uint64
 
 	// Reusable packets, one of each type.
@@ -41,7 +41,7 @@ type Worker struct {
 	reading *Connection // connection whose packets are being processed
 	closing *Connection // connection whose last packets are being read; see readLastPackets
 	acks    []byte      // acknowledgements buffered for w.reading; see sendAck
-	settled bool        // w.reading has completed a delivery since pump last ran for it
+	settled bool        // an acknowledgement freed an in-flight slot; see pumpAfterAcks
 	work    connectionWorkMeter
 	// leases holds the queue deliveries that the current connection has acknowledged, until
 	// afterAcks settles them.
@@ -66,7 +66,7 @@ type Worker struct {
 	dirty  bool   // whether EndTurn has buffered work to submit
 	user   []byte // encoded user properties of an acknowledgement
 
-	// Back pressure from the session store.
+	// The slow field implements back pressure from the session store; see throttleStored.
 	slow []*Connection // connections paused until fewer writes are pending
 
 	unsampled    int    // number of messages without a trace context to skip before one is sampled

@@ -13,12 +13,12 @@ import (
 )
 
 // A message that a queue captures from an ordinary topic is also delivered to subscribers. The
-// publisher's node must therefore decide whether the queue accepts the message before it reaches
-// the partition's log. This decision is called admission. CheckRoom bases it on the newest
-// partition state that the node has seen, minus the messages that the node has sent to the
-// partition since. The state comes from the local replica or from a query to the leader. Because it
-// can be stale, a batch of admitted messages is exempt from the queue's limits (see
-// ProposeAdmitted).
+// publisher's node must therefore decide whether the queue accepts the message before the message
+// reaches the partition's log. This decision is called admission. CheckRoom starts from the
+// partition's last known free capacity, and subtracts the messages that the node has sent to the
+// partition since. The free capacity comes from the local replica or from a query to the leader.
+// Because that value can be stale, a batch of admitted messages is exempt from the queue's limits
+// (see ProposeAdmitted).
 
 // Intervals at which a node asks a partition's leader for its free capacity, in milliseconds.
 const (
@@ -123,7 +123,7 @@ func (p *Partition) Reserve(messages, bytes int64) {
 
 // EndReservation releases the capacity reserved for messages whose proposal completed with outcome
 // o. If the messages were committed, the release is delayed until this node's view of the free
-// capacity includes them.
+// capacity accounts for them.
 func (p *Partition) EndReservation(messages, bytes int64, o *replog.Outcome) {
 	a := &p.admission
 	a.mu.Lock()
@@ -159,8 +159,8 @@ func (p *Partition) setRoom(index uint64, room partition.Room) {
 	})
 }
 
-// resetRoomAfterRepair lets setRoom accept lower indexes if the number of quorum repairs has risen,
-// because a repair can shorten the log.
+// resetRoomAfterRepair resets the recorded log index if the number of quorum repairs has risen. A
+// repair can shorten the log, so setRoom must then accept lower indexes.
 func (p *Partition) resetRoomAfterRepair(repairs uint64) {
 	a := &p.admission
 	a.mu.Lock()
@@ -213,7 +213,7 @@ func (p *Partition) startWatching() {
 }
 
 // watchLeader polls the leader for the partition's free capacity until isCurrent returns true.
-// Without it, the next publish could be rejected for a reason that no longer applies.
+// Without this polling, the next publish could be rejected for a reason that no longer applies.
 func (p *Partition) watchLeader() {
 	a := &p.admission
 	for pause := int64(queryPause); ; pause = min(pause+pause/4, maxQueryPause) {
@@ -241,8 +241,9 @@ func (p *Partition) watchLeader() {
 	}
 }
 
-// isCurrent reports whether this node's view of the partition needs no refresh: it would accept a
-// message, and it includes all messages that this node has committed.
+// isCurrent reports whether this node's view of the partition needs no refresh. No refresh is
+// needed if the view shows that the partition accepts messages, and accounts for all committed
+// messages that this node proposed.
 func (p *Partition) isCurrent() bool {
 	p.admission.mu.Lock()
 	defer p.admission.mu.Unlock()
@@ -291,8 +292,8 @@ func (p *Partition) queryRoom() {
 	p.startWatching()
 }
 
-// releaseCommitted releases the reservations of committed messages without waiting for a newer
-// state.
+// releaseCommitted releases the reservations of committed messages without waiting for setRoom to
+// account for them.
 func (p *Partition) releaseCommitted() {
 	a := &p.admission
 	a.mu.Lock()

@@ -16,7 +16,8 @@ import (
 // Append stores payloads as messages and returns the offset after the last one. The messages get
 // consecutive deduplication sequence numbers, starting at first; duplicates are not stored again.
 // Append blocks until the result is known. After an error, the messages may or may not be stored.
-// A standalone node defers their sync, so a power loss can undo them; see replog.DeferringProposer.
+// On a standalone node, the messages may not be synced to disk yet when Append returns, so a power
+// loss can lose them; see replog.DeferringProposer.
 func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, payloads [][]byte) (end uint64, err error) {
 	size := 0
 	for _, payload := range payloads {
@@ -65,7 +66,7 @@ func (unsyncedAppend) MayDeferSync() bool { return true }
 var appendBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // DropBefore drops the messages that are stored in log entries before index, according to the local
-// replica. It returns when the drop is committed, and works even if the disk is full.
+// replica. It blocks until the command is committed, and works even if the disk is full.
 func (p *Partition) DropBefore(ctx context.Context, index uint64) error {
 	p.mu.Lock()
 	start, end := p.mu.machine.Offsets()

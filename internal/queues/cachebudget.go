@@ -67,8 +67,9 @@ func (b *cacheBudget) charge(bytes int) { b.used.Add(int64(bytes)) }
 
 func (b *cacheBudget) fits(bytes int) bool { return b.used.Load()+int64(bytes) <= b.budget }
 
-// makeRoom trims the caches of every partition to half of its share if adding bytes would exceed
-// the budget. The caller must not hold any lock.
+// makeRoom frees memory if caching the given number of additional bytes would exceed the budget. It
+// trims every partition's tail cache and read cache to a quarter of the partition's share each. The
+// caller must not hold any lock.
 func (b *cacheBudget) makeRoom(bytes int) {
 	if b.fits(bytes) {
 		return

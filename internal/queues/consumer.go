@@ -18,9 +18,10 @@ type Consumer struct {
 	window         atomic.Int32
 	explicitWindow atomic.Bool
 	subscribed     atomic.Bool  // the consumer is included in its group's subscriber count
-	settledAt      atomic.Int64 // when the consumer last acknowledged or rejected a message
+	settledAt      atomic.Int64 // node time of the last acknowledgement or rejection
 	// slots holds, by partition number, the consumer's index in that partition's list of consumers,
-	// or -1 if it is not attached. It has no lock, so calls to Attach and Detach must not overlap.
+	// or -1 if it is not attached. No lock guards slots, so calls to Attach and Detach must not
+	// overlap.
 	slots []int
 }
 
@@ -42,9 +43,9 @@ func (c *Consumer) Window() int {
 	return n
 }
 
-// RecordSettlement records that the consumer acknowledged or rejected a message at time now. As
-// long as it keeps doing so, messages that it has no room for are held longer on this node before
-// they are returned to a remote leader.
+// RecordSettlement records that the consumer acknowledged or rejected a message at time now. If the
+// consumer is full but keeps settling messages, this node holds further messages for it longer
+// before returning them to a remote leader; see holdDeadline.
 func (c *Consumer) RecordSettlement(now int64) { c.settledAt.Store(now) }
 
 // Attach starts delivery to the consumer, or resumes it after Detach(true), and schedules a Pump of
@@ -166,9 +167,10 @@ func (p *Partition) freeSlot(i int) {
 	}
 }
 
-// epochBits is the number of bits above a lease token that hold the partition's delivery epoch. The
-// epoch advances when the leader or the link to it changes, so that a token from an earlier epoch
-// cannot settle a message delivered in the current one.
+// epochBits is the number of bits that hold the partition's delivery epoch in a token passed to a
+// consumer. They are above the bits of the dispatcher's lease token. The epoch is a counter that
+// advances when the leader, or the link to the leader, changes. A token from an earlier epoch
+// therefore cannot settle a message delivered in the current one.
 const epochBits = 6
 
 const stampedBits = partition.TokenBits + epochBits

@@ -28,11 +28,13 @@ import (
 // For a stream cursor the command is always proposed, because a deletion that was proposed earlier
 // may be about to remove the existing cursor.
 //
-// If a leader fails and the outcome is unknown, the creation is retried. It is idempotent.
+// If a leader fails and the outcome is unknown, EnsureGroup retries, which is safe because creating
+// a group is idempotent.
 //
-// Partitions without a leader do not keep members from joining a group that all other partitions
-// have. A new group needs every partition, because it could otherwise miss messages; the error is
-// replog.ErrNotLeader if one has no leader within five seconds.
+// If some partitions have no leader, EnsureGroup still succeeds if all the other partitions already
+// have the group. Creating a new group requires a leader for every partition, because the group
+// could otherwise miss messages. The error is replog.ErrNotLeader if a partition still has no
+// leader after five seconds.
 func (q *Queue) EnsureGroup(g *partition.GroupSpec, done func(error)) {
 	if missing, _ := q.partitionsWithoutGroup(g); !g.Stream && slices.ContainsFunc(missing, (*Partition).LacksLeader) {
 		go q.ensureGroupWithoutLeaders(g, missing, done) // returns within creationTimeout
@@ -43,8 +45,9 @@ func (q *Queue) EnsureGroup(g *partition.GroupSpec, done func(error)) {
 
 const (
 	leaderPollInterval = 20 * time.Millisecond
-	// electionTime is the time after which a partition without a leader is assumed to have no
-	// quorum, and creationTimeout the time after which a new group is refused.
+	// electionTime is how long a partition can be without a leader before it is assumed to have no
+	// quorum. creationTimeout is how long EnsureGroup waits for leaders before it fails to create a
+	// new group.
 	electionTime, creationTimeout = time.Second, 5 * time.Second
 )
 
@@ -66,9 +69,9 @@ func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Par
 	q.createGroup(g, maxAttempts, done)
 }
 
-// findGroupOnLeaders reports whether the queue has partitions with a leader, and all of them have
-// the group. The error is partition.ErrFilter if the group differs from g. It blocks while it
-// queries the leaders.
+// findGroupOnLeaders reports whether the group exists in every partition that has a leader. found
+// is false if no partition has a leader. The error is partition.ErrFilter if the existing group's
+// filter or kind differs from g. findGroupOnLeaders blocks while it queries the leaders.
 func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err error) {
 	for _, p := range q.Partitions {
 		if p.LacksLeader() {
@@ -91,7 +94,8 @@ func matchesSpec(info *partition.GroupInfo, g *partition.GroupSpec) bool {
 	return info.Filter == cmp.Or(g.Filter, "#") && info.Stream == g.Stream
 }
 
-// maxAttempts is how many times an idempotent command is proposed while its outcome is unknown.
+// maxAttempts is the maximum number of times that an idempotent command is proposed. The command is
+// proposed again only if the outcome of the last attempt is unknown.
 const maxAttempts = 3
 
 func (q *Queue) createGroup(g *partition.GroupSpec, tries int, told func(error)) {

@@ -23,9 +23,10 @@ func (qs *Set) followFeatureLevel(level feature.Level) {
 	}
 }
 
-// needsCountPending reports whether the partition must be switched to counting pending bytes. That
-// happens once for each partition of a work queue, on its leader, as soon as all nodes support it.
-// The caller must hold p.mu and, if the result is true, call proposeCountPending after unlocking.
+// needsCountPending reports whether the partition must be switched to counting pending bytes. The
+// leader switches each partition of a work queue once, as soon as all nodes support
+// partition.AppendCountPending. The caller must hold p.mu and, if the result is true, call
+// proposeCountPending after unlocking.
 func (p *Partition) needsCountPending() bool {
 	if p.mu.machine.CountsPending() || p.mu.proposingCount || p.mu.dispatcher == nil || p.log == nil ||
 		p.queue.limits.Load().Retention != partition.RetainWork || !p.set.canCountPending() {

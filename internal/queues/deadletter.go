@@ -17,8 +17,9 @@ const (
 	PropPartition = "source-partition"
 	PropOffset    = "source-offset"
 	PropGroup     = "dlq-group"
-	// PropExpires is when the original message expires, in Unix milliseconds; 0 means never. It is
-	// optional, and comes last so that earlier versions still recognize the others.
+	// PropExpires holds the expiry time of the original message, in Unix milliseconds; 0 means
+	// never. This property is optional. It comes last so that earlier versions still recognize the
+	// other properties.
 	PropExpires = "source-expires"
 )
 

@@ -19,8 +19,9 @@ import (
 // partition therefore queries all other nodes before it expires a group, and no group expires while
 // a node does not respond. Immediate deletion is disabled in a cluster.
 
-// resubscribeGrace is how long after a node restart consumer groups do not expire, so that their
-// subscribers can reconnect. If group_expiry is shorter, it applies instead.
+// resubscribeGrace is the period after a node restart during which no consumer group expires, so
+// that subscribers have time to reconnect. If group_expiry is shorter, the period is group_expiry
+// instead.
 const resubscribeGrace = time.Hour
 
 // Expires returns the node time at which group g expires unless a client subscribes to it. ok is
@@ -87,8 +88,8 @@ func (q *Queue) expiredEverywhere(name string, now int64) bool {
 	return true
 }
 
-// expireGroups deletes expired consumer groups until Stop is called. It checks at least every five
-// seconds.
+// expireGroups deletes expired consumer groups until Stop is called. It pauses for at most five
+// seconds between checks.
 func (qs *Set) expireGroups() {
 	for {
 		pause := 5 * time.Second

@@ -54,7 +54,7 @@ type Partition struct {
 		waiting           []func() // callbacks for settlements that are not proposed yet
 		inFlightCallbacks []func() // callbacks to run when the in-flight command commits
 		alarm             int64    // node time of the next timer wakeup; 0 if none
-		// Incremented to invalidate earlier lease tokens; see epochBits.
+		// epoch is incremented to invalidate earlier lease tokens; see epochBits.
 		epoch   uint64
 		remote  remoteLeader    // used while another node is the leader
 		remotes remoteConsumers // consumers on other nodes, while this node is the leader
@@ -70,8 +70,9 @@ type Partition struct {
 		lapsed      []partition.LeaseToken
 		deadLetters []*deadLetter
 
-		// predicted totals the messages that Succeeds has approved but that may not be applied yet.
-		// index is the last log entry that contains any of them.
+		// predicted holds the number and size of the messages that Succeeds expects to be stored,
+		// but that may not have been applied yet. index is the last log entry that contains any of
+		// these messages.
 		predicted struct{ index, messages, bytes uint64 }
 		failure   error // last read error that was logged
 		gone      []uint64
@@ -414,9 +415,9 @@ func (p *Partition) Begin(b *partition.Batch, buf []byte, now int64) {
 	b.Begin(buf, s, now)
 }
 
-// Pump delivers the messages that are ready to out. The broker calls it after PumpScheduler.Wake,
-// and after it settles messages or calls Consumer.NotifyRoom. If more is true, the caller should
-// serve other partitions and then call Pump again.
+// Pump passes the messages that are ready for delivery to the sink out. The broker calls Pump after
+// PumpScheduler.Wake, after settling messages, and after calling Consumer.NotifyRoom. If more is
+// true, the caller should serve other partitions and then call Pump again.
 func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	p.woken.Store(false)
 	p.mu.Lock()
@@ -553,9 +554,9 @@ func (p *Partition) canDeferSettles(now int64) bool {
 // takeDeferredSettles returns a command with the deferred settlements, or nil if there is none to
 // propose. The caller must hold p.mu.
 //
-// Apply calls it after storing messages. More messages are likely to follow, so the command can be
-// synced to disk together with them. It also precedes, in the log, any message that is published in
-// response to an acknowledgement.
+// Apply calls takeDeferredSettles after storing messages. More messages are likely to follow, so
+// the command can share their disk sync. The command then also precedes, in the log, any message
+// that is published in response to an acknowledgement.
 func (p *Partition) takeDeferredSettles() []byte {
 	p.mu.nextSettleAt = 0
 	if d := p.mu.dispatcher; d == nil || p.log == nil || p.mu.retrySettle != nil || !d.Unproposed() {
@@ -564,8 +565,8 @@ func (p *Partition) takeDeferredSettles() []byte {
 	return p.nextSettleCommand(p.set.clock.Now())
 }
 
-// flushSettles stops delivery and proposes all pending settlements. It returns false while they are
-// waiting to be committed.
+// flushSettles stops delivery and proposes all pending settlements. It returns false while a settle
+// command is in flight, in which case the caller should call it again later.
 func (p *Partition) flushSettles() bool {
 	p.mu.Lock()
 	if p.mu.dispatcher == nil || p.mu.closed || p.log == nil || p.mu.retrySettle != nil {
@@ -650,7 +651,8 @@ const (
 	Done     Settlement = iota // the message is acknowledged
 	Retry                      // the message is redelivered after the backoff
 	Rejected                   // the message is dead-lettered
-	// The consumer left before processing the message; not a delivery attempt.
+	// Released means that the consumer left before processing the message. The delivery does not
+	// count as an attempt.
 	Released
 	// Failed means that the consumer was lost while processing the message. The message is
 	// redelivered immediately.

@@ -13,14 +13,14 @@ import (
 type StoredMessage struct {
 	Offset  uint64
 	Time    int64 // when it was stored, Unix milliseconds
-	Settled bool  // settled by every consumer group, but kept until older messages go
+	Settled bool  // settled by every consumer group, but still stored
 	Message partition.Message
 }
 
 // Peek returns stored messages, starting at offset from, without consuming them. The parameter most
-// limits their number. Peek also stops once their total size reaches maxBytes, so the last message
-// may exceed that limit. next is the offset to continue from. Messages that are dropped during the
-// call are skipped.
+// limits the number of messages. Peek also stops once their total size reaches maxBytes, so the
+// last message may take the total above that limit. next is the offset to continue from. Messages
+// that are dropped during the call are skipped.
 //
 // Peek blocks while it reads from disk, or while it queries the leader on another node.
 func (p *Partition) Peek(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
@@ -42,8 +42,8 @@ func (p *Partition) From(time int64) uint64 {
 	return p.mu.machine.Resolve(partition.StartPosition{Kind: partition.AtTime, Value: uint64(max(0, time))})
 }
 
-// BytesBetween returns about how many bytes Peek reads for the offsets [from, to). It uses the
-// local replica.
+// BytesBetween returns the approximate number of bytes that Peek would read for the offsets [from,
+// to). It uses the local replica.
 func (p *Partition) BytesBetween(from, to uint64) uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -36,8 +36,8 @@ const (
 	// as uvarints, followed by a byte that is 1 if this was the last delivery attempt.
 	msgLeaseExpired = 33
 	msgGroupMissing = 34 // reports that the consumer group does not exist
-	// Confirms a consumer's registration or its noRoom settlement. It arrives after all earlier
-	// deliveries to that consumer.
+	// Sent in response to a consumer's registration or its noRoom settlement. The barrier arrives
+	// after all earlier deliveries to that consumer, so none of them is still in transit.
 	msgBarrier = 35
 )
 

@@ -51,8 +51,9 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	q.limits.Store(&limits)
 }
 
-// PartitionKey extracts the partition key from a message according to the rule by. If the message
-// lacks the property or topic level that the rule names, the key is the topic.
+// PartitionKey extracts the partition key from a message. The parameter by names the user property
+// or topic level that holds the key. If the message lacks that property or level, the key is the
+// whole topic.
 func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 	switch {
 	case by.Property != "":
@@ -81,7 +82,8 @@ func (q *Queue) MaxMessage() int64 { return q.limits.Load().MaxMessageSize }
 // Settings returns the current settings. The caller must not modify them.
 func (q *Queue) Settings() *catalog.QueueSettings { return q.settings.Load() }
 
-// Deduplicates reports whether the queue would recognize a second copy of m for at least d.
+// Deduplicates reports whether m has a deduplication ID and the queue's deduplication window is at
+// least d.
 func (q *Queue) Deduplicates(m *partition.Message, d time.Duration) bool {
 	return m.Dedup != partition.DedupID{} && q.limits.Load().DedupWindow >= d.Milliseconds()
 }
@@ -97,8 +99,8 @@ func DeletedQueue(name string) *Queue {
 }
 
 // Messages without a key are assigned to partitions round-robin. Several consecutive messages go to
-// the same partition, so that batches stay large when there are many partitions. Their number is
-// the partition count divided by spreadPer, but at least 1 and at most spreadRun.
+// the same partition, so that batches stay large when there are many partitions. With n partitions,
+// each turn takes min(max(n/spreadPer, 1), spreadRun) messages.
 const (
 	spreadPer = 16
 	spreadRun = 64

@@ -472,8 +472,8 @@ func (qs *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) [
 	return dst
 }
 
-// notifyWaiters runs the callbacks of the waiters whose queue is in now. If failure is not nil, all
-// other waiters fail with it.
+// notifyWaiters runs the callbacks of the waiters whose queue is in now, the map of usable queues.
+// If failure is not nil, all other waiters receive it as their error.
 func (qs *Set) notifyWaiters(now map[string]*Queue, failure error) {
 	byID := make(map[uint64]*Queue, len(now))
 	for _, q := range now {
@@ -619,8 +619,9 @@ func checkName(name string) error {
 	return catalog.CheckName(name)
 }
 
-// create proposes a new queue to the catalog and calls done once it is usable. If a queue with that
-// name exists, done receives it if found is true, and catalog.ErrExists otherwise.
+// create proposes a new queue to the catalog and calls done once it is usable. The parameter found
+// determines what happens if the queue already exists: if found is true, done receives the existing
+// queue; otherwise done receives catalog.ErrExists.
 func (qs *Set) create(name string, s catalog.QueueSettings, by AutoCreator, found bool, done func(*Queue, error)) {
 	c := catalog.Change{Create: &catalog.CreateQueue{
 		Name: name, Settings: s, Creator: by.Name, MaxPerCreator: by.Max, MaxQueues: qs.catalogLimit(name, qs.o.MaxQueues), MaxPartitions: qs.catalogLimit(name, qs.o.MaxPartitions),
@@ -663,7 +664,8 @@ func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 // Alter changes the settings of a queue. It waits until they take effect, or until a partition
 // turns out to have too few in-sync replicas to apply them yet. If a partition rejects them for
 // another reason, Alter returns that error; the settings are then retried on the next call to Alter
-// or the next change to any queue. Of concurrent changes, the last one in the catalog's log wins.
+// or the next change to any queue. If several changes are made concurrently, the last one in the
+// catalog's log takes effect.
 func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) error {
 	if err := s.Check(); err != nil {
 		return err

@@ -32,9 +32,9 @@ type cachedBatch struct {
 // cachedBatchOverhead is the bookkeeping memory for one cached batch, in bytes.
 const cachedBatchOverhead = 48
 
-// add caches a batch if the node's cache budget allows it. It evicts the oldest entries so that the
-// tail cache uses at most half of the bytes that one partition may cache. cost is the size of the
-// log entry that contains the batch.
+// add caches a batch if the node's cache budget allows it. It evicts the oldest entries to keep the
+// tail cache within half of the partition's share of the budget. cost is the size of the log entry
+// that contains the batch.
 func (c *tailCache) add(m *cacheBudget, index uint64, command int, data []byte, cost int) {
 	cost += cachedBatchOverhead
 	if n := len(c.list); n > c.head && c.list[n-1].index == index {
@@ -171,8 +171,9 @@ func (c *readCache) beginRead() []uint64 {
 	return w
 }
 
-// add caches a chunk. It evicts the least recently used chunks so that the read cache uses at most
-// half of the bytes that one partition may cache. A larger chunk is still cached, by itself.
+// add caches a chunk. It evicts the least recently used chunks to keep the read cache within half
+// of the partition's share of the budget. A chunk that exceeds this limit is still cached, after
+// all others are evicted.
 func (c *readCache) add(m *cacheBudget, p *logChunk) {
 	c.trim(m, max(0, m.share()/2-p.bytes))
 	c.list = append(c.list, p)

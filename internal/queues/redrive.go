@@ -135,9 +135,9 @@ func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err er
 	return list, nil
 }
 
-// redriveBatch stores dead letters in their source queue, given as to. It then removes them from
-// this partition and adds the counts to r. Dead letters that could not be stored remain, and their
-// errors are returned.
+// redriveBatch stores the dead letters in list in their source queue, which is the parameter to. It
+// then removes them from this partition and adds the counts to r. Dead letters that could not be
+// stored stay in this partition, and their errors are returned.
 func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
 	type target struct {
 		p     *Partition

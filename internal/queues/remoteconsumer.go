@@ -23,11 +23,11 @@ type remoteConsumer struct {
 	remoteConsumerID
 	p   *Partition
 	out []partition.LeaseToken // unsettled deliveries, oldest first
-	// When the consumer last settled a message, on the clock for leases.
+	// settledAt is the time at which the consumer last settled a message, in milliseconds on the
+	// lease clock; see partition.Dispatcher.SetLag.
 	settledAt int64
-	// stuck identifies the message that the consumer was processing when its lease expired, as its
-	// offset plus one. It is 0 if no lease has expired that way since the consumer last settled a
-	// message.
+	// stuck is offset+1 for the message that the consumer was processing when the message's lease
+	// expired. It is 0 if there has been no such message since the consumer last settled one.
 	stuck          uint64
 	window         int
 	full           bool // the consumer has no room, and no msgJoin has resumed delivery yet

@@ -15,10 +15,11 @@ import (
 // This file serves local consumers of a partition whose leader is another node.
 //
 // The local partition registers each of its consumers with the leader under a slot number. The
-// leader treats it like one of its own consumers (see remoteconsumer.go) and sends as many messages
-// as the consumer's window allows. The next Pump delivers them locally, and their settlements are
-// sent back to the leader. When the leader changes or the link to it is lost, this state is
-// discarded and the consumers register again. The leader then redelivers the unsettled messages.
+// leader treats each of them like a local consumer (see remoteconsumer.go) and sends as many
+// messages as the consumer's window allows. The next Pump delivers them locally, and their
+// settlements are sent back to the leader. When the leader changes or the link to it is lost, this
+// state is discarded and the consumers register again. The leader then redelivers the unsettled
+// messages.
 
 // remoteLeader is the state of a partition whose leader is another node.
 type remoteLeader struct {
@@ -64,12 +65,14 @@ type messageFromLeader struct {
 const (
 	slotNumberBits = 20 // number of low bits in a slot number that hold the index into slots
 
-	// These values limit how long a message is held for a consumer without room, in milliseconds.
-	// Holding it preserves order, because another consumer may already have received later
-	// messages. While the consumer keeps settling, the limit is maxHoldTime or half of the lease,
-	// whichever is less. A consumer that has settled nothing for stalledHoldTime may be stuck, so
-	// the message is returned for other consumers. A busy machine can delay a healthy client by
-	// several hundred milliseconds.
+	// These values limit how long this node holds a message for a consumer that has no room, in
+	// milliseconds. After that, the message is returned to the leader. Holding is preferred because
+	// it preserves order: another consumer may already have received later messages.
+	//
+	// While the consumer keeps settling messages, the limit is min(maxHoldTime, lease/2). A
+	// consumer that has settled nothing for stalledHoldTime may be stuck, so the message is then
+	// returned for other consumers. stalledHoldTime allows for a busy machine, which can delay a
+	// healthy client by several hundred milliseconds.
 	stalledHoldTime = 1000
 	maxHoldTime     = 15000
 
@@ -119,7 +122,8 @@ func (p *Partition) handleLeaderChange(l *replog.Leadership) {
 }
 
 // resetRemoteLeader discards the state for the previous remote leader and registers the local
-// consumers with the node leader. If leader is 0, there is no remote leader.
+// consumers with the new one, whose node number is leader. If leader is 0, there is no remote
+// leader.
 func (p *Partition) resetRemoteLeader(leader, term uint64) {
 	f := &p.mu.remote
 	if f.leader != 0 {
@@ -255,8 +259,8 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 	return false
 }
 
-// holdDeadline returns the time at which a message that consumer c has no room for is returned to
-// the leader.
+// holdDeadline returns the node time, in milliseconds, until which a message is held for consumer c
+// while c has no room. After that time, the message is returned to the leader.
 func (r *remoteFlowControl) holdDeadline(c *Consumer) int64 {
 	most := int64(maxHoldTime)
 	if s := c.Queue.Settings(); s != nil && s.Lease > 0 {

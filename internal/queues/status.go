@@ -112,9 +112,9 @@ func (p *Partition) Leads() bool { return p.Tenure() != 0 }
 // another leader. Tenure takes no lock, so a DeliveryHandler may call it.
 func (p *Partition) Tenure() uint64 { return p.tenure.Load() }
 
-// ConfirmLeadership blocks until this replica has caught up with all decisions that a quorum made
-// before the call, including the election of another leader. It returns an error if that takes more
-// than a few seconds.
+// ConfirmLeadership blocks until this replica has learned of every decision that a quorum made
+// before the call, including any election of another leader. It returns an error if catching up
+// takes more than a few seconds.
 func (p *Partition) ConfirmLeadership() error {
 	if l, ok := p.log.(*replicas.ClusterLog); ok {
 		return l.ConfirmLeader(0)

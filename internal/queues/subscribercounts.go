@@ -9,9 +9,9 @@ type groupSubscriberCounts struct {
 	groups map[string]subscriberCount
 }
 
-// subscriberCount is the number of subscribers of a consumer group. If n is 0, the since field is
-// the node time in milliseconds at which the last subscriber left. It is 0 if the group has had no
-// subscriber since the node started.
+// subscriberCount holds n, the number of subscribers of a consumer group. If n is 0, the field
+// since is the node time, in milliseconds, at which the last subscriber left. Both fields are 0 if
+// the group has had no subscriber since the node started.
 type subscriberCount struct {
 	n      int
 	since  int64

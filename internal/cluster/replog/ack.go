@@ -133,7 +133,7 @@ func (g *Group) checkMinInSync() {
 }
 
 // canAcknowledge reports whether enough replicas have stored the applied entry at index for it to
-// be acknowledged. If so, the same is true of all earlier entries.
+// be acknowledged. If that entry can be acknowledged, so can all earlier entries.
 func (g *Group) canAcknowledge(index uint64) bool {
 	s := g.Settings()
 	if s.Mode == ModeLeader || s.Mode == ModeQuorum && s.MinInSync <= 1 {

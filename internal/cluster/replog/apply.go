@@ -183,16 +183,17 @@ func (g *Group) recordSnapshot(e *snapshotEnvelope, size int) {
 }
 
 // A group's tail is the part of its log applied since its last snapshot, which must be replayed at
-// startup. Many short tails take as long to replay as one long tail. So once all tails together
-// exceed maxTotalTailBytes, each group whose tail has reached minTailBytes takes a snapshot.
+// startup. Many short tails take as long to replay as one long tail. So once the tails of all
+// groups total more than maxTotalTailBytes, a group may take a snapshot as soon as its own tail
+// reaches minTailBytes.
 const (
 	maxTotalTailBytes = 32 << 20
 	minTailBytes      = 64 << 10
 )
 
-// A snapshot is due only when the log applied since the previous snapshot is several times the size
-// of that snapshot. This bounds the space that snapshots add to the log. The factor is normally
-// tailRatio, and shortTailRatio while maxTotalTailBytes is exceeded. A partition with a large
+// These ratios limit the space that snapshots add to the log. A snapshot is due only when the bytes
+// applied since the previous snapshot reach tailRatio times that snapshot's size. While the tails
+// of all groups exceed maxTotalTailBytes, shortTailRatio is used instead. A partition with a large
 // backlog has large snapshots, and therefore takes them less often.
 const (
 	tailRatio      = 32
@@ -211,8 +212,9 @@ func (g *Group) snapshotDue() bool {
 	return g.snap.bytes >= max(least, times*g.snap.size) || g.snap.due || g.store.snapshotRequested
 }
 
-// earlySnapshotDivisor limits the frequency of early snapshots: at least Options.SnapshotBytes
-// divided by this number must be applied between two of them.
+// earlySnapshotDivisor limits how often a group takes an early snapshot (see earlySnapshotDue). The
+// group must first apply Options.SnapshotBytes/earlySnapshotDivisor bytes after its last snapshot,
+// which is 64 KiB by default.
 const earlySnapshotDivisor = 128
 
 // earlySnapshotDue reports whether a DurableMachine has persisted entries beyond the last snapshot.
@@ -234,8 +236,8 @@ func (g *Group) maySnapshotAt(index uint64) bool {
 const recentBytes = 256 << 10
 
 // snapshotAndCompact takes a snapshot if one is due, and discards entries that a snapshot covers
-// and the state machine no longer needs. Neither forces a sync: both reach the disk with the next
-// write.
+// and the state machine no longer needs. Neither step forces a sync: the resulting records reach
+// the disk with the next write.
 func (g *Group) snapshotAndCompact() {
 	if due := g.snapshotDue(); due || g.earlySnapshotDue() {
 		if !g.takeSnapshot() {
@@ -318,9 +320,9 @@ func (g *Group) takeSnapshot() bool {
 	return g.check(g.host.opt.Log.Append(&wal.GroupUpdate{Group: g.id, Snapshot: &wal.Snapshot{Index: index, Data: data}}, w))
 }
 
-// reapplyFrom returns the index from which Raft must reapply the log after a restart. This is
-// needed if the state machine is already past a membership change that has not taken effect in
-// Raft. Otherwise it returns 0.
+// reapplyFrom returns the index from which Raft must reapply the log after a restart, or 0 if
+// nothing needs to be reapplied. Reapplying is needed if the state machine is already past a
+// membership change that has not taken effect in Raft.
 func (g *Group) reapplyFrom() uint64 {
 	if g.leaving != nil {
 		return g.leaving.GetIndex()

@@ -16,8 +16,8 @@ import (
 // Recent entries are sent to followers from memory. Older entries are only on the leader's disk,
 // and a worker that blocked on reading them would delay every group on the node. So when Raft
 // requests such entries in order to send them, the storage returns none and starts a background
-// read. Each read fetches one window, and the windows of all groups together are limited to
-// readAhead bytes. When the read completes, Raft is prompted to send again.
+// read. Each read fetches one range of entries, called a window, and the windows of all groups
+// together are limited to readAhead bytes. When the read completes, Raft is prompted to send again.
 //
 // Snapshots are read in the same way. The few entries that Raft needs for its own use, to apply
 // them or before an election, are read synchronously.
@@ -58,8 +58,8 @@ func (s *raftStorage) entriesToSend(lo, hi, maxSize uint64) []*raftpb.Entry {
 }
 
 // window returns the catchUpWindow that starts at index first, if it has been read from disk.
-// Otherwise it returns nil, and starts read in the background unless a read is in progress or the
-// read-ahead limits are reached.
+// Otherwise it returns nil and calls the function read in the background, unless a read is in
+// progress or the read-ahead limits are reached.
 func (s *raftStorage) window(first uint64, read func(*catchUpWindow) error) *catchUpWindow {
 	for _, w := range s.windows {
 		if w.first != first {

@@ -9,10 +9,10 @@ import (
 // commitNotice limits the messages that a leader sends only to announce a new commit index.
 //
 // Raft announces each new commit index immediately with an empty MsgApp, and each follower
-// responds. Under a steady stream of proposals these would be half of all messages, although the
-// next append or heartbeat carries the same index. So only the first announcement of each tick is
-// sent. Followers learn of later commits within two ticks, or somewhat later if the group is paced
-// (see pace.go).
+// responds. Under a steady stream of proposals these announcements and responses would be half of
+// all messages, although the next append or heartbeat carries the same index. So only the first
+// announcement of each tick is sent. Followers learn of later commits within two ticks, or somewhat
+// later if the group is paced (see pace.go).
 type commitNotice struct {
 	commit    uint64 // highest commit index seen
 	announced bool   // an announcement was sent since the last tick

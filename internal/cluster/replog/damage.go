@@ -3,8 +3,8 @@ package replog
 import "go.etcd.io/raft/v3/raftpb"
 
 // ForceCompaction makes the replica take a snapshot and discard the entries that its state machine
-// no longer needs, however few they are. This removes damaged records without a copy from a peer.
-// It does not block.
+// no longer needs, however few they are. Damaged records among the discarded entries then need no
+// repair from another replica. ForceCompaction does not block.
 func (g *Group) ForceCompaction() {
 	g.control(func() {
 		g.catchUpRaft(g.store.last) // only entries that Raft knows can be discarded
@@ -13,8 +13,8 @@ func (g *Group) ForceCompaction() {
 	})
 }
 
-// AwaitTurn blocks until the group has finished the turn that handles all earlier calls, or has
-// stopped.
+// AwaitTurn blocks until a worker has fully processed all earlier calls on the group, or until the
+// group has stopped. A turn is one run of the group by a worker; see scheduler.go.
 func (g *Group) AwaitTurn() {
 	for range 2 { // the first call can return in the middle of that turn
 		_, _ = runOnWorker(g, func() struct{} { return struct{}{} })
@@ -23,7 +23,7 @@ func (g *Group) AwaitTurn() {
 
 // AdvancePast makes a leader append an empty entry, unless its log already extends beyond index.
 // The WAL stores one snapshot per index, so a replica of an idle group needs such an entry to
-// replace a damaged snapshot. It does not block, and does nothing on a follower.
+// replace a damaged snapshot. AdvancePast does not block, and does nothing on a follower.
 func (g *Group) AdvancePast(index uint64) {
 	g.control(func() {
 		if g.leads() && g.store.last <= index {

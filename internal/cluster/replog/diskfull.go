@@ -101,8 +101,9 @@ const (
 	WholeReserve              // as much as an essential command may use
 )
 
-// admitAppend reports whether there is disk space for an append message. On a low disk it reserves
-// the space until the end of the turn, so that the worker does not block in the WAL.
+// admitAppend reports whether there is disk space for an append message. While disk space is low,
+// it reserves the space until the end of the group's turn, so that the worker does not block in the
+// WAL.
 func (g *Group) admitAppend(m *raftpb.Message, catchingUp bool) bool {
 	log, share := g.host.opt.Log, NoReserve
 	switch {
@@ -121,7 +122,7 @@ func (g *Group) admitAppend(m *raftpb.Message, catchingUp bool) bool {
 	return ok
 }
 
-// releaseAdmitted ends the reservations of admitAppend.
+// releaseAdmitted releases the disk space that admitAppend reserved.
 func (g *Group) releaseAdmitted() {
 	if g.admitted > 0 {
 		g.host.opt.Log.ReleaseSpace(g.admitted)
@@ -136,7 +137,7 @@ func (g *Group) AllowCatchUp(index uint64) { g.catchUpTo.Store(index) }
 type LogSize struct {
 	LastIndex  uint64 `json:"last_index"`
 	Bytes      int64  `json:"bytes"`
-	BytesAfter int64  `json:"bytes_after"` // of the entries after the index passed to MeasureLog
+	BytesAfter int64  `json:"bytes_after"` // size of the entries after MeasureLog's index
 }
 
 // MeasureLog returns the size of the local log, or the zero value if the replica was deleted.

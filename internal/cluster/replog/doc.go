@@ -41,8 +41,9 @@
 // # Concurrency
 //
 // A Host has a small, fixed number of workers. A group is in the host's run queue while it has
-// input (proposals, messages, completed writes, ticks). One worker at a time runs it, so neither
-// Raft nor the state machine is called concurrently.
+// input (proposals, messages, completed writes, ticks). A worker processes that input in one step,
+// called a turn. Only one worker at a time runs a group, so neither Raft nor the state machine is
+// called concurrently.
 //
 // An idle group is not ticked and costs only memory. Failures are detected between nodes, not per
 // group: after NodeDown reports a dead node, the groups that it led elect new leaders (see
@@ -65,7 +66,7 @@
 //     gigabytes for 300,000 small messages in 200 queues.
 //   - Passing every entry through Raft: with 1000 single-replica partitions this uses a third of
 //     the CPU time, although no consensus is needed.
-//   - A per-node limit on entries in flight, so that groups batch while they queue: it doubles the
-//     commands per entry without a clear gain, and a proposal would wait for a slow disk several
-//     times.
+//   - Limiting the entries in flight per node, so that waiting groups batch more commands: this
+//     doubles the commands per entry but brings no clear gain. On a slow disk, a proposal would
+//     also have to wait for several writes.
 package replog

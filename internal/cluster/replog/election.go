@@ -16,8 +16,8 @@ import (
 //   - The live voters campaign in turn, in order of replica ID starting after the former leader.
 //     The first campaigns immediately, and each of the others only if there is still no leader. The
 //     delay between them is longer than an election (two writes and two round trips), so that
-//     candidates do not disrupt each other. It doubles with each round. After the first round the
-//     order is pseudo-random, because replicas may disagree about it.
+//     candidates do not disrupt each other. The delay doubles with each round. After the first
+//     round the order is pseudo-random, because replicas may disagree about whose turn it is.
 //   - A voter rejects a candidate whose log is behind, and the next voter in order then campaigns
 //     immediately. So a successor that missed the leader's last message costs one round trip, not a
 //     timeout.
@@ -111,8 +111,8 @@ func (g *Group) tickLeaderless() {
 func (s *electionState) gap() int { return campaignGapTicks << min(s.rounds, 5) }
 
 // votedRecently reports whether this replica voted for a different candidate so recently that the
-// election may still succeed. It returns false if the replica does not yet consider itself a voter,
-// because it is then not ticked and cannot measure the time.
+// election may still succeed. It returns false if this replica does not yet consider itself a
+// voter, because such a replica receives no ticks and cannot tell how long ago it voted.
 func (g *Group) votedRecently(s *raft.BasicStatus, candidate uint64) bool {
 	v := &g.election
 	return g.conf().isVoter(g.replica) && s.Lead == raft.None && s.GetVote() != raft.None && s.GetVote() != candidate &&
@@ -194,9 +194,9 @@ func (g *Group) stepLocal(t raftpb.MessageType) {
 	_ = g.raft.Step(&raftpb.Message{Type: t.Enum(), From: new(raft.LocalAppendThread)})
 }
 
-// promptSuccessors triggers an election on behalf of a leader that has stopped after an error. Its
-// node is still up, so the followers receive no NodeDown. It sends MsgTimeoutNow to one voter after
-// another, until it receives a message with a newer term.
+// promptSuccessors triggers an election on behalf of a leader that has stopped after an error. The
+// leader's node is still up, so the followers receive no NodeDown. The stopped leader therefore
+// sends MsgTimeoutNow to one voter after another, until a message with a newer term arrives.
 func (g *Group) promptSuccessors(in *groupInbox) {
 	if len(g.successors) == 0 {
 		return

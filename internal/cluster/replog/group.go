@@ -23,7 +23,7 @@ type Group struct {
 	replica    uint64
 	machine    StateMachine
 	maxCommand int
-	paceFrom   int64 // number of busy groups on the host from which this group is paced
+	paceFrom   int64 // the group is paced once the host has this many busy groups
 	borrows    bool
 	ended      chan struct{} // closed when the group has stopped
 
@@ -80,7 +80,8 @@ type Group struct {
 	idleTicks  int            // ticks since the group last had pending work
 	timeouts   leaderTimeouts // leader only
 	election   electionState  // used while the group has no leader
-	// Voters that can replace this failed leader; see promptSuccessors.
+	// successors lists the voters that can take over after this leader has failed; see
+	// promptSuccessors.
 	successors []uint64
 	ticking    bool                // the group is in the host's active set
 	reads      []*pendingReadIndex // pending ReadIndex calls

@@ -41,16 +41,16 @@ type Options struct {
 	// SnapshotBytes is the minimum number of log bytes applied between two snapshots. The default
 	// is 8 MiB.
 	//
-	// Large snapshots are taken less often, so that they make up at most about 1/30 of the log.
-	// That bound is 1/8 while startup would have many entries to replay; see maxTotalTailBytes. A
-	// DurableMachine is snapshotted more often but retains the same amount of log; see
-	// earlySnapshotDue.
+	// Large snapshots are taken less often, so that they make up at most about 1/30 of the log. The
+	// limit rises to 1/8 while a restart would have many entries to replay; see maxTotalTailBytes.
+	// A group with a DurableMachine takes snapshots more often but retains the same amount of log;
+	// see earlySnapshotDue.
 	SnapshotBytes int
 	// PaceFrom is the number of busy groups at which the host starts to run healthy groups less
 	// often, to save CPU time; see pace.go. The default is 128.
 	PaceFrom int
-	// DeferSyncs, if not nil, reports whether all proposals of a group are treated like those of a
-	// DeferringProposer.
+	// DeferSyncs, if not nil, reports whether all proposals of a group may be acknowledged before
+	// they are synced, as described for DeferringProposer.
 	DeferSyncs func(group uint64) bool
 	// Logger receives log messages for operators. If it is nil, they are discarded.
 	Logger *slog.Logger
@@ -60,13 +60,13 @@ type Options struct {
 }
 
 const (
-	// electionTicks is how long a follower waits for a message from its leader, and how long a
-	// leader waits for responses from a quorum. It is long because a node under full load is slow,
-	// not dead. See election.go for how failover is still fast.
+	// electionTicks is the number of ticks that a follower waits for a message from its leader, and
+	// that a leader waits for responses from a quorum. The timeout is long so that a slow, fully
+	// loaded node is not mistaken for a dead one. See election.go for how failover is still fast.
 	electionTicks  = 50
 	heartbeatTicks = 2
-	// lingerTicks is how long a leader keeps sending heartbeats after it becomes idle, so that
-	// followers receive the final commit index.
+	// lingerTicks is the number of ticks for which a leader keeps sending heartbeats after it
+	// becomes idle, so that followers receive the final commit index.
 	lingerTicks = 20
 )
 
@@ -164,15 +164,17 @@ type GroupConfig struct {
 	// Unpaced disables pacing for the group (see pace.go), so that followers apply an entry at most
 	// two ticks after the leader even on a busy host.
 	Unpaced bool
-	// PacedEarly paces the group from earlyPaceFrom busy groups instead of Options.PaceFrom. It
-	// suits a group that has one proposal in flight at a time and whose followers serve no reads.
+	// PacedEarly starts pacing the group (see pace.go) as soon as the host has earlyPaceFrom busy
+	// groups, instead of waiting for Options.PaceFrom. It suits a group that has one proposal in
+	// flight at a time and whose followers serve no reads.
 	PacedEarly bool
-	// BorrowsData declares that the state machine does not retain Command.Data before it becomes
-	// the leader. Replay at startup then does not need to copy the data.
+	// BorrowsData declares that the state machine does not retain Command.Data until this replica
+	// becomes the leader. Replay at startup then does not need to copy the data.
 	BorrowsData bool
 	// ReserveShare returns how much of the disk reserve the replica may use for entries from its
-	// leader. catchingUp is true if later entries are already committed. A worker calls it while
-	// the disk is low, so it must not block. If it is nil, the share is NoReserve.
+	// leader. catchingUp is true if later entries are already committed. A worker calls the
+	// function while disk space is low, so the function must not block. If ReserveShare is nil, the
+	// share is NoReserve.
 	ReserveShare func(g *Group, catchingUp bool) ReserveShare
 }
 
@@ -319,7 +321,8 @@ func (h *Host) Remove(id uint64) error {
 
 // Receive delivers a Raft message from another node. The message is dropped if the group is not
 // running here or the sending node is marked down, so that a delayed message from a dead leader
-// cannot reinstate it. Call NodeUp before delivering messages from a node that has returned.
+// cannot make the replica follow that leader again. Call NodeUp before delivering messages from a
+// node that has returned.
 func (h *Host) Receive(node, group uint64, m *raftpb.Message) {
 	h.mu.RLock()
 	g, down, from := h.mu.groups[group], h.mu.down[node], h.mu.inbound[node]

@@ -138,12 +138,14 @@ type Proposer interface {
 	Proposed(o Outcome)
 }
 
-// DeferringProposer is a Proposer that may not need its command to be synced. A group with one
-// replica then reports success as soon as the command is written, and syncs it later; see
-// wal.GroupUpdate.DeferSync. A power loss can undo such a command, along with all later ones.
+// DeferringProposer is a Proposer that may not need its command to be synced. If MayDeferSync
+// returns true, a group with one replica reports success as soon as the command is written, and
+// syncs the command later; see wal.GroupUpdate.DeferSync. A power loss can undo such a command,
+// along with all later ones.
 type DeferringProposer interface {
 	Proposer
-	// MayDeferSync reports whether the outcome may precede the sync. Propose calls it.
+	// MayDeferSync reports whether the outcome may be delivered before the command is synced. It is
+	// called by Propose.
 	MayDeferSync() bool
 }
 

@@ -53,9 +53,9 @@ func (g *Group) WaitCaughtUp(ctx context.Context) error {
 	return err
 }
 
-// IsCatchingUp reports whether this replica is a voter that still lacks entries which the group
-// committed before the leader could send them here. It returns false if the group has no leader.
-// Any goroutine may call it.
+// IsCatchingUp reports whether this replica is a voter that is still missing entries that were
+// committed before the leader could send them to this replica. It returns false if the group has no
+// leader. Any goroutine may call it.
 func (g *Group) IsCatchingUp() bool {
 	return g.commit.Load() < g.missed.Load() && g.Leadership().Node != 0
 }

@@ -29,10 +29,10 @@ import (
 //     writes the commit index together with that entry. The change is complete only when the seal
 //     is committed. Only then may the removed replicas be deleted.
 //
-// A replica does not apply its own removal until the change is sealed. Before that it may be the
-// only replica that has the current commit index, so it must remain able to lead. A removed leader
-// transfers leadership after the seal, and correctness does not depend on the delivery of that last
-// message.
+// A replica does not apply its own removal until the change is sealed. Until then, the replica
+// being removed may be the only one that has the current commit index, so it must remain able to
+// lead. A removed leader transfers leadership after the seal, and correctness does not depend on
+// the delivery of that last message.
 
 // MemberChange adds a replica, promotes a learner or removes a replica.
 type MemberChange struct {
@@ -84,7 +84,8 @@ func (g *Group) ChangeMembers(changes []MemberChange, p Proposer) error {
 	return nil
 }
 
-// newConfChange converts changes to Raft's form. See addedNodes for the context.
+// newConfChange converts changes to Raft's form. The Context field of the result holds the replica
+// and node IDs of the added replicas; addedNodes decodes it.
 func newConfChange(changes []MemberChange) *raftpb.ConfChangeV2 {
 	cc := &raftpb.ConfChangeV2{}
 	var ctx []byte
@@ -248,8 +249,8 @@ func (g *Group) applyConfChange(e *raftpb.Entry) bool {
 	return true
 }
 
-// checkEntry reports whether err is nil. Otherwise it stops the group, because the entry e could
-// not be decoded.
+// checkEntry reports whether err, the result of decoding the entry e, is nil. If err is not nil,
+// checkEntry stops the group.
 func (g *Group) checkEntry(e *raftpb.Entry, err error) bool {
 	if err != nil {
 		g.fail(fmt.Errorf("replog: Raft group %d, entry %d: %w", g.id, e.GetIndex(), err))
@@ -273,9 +274,9 @@ func (g *Group) setMembers(index uint64, cc *raftpb.ConfChangeV2) {
 }
 
 // encodeWithOwnRemoval encodes the snapshot env as if this replica's deferred removal were already
-// applied, so that its membership matches that of the other replicas. A follower must not receive
-// the old membership: the WAL stores only one snapshot per index, so the next leader could not
-// correct it.
+// applied, so that the snapshot's membership matches that of the other replicas. A follower must
+// not receive the old membership: the WAL stores only one snapshot per index, so the next leader
+// could not correct it.
 func (g *Group) encodeWithOwnRemoval(env *snapshotEnvelope) ([]byte, error) {
 	cc, err := decodeChange(g.leaving)
 	if err != nil {

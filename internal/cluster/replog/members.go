@@ -129,7 +129,8 @@ func (c *memberConfig) next(index uint64, state *raftpb.ConfState, added map[uin
 //	length uvarint, raftpb.ConfState | n uvarint, n times: replica uvarint, node uvarint |
 //	state machine snapshot
 //
-// Replica ID 0 is never assigned. A pair with that ID stores reapplyFrom in its node field.
+// Replica ID 0 is never assigned, so a (replica, node) pair with replica 0 is used to store
+// reapplyFrom in place of the node ID.
 type snapshotEnvelope struct {
 	applied uint64
 	conf    memberConfig

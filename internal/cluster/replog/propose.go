@@ -226,7 +226,7 @@ func (p *pendingCommandFrame) notifyProposers(o Outcome) {
 	}
 }
 
-// rejectFrames fails the commands of frames that were never proposed with err.
+// rejectFrames reports err to the proposers of frames, which were never proposed to Raft.
 func (g *Group) rejectFrames(frames []commandFrame, err error) {
 	for i := range frames {
 		p := pendingCommandFrame{proposers: frames[i].proposers}
@@ -236,7 +236,7 @@ func (g *Group) rejectFrames(frames []commandFrame, err error) {
 }
 
 // failPending fails all pending proposals. Deferred proposals never reached the log, and fail with
-// the first error. All other proposals may still be committed, and fail with the second error.
+// the error refused. All other proposals may still be committed, and fail with the error unknown.
 func (g *Group) failPending(refused, unknown error) {
 	for i := range g.inFlight {
 		g.inFlight[i].notifyProposers(Outcome{Err: unknown})

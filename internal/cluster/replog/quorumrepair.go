@@ -16,8 +16,9 @@ import (
 // have sent: a committed membership change that makes the survivor the only voter. The entries are
 // ordinary ones, so they are stored, replayed and replicated like any other change.
 
-// repairShift is the position of the bits of a term that count the group's repairs. Elections never
-// reach these bits, so the term of a repair exceeds every term of the lost replicas.
+// repairShift splits a Raft term in two: term>>repairShift is the number of quorum repairs of the
+// group. Elections never raise a term far enough to change that number, so the term of a repair
+// exceeds every term of the lost replicas.
 const repairShift = 32
 
 // CountRepairs returns the number of times that ForceQuorum was applied to a group up to the given
@@ -35,8 +36,8 @@ type ReplicaState struct {
 	Commit uint64 `json:"commit"`
 	Leads  bool   `json:"leads"`
 	Failed bool   `json:"failed"` // the replica has stopped after an error
-	// Voters holds each set of voters of which a majority is needed. There are two sets during a
-	// membership change.
+	// Voters lists the sets of voters. A quorum requires a majority of each set. There are two sets
+	// during a membership change.
 	Voters [][]Member `json:"voters"`
 }
 
@@ -89,8 +90,8 @@ type QuorumRepair struct {
 // received nothing starts an empty log. The repair is on disk once the group has a leader, and can
 // be repeated if a crash interrupts it.
 //
-// Entries that only the lost replicas had are lost. The caller must ensure that these replicas can
-// never reach a survivor again, and that no survivor has a newer log. The error is
+// Entries that only the lost replicas had are lost. The caller must ensure that the lost replicas
+// can never reach a survivor again, and that no survivor has a newer log. The error is
 // ErrReplicaChanged, ErrStopped or a read error.
 func (g *Group) ForceQuorum(r *QuorumRepair) error {
 	result, err := runOnWorker(g, func() error { return g.forceQuorum(r) })

@@ -8,8 +8,8 @@ import (
 // raftCore wraps a group's raft.RawNode to recover from read errors. Raft panics when its Storage
 // cannot read an entry. Millrace treats this like a failed sync: the node stops and reports the
 // location of the unreadable data. Every Raft call that may read entries must therefore go through
-// call. The interrupted operation has no external effect, because messages and entries leave Raft
-// only in a Ready, and no further Ready is produced.
+// the call method. The interrupted operation has no external effect, because messages and entries
+// leave Raft only in a Ready, and no further Ready is produced.
 type raftCore struct {
 	*raft.RawNode
 	store  *raftStorage // must serve every read synchronously, except reads for sending
@@ -44,8 +44,9 @@ func (c *raftCore) Step(m *raftpb.Message) error {
 	return c.callSending(m.GetType() != raftpb.MsgTimeoutNow, func() error { return c.RawNode.Step(m) })
 }
 
-// callSending is like call. A true first argument declares that Raft reads entries during f only to
-// send them to followers. The storage may then read them in the background instead of blocking.
+// callSending is like call. If the argument only is true, the caller guarantees that Raft reads
+// entries during f solely to send them to followers. The storage may then read them in the
+// background instead of blocking.
 func (c *raftCore) callSending(only bool, f func() error) error {
 	c.store.sending = only
 	defer func() { c.store.sending = false }()

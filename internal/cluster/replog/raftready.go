@@ -96,9 +96,9 @@ func (g *Group) persist(es []*raftpb.Entry, st *wal.HardState, snap *raftpb.Snap
 	return g.check(g.host.opt.Log.Append(&u, w))
 }
 
-// hardState returns the current hard state, or nil if its commit index was already written. It is
-// stored with entries that follow a membership change, because a replica that has such entries must
-// also record that the change is committed.
+// hardState returns the current hard state, or nil if its commit index was already written. The
+// hard state is stored with any entries that follow a membership change, because a replica that has
+// such entries must also record that the change is committed.
 func (g *Group) hardState() *wal.HardState {
 	s := g.raft.BasicStatus()
 	if s.GetCommit() <= g.store.state.Commit {
@@ -107,7 +107,7 @@ func (g *Group) hardState() *wal.HardState {
 	return &wal.HardState{Term: s.GetTerm(), Vote: s.GetVote(), Commit: s.GetCommit()}
 }
 
-// check reports whether err is nil. Otherwise it stops the group.
+// check reports whether err is nil. If err is not nil, check stops the group.
 func (g *Group) check(err error) bool {
 	if err != nil {
 		g.fail(err)
@@ -173,7 +173,8 @@ func (g *Group) handleStorageAppend(m *raftpb.Message) bool {
 		st = &wal.HardState{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
 	}
 	// A sole replica writes entries to the WAL before it reports them to Raft (see
-	// singlereplica.go). These entries are only placeholders for them, so do not write them again.
+	// singlereplica.go). The entries in es are only placeholders for those already in the WAL, so
+	// do not write them.
 	if len(es) > 0 && g.store.unreported > 0 {
 		g.store.unreported -= uint64(len(es))
 		es = nil

@@ -20,8 +20,8 @@ import (
 // WAL. The Raft nodes are created afterwards, with these entries already applied.
 //
 // An entry is known to be committed if the stored commit index covers it, or if this replica is the
-// only voter. Entries after a membership change are left to Raft, because committing them may have
-// required the new members. The rest of the log is still scanned for membership changes; see
+// only voter. Entries after a membership change are left to Raft, because their quorum may depend
+// on the new members. The rest of the log is still scanned for membership changes; see
 // memberchanges.go.
 
 // Open creates or restores a replica like Start, but does not apply the entries after its snapshot.

@@ -198,9 +198,10 @@ func (h *Host) tick() {
 	}
 }
 
-// Every quorumCheckTicks, some of the idle leaders confirm that they still have a quorum. It takes
-// quorumCheckRounds such checks to cover all leaders. A host with very many groups uses more rounds
-// of about quorumCheckGroups groups each, so that the checks do not keep it busy.
+// Every quorumCheckTicks ticks, the host runs a round of checks in which some of the idle leaders
+// confirm that they still have a quorum. It takes quorumCheckRounds rounds to cover all leaders. A
+// host with very many groups uses more rounds, of about quorumCheckGroups groups each, so that the
+// checks do not keep the host busy.
 //
 // Network partitions are normally reported through NodeDown. These checks catch the cases that
 // failure detection misses.

@@ -21,10 +21,10 @@ import (
 // Placeholders never reach another replica. Raft starts replicating to a new member only after the
 // membership change is applied, and by then it reads the real entries from storage.
 
-// bypassesRaft reports whether the leader may write proposals without Raft. This requires that it
-// is the only replica, no membership change is in progress, and all entries proposed through Raft
-// are applied. The last condition is needed because Raft counts uncommitted bytes, and applying an
-// empty placeholder would not release them.
+// bypassesRaft reports whether the leader may write proposals without Raft. The leader may do so if
+// it is the only replica, no membership change is in progress, and all entries proposed through
+// Raft are applied. The last condition is needed because Raft counts uncommitted bytes, and
+// applying an empty placeholder would not release them.
 func (g *Group) bypassesRaft() bool {
 	return g.ready && g.leads() && !g.change.running && len(g.conf().nodes) == 1 && g.store.reported() <= g.appliedIndex
 }

@@ -34,8 +34,8 @@ type raftStorage struct {
 	durable           uint64          // entries up to this index are synced
 	convert           []wal.Entry     // reusable buffer for append
 	snapshotRequested bool            // Raft needs a new snapshot to send to a follower
-	// sending is true while Raft reads entries only to send them to followers. Entries may then
-	// return no entries and read them in the background.
+	// sending is true while Raft reads entries only to send them to followers. The Entries method
+	// may then return an empty result and read from disk in the background.
 	sending bool
 	windows []*catchUpWindow // data read for lagging followers; see catchup.go
 	readErr error            // set when an entry or snapshot cannot be read; see raftCore
@@ -48,7 +48,8 @@ type raftStorage struct {
 	// changed is the index of the newest membership change in the log that is not yet complete. It
 	// is 0 if all changes are complete or are included in the snapshot.
 	changed uint64
-	// A new term or vote was appended to the WAL, but no sync has been requested for it.
+	// voted is true if a new term or vote was appended to the WAL, but no sync has been requested
+	// for it yet.
 	voted bool
 	// redoFrom and redoTo bound the entries that Raft reapplies only for their membership changes.
 	// redoFrom is used only at startup.
@@ -63,9 +64,9 @@ type raftStorage struct {
 
 var _ raft.Storage = (*raftStorage)(nil)
 
-// openStorage loads a group's log state and newest snapshot from the WAL. Pass log.ReadSnapshot as
-// snapshot, or log.SnapshotStart if the state machine's data is not needed. The returned snapshot
-// data is valid until the next use of r.
+// openStorage loads a group's log state and newest snapshot from the WAL. The snapshot argument is
+// the function that reads the snapshot: pass log.ReadSnapshot, or log.SnapshotStart if the state
+// machine's data is not needed. The returned snapshot data is valid until the next use of r.
 func openStorage(log *wal.Log, group uint64, r *wal.Reader, snapshot func(*wal.Reader, uint64) (wal.Snapshot, error)) (*raftStorage, snapshotEnvelope, error) {
 	info, err := log.Info(group)
 	if err != nil {
@@ -316,8 +317,9 @@ func (s *raftStorage) compact(index uint64) error {
 const (
 	lazyWriteEntries = 64
 	lazyWriteBytes   = 64 << 10
-	// commitBytes is the lower byte threshold for the commit index. At startup, entries known to be
-	// committed are replayed in one pass over the WAL, whereas Raft reads the rest one by one
+	// commitBytes is the number of applied bytes after which a new commit index is written. It is
+	// lower than lazyWriteBytes because a recent commit index speeds up startup: entries known to
+	// be committed are replayed in one pass over the WAL, whereas Raft reads the rest one by one
 	// during the elections.
 	commitBytes = 8 << 10
 )

@@ -18,13 +18,13 @@ const (
 	// transferTicks is the timeout for a leadership transfer. Proposals are blocked until the
 	// transfer completes or is aborted.
 	transferTicks = 5
-	// noQuorumTicks is how long a leader waits before stepping down when a majority of the voters
-	// are on dead nodes.
+	// noQuorumTicks is the number of ticks that a leader waits before stepping down when a majority
+	// of the voters are on dead nodes.
 	noQuorumTicks = 2
 	// leaveTicks is the interval between attempts to leave a joint configuration.
 	leaveTicks = 3
-	// stuckTicks is how long a leader waits for its own disk before it transfers leadership to a
-	// follower that has synced more entries. No entries are applied while it waits.
+	// stuckTicks is the number of ticks that a leader waits for its own disk before it transfers
+	// leadership to a follower that has synced more entries. No entries are applied while it waits.
 	stuckTicks = 15
 )
 
@@ -46,7 +46,7 @@ func (g *Group) tick() {
 // leaderTimeouts counts the ticks that a leader has spent in each state that has a timeout.
 type leaderTimeouts struct {
 	transfer, noQuorum, joint, stuck int
-	// The WAL write in progress; stuck counts the ticks spent waiting for it.
+	// write is the WAL write in progress. The stuck field counts the ticks spent waiting for it.
 	write *pendingLogWrite
 }
 
@@ -187,7 +187,7 @@ func (g *Group) nodeDown(node uint64) {
 }
 
 // nodeUp handles the return of a node. A leader sends heartbeats, because the node may have
-// restarted without being detected as down, which leaves its replicas without a known leader. Any
+// restarted without being detected as down, and its replicas would then not know their leader. Any
 // other replica resets its election backoff, so that a group that was waiting for a quorum elects a
 // leader immediately.
 func (g *Group) nodeUp() {
@@ -206,9 +206,9 @@ type ReplicaProgress struct {
 	Match  uint64 // highest index known to be on the replica's disk
 	InSync bool
 	// Lag is the number of entries that the replica is missing, and LagBytes is their approximate
-	// size in the log. LagTime is the approximate age of the oldest missing entry. It is accurate
-	// to one tick, or to about 25% for long lags. For entries from earlier terms, the age counts
-	// from when this replica became leader.
+	// size in the log. LagTime is the approximate age of the oldest missing entry. LagTime is
+	// accurate to one tick, or to about 25% for long lags. For entries from earlier terms, the age
+	// counts from when this replica became leader.
 	Lag      uint64
 	LagBytes int64
 	LagTime  time.Duration

@@ -52,7 +52,8 @@ func validateBatch(b []byte, info decodedBatchHeader) (origins []batchDedupOrigi
 	return nil, true
 }
 
-// fits reports whether n messages with a total size of bytes can be stored without rejecting any.
+// fits reports whether n more messages can be stored without rejecting any. bytes is their total
+// size.
 func (m *Machine) fits(n, bytes uint64) bool {
 	s := &m.settings
 	return s.Retention == RetainLog || s.Overflow == DropOldest || m.withinLimits(m.depth()+n, bytes)
@@ -65,7 +66,9 @@ func (m *Machine) withinLimits(depth, bytes uint64) bool {
 	return (s.MaxDepth == 0 || depth <= uint64(s.MaxDepth)) && int64(bytes) <= m.freeBytes()
 }
 
-// HalfFull reports whether messages would be rejected or dropped if twice as many were pending.
+// HalfFull reports whether the pending messages use about half of MaxDepth or MaxBytes, or more. In
+// other words, twice the backlog would cause messages to be rejected or dropped. It is always false
+// under RetainLog.
 func (m *Machine) HalfFull() bool {
 	return m.settings.Retention == RetainWork && !m.withinLimits(2*m.depth()+1, m.PendingBytes())
 }
@@ -107,10 +110,13 @@ func (m *Machine) RejectsAll(batch []byte) bool {
 	return true
 }
 
-// Succeeds reports whether a command is certain to succeed, so that its outcome is known before it
-// is applied. It assumes that only settle commands and appends will be applied before the command.
-// before is the number of messages in those appends, and size is their total size in bytes.
-// Succeeds also returns the number and total size of the messages that the command stores.
+// Succeeds reports whether command is certain to succeed, which lets the caller know the outcome
+// before the command is applied. It also returns the number and total size of the messages that the
+// command stores.
+//
+// Succeeds assumes that only settle and append commands will be applied ahead of command. The
+// parameter before is the number of messages in those appends, and size is their total size in
+// bytes.
 func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes uint64, ok bool) {
 	if len(command) < 2 || command[0] != commandVersion {
 		return 0, 0, false
@@ -217,8 +223,8 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 }
 
 // admit decides whether one message is stored, is a duplicate, or is rejected as Full. depth is the
-// depth before this message. bytes is the size of the accepted messages that are not in the index
-// yet, including this one.
+// partition's depth without this message. bytes is the size of the accepted messages that are not
+// in the index yet, including this one.
 func (m *Machine) admit(id DedupID, origin *DedupOrigin, depth, bytes uint64) AppendOutcome {
 	s := &m.settings
 	if origin.Seq != 0 {
@@ -251,8 +257,8 @@ func (m *Machine) store(r *offsetRun) {
 }
 
 // applyFilters settles the newly stored messages in r for every consumer group that will never
-// receive them. That is the case if the batch targets another group or the group's filter does not
-// match. As a result, a slow or offline group does not retain such messages. b starts at the first
+// receive them. A group never receives a message that targets another group or does not match its
+// filter. As a result, a slow or offline group does not retain such messages. b starts at the first
 // message of r.
 func (m *Machine) applyFilters(r *offsetRun, b []byte, info *decodedBatchHeader) {
 	if info.group == nil && m.filters == 0 {

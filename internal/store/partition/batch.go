@@ -54,7 +54,7 @@ const (
 	batchOrigins = 1 << 1 // a list of DedupOrigin values follows the messages
 	batchGroup   = 1 << 2 // only one consumer group receives the messages
 	batchExempt  = 1 << 3 // the messages are stored even if the partition is full
-	batchFenced  = 1 << 4 // messages below the highest floor of their lane are duplicates
+	batchFenced  = 1 << 4 // late retries are duplicates; see Batch.FenceOrigins
 )
 
 // Flags of a message. The two lowest bits are the QoS.
@@ -213,7 +213,7 @@ type decodedBatchHeader struct {
 	begin int    // byte offset of the first message
 }
 
-// knownBatchFlags are all flags of a batch that this version can apply.
+// knownBatchFlags is the mask of all batch flags that this version supports.
 const knownBatchFlags = batchDedup | batchOrigins | batchGroup | batchExempt | batchFenced
 
 // parseBatch decodes the header of the batch b and reports whether it is valid.
@@ -240,8 +240,8 @@ func IsBatch(command []byte) bool {
 	return len(command) > 1 && command[0] == commandVersion && command[1] == kindAppend
 }
 
-// maxTime is the largest accepted timestamp. It ensures that adding a duration from Settings cannot
-// overflow.
+// maxTime is the largest accepted timestamp. The limit ensures that adding a duration from Settings
+// to a timestamp cannot overflow.
 const maxTime = 1 << 61
 
 // frame returns the flags, body and total encoded length of the first message in b. ok is false if

@@ -139,10 +139,10 @@ func AppendConfigure(dst []byte, s *Settings) []byte {
 	return s.appendMore(s.append(append(dst, commandVersion, kindConfigure)))
 }
 
-// AppendCountPending appends a command that changes how MaxBytes is enforced under RetainWork.
-// After it, only pending messages count: messages that some consumer group has yet to settle. The
-// command is idempotent and cannot be undone. Earlier versions do not support it, so it may be
-// proposed only when every node does.
+// AppendCountPending appends a command that changes how MaxBytes is enforced under RetainWork. Once
+// the command is applied, MaxBytes counts only pending messages, which are those that some consumer
+// group has yet to settle. The command is idempotent and cannot be undone. Earlier versions do not
+// support it, so it may be proposed only when every node does.
 func AppendCountPending(dst []byte) []byte { return append(dst, commandVersion, kindCountPending) }
 
 // settleCause is the reason why a consumer group no longer needs a message.

@@ -11,8 +11,8 @@ type consumerGroup struct {
 	filter []byte
 	stream bool
 	settledOffsets
-	// active is the log time at which the group was last created, moved by a seek, or named in a
-	// settle command.
+	// active is the Machine's time, in Unix milliseconds, when the group was last created, moved by
+	// a seek, or named in a settle command.
 	active int64
 	// done counts the settled messages by cause.
 	done [causes]uint64

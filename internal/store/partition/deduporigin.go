@@ -15,8 +15,8 @@ import (
 // no origin.
 type DedupOrigin struct {
 	// Lane identifies the sender, for example one event loop of a session shard. Seq is the
-	// sender's sequence number for the message, starting at 1. Together they identify a message
-	// uniquely.
+	// sender's sequence number for the message, starting at 1. Lane and Seq together identify a
+	// message uniquely.
 	Lane uint32
 	Seq  uint64
 	// Floor is the lowest sequence number that the sender may still retry. It is at most Seq.
@@ -128,17 +128,21 @@ func (o dedupOriginTable) add(g *DedupOrigin, offset uint64) {
 	o[g.Lane] = slices.Insert(lane, i, storedDedupOrigin{g.Seq, offset})
 }
 
-// FenceOrigins makes the partition treat a message as a duplicate if its sequence number is below
-// the floor of an earlier fenced message. A stalled sender can still deliver such a message after
-// its successor has completed it. The sender must never reuse a sequence number, and its lanes must
-// be below 2^30. It requires feature.FencedBatches.
+// FenceOrigins protects against late retries from a stalled sender, which can arrive after the
+// sender's successor has finished with the message. For batches marked this way, the partition
+// remembers the highest DedupOrigin.Floor of each sender. It treats a message with a lower sequence
+// number as a duplicate.
+//
+// The sender must never reuse a sequence number, and its DedupOrigin.Lane values must be below
+// 2^30. FenceOrigins requires feature.FencedBatches.
 func (b *Batch) FenceOrigins() { b.b[2] |= batchFenced }
 
-// floorLane is added to a lane to form the key under which the table stores the lane's highest
-// floor, as a single entry.
+// floorLane is a flag bit in the keys of a dedupOriginTable. The key Lane|floorLane has a single
+// entry, which holds the highest DedupOrigin.Floor recorded for that sender.
 const floorLane = 1 << 30
 
-// floor returns the highest floor of the lane of g, or 0.
+// floor returns the highest DedupOrigin.Floor recorded for the sender g.Lane, or 0 if there is
+// none.
 func (o dedupOriginTable) floor(g *DedupOrigin) uint64 {
 	if entry := o[g.Lane|floorLane]; len(entry) > 0 {
 		return entry[0].seq
@@ -146,7 +150,8 @@ func (o dedupOriginTable) floor(g *DedupOrigin) uint64 {
 	return 0
 }
 
-// raiseFloor records the floor of g, whose message has the given offset.
+// raiseFloor records g.Floor for the sender g.Lane if it is higher than the recorded value. offset
+// is the offset of the message with the origin g.
 func (o dedupOriginTable) raiseFloor(g *DedupOrigin, offset uint64) {
 	if key := g.Lane | floorLane; g.Floor > o.floor(g) {
 		o[key] = append(o[key][:0], storedDedupOrigin{g.Floor, offset})

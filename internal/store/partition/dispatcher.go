@@ -95,10 +95,10 @@ type ExpiringLease struct {
 type DispatchSink interface {
 	Deliver(d *Delivery) OfferResult
 	// Overdue is called when a lease reaches its deadline. To extend the lease, for example because
-	// the member was busy with earlier messages, it returns a deadline after now. Otherwise the
-	// lease ends, and begun reports whether the member had started processing the message. Only
-	// then does the delivery count toward MaxDeliveries. Both times use the lease clock; see
-	// Dispatcher.SetLag.
+	// the member was busy with earlier messages, Overdue returns a new deadline, until, that is
+	// later than now. Otherwise the lease ends, and begun reports whether the member had started
+	// processing the message. The delivery counts toward MaxDeliveries only if begun is true. Both
+	// now and until are on the lease clock; see Dispatcher.SetLag.
 	Overdue(o *ExpiringLease, now int64) (until int64, begun bool)
 	// DeadLetter publishes l to the dead-letter queue. The caller must later report the outcome
 	// with Dispatcher.DeadLetterStored, which settles the message, or Dispatcher.DeadLetterFailed.
@@ -148,9 +148,10 @@ func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
 	return d
 }
 
-// SetLag sets how many milliseconds the lease clock is behind the time passed to the Dispatcher's
-// methods. The lag grows with every pause during which the node could not receive acknowledgements,
-// which extends all leases by the length of the pause.
+// SetLag sets the lag of the lease clock, in milliseconds. The lease clock measures lease
+// deadlines; its time is the time passed to the Dispatcher's methods, minus the lag. The lag grows
+// with every pause during which the node could not receive acknowledgements, so all leases are
+// extended by the length of the pause.
 func (d *Dispatcher) SetLag(ms int64) { d.lag = ms }
 
 // Hold suspends deliveries if on is true, and resumes them if it is false.
@@ -159,8 +160,7 @@ func (d *Dispatcher) Hold(on bool) { d.held = on }
 // Held reports whether deliveries are suspended by Hold.
 func (d *Dispatcher) Held() bool { return d.held }
 
-// Idle reports whether no message is leased and Proposal has included every settled message in a
-// command.
+// Idle reports whether no message is leased and all settlements have been returned by Proposal.
 func (d *Dispatcher) Idle() bool {
 	for _, c := range d.groups {
 		if c.deadLetterHolder.leased > 0 || slices.ContainsFunc(c.members, func(m *GroupMember) bool { return m.leased > 0 }) {
@@ -170,8 +170,7 @@ func (d *Dispatcher) Idle() bool {
 	return !d.Unproposed()
 }
 
-// Unproposed reports whether any messages were settled that Proposal has not yet included in a
-// command.
+// Unproposed reports whether there are settlements that Proposal has not returned yet.
 func (d *Dispatcher) Unproposed() bool {
 	for _, c := range d.groups {
 		for why := range c.done {

@@ -105,8 +105,9 @@ func (d *Dispatcher) isExpired(msg *Message, stored, now int64) bool {
 	return msg.Expires != 0 && now >= msg.Expires || most > 0 && stored < now-most
 }
 
-// serveKey delivers a message that has a partition key. It queues (parks) the message instead if an
-// earlier message with that key is unsettled, or the member that owns the key has no capacity.
+// serveKey delivers a message that has a partition key. If an earlier message with that key is
+// unsettled, or the member that owns the key has no capacity, the message is instead parked in the
+// key's waiting list.
 func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh bool, time, now int64) {
 	k := c.keys
 	key := d.delivery.Message.Key

@@ -66,9 +66,9 @@
 //
 // Proposal returns the settlements since the previous call as one command. The Dispatcher already
 // treats them as final, so the caller must retry the command until it is committed or leadership
-// ends. Settlements may be batched for a while; that delays only the reduction of the queue depth
-// and log compaction. If the leader fails, the next leader redelivers the messages whose settlement
-// was not committed.
+// ends. Settlements may be batched for a while; the only cost is that the queue depth falls later
+// and the log is compacted later. If the leader fails, the next leader redelivers the messages
+// whose settlement was not committed.
 //
 // # Delivery rules
 //

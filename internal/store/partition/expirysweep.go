@@ -6,18 +6,19 @@ import (
 	"slices"
 )
 
-// The dispatcher notices that a message has expired when it is about to deliver it. Without a
-// consumer, expired messages would therefore fill a work queue [MQTT-3.3.2-5]. In a queue with a
-// size limit, the leader also sweeps the backlog, and removes them with a replicated command.
+// The dispatcher notices that a message has expired only when it is about to deliver the message.
+// Without a consumer, expired messages would therefore fill a work queue [MQTT-3.3.2-5]. In a queue
+// with a size limit, the leader also scans the backlog for expired messages and removes them with a
+// replicated command. This scan is called the sweep.
 //
-// The sweep reads the backlog once, and remembers only the earliest expiry time of each block of
-// offsets. It reads a block again at that time. It skips a backlog that is known to have no
-// expiring message.
+// The sweep reads the backlog once, in blocks of sweepBlockSize offsets, and stores only the
+// earliest expiry time of each block. When that time arrives, it reads the block again. The sweep
+// is skipped if the backlog is known to contain no message with an expiry time.
 
 const (
 	sweepBlockSize = 64
-	// sweepDelay is how long a new message is left to the consumers, in milliseconds. A queue that
-	// keeps up is therefore never swept.
+	// sweepDelay is how long the sweep waits before it reads a new message, in milliseconds. A
+	// queue whose consumers keep up with its publishers is therefore never swept.
 	sweepDelay = 1000
 	// sweepPause is the minimum time between two reads of a block, in milliseconds.
 	sweepPause = 250
@@ -33,23 +34,25 @@ func (b expiryBlock) before(o *expiryBlock) bool { return b.due < o.due }
 
 // expirySweep is the state of a Dispatcher's sweep.
 type expirySweep struct {
-	// The offsets below scanned have been read once, and those below target are read next. At
-	// advanceAt, target moves up to nextTarget.
+	// These fields track the first read of the backlog. Offsets below scanned have been read, and
+	// offsets in [scanned, target) are read next. At the time advanceAt, target is raised to
+	// nextTarget.
 	scanned, target, nextTarget uint64
 	advanceAt                   int64
 
 	blocks  heapOf[expiryBlock]
-	pruneAt int // length of blocks at which those of dropped messages are removed
+	pruneAt int // len(blocks) at which blocks of dropped messages are pruned
 
 	current  expiryBlock // the block being read, with the earliest expiry time found so far
-	next     uint64      // offset within current
+	next     uint64      // next offset to read in the current block
 	location messageLocation
 
 	expired []uint64 // offsets that Proposal has not returned yet
-	retryAt int64    // when to continue after the sweep had to wait
+	retryAt int64    // time at which a paused sweep resumes, in Unix milliseconds
 }
 
-// noteExpiry records whether the last stored batch, whose messages are in b, has one that expires.
+// noteExpiry updates expiringEnd if any of the count messages that were just stored has an expiry
+// time. b holds the encoded messages.
 func (m *Machine) noteExpiry(b []byte, count uint32) {
 	for range count {
 		flags, _, n, ok := frame(b)
@@ -64,9 +67,9 @@ func (m *Machine) noteExpiry(b []byte, count uint32) {
 	}
 }
 
-// findSweepEnd returns the offset below which the backlog may have messages that expire, or 0 if
-// the queue needs no sweep. A snapshot does not say whether its messages expire, so they are swept
-// only when space gets scarce.
+// findSweepEnd returns the offset at which the sweep can stop, or 0 if the queue needs no sweep. A
+// snapshot does not record whether its messages have expiry times, so messages restored from a
+// snapshot are swept only once the partition is half full.
 func (m *Machine) findSweepEnd() uint64 {
 	s := &m.settings
 	switch {
@@ -78,11 +81,13 @@ func (m *Machine) findSweepEnd() uint64 {
 	return m.expiringEnd
 }
 
-// NeedsSweep reports whether the partition may have expiring messages that the Dispatcher has not
-// scheduled yet. Its owner must then use NextDue even if there are no consumers.
+// NeedsSweep reports whether the backlog may contain messages that have an expiry time and that the
+// sweep has not read yet. If so, the caller must call Pump at the time returned by NextDue, even if
+// there are no consumers.
 func (d *Dispatcher) NeedsSweep() bool { return d.m.findSweepEnd() > max(d.sweep.scanned, d.m.start) }
 
-// findSweepDue returns when sweepExpired has work to do. ok is false if it has none.
+// findSweepDue returns the time, in Unix milliseconds, at which sweepExpired should next run. ok is
+// false if the sweep has no work left.
 func (d *Dispatcher) findSweepDue() (due int64, ok bool) {
 	s := &d.sweep
 	switch {
@@ -96,7 +101,9 @@ func (d *Dispatcher) findSweepDue() (due int64, ok bool) {
 	return 0, false
 }
 
-// sweepExpired collects expired messages for Proposal, within the budget.
+// sweepExpired collects the offsets of expired messages so that Proposal can remove them. It
+// decrements *budget for each message and block that it reads, and stops when the budget is used
+// up.
 func (d *Dispatcher) sweepExpired(now int64, budget *int) error {
 	s := &d.sweep
 	if now >= s.advanceAt && d.NeedsSweep() {
@@ -181,8 +188,8 @@ func (d *Dispatcher) listLeasedOffsets() map[uint64]bool {
 }
 
 // appendExpiredRemoval appends a command that removes the messages that the sweep has collected,
-// and counts them as lost. A settle command would also mark their groups as active, and so keep an
-// abandoned group from expiring.
+// and counts them as lost. It does not use a settle command, which would mark the consumer groups
+// as active and so keep an abandoned group from expiring.
 func (d *Dispatcher) appendExpiredRemoval(dst []byte) []byte {
 	s := &d.sweep
 	slices.Sort(s.expired)

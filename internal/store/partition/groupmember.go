@@ -33,7 +33,8 @@ type groupDispatchState struct {
 	open          []*GroupMember      // members that can accept another message
 	turn          int                 // round-robin position in the open list
 	keys          *keyOrderedDispatch // nil unless dispatch is key-ordered
-	// Pseudo-member that holds the leases of pending dead letters.
+	// deadLetterHolder is a placeholder member that holds the leases of the messages being
+	// dead-lettered.
 	deadLetterHolder GroupMember
 	throttled        bool     // a member is blocked by maxPendingDeadLetters
 	deadLetters      []uint32 // leases of dead letters not yet passed to the sink

@@ -163,8 +163,8 @@ func (k *keyOrderedDispatch) popRunnable(m *GroupMember) uint32 {
 	return n
 }
 
-// join assigns a new member an equal part of the key hash slots. It takes them from the members
-// that own more than an equal part.
+// join assigns an equal share of the key hash slots to the new member m. The slots are taken from
+// members that own more than an equal share.
 func (k *keyOrderedDispatch) join(m *GroupMember, members []*GroupMember) {
 	share := keySlots / len(members)
 	for i := range k.owner {

@@ -6,7 +6,7 @@ type LossCause uint8
 // LossCause values.
 const (
 	LostToOverflow LossCause = iota // dropped to stay within MaxDepth or MaxBytes
-	// Dropped by MaxAge before the dispatcher reached the message.
+	// LostToMaxAge means that the message exceeded MaxAge before the dispatcher reached it.
 	LostToMaxAge
 	LostToExpiry        // the dispatcher found the message expired or too old
 	LostToPurge         // dropped by a purge command
@@ -42,9 +42,9 @@ func (m *Machine) countSettleLoss(c settleCause, n uint64) {
 	}
 }
 
-// recordExcluded records that consumer group g is about to skip the pending message msg, because it
-// does not match the group. If no other group accepts the message, countExcluded counts it as lost
-// once the settle command is committed.
+// recordExcluded records that consumer group g is about to skip the pending message msg, because g
+// does not accept it. If no other group accepts the message, countExcluded counts it as lost once
+// the settle command is committed.
 func (m *Machine) recordExcluded(g *consumerGroup, offset uint64, msg *Message) {
 	if g.stream || m.settings.Retention != RetainWork {
 		return
@@ -61,8 +61,8 @@ func (m *Machine) recordExcluded(g *consumerGroup, offset uint64, msg *Message) 
 }
 
 // countExcluded counts as lost the messages in s that g has skipped and that no other consumer
-// group still needs. It is called before g settles s, so each message is counted once, by the last
-// group that settles it.
+// group still needs. The caller calls it before g settles s. Each message is therefore counted
+// once, by the last group to settle the message.
 func (m *Machine) countExcluded(g *consumerGroup, s offsetRange) {
 	x := g.excluded
 	if x == nil {

@@ -45,8 +45,9 @@ type Machine struct {
 	configVersion uint64
 	pool          bitmapBlockPool
 	losses        Losses
-	// No message at or after expiringEnd has an expiry time, unless it is below restoredEnd, the
-	// end offset of the last snapshot.
+	// These offsets tell the expiry sweep where to stop. restoredEnd is the end offset of the last
+	// restored snapshot; any message below it may have an expiry time. Of the messages stored
+	// since, only those below expiringEnd may have one.
 	expiringEnd, restoredEnd uint64
 }
 
@@ -210,8 +211,9 @@ func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
 	return LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
 }
 
-// BytesBetween returns the encoded size of the stored messages at the offsets [from, to). It also
-// counts other messages that were stored by the same commands.
+// BytesBetween returns the encoded size of the stored messages at the offsets [from, to). The
+// result can be too high, because it may include messages outside the range that were stored by the
+// same commands.
 func (m *Machine) BytesBetween(from, to uint64) (bytes uint64) {
 	if from = max(from, m.start); from >= min(to, m.end) {
 		return 0
@@ -252,7 +254,7 @@ func (m *Machine) byID(id uint64) *consumerGroup {
 	return nil
 }
 
-// Time returns the latest node time of the applied commands, in milliseconds.
+// Time returns the latest timestamp of any applied command, in Unix milliseconds.
 func (m *Machine) Time() int64 { return m.now }
 
 func (m *Machine) tick(now int64) { m.now = max(m.now, now) }

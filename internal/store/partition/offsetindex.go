@@ -50,7 +50,8 @@ type indexPage struct {
 }
 
 // offsetIndex maps the offsets of all stored messages to log positions, as a sequence of offsetRun
-// values, oldest first. Pages are numbered consecutively, and front is the number of pages[head].
+// values, oldest first. Pages are numbered consecutively; the oldest page, pages[head], has the
+// page number front.
 type offsetIndex struct {
 	pages []*indexPage
 	head  int

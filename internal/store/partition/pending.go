@@ -6,9 +6,9 @@ import "math"
 // to the oldest pending message, so settled messages stay in the log while an older message is
 // delayed, leased or retried. The code in this file excludes such settled messages from MaxBytes.
 //
-// This affects which messages a partition rejects or drops, so all replicas must switch to it at
-// the same log entry, the AppendCountPending command. Before that entry, all stored messages count
-// against MaxBytes.
+// Excluding them changes which messages a partition rejects or drops, so all replicas must start
+// doing so at the same log entry: the one with the AppendCountPending command. Before that entry,
+// all stored messages count against MaxBytes.
 
 // pendingState tracks the messages that are stored but no longer pending. It is derived from the
 // groups and the index, so a snapshot contains only the enabled flag.
@@ -19,9 +19,12 @@ type pendingState struct {
 	location     messageLocation
 }
 
-// With the overflow policy Reject, a partition also rejects messages when its total stored size
-// exceeds MaxBytes by more than max(settledFactor*MaxBytes, minSettledBytes). Otherwise one delayed
-// message would let a publisher fill the disk despite the quota.
+// With the overflow policy Reject, the total stored size, including settled messages, is also
+// limited. The partition rejects messages that would take that size above
+//
+//	MaxBytes + max(settledFactor*MaxBytes, minSettledBytes)
+//
+// Without this limit, one delayed message would let a publisher fill the disk despite the quota.
 const (
 	settledFactor   = 4
 	minSettledBytes = 1 << 30
@@ -43,8 +46,8 @@ func (m *Machine) PendingBytes() uint64 { return m.bytes - m.pending.settledByte
 // messages.
 func (m *Machine) Pending() uint64 { return m.countPending(m.start, m.end) }
 
-// freeBytes returns how many more bytes fit under MaxBytes. It is negative if the limit is
-// exceeded. Settling a message never reduces it, which Succeeds relies on.
+// freeBytes returns how many more bytes fit under MaxBytes. The result is negative if the limit is
+// exceeded. Succeeds relies on the fact that settling a message never reduces the result.
 func (m *Machine) freeBytes() int64 {
 	limit := m.settings.MaxBytes
 	if limit == 0 {
@@ -53,9 +56,9 @@ func (m *Machine) freeBytes() int64 {
 	return min(limit-int64(m.PendingBytes()), limit+max(settledFactor*limit, minSettledBytes)-int64(m.bytes))
 }
 
-// holds reports whether messages stay pending until g settles them. That is always true for a
-// consumer group. For a stream cursor, it is true only under RetainLog, where streams are the
-// regular readers.
+// holds reports whether messages stay pending until g settles them. The result is always true for a
+// consumer group. For a stream cursor, it is true only under RetainLog, where streams are the usual
+// way to read.
 func (m *Machine) holds(g *consumerGroup) bool { return !g.stream || m.settings.Retention == RetainLog }
 
 // hasHolder reports whether any group keeps messages pending; see holds.
@@ -125,8 +128,8 @@ func (m *Machine) markSettled(lo, hi uint64) {
 	}
 }
 
-// forgetSettled removes the offsets below to from the pending state. It is called before the start
-// offset advances to that offset.
+// forgetSettled removes the offsets in [m.start, to) from the pending state. Call it before
+// advancing m.start.
 func (m *Machine) forgetSettled(to uint64) {
 	p := &m.pending
 	for at := m.start; at < to && p.settledBytes > 0; {
@@ -160,10 +163,10 @@ func (m *Machine) sizeOf(lo, hi uint64) (bytes uint64) {
 	return bytes
 }
 
-// bytesBefore estimates the size of the messages below offset in this offsetRun. The index stores
-// only their total size, so it is divided equally, and the first messages get one extra byte each
-// for the remainder. A message's estimate does not change when earlier messages and their bytes are
-// removed.
+// bytesBefore estimates the total size in bytes of the run's messages below offset. The index
+// stores only the size of the whole run, so the estimate divides that size equally among the
+// messages. Any remainder is given to the first messages, one byte each. A message's estimate does
+// not change when earlier messages and their bytes are removed from the run.
 func (r *offsetRun) bytesBefore(offset uint64) uint64 {
 	n, count := offset-r.first, uint64(r.count)
 	return r.bytes/count*n + min(n, r.bytes%count)
@@ -176,9 +179,9 @@ func (r *offsetRun) trim(first uint64) {
 	r.first, r.count, r.pos = first, r.count-gone, r.pos+gone
 }
 
-// These constants limit how much the sizes of the messages in one offsetRun may differ: by one byte
-// per MiB of MaxBytes, and by at most maxSizeSpread bytes. One offsetRun per message would give
-// exact sizes, but would cost 8 bytes of memory per message.
+// The sizes of the messages in one offsetRun may differ by at most min(MaxBytes>>sizeSpreadShift,
+// maxSizeSpread) bytes. One offsetRun per message would give exact sizes, but would cost 8 bytes of
+// memory per message.
 const (
 	sizeSpreadShift = 20
 	maxSizeSpread   = 256

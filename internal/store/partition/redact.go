@@ -31,12 +31,14 @@ func RedactPayloads(command []byte, redact func(payload []byte) []byte) (changed
 	return changed
 }
 
-// padMessage overwrites the body of a message with one of the same length that has the payload.
+// padMessage overwrites the message body so that it contains payload, preceded by a zero-filled
+// topic and properties that keep the body's length unchanged.
 func padMessage(body, payload []byte) {
 	start := len(body) - len(payload)
 	clear(body[:start])
 	copy(body[start:], payload)
-	// The length of the properties has a variable size, so some totals need a topic of one byte.
+	// The length of the properties is a uvarint, so padding with properties cannot reach every
+	// total size. In those cases, a one-byte topic makes up the difference.
 	var length [binary.MaxVarintLen64]byte
 	for topic := range 2 {
 		for size := 1; size <= min(len(length), start-1-topic); size++ {

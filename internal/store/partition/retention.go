@@ -2,8 +2,8 @@ package partition
 
 import "math"
 
-// advance raises the start offset to the given offset, or further if the messages there were
-// removed. It drops the earlier messages from the index.
+// advance sets the start offset to the first message at or after the offset to that has not been
+// removed. It drops the earlier messages from the index, and never lowers the start offset.
 func (m *Machine) advance(to uint64) {
 	m.removed.raise(to, &m.pool)
 	if to = m.removed.floor; to <= m.start {
@@ -126,7 +126,8 @@ func (m *Machine) enforceLimits() {
 	}
 }
 
-// startForDepth returns the lowest start offset at which the depth does not exceed most.
+// startForDepth returns the lowest start offset that leaves the partition with a depth no greater
+// than the parameter most.
 func (m *Machine) startForDepth(most uint64) uint64 {
 	start, any := m.start, false
 	if m.settings.Retention == RetainWork {

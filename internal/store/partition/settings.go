@@ -135,9 +135,9 @@ func (s *Settings) numbers() []*int64 {
 	}
 }
 
-// firstNumbers is the number of numeric settings that are always encoded, in order. Later settings
-// are encoded as (position, value) pairs and omitted if 0, so data written by earlier versions
-// stays valid.
+// firstNumbers is the count of leading numeric settings that are always encoded, in order. Later
+// settings are encoded as (position, value) pairs and omitted if 0, so data written by earlier
+// versions stays valid.
 const firstNumbers = 11
 
 const (

@@ -106,8 +106,9 @@ func (d *Dispatcher) settleLease(c *groupDispatchState, n uint32, why settleCaus
 	d.free(c, n)
 }
 
-// free ends lease n and updates the capacity of its member. If members were blocked by
-// maxPendingDeadLetters, it unblocks them once half of the dead letters have been stored.
+// free ends lease n and updates the capacity of its member. Members that were blocked by
+// maxPendingDeadLetters are unblocked once the pending dead letters have fallen to half of that
+// limit.
 func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 	m := d.leases.at(n).member
 	d.leases.clearDeadline(n)
@@ -123,8 +124,9 @@ func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 	}
 }
 
-// maxPendingDeadLetters limits the unroutable messages of a group that are being stored as dead
-// letters. Each is a copy in memory, and a whole backlog can become unroutable at once.
+// maxPendingDeadLetters is the number of dead letters in progress at which a group stops
+// dead-lettering unroutable messages. The limit bounds memory use: each pending dead letter is a
+// copy of its message, and a whole backlog can become unroutable at once.
 const maxPendingDeadLetters = 128
 
 // release ends lease n without settling the message. If begun is true, the delivery counts toward
@@ -258,7 +260,8 @@ const (
 
 // Proposal appends to dst a settle command for the messages settled since the previous call. It
 // returns nil if there is nothing to propose. more is true if further settlements remain for
-// another call. If expired messages were found in the backlog, it returns their removal first.
+// another call. If the sweep has found expired messages, Proposal instead appends a command that
+// removes them, and leaves the settlements for the next call.
 //
 // The Dispatcher already treats these messages as settled, so the caller must retry the command
 // until it is committed or leadership ends. The command is idempotent.

@@ -14,7 +14,8 @@ import (
 // messages.
 const snapshotVersion = 3
 
-// snapshotVersionPending has the layout of version 3, and is written after AppendCountPending.
+// snapshotVersionPending is the format version that Snapshot writes once AppendCountPending has
+// been applied. The layout is the same as in version 3.
 const snapshotVersionPending = 4
 
 // ErrSnapshot is returned by Restore for data that is not a valid snapshot.

@@ -5,8 +5,9 @@ import "github.com/millrace-mq/millrace/internal/platform/wire"
 // usesUnknownEncoding reports whether a command of a known kind that failed to decode contains data
 // that only a newer version would write: an unknown flag, an unknown enum value, or trailing bytes.
 //
-// A replica must stop at such a command, because other replicas may apply it. Every version rejects
-// all other malformed commands in the same way, for example a group with an invalid filter.
+// A replica must stop at such a command, because other replicas may apply it. Other malformed
+// commands, such as one that creates a group with an invalid filter, are safe to skip because every
+// version rejects them in the same way.
 func usesUnknownEncoding(command []byte) bool {
 	d := wire.Decoder{Rest: command[2:]}
 	var unknown bool

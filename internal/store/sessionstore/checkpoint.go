@@ -17,10 +17,9 @@ type Checkpoint struct {
 }
 
 // Checkpoint creates a checkpoint in dir, which must be on the same file system and must not exist.
-// It then calls the function log, which should capture the write-ahead log. Until that function
-// returns, neither Durable nor any snapshot advances past the checkpoint. The captured log
-// therefore has every entry that the checkpoint lacks, provided that it includes all entries
-// appended before the call.
+// It then calls the callback log, which should capture the write-ahead log, including all entries
+// appended before the call. Until the callback returns, neither Durable nor any snapshot advances
+// past the checkpoint. The captured log therefore has every entry that the checkpoint lacks.
 //
 // No tables are written during the call. Applying entries blocks only if the buffer limit is
 // reached; see StoreOptions.FlushThreshold.

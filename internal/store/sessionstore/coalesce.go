@@ -10,17 +10,18 @@ import (
 
 // Coalescing retained messages.
 //
-// Devices publish their state as retained QoS 0 messages, each of which replaces the previous one.
-// No acknowledgement waits for them, so a shard holds them in memory until the end of a window, and
-// then stores only the newest message of each topic. Any other change of a topic discards its held
-// message, so the log never has a topic's changes out of order.
+// Devices often publish their state as retained QoS 0 messages, each of which replaces the previous
+// one. These messages are not acknowledged, so a shard can hold them in memory until the end of a
+// time window, and then store only the newest message of each topic. Any other change to a topic's
+// retained message discards the held message, so the log never has a topic's changes out of order.
 const (
 	// coalesceWindow is the longest time that a message is held.
 	coalesceWindow = 30 * time.Second
-	// promptBytes is the size of the messages in each window that are not held, because holding
-	// them would save less than a page of the disk.
+	// promptBytes is how many bytes of messages at the start of each window are stored without
+	// being held. Holding so little data would save less than one disk page.
 	promptBytes = 4 << 10
-	// Messages beyond these limits are not held. The first is per shard.
+	// Messages that would exceed these limits are not held. maxHeldTopics applies to each shard,
+	// and maxHeldBytes to all shards together.
 	maxHeldTopics = 1024
 	maxHeldBytes  = 8 << 20
 )
@@ -28,7 +29,7 @@ const (
 // retainedWindow is the coalescing state of a ShardSet.
 type retainedWindow struct {
 	enabled bool         // see ShardSet.CoalesceRetained
-	offered atomic.Int64 // size of the window's messages; 0 if no window is open
+	offered atomic.Int64 // bytes of messages seen in this window; 0 if no window is open
 	held    atomic.Int64 // size of the commands that all shards hold
 }
 
@@ -75,8 +76,9 @@ func (s *Shard) appendRetained(command []byte) {
 	s.afterAppend(s.mu.open, CommitWaiters{MayDelay: true})
 }
 
-// releaseHeld appends the held messages to the open proposal. It returns false if that proposal is
-// pinned, because it could then outgrow the log's size limit.
+// releaseHeld appends the held messages to the open proposal. If there are held messages but the
+// proposal is pinned, releaseHeld does nothing and returns false: a pinned proposal cannot be
+// sealed, so it could outgrow the log's size limit.
 func (s *Shard) releaseHeld() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,8 +104,8 @@ func (ss *ShardSet) endWindow() {
 	}
 }
 
-// StoreHeld stores the retained messages that are held for coalescing. It returns when the log has
-// written or rejected them, or when ctx is done.
+// StoreHeld stores the retained messages that are held for coalescing. It blocks until the log has
+// written or rejected them, or until ctx is done.
 func (ss *ShardSet) StoreHeld(ctx context.Context) error {
 	if !ss.window.enabled {
 		return nil

@@ -33,7 +33,8 @@ const (
 	opReleasePacketID // release an inbound QoS 2 packet ID: session, packet ID
 	opOutbox          // add to the QoS 2 outbox: lane, sequence number, session, packet ID, record
 	opSent            // remove from the QoS 2 outbox: lane, sequence number
-	// Mark outbox messages as seen up to this one: source shard, lane, sequence number.
+	// opOrigin marks the outbox messages of one lane as seen, up to and including a sequence
+	// number. Operands: source shard, outbox lane, sequence number.
 	opOrigin
 	opRetain // store a retained message: record
 	opClear  // delete a retained message: topic

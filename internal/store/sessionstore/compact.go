@@ -5,18 +5,20 @@ import (
 	"fmt"
 )
 
-// largeFlush is the number of bytes of commands from which a flush is reported by Flushed.
+// largeFlush is the minimum size of a flush, in bytes of commands, that signals the channel
+// returned by Flushed.
 const largeFlush = 1 << 20
 
-// Flushed returns a channel that is signaled after a large amount of commands was written to
-// tables. It supports only one receiver.
+// Flushed returns a channel that is signaled after each flush that writes at least largeFlush bytes
+// of commands to tables. The channel supports only one receiver.
 func (s *Store) Flushed() <-chan struct{} { return s.flushes }
 
 // Compact merges the tables to free the space of replaced and deleted records. Pebble does so by
 // itself only after many flushes, which leaves a small store with many copies of its data.
 //
-// Compact does nothing unless the recent tables make up half of the store, which bounds its writes
-// by twice those of the flushes. It also does nothing if it might need more than free bytes.
+// Compact does nothing unless the recently flushed (level 0) tables make up at least half of the
+// store. Compactions therefore write at most twice as much as flushes do. Compact also does nothing
+// if it might need more disk space than free, which is in bytes.
 func (s *Store) Compact(ctx context.Context, free int64) error {
 	m := s.db.Metrics()
 	recent, total := m.Levels[0].TablesSize, int64(0)

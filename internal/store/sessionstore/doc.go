@@ -62,18 +62,18 @@
 //   - Shard.Sent removes the message from the outbox.
 //
 // After a crash, messages that are still in the outbox are routed again, but not to shards that
-// have recorded their position. On a single node, one sequence number per lane is enough for this.
-// A lane belongs to one event loop, which routes its messages in sequence order, because a shard
-// notifies its waiters in command order.
+// have recorded their position. On a single node, a shard needs to record only the highest sequence
+// number of each lane. A lane belongs to one event loop, which routes its messages in sequence
+// order, because a shard notifies its waiters in command order.
 //
 // A delivery through a shared subscription uses a separate position; see OutboxOrigin.OfGroup. The
 // broker can therefore check with Shard.Delivered whether any member of the group already has the
 // message before it picks another member.
 //
 // In a cluster, the messages of one lane can arrive from two nodes at once: a failed or stalled
-// node and its successor. A shard therefore records every position down to the lane's floor, below
-// which no message is sent again. The first copy to claim a position holds the proposal open until
-// the message has been added to it.
+// node and its successor. A shard therefore records every position at or above the lane's floor,
+// which is the lowest sequence number that may be sent again. The first copy of a message to arrive
+// claims the position, and the shard's proposal stays open until that copy has been added.
 //
 // The stored format is described in docs/format-state.md.
 //

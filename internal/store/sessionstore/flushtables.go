@@ -21,8 +21,8 @@ const (
 	memTable = 4 << 20
 	// batchSize is the size in bytes at which a batch is committed to Pebble.
 	batchSize = memTable / 2
-	// maxBufferFactor is the multiple of StoreOptions.FlushThreshold at which Machine.Commit
-	// blocks.
+	// maxBufferFactor limits the buffered commands: Machine.Commit blocks while they take
+	// maxBufferFactor*StoreOptions.FlushThreshold bytes or more.
 	maxBufferFactor = 4
 )
 

@@ -214,8 +214,8 @@ func (l *loader) finish() error {
 
 // splitMessages sorts the session's messages into n.Inflight and n.Waiting. Stored QoS 2 packet
 // identifiers are always kept. A QoS 1 message has a stored identifier only if it was sent without
-// being queued first. It loses that identifier, and is queued, if an earlier QoS 1 message is still
-// queued or another message uses the identifier.
+// being queued first. If an earlier QoS 1 message is still queued, or another message uses the same
+// identifier, the identifier is discarded and the message is queued.
 func (l *loader) splitMessages(n *session.Snapshot) {
 	var used [1 << 10]uint64
 	taken := func(id uint16) bool { return used[id>>6]&(1<<(id&63)) != 0 }

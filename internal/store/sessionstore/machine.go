@@ -13,8 +13,8 @@ import (
 )
 
 // Machine is the state machine of one shard. It only buffers the applied commands, and the Store
-// periodically writes the commands of all shards to tables; see flushtables.go. Until then, the log
-// keeps them durable. Its methods must not be called concurrently.
+// periodically writes the commands of all shards to tables; see flushtables.go. Until then, the
+// commands are durable only in the log. The methods of a Machine must not be called concurrently.
 //
 // A Machine never reads from Pebble while writing. The only state that it needs, the reference
 // counts of shared messages, is held in memory.
@@ -39,8 +39,9 @@ type Machine struct {
 	batch   *pebble.Batch
 	written uint64 // last log index that is in tables or in a batch being written
 	highest uint64 // highest session or message number in any command
-	// refs maps the number of a message that several sessions share to the count of these sessions.
-	// In the state machine for blobs, it maps a blob number to the count of its chunks in tables.
+	// refs maps the number of each shared message to the count of sessions that refer to it. In the
+	// state machine for blobs, refs instead maps each blob number to the count of the blob's chunks
+	// in tables.
 	refs         map[uint64]uint32
 	blobs        map[uint64]uint64   // maps a shared message's number to its blob, if it has one
 	unreferenced map[uint64]struct{} // blob machine only: unreferenced blobs to delete

@@ -25,14 +25,15 @@ type CommitWaiters struct {
 	First, Second CommitWaiter
 	// MayDelay is true if no acknowledgement depends on the command being durable, or if the caller
 	// flushes it later. The command may then be delayed for up to lingerTime to be batched with
-	// other commands, which saves the fixed cost of a proposal. A proposal that has only such
-	// commands, and no waiters, needs no sync of its own.
+	// other commands, which saves the fixed cost of a proposal. If a proposal has only such
+	// commands and no waiters, the log may defer syncing it to disk.
 	MayDelay bool
-	// Interleaved tells Shard.Keep that further sessions may receive the message after other
-	// messages have been stored. They then still share one copy per proposal.
+	// Interleaved tells Shard.Keep that the same message may be stored for more sessions later,
+	// with other messages in between. Those sessions then still share one copy of the message per
+	// proposal.
 	Interleaved bool
-	// Replaceable tells Shard.Retain that nothing depends on the message being stored, so that a
-	// later message for its topic may be stored in its place. There must be no waiters.
+	// Replaceable tells Shard.Retain that the message need not be stored if a later message for the
+	// same topic replaces it. If Replaceable is set, First and Second must be nil.
 	Replaceable bool
 }
 
@@ -45,7 +46,8 @@ type proposal struct {
 	waiters    []CommitWaiter
 	essential  bool // if true, accepted on a full disk and retried after a rejection
 	urgent     bool // a command was appended without CommitWaiters.MayDelay
-	// The blob log's proposal that must be on disk first; 0 if no blob is needed.
+	// blobGeneration is the generation of the blob log's proposal that must be on disk before this
+	// proposal is submitted, or 0 if there is none.
 	blobGeneration uint64
 
 	last        storedMessage // the most recently appended message

@@ -13,8 +13,8 @@ import (
 
 // OutboxOrigin is the position of a QoS 2 message in the outbox of its publisher's shard. The
 // outbox is divided into lanes: ordered sequences of messages, one for each event loop. The
-// position accompanies the message during routing, so that destinations can detect duplicates. It
-// is not safe for concurrent use.
+// position accompanies the message during routing, so that destinations can detect duplicates. An
+// OutboxOrigin is not safe for concurrent use.
 type OutboxOrigin struct {
 	Shard int
 	Lane  uint16
@@ -33,8 +33,8 @@ func (s *Shard) Origin(lane uint16, seq uint64) OutboxOrigin {
 }
 
 // Closed reports whether the message's outbox is in a local shard that has been closed. The next
-// node to open the shard routes the message again. That can be this node in the same Raft term, for
-// example after a failed handover.
+// node to open the shard routes the message again. The next node may be this one, even in the same
+// Raft term, for example after a failed handover.
 func (o *OutboxOrigin) Closed() bool { return o.outbox != nil && o.outbox.Closed() }
 
 // Copy returns the same outbox position, without the proposals that the original holds open. It
@@ -63,21 +63,22 @@ func (o *OutboxOrigin) OfGroup(filter string) OutboxOrigin {
 // groups; see OfGroup. Values below willLane identify event loops.
 const groupLanes = 1 << 15
 
-// willLane is the OutboxOrigin.Lane of the wills that are in no outbox; see NewWillOrigin.
+// willLane is the OutboxOrigin.Lane of will messages that are not stored in an outbox; see
+// NewWillOrigin.
 const willLane = groupLanes - 1
 
-// NewWillOrigin returns a position for a will message that is in no outbox, so that each shard
-// accepts the will once, even across a change of owner. number must be unique in the cluster and
-// not 0. Shards may forget the wills with numbers below floor. Unlike an outbox message, a will
-// that arrives below the floor is accepted.
+// NewWillOrigin returns a position for a will message that is not stored in an outbox. The position
+// lets each shard accept the will only once, even if the shard's owner changes. number must be
+// nonzero and unique in the cluster. Shards may discard their records of wills with numbers below
+// floor. Unlike an outbox message, a will whose number is below the floor is still accepted.
 //
 // The position requires feature.WillOrigins.
 func NewWillOrigin(number, floor uint64) OutboxOrigin {
 	return OutboxOrigin{Lane: willLane, Seq: number, Floor: floor}
 }
 
-// InOutbox reports whether the position belongs to a message that an outbox routes again after a
-// failure. It returns false for the zero value and for a result of NewWillOrigin.
+// InOutbox reports whether the message is stored in an outbox, from which it is routed again after
+// a failure. It returns false for the zero value and for a result of NewWillOrigin.
 func (o *OutboxOrigin) InOutbox() bool { return o.Seq != 0 && o.Lane != willLane }
 
 // heldProposal is a shard whose proposal is held open while a message is being added to it.
@@ -115,9 +116,10 @@ func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message) (se
 	return seq
 }
 
-// SkipLostSequences moves the outbox to a new range of 2^48 sequence numbers for each quorum repair
-// of the shard. A repair can lose messages that destinations have already seen. If their numbers
-// were reused, new messages would be discarded as duplicates.
+// SkipLostSequences advances the outbox's sequence counter to at least repairs<<48, where repairs
+// is the number of quorum repairs of the shard. Each repair thus starts a new range of sequence
+// numbers. A repair can lose messages that destinations have already seen. If the numbers of those
+// messages were reused, new messages would be discarded as duplicates.
 func (s *Shard) SkipLostSequences(repairs uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,10 +199,13 @@ func (s *Shard) lane(number uint16) *outboxLane {
 	return l
 }
 
-// SkipEarlierSequences advances the outbox past the sequence numbers that it could have used before
-// now, in Unix milliseconds, at 64 messages per millisecond. A shard that was restored from a
-// backup or recovered may not know all of them, and destinations would discard a reused number as a
-// duplicate. It leaves the top 16 bits unchanged.
+// SkipEarlierSequences advances the outbox's sequence counter past any number that may have been
+// used before now, which is in Unix milliseconds. A shard that was recovered or restored from a
+// backup may not know all the numbers it has used, and destinations would discard a message with a
+// reused number as a duplicate.
+//
+// Assuming at most 64 messages per millisecond, the low 48 bits of the counter are raised to
+// now*64. The top 16 bits are unchanged.
 func (s *Shard) SkipEarlierSequences(now int64) {
 	const low = 1<<48 - 1
 	s.mu.Lock()
@@ -243,7 +248,7 @@ func (w *outboxRemovalWaiter) Done(_ uint64, err error) (again bool) {
 }
 
 // Vacate records that the outbox message at the given position will not be routed again, which lets
-// Floor advance. Call it if the log rejected the command from Post.
+// Floor advance. Call Vacate if the log rejected the command that Post appended.
 func (s *Shard) Vacate(lane uint16, seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -335,7 +340,8 @@ func (l dedupByLane) containsLater(at *OutboxOrigin) bool {
 // contains reports whether the message at the given position has been seen. Messages below the
 // highest OutboxOrigin.Floor received count as seen, because they have reached all destinations.
 // Such a message can still arrive from a failed or stalled node after the new shard owner has sent
-// it. This does not apply to wills that are in no outbox, whose floor is only an estimate.
+// it. The floor is ignored for will messages from NewWillOrigin, because their floor is only an
+// estimate.
 func (s *laneDedupState) contains(at *OutboxOrigin) bool {
 	_, here := slices.BinarySearch(s.seqs, at.Seq)
 	return here || at.Seq <= s.upTo && at.InOutbox()
@@ -372,9 +378,9 @@ func (s *Shard) appendSeen(at *OutboxOrigin) {
 	p.data = appendOp(p.data, opPassed, uint64(at.Shard), uint64(at.Lane), at.Seq, floor)
 }
 
-// Repeated reports whether the shard has already seen the message, or is receiving another copy of
-// it right now. If so, the waiter passed to Arrive is notified once that copy is on disk. In a
-// cluster, returning false also marks the message as seen, so that concurrent copies count as
+// Repeated reports whether the shard has already seen the message, or is currently receiving
+// another copy. If so, the waiter passed to Arrive is notified once the other copy is on disk.
+// Otherwise, in a cluster, Repeated marks the message as seen, so that concurrent copies count as
 // duplicates.
 func (s *Shard) Repeated(at *OutboxOrigin) bool {
 	s.mu.Lock()
@@ -447,8 +453,8 @@ func (s *Shard) deliveredLocked(at *OutboxOrigin) bool {
 
 // Arrive finishes routing the message and releases the proposals that were held open for it. Each
 // shard that received the message records the outbox position in the same proposal as the message.
-// For each such shard, Arrive calls waiter to get the CommitWaiter to notify when that proposal is
-// on disk. That CommitWaiter must not be in use elsewhere yet.
+// Arrive calls waiter once for each such shard. The CommitWaiter that it returns is notified when
+// the shard's proposal is on disk, and must not be in use elsewhere yet.
 func (o *OutboxOrigin) Arrive(waiter func(*Shard) CommitWaiter) {
 	for _, p := range o.pinned {
 		s := p.s

@@ -28,8 +28,8 @@ const (
 )
 
 // appendRecord encodes a message. Pass m.Sender as sender if the message has yet to be routed or
-// may be delivered to new subscriptions, which need it for No Local. Otherwise pass 0. A message
-// with an author is always stored with its sender.
+// may be delivered to new subscriptions, because the No Local option needs the sender. Otherwise
+// pass 0. A message with an author is always stored with its sender.
 func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
 	if sender == 0 && m.Author != "" {
 		sender = m.Sender

@@ -12,8 +12,8 @@ import (
 )
 
 // retryFS retries file operations that fail because disk space or file descriptors are exhausted,
-// where Pebble would otherwise exit the process. It is used as a pointer because Pebble compares
-// file systems.
+// where Pebble would otherwise exit the process. Use it through a pointer, because Pebble compares
+// vfs.FS values and the struct is not comparable.
 //
 // Pebble handles a failed table write itself: it deletes the table, which frees its space, and
 // retries later. But it treats any error on the manifest (the list of live tables) or on the

@@ -17,8 +17,8 @@ import (
 )
 
 // newCorruptionHandler returns Pebble's callback for a table that is missing or has a bad checksum.
-// It fails the store. Pebble retries a failed compaction at once, so repeated calls are slowed
-// down.
+// The callback marks the store as failed. Because Pebble retries a failed compaction immediately,
+// the callback sleeps briefly if the store has already failed.
 func (s *Store) newCorruptionHandler(report func(*CorruptError)) func(pebble.DataCorruptionInfo) {
 	var once sync.Once
 	return func(info pebble.DataCorruptionInfo) {
@@ -34,7 +34,8 @@ func (s *Store) newCorruptionHandler(report func(*CorruptError)) func(pebble.Dat
 }
 
 // classifyOpenError converts an error of pebble.Open to a CorruptError if a file is damaged,
-// missing or truncated. Pebble has no error value for the last case.
+// missing or truncated. Pebble has no error value for a truncated file, so that case is detected
+// from the error text.
 func classifyOpenError(err error) error {
 	if pebble.IsCorruptionError(err) || errors.Is(err, fs.ErrNotExist) || strings.Contains(err.Error(), "object size mismatch") {
 		return &CorruptError{What: err.Error()}

@@ -34,9 +34,9 @@ type ShardLog interface {
 	//
 	// Otherwise done is called exactly once, in proposal order, and never from within Propose. It
 	// receives nil when the commands are on disk and applied to the Machine, or an error that
-	// matches ErrFull, ErrRefused or ErrLost. The log may use data until then, and data must not be
-	// modified. An essential proposal is accepted even when the disk is full, because it typically
-	// frees space.
+	// matches ErrFull, ErrRefused or ErrLost. The log may use data until done is called. The caller
+	// must not modify data. An essential proposal is accepted even when the disk is full, because
+	// it typically frees space.
 	Propose(data []byte, essential bool, done ProposalWaiter) error
 }
 
@@ -58,9 +58,9 @@ const maxSealSize = 512 << 10
 // The methods that change state append a command to the open proposal, register the waiters w, and
 // return the proposal's generation.
 type Shard struct {
-	// Term is the Raft term in which this node leads the shard. It identifies stale outbox messages
-	// from a previous owner. It must be set before Load, and is 0 if no other node can lead the
-	// shard.
+	// Term is the Raft term in which this node leads the shard. It is used to detect stale outbox
+	// messages from a previous owner. Term must be set before Load, and is 0 if no other node can
+	// lead the shard.
 	Term uint64
 
 	set     *ShardSet
@@ -97,8 +97,8 @@ func (s *Shard) Index() int { return s.index }
 // Passed reports whether all proposals up to and including generation have completed.
 func (s *Shard) Passed(generation uint64) bool { return generation <= s.done.Load() }
 
-// Last requests that all appended commands be proposed, and returns the generation of the last
-// proposal that contains any.
+// Last starts proposing all commands appended so far. It returns the generation of the last
+// non-empty proposal, which the caller can pass to Passed.
 func (s *Shard) Last() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -184,9 +184,9 @@ func (s *Shard) Closed() bool {
 	return s.mu.lost
 }
 
-// discard fails all unproposed commands with ErrLost. While a proposal is in flight, they are
-// failed only after it completes, so that waiters are notified in log order. The caller must hold
-// mu.
+// discard fails all unproposed commands with ErrLost. If a proposal is in flight, the commands fail
+// only after that proposal completes, so that waiters are notified in log order. The caller must
+// hold mu.
 func (s *Shard) discard() {
 	if !s.mu.open.empty() {
 		s.seal()
@@ -259,8 +259,9 @@ func (s *Shard) advance() {
 	}
 }
 
-// advanceAndUnlock is like advance, but releases mu before it calls the log. That call may wake a
-// thread, and all event loops need mu. The order is safe, because only one proposal is in flight.
+// advanceAndUnlock is like advance, but releases mu before it calls the log, because the log may
+// spend time waking a thread while the event loops wait for mu. Unlocking early cannot reorder
+// proposals, because only one is in flight at a time.
 func (s *Shard) advanceAndUnlock() {
 	p := s.takeDueProposal()
 	s.mu.Unlock()
@@ -300,9 +301,9 @@ func (s *Shard) blocked(p *proposal) bool {
 	return !s.set.Shard(blobShard).Passed(p.blobGeneration)
 }
 
-// proposalForBlob returns the open proposal, after making it wait for the blob b, which may be nil.
-// A proposal that already waits for an earlier blob is sealed first, so that b does not delay it.
-// The caller must hold mu.
+// proposalForBlob returns the open proposal, and records that it must not be submitted until the
+// blob b is on disk. b may be nil. If the open proposal already waits for an earlier blob, it is
+// sealed first so that b does not delay it. The caller must hold mu.
 func (s *Shard) proposalForBlob(b *MessageBlob) *proposal {
 	p, log := s.mu.open, s.set.Shard(blobShard)
 	if b == nil || log.Passed(b.generation) || p.blobGeneration >= b.generation {
@@ -565,9 +566,9 @@ func (s *Shard) ReleasePacketID(w CommitWaiters, sid uint64, id uint16) uint64 {
 	return s.appendCommand(w, func(p *proposal) { p.data = appendOp(p.data, opReleasePacketID, sid, uint64(id)) })
 }
 
-// Retain calls the function set to update the in-memory retained store and, if that succeeds,
-// persists m. Both steps run under the shard's lock, so memory and log see changes in the same
-// order. A message without a payload clears its topic.
+// Retain calls the callback set to update the in-memory retained store, and persists m if set
+// succeeds. Both steps run under the shard's lock, so memory and log see changes in the same order.
+// A message without a payload clears its topic.
 //
 // set returns the message's cluster-wide version for its topic, or 0 on a standalone node. Retain
 // returns the proposal's generation (0 if m is coalesced), or the error from set.

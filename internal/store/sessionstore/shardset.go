@@ -21,7 +21,7 @@ type ShardSet struct {
 	// Shards then record every sequence number that they have seen, not only the highest.
 	exact  bool
 	shards [Logs]atomic.Pointer[Shard] // nil if not open on this node; the last is the blob log
-	// Most recent result of Prepare for each shard, open or not.
+	// latest holds the most recent result of Prepare for each shard, whether or not it is open.
 	latest [Shards]atomic.Pointer[Shard]
 
 	dirty     atomic.Uint64 // bit mask of the shards with commands in their open proposal
@@ -162,8 +162,8 @@ func (ss *ShardSet) Shared() bool { return ss.shared }
 // instead of three.
 const lingerTime = 50 * time.Millisecond
 
-// markDirty records that a shard has commands to propose. If rests is true, they are flushed within
-// lingerTime; otherwise the next FlushDue flushes them.
+// markDirty records that a shard has commands to propose. If rests is true, the commands may be
+// delayed and are flushed within lingerTime. Otherwise the next FlushDue flushes them.
 func (ss *ShardSet) markDirty(shard int, rests bool) {
 	bit := uint64(1) << shard
 	if ss.dirty.Load()&bit == 0 {
@@ -247,17 +247,18 @@ func (ss *ShardSet) Fits(size int) bool {
 	return ss.longest == 0 || size <= ss.longest
 }
 
-// LimitGrowth limits the new data that Grow allows while disk space is low. most is the total limit
-// in bytes. scarce reports whether the remaining disk space is reserved for operations that free
-// space. LimitGrowth must be called before the set is used.
+// LimitGrowth limits how much new data Grow allows while disk space is low. The parameter most is
+// the total limit in bytes. The callback scarce reports whether disk space is low, meaning that the
+// remaining space is reserved for operations that free space. LimitGrowth must be called before the
+// set is used.
 func (ss *ShardSet) LimitGrowth(scarce func() bool, most int) {
 	ss.scarce, ss.growth = scarce, int64(most)
 }
 
-// Grow reports whether a new session, subscription or admitted message of about the given size may
-// be stored, and counts it against the limit from LimitGrowth. Some growth is allowed on a full
-// disk, because consumers must connect in order to free space. The limit leaves enough space for
-// acknowledgements and deletions.
+// Grow reports whether a new session, subscription or admitted message may be stored. bytes is its
+// approximate size, which Grow counts against the limit from LimitGrowth. Some growth is allowed on
+// a full disk, because consumers must connect in order to free space. The limit leaves enough space
+// for acknowledgements and deletions.
 func (ss *ShardSet) Grow(bytes int) bool {
 	if ss.scarce == nil || !ss.scarce() {
 		if ss.grown.Load() != 0 {

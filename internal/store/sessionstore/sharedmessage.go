@@ -6,8 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// storedMessage describes an opMessage command of an open proposal. Further sessions can refer to
-// it without another copy.
+// storedMessage describes an opMessage command of an open proposal. More sessions can refer to the
+// command without storing the message again.
 type storedMessage struct {
 	m      *message.Message // referenced until the proposal is sealed or no longer tracks it
 	number uint64
@@ -24,21 +24,23 @@ func (s *storedMessage) addReference(data []byte) {
 // byteRange is the position of a command in a proposal.
 type byteRange struct{ from, to int }
 
-// interleavedMessages lets sessions share messages that are delivered session by session, as in a
-// broadcast pass, instead of message by message.
+// interleavedMessages lets sessions share one stored copy of each message even if deliveries are
+// interleaved. That happens when the broker delivers several messages to one session before it
+// moves on to the next session, as it does for broadcasts.
 //
-// An opKeep refers to the opMessage before it. The opKeep commands for earlier messages are
-// therefore moved when the proposal is sealed. This does not change the proposal's effect: it is
-// applied atomically, and no command before an opKeep affects the key that it writes.
+// An opKeep command refers to the nearest opMessage before it. When the proposal is sealed, each
+// opKeep for an earlier message is therefore moved to follow that message's opMessage. Moving does
+// not change the proposal's effect: the proposal is applied atomically, and no earlier command
+// affects the key that an opKeep writes.
 type interleavedMessages struct {
 	all    []*interleavedMessage // in the order of their commands
 	newest map[*message.Message]*interleavedMessage
-	moved  []byteRange // the keeps of all messages, in ascending order
+	moved  []byteRange // all opKeep commands to move, in ascending order
 }
 
 type interleavedMessage struct {
 	storedMessage
-	keeps []byteRange // opKeep commands that must be moved behind the opMessage
+	keeps []byteRange // opKeep commands that must be moved to follow the opMessage
 }
 
 // addMessage starts tracking s, and takes a reference to its message.
@@ -55,8 +57,8 @@ func (x *interleavedMessages) addKeep(e *interleavedMessage, r byteRange) {
 	e.keeps, x.moved = append(e.keeps, r), append(x.moved, r)
 }
 
-// regroupCommands returns data with each recorded opKeep behind its opMessage. It releases the
-// messages and resets x.
+// regroupCommands returns data with each recorded opKeep command moved to follow its opMessage. It
+// releases the messages and resets x.
 func (x *interleavedMessages) regroupCommands(data []byte) []byte {
 	all, moved := x.all, x.moved
 	*x = interleavedMessages{}

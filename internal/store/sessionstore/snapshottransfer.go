@@ -35,10 +35,10 @@ var errContents = errors.New("session store: the shard snapshot is corrupt or tr
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Export returns a stream with a snapshot of a shard, taken at a log index of at least Durable.
-// Reading uses a few KiB of memory regardless of the shard's size, and does not block other
-// operations. Tables that are compacted in the meantime stay on disk until Close. Read returns
-// Pebble's error if it finds a corrupt block. The stream is not safe for concurrent use.
+// Export returns a stream with a snapshot of a shard, which includes at least the log entries up to
+// Durable(shard). Reading uses a few KiB of memory regardless of the shard's size, and does not
+// block other operations. Tables that are compacted in the meantime stay on disk until Close. Read
+// returns Pebble's error if it finds a corrupt block. The stream is not safe for concurrent use.
 func (s *Store) Export(shard int) (io.ReadCloser, error) {
 	now := s.db.NewSnapshot()
 	it, err := now.NewIter(&pebble.IterOptions{LowerBound: []byte{byte(shard)}, UpperBound: []byte{byte(shard + 1)}})
@@ -137,11 +137,11 @@ const importPrefix = "import-"
 const importTable = 16 << 20
 
 // Import replaces the state of a shard with a snapshot from Export, possibly made on another node,
-// and returns when it is on disk. The replacement is atomic: after an error or a crash, the shard
-// has its previous state. A snapshot that is not newer than the shard's state is ignored.
+// and blocks until the new state is on disk. The replacement is atomic: after an error or a crash,
+// the shard has its previous state. A snapshot that is not newer than the shard's state is ignored.
 //
 // The shard's log may be applied concurrently. Import holds no lock while it reads, because a link
-// to a peer can stall for a minute. It must return before Close is called.
+// to a peer can stall for a minute. Import must return before Close is called.
 func (s *Store) Import(shard int, from io.Reader) error {
 	if err := s.Err(); err != nil {
 		return err

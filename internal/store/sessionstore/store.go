@@ -67,7 +67,8 @@ type StoreOptions struct {
 	// startup; 0 means 8 MiB.
 	Cache int64
 	// SyncLog, if not nil, is called before applied commands are written to tables, and must sync
-	// their log. It is required if the log defers syncs, so that the tables are never ahead of it.
+	// the log to disk. SyncLog is required if the log defers syncs, so that the tables never
+	// contain a command that the log could lose.
 	SyncLog func() error
 	// OnFull, if not nil, is called to free disk space when the disk is full. It may be called from
 	// any goroutine, and is called repeatedly while the disk stays full.
@@ -83,8 +84,9 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	s := newStore(&o)
 	po.EventListener = s.writeFailure.eventListener()
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
-	// Pebble's default scheduler polls ten times a second for a higher concurrency limit, which
-	// wakes an idle node. The limit is constant here, and a finished compaction starts the next.
+	// Pebble's default scheduler checks ten times a second whether the compaction concurrency limit
+	// has risen, which wakes an idle node. Polling is unnecessary here: the limit is constant, and
+	// each compaction starts the next one when it finishes.
 	po.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {

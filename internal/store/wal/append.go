@@ -14,7 +14,7 @@ type writeBatch struct {
 	waiters []SyncWaiter
 	err     error
 
-	// See deferredsync.go for these fields.
+	// The following fields implement deferred syncs; see deferredsync.go.
 	deferrable int      // number of waiters that need no sync
 	unsynced   bool     // the batch is written without a sync
 	earlier    *segment // segment with unsynced writes that the batch's sync must cover, or nil
@@ -52,8 +52,8 @@ func (b *writeBatch) reset() {
 
 // Append adds an update to the log. If w is not nil, the update is written and synced immediately,
 // in one batch with concurrent appends, and then w is notified. If w is nil, the update goes to
-// disk with the next write. A crash can then lose it, but only together with everything appended
-// after it. While the disk is full, an update with only a hard state or compaction point may be
+// disk with the next write. A crash can then lose the update, in which case all later updates are
+// lost too. While the disk is full, an update with only a hard state or compaction point may be
 // delayed by several more writes.
 //
 // Append blocks while more than Options.MaxPending bytes are unwritten. If u has entries, it also
@@ -383,8 +383,8 @@ func (l *Log) awaitSpace() error {
 		}
 		return nil
 	}
-	// Wake the goroutine that prepares segments, unless its last attempt failed. In that case it
-	// already retries every second and whenever a segment is freed.
+	// Wake the goroutine that prepares segments, unless its last attempt failed. After a failure,
+	// that goroutine already retries every second and whenever a segment is freed.
 	if !l.mu.stuck {
 		notify(l.prepare)
 	}
@@ -400,7 +400,7 @@ func (l *Log) write(s *segment, r *record) (off int64) {
 	b := l.mu.cur
 	if n := len(b.parts); n == 0 || b.parts[n-1].seg != s {
 		b.parts = append(b.parts, segmentWrite{seg: s, off: s.off, from: len(b.buf), to: len(b.buf)})
-		// A write that follows an unsynced one continues its batch.
+		// If the previous write is still unsynced, this write keeps the same batch number.
 		if r.first = l.mu.deferred.seg != s; r.first {
 			s.batch++
 		}

@@ -10,8 +10,8 @@ import (
 
 // BackupImage is a point-in-time view of the log, equivalent to the state after a power loss at
 // that moment. A copy of its files can be opened as a log. The image pins segments instead of
-// copying them: they are not reused until Release. Appends continue, so the only cost is the disk
-// space of segments that would otherwise have been freed.
+// copying them: a pinned segment is not reused until Release is called. Appends continue, so the
+// only cost is the disk space of segments that would otherwise have been freed.
 //
 // Creating an image does not stop the writer. Records never change once they are on disk, and a
 // batch is published segment by segment after it is synced. So the segment end offsets, read from
@@ -25,7 +25,8 @@ type BackupImage struct {
 	redactor *groupRedactor // nil if the records are copied unchanged
 }
 
-// Redact makes the image's files contain the entries of a Raft group as changed by redact.
+// Redact arranges for the entries of the given Raft group to be passed through redact when the
+// image's files are read.
 func (i *BackupImage) Redact(group uint64, redact Redactor) {
 	i.redactor = &groupRedactor{group, redact}
 }

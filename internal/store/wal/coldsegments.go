@@ -16,8 +16,8 @@ type coldSegmentWriter struct {
 	seg  *segment // the open cold segment
 	buf  []byte   // unwritten records; they belong in seg at offset seg.off - len(buf)
 	from Reader
-	// horizon is the on-disk horizon of the Raft group when its copy began. A later change means
-	// that the group was reset or removed.
+	// horizon is the Raft group's on-disk staleSegmentHorizon at the start of the copy. If the
+	// group's horizon differs later, the group was reset or removed in the meantime.
 	horizon staleSegmentHorizon
 }
 
@@ -268,8 +268,9 @@ func (e *relocatedEntries) install() {
 	}
 }
 
-// compactCold frees cold segments that have no live data. If more than half of the cold storage is
-// dead, it also moves the live data out of the emptiest segment and frees that segment.
+// compactCold frees cold segments that have no live data. If more than half of the space in cold
+// segments holds no live data, it also moves the live data out of the emptiest segment and frees
+// that segment.
 func (l *Log) compactCold() error {
 	l.mu.Lock()
 	cold := slices.Clone(l.mu.cold)
@@ -287,11 +288,12 @@ func (l *Log) compactCold() error {
 			continue
 		}
 		if s.isEvacuating() && !l.Full() {
-			return l.evacuateCold(s) // the copies invalidate live, so the pass must end
+			return l.evacuateCold(s) // end the pass: copying makes the live map stale
 		}
 		if isMostlyLive(s, ofQuota) {
 			// Skip a segment that mostly holds live data of the Raft group with the quota. Counting
-			// it would let the same amount of dead data accumulate and exceed the quota.
+			// that segment would allow as much obsolete data as live data to accumulate, which
+			// would exceed the quota.
 			continue
 		}
 		used += s.size
@@ -341,8 +343,8 @@ func (g *groupLog) addLiveBytes(live map[*segment]int64) {
 }
 
 // freeCold frees a cold segment. If the segment is still pinned by a reader or a backup image, it
-// is left for a later pass. The header is overwritten first, so that recovery cannot restore its
-// entries to a group that has since been removed.
+// is left for a later pass. The header is overwritten first, so that recovery cannot restore the
+// segment's entries to a group that has since been removed.
 func (l *Log) freeCold(s *segment) error {
 	if s.refs.Load() > 0 {
 		return nil

@@ -13,10 +13,11 @@ import (
 // A read or a scrub that finds damage marks the segment. The mark is removed in one of two ways:
 //
 //   - RepairEntry has rewritten the damaged entries, and the whole segment is valid again.
-//   - All live entries and snapshots in the segment are readable, and the reclaimer evacuates it:
-//     it copies them, rewrites the segment's hard states and bases from memory, and deletes it.
+//   - All live entries and snapshots in the segment are readable, and the reclaimer evacuates the
+//     segment: it copies the live data elsewhere, rewrites the segment's hard states and compaction
+//     points from memory, and deletes the segment.
 //
-// Neither drops any state, so a replica's votes and acknowledgements remain valid.
+// Neither way drops any state, so a replica's votes and acknowledgements remain valid.
 
 // DamagedRecord identifies live data that cannot be read.
 type DamagedRecord struct {
@@ -102,7 +103,8 @@ func (l *Log) findUnreadable(s *segment) (list []DamagedRecord) {
 		for i := range runs {
 			run := &runs[i]
 			for index := run.first; index < run.end() && len(list) < limit; index += uint64(max(1, len(r.entries))) {
-				// After an I/O error, only a read of one entry shows whether it is affected.
+				// An I/O error fails a whole read, so retry with only this entry to find out
+				// whether the entry itself is unreadable.
 				if l.readRun(&r, u.g.id, run, index, run.end()) != nil && len(r.entries) == 0 && l.readRun(&r, u.g.id, run, index, index+1) != nil {
 					list = append(list, DamagedRecord{Group: u.g.id, Index: index, Term: run.termAt(index)})
 				}
@@ -119,8 +121,8 @@ func (l *Log) findUnreadable(s *segment) (list []DamagedRecord) {
 	return list
 }
 
-// startEvacuation makes the reclaimer move the live data out of s and delete it. It does nothing
-// while the disk is low on space or a snapshot is half written.
+// startEvacuation makes the reclaimer move the live data out of s and then delete s. It does
+// nothing while the disk is low on space or a snapshot is half written.
 func (l *Log) startEvacuation(s *segment) error {
 	l.mu.Lock()
 	if s == l.mu.active && l.mu.next != nil && !l.Full() && l.checkOpen() == nil {
@@ -147,7 +149,8 @@ func (g *groupLog) isWritingSnapshot() bool {
 
 func (s *segment) isEvacuating() bool { return s.evacuating.Load() }
 
-// isAwaitingRepair reports whether live data in s may be unreadable, so that it cannot be copied.
+// isAwaitingRepair reports whether s is damaged and may hold unreadable live data. The reclaimer
+// cannot copy such a segment.
 func (s *segment) isAwaitingRepair() bool { return s.damage.Load() != nil && !s.isEvacuating() }
 
 // RepairEntry overwrites a damaged entry with a copy from another replica, and syncs it. It does
@@ -204,7 +207,8 @@ func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byt
 		kind: kindEntry, tag: e.Tag, first: old[14]&firstOfBatch != 0, batch: binary.LittleEndian.Uint16(old[12:]),
 		epoch: s.epoch32(), group: group, term: e.Term, index: e.Index, payload: e.Data,
 	}
-	// Recovery would drop the group's later entries if a carry record became a plain entry.
+	// Keep the record kind. If a kindCarry record were rewritten as kindEntry, recovery would drop
+	// the group's later entries.
 	if s.isCarry(off) {
 		rec.kind = kindCarry
 	}
@@ -219,7 +223,7 @@ func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byt
 	return b
 }
 
-// addCarry records that the records at offs, in units of align, are carry records.
+// addCarry marks the records at offs as kindCarry records. The offsets are in units of align bytes.
 func (s *segment) addCarry(offs ...uint32) {
 	s.carries.Lock()
 	defer s.carries.Unlock()

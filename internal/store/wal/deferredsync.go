@@ -9,22 +9,22 @@ import (
 //
 // Each sync rewrites at least one page of the disk, however little was appended, which wears out
 // flash memory. A batch in which all updates have GroupUpdate.DeferSync set is therefore written
-// and reported to its waiters without a sync. The next sync covers it, and Options.SyncDelay limits
-// the wait.
+// and reported to its waiters without a sync. The batch reaches the disk with the next sync, which
+// starts within Options.SyncDelay.
 //
 // On disk, all writes between two syncs share one batch number. Recovery thus treats them as one
 // interrupted write, and keeps a prefix of them.
 //
-// Only entries and hard states are left unsynced. The reclaimer frees space as soon as the index
-// shows a base, snapshot or removal, so these must be on disk by then.
+// Only entries and hard states are left unsynced. Compaction points, snapshots and removals are
+// always synced, because the reclaimer frees space as soon as one of them appears in the index.
 
-// maxUnsynced is the number of bytes that may be written without a sync. It bounds the time that
-// they add to the next sync, for which an acknowledgement may be waiting.
+// maxUnsynced is the number of bytes that may be written without a sync. The limit keeps the next
+// sync short, because an acknowledgement may be waiting for that sync.
 const maxUnsynced = 256 << 10
 
 // deferredSync describes the writes since the last sync. It is guarded by Log.mu.
 type deferredSync struct {
-	seg   *segment // the segment that they went to; nil if there are none
+	seg   *segment // segment that holds the unsynced writes; nil if there are none
 	bytes int
 	due   bool        // Options.SyncDelay has passed
 	timer *time.Timer // sets due; nil while seg is nil, and in a Manual log

@@ -10,7 +10,8 @@
 //   - A segment's epoch is a unique number that is assigned each time a segment file is used or
 //     reused.
 //   - A group's base is its compaction point. Entries up to the base are no longer needed.
-//   - A group's horizon marks the cold segments that predate its last reset or removal.
+//   - A group's horizon identifies the cold segments that predate the group's last reset or
+//     removal. The group's entries in those segments are obsolete.
 //
 // # Components
 //
@@ -19,13 +20,13 @@
 //     updates into one write and one sync. Updates that nothing depends on can leave the sync to
 //     a later batch (deferredsync.go).
 //   - Segment files are preallocated and reused (preallocate.go), and their size grows with the
-//     load (segmentsize.go) and shrinks after it (shrink.go). Every record carries its segment's
-//     epoch, so data from an earlier use is never mistaken for current data.
+//     load (segmentsize.go) and shrinks when the load falls (shrink.go). Every record carries its
+//     segment's epoch, so data from an earlier use is never mistaken for current data.
 //   - The in-memory index (group.go) takes 4 bytes per entry. Log.Read uses it to read ranges of
 //     entries, and verifies each checksum.
 //   - The reclaimer (reclaim.go, coldsegments.go) frees the oldest segments. Data that a slow group
-//     still needs is moved to cold segments, so the group retains only its own data and not the
-//     data of other groups in the same segments.
+//     still needs is moved to cold segments. The slow group therefore does not keep the obsolete
+//     data of other groups on disk.
 //   - One group may have a quota (quota.go), which limits the disk space used on its behalf.
 //   - Recovery (recover.go, open.go) reads the index file of each full segment (segmentindex.go),
 //     scans the other segments, and verifies everything it reads. It truncates an interrupted
@@ -56,9 +57,9 @@
 // holds the successor's epoch, and the successor's header holds its predecessor's epoch, so a
 // missing file is detected.
 //
-// Headers. A header is written and synced before the segment is used. It goes into the slot that
-// does not hold the current header, so an interrupted write leaves the segment in its previous
-// state: free or still valid.
+// Headers. A header is written and synced before the segment is used. A segment has two header
+// slots. The new header goes into the slot that does not hold the current one, so an interrupted
+// write leaves the segment in its previous state: free or still valid.
 //
 // Snapshots. The chunks are written before the record that completes the snapshot, which is written
 // before the base that depends on it. An incomplete snapshot is ignored.
@@ -72,13 +73,13 @@
 // hard state move to cold segments, because they never change. Uncommitted entries are appended
 // again as carry records, which do not replace later entries if only some of them reach the disk.
 //
-// Removals and resets. Both leave obsolete entries in cold segments. Their record holds the highest
-// epoch that a cold segment could have at the time, and the group's entries in segments up to that
-// epoch are ignored.
+// Removals and resets. Both leave obsolete entries in cold segments. The removal or reset record
+// holds the highest epoch that a cold segment could have when the record was written. Recovery
+// ignores the group's entries in cold segments up to that epoch.
 //
 // File names. A segment's file name has no meaning. After a file is created or removed, the
 // directory is synced before any other step depends on the change. The FORMAT file is created last,
-// so a directory that has FORMAT but no segments has lost them.
+// so a directory that has FORMAT but no segments has lost its segment files.
 //
 // crash_test.go simulates a power loss at every write, sync and directory change of random
 // workloads, and compares the recovered log with a model. Planted bugs verify that the test detects

@@ -11,13 +11,13 @@ import (
 
 // Erasing data.
 //
-// An entry can exist several times in the log's files: as the live record, as the original of a
-// copy, and as a leftover in a free or reused segment. An Erasure removes parts of one group's
-// entries from all of these places, without writing to a valid record:
+// An entry can exist several times in the log's files: as the live record, as the old record that
+// the reclaimer has since copied, and as a leftover in a free or reused segment. An Erasure removes
+// parts of one group's entries from all of these places, without writing to a valid record:
 //
-//   - A segment with an affected record is evacuated like a damaged one. The reclaimer passes each
-//     entry that it copies through the group's Redactor. After a crash, recovery can use either
-//     version of the entry.
+//   - If a segment has a record to redact, its live data is moved out and the segment is freed, as
+//     for a damaged segment. The reclaimer passes each entry that it copies through the group's
+//     Redactor. After a crash, recovery can use either version of the entry.
 //   - Free segments, and the space after the last record of a segment, are overwritten with zeros.
 
 // Redactor overwrites the parts of an entry's data that must be erased, and reports whether it
@@ -56,8 +56,9 @@ func (l *Log) NewErasure(group uint64, redact Redactor) *Erasure {
 	return e
 }
 
-// erasureRounds limits how often Run visits each segment. Replacing the active and the next segment
-// takes a round each, and a last round finds nothing to do.
+// erasureRounds limits how many times Run visits each segment. Run needs one round to replace the
+// active segment, one to replace the next segment, and a final round to confirm that nothing is
+// left to erase.
 const erasureRounds = 8
 
 // Run erases the data from all records that were appended before the call. It reads the whole log
@@ -88,8 +89,9 @@ func (e *Erasure) Run(ctx context.Context) (done bool, err error) {
 	return done, nil
 }
 
-// listAllSegments returns the free segments followed by all others. It waits briefly for a segment
-// that is being prepared, and complete is false if that one is still missing.
+// listAllSegments returns the free segments followed by all others. If the next hot segment is
+// still being prepared, it waits up to about a second. complete is false if that segment is still
+// missing from the list.
 func (l *Log) listAllSegments() (list []*segment, complete bool) {
 	for range 100 {
 		l.mu.Lock()
@@ -106,8 +108,8 @@ func (l *Log) listAllSegments() (list []*segment, complete bool) {
 	return list, complete
 }
 
-// visit takes the next step to erase the data in s, and reports whether none is left there. It runs
-// on the reclaimer's goroutine.
+// visit takes the next step to erase the data in s, and reports whether s is now free of that data.
+// It runs on the reclaimer's goroutine.
 func (e *Erasure) visit(s *segment) (clean bool, err error) {
 	l := e.log
 	l.mu.Lock()
@@ -174,7 +176,7 @@ func (e *Erasure) findAffected(s *segment) (bool, error) {
 // rotateEarly ends the active segment before it is full, if that is possible. l.mu must be held.
 func (l *Log) rotateEarly() {
 	if l.mu.next != nil && !l.Full() && l.checkOpen() == nil {
-		l.mu.began = time.Time{} // a rotation that load did not cause must not grow the segments
+		l.mu.began = time.Time{} // this rotation is not due to load, so do not grow segments
 		l.rotate()
 	}
 }
@@ -192,8 +194,8 @@ func (l *Log) evacuateNow(s *segment) error {
 	return l.reclaimSegments()
 }
 
-// wipe overwrites the segment with zeros from off on, unless it has no leftovers. It skips ranges
-// that are zero already.
+// wipe overwrites the segment with zeros from offset off to the end, unless the segment is known to
+// hold no data from an earlier use. It skips ranges that are zero already.
 func (s *segment) wipe(off int64) error {
 	if s.wiped.Load() {
 		return nil
@@ -223,7 +225,8 @@ type redactingReader struct {
 	buf      []byte
 }
 
-// Read implements io.Reader. It fails at a damaged record, which it could not redact.
+// Read implements io.Reader. It returns an error at a damaged record, because such a record cannot
+// be redacted.
 func (r *redactingReader) Read(p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		if len(r.rest) == 0 {

@@ -55,10 +55,11 @@ const (
 	// kindSnapshot completes the snapshot at index. term holds the number of chunks, and the
 	// payload holds the snapshot's length.
 	kindSnapshot recordKind = 5
-	// Removes the Raft group; term = highest possible cold segment epoch.
+	// kindRemove removes the Raft group. term holds the highest epoch that a cold segment could
+	// have at the time of the removal.
 	kindRemove recordKind = 6
-	// kindHorizon stores a Raft group's two staleSegmentHorizon values: for entries in index and
-	// term, and for snapshots in the payload.
+	// kindHorizon stores a Raft group's two staleSegmentHorizon values. The index and term fields
+	// hold the horizon for entries, and the payload holds the horizon for snapshots.
 	kindHorizon recordKind = 7
 	kindOldest  recordKind = 8 // index = epoch of the oldest hot segment that recovery needs
 	kindEnd     recordKind = 9 // last record of a segment

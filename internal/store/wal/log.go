@@ -46,7 +46,8 @@ type Snapshot struct {
 
 // GroupUpdate is a set of changes to one Raft group, for Append. All parts are optional, and they
 // are written in field order. Entries replace any existing entries at or after the index of the
-// first new entry. After a crash, only the first few parts may be on disk.
+// first new entry. A crash can leave an update partly written, with its earlier parts on disk and
+// its later parts lost.
 type GroupUpdate struct {
 	Group    uint64
 	Snapshot *Snapshot
@@ -75,11 +76,12 @@ type Options struct {
 	// quarter of a segment holds a 16 MiB packet plus overhead. FirstSegment is the initial segment
 	// size; the default is 128 KiB.
 	SegmentSize, FirstSegment int64
-	// BusySegment is the size beyond which segments grow only for a large entry, and not with the
-	// load. The default is SegmentSize.
+	// BusySegment is the maximum size, in bytes, to which write load can grow segments. Only a
+	// large entry makes them grow further. The default is SegmentSize.
 	BusySegment int64
-	// HotSegments is the number of hot segments (the segments replayed during recovery) above which
-	// live entries are moved out of the oldest one. The default is 8.
+	// HotSegments limits the number of hot segments, which are the segments replayed during
+	// recovery. Above this limit, live entries are moved out of the oldest hot segment. The default
+	// is 8.
 	HotSegments int
 	// SpareSegments is the number of free segments that are preallocated for a new log and kept
 	// while the log is idle. Excess free segments are deleted. The default and minimum is 2: one
@@ -92,8 +94,8 @@ type Options struct {
 	// SyncDelay is the longest time that an update with DeferSync stays unsynced. With 0, DeferSync
 	// has no effect.
 	SyncDelay time.Duration
-	// SkipZeroing leaves new segments unwritten. It suits a log whose syncs are seconds apart,
-	// which gains nothing from faster syncs and would write every block twice.
+	// SkipZeroing disables filling new segments with zeros. Zeroing makes syncs faster but writes
+	// every block twice, which is not worthwhile for a log whose syncs are seconds apart.
 	SkipZeroing bool
 	// MaxBytes limits the total size of all segments; 0 means no limit.
 	MaxBytes int64
@@ -222,7 +224,7 @@ type Log struct {
 
 	reclaim struct{ sync.Mutex } // serializes reclaim passes and the creation of backup images
 
-	// Passes batches from the writer to the notifier; closed by the writer.
+	// notify passes batches from the writer to the notifier. The writer closes it.
 	notify        chan *writeBatch
 	inFlight      atomic.Int32
 	prepare       chan struct{} // wakes runPreparer
@@ -279,7 +281,7 @@ func (l *Log) Full() bool { return l.full.Load() }
 func (l *Log) SpaceCritical() bool { return l.spaceCritical.Load() }
 
 // FreeBytes returns the free space on the disk (or within MaxBytes), including free segments. The
-// value is at most one second old, or ten on an idle node.
+// value is at most one second old, or ten seconds on an idle node.
 func (l *Log) FreeBytes() int64 { return l.free.Load() }
 
 // Failed returns a channel that is closed when a disk error has stopped the log. Err returns the
@@ -395,8 +397,9 @@ func (l *Log) End() Position {
 	return l.mu.end
 }
 
-// Reached returns the current end of the synced data. After a restart, End never returns an earlier
-// position. It must not be used with Options.SyncDelay.
+// Reached returns the position up to which the log is currently synced. If the log is later
+// reopened, even after a crash, End returns this position or a later one. Reached must not be used
+// if Options.SyncDelay is set, because the position could then include unsynced writes.
 func (l *Log) Reached() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -18,8 +18,8 @@ var errNoSegmentSpace = errors.New("wal: no free segment and no space to create 
 const spaceInterval = time.Second
 
 // runPreparer keeps the next segment ready, so that the writer does not have to create one when the
-// active segment is full. It must never append, because the writer and the reclaimer may be waiting
-// for it. It is stopped by Close or by a disk error.
+// active segment is full. runPreparer must never append, because the writer and the reclaimer may
+// be waiting for the next segment. It runs until Close or a disk error.
 func (l *Log) runPreparer() {
 	defer l.done.Done()
 	tick := time.NewTicker(spaceInterval)
@@ -101,7 +101,7 @@ func (l *Log) acquireHotSegment(h segmentHeader) (*segment, error) { return l.ac
 func (l *Log) acquireAnySegment(h segmentHeader) (*segment, error) { return l.acquireSegment(h, 0) }
 
 // acquireSegment assigns a new epoch and writes the header h to a segment. It reuses a free segment
-// if the number of free segments exceeds the argument spare, and otherwise creates a file.
+// if at least spare other segments would remain free, and otherwise creates a file.
 func (l *Log) acquireSegment(h segmentHeader, spare int) (*segment, error) {
 	l.mu.Lock()
 	l.mu.epoch++
@@ -132,8 +132,8 @@ func (l *Log) acquireSegment(h segmentHeader, spare int) (*segment, error) {
 }
 
 // popFree removes and returns a free segment of at least size bytes that no reader or backup is
-// using. It returns nil if there is no such segment, or if the number of free segments does not
-// exceed the argument spare. l.mu must be held.
+// using. It returns nil if there is no such segment, or if taking one would leave fewer than spare
+// free segments. l.mu must be held.
 func (l *Log) popFree(size int64, spare int) *segment {
 	if len(l.mu.free) <= spare {
 		return nil
@@ -159,9 +159,9 @@ func (l *Log) popLargestFree(spare int) *segment {
 // shortSegment is the maximum size of a segment created in the space freed by Options.OnFull.
 const shortSegment = 4 << 20
 
-// newSegment creates a segment file of the current segment size, limited to the number of bytes in
-// most. It returns errNoSegmentSpace if disk space or file descriptors are exhausted, so that
-// callers retry in both cases.
+// newSegment creates a segment file. Its size in bytes is the current segment size or most,
+// whichever is smaller. It returns errNoSegmentSpace if disk space or file descriptors are
+// exhausted, so that callers retry in both cases.
 func (l *Log) newSegment(most int64) (*segment, error) {
 	l.mu.Lock()
 	l.mu.num++
@@ -242,7 +242,8 @@ func (l *Log) OnSpaceAvailable(f func()) { l.onSpaceAvailable.Store(&f) }
 // release adds a segment to the free list, or deletes it if it is damaged or there are enough
 // spares. The segment must not be in any list or referenced by any index.
 func (l *Log) release(s *segment) error {
-	// During an erasure, reuse must not spread leftovers to segments that it has already visited.
+	// During an erasure, zero the segment now. Otherwise it could be reused with its old data after
+	// the erasure has already visited it.
 	if s.wiped.Store(false); l.erasing.Load() && s.refs.Load() == 0 && s.damage.Load() == nil {
 		if err := s.wipe(headerPage); err != nil {
 			return err

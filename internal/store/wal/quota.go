@@ -11,14 +11,14 @@ import (
 // quota:
 //
 //   - The group's writes cannot grow segments beyond a small fraction of the quota.
-//   - QuotaTrimIndex returns the entries that the group must drop. It allows for segments that are
-//     partly filled, spare or about to be freed.
+//   - QuotaTrimIndex returns the entries that the group must drop. It takes into account the
+//     segments that are partly filled, spare or about to be freed.
 //   - Reclaim lets a writer wait until the space of dropped entries is freed.
 //   - QuotaAvailable provides back pressure for entries from other nodes, whose writers cannot
 //     block.
 //
-// Data of other groups does not count toward the quota. If their writes grow segments beyond the
-// size that the quota allows, the quota is not enforced and QuotaTrimIndex returns 0.
+// Data of other groups does not count toward the quota. If writes by other groups grow segments
+// beyond the size that the quota allows, the quota is not enforced and QuotaTrimIndex returns 0.
 const (
 	// MinQuota is the smallest quota, in bytes. Smaller values are raised to it.
 	MinQuota = 16 << 20

@@ -98,8 +98,8 @@ const (
 	// largest gap between two entries that is read through instead of skipped.
 	readAhead = 256 << 10
 	readGap   = 16 << 10
-	// readFirst is the margin added to a group's average record size when a record's size is
-	// unknown.
+	// readFirst is the margin, in bytes, added to a group's average record size when a record's
+	// size is unknown.
 	readFirst = 4 << 10
 )
 

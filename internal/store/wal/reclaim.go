@@ -61,7 +61,8 @@ func (l *Log) runReclaimer() {
 // reclaimSegments runs one reclaim pass: it shortens the chain, compacts cold segments and deletes
 // excess free segments.
 func (l *Log) reclaimSegments() error {
-	// A compaction point takes effect with the next write, and a full log may not receive one.
+	// A compaction point takes effect only when it is written. While the disk is full there may be
+	// no further write, so force one.
 	if l.Full() {
 		if err := l.sync(); err != nil {
 			return err
@@ -177,8 +178,9 @@ func (l *Log) shortenChain() (more bool, err error) {
 }
 
 // isWorthShortening reports whether moving the live data out of the filled hot segments would free
-// more space than it needs. A full log stops growing, so its chain would never become too long, and
-// a few live records in the oldest segment would pin all later segments.
+// more space than the copies need. Without this check, a full disk could stay full: the log stops
+// growing, so its chain would never become too long, and a few live records in the oldest segment
+// would pin all later segments.
 func (l *Log) isWorthShortening() bool {
 	live, gain := l.liveBytes(), -2*l.uncommittedBytes()
 	l.mu.Lock()
@@ -228,11 +230,13 @@ func (l *Log) canRelocate(hs []groupSegmentUsage) bool {
 	return l.mu.next != nil || !l.mu.stuck || need <= last.size-endSize-last.off-l.mu.admitted
 }
 
-// relocate appends the group's uncommitted entries in s to the log again. They may still be
-// replaced, so they must not move to a cold segment. ok is false if the group appends concurrently.
+// relocate appends the group's uncommitted entries in s to the log again. Raft may still replace
+// these entries, so they must not move to a cold segment. ok is false if the group appends
+// concurrently.
 //
-// The copies are written as carry records. If a crash preserved only some of them, a plain entry
-// record would replace the later entries, which are stored elsewhere.
+// The copies are written as kindCarry records, because a kindEntry record replaces all later
+// entries of the group. If a crash preserved only some kindEntry copies, recovery would drop the
+// entries that follow them.
 func (l *Log) relocate(g *groupLog, s *segment) (ok bool, err error) {
 	l.mu.Lock()
 	version, last := g.app.version, g.app.last

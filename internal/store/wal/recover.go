@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
-// recovery reads a log directory and reconstructs the log's state. It never writes, so Check uses
-// it too.
+// recovery reads a log directory and reconstructs the log's state. It never writes to the files, so
+// both Open and Check use it.
 type recovery struct {
 	fs     vfs.FS
 	dir    string
@@ -355,8 +355,8 @@ func (r *recovery) endSnapshot(s *segment, off int64, d *groupIndex, rec *record
 		return r.problem(s.corrupt(off, "snapshot end record has an invalid length"))
 	}
 	if !d.endSnapshot(s, rec.index, int(rec.term), binary.LittleEndian.Uint64(rec.payload)) {
-		// The first chunks of the snapshot are no longer in a hot segment. They, or a copy of the
-		// whole snapshot, are in cold segments.
+		// The first chunks of the snapshot are no longer in a hot segment. Cold segments hold
+		// either those chunks or a copy of the whole snapshot.
 		r.ends = append(r.ends, unverifiedSnapshot{g: r.group(rec.group), seg: s, index: rec.index, parts: rec.term})
 	}
 	return nil

@@ -135,7 +135,7 @@ func (r *replayState) planScan() ([]*segmentRange, error) {
 	return todo, nil
 }
 
-// runsInOrder returns the entryRun values of the range that a sequential scan reaches in index
+// runsInOrder returns the runs of p's range that a sequential scan of the log encounters in index
 // order. It omits entries that the reclaimer has copied to cold segments or appended again after
 // later entries. The omitted entries are contiguous on disk, and are read directly when they are
 // needed. The caller must hold the group's mutex.
@@ -188,8 +188,8 @@ func (r *replayState) scan(t *segmentRange) error {
 	return nil
 }
 
-// nextRun delivers the entries that the scan will not find, up to the next entryRun that it will
-// reach. It reads them directly.
+// nextRun reads and delivers the entries that precede the next run in s.runs, which the scan will
+// not find. If no run is left, it delivers the rest of the range.
 func (r *replayState) nextRun(s *replayProgress) error {
 	if len(s.runs) == 0 {
 		return r.readUpTo(s, s.End)

@@ -9,7 +9,7 @@ import (
 type ScrubCursor struct {
 	epoch  uint64 // segment to continue in
 	offset int64
-	last   uint64 // highest epoch when the pass began, so that a growing log cannot prolong it
+	last   uint64 // highest epoch when the pass began; newer segments are skipped
 	view   segmentReadBuffer
 }
 

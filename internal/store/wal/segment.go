@@ -47,7 +47,8 @@ type segment struct {
 	evacuating atomic.Bool
 	// wiped is true if the file is known to hold no leftovers from an earlier use. See erase.go.
 	wiped atomic.Bool
-	// carries lists the offsets of the carry records, whose kind a repair must preserve.
+	// carries lists the offsets of the kindCarry records, in units of align, so that RepairEntry
+	// can rewrite them with the same kind.
 	carries struct {
 		sync.Mutex
 		offs []uint32
@@ -156,7 +157,7 @@ func (s *segment) startUse(h segmentHeader) error {
 	s.stale, s.indexed = false, false
 	s.end.Store(headerPage)
 	s.carries.offs = nil
-	if h.class != classFree { // release needs to know about the damage
+	if h.class != classFree { // keep the damage mark, so that Log.release deletes the file
 		s.damage.Store(nil)
 		s.evacuating.Store(false)
 	}

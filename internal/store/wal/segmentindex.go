@@ -16,8 +16,8 @@ import (
 
 // Each large, full segment has an index file with the information that recovery needs: for each
 // group, the last hard state and the runs of entries with their offsets, in the same form as in
-// memory. Recovery therefore scans only the newest segment. For the other segments it takes a few
-// steps per group, regardless of the number of entries.
+// memory. Recovery therefore scans only the newest segment. For the other segments, recovery takes
+// a few steps per group, regardless of the number of entries.
 //
 // An index file may be missing, torn, of a different version, or left over from an earlier use of
 // its segment. In all these cases the segment is scanned instead. docs/format-wal.md describes the
@@ -81,7 +81,7 @@ func (r *recordSpan) decode(d *wire.Decoder) {
 // segmentSummary condenses the records of a segment into a few spans from which recovery builds the
 // same state. Raft groups are independent of each other, and so are the entries and hard states
 // within a group. Consecutive entries can therefore be merged, and a hard state can replace the
-// previous one. Merging and replacing stop at any other kind of record of the same group.
+// previous one. Neither is done across a record of any other kind in the same group.
 type segmentSummary struct {
 	spans   []*recordSpan
 	entries map[uint64]*recordSpan // by group ID: the span that the next entry may extend
@@ -190,8 +190,8 @@ func (l *Log) indexNext() bool {
 	return true
 }
 
-// indexAll writes all missing index files. Several segments can fill up while the reclaimer copies
-// one. It returns early if reclaiming is more urgent.
+// indexAll writes all missing index files. There can be several, because more segments can fill up
+// while the reclaimer is copying one. indexAll returns early if reclaiming is more urgent.
 func (l *Log) indexAll() {
 	for l.indexNext() {
 		l.mu.Lock()

@@ -9,8 +9,8 @@ import (
 // The segment size grows with the load. An idle node should not allocate or write hundreds of
 // megabytes on a small disk, and a busy node should not have to switch segments constantly. A log
 // starts with segments of Options.FirstSegment bytes. Whenever a segment fills up in less than
-// fillTime, the size of new segments is multiplied by growthFactor, up to Options.BusySegment.
-// See shrink.go for the way back.
+// fillTime, the size of new segments is multiplied by growthFactor, up to Options.BusySegment. See
+// shrink.go for how segments shrink again.
 const (
 	growthFactor = 2
 	fillTime     = 10 * time.Second
@@ -19,14 +19,14 @@ const (
 	// for a few large ones.
 	smallWrite = 4 << 10
 	// shortZeroPiece is the size in bytes of each write that zeroes a new segment under light load.
-	// It takes only slightly longer than a small write.
+	// A write of this size takes only slightly longer than a small append.
 	shortZeroPiece = 32 << 10
 	// lightLoadBytes defines light load: the log writes at most this many bytes during one zeroing
 	// write of shortZeroPiece bytes. At a higher rate, the next segment and a spare would not be
 	// ready before the active segment is full.
 	lightLoadBytes = shortZeroPiece / (2 * growthFactor)
-	// targetMaxSegments limits the file count of a large log: segments grow to at least the total
-	// size divided by this number, however slowly the log fills.
+	// targetMaxSegments limits the number of files in a large log. However slowly the log fills,
+	// the segment size grows to at least usedBytes()/targetMaxSegments.
 	targetMaxSegments = 32
 )
 
@@ -78,10 +78,10 @@ func (l *Log) recordSegmentFilled() {
 // zeroPieces returns a function that yields the size, in bytes, of each write used to zero a new
 // segment. It returns nil if new segments should not be zeroed.
 //
-// A concurrent batch sync has to wait for the current zeroing write, which determines the tail
-// latency of a single publisher. So these writes are short while the log is under light load.
-// Otherwise they grow: a busy log needs the segment soon, and an idle log may be waiting for the
-// segment, as it does during startup.
+// A concurrent batch sync has to wait for the zeroing write in progress, and that wait determines
+// the tail latency of a single publisher. So zeroing writes are short while the log is under light
+// load. Otherwise they become longer, to finish sooner: a busy log needs the segment soon, and an
+// idle log may be waiting for the segment, as it does during startup.
 //
 // l.mu must be held, but the returned function does not need it.
 func (l *Log) zeroPieces() func() int {

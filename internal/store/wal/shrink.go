@@ -7,31 +7,33 @@ import (
 
 // Shrinking.
 //
-// The log keeps about a dozen segments however little of their data is live, so a burst of writes
-// that are soon obsolete leaves hundreds of megabytes of files. When the load has fallen, the
-// reclaimer therefore lowers the segment size and replaces the oversized segments.
+// The log keeps about a dozen segments, even if little of their data is live. A burst of
+// short-lived writes therefore leaves hundreds of megabytes of files behind. When the load has
+// fallen, the reclaimer therefore lowers the segment size and replaces the oversized segments.
 const (
 	// firstShrinkWindow is the period over which the load is measured. It doubles whenever segments
 	// grow again after shrinking, so that a recurring load eventually keeps its segments.
 	firstShrinkWindow = 8 * time.Second
-	// minShrunkSegment is the size below which segments do not shrink.
+	// minShrunkSegment is the size, in bytes, below which segments do not shrink.
 	minShrunkSegment = 1 << 20
-	// shrinkFactor is the least factor by which segments shrink.
+	// shrinkFactor is the minimum ratio of the old segment size to the new one. A smaller reduction
+	// is not made.
 	shrinkFactor = 4
-	// toleratedWaste is the number of bytes, in addition to twice the live data, that the files may
-	// use without causing the log to shrink.
+	// toleratedWaste is the unused space, in bytes, that does not cause the log to shrink. The log
+	// shrinks only if its files take more than 2*live + toleratedWaste bytes, where live is the
+	// size of the live data.
 	toleratedWaste = 32 << 20
 )
 
 // shrinkState decides when the log shrinks. It is guarded by Log.mu.
 type shrinkState struct {
 	since    time.Time // start of the current window
-	appended int64     // bytes that had been written to hot segments by then
+	appended int64     // total bytes written to hot segments when the window started
 	backoff  int       // number of times that the window has doubled
 	shrunk   bool      // segments have not grown since they last shrank
 	running  bool      // shrink is running, and its rotations must not grow the segments
-	// wanted is the segment size that the load of the last window needs. It is 0 unless the
-	// reclaimer should try to shrink the log.
+	// wanted is the segment size, in bytes, that suits the load measured in the last window. It is
+	// 0 unless the reclaimer should try to shrink the log.
 	wanted int64
 }
 
@@ -45,7 +47,8 @@ func (l *Log) measureLoad(now time.Time) bool {
 	if elapsed < firstShrinkWindow<<min(s.backoff, 20) {
 		return false
 	}
-	// A segment must last twice fillTime, or it would grow again.
+	// Choose a size that takes 2*fillTime to fill at the measured rate. With much smaller segments,
+	// the size would soon grow again.
 	wanted := int64(float64(appended-s.appended) * float64(2*fillTime) / float64(elapsed))
 	s.since, s.appended = now, appended
 	wanted = max(wanted, minShrunkSegment)
@@ -83,11 +86,12 @@ func (l *Log) shrink() error {
 			return err
 		}
 	}
-	return l.fillPool() // the copies have used the spares, and oversized segments are not kept
+	return l.fillPool() // replace the spare segments that the copies have used up
 }
 
 // lowerSegmentSize lowers the size of new segments to what the load and the live data need, if that
-// is worthwhile. It reports whether the log has oversized segments, and then sets running.
+// is worthwhile. It reports whether there are oversized segments to replace, and if so sets
+// l.mu.shrink.running.
 func (l *Log) lowerSegmentSize(wanted int64) bool {
 	live, largest := l.measureLiveData()
 	size := int64(minShrunkSegment)
@@ -149,8 +153,9 @@ func (l *Log) leaveOversized() {
 	}
 }
 
-// markOversized makes the reclaimer evacuate the full, oversized segments that are mostly dead. It
-// returns their number.
+// markOversized marks the full, oversized segments in which at most half of the space is live data,
+// so that the reclaimer moves that data out and frees them. It returns the number of segments
+// marked.
 func (l *Log) markOversized() (marked int) {
 	if slices.ContainsFunc(l.allGroups(), (*groupLog).isWritingSnapshot) {
 		return 0

@@ -257,8 +257,8 @@ func (g *groupIndex) apply(o *groupIndexUpdate, offs []uint32) (stale []*segment
 }
 
 // remove clears the index and returns the segments that held its entries. The caller must also mark
-// the segment with the removal record as stale, because it may hold entries with the same indexes
-// from before and after the removal.
+// the segment with the removal record as stale, because that segment may hold entries with the same
+// indexes from before and after the removal.
 func (g *groupIndex) remove() (stale []*segment) {
 	stale = g.cut(0)
 	*g = groupIndex{}
