@@ -159,7 +159,7 @@ func refusalConnack(v mqtt.Version, code mqtt.ReasonCode, reason string) (*mqtt.
 	if v != mqtt.V5 {
 		switch code {
 		case mqtt.UnsupportedProtocolVersion, mqtt.ClientIdentifierNotValid, mqtt.ServerUnavailable, mqtt.ServerBusy,
-			mqtt.BadUserNameOrPassword, mqtt.NotAuthorized, mqtt.ServerShuttingDown, mqtt.QuotaExceeded:
+			mqtt.BadUserNameOrPassword, mqtt.NotAuthorized, mqtt.Banned, mqtt.ServerShuttingDown, mqtt.QuotaExceeded:
 			return ack, true
 		}
 		return nil, false
