@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -71,7 +72,8 @@ func splitErrors(err error) []error {
 // settings require a restart and are logged. The files named in the access section are reread even
 // if no setting has changed.
 //
-// If cfg or one of those files is invalid, Reload returns an error and applies nothing. If a
+// If cfg or one of those files is invalid, Reload returns an error and applies nothing. The same is
+// true if a reloadable setting conflicts with one that stays in effect until a restart. If a
 // connector's queue cannot be created or updated, it returns an error and leaves all connectors
 // unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
@@ -88,6 +90,11 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 	n.reload.Lock()
 	defer n.reload.Unlock()
 	now, taken, restart := n.config.Reloaded(cfg.Completed())
+	if err := now.Validate(); err != nil {
+		err = fmt.Errorf("the new settings conflict with settings that stay in effect until you restart the node (%s): %w", strings.Join(restart, ", "), err)
+		n.recordAccessReload(cfg, err)
+		return report, err
+	}
 	untold, err := n.reloadAccess(now)
 	if n.recordAccessReload(cfg, err); err != nil {
 		return report, err

@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
@@ -174,5 +176,24 @@ func TestConnectorsAreReloaded(t *testing.T) {
 	}
 	if err := n.Reload(cfg); err != nil || len(n.connectors.Status()) > 0 {
 		t.Errorf("without the connector: %v, and %v run", err, n.connectors.Status())
+	}
+}
+
+// A reload is rejected if its settings conflict with a setting that stays in effect until a
+// restart.
+func TestReloadValidatesTheSettingsInEffect(t *testing.T) {
+	n := start(t, "/data", func(c *config.Config) { c.Storage.SyncInterval = time.Minute }, InMemory())
+	file := filepath.Join(t.TempDir(), "millrace.yaml")
+	if err := os.WriteFile(file, []byte(`connectors: {e: {url: "mqtt://127.0.0.1:1", exactly_once: true, out: ["o/#"]}}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	loaded, err := config.Load(config.Source{File: file})
+	if err != nil {
+		t.Fatal(err)
+	}
+	next := testConfig("/data")
+	next.Connectors = loaded.Connectors
+	if err := n.Reload(next); err == nil || !strings.Contains(err.Error(), "restart") || len(n.connectors.Status()) != 0 {
+		t.Errorf("the reload returned %v and started %d connectors", err, len(n.connectors.Status()))
 	}
 }
