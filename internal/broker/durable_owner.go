@@ -61,6 +61,7 @@ func (b *Broker) serves(c *Client) bool {
 // once, before Start.
 func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *sessionstore.ShardSet, owners SessionOwners) error {
 	b.sessions, b.retainedState, b.owners = sessionShards, retainedShards, owners
+	retainedShards.RetryRetained(b.currentRetained, b.stop)
 	b.SetServing(allShards, false)
 	r := b.newRestorer()
 	if err := r.load(ctx, retainedShards.Shards()); err != nil {

@@ -642,3 +642,5 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 }
 
 func (*downPeers) DeferRetained(uint64) bool { return false }
+
+func (*downPeers) RetainedVersion([]byte) uint64 { return 0 }

@@ -26,6 +26,7 @@ import (
 // retained messages from that time, and UseState moves them into store.
 func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionstore.ShardSet) error {
 	b.sessions, b.retainedState = store, store
+	store.RetryRetained(b.currentRetained, b.stop)
 	r := b.newRestorer()
 	shards := store.Shards()
 	if clusterRetained != nil {

@@ -55,6 +55,8 @@ type Peers interface {
 	// true result means that this node is low on disk space and must not write the message now. The
 	// implementation of Peers then calls Broker.SaveRetained once there is space.
 	DeferRetained(version uint64) bool
+	// RetainedVersion returns the version of a topic's retained message, or 0 if it has none.
+	RetainedVersion(topic []byte) uint64
 	// Restored reports a retained message loaded from disk, with its stored version or 0 if it has
 	// none. An empty payload means that the topic was cleared. Restored returns false if a newer
 	// version is known.
@@ -241,6 +243,14 @@ func (p *Publication) Version() uint64 { return p.version }
 
 // Retained returns the retained message for a topic, or nil. The caller must release the message.
 func (b *Broker) Retained(topic []byte) *message.Message { return b.retained.Get(topic, b.clock.Now()) }
+
+// currentRetained implements sessionstore.CurrentRetained.
+func (b *Broker) currentRetained(topic []byte) (m *message.Message, version uint64) {
+	if b.peers != nil {
+		version = b.peers.RetainedVersion(topic)
+	}
+	return b.Retained(topic), version
+}
 
 // FitsSessionStore reports whether m is small enough to be stored for durable sessions, that is,
 // whether it fits in a log entry.

@@ -84,6 +84,14 @@ func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 	return true
 }
 
+// RetainedVersion implements broker.Peers.
+func (n *PeerNodes) RetainedVersion(topic []byte) uint64 {
+	k := n.retained.bucket(hashOf(topic))
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.versions[string(topic)]
+}
+
 // Expired implements broker.Peers.
 func (n *PeerNodes) Expired(topic []byte) (version uint64) {
 	h := hashOf(topic)

@@ -34,15 +34,19 @@ func (s *Storage) chooseSyncPolicy(c *config.Storage) (vfs.FS, time.Duration) {
 // storeHeldTimeout limits how long storeHeld waits for a slow disk.
 const storeHeldTimeout = 3 * time.Second
 
-// storeHeld writes the retained messages that the session store is coalescing to the log. These
-// have no guarantee, so a timeout is not an error.
+// storeHeld writes the retained messages that the session store is coalescing or retrying to the
+// log. These have no guarantee, so a timeout is not an error.
 func (s *Storage) storeHeld(ctx context.Context) error {
 	if s.Sessions == nil || s.Sessions.Set == nil || s.Err() != nil || s.WAL.Full() {
 		return nil
 	}
 	limited, cancel := context.WithTimeout(ctx, storeHeldTimeout)
 	defer cancel()
-	if err := s.Sessions.Set.StoreHeld(limited); !errors.Is(err, context.DeadlineExceeded) {
+	err := s.Sessions.Set.StoreHeld(limited)
+	if local := s.Sessions.Local; err == nil && local != nil {
+		err = local.StoreHeld(limited)
+	}
+	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return nil

@@ -104,10 +104,10 @@ func (ss *ShardSet) endWindow() {
 	}
 }
 
-// StoreHeld stores the retained messages that are held for coalescing. It blocks until the log has
-// written or rejected them, or until ctx is done.
+// StoreHeld stores the retained messages that are held for coalescing, and those that the log has
+// rejected earlier. It blocks until the log has written or rejected them, or until ctx is done.
 func (ss *ShardSet) StoreHeld(ctx context.Context) error {
-	if !ss.window.enabled {
+	if !ss.window.enabled && ss.retry.topics.Load() == 0 {
 		return nil
 	}
 	tick := time.NewTicker(time.Millisecond)
@@ -118,7 +118,7 @@ func (ss *ShardSet) StoreHeld(ctx context.Context) error {
 		done := true
 		for i := range topicShards {
 			s := ss.Shard(i)
-			if !released[i] && s.releaseHeld() {
+			if !released[i] && s.releaseHeld() && (ss.Full() || s.storeUnsaved()) {
 				released[i], last[i] = true, s.Last()
 			}
 			done = done && (released[i] && s.Passed(last[i]) || s.Closed())

@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // CommitWaiter is notified when commands are on disk or have failed.
@@ -77,6 +78,18 @@ func (p *proposal) releaseLast() {
 	if p.last.m != nil {
 		p.last.m.Release()
 		p.last.m = nil
+	}
+}
+
+// retain appends a command that stores or clears a retained message; see Shard.Retain.
+func (p *proposal) retain(m *message.Message, version uint64) {
+	switch {
+	case len(m.Payload) == 0:
+		p.clear(m.Topic, version)
+	case version == 0:
+		p.data = appendSizedRecord(append(p.data, opRetain), m, m.Sender)
+	default:
+		p.data = appendSizedRecord(appendOp(p.data, opRetainAs, version), m, m.Sender)
 	}
 }
 

@@ -88,6 +88,9 @@ type Shard struct {
 		losing  bool // a goroutine is running failUnproposed
 		// held maps topics to the opRetain commands that are held for coalescing; see coalesce.go.
 		held map[string][]byte
+		// unsaved holds the topics whose retained message the log has rejected; see
+		// unsavedretained.go.
+		unsaved map[string]struct{}
 	}
 }
 
@@ -388,6 +391,9 @@ func (s *Shard) handleRejection(p *proposal, err error) bool {
 		s.mu.Unlock()
 		return true
 	}
+	if !errors.Is(err, ErrTooLarge) {
+		s.markUnsaved(p)
+	}
 	var again []CommitWaiter
 	for _, w := range p.waiters {
 		if w.Done(p.generation, err) {
@@ -581,6 +587,7 @@ func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, se
 		return 0, err
 	}
 	s.discardHeld(m.Topic)
+	s.forgetUnsaved(m.Topic)
 	if w.Replaceable && at == nil && len(m.Payload) > 0 && s.coalesce(m) {
 		return 0, nil
 	}
@@ -589,14 +596,7 @@ func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, se
 	if w.First != nil && len(m.Payload) > 0 {
 		s.markEssential(p, m, true)
 	}
-	switch {
-	case len(m.Payload) == 0:
-		p.clear(m.Topic, version)
-	case version == 0:
-		p.data = appendSizedRecord(append(p.data, opRetain), m, m.Sender)
-	default:
-		p.data = appendSizedRecord(appendOp(p.data, opRetainAs, version), m, m.Sender)
-	}
+	p.retain(m, version)
 	s.afterAppend(p, w)
 	return p.generation, nil
 }
@@ -609,6 +609,7 @@ func (s *Shard) Clear(topic []byte, gone func() (version uint64, yes bool)) {
 	defer s.mu.Unlock()
 	if version, yes := gone(); yes {
 		s.discardHeld(topic)
+		s.forgetUnsaved(topic)
 		s.mu.open.clear(topic, version)
 		s.afterAppend(s.mu.open, CommitWaiters{MayDelay: true})
 	}

@@ -41,6 +41,7 @@ type ShardSet struct {
 
 	stampsAllowed func() bool // see AllowStamps; nil means never
 	window        retainedWindow
+	retry         retainedRetry
 }
 
 // NewShardSet returns the shards of a standalone node. All logs must have been applied, and the
