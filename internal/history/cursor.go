@@ -18,8 +18,11 @@ import (
 type LiveCutover struct {
 	Times  NodeTimes
 	Silent []uint16 // nodes that did not report a time
-	Asked  int64    // time of the request, on the requesting node's clock
-	End    uint64   // all messages before the cutover are stored below this log offset
+	// DiskFull lists the nodes in Silent that responded, but lack the disk space to store their
+	// messages.
+	DiskFull []uint16 `json:",omitempty"`
+	Asked    int64    // time of the request, on the requesting node's clock
+	End      uint64   // all messages before the cutover are stored below this log offset
 }
 
 // NodeTimes maps node numbers to times, each on that node's own clock.

@@ -223,13 +223,16 @@ func (s *gapSearch) checkCleanShutdown(last *indexedBlock, until int64) {
 func (s *gapSearch) addSilentNodeGaps() {
 	for _, node := range s.q.Cut.Silent {
 		g := Gap{s.q.Since, s.q.Until, NodeLost}
+		if slices.Contains(s.q.Cut.DiskFull, node) {
+			g.Why = NotStored
+		}
 		if last := s.last[node]; last != nil {
 			g.Since = last.first - flushInterval.Milliseconds()
 		}
 		s.add(g, nil)
 	}
 	for node, last := range s.last {
-		if _, answered := s.q.Cut.Times[node]; !answered {
+		if _, answered := s.q.Cut.Times[node]; !answered && !slices.Contains(s.q.Cut.DiskFull, node) {
 			s.checkCleanShutdown(last, s.q.Until)
 		}
 	}

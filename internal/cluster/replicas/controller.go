@@ -56,6 +56,7 @@ type Controller struct {
 	epochs             *nodeEpochTracker // nil on a standalone node
 	settings           atomic.Pointer[catalog.NodeSettings]
 	unavailable        atomic.Pointer[[]string] // see UnavailableLogs
+	withoutQuorum      atomic.Pointer[[]string] // see LogsWithoutQuorum
 
 	// The next two fields are owned by the goroutine that calls Reconcile.
 	nodes []catalog.Node // the list last passed to Options.Nodes
@@ -240,7 +241,7 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 		done(r.Value, o.Index, con.explainNoLeader(errors.Join(o.Err, r.Err)))
 	})
 	essential := change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
-		change.Leave != nil || change.Write != nil && change.Write.Name == epochsDocument
+		change.Leave != nil || change.Write != nil && (change.Write.Name == epochsDocument || change.Write.Name == catalog.HistoryDeletions)
 	if err := con.catalog.log.Propose(command, essential, ended); err != nil {
 		done(0, 0, con.explainNoLeader(err))
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/membership"
@@ -45,6 +46,7 @@ type History struct {
 	scheduler *history.Scheduler
 	began     int64 // node time at which recording started
 	usage     usageEstimate
+	diskFull  atomic.Bool // the last write to the history log was rejected because a disk is low
 	// retainedQueries is a semaphore for RetainedAt, whose results can be large.
 	retainedQueries chan struct{}
 
@@ -105,6 +107,9 @@ func Open(o Options) *History {
 			p.trim(ctx) // trim first, so that the node stores no faster than it frees space
 			end, err := log.Append(ctx, partition.DedupOrigin{Lane: uint32(node), Seq: seq, Floor: seq}, blocks)
 			p.usage.add(end, blocks)
+			if ctx.Err() == nil {
+				p.diskFull.Store(errors.Is(err, replog.ErrFull))
+			}
 			// The first block must survive a power loss, or readers could not detect that later
 			// blocks are missing.
 			if err == nil && !opened {

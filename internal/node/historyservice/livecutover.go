@@ -3,6 +3,7 @@ package historyservice
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"time"
 
@@ -17,6 +18,14 @@ const cutTimeout = 15 * time.Second
 
 // cutTimesTimeout is how long CutTimes, and therefore a SUBACK, waits for an unresponsive node.
 const cutTimesTimeout = 5 * time.Second
+
+// cutResponseTime is how long before the requester's deadline a node stops waiting for the history
+// log, so that the requester learns the cause of the failure.
+const cutResponseTime = 250 * time.Millisecond
+
+// errDiskFull is returned by localCutover if messages cannot be stored because a disk is low. Peers
+// recognize it by its text, because an RPC does not preserve the identity of an error.
+var errDiskFull = errors.New("no disk space for the message history")
 
 // nodeCutover is one node's part of a history.LiveCutover, the point at which a subscriber switches
 // from replayed to live messages.
@@ -42,7 +51,15 @@ func (h *History) localCutover(ctx context.Context, q *cutRequest) (*nodeCutover
 	if err != nil || q.TimeOnly {
 		return &nodeCutover{Time: moment}, err
 	}
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-cutResponseTime))
+		defer cancel()
+	}
 	end, err := h.Flush(ctx)
+	if err != nil && h.diskFull.Load() {
+		err = errDiskFull
+	}
 	return &nodeCutover{moment, end}, err
 }
 
@@ -71,19 +88,18 @@ func (h *History) collectCut(ctx context.Context, timeout time.Duration, q *cutR
 	if h.member.Mesh() != nil {
 		nodes = h.member.Nodes()
 	}
-	parts := make([]*nodeCutover, len(nodes))
+	parts, errs := make([]*nodeCutover, len(nodes)), make([]error, len(nodes))
 	var asking sync.WaitGroup
 	for i := range nodes {
-		asking.Go(func() {
-			if part, err := h.requestCutover(ctx, &nodes[i], q); err == nil {
-				parts[i] = part
-			}
-		})
+		asking.Go(func() { parts[i], errs[i] = h.requestCutover(ctx, &nodes[i], q) })
 	}
 	asking.Wait()
 	for i, part := range parts {
-		if node := uint16(nodes[i].Number); part == nil {
+		if node := uint16(nodes[i].Number); errs[i] != nil {
 			cut.Silent = append(cut.Silent, node)
+			if strings.Contains(errs[i].Error(), errDiskFull.Error()) {
+				cut.DiskFull = append(cut.DiskFull, node)
+			}
 		} else {
 			cut.Times[node], cut.End = part.Time, max(cut.End, part.End)
 		}
