@@ -30,7 +30,7 @@ func (c *Connection) authorizeWill(pending *pendingConnect) error {
 	if err == nil {
 		return nil
 	}
-	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) || isEventTopic(p.Will.Topic) {
+	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) || IsEventTopic(p.Will.Topic) {
 		c.discardWill(p, denialDetail(err))
 		return nil
 	}
@@ -40,7 +40,7 @@ func (c *Connection) authorizeWill(pending *pendingConnect) error {
 // authorizePublish returns an error if the topic is reserved for the server ([MQTT-4.7.2-1]) or the
 // client's rights do not allow the message.
 func (c *Connection) authorizePublish(p *mqtt.Publish) error {
-	if message.Reserved(p.Topic) && !c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || isEventTopic(p.Topic) {
+	if message.Reserved(p.Topic) && (!c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || imitatesCapturedEvent(p.Topic)) || IsEventTopic(p.Topic) {
 		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
 	}
 	if g := c.client.readRare().rights; g != nil {
@@ -184,6 +184,9 @@ func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 // the client's rights and the author stored with the will, because only the author is known after a
 // restart. The caller must hold c.mu.
 func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
+	if IsEventTopic(will.Topic) { // accepted by an earlier version
+		return false
+	}
 	granted := c.readRare().rights
 	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) && b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
 }

@@ -53,7 +53,7 @@ func (c *Connection) checkWill(p *mqtt.Connect) error {
 		if !isBridgeState(string(p.ClientID), name, p.Will.Payload) {
 			c.discardWill(p, "the will topic is reserved for the server")
 		}
-	case message.Reserved(name) || isEventTopic(name):
+	case message.Reserved(name) || IsEventTopic(name):
 		return c.invalidWillError("the will topic is reserved for the server")
 	}
 	return nil

@@ -110,6 +110,40 @@ func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string
 	}
 }
 
+// Backlog describes the QoS 1 and 2 messages that a connected client has not acknowledged yet.
+type Backlog struct {
+	Messages int    // in flight or queued
+	Settled  uint32 // see session.Session.Settled
+}
+
+// Backlogs returns up to limit connected clients that have a backlog of at least the given size, by
+// client ID. It scans the registry like SortedClients, so it must not run on an event loop.
+func (b *Broker) Backlogs(least, limit int) map[string]Backlog {
+	found := map[string]Backlog{}
+	var batch []*Client
+	for i := range registryShards {
+		batch = b.clients.appendShard(batch[:0], i)
+		for _, c := range batch {
+			if len(found) == limit || c.load() < least || !c.hasFlag(online) || b.isOwnClient(c.id()) {
+				continue
+			}
+			c.mu.Lock()
+			if inflight, waiting := c.sess.Outgoing(); inflight+waiting >= least {
+				found[c.id()] = Backlog{inflight + waiting, c.sess.Settled()}
+			}
+			c.mu.Unlock()
+		}
+		if len(batch) >= yieldAfterClients {
+			runtime.Gosched()
+		}
+	}
+	return found
+}
+
+// yieldAfterClients is the size of a registry shard from which Backlogs yields the processor after
+// scanning it. Yielding wakes other threads, which an idle node should avoid.
+const yieldAfterClients = 100
+
 // appendShard appends the clients of one registry shard to list.
 func (r *clientRegistry) appendShard(list []*Client, shard int) []*Client {
 	s := &r.shards[shard]

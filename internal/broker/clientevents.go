@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
@@ -19,9 +20,20 @@ import (
 
 const eventPrefix = "$events/"
 
-// isEventTopic reports whether a topic is reserved for events.
-func isEventTopic(name []byte) bool {
+// IsEventTopic reports whether a topic is reserved for events.
+func IsEventTopic(name []byte) bool {
 	return len(name) >= len(eventPrefix) && string(name[:len(eventPrefix)]) == eventPrefix
+}
+
+// imitatesCapturedEvent reports whether a topic has the form $queue/NAME/$events/..., under which a
+// queue's consumers receive the events that it has captured.
+func imitatesCapturedEvent(name []byte) bool {
+	rest, ok := bytes.CutPrefix(name, queuePrefix)
+	if !ok {
+		return false
+	}
+	_, levels := queues.Split(rest)
+	return IsEventTopic(levels)
 }
 
 // event is the payload of a message under $events/.

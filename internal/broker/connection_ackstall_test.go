@@ -53,3 +53,25 @@ func TestStalledAcksAreReportedThenDisconnected(t *testing.T) {
 		t.Errorf("closed with %v", last.Type)
 	}
 }
+
+func TestBacklogsCountAcknowledgements(t *testing.T) {
+	r := newRig(t, nil)
+	p := r.dial(t, mqtt.V5, "slow", func(c *mqtt.Connect) {
+		c.Properties.ReceiveMaximum, c.Properties.Has = 2, c.Properties.Has.With(mqtt.PropReceiveMaximum)
+	})
+	p.subscribe("t", 1)
+	from := r.dial(t, mqtt.V5, "from", nil)
+	for i := range 5 {
+		from.publish(mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: uint16(i + 1)})
+	}
+	p.next()
+	for range 2 { // the second PUBLISH shows that the broker has handled the acknowledgement
+		p.read(mqtt.PUBLISH, new(mqtt.Publish).Decode)
+	}
+	if got := r.Backlogs(4, 10); len(got) != 1 || got["slow"] != (Backlog{Messages: 4, Settled: 1}) {
+		t.Errorf("the backlogs are %v", got)
+	}
+	if got := r.Backlogs(5, 10); len(got) != 0 {
+		t.Errorf("the backlogs of at least 5 messages are %v", got)
+	}
+}

@@ -63,9 +63,9 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	if r.readMessage(m, s.from.number, s.Now()); r.Bad {
 		return
 	}
-	had := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m))
+	skip := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m)) || s.isForgedEvent()
 	if m.QoS == 0 || !counted {
-		if had {
+		if skip {
 			return
 		}
 		s.deliver(func(broker.PeerDeliveryResult) {})
@@ -85,7 +85,7 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 		s.answerQuery(&done)
 		return
 	}
-	if had || m.Will && s.to.Shards != 0 && s.isDuplicateWill(&done, whom&sentAgain != 0) {
+	if skip || m.Will && s.to.Shards != 0 && s.isDuplicateWill(&done, whom&sentAgain != 0) {
 		done.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
@@ -100,6 +100,12 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	if !waits {
 		done.sendResult(o)
 	}
+}
+
+// isForgedEvent reports whether a client has published the current message under $events/. A node
+// with an older protocol publishes no events, and does not reserve their topics.
+func (s *inboundPeerStream) isForgedEvent() bool {
+	return s.from.legacy && broker.IsEventTopic(s.m.Topic)
 }
 
 // mustDefer reports whether the current message must wait on the sending node because this node's

@@ -65,6 +65,7 @@ type outboundWindow struct {
 	// unackedSince is the time since which the client has had messages in flight without
 	// acknowledging any. If it is 0, the following call to Next sets it.
 	unackedSince int64
+	settled      uint32 // number of completed deliveries; wraps around
 	queue        queue
 }
 

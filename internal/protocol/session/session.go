@@ -148,6 +148,15 @@ func (s *Session) Outgoing() (inflight, waiting int) {
 	return int(s.out.count), s.out.queue.n
 }
 
+// Settled returns a counter of the deliveries that the client has completed. The counter wraps
+// around, and may restart when the client disconnects.
+func (s *Session) Settled() uint32 {
+	if s.out == nil {
+		return 0
+	}
+	return s.out.settled
+}
+
 // UnacknowledgedSince returns the time since which the client has had messages in flight without
 // acknowledging any, or 0 if no message is in flight.
 func (s *Session) UnacknowledgedSince() int64 {

@@ -39,6 +39,7 @@ func (s *Session) settle(id uint16, sl *inflightSlot, code mqtt.ReasonCode) Sett
 	}
 	s.out.remove(id)
 	s.out.unackedSince = 0
+	s.out.settled++
 	s.updateLoad()
 	return done
 }
