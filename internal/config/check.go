@@ -192,7 +192,7 @@ func (l *Listener) check(ps *errorCollector, key string) {
 }
 
 // ParseNetworks parses a list of IP addresses and CIDR networks. A single address becomes a prefix
-// of full length.
+// of full length, and the IPv4-mapped form is converted to IPv4.
 func ParseNetworks(list []string) (all []netip.Prefix, err error) {
 	for _, text := range list {
 		p, err := netip.ParsePrefix(text)
@@ -202,7 +202,10 @@ func ParseNetworks(list []string) (all []netip.Prefix, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%q is not an IP address (such as 10.0.0.7) or a CIDR network (such as 10.0.0.0/8)", text)
 		}
-		all = append(all, p.Masked())
+		if p = p.Masked(); p.Addr().Is4In6() {
+			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+		}
+		all = append(all, p)
 	}
 	return all, nil
 }

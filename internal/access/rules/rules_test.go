@@ -405,3 +405,15 @@ func BenchmarkPublish(b *testing.B) {
 		})
 	}
 }
+
+// Client addresses are unmapped before they are compared, so networks must be unmapped too.
+func TestParseNetworkUnmapsIPv4(t *testing.T) {
+	for text, want := range map[string]string{
+		"::ffff:10.0.0.7": "10.0.0.7/32", "::ffff:10.1.2.3/104": "10.0.0.0/8", "::ffff:0:0/96": "0.0.0.0/0",
+		"::ffff:10.0.0.7/64": "::/64", "10.0.0.7": "10.0.0.7/32", "fd00::1/8": "fd00::/8",
+	} {
+		if got, err := ParseNetwork(text); err != nil || got.String() != want {
+			t.Errorf("%s: got %v, %v; want %s", text, got, err, want)
+		}
+	}
+}

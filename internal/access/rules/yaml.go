@@ -253,16 +253,21 @@ func (p *yamlParser) addresses(n *yaml.Node) (all []netip.Prefix) {
 	return all
 }
 
-// ParseNetwork parses an IP address or a network in CIDR notation.
+// ParseNetwork parses an IP address or a network in CIDR notation. It converts the IPv4-mapped form
+// to IPv4, in which the addresses of clients are compared.
 func ParseNetwork(text string) (netip.Prefix, error) {
 	if a, err := netip.ParseAddr(text); err == nil {
+		a = a.Unmap()
 		return a.Prefix(a.BitLen())
 	}
 	p, err := netip.ParsePrefix(text)
 	if err != nil {
 		return p, fmt.Errorf("invalid address %q: expected an IP address such as 10.0.0.7 or a network such as 10.0.0.0/8", text)
 	}
-	return p.Masked(), nil
+	if p = p.Masked(); p.Addr().Is4In6() {
+		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+	}
+	return p, nil
 }
 
 func (p *yamlParser) attributes(n *yaml.Node) map[string]string {
