@@ -26,6 +26,10 @@ const (
 	// must lag or be unavailable before that is reported. They hide bursts and elections.
 	lagChecks         = 3
 	unavailableChecks = 6
+	// leaderlessChecks replaces unavailableChecks in LogsWithoutQuorum for a log that has no
+	// reachable leader although most of its replicas are up. A leader that stalls repeatedly can
+	// delay an election.
+	leaderlessChecks = 30
 	// shedChecks is the number of checks for which the disk must stay low or slow before this
 	// node gives up its leaderships. Equal disks fill up together, and a new leader cannot take
 	// over if most of them are low, so the peers get time to report their state.
@@ -36,7 +40,7 @@ const (
 func (con *Controller) monitorHealth() {
 	tick := time.NewTicker(healthInterval)
 	defer tick.Stop()
-	var lagging, unavailable logStreaks
+	var lagging, unavailable, short logStreaks
 	var disk slowDiskDetector
 	var links map[uint64]linkProbe
 	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
@@ -64,6 +68,8 @@ func (con *Controller) monitorHealth() {
 			x.reconcileAll()
 		}
 		con.unavailable.Store(new(unavailable.update(logs, (*ClusterLog).isUnavailable, unavailableChecks)))
+		short.update(logs, func(l *ClusterLog) bool { return unavailable[l] > 0 && !l.canReachQuorum() }, unavailableChecks)
+		con.withoutQuorum.Store(new(namesWithoutQuorum(unavailable, short)))
 		select {
 		case <-con.stopping.Done():
 			return
@@ -90,6 +96,18 @@ func (s *logStreaks) update(logs []*ClusterLog, condition func(*ClusterLog) bool
 		}
 	}
 	*s = next
+	slices.Sort(names)
+	return names
+}
+
+// namesWithoutQuorum returns the result of LogsWithoutQuorum, given the streaks of the logs that
+// are unavailable and of those that are short of voters.
+func namesWithoutQuorum(unavailable, short logStreaks) (names []string) {
+	for l, checks := range unavailable {
+		if checks >= leaderlessChecks || short[l] >= unavailableChecks {
+			names = append(names, l.name())
+		}
+	}
 	slices.Sort(names)
 	return names
 }
@@ -193,6 +211,15 @@ func (con *Controller) HasSlowDisk(node uint64) bool {
 // about three seconds, as seen by this node. The caller must not modify the slice.
 func (con *Controller) UnavailableLogs() []string {
 	if names := con.unavailable.Load(); names != nil {
+		return *names
+	}
+	return nil
+}
+
+// LogsWithoutQuorum is like UnavailableLogs, but allows about 15 seconds for the election in a log
+// that has a majority of its voters.
+func (con *Controller) LogsWithoutQuorum() []string {
+	if names := con.withoutQuorum.Load(); names != nil {
 		return *names
 	}
 	return nil

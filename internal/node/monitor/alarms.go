@@ -22,6 +22,8 @@ type alarms struct {
 	active []Alarm
 	depths map[string][]uint64 // per-minute depths of growing queues, oldest first
 	minute int64               // the minute when depths was last updated
+	// backlogs holds the connected clients that had a backlog at the last measurement.
+	backlogs map[string]slowClient
 }
 
 // Alarm is a condition that needs an operator's attention.
@@ -69,6 +71,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 		a.add("crl_stale", "critical", "", "the last reload failed, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)
 	}
 	a.checkClients(now, troubles)
+	a.checkSlowClients()
 	a.checkConnectors(p.Connectors.Status())
 	a.checkCluster(p)
 	for i := range a.active {
@@ -109,7 +112,7 @@ func (a *alarms) checkCluster(p *Sources) {
 			a.add("node_lagging", "warning", n.Name, "the node's replicas are behind their leaders; do not stop another node until they have caught up")
 		}
 	}
-	if logs := p.Store.Replicas.UnavailableLogs(); len(logs) > 0 {
+	if logs := p.Store.Replicas.LogsWithoutQuorum(); len(logs) > 0 {
 		a.add("no_quorum", "critical", "", "Raft groups without a quorum: %d, including %s; start the nodes that are down, or free their disk space", len(logs), logs[0])
 	}
 }
@@ -319,13 +322,13 @@ func (a *alarms) list() []Alarm {
 }
 
 // connectorDownThreshold is how long a connector may be disconnected before an alarm is raised.
-const connectorDownThreshold = time.Minute
+const connectorDownThreshold = 25 * time.Second
 
 func (a *alarms) checkConnectors(all []connector.ConnectorStatus) {
 	for _, c := range all {
 		for _, p := range c.Connections() {
 			if p.Sends && !p.Up && time.Since(p.Since) > connectorDownThreshold {
-				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s for %s: %s", c.Address, time.Since(p.Since).Round(time.Minute), p.Error)
+				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s for %s: %s", c.Address, time.Since(p.Since).Round(time.Second), p.Error)
 				break
 			}
 		}

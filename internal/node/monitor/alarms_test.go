@@ -27,3 +27,25 @@ func TestAlarmOfLoopLag(t *testing.T) {
 		}
 	}
 }
+
+func TestAlarmOfASlowClient(t *testing.T) {
+	for name, c := range map[string]struct {
+		backlogs []int
+		settled  uint32 // in each interval
+		want     int
+	}{
+		"growing":           {[]int{100, 300, 500}, 50, 1},
+		"not acknowledging": {[]int{300, 300, 300}, 0, 1},
+		"brief":             {[]int{100, 300}, 0, 0},
+		"catching up":       {[]int{900, 800, 700}, 100, 0},
+		"fast":              {[]int{200, 300, 400}, 50_000, 0},
+	} {
+		var a alarms
+		for i, messages := range c.backlogs {
+			a.trackBacklogs(map[string]broker.Backlog{"c": {Messages: messages, Settled: uint32(i) * c.settled}})
+		}
+		if a.checkSlowClients(); len(a.active) != c.want {
+			t.Errorf("%s: the alarms are %+v", name, a.active)
+		}
+	}
+}

@@ -35,9 +35,9 @@ type Sources struct {
 	StaleCRL func() *error
 }
 
-// Monitor observes a node. Every 10 seconds it reads a few counters into its time series. It takes
-// a full sample, which includes the queues, once a minute and on demand. Its methods are safe for
-// concurrent use.
+// Monitor observes a node. Every 10 seconds it reads a few counters into its time series, and
+// looks for slow clients. It takes a full sample, which includes the queues, once a minute and on
+// demand. Its methods are safe for concurrent use.
 type Monitor struct {
 	sources  Sources
 	clock    *clock.Clock
@@ -129,8 +129,10 @@ func (m *Monitor) readCounters() [numCounters]uint64 {
 // measure adds a point to the time series. probes holds the event loop delays measured since the
 // previous point.
 func (m *Monitor) measure(probes []time.Duration) {
+	backlogs := m.sources.Broker.Backlogs(slowMinBacklog, maxSlowClients)
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.mu.alarms.trackBacklogs(backlogs)
 	now, totals := m.clock.Now(), m.readCounters()
 	if now <= m.mu.measured {
 		return
