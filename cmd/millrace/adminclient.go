@@ -130,7 +130,8 @@ type apiError struct {
 	status  string
 	Message string          `json:"error"`
 	Code    string          `json:"code"`
-	Done    json.RawMessage `json:"done"` // result of the work done before the failure
+	Missing []string        `json:"missing"` // nodes that did not respond
+	Done    json.RawMessage `json:"done"`    // result of the work done before the failure
 }
 
 func (e *apiError) Error() string {

@@ -166,9 +166,10 @@ func (b *banTarget) resolve(args []string) (kind, value string, err error) {
 	return kind, value, nil
 }
 
-// formatOptionalDuration formats d for the admin API, in which an empty string means no limit.
-func formatOptionalDuration(d time.Duration) string {
-	if d == 0 {
+// formatLifetime formats d, the value of the flag --for, for the admin API. Only if the flag is
+// absent does it return an empty string, which means no limit.
+func formatLifetime(c *cobra.Command, d time.Duration) string {
+	if !c.Flags().Changed("for") {
 		return ""
 	}
 	return config.FormatDuration(d)
@@ -179,7 +180,8 @@ func clientBanCommand() *cobra.Command {
 	var target banTarget
 	var duration time.Duration
 	var reason string
-	c := q.bind(&cobra.Command{
+	var c *cobra.Command
+	c = q.bind(&cobra.Command{
 		Use: "ban [CLIENT]", Short: "Ban a client ID, user or address range, and disconnect its clients", Args: argRange(0, 1),
 		Long: `Ban a client ID, a user or an address range. Matching clients are disconnected, and refused with
 Banned (0x8A). The ban applies to all nodes and survives restarts. Sessions are kept.`,
@@ -188,7 +190,7 @@ Banned (0x8A). The ban applies to all nodes and survives restarts. Sessions are 
 		kind, value, err := target.resolve(args)
 		var b admin.Ban
 		if err == nil {
-			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatOptionalDuration(duration), Reason: reason}, &b)
+			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatLifetime(c, duration), Reason: reason}, &b)
 		}
 		if err != nil {
 			return err

@@ -117,7 +117,7 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 		if err := a.call(a.ctx, http.MethodGet, withNode("/api/v1/refusals?client="+url.QueryEscape(id), x.node), nil, &page); err != nil {
 			return err
 		}
-		x.Missing = page.Missing
+		x.Missing = slices.Compact(slices.Sorted(slices.Values(append(f.Missing, page.Missing...))))
 		x.describeMissingSession(id, page.Items)
 		return nil
 	}
@@ -138,7 +138,12 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 // client ID or a destination such as a queue.
 func (e *deliveryExplanation) describeMissingSession(name string, refusals []admin.Refusal) {
 	none := "There is no record of messages dropped for " + printable(name) + "."
-	if !strings.HasPrefix(name, "$") {
+	switch {
+	case strings.HasPrefix(name, "$"):
+	case len(e.Missing) > 0:
+		e.addFinding("%s was not found on the nodes that responded. It may be connected to another node, or have a session there.", printable(name))
+		none = "The nodes that responded rejected no requests from it in the last hour."
+	default:
 		e.addFinding("%s is not connected and has no session, so no messages are queued for it.", printable(name))
 		none = "No requests from it were rejected in the last hour. If it is trying to connect, it is not reaching the broker or is using a different client ID."
 	}

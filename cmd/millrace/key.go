@@ -30,12 +30,13 @@ func keyCreateCommand() *cobra.Command {
 	var q adminCommand
 	var role string
 	var lifetime time.Duration
-	c := q.bind(&cobra.Command{
+	var c *cobra.Command
+	c = q.bind(&cobra.Command{
 		Use: "create KEY", Short: "Create an API key and print its token", Args: argRange(1, 1),
 		Example: "  millrace key create deploy --role operator --for 90d > deploy.token",
 	}, func(args []string) error {
 		var k admin.APIKey
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), admin.NewAPIKey{Role: role, Duration: formatOptionalDuration(lifetime)}, &k); err != nil {
+		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), admin.NewAPIKey{Role: role, Duration: formatLifetime(c, lifetime)}, &k); err != nil {
 			return err
 		}
 		if !q.json() {

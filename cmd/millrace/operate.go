@@ -119,12 +119,16 @@ func configDiffCommand() *cobra.Command {
 	c := q.bind(&cobra.Command{
 		Use: "diff", Short: "Show the settings that differ between the nodes of a running cluster", Args: argRange(0, 0),
 		Long: `Show the settings that differ between the nodes of a running cluster. Secrets are compared, but
-not shown. The command exits with status 1 if there are differences.`,
+not shown. The command exits with status 1 if there are differences, or if a node does not
+respond.`,
 		Example: "  millrace config diff",
 	}, func([]string) error {
 		count, err := q.printSettings("/api/v1/config?differing=true", func(s *admin.Setting) bool { return all || !s.PerNode })
 		if err == nil && count > 0 {
 			return fmt.Errorf("the nodes differ in %s", pluralize(uint64(count), "setting"))
+		}
+		if err == nil && q.warnedPartial {
+			return errors.New("not all nodes were compared; those that responded have the same settings")
 		}
 		if err == nil && !q.json() {
 			fmt.Fprintln(q.out, "the nodes have the same settings")
@@ -178,7 +182,11 @@ func statusCommand() *cobra.Command {
 		if err := q.call(q.ctx, http.MethodGet, withNode("/api/v1/overview", node), nil, &o); err != nil {
 			return err
 		}
-		if q.warnIfPartial(o.Missing); q.json() {
+		if len(o.Outdated) > 0 {
+			fmt.Fprintf(q.errs, "warning: the result is partial; these nodes run an older version and report only to their own admin API: %s\n", strings.Join(o.Outdated, ", "))
+		}
+		silent := slices.DeleteFunc(slices.Clone(o.Missing), func(name string) bool { return slices.Contains(o.Outdated, name) })
+		if q.warnIfPartial(silent); q.json() {
 			return writeJSON(q.out, &o)
 		}
 		return q.printStatus(&o)
@@ -204,6 +212,14 @@ func (a *adminCommand) printStatus(o *admin.Overview) error {
 			terminal.Size(float64(cmp.Or(n.Memory.Resident, n.Memory.Used))), terminal.Size(float64(n.Disk.Free)), n.Version,
 		})
 	}
+	for _, name := range o.Missing {
+		state := "no response"
+		if slices.Contains(o.Outdated, name) {
+			state = "older version"
+		}
+		rows = append(rows, []string{name, state, "-", "-", "-", "-", "-", "-", "-"})
+	}
+	slices.SortFunc(rows, func(x, y []string) int { return cmp.Compare(x[0], y[0]) })
 	if err := newTextTable(a.out, "NODE", "STATE", "ZONE", "CLIENTS", "IN/S", "OUT/S", "MEMORY", "FREE DISK", "VERSION").write(rows); err != nil {
 		return err
 	}

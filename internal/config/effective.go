@@ -62,7 +62,7 @@ func maskValue(f schemaField) string {
 // perNodeSettings holds patterns for the settings that normally differ between the nodes of a
 // cluster: names, addresses, file locations and sizing.
 var perNodeSettings = []string{
-	"node.*", "log.*", "network.*", "storage.*", "telemetry.*", "cluster.address", "cluster.advertise", "cluster.join", "admin.address", "admin.pprof",
+	"node.*", "log.*", "network.*", "telemetry.*", "cluster.address", "cluster.advertise", "cluster.join", "admin.address", "admin.pprof",
 	"admin.oidc.url", "*.address", "*.cert", "*.key", "*.ca", "*.client_ca", "*.max_connections", "*_file", "*_files", "access.users", "access.rules",
 	"access.crl", "access.jwt.keys", "mqtt.server_reference", "queues.read_cache",
 	"quotas.*", // the catalog replicates them

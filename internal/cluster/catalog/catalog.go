@@ -179,13 +179,14 @@ func Restore(data []byte) (*Table, error) {
 }
 
 // Standalone returns a copy of the table for a standalone node, without nodes or placements. Of the
-// documents it keeps only HistoryDeletions, because a standalone node reads users and ACL rules
-// from files.
+// documents it keeps only HistoryDeletions, Bans and APIKeys, because a standalone node reads users
+// and ACL rules from files.
 func (t *Table) Standalone() *Table {
 	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup}
-	if d, ok := t.Documents[HistoryDeletions]; ok {
-		alone.Documents = map[string]ConfigDocument{HistoryDeletions: d}
-	}
+	alone.Documents = maps.Clone(t.Documents)
+	maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
+		return name != HistoryDeletions && name != Bans && name != APIKeys
+	})
 	for _, r := range t.Queues {
 		here := *r
 		here.Placements = nil

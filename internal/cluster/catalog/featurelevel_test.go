@@ -66,3 +66,10 @@ func TestRaiseAndJoinExcludeEachOther(t *testing.T) {
 		t.Errorf("a recovered catalog is %+v, %v", recovered, err)
 	}
 }
+
+func TestRecoveryKeepsBansAndKeys(t *testing.T) {
+	cluster := Table{Documents: map[string]ConfigDocument{Bans: {Version: 1}, APIKeys: {Version: 2}, "users": {Version: 3}}}
+	if got := cluster.Standalone().Documents; len(got) != 2 || got[Bans].Version != 1 || got[APIKeys].Version != 2 || len(cluster.Documents) != 3 {
+		t.Errorf("the recovered catalog has the documents %v", got)
+	}
+}

@@ -19,6 +19,9 @@ const History = ".history"
 // queries.
 const HistoryDeletions = "history.forgotten"
 
+// Bans and APIKeys are the names of the documents that list the bans and the admin API's keys.
+const Bans, APIKeys = "bans", "api-keys"
+
 // ErrName means that a queue name is invalid.
 var ErrName = errors.New("queue: a queue name must be 1 to 128 characters from A-Z a-z 0-9 . _ -")
 

@@ -42,18 +42,34 @@ func (con *Controller) SupportedLevel(node uint64) feature.Level {
 	return con.o.PeerLevel(node)
 }
 
+// nodesBelow returns the names of the nodes that are not known to support a level.
+func (con *Controller) nodesBelow(level feature.Level) (names []string) {
+	for _, n := range con.Nodes() {
+		if con.SupportedLevel(n.Number) < level {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// RequireSupport returns feature.ErrNotEnabled if a node may not support the needed level. It is
+// for data that all versions can store, but that earlier ones ignore, so it does not wait for the
+// cluster's level to rise. The string argument names the feature in the error message.
+func (con *Controller) RequireSupport(needed feature.Level, what string) error {
+	behind := con.nodesBelow(needed)
+	if con.Allows(needed) || len(behind) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: %s needs feature level %d on all nodes; first upgrade, start or remove these nodes: %s", feature.ErrNotEnabled, what, needed, strings.Join(behind, ", "))
+}
+
 // requireLevel returns feature.ErrNotEnabled if the cluster's feature level is below needed. The
 // string argument names the feature in the error message.
 func (con *Controller) requireLevel(needed feature.Level, what string) error {
 	if con.Allows(needed) {
 		return nil
 	}
-	var behind []string
-	for _, n := range con.Nodes() {
-		if con.SupportedLevel(n.Number) < needed {
-			behind = append(behind, n.Name)
-		}
-	}
+	behind := con.nodesBelow(needed)
 	fix := "all nodes are upgraded, so the cluster will raise its feature level automatically; retry in a few seconds"
 	if len(behind) > 0 {
 		fix = "leave it unset, or first upgrade, start or remove these nodes: " + strings.Join(behind, ", ")

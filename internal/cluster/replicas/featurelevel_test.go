@@ -44,7 +44,14 @@ func TestLevelRisesWhenAllNodesSupportIt(t *testing.T) {
 		t.Fatalf("with one old node: level %d, %v", d.Level(), err)
 	}
 
+	if err := d.RequireSupport(feature.ClusterAdmin, "a ban"); !errors.Is(err, feature.ErrNotEnabled) || !strings.HasSuffix(err.Error(), "nodes: c") {
+		t.Errorf("a ban with one old node: %v", err)
+	}
+
 	levels[3] = feature.Supported()
+	if err := d.RequireSupport(feature.ClusterAdmin, "a ban"); err != nil {
+		t.Errorf("a ban before the level has risen: %v", err)
+	}
 	d.raiseLevel(t.Context())
 	if err := d.requireLevel(feature.Supported(), "the setting"); err != nil {
 		t.Fatal(err)

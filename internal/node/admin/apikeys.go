@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // APIKey describes a named bearer token.
@@ -51,8 +52,8 @@ type storedKey struct {
 }
 
 const (
-	keysDocument = "api-keys" // name of the catalog document, which holds a JSON array of storedKey
-	keyPrefix    = "mrk_"     // lets secret scanners recognize a token
+	keysDocument = catalog.APIKeys // holds a JSON array of storedKey
+	keyPrefix    = "mrk_"          // lets secret scanners recognize a token
 	maxKeys      = 1000
 )
 
@@ -136,6 +137,9 @@ func (a *api) createKey(ctx context.Context, in *struct {
 		return out, Invalid(`invalid field "role": %q is not viewer, operator or admin`, k.Role)
 	}
 	if k.Expires, err = a.parseExpiry(in.Body.Duration); err != nil {
+		return out, err
+	}
+	if err = a.Replicas.RequireSupport(feature.ClusterAdmin, "an API key"); err != nil {
 		return out, err
 	}
 	c.addAuditField("key_role", k.Role)

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // Ban keeps a client ID, a user or an address range from connecting to any node.
@@ -95,6 +96,9 @@ func (a *api) addBan(ctx context.Context, in *struct {
 	}
 	if len(e.Reason) > 200 {
 		return out, Invalid(`field "reason" is longer than 200 bytes`)
+	}
+	if err = a.Replicas.RequireSupport(feature.ClusterAdmin, "a ban"); err != nil {
+		return out, err
 	}
 	c.addAuditField("duration", cmp.Or(in.Body.Duration, "permanent"))
 	if err = a.Bans.Add(ctx, e); errors.Is(err, bans.ErrFull) {

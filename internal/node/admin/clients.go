@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -157,7 +159,15 @@ func parseNetworkParam(text string) (netip.Prefix, error) {
 	return p, nil
 }
 
-func errNoClient(id string) error { return NotFound("client %q not found", id) }
+// errNoClient returns the error for a client that no responding node has. missing lists the other
+// nodes.
+func errNoClient(id string, missing ...string) error {
+	f := &Failure{Message: fmt.Sprintf("client %q not found", id), Code: "not_found", Missing: missing, status: http.StatusNotFound}
+	if len(missing) > 0 {
+		f.Message += "; the result is partial, and the client may be on a node that did not respond: " + strings.Join(missing, ", ")
+	}
+	return f
+}
 
 func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, err error) {
 	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Clients"}, &clientsRPCRequest{Client: in.Client}, a.handleClientsRPC)
@@ -170,7 +180,7 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 		}
 	}
 	if found == nil {
-		return out, cmp.Or(err, errNoClient(in.Client))
+		return out, cmp.Or(err, errNoClient(in.Client, missing...))
 	}
 	if found.Missing = missing; a.Member != nil {
 		page, err := a.findRefusals(ctx, "", &refusalQuery{Client: in.Client, Limit: maxDetailItems})
@@ -231,5 +241,5 @@ func (a *api) refusals(ctx context.Context, in *struct {
 			return page, Invalid("parameter address: %q is not an IP address", in.Address)
 		}
 	}
-	return a.findRefusals(ctx, in.Node, &refusalQuery{in.Client, from, in.Limit})
+	return a.findRefusals(ctx, in.Node, &refusalQuery{in.Client, from.Unmap(), in.Limit})
 }

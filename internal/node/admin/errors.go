@@ -22,9 +22,10 @@ import (
 
 // Failure is the error response of the API.
 type Failure struct {
-	Message string `json:"error" doc:"Human-readable error message."`
-	Code    string `json:"code,omitempty" doc:"Machine-readable error code, such as not_found."`
-	Done    any    `json:"done,omitempty" doc:"Work completed before the error, for requests that can partially succeed."`
+	Message string   `json:"error" doc:"Human-readable error message."`
+	Code    string   `json:"code,omitempty" doc:"Machine-readable error code, such as not_found."`
+	Done    any      `json:"done,omitempty" doc:"Work completed before the error, for requests that can partially succeed."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. A resource that was not found may be on one of them."`
 	status  int
 }
 

@@ -39,8 +39,9 @@ type Overview struct {
 	Listeners []Listener `json:"listeners"`
 	Alarms    []Alarm    `json:"alarms"`
 
-	Nodes   []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. Counts, rates and memory are then sums, latencies are the highest, and disk is that of the node with the least free space. The fields node, version, started and ready describe the responding node."`
-	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview is partial."`
+	Nodes    []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. Counts, rates and memory are then sums, latencies are the highest, and disk is that of the node with the least free space. The fields node, version, started and ready describe the responding node."`
+	Missing  []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview is partial."`
+	Outdated []string      `json:"outdated,omitempty" doc:"Nodes in missing that are running, but whose version is too old to report to other nodes."`
 }
 
 // QueueTotals holds totals over the durable queues on this node.
@@ -81,7 +82,7 @@ type Listener struct {
 
 // Alarm is a condition that needs an operator's attention.
 type Alarm struct {
-	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, queue_full, queue_grows, no_members, dead_letters, certificate, contested_client, denied_client, losing_client, stuck_client, connector_waits, node_down, node_lagging, no_quorum, config_differs."`
+	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, queue_full, queue_grows, no_members, dead_letters, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, node_down, node_lagging, no_quorum, config_differs."`
 	Severity string   `json:"severity" enum:"critical,warning"`
 	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
 	Text     string   `json:"text"`

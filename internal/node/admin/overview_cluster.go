@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // This file merges the overviews and time series of the nodes of a cluster.
@@ -51,6 +53,12 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 			o.Queues.Messages, o.Queues.Bytes = o.Queues.Messages+sum.Depth, o.Queues.Bytes+sum.Bytes
 		}
 	}
+	for _, n := range a.Member.Nodes() {
+		if slices.Contains(missing, n.Name) && a.Member.Mesh().Up(n.Number) && a.Replicas.SupportedLevel(n.Number) < feature.ClusterAdmin {
+			o.Outdated = append(o.Outdated, n.Name)
+		}
+	}
+	o.dropMinorityQuorumAlarms()
 	o.checkSettings(all)
 	// The word critical sorts before warning.
 	slices.SortStableFunc(o.Alarms, func(x, y Alarm) int { return strings.Compare(x.Severity, y.Severity) })
@@ -109,6 +117,22 @@ func (o *Overview) addAlarm(node string, alarm Alarm) {
 	}
 	merged := &o.Alarms[at]
 	merged.Nodes, merged.Since = append(merged.Nodes, node), min(merged.Since, alarm.Since)
+}
+
+// dropMinorityQuorumAlarms removes the no_quorum alarms if most responding nodes have none. A node
+// that was paused or partitioned raises the alarm for a moment after it returns, although the other
+// nodes had a quorum all the time.
+func (o *Overview) dropMinorityQuorumAlarms() {
+	isQuorumAlarm := func(a Alarm) bool { return a.Code == "no_quorum" }
+	reporting := 0
+	for _, a := range o.Alarms {
+		if isQuorumAlarm(a) {
+			reporting += len(a.Nodes)
+		}
+	}
+	if 2*reporting < len(o.Nodes) {
+		o.Alarms = slices.DeleteFunc(o.Alarms, isQuorumAlarm)
+	}
 }
 
 // checkSettings raises an alarm if nodes of the same version differ in settings that they should

@@ -37,7 +37,7 @@ type Record struct {
 func (e *Record) Key() string { return e.Kind + "/" + e.Value }
 
 const (
-	document = "bans" // name of the catalog document, which holds a JSON array of Record
+	document = catalog.Bans // holds a JSON array of Record
 	// maxBytes limits the document, which is rewritten on each change. Bans for flapping may use
 	// half of it, so that they cannot crowd out those of operators.
 	maxBytes = 1 << 20

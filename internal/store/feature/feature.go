@@ -47,6 +47,9 @@ const (
 	TicketSecrets Level = 2
 	// WillOrigins allows a session shard to record the arrival of a will that is in no outbox.
 	WillOrigins Level = 2
+	// ClusterAdmin allows bans and API keys, which earlier versions store but ignore. A node that
+	// supports it also serves the admin API's requests for the whole cluster.
+	ClusterAdmin Level = 2
 
 	// latest is the highest of the levels above.
 	latest Level = 2
