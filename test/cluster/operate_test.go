@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cli/chaos"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -218,11 +219,20 @@ func (no *nodes) checkPartialResults(t *testing.T) {
 	for _, command := range []string{"status", "client list", "audit", "explain noisy", "config show limits."} {
 		no.awaitOutput(t, 0, command, "partial", "n3")
 	}
+	no.awaitOutput(t, 0, "client show elsewhere", "partial", "n3")
+	no.awaitOutput(t, 0, "explain elsewhere", "may be connected to another node")
+	if status, body, err := request(within(t), "GET", "http://"+no.admin[0]+"/api/v1/clients/elsewhere", ""); status != http.StatusNotFound || !strings.Contains(string(body), `"missing":["n3"]`) {
+		t.Errorf("an unknown client: got %d %s, %v", status, body, err)
+	}
+	if out, ok := no.command(within(t), 0, "config", "diff"); ok {
+		t.Errorf("config diff succeeded without comparing all nodes: %s", out)
+	}
 	no.list[2].Set("limits.max_queued_messages=77")
+	no.list[2].Set("storage.scrub_rate=77MiB")
 	no.up(2)
 	no.awaitConnack(t, 2, "forever", mqtt.Banned)
 	no.awaitOutput(t, 0, "status", "settings differ")
-	no.awaitOutput(t, 1, "config diff", "limits.max_queued_messages", "77")
+	no.awaitOutput(t, 1, "config diff", "limits.max_queued_messages", "77", "storage.scrub_rate")
 }
 
 type clientEvent struct{ Event, Client, Order, Node string }
@@ -245,6 +255,15 @@ func (o *onlineTracker) apply(e clientEvent) {
 	}
 }
 
+// follow applies the events that c receives, until its connection ends or ctx is done.
+func (o *onlineTracker) follow(ctx context.Context, c *client.Client) {
+	for m, err := c.Receive(ctx); err == nil; m, err = c.Receive(ctx) {
+		var e clientEvent
+		_ = json.Unmarshal(m.Payload, &e) // a missing event fails the comparison
+		o.apply(e)
+	}
+}
+
 // online returns the sorted IDs of the online clients that start with prefix.
 func (o *onlineTracker) online(prefix string) (ids []string) {
 	o.mu.Lock()
@@ -258,6 +277,21 @@ func (o *onlineTracker) online(prefix string) (ids []string) {
 	return ids
 }
 
+// compare returns an error unless the online clients that start with prefix are those in the client
+// list of the admin API at the given address. The list must not be empty.
+func (o *onlineTracker) compare(ctx context.Context, address, prefix string) error {
+	var page admin.Page[admin.Client]
+	err := get(ctx, "http://"+address+"/api/v1/clients?connected=true&limit=1000&id="+prefix, &page)
+	var listed []string
+	for _, item := range page.Items {
+		listed = append(listed, item.ID)
+	}
+	if derived := o.online(prefix); err != nil || len(listed) == 0 || !slices.Equal(derived, listed) {
+		return fmt.Errorf("events yield %v, but the list has %v (error %v)", derived, listed, err)
+	}
+	return nil
+}
+
 // After takeovers and node failures, the online state derived from events equals the client list.
 func TestEventsYieldOnlineState(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
@@ -267,25 +301,8 @@ func TestEventsYieldOnlineState(t *testing.T) {
 	if err := watcher.SubscribeTo(ctx, 1, "$events/#"); err != nil {
 		t.Fatal(err)
 	}
-	go func() {
-		for m, err := watcher.Receive(t.Context()); err == nil; m, err = watcher.Receive(t.Context()) {
-			var e clientEvent
-			_ = json.Unmarshal(m.Payload, &e) // a missing event fails the comparison
-			tracker.apply(e)
-		}
-	}()
-	compare := func(ctx context.Context) error {
-		var page admin.Page[admin.Client]
-		err := get(ctx, "http://"+c.admin[0]+"/api/v1/clients?connected=true&id=device&limit=1000", &page)
-		var listed []string
-		for _, item := range page.Items {
-			listed = append(listed, item.ID)
-		}
-		if derived := tracker.online("device"); err != nil || len(listed) == 0 || !slices.Equal(derived, listed) {
-			return fmt.Errorf("events yield %v, but the list has %v (error %v)", derived, listed, err)
-		}
-		return nil
-	}
+	go tracker.follow(t.Context(), watcher)
+	compare := func(ctx context.Context) error { return tracker.compare(ctx, c.admin[0], "device") }
 	for round := range 4 {
 		for i := range 60 {
 			// Half of the devices are persistent. A third stay as they are in each round.
@@ -310,4 +327,57 @@ func TestEventsYieldOnlineState(t *testing.T) {
 		c.moved(0)
 		eventually(t, compare)
 	}
+}
+
+// After the workloads and node kills of millrace verify, the online state that a consumer derives
+// from a queue of events equals the client list. Any node can be killed.
+func TestEventsYieldOnlineStateAfterVerify(t *testing.T) {
+	tier.SkipInGate(t, "kills real nodes under load for many seconds")
+	program, err := process.Binary()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	defer cancel()
+	c, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: program, Nodes: 3, Settings: []string{"queues.defaults.partitions=3"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	queues := "http://" + c.Nodes[0].Admin + "/api/v1/queues"
+	if status, answer, err := request(ctx, http.MethodPost, queues, `{"name": "events", "settings": {"capture": ["$events/#"]}}`); err != nil || status >= 300 {
+		t.Fatalf("creating the queue: %d %s %v", status, answer, err)
+	}
+	for _, n := range c.Nodes {
+		awaitQueue(ctx, t, "http://"+n.Admin+"/api/v1/queues/events", 0)
+	}
+	load := chaos.StartLoad(context.WithoutCancel(ctx), chaos.LoadOptions{
+		Dial: c.Dial, Nodes: 3, Queue: "verify", Partitions: 3, Publishers: 6, Consumers: 3, Rate: 200, Topics: true, Connected: true, Shared: true,
+	})
+	defer load.Close()
+	run := &chaos.Run{Cluster: c, Load: load, OnRecovery: func(string, time.Duration) {}, Seed: 1}
+	kills, err := chaos.SelectFaults(3, "kill")
+	if err == nil {
+		err = errors.Join(run.Run(ctx, 5, kills...), run.End(ctx))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	watcher, err := c.Dial(ctx, 0, client.Options{ClientID: "watcher", CleanStart: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer watcher.Close()
+	if err := watcher.SubscribeTo(ctx, 1, "$queue/events"); err != nil {
+		t.Fatal(err)
+	}
+	tracker := &onlineTracker{clients: map[string]clientEvent{}, nodes: map[string]string{}}
+	go tracker.follow(ctx, watcher)
+	compare := func(ctx context.Context) error { return tracker.compare(ctx, c.Nodes[1].Admin, "") }
+	eventually(t, compare)
+	t.Logf("%d clients are online under load", len(tracker.online("")))
+	if err := run.Report(load.Drain(ctx)).Err(); err != nil {
+		t.Error(err)
+	}
+	eventually(t, compare)
 }
