@@ -8,7 +8,7 @@ import { brief, bytes, count, duration } from './format'
 import { useHasRole } from './me'
 import { type Refusal, Refusals } from './refusals'
 import { href } from './route'
-import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
+import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Time } from './ui'
 
 interface Subscription {
   client: string
@@ -76,7 +76,8 @@ export function ClientView({ id }: { id: string }) {
       <AlarmsOf client={id} />
       {gone
         ? <>
-          <p>No connected client or persistent session has this client ID.</p>
+          <PartialNote missing={refusals?.missing} />
+          <p>No connected client or persistent session{refusals?.missing?.length ? ' on the other nodes' : ''} has this client ID.</p>
           <Section title="Recent errors"><Refusals rows={refusals?.items} one /></Section>
         </>
         : <ErrorMessage failure={failure} />}
