@@ -281,15 +281,26 @@ func (o *onlineTracker) online(prefix string) (ids []string) {
 // list of the admin API at the given address. The list must not be empty.
 func (o *onlineTracker) compare(ctx context.Context, address, prefix string) error {
 	var page admin.Page[admin.Client]
-	err := get(ctx, "http://"+address+"/api/v1/clients?connected=true&limit=1000&id="+prefix, &page)
+	err := get(ctx, "http://"+address+"/api/v1/clients?connected=true&limit=1000", &page)
 	var listed []string
 	for _, item := range page.Items {
-		listed = append(listed, item.ID)
+		if strings.HasPrefix(item.ID, prefix) {
+			listed = append(listed, item.ID)
+		}
 	}
-	if derived := o.online(prefix); err != nil || len(listed) == 0 || !slices.Equal(derived, listed) {
-		return fmt.Errorf("events yield %v, but the list has %v (error %v)", derived, listed, err)
+	derived := o.online(prefix)
+	if err == nil && len(listed) > 0 && slices.Equal(derived, listed) {
+		return nil
 	}
-	return nil
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	problems := []error{fmt.Errorf("events yield %d clients, but the list has %d (error %v); node events: %v", len(derived), len(listed), err, o.nodes)}
+	for _, id := range slices.Concat(derived, listed) {
+		if isListed := slices.Contains(listed, id); isListed != slices.Contains(derived, id) {
+			problems = append(problems, fmt.Errorf("%s: listed: %v, last event: %v", id, isListed, o.clients[id]))
+		}
+	}
+	return errors.Join(problems...)
 }
 
 // After takeovers and node failures, the online state derived from events equals the client list.
