@@ -74,6 +74,7 @@ func TestOverloadedQueueServesNewestFirst(t *testing.T) {
 		}
 		held.Release()
 		time.Sleep(time.Second)
+		synctest.Wait() // orders the read below after the callbacks
 		if want := "c3 b1 a1 c2 c1 "; order != want {
 			t.Errorf("served %s, want %s", order, want)
 		}
