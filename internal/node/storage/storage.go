@@ -168,7 +168,7 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 		FS: logFS, SyncDelay: syncDelay, SkipZeroing: cfg.Storage.SyncInterval >= journalInterval,
 		Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
 		Reserve: s.minFree, Resume: cmp.Or(int64(cfg.Storage.ResumeFree), s.minFree+s.minFree/4), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
-		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock,
+		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock, CommitInterval: cfg.Storage.CommitInterval,
 	})
 	if err != nil {
 		return err

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
 
@@ -121,4 +123,22 @@ func TestCloseNotifiesAllWaiters(t *testing.T) {
 	}
 	check(t, l.Close())
 	wg.Wait()
+}
+
+// Each update is synced before its waiter is called, but no two batches start within the interval.
+func TestCommitIntervalSpacesBatches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const interval = 5 * time.Millisecond
+		l := mustOpen(t, Options{FS: vfs.OS{}, Dir: filepath.ToSlash(t.TempDir()), Reserve: 1, CommitInterval: interval})
+		defer l.Close()
+		began, w := time.Now(), make(chanWaiter, 1)
+		for i := uint64(1); i <= 4; i++ {
+			if err := errors.Join(l.Append(&GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 10)}, w), <-w); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began); took < 3*interval || took > 4*interval {
+			t.Errorf("four updates took %s of simulated time, want three or four intervals", took)
+		}
+	})
 }

@@ -94,6 +94,9 @@ type Options struct {
 	// SyncDelay is the longest time that an update with DeferSync stays unsynced. With 0, DeferSync
 	// has no effect.
 	SyncDelay time.Duration
+	// CommitInterval is the shortest time between the starts of two small batches. It makes more
+	// updates share a sync, and delays them by up to this long. It has no effect in manual mode.
+	CommitInterval time.Duration
 	// SkipZeroing disables filling new segments with zeros. Zeroing makes syncs faster but writes
 	// every block twice, which is not worthwhile for a log whose syncs are seconds apart.
 	SkipZeroing bool

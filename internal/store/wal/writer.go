@@ -48,9 +48,19 @@ func (l *Log) runWriter() {
 		}
 		b := l.swap()
 		l.mu.Unlock()
+		if l.opt.CommitInterval == 0 || len(b.buf) >= largeBatchBytes {
+			l.commit(b)
+			continue
+		}
+		began := time.Now()
 		l.commit(b)
+		time.Sleep(l.opt.CommitInterval - time.Since(began))
 	}
 }
+
+// largeBatchBytes is the size from which a batch is efficient enough for the next one to start
+// without waiting for Options.CommitInterval.
+const largeBatchBytes = 1 << 20
 
 // runNotifier calls the waiters of written batches. It exits when the writer closes the notify
 // channel.
