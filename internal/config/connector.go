@@ -16,8 +16,11 @@ import (
 // Filter are published to Topic at the destination.
 type ConnectorRoute struct {
 	Filter string
-	// Destination topic, with the wildcards of Filter in the same order, or a Kafka topic.
+	// Destination topic, with the wildcards of Filter in the same order; or a Kafka topic, a
+	// PostgreSQL table or an InfluxDB measurement.
 	Topic string
+	// Transform is nil if the route forwards all of its messages unchanged.
+	Transform *RouteTransform
 }
 
 // queuePrefix is the topic prefix of durable queues.
@@ -45,15 +48,6 @@ func (r *ConnectorRoute) expandQueueFilter() {
 	}
 }
 
-// ParseOutRoutes parses and validates the items of Connector.Out. kafka specifies whether the
-// destination is Kafka.
-func ParseOutRoutes(out []string, kafka bool) ([]ConnectorRoute, error) {
-	if kafka {
-		return parseRoutes(out, (*ConnectorRoute).checkKafkaOut)
-	}
-	return parseRoutes(out, (*ConnectorRoute).checkOut)
-}
-
 // ParseInRoutes parses and validates the items of Connector.In. kafka specifies whether the source
 // is Kafka.
 func ParseInRoutes(in []string, kafka bool) ([]ConnectorRoute, error) {
@@ -63,13 +57,18 @@ func ParseInRoutes(in []string, kafka bool) ([]ConnectorRoute, error) {
 	return parseRoutes(in, (*ConnectorRoute).checkIn)
 }
 
+// splitRoute splits a route of the form FILTER or FILTER -> TOPIC.
+func splitRoute(text string) ConnectorRoute {
+	filter, name, mapped := strings.Cut(text, "->")
+	if !mapped {
+		name = filter
+	}
+	return ConnectorRoute{Filter: strings.TrimSpace(filter), Topic: strings.TrimSpace(name)}
+}
+
 func parseRoutes(list []string, check func(*ConnectorRoute) error) (all []ConnectorRoute, err error) {
 	for _, text := range list {
-		filter, name, mapped := strings.Cut(text, "->")
-		r := ConnectorRoute{strings.TrimSpace(filter), strings.TrimSpace(name)}
-		if !mapped {
-			r.Topic = r.Filter
-		}
+		r := splitRoute(text)
 		if err := check(&r); err != nil {
 			return nil, fmt.Errorf("%q: %w", text, err)
 		}
@@ -168,8 +167,11 @@ func wildcards(filter string) (list []string, err error) {
 // again, or "" if there is none. With MQTT 5.0, a message carries the brokers that it has passed
 // through, which breaks the loop. MQTT 3.1.1 cannot carry that list.
 func (c *Connector) LoopingRoute() string {
-	out, _ := ParseOutRoutes(c.Out, c.Kafka()) // Connector.check reports invalid routes
-	in, _ := ParseInRoutes(c.In, c.Kafka())
+	in, _ := ParseInRoutes(c.In, c.Kafka()) // Connector.check reports invalid routes
+	out := c.OutRoutes()
+	if len(out) < len(c.Out) {
+		return ""
+	}
 	for _, i := range in {
 		for at, o := range out {
 			again := func(next ConnectorRoute) bool { return FiltersOverlap(i.Topic, next.Filter) }
@@ -184,7 +186,7 @@ func (c *Connector) LoopingRoute() string {
 // kafkaLoopingRoute returns an item of In that reads a Kafka topic that Out writes to, or "" if
 // there is none.
 func (c *Connector) kafkaLoopingRoute() string {
-	out, _ := ParseOutRoutes(c.Out, true)
+	out := c.OutRoutes()
 	in, _ := ParseInRoutes(c.In, true)
 	for at, i := range in {
 		if c.Kafka() && slices.ContainsFunc(out, func(o ConnectorRoute) bool { return o.Topic == i.Filter }) {
@@ -219,7 +221,9 @@ func (c *Connector) Webhook() bool {
 }
 
 // Bridge reports whether the connector's remote endpoint is an MQTT broker.
-func (c *Connector) Bridge() bool { return !c.Webhook() && !c.Kafka() && c.Program() == "" }
+func (c *Connector) Bridge() bool {
+	return !c.Webhook() && !c.Kafka() && !c.Postgres() && c.Program() == ""
+}
 
 // Program returns the path of the program that receives the messages of an exec:// connector, or ""
 // for other connector types.
@@ -249,7 +253,7 @@ func (c *Connector) Seeds() (list []string) {
 }
 
 // schemes lists the URL schemes that connectors support.
-var schemes = []string{"mqtt", "mqtts", "ws", "wss", "http", "https", "kafka", "kafkas", "exec"}
+var schemes = []string{"mqtt", "mqtts", "ws", "wss", "http", "https", "kafka", "kafkas", "postgres", "postgresql", "exec"}
 
 // checkConnectors validates the name and settings of each connector.
 func (c *Config) checkConnectors(ps *errorCollector) {
@@ -264,9 +268,8 @@ func (c *Config) checkConnectors(ps *errorCollector) {
 }
 
 func (c *Connector) check(ps *errorCollector, key string) {
-	if _, err := ParseOutRoutes(c.Out, c.Kafka()); err != nil {
-		ps.add(key+".out", err.Error())
-	} else if len(c.Out)+len(c.In) == 0 {
+	c.parseOut(ps, key+".out")
+	if len(c.Out)+len(c.In) == 0 {
 		ps.add(key+".out", "the connector has no routes; set out or in, for example out: ['#'] to forward all topics")
 	}
 	if _, err := ParseInRoutes(c.In, c.Kafka()); err != nil {
@@ -288,6 +291,8 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	case c.URL == "":
 		ps.add(key+".url", "missing value; set the remote URL, such as mqtts://broker.example.com")
 		return
+	case c.Postgres():
+		c.checkPostgres(ps, key)
 	case c.Program() != "":
 		if !filepath.IsAbs(c.Program()) {
 			ps.add(key+".url", "the program path must be absolute, such as exec:///usr/local/bin/store")
@@ -305,13 +310,15 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".url", text)
 		return
 	}
-	if secure := slices.Contains([]string{"mqtts", "wss", "https", "kafkas"}, u.Scheme); !secure && c.TLS != (ConnectorTLS{}) {
-		ps.add(key+".tls", fmt.Sprintf("applies only to mqtts, wss, https and kafkas URLs, not to %s", u.Scheme))
+	scheme, _, _ := strings.Cut(strings.ToLower(c.URL), ":")
+	if secure := slices.Contains([]string{"mqtts", "wss", "https", "kafkas"}, scheme) || c.Postgres(); !secure && c.TLS != (ConnectorTLS{}) {
+		ps.add(key+".tls", fmt.Sprintf("applies only to mqtts, wss, https, kafkas and postgres URLs, not to %s", scheme))
 	}
 	if (c.TLS.Cert == "") != (c.TLS.Key == "") {
 		ps.add(key+".tls", "cert and key must be set together")
 	}
 	c.checkApplicable(ps, key)
+	c.checkFormat(ps, key)
 	c.checkHeaders(ps, key)
 	c.checkTopics(ps, key)
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
@@ -343,9 +350,9 @@ func (c *Connector) checkApplicable(ps *errorCollector, key string) {
 		settings []string
 	}{
 		{c.Bridge(), "MQTT bridges", []string{"client_id", "version", "separate_inbound", "clean_session", "strip_retain", "status_topic", "remote_status_topic"}},
-		{c.Webhook(), "webhooks", []string{"secret_file", "headers", "header_files", "concurrency", "batch"}},
+		{c.Webhook(), "webhooks", []string{"secret_file", "headers", "header_files", "concurrency", "batch", "format"}},
 		{c.Kafka(), "Kafka connectors", []string{"sasl_mechanism"}},
-		{c.Program() == "", "MQTT bridges, Kafka connectors and webhooks", []string{"username", "password_file"}},
+		{c.Program() == "", "MQTT bridges, Kafka connectors, webhooks and databases", []string{"username", "password_file"}},
 	} {
 		defaults := fields(reflect.ValueOf(DefaultConnector()))
 		for i, f := range fields(reflect.ValueOf(*c)) {

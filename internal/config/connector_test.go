@@ -27,7 +27,7 @@ func TestLoadRejectsInvalidConnectors(t *testing.T) {
 		"url: mqtt://b\n    out: ['#']\n    status_topic: $SYS/a":          "connectors.cloud.status_topic: must be a topic without wildcards",
 		"url: kafka://b\n    in: [a/b]":                                    "missing or invalid Kafka topic; use KAFKA-TOPIC -> MQTT-TOPIC",
 		"url: kafka://b\n    out: ['# -> a']\n    in: [a -> b]":            "so messages would loop forever; use a different Kafka topic",
-		"url: mqtt://b\n    out: ['#']\n    tls: {ca: x}":                  "millrace.yaml:5: connectors.cloud.tls: applies only to mqtts, wss, https and kafkas URLs, not to mqtt",
+		"url: mqtt://b\n    out: ['#']\n    tls: {ca: x}":                  "millrace.yaml:5: connectors.cloud.tls: applies only to mqtts, wss, https, kafkas and postgres URLs, not to mqtt",
 		"url: mqtt://b\n    out: ['#']\n    password_file: x":              "connectors.cloud.username: missing value; password_file requires a username",
 		"url: mqtt://b\n    out: ['#']\n    pasword_file: x":               "millrace.yaml:5: connectors.cloud.pasword_file: unknown setting; closest match: password_file",
 		"url: mqtt://b\n    out: ['#']\n    max_bytes: 1":                  "millrace.yaml:5: connectors.cloud.max_bytes: 1 is out of range",

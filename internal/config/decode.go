@@ -125,6 +125,8 @@ func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 	switch {
 	case f.value.Kind() == reflect.Struct:
 		d.decodeSection(n, f.value, path)
+	case f.tag.Get("routes") != "" && resolveAlias(n).Kind == yaml.SequenceNode:
+		d.decodeRoutes(n, f.value, path)
 	case f.tag.Get("pairs") != "" && resolveAlias(n).Kind == yaml.MappingNode:
 		list := []string{}
 		d.forEachPair(n, path, func(key string, at, value *yaml.Node) {

@@ -62,7 +62,7 @@ func (c *errorCollector) add(key, reason string) {
 			c.addAt(p, key, reason)
 			return
 		}
-		i := strings.LastIndexByte(above, '.')
+		i := strings.LastIndexAny(above, ".[")
 		if i < 0 {
 			break
 		}

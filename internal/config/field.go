@@ -124,6 +124,8 @@ func (f schemaField) accepted() string {
 	}
 	least, most := f.tag.Get("min"), f.tag.Get("max")
 	switch {
+	case f.tag.Get("routes") != "":
+		return "list of strings and mappings"
 	case f.tag.Get("pairs") != "":
 		return "mapping, or list of \"NAME: VALUE\" strings"
 	case f.value.Type() == typeDuration:

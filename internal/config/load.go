@@ -133,7 +133,9 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 		ps.addAt(at, key, unknownKeyReason(last, section, v))
 		return
 	}
-	if err := assign(f.value, value); err != nil {
+	if routes, ok := splitRoutes(value); ok && f.tag.Get("routes") != "" {
+		f.value.Set(reflect.ValueOf(routes))
+	} else if err := assign(f.value, value); err != nil {
 		ps.addAt(at, key, fmt.Sprintf("%v (accepted: %s)", err, f.accepted()))
 		return
 	}

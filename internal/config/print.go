@@ -71,7 +71,7 @@ func scalar(f schemaField) string {
 	case f.tag.Get("secret") != "" && f.value.String() != "":
 		value = hidden
 	case f.value.Kind() == reflect.Slice:
-		text, err := yaml.Marshal(&yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle, Content: items(f.value)})
+		text, err := yaml.Marshal(&yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle, Content: items(f)})
 		if err != nil {
 			panic(err) // unreachable: a list of scalars always marshals
 		}
@@ -87,10 +87,14 @@ func scalar(f schemaField) string {
 	return strings.TrimSpace(string(text))
 }
 
-func items(list reflect.Value) []*yaml.Node {
+func items(list schemaField) []*yaml.Node {
 	nodes := []*yaml.Node{}
-	for _, s := range list.Interface().([]string) {
-		nodes = append(nodes, &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: s})
+	for _, s := range list.value.Interface().([]string) {
+		n := &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: s}
+		if mapping := parseRouteMapping(s); mapping != nil && list.tag.Get("routes") != "" {
+			n = mapping
+		}
+		nodes = append(nodes, n)
 	}
 	return nodes
 }

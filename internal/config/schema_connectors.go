@@ -6,15 +6,19 @@ import "time"
 type Connector struct {
 	// Remote endpoint. The scheme selects the connector type. MQTT bridge: mqtt://HOST:PORT, or the
 	// scheme mqtts, ws or wss. Webhook, which receives POST requests: an https:// or http://
-	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. Local program, which receives one
-	// line per message: exec:///PATH.
+	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. PostgreSQL:
+	// postgres://HOST:PORT/DATABASE. InfluxDB: the URL of its write endpoint, with format: influx.
+	// Local program, which receives one line per message: exec:///PATH.
 	URL string `yaml:"url"`
 
 	// Outbound routes. Each is a topic filter, or FILTER -> TOPIC to remap topics, with the same
 	// wildcards in the same order on both sides ("sensors/# -> site7/sensors/#"). For Kafka, TOPIC
-	// is required and names a Kafka topic ("# -> telemetry"). The filter $queue/NAME forwards a
-	// durable queue. If several routes match a topic, the first one applies.
-	Out []string `yaml:"out"`
+	// is required and names a Kafka topic ("# -> telemetry"). For PostgreSQL, it names a table.
+	// The filter $queue/NAME forwards a durable queue. To filter or reshape messages, write a route
+	// as a mapping with the keys from, to, where, each, columns, key, tags and types, as in {from:
+	// sensors/+, where: payload.alarm == true}; see docs/transformations.md. The first route that
+	// matches the topic and does not filter out the message applies.
+	Out []string `yaml:"out" routes:"yes"`
 
 	// Inbound routes, whose messages are published on this broker. For an MQTT bridge, the syntax
 	// is that of out, with the remote filter first and the local topic second ("site7/cmd/# ->
@@ -28,7 +32,7 @@ type Connector struct {
 	// for setpoints and commands that must not arrive late.
 	LiveOnly []string `yaml:"live_only"`
 
-	// User name for the remote broker, or for HTTP Basic authentication. Empty: none.
+	// User name for the remote broker or database, or for HTTP Basic authentication. Empty: none.
 	Username string `yaml:"username"`
 
 	// File whose first line is the password for username. It is read on each connection
@@ -53,8 +57,12 @@ type Connector struct {
 	Concurrency int `yaml:"concurrency" min:"0" max:"1000"`
 
 	// Maximum number of messages in one webhook request, whose body then has one line of JSON per
-	// message. 0: one request per message, with the payload as its body.
+	// message. 0: one request per message, with the payload as its body; or 1000 if format is set.
 	Batch int `yaml:"batch" min:"0" max:"1000"`
+
+	// Format of HTTP requests that carry batches of rows: influx for the InfluxDB line protocol, or
+	// ndjson for one JSON object per row. Empty: requests carry messages, as set by batch.
+	Format string `yaml:"format"`
 
 	// SASL mechanism for Kafka: scram-sha-512, scram-sha-256 or plain. Empty: either SCRAM
 	// mechanism, or PLAIN over TLS.
@@ -92,11 +100,12 @@ type Connector struct {
 	// guarantee holds as long as the remote broker keeps the session; the node logs it if that
 	// broker supports only QoS 1. A Kafka connector writes in transactions, so consumers that read
 	// only committed records see each message once. If false, messages can be duplicated after a
-	// lost connection.
+	// lost connection. A PostgreSQL connector always writes each message exactly once.
 	ExactlyOnce bool `yaml:"exactly_once"`
 
-	// TLS settings for mqtts, wss, https and kafkas URLs. The remote certificate is always
-	// verified.
+	// TLS settings for mqtts, wss, https, kafkas and postgres URLs. The remote certificate is
+	// always verified, except for a postgres URL without this section, where its sslmode parameter
+	// applies.
 	TLS ConnectorTLS `yaml:"tls"`
 
 	// Number of parallel connections. Cannot be changed after the connector is created. Messages

@@ -1,0 +1,51 @@
+package config
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+)
+
+// Values of Connector.Format.
+const (
+	FormatInflux = "influx"
+	FormatNDJSON = "ndjson"
+)
+
+// Postgres reports whether the connector writes to PostgreSQL.
+func (c *Connector) Postgres() bool {
+	return strings.HasPrefix(c.URL, "postgres://") || strings.HasPrefix(c.URL, "postgresql://")
+}
+
+// checkPostgres validates the URL and the settings of a PostgreSQL connector. Its errors do not
+// quote the URL, which may contain a password.
+func (c *Connector) checkPostgres(ps *errorCollector, key string) {
+	u, err := url.Parse(c.URL)
+	if err != nil || u.Host == "" && !u.Query().Has("host") {
+		ps.add(key+".url", "not a valid URL such as postgres://HOST:5432/DATABASE; special characters in it must be percent-encoded")
+		return
+	}
+	if _, hasPassword := u.User.Password(); u.User != nil && c.Username != "" || hasPassword && c.PasswordFile != "" {
+		ps.add(key+".url", "the URL and the username or password_file settings both have credentials; remove one of them")
+	}
+	if mode := u.Query().Get("sslmode"); c.TLS != (ConnectorTLS{}) && mode != "" && mode != "verify-full" {
+		ps.add(key+".tls", "the tls section always verifies the server, which contradicts sslmode="+mode+" in the URL; remove one of the two")
+	}
+}
+
+// checkFormat validates the format setting, and the parts of the URL that it depends on.
+func (c *Connector) checkFormat(ps *errorCollector, key string) {
+	if c.Format != "" && c.Format != FormatInflux && c.Format != FormatNDJSON {
+		ps.add(key+".format", fmt.Sprintf("%q is not valid (accepted: %s, %s)", c.Format, FormatInflux, FormatNDJSON))
+	}
+	u, err := url.Parse(c.URL)
+	if err != nil || c.Format != FormatInflux {
+		return
+	}
+	switch precision := u.Query().Get("precision"); {
+	case precision != "" && precision != "n" && precision != "ns" && precision != "nanosecond":
+		ps.add(key+".url", "timestamps are written in nanoseconds; remove the precision parameter")
+	case len(u.Path) <= 1:
+		ps.add(key+".url", "the URL needs the path of the write endpoint, such as /write?db=NAME or /api/v2/write?org=ORG&bucket=NAME")
+	}
+}

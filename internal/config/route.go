@@ -1,0 +1,382 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/millrace-mq/millrace/internal/config/transform"
+)
+
+// An item of Connector.Out is a string or a YAML mapping. A mapping is kept as its text in flow
+// style, such as "{from: a/+, where: payload.on}", so that files, environment variables, flags and
+// Go programs all set a list of strings.
+
+// RouteTransform holds the settings of an outbound route that filter and reshape its messages.
+type RouteTransform struct {
+	// Spec.Columns holds the tags first, and then the columns.
+	transform.Spec
+	Tags    int               // number of InfluxDB tags in Spec.Columns
+	Types   map[string]string // InfluxDB field types by column name; the default is float
+	Key     []string          // names of the columns that identify a PostgreSQL row
+	Program *transform.Program
+}
+
+// Reshapes reports whether the route replaces the payload with rows. t may be nil.
+func (t *RouteTransform) Reshapes() bool { return t != nil && (t.Each != "" || len(t.Columns) > 0) }
+
+// routeKeys lists the keys of a route in mapping form.
+var routeKeys = []string{"from", "to", "where", "each", "columns", "key", "tags", "types"}
+
+// parseRouteMapping returns the YAML mapping in an item of Connector.Out, or nil if the item is a
+// topic filter.
+func parseRouteMapping(item string) *yaml.Node {
+	var document yaml.Node
+	if !strings.HasPrefix(item, "{") || !strings.Contains(item, ":") || yaml.Unmarshal([]byte(item), &document) != nil {
+		return nil
+	}
+	if n := document.Content[0]; n.Kind == yaml.MappingNode {
+		return n
+	}
+	return nil
+}
+
+// looksLikeRouteMapping matches an item that was meant as a mapping, even if its YAML is invalid.
+var looksLikeRouteMapping = regexp.MustCompile(`^\{.*\bfrom"?:`)
+
+// restyleYAML returns a copy of n in the given style, without aliases and comments. Nodes more than
+// depth levels down become empty, because aliases can form a cycle.
+func restyleYAML(n *yaml.Node, style yaml.Style, depth int) *yaml.Node {
+	n = resolveAlias(n)
+	c := &yaml.Node{Kind: n.Kind, Value: n.Value}
+	if n.Kind != yaml.ScalarNode {
+		c.Style = style
+	} else if strings.Contains(n.Value, "\n") || n.Value == "" {
+		c.Style = yaml.DoubleQuotedStyle
+	}
+	for _, child := range n.Content {
+		if depth > 0 {
+			c.Content = append(c.Content, restyleYAML(child, style, depth-1))
+		}
+	}
+	return c
+}
+
+// formatRouteMapping returns a route mapping as an item of Connector.Out.
+func formatRouteMapping(n *yaml.Node) string {
+	text, _ := yaml.Marshal(restyleYAML(n, yaml.FlowStyle, 2)) // a tree of strings always marshals
+	return strings.TrimSpace(string(text))
+}
+
+// FormatRoutes returns the items of Connector.Out as a YAML list in block style.
+func FormatRoutes(out []string) string {
+	list := &yaml.Node{Kind: yaml.SequenceNode}
+	for _, item := range out {
+		n := &yaml.Node{Kind: yaml.ScalarNode, Value: item}
+		if mapping := parseRouteMapping(item); mapping != nil {
+			n = restyleYAML(mapping, 0, 2)
+		}
+		list.Content = append(list.Content, n)
+	}
+	var b strings.Builder
+	encoder := yaml.NewEncoder(&b)
+	encoder.SetIndent(2)
+	_ = encoder.Encode(list) // a tree of strings always marshals
+	return b.String()
+}
+
+// WithRoutes returns a copy of c whose outbound routes are the YAML list in text. The error joins
+// one *Error for each problem in the routes; source names the text in those errors.
+func (c *Connector) WithRoutes(source, text string) (*Connector, error) {
+	changed, d := *c, &decoder{source: source, errorCollector: &errorCollector{origins: map[string]settingOrigin{}}}
+	var document yaml.Node
+	if err := yaml.Unmarshal([]byte(text), &document); err != nil {
+		d.addSyntaxError(err)
+	} else if len(document.Content) == 0 || document.Content[0].Kind != yaml.SequenceNode {
+		d.addAt(settingOrigin{source: source}, "", "expected a YAML list of routes, such as: - {from: sensors/+, where: payload.alarm == true}")
+	} else {
+		d.setOrigin("out", d.originOf(document.Content[0]))
+		d.decodeRoutes(document.Content[0], reflect.ValueOf(&changed.Out).Elem(), "out")
+		changed.parseOut(d.errorCollector, "out")
+	}
+	return &changed, d.err()
+}
+
+// decodeRoutes decodes a YAML list of routes, and records the line of each of their settings.
+func (d *decoder) decodeRoutes(n *yaml.Node, into reflect.Value, path string) {
+	list := []string{}
+	for i, item := range resolveAlias(n).Content {
+		at := fmt.Sprintf("%s[%d]", path, i)
+		d.setOrigin(at, d.originOf(item))
+		switch item = resolveAlias(item); {
+		case item.Kind == yaml.MappingNode:
+			d.recordOrigins(item, at, 2)
+			list = append(list, formatRouteMapping(item))
+		case item.Kind == yaml.ScalarNode && !isNull(item):
+			list = append(list, item.Value)
+		default:
+			d.addAt(d.originOf(item), path, "wrong type; a route is a string, or a mapping such as {from: sensors/+, to: readings}")
+			return
+		}
+	}
+	into.Set(reflect.ValueOf(list))
+}
+
+func (d *decoder) recordOrigins(n *yaml.Node, path string, depth int) {
+	for i := 0; depth > 0 && n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
+		key := joinKey(path, n.Content[i].Value)
+		d.setOrigin(key, d.originOf(n.Content[i]))
+		d.recordOrigins(resolveAlias(n.Content[i+1]), key, depth-1)
+	}
+}
+
+// splitRoutes returns the routes in the value of a flag or an environment variable, if it is a
+// route mapping or a YAML list that contains one.
+func splitRoutes(text string) (list []string, ok bool) {
+	if text = strings.TrimSpace(text); looksLikeRouteMapping.MatchString(text) {
+		return []string{text}, true
+	}
+	var document yaml.Node
+	if !strings.HasPrefix(text, "[") || yaml.Unmarshal([]byte(text), &document) != nil {
+		return nil, false
+	}
+	for _, item := range document.Content[0].Content {
+		if item.Kind == yaml.ScalarNode {
+			list = append(list, item.Value)
+		} else {
+			list, ok = append(list, formatRouteMapping(item)), true
+		}
+	}
+	return list, ok
+}
+
+// OutRoutes parses Out and compiles its expressions. It omits invalid routes, which Load reports.
+func (c *Connector) OutRoutes() []ConnectorRoute {
+	return c.parseOut(&errorCollector{origins: map[string]settingOrigin{}}, "out")
+}
+
+// parseOut returns the valid outbound routes, and adds errors for the others to ps.
+func (c *Connector) parseOut(ps *errorCollector, key string) (all []ConnectorRoute) {
+	for i, item := range c.Out {
+		p, before := routeParser{c, ps, fmt.Sprintf("%s[%d]", key, i)}, len(ps.all)
+		r := splitRoute(item)
+		mapping := parseRouteMapping(item)
+		if mapping != nil {
+			r = p.parseMapping(mapping)
+		} else if looksLikeRouteMapping.MatchString(item) {
+			ps.add(p.key, "invalid YAML in the route; quote each value that contains one of , [ ] { } ? or starts with #")
+			continue
+		} else if err := c.checkRoute(&r); err != nil {
+			ps.add(key, fmt.Sprintf("%q: %v", item, err))
+		}
+		// Earlier versions accept unreachable routes in string form.
+		if len(ps.all) == before && (mapping != nil || c.writesTables()) {
+			p.checkReachable(&r, all)
+		}
+		if len(ps.all) == before {
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+// writesTables reports whether the destination of a route is a table or a measurement.
+func (c *Connector) writesTables() bool { return c.Postgres() || c.Format == FormatInflux }
+
+var tableName = regexp.MustCompile(`^([A-Za-z_]\w{0,62}\.)?[A-Za-z_]\w{0,62}$`)
+
+// checkRoute validates the source and destination of an outbound route.
+func (c *Connector) checkRoute(r *ConnectorRoute) error {
+	switch {
+	case c.Kafka():
+		return r.checkKafkaOut()
+	case c.Format == FormatNDJSON && r.Topic != r.Filter && r.Transform != nil && len(r.Transform.Columns) > 0:
+		return errors.New("to has no effect on NDJSON rows with columns; remove it, or add a column for the topic")
+	case !c.writesTables():
+		return r.checkOut()
+	}
+	r.expandQueueFilter()
+	if err := (&ConnectorRoute{Filter: r.Filter, Topic: r.Filter}).checkOut(); err != nil {
+		return err
+	}
+	switch {
+	case c.Postgres() && (r.Topic == r.Filter || !tableName.MatchString(r.Topic)):
+		return errors.New("missing or invalid table; use FILTER -> TABLE, or to: TABLE, where TABLE or SCHEMA.TABLE is made of A-Z a-z 0-9 _")
+	case c.Postgres():
+	case r.Transform == nil || len(r.Transform.Columns) == r.Transform.Tags:
+		return errors.New("an InfluxDB route needs columns, as in {from: sensors/+, to: climate, columns: {celsius: payload.temperature}}")
+	case r.Topic == r.Filter || !isValidName(r.Topic, true) || r.Topic[0] == '#':
+		return errors.New("missing or invalid measurement; set to: NAME")
+	}
+	return nil
+}
+
+// isValidName reports whether name is valid for a column, and for InfluxDB if influx is true.
+func isValidName(name string, influx bool) bool {
+	return name != "" && len(name) < 64 && !strings.ContainsFunc(name, unicode.IsControl) &&
+		!(influx && (name[0] == '_' || strings.ContainsAny(name, `\"`)))
+}
+
+// routeParser parses one route in mapping form.
+type routeParser struct {
+	c   *Connector
+	ps  *errorCollector
+	key string
+}
+
+func (p *routeParser) addError(setting, reason string) { p.ps.add(joinKey(p.key, setting), reason) }
+
+// forEachPair calls visit with each key and value of a mapping.
+func (p *routeParser) forEachPair(n *yaml.Node, setting string, visit func(key string, value *yaml.Node)) {
+	if n.Kind != yaml.MappingNode {
+		p.addError(setting, "wrong type; expected a mapping from names to values")
+		return
+	}
+	seen := map[string]bool{}
+	for pair := range slices.Chunk(n.Content, 2) {
+		if key := pair[0].Value; seen[key] {
+			p.addError(joinKey(setting, key), "duplicate key")
+		} else {
+			seen[key] = true
+			visit(key, resolveAlias(pair[1]))
+		}
+	}
+}
+
+func (p *routeParser) parseString(n *yaml.Node, setting string) string {
+	if n.Kind != yaml.ScalarNode || strings.TrimSpace(n.Value) == "" {
+		p.addError(setting, "expected a string; quote a value that contains a comma or starts with one of # [ {")
+	}
+	return strings.TrimSpace(n.Value)
+}
+
+func (p *routeParser) parseColumns(n *yaml.Node, setting string) (list []transform.Column) {
+	p.forEachPair(n, setting, func(name string, value *yaml.Node) {
+		if !isValidName(name, p.c.Format == FormatInflux) {
+			p.addError(joinKey(setting, name), `invalid name; a name has 1 to 63 bytes, and for InfluxDB no leading _ and no \ or "`)
+		}
+		list = append(list, transform.Column{Name: name, Expression: p.parseString(value, joinKey(setting, name))})
+	})
+	return list
+}
+
+func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
+	t, before := new(RouteTransform), len(p.ps.all)
+	var tags, types []transform.Column
+	p.forEachPair(n, "", func(key string, value *yaml.Node) {
+		texts := map[string]*string{"from": &r.Filter, "to": &r.Topic, "where": &t.Where, "each": &t.Each}
+		lists := map[string]*[]transform.Column{"columns": &t.Columns, "tags": &tags, "types": &types}
+		switch {
+		case (key == "tags" || key == "types") && p.c.Format != FormatInflux:
+			p.addError(key, "applies only to format: influx")
+		case key == "key" && !p.c.Postgres():
+			p.addError(key, "applies only to PostgreSQL connectors")
+		case texts[key] != nil:
+			*texts[key] = p.parseString(value, key)
+		case lists[key] != nil:
+			*lists[key] = p.parseColumns(value, key)
+		case key == "key" && value.Kind == yaml.SequenceNode:
+			for _, item := range value.Content {
+				t.Key = append(t.Key, p.parseString(item, key))
+			}
+		case key == "key":
+			t.Key = []string{p.parseString(value, key)}
+		case closestMatch(key, routeKeys) != "":
+			p.addError(key, "unknown setting; closest match: "+closestMatch(key, routeKeys))
+		default:
+			p.addError(key, "unknown setting; valid keys in a route: "+strings.Join(routeKeys, ", "))
+		}
+	})
+	if len(p.ps.all) > before {
+		return r
+	}
+	t.Tags, t.Columns = len(tags), slices.Concat(tags, t.Columns)
+	p.checkColumnNames(t, types)
+	if t.Where != "" || t.Reshapes() {
+		r.Transform = t
+		p.compile(t)
+	}
+	if r.Topic == "" {
+		r.Topic = r.Filter
+	}
+	if r.Filter == "" {
+		p.addError("from", "missing value; set the topic filter of the route")
+	} else if err := p.c.checkRoute(&r); err != nil {
+		p.ps.add(p.key, err.Error())
+	}
+	return r
+}
+
+var fieldTypes = []string{"float", "integer", "boolean", "string"}
+
+// checkColumnNames validates the settings that refer to columns, and stores the types in t.
+func (p *routeParser) checkColumnNames(t *RouteTransform, types []transform.Column) {
+	isColumn := func(name string) bool {
+		return slices.ContainsFunc(t.Columns[t.Tags:], func(c transform.Column) bool { return c.Name == name })
+	}
+	for _, name := range t.Key {
+		if !isColumn(name) {
+			p.addError("key", fmt.Sprintf("%q is not one of the route's columns", name))
+		}
+	}
+	for _, tag := range t.Columns[:t.Tags] {
+		if tag.Name == "time" || isColumn(tag.Name) {
+			p.addError("tags."+tag.Name, "a tag cannot be named time, or have the name of a column")
+		}
+	}
+	t.Types = map[string]string{}
+	for _, declared := range types {
+		t.Types[declared.Name] = declared.Expression
+		if !isColumn(declared.Name) || declared.Name == "time" {
+			p.addError("types."+declared.Name, "not one of the route's columns, other than time")
+		} else if !slices.Contains(fieldTypes, declared.Expression) {
+			p.addError("types."+declared.Name, fmt.Sprintf("%q is not valid (accepted: %s)", declared.Expression, strings.Join(fieldTypes, ", ")))
+		}
+	}
+}
+
+func (p *routeParser) compile(t *RouteTransform) {
+	var problems []*transform.CompileError
+	t.Program, problems = transform.Compile(t.Spec)
+	for _, e := range problems {
+		switch {
+		case e.Setting != "columns":
+			p.addError(e.Setting, e.Err.Error())
+		case e.Column < t.Tags:
+			p.addError("tags."+t.Columns[e.Column].Name, e.Err.Error())
+		default:
+			p.addError("columns."+t.Columns[e.Column].Name, e.Err.Error())
+		}
+	}
+}
+
+// checkReachable reports a route whose messages are all taken by an earlier route.
+func (p *routeParser) checkReachable(r *ConnectorRoute, earlier []ConnectorRoute) {
+	for _, other := range earlier {
+		conditional := other.Transform != nil && (other.Transform.Where != "" || other.Transform.Each != "")
+		if !conditional && filterCovers(other.Filter, r.Filter) {
+			p.ps.add(p.key, fmt.Sprintf("this route never applies, because the earlier route for %s takes all of its messages; "+
+				"reorder the routes, or use a second connector to send a message to two destinations", other.Filter))
+			return
+		}
+	}
+}
+
+// filterCovers reports whether every topic that matches inner also matches outer.
+func filterCovers(outer, inner string) bool {
+	x, y := strings.Split(outer, "/"), strings.Split(inner, "/")
+	for i, level := range x {
+		if level == "#" {
+			return FiltersOverlap(outer, inner)
+		} else if i == len(y) || y[i] == "#" || level != "+" && level != y[i] {
+			return false
+		}
+	}
+	return len(x) == len(y) && FiltersOverlap(outer, inner)
+}

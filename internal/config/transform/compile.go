@@ -1,0 +1,212 @@
+package transform
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/expr-lang/expr"
+	"github.com/expr-lang/expr/ast"
+	"github.com/expr-lang/expr/file"
+	"github.com/expr-lang/expr/vm"
+	"github.com/tidwall/gjson"
+)
+
+// variableTypes declares the variables to the type checker.
+type variableTypes struct {
+	ID         string         `expr:"id"`
+	Topic      string         `expr:"topic"`
+	Levels     []any          `expr:"levels"`
+	Payload    any            `expr:"payload"`
+	Text       any            `expr:"text"`
+	Bytes      []byte         `expr:"bytes"`
+	Time       time.Time      `expr:"time"`
+	ClientID   any            `expr:"client_id"`
+	Username   any            `expr:"username"`
+	Retain     bool           `expr:"retain"`
+	QoS        int            `expr:"qos"`
+	Properties map[string]any `expr:"properties"`
+	Item       any            `expr:"item"`
+	Index      int            `expr:"index"`
+}
+
+// variableNames returns the names of the variables, in the order of their declaration.
+func variableNames() (names []string) {
+	for f := range reflect.TypeFor[variableTypes]().Fields() {
+		names = append(names, f.Tag.Get("expr"))
+	}
+	return names
+}
+
+// operand is a variable, or a field of the payload with a constant path. Reading such a field is
+// several times faster than decoding the payload.
+type operand struct {
+	name string
+	path string // in gjson syntax; empty for the variable itself
+}
+
+// expression is one compiled expression.
+type expression struct {
+	code     *vm.Program
+	input    int // index in Program.inputs if the expression only reads an input; otherwise -1
+	usesItem bool
+}
+
+const maxExpressionBytes = 4096
+
+// compileExpression compiles text twice: first as written, to check its types, and then with the
+// changes of rewriter, which hide those types.
+func (p *Program) compileExpression(text, setting string, hasItem bool) (*expression, error) {
+	if strings.TrimSpace(text) == "" || len(text) > maxExpressionBytes {
+		return nil, fmt.Errorf("an expression must have 1 to %d bytes", maxExpressionBytes)
+	}
+	options := declareFunctions(publicFunctions, expr.DisableBuiltin("now"), expr.Optimize(false))
+	checked, err := expr.Compile(text, append(slices.Clone(options), expr.Env(variableTypes{}))...)
+	if err != nil {
+		return nil, explainCompileError(err)
+	}
+	if t := checked.Node().Type(); t != nil && t.Kind() != reflect.Interface {
+		if setting == "where" && t.Kind() != reflect.Bool {
+			return nil, fmt.Errorf("the result must be true or false, but has type %s", t)
+		} else if setting == "each" && t.Kind() != reflect.Slice {
+			return nil, fmt.Errorf("the result must be an array, but has type %s", t)
+		}
+	}
+	r := &rewriter{program: p, variables: variableNames(), reads: map[ast.Node]int{}}
+	code, err := expr.Compile(text, declareFunctions(internalFunctions, append(options, expr.Patch(r))...)...)
+	switch {
+	case r.err != nil:
+		return nil, r.err
+	case err != nil:
+		return nil, explainCompileError(err)
+	case r.usesItem && !hasItem:
+		return nil, errors.New("item and index exist only in the where and columns of a route that has each")
+	}
+	e := &expression{code: code, input: -1, usesItem: r.usesItem}
+	if at, ok := r.reads[code.Node()]; ok {
+		e.input = at
+	}
+	return e, nil
+}
+
+func declareFunctions(functions map[string]function, options ...expr.Option) []expr.Option {
+	for _, name := range slices.Sorted(maps.Keys(functions)) {
+		f := functions[name]
+		options = append(options, expr.Function(name, f.call, f.signatures...))
+	}
+	return options
+}
+
+// explainCompileError reduces an error of Expr to one line, and adds advice.
+func explainCompileError(err error) error {
+	e, ok := errors.AsType[*file.Error](err)
+	if !ok {
+		return err
+	}
+	text := fmt.Sprintf("%s, at character %d of the expression", e.Message, e.From+1)
+	switch {
+	case e.Message == "unknown name now":
+		text += "; a retry must produce the same rows, so use the variable time, which is the time of arrival"
+	case strings.HasPrefix(e.Message, "unknown name"):
+		text += "; write payload.NAME for a field of the payload, or quote a string (variables: " + strings.Join(variableNames(), ", ") + ")"
+	}
+	return errors.New(text)
+}
+
+// rewriter changes the syntax tree of an expression, from the leaves to the root:
+//   - Variables and constant payload paths are read on demand.
+//   - A missing field or item is nil, at any depth.
+//   - Everything that loops or builds a value counts against the limits.
+//   - Operations whose results would surprise, or would differ on a retry, are replaced.
+type rewriter struct {
+	program   *Program
+	variables []string
+	reads     map[ast.Node]int // calls that read an input, with its index in Program.inputs
+	usesItem  bool
+	err       error
+}
+
+// Visit implements ast.Visitor.
+func (r *rewriter) Visit(node *ast.Node) {
+	switch n := (*node).(type) {
+	case *ast.IdentifierNode:
+		if n.Value == "$env" {
+			r.err = errors.New("$env is not available")
+		} else if slices.Contains(r.variables, n.Value) {
+			r.usesItem = r.usesItem || n.Value == "item" || n.Value == "index"
+			ast.Patch(node, r.newRead(operand{name: n.Value}))
+		}
+	case *ast.MemberNode:
+		if !n.Method {
+			ast.Patch(node, r.rewriteMember(n))
+		}
+	case *ast.BinaryNode:
+		r.rewriteOperator(node, n)
+	case *ast.PredicateNode:
+		n.Node = newCharge(n.Node)
+	case *ast.BuiltinNode:
+		if _, replaced := internalFunctions["$"+n.Name]; replaced {
+			ast.Patch(node, newCall("$"+n.Name, n.Arguments...))
+		}
+		ast.Patch(node, newCharge(*node))
+	case *ast.ArrayNode, *ast.MapNode, *ast.CallNode:
+		ast.Patch(node, newCharge(n))
+	}
+}
+
+func (r *rewriter) rewriteMember(n *ast.MemberNode) ast.Node {
+	step := ""
+	switch property := n.Property.(type) {
+	case *ast.StringNode:
+		step = gjson.Escape(property.Value)
+	case *ast.IntegerNode:
+		step = strconv.Itoa(property.Value)
+	}
+	if at, ok := r.reads[n.Node]; ok && step != "" && r.program.inputs[at].name == "payload" {
+		if above := r.program.inputs[at].path; above != "" {
+			step = above + "." + step
+		}
+		return r.newRead(operand{"payload", step})
+	}
+	return newCall("$member", n.Node, n.Property)
+}
+
+func (r *rewriter) rewriteOperator(node *ast.Node, n *ast.BinaryNode) {
+	switch n.Operator {
+	case "in": // in Expr, a range contains only integers
+		if bounds, ok := n.Right.(*ast.BinaryNode); ok && bounds.Operator == ".." {
+			ast.Patch(node, newCall("$between", n.Left, bounds.Left, bounds.Right))
+		}
+	case "matches":
+		if _, constant := n.Right.(*ast.StringNode); !constant {
+			r.err = errors.New("the pattern of matches must be a string literal")
+		}
+	case "+":
+		ast.Patch(node, newCharge(n))
+	}
+}
+
+func newCall(name string, arguments ...ast.Node) ast.Node {
+	return &ast.CallNode{Callee: &ast.IdentifierNode{Value: name}, Arguments: arguments}
+}
+
+// newCharge returns a call that evaluates to the value of n, and counts it against the limits.
+func newCharge(n ast.Node) ast.Node {
+	return newCall("$charge", &ast.IdentifierNode{Value: "$env"}, n)
+}
+
+// newRead returns a call that evaluates to an input.
+func (r *rewriter) newRead(in operand) ast.Node {
+	at := slices.Index(r.program.inputs, in)
+	if at < 0 {
+		at, r.program.inputs = len(r.program.inputs), append(r.program.inputs, in)
+	}
+	call := newCall("$read", &ast.IdentifierNode{Value: "$env"}, &ast.IntegerNode{Value: at})
+	r.reads[call] = at
+	return call
+}

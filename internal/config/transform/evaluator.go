@@ -1,0 +1,338 @@
+package transform
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/expr-lang/expr/file"
+	"github.com/expr-lang/expr/vm"
+	"github.com/tidwall/gjson"
+)
+
+// Evaluator evaluates programs, and reuses its memory between messages. The zero value is ready to
+// use.
+type Evaluator struct {
+	machine vm.VM
+	inputs  []cachedInput // parallel to program.inputs
+	evaluation
+}
+
+// evaluation is the state of an Evaluator for one message.
+type evaluation struct {
+	program *Program
+	message *Input
+	item    any
+	index   int
+
+	classified   bool   // text, isText and isJSON are valid
+	text         string // copy of the payload
+	isText       bool   // the payload is valid UTF-8
+	isJSON       bool
+	work, size   int
+	firstCharged time.Time
+}
+
+type cachedInput struct {
+	value any
+	known bool
+}
+
+func (e *Evaluator) begin(p *Program, m *Input) {
+	e.evaluation = evaluation{program: p, message: m}
+	if clear(e.inputs); p != nil && len(e.inputs) < len(p.inputs) {
+		e.inputs = make([]cachedInput, len(p.inputs))
+	}
+}
+
+func (e *Evaluator) run(x *expression) (any, error) {
+	if x.input >= 0 {
+		return e.readInput(x.input)
+	}
+	e.machine.MemoryBudget = uint(maxWork + len(e.message.Payload))
+	v, err := e.machine.Run(x.code, e)
+	if located, ok := errors.AsType[*file.Error](err); ok { // its text has several lines
+		switch {
+		case errors.Is(err, errTooSlow):
+			return nil, errTooSlow
+		case strings.Contains(located.Message, "<nil>") || strings.Contains(located.Message, "is nil"):
+			return nil, errors.New(located.Message + "; a field is missing or null: test it with != nil, or give a default with ??")
+		}
+		return nil, errors.New(located.Message)
+	}
+	return v, err
+}
+
+// runColumn is like run, but returns a part of the payload as JSON text, without decoding it.
+func (e *Evaluator) runColumn(x *expression) (any, error) {
+	if x.input < 0 || e.program.inputs[x.input].name != "payload" {
+		return e.run(x)
+	}
+	if e.classifyPayload(); !e.isJSON {
+		return e.run(x)
+	}
+	field := e.findField(e.program.inputs[x.input].path)
+	v, err := any(nil), error(nil)
+	if field.Type != gjson.JSON {
+		v, err = e.decodeJSON(field, 0)
+	}
+	_, rounded := v.(float64)
+	if field.Type == gjson.JSON || rounded && !strings.ContainsAny(field.Raw, ".eE") {
+		return JSON(strings.TrimSpace(field.Raw)), nil
+	}
+	return v, err
+}
+
+func (e *Evaluator) classifyPayload() {
+	if payload := e.message.Payload; !e.classified {
+		e.classified, e.text, e.isText = true, string(payload), utf8.Valid(payload)
+		e.isJSON = e.isText && json.Valid(payload)
+	}
+}
+
+func (e *Evaluator) findField(path string) gjson.Result {
+	if path == "" {
+		return gjson.Parse(e.text)
+	}
+	if root := strings.TrimLeft(e.text, " \t\r\n"); root[0] != '{' && root[0] != '[' {
+		return gjson.Result{} // gjson would search inside a string
+	}
+	return gjson.Get(e.text, path)
+}
+
+func (e *Evaluator) readInput(at int) (v any, err error) {
+	in, cached := e.program.inputs[at], &e.inputs[at]
+	switch {
+	case in.name == "item":
+		return e.item, nil
+	case in.name == "index":
+		return e.index, nil
+	case cached.known:
+		return cached.value, nil
+	case in.name == "payload":
+		v, err = e.readPayload(in.path)
+	default:
+		v = e.readVariable(in.name)
+	}
+	*cached = cachedInput{v, err == nil}
+	return v, err
+}
+
+func (e *Evaluator) readPayload(path string) (any, error) {
+	switch e.classifyPayload(); {
+	case e.isJSON:
+		return e.decodeJSON(e.findField(path), 0)
+	case e.text == "":
+		return nil, nil
+	case path != "":
+		return nil, errors.New("the payload is not valid JSON, so it has no fields")
+	case e.isText:
+		return e.text, nil
+	}
+	return []byte(e.text), nil
+}
+
+func (e *Evaluator) readVariable(name string) any {
+	m := e.message
+	switch name {
+	case "id":
+		return m.ID
+	case "topic":
+		return m.Topic
+	case "levels":
+		levels := make([]any, 0, strings.Count(m.Topic, "/")+1)
+		for level := range strings.SplitSeq(m.Topic, "/") {
+			levels = append(levels, level)
+		}
+		return levels
+	case "text":
+		if e.classifyPayload(); e.isText {
+			return e.text
+		}
+	case "bytes":
+		return append([]byte{}, m.Payload...)
+	case "time":
+		return m.Time
+	case "client_id":
+		return nilIfEmpty(m.ClientID)
+	case "username":
+		return nilIfEmpty(m.Username)
+	case "retain":
+		return m.Retain
+	case "qos":
+		return m.QoS
+	case "properties":
+		if m.UserProperties != nil {
+			return m.UserProperties()
+		}
+		return map[string]any{}
+	}
+	return nil
+}
+
+func nilIfEmpty(s string) any {
+	if s == "" {
+		return nil
+	}
+	return s
+}
+
+// decodeJSON converts JSON to the values of Expr. An integer becomes an int, so that it prints
+// without an exponent. Of two fields with the same name, the first applies.
+func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
+	switch r.Type {
+	case gjson.Null:
+		return nil, nil
+	case gjson.True, gjson.False:
+		return r.Type == gjson.True, nil
+	case gjson.String:
+		return r.Str, nil
+	case gjson.Number:
+		if !strings.Contains(r.Raw, ".") {
+			if n, err := strconv.Atoi(r.Raw); err == nil {
+				return n, nil
+			}
+		}
+		return r.Num, nil
+	}
+	if depth == maxDepth {
+		return nil, errTooDeep
+	}
+	items, fields, isArray := []any{}, map[string]any{}, r.IsArray()
+	r.ForEach(func(key, value gjson.Result) bool {
+		if e.work++; e.work > maxWork { // decoded values take many times the size of their text
+			err = errTooMuchWork
+		} else if v, err = e.decodeJSON(value, depth+1); isArray {
+			items = append(items, v)
+		} else if _, repeated := fields[key.Str]; !repeated {
+			fields[key.Str] = v
+		}
+		return err == nil
+	})
+	if isArray {
+		return items, err
+	}
+	return fields, err
+}
+
+// charge counts work against the limits of the evaluation.
+func (e *Evaluator) charge(work int) error {
+	if e.work += work; e.work > maxWork+len(e.message.Payload) {
+		return errTooMuchWork
+	}
+	if e.firstCharged.IsZero() {
+		e.firstCharged = time.Now()
+	} else if time.Since(e.firstCharged) > maxDuration {
+		return errTooSlow
+	}
+	return nil
+}
+
+// measureValue returns the number of values in v, or a number above limit. A value that v refers to
+// several times counts each time, as it would when v is printed or compared.
+func measureValue(v any, limit, depth int) int {
+	n := 1
+	switch v := v.(type) {
+	case nil, bool, int, float64, time.Time:
+		return n
+	case string:
+		return n + len(v)/16
+	case []byte:
+		return n + len(v)/16
+	}
+	if depth > 2*maxDepth {
+		return limit + 1
+	}
+	switch r := reflect.ValueOf(v); r.Kind() {
+	case reflect.Slice, reflect.Array:
+		for i := 0; i < r.Len() && n <= limit; i++ {
+			n += measureValue(r.Index(i).Interface(), limit-n, depth+1)
+		}
+	case reflect.Map:
+		for it := r.MapRange(); n <= limit && it.Next(); {
+			n += measureValue(it.Key().Interface(), limit-n, depth+1) + measureValue(it.Value().Interface(), limit-n, depth+1)
+		}
+	}
+	return n
+}
+
+// asArray returns the items of any kind of array. A byte string is not an array.
+func asArray(v any) ([]any, bool) {
+	switch v := v.(type) {
+	case []any:
+		return v, true
+	case []byte:
+		return nil, false
+	}
+	r := reflect.ValueOf(v)
+	if r.Kind() != reflect.Slice && r.Kind() != reflect.Array {
+		return nil, false
+	}
+	items := make([]any, r.Len())
+	for i := range items {
+		items[i] = r.Index(i).Interface()
+	}
+	return items, true
+}
+
+// convertResult converts the result of an expression to one of the types of a Row, and counts its
+// size.
+func (e *Evaluator) convertResult(result any) (any, error) {
+	v, err := normalizeValue(result)
+	if err != nil {
+		return nil, err
+	}
+	e.size += 32
+	switch v := v.(type) {
+	case string:
+		e.size += len(v)
+	case JSON:
+		e.size += len(v)
+	case []byte:
+		e.size += len(v)
+	}
+	if limit := baseOutputBytes + outputFactor*len(e.message.Payload); e.size > limit {
+		return nil, fmt.Errorf("the rows of the message exceed the limit of %d bytes", limit)
+	}
+	return v, nil
+}
+
+func normalizeValue(value any) (any, error) {
+	switch v := value.(type) {
+	case nil, bool, int, []byte, JSON:
+		return value, nil
+	case float64:
+		if math.IsNaN(v) || math.IsInf(v, 0) {
+			return nil, fmt.Errorf("the result is %v, not a finite number", v)
+		}
+		return value, nil
+	case string:
+		if !utf8.ValidString(v) {
+			return []byte(v), nil
+		}
+		return value, nil
+	case time.Time:
+		if year := v.UTC().Year(); year < 1 || year > 9999 {
+			return nil, fmt.Errorf("the time is in the year %d; check its unit", year)
+		}
+		return value, nil
+	case time.Duration:
+		return v.Seconds(), nil
+	}
+	switch r := reflect.ValueOf(value); {
+	case r.CanInt() && int64(int(r.Int())) == r.Int():
+		return int(r.Int()), nil
+	case r.CanInt():
+		return JSON(strconv.FormatInt(r.Int(), 10)), nil
+	case r.CanUint():
+		return JSON(strconv.FormatUint(r.Uint(), 10)), nil
+	}
+	text, err := appendComposite(nil, value)
+	return JSON(text), err
+}

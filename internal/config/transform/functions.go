@@ -1,0 +1,261 @@
+package transform
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"math"
+	"path"
+	"reflect"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+	_ "time/tzdata" // the container image has no time zone database
+
+	"github.com/expr-lang/expr/vm/runtime"
+)
+
+// function is a function that expressions can call.
+type function struct {
+	call       func(arguments ...any) (any, error)
+	signatures []any // pointers to function types; empty if the arguments are not checked
+}
+
+// publicFunctions are the functions that this package adds to Expr.
+var publicFunctions = map[string]function{
+	"parseTime": {parseTime, []any{new(func(any) any), new(func(any, string) any)}},
+	"fromHex":   {decodeHex, []any{new(func(any) any)}},
+	"toHex":     {encodeHex, []any{new(func(any) any)}},
+	"uintBE":    newNumberReader(false, convertUnsigned),
+	"uintLE":    newNumberReader(true, convertUnsigned),
+	"intBE":     newNumberReader(false, convertSigned),
+	"intLE":     newNumberReader(true, convertSigned),
+	"floatBE":   newNumberReader(false, convertFloat),
+	"floatLE":   newNumberReader(true, convertFloat),
+}
+
+// internalFunctions are the functions that rewriter inserts. $NAME replaces a built-in function
+// NAME of Expr, if there is one.
+var internalFunctions = map[string]function{
+	"$read": {call: func(a ...any) (any, error) { return a[0].(*Evaluator).readInput(a[1].(int)) }},
+	"$charge": {call: func(a ...any) (any, error) {
+		e := a[0].(*Evaluator)
+		return a[1], e.charge(measureValue(a[1], maxWork+len(e.message.Payload)-e.work, 0))
+	}},
+	"$member": {call: readMember},
+	"$between": {call: func(a ...any) (any, error) {
+		return a[0] != nil && runtime.MoreOrEqual(a[0], a[1]) && runtime.LessOrEqual(a[0], a[2]), nil
+	}},
+	"$keys": {call: func(a ...any) (any, error) {
+		names, _, err := listFields(a[0])
+		return names, err
+	}},
+	"$values": {call: func(a ...any) (any, error) {
+		_, values, err := listFields(a[0])
+		return values, err
+	}},
+	"$toPairs": {call: listPairs},
+	"$uniq":    {call: removeDuplicates},
+	"$string":  {call: formatValue},
+}
+
+// readMember returns a field of an object or an item of an array, or nil if it does not exist. A
+// negative index counts from the end.
+func readMember(a ...any) (any, error) {
+	from := reflect.ValueOf(a[0])
+	switch key := reflect.ValueOf(a[1]); {
+	case !key.IsValid():
+	case from.Kind() == reflect.Map && key.Type().AssignableTo(from.Type().Key()) && key.Comparable():
+		if v := from.MapIndex(key); v.IsValid() {
+			return v.Interface(), nil
+		}
+	case (from.Kind() == reflect.Slice || from.Kind() == reflect.Array) && key.CanInt():
+		if i, n := key.Int(), int64(from.Len()); -n <= i && i < n {
+			v := from.Index(int((i + n) % n)).Interface()
+			if b, ok := v.(byte); ok {
+				return int(b), nil
+			}
+			return v, nil
+		}
+	}
+	return nil, nil
+}
+
+func listPairs(a ...any) (any, error) {
+	names, values, err := listFields(a[0])
+	for i, name := range names {
+		names[i] = []any{name, values[i]}
+	}
+	return names, err
+}
+
+// removeDuplicates is like uniq in Expr, but takes linear instead of quadratic time.
+func removeDuplicates(a ...any) (any, error) {
+	items, ok := asArray(a[0])
+	if !ok {
+		return nil, fmt.Errorf("uniq: %s is not an array", Describe(a[0]))
+	}
+	unique, seen := []any{}, map[string]bool{}
+	for _, item := range items {
+		v, err := normalizeValue(item)
+		if err != nil {
+			return nil, err
+		}
+		if text := string(AppendJSON(nil, v)); !seen[text] {
+			unique, seen[text] = append(unique, item), true
+		}
+	}
+	return unique, nil
+}
+
+// formatValue is like string in Expr, but uses the format of AppendText and keeps nil.
+func formatValue(a ...any) (any, error) {
+	v, err := normalizeValue(a[0])
+	if err != nil || v == nil {
+		return nil, err
+	}
+	if b, ok := v.([]byte); ok {
+		return string(b), nil
+	}
+	return string(AppendText(nil, v)), nil
+}
+
+var epochUnits = map[string]int64{"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9} // units per second
+
+// parseTime converts a Unix time with a unit, or an ISO 8601 string with an optional time zone for
+// strings that have no offset.
+func parseTime(a ...any) (any, error) {
+	option := ""
+	if len(a) > 1 {
+		option, _ = a[1].(string)
+	}
+	if _, isTime := a[0].(time.Time); isTime || a[0] == nil {
+		return a[0], nil
+	}
+	if perSecond, ok := epochUnits[option]; ok {
+		return parseEpoch(a[0], perSecond)
+	}
+	text, ok := a[0].(string)
+	if !ok {
+		return nil, fmt.Errorf(`parseTime: %s needs a unit: "s", "ms", "us" or "ns"`, Describe(a[0]))
+	}
+	if len(text) > 10 && text[10] == ' ' {
+		text = text[:10] + "T" + text[11:]
+	}
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05Z0700", "2006-01-02T15:04:05Z07"} {
+		if t, err := time.Parse(layout, text); err == nil {
+			return t, nil
+		}
+	}
+	const withoutOffset = "2006-01-02T15:04:05"
+	if _, err := time.Parse(withoutOffset, text); err != nil {
+		return nil, fmt.Errorf("parseTime: %s is not a time such as 2026-03-14T09:30:00", Describe(a[0]))
+	}
+	zone, err := loadZone(option)
+	if err != nil {
+		return nil, err
+	}
+	return time.ParseInLocation(withoutOffset, text, zone)
+}
+
+func parseEpoch(value any, perSecond int64) (any, error) {
+	text := string(AppendText(nil, value))
+	if n, err := strconv.ParseInt(text, 10, 64); err == nil && max(n, -n)/perSecond < 1<<40 && n != math.MinInt64 {
+		return time.Unix(n/perSecond, n%perSecond*(1e9/perSecond)).UTC(), nil
+	}
+	n, err := strconv.ParseFloat(text, 64)
+	if seconds := n / float64(perSecond); err == nil && math.Abs(seconds) < 1<<40 {
+		return time.UnixMicro(int64(math.Round(seconds * 1e6))).UTC(), nil
+	}
+	return nil, fmt.Errorf("parseTime: %s is not a Unix time in this unit", Describe(value))
+}
+
+// zones caches time zones by name. It holds only valid names, which are finite.
+var zones sync.Map
+
+func loadZone(name string) (*time.Location, error) {
+	if zone, ok := zones.Load(name); ok {
+		return zone.(*time.Location), nil
+	}
+	if name == "" || name == "Local" { // the nodes of a cluster may have different local zones
+		return nil, errors.New(`parseTime: the time has no offset; pass its time zone, such as "Europe/Berlin" or "UTC"`)
+	}
+	zone, err := time.LoadLocation(name)
+	if err != nil || path.Clean(name) != name {
+		return nil, fmt.Errorf("parseTime: unknown time zone %.40q", name)
+	}
+	zones.Store(name, zone)
+	return zone, nil
+}
+
+// asBytes returns the bytes of a byte string, or of a string such as decoded Base64.
+func asBytes(v any) ([]byte, error) {
+	switch v := v.(type) {
+	case []byte:
+		return v, nil
+	case string:
+		return []byte(v), nil
+	}
+	return nil, fmt.Errorf("%s is not a byte string", Describe(v))
+}
+
+func decodeHex(a ...any) (any, error) {
+	text, err := asBytes(a[0])
+	if err != nil {
+		return nil, err
+	}
+	return hex.AppendDecode([]byte{}, text)
+}
+
+func encodeHex(a ...any) (any, error) {
+	b, err := asBytes(a[0])
+	return hex.EncodeToString(b), err
+}
+
+// newNumberReader returns a function of (bytes, offset, size) that reads a binary number.
+func newNumberReader(littleEndian bool, convert func(bits uint64, size int) (any, error)) function {
+	return function{signatures: []any{new(func(any, int, int) any)}, call: func(a ...any) (any, error) {
+		b, err := asBytes(a[0])
+		if err != nil {
+			return nil, err
+		}
+		offset, size := runtime.ToInt(a[1]), runtime.ToInt(a[2])
+		if size < 1 || size > 8 || offset < 0 || offset > len(b)-size {
+			return nil, fmt.Errorf("cannot read a number of %d bytes at offset %d of %d bytes", size, offset, len(b))
+		}
+		if b = slices.Clone(b[offset : offset+size]); littleEndian {
+			slices.Reverse(b)
+		}
+		bits := uint64(0)
+		for _, c := range b {
+			bits = bits<<8 | uint64(c)
+		}
+		return convert(bits, size)
+	}}
+}
+
+func convertUnsigned(bits uint64, _ int) (any, error) {
+	if bits > math.MaxInt {
+		return float64(bits), nil
+	}
+	return int(bits), nil
+}
+
+func convertSigned(bits uint64, size int) (any, error) {
+	n := int64(bits) << (64 - 8*size) >> (64 - 8*size)
+	if int64(int(n)) != n {
+		return float64(n), nil
+	}
+	return int(n), nil
+}
+
+func convertFloat(bits uint64, size int) (any, error) {
+	switch size {
+	case 4: // use the shortest decimal form, so that 21.7 does not become 21.700000762939453
+		return strconv.ParseFloat(strconv.FormatFloat(float64(math.Float32frombits(uint32(bits))), 'g', -1, 32), 64)
+	case 8:
+		return math.Float64frombits(bits), nil
+	}
+	return nil, fmt.Errorf("a floating-point number has 4 or 8 bytes, not %d", size)
+}
