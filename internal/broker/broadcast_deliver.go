@@ -75,10 +75,10 @@ func (w *Worker) flushBroadcastsTo(c *Client) {
 	w.deliverBroadcasts(c)
 }
 
-// advanceClient delivers the broadcasts in list that c subscribes to and has not received, in
-// order. step is the pass whose RunStep is the caller, or nil. If step is not nil, delivery stops
-// after the last message of that pass. The caller must hold c.mu, and must have loaded list while
-// holding c.mu.
+// advanceClient delivers, in order, the broadcasts in list that match c's subscriptions and that c
+// has not received yet. broadcastPass.RunStep passes its own pass as step, and delivery then stops
+// after that pass's last message. Other callers pass nil to deliver the whole list. The caller must
+// lock c.mu before it loads list, and keep it locked during the call.
 func (w *Worker) advanceClient(c *Client, list *broadcastList, step *broadcastPass) {
 	served, until := c.lastBroadcast(list.last), list.last
 	if step != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -258,7 +259,9 @@ type turnMeter struct {
 }
 
 // Capture implements WorkerQueues.
-func (*turnMeter) Capture(*message.Message, *mqtt.Properties) (QueueCapture, error) { return nil, nil }
+func (*turnMeter) Capture(*message.Message, queues.Publisher, *mqtt.Properties) (QueueCapture, error) {
+	return nil, nil
+}
 
 // Relay implements WorkerQueues.
 func (*turnMeter) Relay(*message.Message, partition.DedupOrigin, AckTarget) bool { return false }

@@ -98,7 +98,7 @@ func (w *Worker) wantedEventTopic(kind, name, what string) []byte {
 	wanted := len(e.to.Sets)+len(e.to.Groups) > 0 || w.peers != nil && w.peers.HasSubscribers(e.name)
 	if e.to.Reset(); !wanted && w.queues != nil {
 		e.probe.Topic = e.name
-		capture, _ := w.queues.Capture(&e.probe, nil)
+		capture, _ := w.queues.Capture(&e.probe, queues.Publisher{}, nil)
 		wanted = capture != nil
 	}
 	if !wanted {

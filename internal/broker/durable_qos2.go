@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -293,9 +294,20 @@ func (o *qos2OutboxRouting) enqueue(w *Worker, r PublishResult) {
 		Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,
 		Floor: o.shard.Floor(o.origin.Lane),
 	}
-	if !w.queues.Relay(o.m, from, AckTarget{relay: o, resend: o.resend, admitted: !o.rejectable()}) {
+	if !w.queues.Relay(o.m, o.findPublisher(), from, AckTarget{relay: o, resend: o.resend, admitted: !o.rejectable()}) {
 		o.handleResult(w, r)
 	}
+}
+
+// findPublisher returns the identity of the publisher, which is unknown if its session has ended.
+func (o *qos2OutboxRouting) findPublisher() queues.Publisher {
+	d := cmp.Or(o.from, o.restored)
+	if d == nil {
+		return queues.Publisher{}
+	}
+	d.c.mu.Lock()
+	defer d.c.mu.Unlock()
+	return queues.Publisher{ClientID: d.c.id(), Username: d.c.user()}
 }
 
 // rejectable reports whether a queue may still reject the message.

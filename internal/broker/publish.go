@@ -82,7 +82,7 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	}
 	var capture QueueCapture
 	if w.queues != nil {
-		if capture, err = w.queues.Capture(p.m, &packet.Properties); err != nil {
+		if capture, err = w.queues.Capture(p.m, c.Publisher(), &packet.Properties); err != nil {
 			return c.rejectPublish(w, packet, in.Ticket, err)
 		}
 		p.captured = capture != nil
@@ -109,6 +109,12 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 		return nil
 	}
 	return c.acknowledge(w, packet, in.Ticket, answer)
+}
+
+// Publisher returns the identity that a queue records for the connection's messages. It must be
+// called on the connection's event loop.
+func (c *Connection) Publisher() queues.Publisher {
+	return queues.Publisher{ClientID: c.client.id(), Username: c.client.user()}
 }
 
 // beginPublication starts a Publication for a PUBLISH packet. The topic and payload are borrowed

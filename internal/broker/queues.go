@@ -33,11 +33,11 @@ type WorkerQueues interface {
 	// Capture prepares m for the queues that capture its topic, and returns nil if no queue does.
 	// The result is valid until the next call. The PUBLISH properties hold the publisher's queue
 	// options and may be nil. Capture returns an error if the options are invalid.
-	Capture(m *message.Message, wishes *mqtt.Properties) (QueueCapture, error)
+	Capture(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (QueueCapture, error)
 	// Relay stores an outbox message in its destination queues, and returns false if it has none.
 	// Queues use the DedupOrigin to detect duplicates. m must remain valid until the outcome is
 	// reported to the AckTarget.
-	Relay(m *message.Message, from partition.DedupOrigin, to AckTarget) bool
+	Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(l *Connection)
 	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. queueIndexes

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -72,7 +73,7 @@ func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingA
 	if w.queues == nil {
 		return
 	}
-	if capture, _ := w.queues.Capture(m, nil); capture != nil {
+	if capture, _ := w.queues.Capture(m, queues.Publisher{ClientID: clientID}, nil); capture != nil {
 		capture.Store(AckTarget{})
 	}
 }

@@ -85,7 +85,7 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	props = props.Append(PropGroup, l.Group)
 	m := l.Message
 	m.Topic = append([]byte(nil), m.Topic...)
-	m.Props = append(appendExpiry(props, &m), m.Props...)
+	m.Props = append(p.appendArrival(appendExpiry(props, &m), l), m.Props...)
 	m.Payload = append([]byte(nil), m.Payload...)
 	m.Expires, m.NotBefore = 0, 0
 	// The deduplication ID ensures that retries store the dead letter only once.
@@ -103,25 +103,53 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 // storeDeadLetter stores l in the dead-letter queue, creating that queue if necessary, and reports
 // the result to the source partition.
 func (qs *Set) storeDeadLetter(l *deadLetter) {
-	name := l.p.queue.Name + catalog.DeadLetterSuffix
-	store := func(q *Queue, err error) {
-		if err != nil {
-			l.complete(err)
+	p := l.p
+	name := p.queue.Name + catalog.DeadLetterSuffix
+	q := qs.Find([]byte(name))
+	p.mu.Lock()
+	creating := p.mu.awaitingQueue != nil
+	if creating || q == nil {
+		p.mu.awaitingQueue = append(p.mu.awaitingQueue, l)
+	}
+	p.mu.Unlock()
+	switch {
+	case creating: // l must not overtake the dead letters that wait for the queue
+	case q != nil:
+		l.storeIn(q)
+	default:
+		qs.create(name, p.queue.Settings().ForDeadLetters(), AutoCreator{}, true, p.storeAwaitingLetters)
+	}
+}
+
+// storeAwaitingLetters stores the dead letters that have waited for the creation of q, in order.
+func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
+	for {
+		p.mu.Lock()
+		list := p.mu.awaitingQueue
+		if p.mu.awaitingQueue = list[len(list):]; len(list) == 0 {
+			p.mu.awaitingQueue = nil
+		}
+		p.mu.Unlock()
+		if len(list) == 0 {
 			return
 		}
-		q.Partition(l.message.Key).Store(&l.message, qs.clock.Now(), func(o partition.AppendOutcome, err error) {
-			if err == nil && o.Status == partition.Full {
-				err = partition.ErrFull
+		for _, l := range list {
+			if err != nil {
+				l.complete(err)
+			} else {
+				l.storeIn(q)
 			}
-			l.complete(err)
-		})
+		}
 	}
-	if q := qs.Find([]byte(name)); q != nil {
-		store(q, nil)
-		return
-	}
-	s := l.p.queue.Settings().ForDeadLetters()
-	qs.create(name, s, AutoCreator{}, true, store)
+}
+
+func (l *deadLetter) storeIn(q *Queue) {
+	q.Partition(l.message.Key).Store(&l.message, l.p.set.clock.Now(), func(o partition.AppendOutcome, err error) {
+		if err == nil && o.Status == partition.Full {
+			err = partition.ErrFull
+		}
+		l.complete(err)
+	})
 }
 
 // complete reports the result of storing the dead letter to the dispatcher of the source partition.

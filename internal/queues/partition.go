@@ -40,11 +40,13 @@ type Partition struct {
 		leads      replog.Leadership
 		began      bool // the ready channel has been closed
 		closed     bool // the queue was deleted
-		slots      []consumerSlot
-		free       []int // indexes of the unused entries in slots
-		used       int   // number of attached consumers
-		tail       tailCache
-		read       readCache
+		// awaitingQueue holds dead letters until their queue is created. It is not nil meanwhile.
+		awaitingQueue []*deadLetter
+		slots         []consumerSlot
+		free          []int // indexes of the unused entries in slots
+		used          int   // number of attached consumers
+		tail          tailCache
+		read          readCache
 
 		// settling is true while a command that records settlements is proposed but not committed.
 		// At most one such command is in flight.

@@ -29,6 +29,22 @@ type capturedMessage struct {
 	w  *worker
 	to []*queues.Queue
 	m  partition.Message
+	by queues.Publisher
+
+	attributed partition.Message // m with its publisher; see messageFor
+	props      []byte            // buffer for attributed.Props
+}
+
+// messageFor returns the message in the form that q stores. The result is valid until the next
+// call.
+func (c *capturedMessage) messageFor(q *queues.Queue) *partition.Message {
+	if !q.Settings().RecordPublisher {
+		return &c.m
+	}
+	c.props = queues.AppendPublisher(c.props[:0], c.by, c.m.Props)
+	c.attributed = c.m
+	c.attributed.Props = c.props
+	return &c.attributed
 }
 
 // Queues implements broker.QueueCapture.
@@ -37,7 +53,7 @@ func (c *capturedMessage) Queues() int { return len(c.to) }
 // Admit implements broker.QueueCapture.
 func (c *capturedMessage) Admit() error {
 	for _, q := range c.to {
-		if err := c.partitionIn(q).CheckRoom(&c.m, c.w.Turn().Now()); err != nil {
+		if err := c.partitionIn(q).CheckRoom(c.messageFor(q), c.w.Turn().Now()); err != nil {
 			return err
 		}
 	}
@@ -46,14 +62,14 @@ func (c *capturedMessage) Admit() error {
 
 // Reserve implements broker.QueueCapture.
 func (c *capturedMessage) Reserve() (release func()) {
-	partitions, size := make([]*queues.Partition, len(c.to)), c.m.StoredSize()
+	partitions, sizes := make([]*queues.Partition, len(c.to)), make([]int64, len(c.to))
 	for i, q := range c.to {
-		partitions[i] = c.partitionIn(q)
-		partitions[i].Reserve(1, size)
+		partitions[i], sizes[i] = c.partitionIn(q), c.messageFor(q).StoredSize()
+		partitions[i].Reserve(1, sizes[i])
 	}
 	return func() {
-		for _, p := range partitions {
-			p.Reserve(-1, -size)
+		for i, p := range partitions {
+			p.Reserve(-1, -sizes[i])
 		}
 	}
 }
@@ -63,32 +79,32 @@ func (c *capturedMessage) partitionIn(q *queues.Queue) *queues.Partition {
 	if c.m.Key != 0 || len(q.Partitions) == 1 {
 		return q.Partition(c.m.Key)
 	}
-	return q.Partition(q.KeyOf(&c.m))
+	return q.Partition(q.KeyOf(c.messageFor(q)))
 }
 
 // Store implements broker.QueueCapture.
 func (c *capturedMessage) Store(to broker.AckTarget) {
 	to = to.WithDestinations(len(c.to))
 	for _, q := range c.to {
-		c.w.store(q, &c.m, to)
+		c.w.store(q, c.messageFor(q), to)
 	}
 }
 
 // Capture implements broker.WorkerQueues.
-func (w *worker) Capture(m *message.Message, wishes *mqtt.Properties) (broker.QueueCapture, error) {
+func (w *worker) Capture(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (broker.QueueCapture, error) {
 	c := &w.capture
 	if c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0]); len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
 	}
-	return c, w.convertMessage(m, wishes)
+	return c, w.convertMessage(m, by, wishes)
 }
 
 // convertMessage converts m to the form that queues store, and puts the result in w.capture. If m
 // is addressed to a queue, it reads the queue options from the given properties, which may be nil,
 // and returns an error if they are invalid. For a captured message it never fails, because the
 // properties belong to the application and are not read as queue options.
-func (w *worker) convertMessage(m *message.Message, wishes *mqtt.Properties) (err error) {
-	w.capture.w = w
+func (w *worker) convertMessage(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (err error) {
+	w.capture.w, w.capture.by = w, by
 	q := &w.capture.m
 	*q = partition.Message{Topic: m.Topic, Props: m.Props, Payload: m.Payload, Expires: m.Expires, QoS: m.QoS}
 	rest, addressed := bytes.CutPrefix(m.Topic, queuePrefix)
@@ -133,7 +149,7 @@ func readQueueOptions(m *partition.Message, user mqtt.UserProperties, now int64)
 // Publish implements broker.WorkerQueues.
 func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mqtt.Properties, to broker.AckTarget) error {
 	m := p.Message()
-	if err := w.convertMessage(m, wishes); err != nil {
+	if err := w.convertMessage(m, l.Publisher(), wishes); err != nil {
 		return err
 	}
 	name, _ := queues.Split(m.Topic[len(queuePrefix):])
@@ -142,7 +158,7 @@ func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mq
 	case q == nil:
 		w.publishLater(l, string(name), m, to)
 		return nil
-	case int64(w.capture.m.Size()) > q.MaxMessage():
+	case int64(w.capture.messageFor(q).Size()) > q.MaxMessage():
 		return partition.ErrTooLarge
 	}
 	w.publishTo(q, l, p, to)
@@ -154,14 +170,14 @@ func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mq
 // for exactly-once delivery. The connection may already be closed.
 func (w *worker) publishTo(q *queues.Queue, l *broker.Connection, p *broker.Publication, to broker.AckTarget) {
 	if !p.SendViaOutbox(l, to) {
-		w.store(q, &w.capture.m, to)
+		w.store(q, w.capture.messageFor(q), to)
 	}
 }
 
 // publishLater stores a message in a queue that does not exist yet. To preserve order, reading from
 // the connection is paused until the queue has been created.
 func (w *worker) publishLater(l *broker.Connection, name string, m *message.Message, to broker.AckTarget) {
-	d := &publishAwaitingQueue{all: w.all, l: l, to: to, name: name, whole: m.Keep(), m: w.capture.m}
+	d := &publishAwaitingQueue{all: w.all, l: l, to: to, name: name, whole: m.Keep(), m: w.capture.m, by: w.capture.by}
 	m.Return()
 	d.m.Topic, d.m.Props, d.m.Payload = d.whole.Topic[len(m.Topic)-len(d.m.Topic):], d.whole.Props, d.whole.Payload
 	l.PauseReading(broker.StopAnswer)
@@ -178,6 +194,7 @@ type publishAwaitingQueue struct {
 	to    broker.AckTarget
 	whole *message.Message  // owned copy of the message, with its full topic
 	m     partition.Message // the message in the form that the queue stores
+	by    queues.Publisher
 	name  string
 	q     *queues.Queue
 	err   error
@@ -190,7 +207,7 @@ func (q *publishAwaitingQueue) RunTask(t *netpoll.Turn) {
 		q.l.Log(slog.LevelInfo, "publish refused", "queue", q.name, "error", q.err)
 		w.failMessage(q.to, q.name, q.err)
 	} else {
-		w.capture.m = q.m
+		w.capture.m, w.capture.by = q.m, q.by
 		w.publishTo(q.q, q.l, w.Begin(q.whole), q.to)
 	}
 	q.whole.Release()
@@ -198,12 +215,12 @@ func (q *publishAwaitingQueue) RunTask(t *netpoll.Turn) {
 }
 
 // Relay implements broker.WorkerQueues.
-func (w *worker) Relay(m *message.Message, from partition.DedupOrigin, to broker.AckTarget) bool {
+func (w *worker) Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to broker.AckTarget) bool {
 	var wishes mqtt.Properties
 	_ = wishes.DecodeForward(m.Props) // the properties were validated when the message was received
 	rest, named := bytes.CutPrefix(m.Topic, queuePrefix)
 	if !named {
-		c, _ := w.Capture(m, &wishes)
+		c, _ := w.Capture(m, by, &wishes)
 		if c == nil {
 			return false
 		}
@@ -219,9 +236,9 @@ func (w *worker) Relay(m *message.Message, from partition.DedupOrigin, to broker
 				w.failMessage(to.Rejectable(), string(name), err)
 				return
 			}
-			_ = w.convertMessage(m, &wishes)
+			_ = w.convertMessage(m, by, &wishes)
 			w.capture.m.Origin = from
-			w.store(q, &w.capture.m, to)
+			w.store(q, w.capture.messageFor(q), to)
 		})
 	})
 	return true

@@ -29,9 +29,9 @@ const (
 	claimRebuildInterval = time.Minute
 	// claimRebuildFrom is the number of bits that must have been added to justify a rebuild.
 	claimRebuildFrom = 1000
-	// newOwnerClaimTime is how long the new owner of a shard sends a claim for every CONNECT. The
-	// previous owner's response arrives after all messages and wills that it has published for the
-	// client.
+	// newOwnerClaimTime is the period after a node takes over a shard in which it ignores the
+	// filters and sends a claim for every CONNECT. Waiting for the response preserves order: the
+	// previous owner responds only after the messages and wills that it published for the client.
 	newOwnerClaimTime = 3 * claimTime
 )
 

@@ -50,9 +50,11 @@ const (
 	// ClusterAdmin allows bans and API keys, which earlier versions store but ignore. A node that
 	// supports it also serves the admin API's requests for the whole cluster.
 	ClusterAdmin Level = 2
+	// RecordPublisher allows the queue setting record_publisher.
+	RecordPublisher Level = 3
 
 	// latest is the highest of the levels above.
-	latest Level = 2
+	latest = RecordPublisher
 )
 
 // supported is constant after initialization.
