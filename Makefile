@@ -34,7 +34,7 @@ export GO
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof faults sizing chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof postgres-proof bench-postgres faults sizing chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -130,6 +130,9 @@ bench-durable: ## compare durable queues with JetStream and RabbitMQ and write r
 bench-bridge: ## compare the cost of the MQTT bridge with Mosquitto's bridge (2 minutes; ARGS="-rounds 1 -messages 50000")
 	$(GO) run ./tools/bridge $(ARGS)
 
+bench-postgres: deps ## compare the CPU time per PostgreSQL row with Mosquitto and Telegraf, which must be in PATH (3 minutes)
+	$(GO) test -run '^$$' -bench PostgresWriters -benchtime 3x -timeout 30m ./test/connectors
+
 bench-cluster: ## compare replicated queues on three nodes with JetStream and RabbitMQ and write results to docs/benchmarks/cluster (10 minutes)
 	tools/brokers/deps
 	$(GO) run ./tools/ratio -suite cluster -report docs/benchmarks/cluster $(ARGS)
@@ -200,6 +203,10 @@ chaos: build ## kill, pause and restart nodes under load for HOURS hours
 MESSAGES ?= 10000000
 bridge-proof: build ## bridge MESSAGES messages in both directions while killing nodes and interrupting the network, and write docs/benchmarks/connectors.txt
 	$(BIN) verify --connectors --messages $(MESSAGES) --rate 20000 --rest 3s > bin/connectors.txt; status=$$?; sed -n '/^MESSAGES/,$$p' bin/connectors.txt | tee docs/benchmarks/connectors.txt; exit $$status
+
+ROWS ?= 1000000
+postgres-proof: deps ## send ROWS messages through three nodes into PostgreSQL while killing nodes and the database, and count the rows
+	MILLRACE_TEST_MESSAGES=$(ROWS) $(GO) test -count=1 -v -timeout 60m -run TestPostgresGetsEachMessageOnce ./test/cluster
 
 CUTS ?= -1
 powerloss: ## simulate a power loss at every disk write of a node's workload (CUTS=24 tests only 24 of the writes)

@@ -2,6 +2,7 @@ package connector
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -26,14 +27,15 @@ import (
 )
 
 // QueueOf returns the name of the queue that buffers the outbound messages of the named connector.
-func QueueOf(name string) string { return "connector." + name }
+func QueueOf(name string) string { return queues.ConnectorGroup + "." + name }
 
 // Queue returns the settings for the queue of connector k, based on defaults.
 func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 	q := defaults.Clone()
 	// Do not inherit the default capture filters, because the connector has no routes for them.
 	q.Capture = []string{}
-	routes, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
+	routes := k.OutRoutes()
+	q.RecordPublisher = usesVariable(routes, "client_id") || usesVariable(routes, "username")
 	for _, r := range routes {
 		if r.Queue() == "" && !slices.Contains(q.Capture, r.Filter) {
 			q.Capture = append(q.Capture, r.Filter)
@@ -62,12 +64,16 @@ type Options struct {
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
 	// together use up to a sixteenth of this limit to buffer outbound messages.
 	MemoryLimit int64
+	// DefersSyncs is true if a power loss can discard the newest messages of a queue, whose offsets
+	// are then used again.
+	DefersSyncs bool
 }
 
 // Connectors runs the connectors of a node. It is safe for concurrent use.
 type Connectors struct {
 	o        Options
 	self     string                       // shortened identity of the local broker
+	run      string                       // unique per start with Options.DefersSyncs, else empty
 	buffered atomic.Int64                 // bytes in the buffers of all senders
 	all      atomic.Pointer[[]*connector] // sorted by name
 
@@ -90,6 +96,9 @@ func shortIdentity(identity string) string { return identity[:min(len(identity),
 // Start starts the given connectors. They run until Stop is called.
 func Start(o Options, all map[string]config.Connector) *Connectors {
 	s := &Connectors{o: o, self: shortIdentity(o.Identity)}
+	if o.DefersSyncs {
+		s.run = "/" + rand.Text()
+	}
 	s.all.Store(new([]*connector))
 	s.loadRoutes()
 	s.Set(all)
@@ -131,8 +140,7 @@ func (con *Connectors) Set(all map[string]config.Connector) {
 
 // start starts a connector. If resync is true, it resends the retained messages.
 func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
-	out, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
-	in, _ := config.ParseInRoutes(k.In, k.Kafka())
+	in, _ := config.ParseInRoutes(k.In, k.Kafka()) // already validated
 	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}
 	if resync {
 		signal(c.resync)
@@ -145,7 +153,7 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 		c.receives = newTopicMappings(in, false)
 	}
 	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
-	c.sources = newSources(c, out)
+	c.sources = newSources(c, k.OutRoutes())
 	for _, from := range c.sources {
 		c.running.Go(from.run)
 	}
@@ -233,6 +241,7 @@ type connector struct {
 
 	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
+	filtered                     atomic.Int64 // messages that the routes filtered out
 	sessionsLost                 atomic.Int64 // see reportMissingSession
 	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
@@ -246,8 +255,10 @@ func (c *connector) reportDrop(reason drop.Reason, topic []byte, detail string) 
 	c.set.o.Drops.Report(drop.Event{Reason: reason, To: drop.Connector(c.Name), Topic: string(topic), Detail: detail})
 }
 
-// countSettled returns the number of messages that were sent or dead-lettered.
-func (c *connector) countSettled() int64 { return c.sent.Load() + c.deadLettered.Load() }
+// countSettled returns the number of messages that were sent, filtered out or dead-lettered.
+func (c *connector) countSettled() int64 {
+	return c.sent.Load() + c.filtered.Load() + c.deadLettered.Load()
+}
 
 // countTransfers returns the number of messages that the inbound connection may have carried.
 func (c *connector) countTransfers() int64 {
@@ -311,6 +322,9 @@ func (c *connector) address() string {
 		return c.o.URL
 	}
 	u, _ := url.Parse(c.o.URL) // already validated
+	if c.o.Postgres() {
+		return u.Scheme + "://" + u.Host + u.Path
+	}
 	return u.Scheme + "://" + u.Host
 }
 
@@ -322,6 +336,7 @@ type ConnectorStatus struct {
 	Receives      ConnectionState // the inbound connection; zero if there is none
 	// Number of messages that this node sent and that were acknowledged.
 	Sent     int64
+	Filtered int64 // messages that the routes filtered out on this node
 	Received int64 // messages that this node received from the remote endpoint
 	SetAside int64 // number of messages that were dead-lettered, in either direction
 	// SessionsLost counts the connections on which the remote broker did not resume a session.
@@ -338,7 +353,7 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 }
 
 func (c *connector) status() ConnectorStatus {
-	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
+	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Filtered: c.filtered.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
 	for _, k := range c.keepers() {
 		if k.wake != nil {
 			s.Partitions = append(s.Partitions, k.currentState())
@@ -399,6 +414,8 @@ func (c *connector) open(ctx context.Context, w *partitionSender) (sink, error) 
 		return c.openWebhook(w)
 	case c.o.Kafka():
 		return c.openKafka(ctx, w)
+	case c.o.Postgres():
+		return c.openPostgres(ctx, w)
 	}
 	return c.openBroker(ctx, w)
 }
@@ -413,6 +430,8 @@ func (c *connector) try(ctx context.Context) (string, error) {
 		return c.tryWebhook(ctx)
 	case c.o.Kafka():
 		return c.tryKafka(ctx)
+	case c.o.Postgres():
+		return c.tryPostgres(ctx)
 	}
 	return c.tryBroker(ctx)
 }

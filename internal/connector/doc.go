@@ -1,5 +1,5 @@
-// Package connector forwards published messages to remote MQTT brokers, Kafka, webhooks and local
-// programs, and imports messages from remote brokers and Kafka.
+// Package connector forwards published messages to remote MQTT brokers, Kafka, webhooks, databases
+// and local programs, and imports messages from remote brokers and Kafka.
 //
 // Each connector has a durable queue, connector.<name>, that captures the outbound messages, and a
 // consumer group in that queue. The leader of each partition sends the partition's messages.
@@ -15,6 +15,9 @@
 //	poisonmessages.go        finding the messages that make connections fail
 //	routehistory.go          filters that were removed from the settings
 //	topicmapping.go          mapping between local and remote topics
+//	transformation.go        applying expressions before a message is sent
+//	rowbuilder.go            turning a message into rows
+//	preview.go               applying routes to recorded messages
 //	brokerconnection.go      MQTT client connection
 //	brokersink.go            sending to a remote broker
 //	batchedread.go           reading acknowledgements in batches
@@ -25,6 +28,9 @@
 //	statustopics.go          publishing the state of a bridge
 //	webhook.go               HTTP requests
 //	webhooksink.go           concurrency, batching and retries of HTTP requests
+//	lineprotocol.go          encoding rows for InfluxDB
+//	postgres.go              connecting to PostgreSQL, tables and statements
+//	postgressink.go          exactly-once delivery to PostgreSQL
 //	kafkaclient.go           connecting to Kafka
 //	kafkasink.go             producing to Kafka
 //	kafkatransactions.go     exactly-once delivery to Kafka with transactions

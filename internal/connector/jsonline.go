@@ -23,7 +23,7 @@ type jsonLine struct {
 
 // appendJSONLine appends m to dst as one line of JSON.
 func (ps *partitionSender) appendJSONLine(dst []byte, m *outgoingMessage) []byte {
-	l := jsonLine{ID: ps.messageID(m), Topic: string(m.topic), Time: ps.c.set.o.Queues.Clock().Date(m.time), Retain: m.retain}
+	l := jsonLine{ID: ps.messageID(m), Topic: string(m.topic), Time: ps.arrivalDate(m), Retain: m.retain}
 	if utf8.Valid(m.payload) {
 		l.Payload = new(string(m.payload))
 	} else {

@@ -49,13 +49,15 @@ type outgoingMessage struct {
 
 	done      bool // the message has a final result; guarded by the sender's mu
 	suspicion      // guarded by the sender's mu
+	transformState
 }
 
 // sendResult is the final result of sending one message.
 type sendResult struct {
-	at      uint16
-	err     error // nil if the message was accepted; otherwise a permanent rejection
-	expired bool  // the message was not sent because it has expired
+	at       uint16
+	err      error // nil if the message was accepted; otherwise a permanent rejection
+	expired  bool  // the message was not sent because it has expired
+	filtered bool  // the message was not sent because the routes filtered it out
 }
 
 // Limits and timing of a partitionSender.
@@ -126,18 +128,21 @@ type partitionSender struct {
 	hadSession  bool              // the remote broker should have a persistent session
 	connectedAt atomic.Int64      // node time when the last connection began
 	pacing      atomic.Bool       // the sender is waiting for the rate limiter
+	builder     *rowBuilder       // nil if all routes forward messages unchanged
 	kafkaBatch  int               // Kafka batch limit in bytes; 0 until a batch is too large
 
 	mu                sync.Mutex
 	ring              [maxWindow]*outgoingMessage // mu guards ring and the fields below
 	first, next, sent uint64
 	bytes             int
+	rowBytes          int // the part of bytes that transformations have added
 	// tenure identifies the leadership period (Partition.Tenure) in which the buffered messages
 	// were delivered. Only the run goroutine writes it.
 	tenure uint64
 	// fullAt is the number of buffered bytes, plus one, when a delivery was last declined. It is 0
 	// once the queue has been notified of free space.
 	fullAt       int
+	openedAt     time.Time // when the current connection was opened
 	lastActivity time.Time // time of the last response, or of the first send after it
 	// suspect is a ring position. Any message before it may be causing connection failures. Until
 	// all those messages have a final result, each connection starts with one message in flight and
@@ -160,6 +165,9 @@ type partitionSender struct {
 func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.Partition) *partitionSender {
 	w := &partitionSender{connectionKeeper: newConnectionKeeper(from.c, p, "outbound"), from: from, consumer: consumer, pace: newRateLimiter(from.c.o.Rate)}
 	w.wake, w.primary = make(chan struct{}, 1), p.Number == 0 && from == from.c.firstSource() && len(from.c.in) == 0
+	if needsRowBuilder(&from.c.o, from.out) {
+		w.builder = newRowBuilder(&from.c.o, from.out)
+	}
 	return w
 }
 
@@ -183,6 +191,9 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 		return partition.NoRoom
 	}
 	if ps.next-ps.first == maxWindow || ps.bytes > maxBytes || ps.bytes > minBytes && ps.c.set.isOverBudget() {
+		if ps.fullAt == 0 {
+			ps.signalWake() // ends the wait for a fuller batch
+		}
 		ps.fullAt = ps.bytes + 1
 		return partition.NoRoom
 	}
@@ -198,14 +209,14 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 		return ps.from.handleUnrouted(ps.p, d)
 	}
 	m.token, m.offset, m.time, m.expires, m.done, m.suspicion = d.Token, d.Offset, d.Time, d.Message.Expires, false, suspicion{}
-	props, retained := queues.CutRetainMarker(&d.Message)
-	m.props, m.payload, m.retain = append(m.props[:0], props...), append(m.payload[:0], d.Message.Payload...), retained
+	ps.copyProperties(m, d.Message)
+	m.payload = append(m.payload[:0], d.Message.Payload...)
 	if m.key = uint64(d.Message.Key); ps.from.isOwnQueue() {
 		m.key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.key, m.from, m.props)))
 	}
 	m.liveOnly = ps.c.isLiveOnly(m.from)
 	ps.addBytes(m.size())
-	if ps.next++; ps.next-ps.sent == 1 || ps.isolation.active {
+	if ps.next++; ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.isolation.active {
 		ps.signalWake()
 	}
 	return partition.Leased
@@ -213,13 +224,19 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 
 // messageID returns an ID that is unique to m and stays the same when m is resent.
 func (ps *partitionSender) messageID(m *outgoingMessage) string {
-	return fmt.Sprintf("%s-%d-%d-%d", ps.c.set.self, ps.p.Queue().ID, ps.p.Number, m.offset)
+	id := fmt.Sprintf("%s-%d-%d-%d", ps.c.set.self, ps.p.Queue().ID, ps.p.Number, m.offset)
+	if ps.c.set.o.DefersSyncs { // a message that was lost may have had the same offset
+		return fmt.Sprintf("%s-%d", id, m.time)
+	}
+	return id
 }
 
 // groupStatus returns the local status of the connector's consumer group in the partition.
 func (ps *partitionSender) groupStatus() partition.GroupInfo { return groupStatus(ps.p, ps.from.group) }
 
-func (m *outgoingMessage) size() int { return len(m.topic) + len(m.props) + len(m.payload) }
+func (m *outgoingMessage) size() int {
+	return len(m.topic) + len(m.props) + len(m.payload) + len(m.original) + m.rowBytes
+}
 
 // addBytes accounts for n more buffered bytes. The caller must hold mu.
 func (ps *partitionSender) addBytes(n int) {
@@ -231,6 +248,7 @@ func (ps *partitionSender) addBytes(n int) {
 func (ps *partitionSender) releaseFirst() {
 	m := ps.ring[ps.first%maxWindow]
 	ps.addBytes(-m.size())
+	ps.rowBytes, m.transformState = ps.rowBytes-m.addedBytes, transformState{}
 	m.from, m.topic = reuseBuffer(m.from, reusedBytes), reuseBuffer(m.topic, reusedBytes)
 	m.props, m.payload = reuseBuffer(m.props, reusedBytes), reuseBuffer(m.payload, reusedBytes)
 	ps.first++
@@ -283,7 +301,9 @@ func (ps *partitionSender) send(ctx context.Context, s sink) error {
 	var stale []sendResult
 	for ps.tenure == ps.p.Tenure() && ctx.Err() == nil {
 		if list, stale = ps.nextBatch(list[:0], stale[:0], ps.inFlightLimit(s.window())); len(list)+len(stale) > 0 {
-			if ps.handleResults(stale, nil); len(list) == 0 {
+			began := time.Now()
+			ps.handleResults(stale, nil)
+			if list = ps.transformBatch(list); len(list) == 0 {
 				continue
 			}
 			if err := ps.waitForRate(ctx, len(list)); err != nil {
@@ -292,6 +312,7 @@ func (ps *partitionSender) send(ctx context.Context, s sink) error {
 			if err := s.send(ctx, list); err != nil {
 				return err
 			}
+			ps.awaitBatch(ctx, began)
 			continue
 		}
 		select {
@@ -394,6 +415,7 @@ func (ps *partitionSender) beginConnection(began int64) {
 	failed := ps.currentState().Error != ""
 	ps.mu.Lock()
 	ps.sent, ps.lastActivity, ps.accepted = ps.first, time.Now(), 0
+	ps.openedAt = ps.lastActivity
 	ps.connectedAt.Store(began)
 	down := failed && (ps.first < ps.next || ps.rejections >= alarmingRejections)
 	ps.down = down
@@ -459,6 +481,9 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message
 		}
+		if !m.done && !m.transformed && ps.sent > ps.first && ps.hasTooManyRows() {
+			break
+		}
 		if ps.once != nil {
 			bound = min(bound, m.offset+maxWindow)
 		}
@@ -492,9 +517,9 @@ func (ps *partitionSender) handlePubcomp() {
 	ps.signalWake()
 }
 
-// handleResults settles accepted and expired messages, and dead-letters rejected ones. If onSettled
-// is not nil, it is called once the settlements are on disk. The messages must not be used
-// afterward.
+// handleResults settles accepted, expired and filtered messages, and dead-letters rejected ones. If
+// onSettled is not nil, it is called once the settlements are on disk. The messages must not be
+// used afterward.
 func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	if len(list) == 0 {
 		return
@@ -559,6 +584,9 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 		}
 		ps.unsettled = append(ps.unsettled, m.token)
 		ps.c.reportDrop(drop.QueueExpired, m.from, detail)
+	case a.filtered:
+		ps.c.filtered.Add(1)
+		ps.unsettled = append(ps.unsettled, m.token)
 	case a.err == nil:
 		ps.c.sent.Add(1)
 		ps.unsettled = append(ps.unsettled, m.token)

@@ -28,6 +28,10 @@ const (
 	// Isolation is not possible at QoS 2, because packet identifiers must be used in order.
 	maxOrderedFailures = 5
 	maxQuietPeriod     = 2 * time.Second
+	// provenAge is how long a connection must have stayed open before a message ended it, for a
+	// later message with the same key to overtake that message. Connections to an endpoint that is
+	// down can also end just after a message is sent, if the endpoint is slow to fail.
+	provenAge = time.Second
 )
 
 // suspicion is the evidence that a message makes connections fail.
@@ -44,6 +48,7 @@ type isolation struct {
 	alone      *outgoingMessage // the message in flight while active, or nil
 	justFailed bool             // the last attempt failed; lastKey is its message's key
 	lastKey    uint64
+	proven     bool          // in this round, a message ended a connection of provenAge
 	quiet      time.Duration // how long the next connection sends nothing
 	// When every eligible message is parked, the next round starts after a growing pause.
 	pause     time.Duration
@@ -79,7 +84,7 @@ func (ps *partitionSender) pickIsolated() *outgoingMessage {
 			parked[m.key]++
 		case parked[m.key] == 0:
 			other = cmp.Or(other, m)
-		case iso.justFailed && m.key == iso.lastKey && parked[m.key] <= maxOvertaken:
+		case iso.justFailed && iso.proven && m.key == iso.lastKey && parked[m.key] <= maxOvertaken:
 			follower = cmp.Or(follower, m)
 		}
 	}
@@ -91,7 +96,7 @@ func (ps *partitionSender) pickIsolated() *outgoingMessage {
 		return iso.alone
 	}
 	if iso.nextRound.IsZero() {
-		iso.pause = min(max(2*iso.pause, minBackoff), maxBackoff)
+		iso.pause, iso.proven = min(max(2*iso.pause, provenAge), maxBackoff), false
 		iso.nextRound = time.Now().Add(iso.pause)
 		time.AfterFunc(iso.pause, ps.signalWake)
 	} else if !time.Now().Before(iso.nextRound) {
@@ -123,7 +128,7 @@ func (ps *partitionSender) attributeFailure(why error) error {
 		culprit = ps.ring[r.at%maxWindow]
 	case among:
 		ps.suspect = ps.sent
-	case errors.Is(why, errNoResponse) && ps.bytes > writeSize:
+	case errors.Is(why, errNoResponse) && (ps.bytes > writeSize || ps.c.o.Postgres()):
 		ps.suspect, ps.doublings = ps.sent, min(ps.doublings+1, maxTimeoutDoublings)
 	case known || errors.Is(why, errNoResponse) || errors.Is(why, errNotLeader) || errors.Is(why, context.Canceled) || !ps.hasInFlight():
 	case ps.isolation.active:
@@ -137,6 +142,7 @@ func (ps *partitionSender) attributeFailure(why error) error {
 	}
 	ps.isolation.alone = nil
 	blamed := culprit != nil && !culprit.done
+	ps.isolation.proven = blamed && (ps.isolation.proven || ps.lastActivity.Sub(ps.openedAt) >= provenAge)
 	guilty := blamed && ps.blame(culprit)
 	isolating := ps.isolation.active
 	ps.mu.Unlock()

@@ -95,6 +95,9 @@ func (c *connector) enqueueRetained(ctx context.Context, q *queues.Queue, s *ret
 		w.Props, w.Payload, w.Expires, w.QoS = slices.Clone(m.Props), m.Payload, m.Expires, m.QoS
 	}
 	w.Props = append(w.Props, queues.RetainMarker(w.Props, true)...)
+	if q.Settings().RecordPublisher {
+		w.Props = queues.AppendPublisher(nil, queues.Publisher{}, w.Props)
+	}
 	_, _, err := q.Publish(ctx, &w)
 	if errors.Is(err, partition.ErrTooLarge) {
 		c.reportDrop(drop.TooLarge, s.topic, "the retained message is too large for the connector's queue")
@@ -165,7 +168,11 @@ func (c *connector) isStale(m *outgoingMessage, now, connectedAt int64) bool {
 	if m.expires != 0 && m.expires <= now {
 		return true
 	}
-	return m.liveOnly && m.time < connectedAt && !(m.retain && c.isRetainedValue(m.from, m.payload))
+	payload := m.payload
+	if m.original != nil {
+		payload = m.original
+	}
+	return m.liveOnly && m.time < connectedAt && !(m.retain && c.isRetainedValue(m.from, payload))
 }
 
 // isRetainedValue reports whether payload is the local retained value of a topic. An empty payload

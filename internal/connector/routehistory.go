@@ -59,8 +59,7 @@ func listRoutes(all map[string]config.Connector) (list []routeRecord) {
 	for name, k := range all {
 		digest := sha256.Sum256(fmt.Appendf(nil, "%q %q", k.URL, k.Out))
 		list = append(list, routeRecord{Connector: name, Filter: hex.EncodeToString(digest[:8]), Summary: true})
-		out, _ := config.ParseOutRoutes(k.Out, k.Kafka()) // already validated
-		for _, r := range out {
+		for _, r := range k.OutRoutes() {
 			if r.Queue() != "" {
 				list = append(list, routeRecord{Connector: name, Filter: r.Filter})
 			}

@@ -37,7 +37,7 @@ type sourceQueue struct {
 // newSources returns the connector's own queue, followed by the queues named in the given outbound
 // routes.
 func newSources(c *connector, out []config.ConnectorRoute) []*sourceQueue {
-	all := []*sourceQueue{{c: c, queue: QueueOf(c.Name), group: "connector"}}
+	all := []*sourceQueue{{c: c, queue: QueueOf(c.Name), group: queues.ConnectorGroup}}
 	at := map[string]*sourceQueue{"": all[0]}
 	for _, r := range out {
 		name := r.Queue()
@@ -48,7 +48,7 @@ func newSources(c *connector, out []config.ConnectorRoute) []*sourceQueue {
 		at[name].out = append(at[name].out, r)
 	}
 	for _, s := range all {
-		s.routes, s.lost, s.held = newTopicMappings(s.out, c.o.Kafka()), make(chan struct{}, 1), make(chan struct{}, 1)
+		s.routes, s.lost, s.held = newTopicMappings(s.out, hasFixedDestinations(&c.o)), make(chan struct{}, 1), make(chan struct{}, 1)
 	}
 	return all
 }

@@ -9,13 +9,13 @@ import (
 // topicMapping rewrites the topics that match a filter, level by level.
 type topicMapping struct {
 	filter, topic [][]byte
-	fixed         []byte // Kafka topic; nil for other connector types
+	fixed         []byte // Kafka topic, table or measurement; nil if the destination is a topic
 }
 
-func newTopicMappings(all []config.ConnectorRoute, kafka bool) (list []topicMapping) {
+func newTopicMappings(all []config.ConnectorRoute, fixed bool) (list []topicMapping) {
 	for _, r := range all {
 		one := topicMapping{filter: bytes.Split([]byte(r.Filter), slash), topic: bytes.Split([]byte(r.Topic), slash)}
-		if kafka {
+		if fixed {
 			one.topic, one.fixed = one.filter, []byte(r.Topic)
 		}
 		list = append(list, one)

@@ -22,9 +22,13 @@ func TestTopicMapping(t *testing.T) {
 		{"+ -> +/end", "a", "a/end", false}, {"+ -> +/end", "", "/end", false},
 		{"a -> b/c", "a", "b/c", false}, {"a -> b/c", "a/b", "", false},
 	} {
-		routes, err := config.ParseOutRoutes([]string{c.out}, c.kafka)
-		if err != nil {
-			t.Fatal(err)
+		k := config.Connector{Out: []string{c.out}}
+		if c.kafka {
+			k.URL = "kafka://kafka"
+		}
+		routes := k.OutRoutes()
+		if len(routes) != 1 {
+			t.Fatalf("%s is invalid", c.out)
 		}
 		got, ok := appendTopic([]byte("x"), newTopicMappings(routes, c.kafka), []byte(c.from))
 		if string(got) != "x"+c.to || ok != (c.to != "") {

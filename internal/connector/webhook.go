@@ -17,6 +17,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -171,6 +172,9 @@ func (c *connector) tryWebhook(ctx context.Context) (string, error) {
 		return "", err
 	}
 	defer h.close()
+	if c.o.Format == config.FormatInflux {
+		return h.tryInflux(ctx)
+	}
 	r, err := h.do(ctx, http.MethodOptions, http.Header{}, nil, c.o.Timeout)
 	if err != nil {
 		return "", err
@@ -180,6 +184,25 @@ func (c *connector) tryWebhook(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("OPTIONS request: %w", r)
 	}
 	return fmt.Sprintf("the endpoint answered an OPTIONS request with status %d; no message was sent", r.status), nil
+}
+
+// tryInflux writes no points, which checks the credentials and the database.
+func (h *webhookClient) tryInflux(ctx context.Context) (string, error) {
+	r, err := h.do(ctx, http.MethodPost, http.Header{}, nil, h.c.o.Timeout)
+	if err != nil {
+		return "", err
+	} else if r.status/100 != 2 && r.isInfluxOutage() { // some servers reject an empty body
+		return "", fmt.Errorf("empty write: %w", r)
+	}
+	return fmt.Sprintf("the endpoint answered an empty write with status %d; no point was written", r.status), nil
+}
+
+// isInfluxOutage reports whether an error response of InfluxDB applies to all points. InfluxDB also
+// uses status 400 if the URL does not name a database, a bucket or an organization.
+func (r *webhookResponse) isInfluxOutage() bool {
+	aboutPoints := strings.Contains(r.excerpt, "partial write") || strings.Contains(r.excerpt, "unable to parse")
+	aboutURL := slices.ContainsFunc([]string{"database is required", "bucket", "orgID"}, func(s string) bool { return strings.Contains(r.excerpt, s) })
+	return !r.isPermanent() || r.status == http.StatusBadRequest && aboutURL && !aboutPoints
 }
 
 // retryDelay returns the delay that the response's Retry-After header requests, up to an hour.
@@ -196,7 +219,7 @@ func (r *webhookResponse) retryDelay() (pause time.Duration) {
 // not alias a buffer that the sender reuses, because the transport may read it after the response.
 func (s *webhookSink) encodeRequest(list []*outgoingMessage) (header http.Header, body []byte) {
 	id := s.w.messageID(list[0])
-	if s.c.o.Batch == 0 {
+	if s.c.o.Batch == 0 && s.c.o.Format == "" {
 		if body = list[0].payload; cap(body) <= reusedBytes {
 			body = bytes.Clone(body)
 		}
@@ -204,10 +227,17 @@ func (s *webhookSink) encodeRequest(list []*outgoingMessage) (header http.Header
 	} else {
 		offsets := fnv.New64a()
 		for _, m := range list {
-			body = s.w.appendJSONLine(body, m)
+			if s.c.o.Format == "" {
+				body = s.w.appendJSONLine(body, m)
+			} else {
+				body = append(body, m.payload...) // holds the encoded rows
+			}
 			_, _ = offsets.Write(binary.BigEndian.AppendUint64(nil, m.offset))
 		}
 		id, header = fmt.Sprintf("%s-%x", id, offsets.Sum64()), http.Header{"Content-Type": {"application/x-ndjson"}}
+		if s.c.o.Format == config.FormatInflux {
+			header.Set("Content-Type", "text/plain; charset=utf-8")
+		}
 	}
 	now := s.c.set.o.Queues.Clock()
 	at := strconv.FormatInt(now.Date(now.Now()).Unix(), 10)

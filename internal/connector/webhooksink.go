@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
 )
 
 const (
@@ -137,6 +139,9 @@ func (s *webhookSink) dispatch() {
 // the total size of the messages. It drops messages that have expired. The caller must hold mu.
 func (s *webhookSink) takeBatch() (lanes []*lane, list []*outgoingMessage, size int) {
 	limit := max(1, s.c.o.Batch)
+	if s.c.o.Format != "" {
+		limit = cmp.Or(s.c.o.Batch, maxWindow)
+	}
 	for len(s.ready) > 0 && len(list) < limit && size < maxBatchBytes {
 		l := s.ready[0]
 		if l.split > 0 && min(limit, l.limit) <= len(list) {
@@ -174,7 +179,7 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, size int,
 				s.resume(l)
 			}
 		}
-	case !timedOut && (response == nil || response.isOutage()):
+	case !timedOut && (response == nil || response.isOutage() || s.c.o.Format == config.FormatInflux && response.isInfluxOutage()):
 		if s.closeErr == nil {
 			s.closeErr = &retryAfterError{err, cmp.Or(response, new(webhookResponse)).retryDelay()}
 		}

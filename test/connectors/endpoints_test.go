@@ -44,6 +44,8 @@ var connectorTypes = map[string]func(*testing.T, *endpoint){
 	"webhook":       startWebhookEndpoint,
 	"webhook batch": withSettings(startWebhookEndpoint, "batch=100"),
 	"Kafka":         startKafkaEndpoint,
+	"PostgreSQL":    startPostgresEndpoint,
+	"InfluxDB":      startInfluxEndpoint,
 	"program":       startProgramEndpoint,
 }
 

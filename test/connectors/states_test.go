@@ -2,6 +2,7 @@ package connectors
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -158,4 +159,33 @@ func TestQueueIsForwardedToRemoteQueue(t *testing.T) {
 	there.Quiet()
 	say("resume")
 	arrive(there, 20)
+}
+
+// While an endpoint is down, it may fail only after it has received a message. No later message
+// overtakes that one, or the end of the outage would reorder them.
+func TestOutageThatLooksLikeBadMessageKeepsOrder(t *testing.T) {
+	t.Parallel()
+	// The first three runs fail after the first message, and later runs accept all messages.
+	log := filepath.Join(t.TempDir(), "log")
+	script := fmt.Sprintf(`#!/bin/sh
+echo >>%[1]s.runs
+while read -r line; do
+  [ $(wc -l <%[1]s.runs) -gt 3 ] || { sleep 0.1; exit 1; }
+  echo "$line" >>%[1]s
+  echo ok
+done
+`, log)
+	settings := []string{"url=exec://" + writeFile(t, script, 0o700), "out=#"}
+	s := startSite(t, settings...)
+	s.publish("a", "first")
+	waitUntil(t, "the program has started its third run", func() bool {
+		runs, _ := os.ReadFile(log + ".runs")
+		return len(runs) >= 3
+	})
+	s.publish("a", "second")
+	s.drain(0)
+	lines, _ := os.ReadFile(log)
+	if first, second := strings.Index(string(lines), "first"), strings.Index(string(lines), "second"); first < 0 || second < first {
+		t.Errorf("the program accepted:\n%s", lines)
+	}
 }

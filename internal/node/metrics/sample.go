@@ -92,6 +92,7 @@ type Sample struct {
 
 	ConnectorUp           map[string]uint64 `metric:"connector_up" label:"connector" help:"1 if all of the connector's connections on this node are up, otherwise 0. Not reported by nodes that lead no partition of the connector's queue. For the backlog, see the metrics of the queue connector.NAME."`
 	ConnectorSent         map[string]uint64 `metric:"connector_sent_total" label:"connector" help:"Messages that this node sent through a connector and that the remote endpoint acknowledged."`
+	ConnectorFiltered     map[string]uint64 `metric:"connector_filtered_total" label:"connector" help:"Messages that this node did not send through a connector because its routes filtered them out."`
 	ConnectorReceived     map[string]uint64 `metric:"connector_received_total" label:"connector" help:"Messages that this node received through a connector and published locally."`
 	ConnectorSetAside     map[string]uint64 `metric:"connector_set_aside_total" label:"connector" help:"Messages that the remote endpoint rejected permanently (moved to connector.NAME.dlq), plus inbound messages that could not be published locally (moved to connector.NAME.refused)."`
 	ConnectorSessionsLost map[string]uint64 `metric:"connector_sessions_lost_total" label:"connector" help:"Connections on which the remote broker reported no session for the connector, although it had one before. Inbound messages may have been lost, and exactly_once messages duplicated. Some brokers never report a session."`

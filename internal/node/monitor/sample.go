@@ -114,9 +114,9 @@ func (m *Monitor) sampleDisk(s *metrics.Sample) {
 func (m *Monitor) sampleConnectors(s *metrics.Sample) {
 	s.ConnectorUp, s.ConnectorSent = map[string]uint64{}, map[string]uint64{}
 	s.ConnectorReceived, s.ConnectorSetAside = map[string]uint64{}, map[string]uint64{}
-	s.ConnectorSessionsLost = map[string]uint64{}
+	s.ConnectorSessionsLost, s.ConnectorFiltered = map[string]uint64{}, map[string]uint64{}
 	for _, c := range m.sources.Connectors.Status() {
-		s.ConnectorSessionsLost[c.Name] = uint64(c.SessionsLost)
+		s.ConnectorSessionsLost[c.Name], s.ConnectorFiltered[c.Name] = uint64(c.SessionsLost), uint64(c.Filtered)
 		s.ConnectorSent[c.Name], s.ConnectorReceived[c.Name], s.ConnectorSetAside[c.Name] = uint64(c.Sent), uint64(c.Received), uint64(c.SetAside)
 		for _, p := range c.Connections() {
 			if up, known := s.ConnectorUp[c.Name]; p.Sends && (!known || up == 1) {

@@ -109,6 +109,19 @@ func ReadPath(props []byte) (brokers [][]byte, hops int) {
 // may be props[:0].
 func AppendWithoutPath(dst, props []byte) []byte { return appendWithoutVia(dst, props, false) }
 
+// SetContentType replaces the Content Type in the encoded properties. It modifies props in place
+// and returns the result.
+func SetContentType(props []byte, contentType string) []byte {
+	kept := props[:0]
+	for p := range splitProperties(props) {
+		if mqtt.Property(p.whole[0]) != mqtt.PropContentType {
+			kept = append(kept, p.whole...)
+		}
+	}
+	kept = binary.BigEndian.AppendUint16(append(kept, byte(mqtt.PropContentType)), uint16(len(contentType)))
+	return append(kept, contentType...)
+}
+
 func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
 	for p := range splitProperties(props) {
 		if !p.isVia() && (keepSeals || !p.isSeal()) {

@@ -1,0 +1,245 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/millrace-mq/millrace/internal/config"
+)
+
+// postgresConn is a connection to PostgreSQL. It uses only unnamed statements and settings that end
+// with the transaction.
+type postgresConn struct {
+	*pgconn.PgConn
+	traffic trafficMeter
+}
+
+// connectPostgres connects to the connector's database. name identifies the connection in
+// pg_stat_activity.
+func (c *connector) connectPostgres(ctx context.Context, name string) (*postgresConn, error) {
+	address := c.o.URL
+	if u, err := url.Parse(address); err == nil && c.o.Username != "" {
+		u.User = url.User(c.o.Username) // the default database and the password file depend on it
+		address = u.String()
+	}
+	o, err := pgconn.ParseConfig(address)
+	if err != nil {
+		return nil, err // the error hides the password
+	}
+	if c.o.PasswordFile != "" {
+		if o.Password, err = c.readPassword(); err != nil {
+			return nil, err
+		}
+	}
+	if c.o.TLS != (config.ConnectorTLS{}) {
+		if err := c.requireVerifiedTLS(o); err != nil {
+			return nil, err
+		}
+	}
+	conn := new(postgresConn)
+	o.DialFunc = conn.traffic.dial
+	o.RuntimeParams["application_name"], o.RuntimeParams["client_encoding"] = name, "UTF8"
+	if conn.PgConn, err = pgconn.ConnectConfig(ctx, o); err != nil {
+		return nil, errors.New(strings.Join(strings.Fields(err.Error()), " ")) // one line
+	}
+	return conn, nil
+}
+
+// requireVerifiedTLS applies the connector's tls section to each host in o.
+func (c *connector) requireVerifiedTLS(o *pgconn.Config) error {
+	t, err := c.tlsConfig()
+	if err != nil {
+		return err
+	}
+	for _, f := range o.Fallbacks {
+		f.TLSConfig = t.Clone()
+		f.TLSConfig.ServerName = f.Host
+	}
+	t.ServerName, o.TLSConfig = o.Host, t
+	return nil
+}
+
+// query runs a statement with text parameters, and returns its rows.
+func (conn *postgresConn) query(ctx context.Context, sql string, parameters ...string) ([][][]byte, error) {
+	result := conn.ExecParams(ctx, sql, encodeParameters(parameters...), nil, nil, nil).Read()
+	return result.Rows, result.Err
+}
+
+func encodeParameters(parameters ...string) (list [][]byte) {
+	for _, p := range parameters {
+		list = append(list, []byte(p))
+	}
+	return list
+}
+
+// close closes the connection without waiting for the server, which rolls back any transaction.
+func (conn *postgresConn) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), minBackoff)
+	defer cancel()
+	_ = conn.Close(ctx) // the socket is closed even after an error
+}
+
+// quoteIdentifier returns name as an SQL identifier.
+func quoteIdentifier(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
+
+// quoteTable returns TABLE or SCHEMA.TABLE as an SQL name.
+func quoteTable(name string) string { return strings.ReplaceAll(quoteIdentifier(name), ".", `"."`) }
+
+// Definitions of the tables that a connector creates.
+const (
+	progressTable        = "millrace_progress"
+	progressDefinition   = "(source text PRIMARY KEY, done int8multirange NOT NULL DEFAULT '{}', newest bigint NOT NULL DEFAULT 0)"
+	messagesDefinition   = "(time timestamptz NOT NULL, topic text NOT NULL, payload jsonb, raw bytea)"
+	minPostgresVersion   = 14                    // introduced multiranges
+	createTableLockValue = "7883951835839357797" // "millrace" as an integer
+)
+
+// tableColumn describes a column of an existing table.
+type tableColumn struct {
+	// sqlType has no modifiers and is not a domain, because a cast to varchar(3) would truncate a
+	// long value, whereas the assignment to the column rejects it.
+	sqlType string
+	isArray bool
+}
+
+// describeTable returns the columns of a table by name. The result is empty if the table is
+// missing.
+func (conn *postgresConn) describeTable(ctx context.Context, table string) (map[string]tableColumn, error) {
+	rows, err := conn.query(ctx, `
+		SELECT a.attname, format_type(CASE t.typtype WHEN 'd' THEN t.typbasetype ELSE t.oid END, -1), t.typcategory = 'A'
+		FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+		WHERE a.attrelid = to_regclass($1) AND a.attnum > 0 AND NOT a.attisdropped`, quoteTable(table))
+	columns := map[string]tableColumn{}
+	for _, row := range rows {
+		columns[string(row[0])] = tableColumn{string(row[1]), string(row[2]) == "t"}
+	}
+	return columns, err
+}
+
+// ensureTable is like describeTable, but first creates a missing table. If commit is false, it only
+// checks that it could, and leaves the table in an open transaction.
+func (conn *postgresConn) ensureTable(ctx context.Context, table, definition string, commit bool) (map[string]tableColumn, error) {
+	columns, err := conn.describeTable(ctx, table)
+	if err != nil || len(columns) > 0 {
+		return columns, err
+	}
+	create := "CREATE TABLE IF NOT EXISTS " + quoteTable(table) + " " + definition
+	// Without the lock, concurrent connections could fail with a unique violation.
+	sql := "BEGIN; SELECT pg_advisory_xact_lock(" + createTableLockValue + "); " + create
+	if commit {
+		sql += "; COMMIT"
+	}
+	if err := conn.Exec(ctx, sql).Close(); err != nil {
+		return nil, fmt.Errorf("cannot create table %s: %w; grant CREATE on the schema, or run: %s", table, err, create)
+	}
+	return conn.describeTable(ctx, table)
+}
+
+// insertStatement writes the rows of one route. It takes one text array per column, so that the
+// server converts and checks all values.
+type insertStatement struct {
+	table   string
+	sql     string
+	names   []string
+	columns []tableColumn // parallel to names
+	upserts bool
+}
+
+// prepareTables checks the server and the tables of the routes, creates the connector's own tables,
+// and returns a statement for each route. See ensureTable for commit.
+func (conn *postgresConn) prepareTables(ctx context.Context, o *config.Connector, routes []config.ConnectorRoute, commit bool) (map[*config.ConnectorRoute]*insertStatement, error) {
+	version, major := conn.ParameterStatus("server_version"), 0
+	if _, err := fmt.Sscanf(version, "%d", &major); err == nil && major < minPostgresVersion {
+		return nil, fmt.Errorf("the server runs PostgreSQL %s, but version %d or later is required", version, minPostgresVersion)
+	}
+	if _, err := conn.ensureTable(ctx, progressTable, progressDefinition, commit); err != nil {
+		return nil, err
+	}
+	statements := map[*config.ConnectorRoute]*insertStatement{}
+	for i := range routes {
+		r := &routes[i]
+		existing, err := conn.describeTable(ctx, r.Topic)
+		if err == nil && !hasColumns(r) {
+			existing, err = conn.ensureTable(ctx, r.Topic, messagesDefinition, commit)
+		}
+		if err != nil {
+			return nil, err
+		} else if len(existing) == 0 {
+			return nil, fmt.Errorf("table %s does not exist; create it, for example with the statement that `millrace connector preview` suggests", r.Topic)
+		}
+		s := &insertStatement{table: r.Topic}
+		for _, c := range listColumns(o, r) {
+			column, ok := existing[c.Name]
+			if !ok {
+				return nil, fmt.Errorf("table %s has no column %q; add it to the table, or change the route's columns", r.Topic, c.Name)
+			}
+			s.names, s.columns = append(s.names, c.Name), append(s.columns, column)
+		}
+		var key []string
+		if r.Transform != nil {
+			key = r.Transform.Key
+		}
+		s.sql, s.upserts, statements[r] = s.buildSQL(key), len(key) > 0, s
+	}
+	return statements, nil
+}
+
+// buildSQL returns the text of the statement. It is an upsert if key names any columns.
+func (s *insertStatement) buildSQL(key []string) string {
+	var names, values, arrays, aliases, keyNames, keyValues, updates []string
+	for i, name := range s.names {
+		quoted, alias := quoteIdentifier(name), fmt.Sprint("c", i)
+		value := alias + "::" + s.columns[i].sqlType
+		names, values = append(names, quoted), append(values, value)
+		arrays, aliases = append(arrays, fmt.Sprintf("$%d::text[]", i+1)), append(aliases, alias)
+		if slices.Contains(key, name) {
+			keyNames, keyValues = append(keyNames, quoted), append(keyValues, "(u."+value+")")
+		} else {
+			updates = append(updates, quoted+" = excluded."+quoted)
+		}
+	}
+	join := func(list []string) string { return strings.Join(list, ", ") }
+	insert := fmt.Sprintf("INSERT INTO %s (%s) SELECT", quoteTable(s.table), join(names))
+	source := fmt.Sprintf("%s FROM unnest(%s) WITH ORDINALITY AS u(%s, n)", join(values), join(arrays), join(aliases))
+	if len(key) == 0 {
+		return insert + " " + source
+	}
+	action := "NOTHING"
+	if len(updates) > 0 {
+		action = "UPDATE SET " + join(updates)
+	}
+	// One statement cannot update a row twice, so only the last row for each key is kept.
+	return fmt.Sprintf("%s DISTINCT ON (%s) %s ORDER BY %[2]s, u.n DESC ON CONFLICT (%[4]s) DO %s", insert, join(keyValues), source, join(keyNames), action)
+}
+
+// tryPostgres checks the tables, the permissions and the key of each route, by running its
+// statement without rows in a transaction that is rolled back.
+func (c *connector) tryPostgres(ctx context.Context) (string, error) {
+	conn, err := c.connectPostgres(ctx, "millrace test")
+	if err != nil {
+		return "", err
+	}
+	defer conn.close()
+	statements, err := conn.prepareTables(ctx, &c.o, c.o.OutRoutes(), false)
+	if err == nil {
+		err = conn.Exec(ctx, "BEGIN").Close()
+	}
+	if err != nil {
+		return "", err
+	}
+	if _, err := conn.query(ctx, lockProgressSQL, "test"); err != nil {
+		return "", fmt.Errorf("table %s: %w", progressTable, err)
+	}
+	for _, s := range statements {
+		if _, err := conn.query(ctx, s.sql, slices.Repeat([]string{"{}"}, len(s.columns))...); err != nil {
+			return "", fmt.Errorf("table %s: %w", s.table, err)
+		}
+	}
+	return fmt.Sprintf("PostgreSQL %s accepts writes to the tables of all routes; no row was written", conn.ParameterStatus("server_version")), nil
+}

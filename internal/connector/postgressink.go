@@ -1,0 +1,316 @@
+package connector
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/config/transform"
+)
+
+// postgresSink writes each message to PostgreSQL exactly once. Each batch is one transaction:
+//
+//  1. Lock the partition's row in progressTable, and read the offsets that are already written.
+//  2. Insert the rows of the other messages, and add their offsets.
+//  3. Commit, and then report the messages as sent.
+//
+// The lock serializes an old and a new leader. If the result of a commit is unknown, step 1 of the
+// next attempt finds it out. The offsets are a set rather than a high-water mark, because a delayed
+// message is delivered after later ones.
+type postgresSink struct {
+	conn       *postgresConn
+	w          *partitionSender
+	statements map[*config.ConnectorRoute]*insertStatement
+}
+
+func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink, error) {
+	identity := fnv.New32a()
+	fmt.Fprint(identity, c.set.self, c.Name, w.p.Queue().ID, "/", w.p.Number)
+	name := fmt.Sprintf("millrace %.40s %08x", c.Name, identity.Sum32())
+	conn, err := c.connectPostgres(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	// A sender that froze or lost its network in the middle of a statement would keep the lock. If
+	// ending its session is not permitted, the lock timeout reports the problem.
+	_, _ = conn.query(ctx, `
+		SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+		WHERE application_name = $1 AND usename = current_user AND xact_start < now() - $2::int * interval '1 ms'`,
+		name, fmt.Sprint(c.o.Timeout.Milliseconds()))
+	statements, err := conn.prepareTables(ctx, &c.o, w.builder.routes, true)
+	if err != nil {
+		conn.close()
+		return nil, err
+	}
+	return &postgresSink{conn, w, statements}, nil
+}
+
+func (s *postgresSink) window() int            { return maxWindow }
+func (s *postgresSink) meter() trafficFunc     { return s.conn.traffic.traffic }
+func (s *postgresSink) ended() <-chan struct{} { return nil } // failures surface in send
+func (s *postgresSink) err() error             { return nil }
+func (s *postgresSink) close()                 { s.conn.close() }
+
+// rowRejectedError means that the database rejected a value or a row of a transaction.
+type rowRejectedError struct{ error }
+
+// send implements sink. It halves a rejected batch until it has found the messages at fault.
+func (s *postgresSink) send(ctx context.Context, list []*outgoingMessage) error {
+	err := s.writeBatch(ctx, list)
+	if _, rejected := errors.AsType[*rowRejectedError](err); rejected {
+		if err := s.conn.Exec(ctx, "ROLLBACK").Close(); err != nil {
+			return &retryAfterError{err, 0}
+		}
+		if s.w.recordActivity(); len(list) > 1 {
+			if err := s.send(ctx, list[:len(list)/2]); err != nil {
+				return err
+			}
+			return s.send(ctx, list[len(list)/2:])
+		}
+	} else if err != nil {
+		return &retryAfterError{err, 0}
+	}
+	results := make([]sendResult, len(list))
+	for i, m := range list {
+		results[i] = sendResult{at: m.at, err: err}
+	}
+	s.w.handleResults(results, nil)
+	return nil
+}
+
+const (
+	// configureTransactionSQL keeps a server setting from acknowledging a commit that is not on
+	// disk, and bounds the time for which a lock is awaited or held by an idle client.
+	configureTransactionSQL = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
+		set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true)`
+	lockProgressSQL = "INSERT INTO " + progressTable + " (source) VALUES ($1) ON CONFLICT (source) DO UPDATE SET source = excluded.source RETURNING done, newest"
+	saveProgressSQL = "UPDATE " + progressTable + " SET done = (done * int8multirange(int8range(NULL, $2))) + $3, newest = greatest(newest, $4) WHERE source = $1"
+)
+
+// binaryFormat selects the binary format for all parameters of a statement.
+var binaryFormat = []int16{1}
+
+// writeBatch writes the messages that the database does not have yet, in one transaction.
+func (s *postgresSink) writeBatch(ctx context.Context, list []*outgoingMessage) error {
+	c, group := s.w.c, s.w.groupStatus()
+	if group.Name == "" {
+		return errNotLeader
+	}
+	// A seek gives the group a new ID, so the messages are then written again.
+	source := fmt.Sprintf("%s/%d/%d/%d%s", c.set.self, s.w.p.Queue().ID, group.ID, s.w.p.Number, c.set.run)
+	timeout := c.o.Timeout.Milliseconds()
+	begin := new(pgconn.Batch)
+	begin.ExecParams("BEGIN ISOLATION LEVEL READ COMMITTED", nil, nil, nil, nil)
+	begin.ExecParams(configureTransactionSQL, encodeParameters(fmt.Sprint(timeout*3/4), fmt.Sprint(timeout<<maxTimeoutDoublings)), nil, nil, nil)
+	begin.ExecParams(lockProgressSQL, encodeParameters(source), nil, nil, nil)
+	results, err := s.conn.ExecBatch(ctx, begin).ReadAll()
+	if err != nil {
+		return fmt.Errorf("table %s: %w", progressTable, err)
+	}
+	p, err := decodeProgress(results[2].Rows)
+	if err != nil {
+		return err
+	}
+	fresh := p.selectFresh(list)
+	// Messages below the floor are settled, so including them keeps the set small.
+	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", group.Floor), fresh)
+	write := new(pgconn.Batch)
+	write.ExecParams(saveProgressSQL, encodeParameters(source, fmt.Sprint(p.validBelow), string(added)+"}", fmt.Sprint(p.newest)), nil, nil, nil)
+	steps := []*insertStatement{nil}
+	for _, g := range s.groupRows(fresh) {
+		write.ExecParams(g.statement.sql, g.encodeArrays(), nil, binaryFormat, nil)
+		steps = append(steps, g.statement)
+	}
+	write.ExecParams("COMMIT", nil, nil, nil, nil)
+	reader, succeeded := s.conn.ExecBatch(ctx, write), 0
+	for reader.NextResult() {
+		if _, err := reader.ResultReader().Close(); err == nil {
+			succeeded++
+		}
+	}
+	switch err := reader.Close(); {
+	case err == nil:
+		return nil
+	case succeeded == 0:
+		return fmt.Errorf("table %s: %w", progressTable, err)
+	case succeeded < len(steps):
+		return classifyWriteError(fmt.Errorf("table %s: %w", steps[succeeded].table, err), steps[succeeded])
+	default: // a deferred constraint can fail the commit
+		return classifyWriteError(err, nil)
+	}
+}
+
+// classifyWriteError returns a *rowRejectedError if the content of a message caused err, according
+// to https://www.postgresql.org/docs/current/errcodes-appendix.html. s may be nil.
+func classifyWriteError(err error, s *insertStatement) error {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok || len(e.Code) != 5 {
+		return err
+	}
+	if e.Detail != "" {
+		err = fmt.Errorf("%w: %.200s", err, e.Detail)
+	}
+	const notNullViolation, raiseException, insufficientPrivilege = "23502", "P0001", "42501"
+	if e.Code == notNullViolation && s != nil && !slices.Contains(s.names, e.ColumnName) {
+		return fmt.Errorf("the route has no value for a required column: %w", err)
+	}
+	// A policy rejects a single row with the same code as a missing privilege.
+	violatesPolicy := e.Code == insufficientPrivilege && e.Routine == "ExecWithCheckOptions"
+	// Data exception, integrity constraint violation, WITH CHECK OPTION violation, limit exceeded.
+	if slices.Contains([]string{"22", "23", "44", "54"}, e.Code[:2]) || e.Code == raiseException || violatesPolicy {
+		return &rowRejectedError{err}
+	}
+	return err
+}
+
+// writeProgress is a row of progressTable.
+type writeProgress struct {
+	done   [][2]uint64 // half-open ranges of the offsets that are written or settled
+	newest int64       // latest node time at which a written message was stored
+	// validBelow is the offset from which done describes other messages than the queue now has.
+	validBelow uint64
+}
+
+func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
+	if len(rows) != 1 {
+		return p, fmt.Errorf("table %s: a trigger or policy hides the connector's row", progressTable)
+	}
+	p.validBelow = math.MaxInt64
+	// The canonical text of a multirange, such as {[0,7),[9,12)}, is JSON except for its brackets.
+	ranges := strings.NewReplacer("{", "[", "}", "]", ")", "]").Replace(string(rows[0][0]))
+	if err = json.Unmarshal([]byte(ranges), &p.done); err == nil {
+		p.newest, err = strconv.ParseInt(string(rows[0][1]), 10, 64)
+	}
+	if err != nil {
+		return p, fmt.Errorf("table %s: the connector's row is not in Millrace format; delete it: %w", progressTable, err)
+	}
+	return p, nil
+}
+
+// selectFresh returns the messages that are not written yet, and updates p.newest for them.
+//
+// Times never decrease with offsets. A message that has a written offset but is newer than all
+// written messages therefore shows that the queue has reused offsets, as it does after its disk is
+// reverted to a snapshot. Such a message must not be skipped.
+func (p *writeProgress) selectFresh(list []*outgoingMessage) (fresh []*outgoingMessage) {
+	isDone := func(offset uint64) bool {
+		return offset < p.validBelow && slices.ContainsFunc(p.done, func(r [2]uint64) bool { return r[0] <= offset && offset < r[1] })
+	}
+	for _, m := range list {
+		if m.time > p.newest && isDone(m.offset) {
+			p.validBelow = m.offset
+		}
+	}
+	seen := make(map[uint64]bool, len(list))
+	for _, m := range list {
+		if p.newest = max(p.newest, m.time); !isDone(m.offset) && !seen[m.offset] {
+			fresh, seen[m.offset] = append(fresh, m), true
+		}
+	}
+	return fresh
+}
+
+// appendOffsetRanges appends the offsets of the messages as ranges, each after a comma.
+func appendOffsetRanges(dst []byte, list []*outgoingMessage) []byte {
+	for len(list) > 0 {
+		n := 1
+		for n < len(list) && list[n].offset == list[0].offset+uint64(n) {
+			n++
+		}
+		dst, list = fmt.Appendf(dst, ",[%d,%d]", list[0].offset, list[n-1].offset), list[n:]
+	}
+	return dst
+}
+
+// rowGroup holds the rows for one execution of a statement.
+type rowGroup struct {
+	statement *insertStatement
+	rows      []transform.Row
+}
+
+// groupRows groups the rows of the messages by statement. Rows never move ahead of an upsert into
+// the same table.
+func (s *postgresSink) groupRows(list []*outgoingMessage) (groups []*rowGroup) {
+	for _, m := range list {
+		statement, into := s.statements[m.route], (*rowGroup)(nil)
+		for _, g := range slices.Backward(groups) {
+			if g.statement == statement {
+				into = g
+			}
+			if into != nil || g.statement.table == statement.table && (g.statement.upserts || statement.upserts) {
+				break
+			}
+		}
+		if into == nil {
+			into = &rowGroup{statement: statement}
+			groups = append(groups, into)
+		}
+		into.rows = append(into.rows, m.rows...)
+	}
+	return groups
+}
+
+// encodeArrays returns each column as a text[] value in PostgreSQL's binary format, in which the
+// elements need no escaping.
+func (g *rowGroup) encodeArrays() [][]byte {
+	const textOID, null = 25, math.MaxUint32
+	arrays := make([][]byte, len(g.statement.columns))
+	for i, column := range g.statement.columns {
+		b := make([]byte, 0, 20+32*len(g.rows))
+		// Dimensions, whether there may be nulls, element type, length and lower bound.
+		for _, field := range []uint32{1, 1, textOID, uint32(len(g.rows)), 1} {
+			b = binary.BigEndian.AppendUint32(b, field)
+		}
+		for _, row := range g.rows {
+			b = binary.BigEndian.AppendUint32(b, null)
+			if start := len(b); row[i] != nil {
+				b = appendColumnValue(b, column, row[i])
+				binary.BigEndian.PutUint32(b[start-4:], uint32(len(b)-start))
+			}
+		}
+		arrays[i] = b
+	}
+	return arrays
+}
+
+var arrayItemEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
+
+// appendColumnValue appends a value other than nil in the input syntax of the column's type.
+func appendColumnValue(dst []byte, column tableColumn, value any) []byte {
+	var items []json.RawMessage
+	switch text, isJSON := value.(transform.JSON); {
+	case column.sqlType == "jsonb" || column.sqlType == "json":
+		return transform.AppendJSON(dst, value)
+	case column.sqlType == "bytea":
+		if _, isBytes := value.([]byte); !isBytes {
+			value = transform.AppendText(nil, value)
+		}
+	case column.isArray && isJSON && json.Unmarshal([]byte(text), &items) == nil:
+		dst = append(dst, '{')
+		for i, item := range items {
+			if i > 0 {
+				dst = append(dst, ',')
+			}
+			element := string(item)
+			if element == "null" {
+				dst = append(dst, "NULL"...)
+				continue
+			} else if !strings.HasPrefix(column.sqlType, "json") {
+				_ = json.Unmarshal(item, &element) // only a string changes
+			}
+			dst = append(append(append(dst, '"'), arrayItemEscaper.Replace(element)...), '"')
+		}
+		return append(dst, '}')
+	}
+	return transform.AppendText(dst, value)
+}

@@ -1,0 +1,225 @@
+package connector
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/config/transform"
+)
+
+// RoutePreview is the result of applying one outbound route to recorded messages.
+type RoutePreview struct {
+	From string `json:"from" doc:"Topic filter of the route."`
+	To   string `json:"to" doc:"Destination topic, table or measurement."`
+
+	Messages int `json:"messages" doc:"Number of recorded messages that were examined."`
+	Filtered int `json:"filtered" doc:"Number of those messages that this route does not send, because of its where or each, or because an earlier route takes them."`
+
+	Columns     []string       `json:"columns" doc:"Names of the values in each row."`
+	Rows        []PreviewRow   `json:"rows" doc:"Rows that the route would write, newest message first. At most 200."`
+	Errors      []PreviewError `json:"errors" doc:"Messages that would become dead letters. Values that only the remote endpoint rejects are not detected."`
+	CreateTable string         `json:"create_table,omitempty" doc:"For PostgreSQL, a statement that creates a table for these rows."`
+}
+
+// PreviewRow is a row that a route would write, or a message that it would send.
+type PreviewRow struct {
+	Topic  string `json:"topic" doc:"Topic of the recorded message."`
+	Values []any  `json:"values" doc:"One value per column. A value of more than 4 KiB is cut short and becomes a string."`
+	Line   string `json:"line,omitempty" doc:"For InfluxDB, the row in line protocol."`
+}
+
+// PreviewError is a recorded message that a route cannot send.
+type PreviewError struct {
+	Topic string    `json:"topic"`
+	Time  time.Time `json:"time"`
+	Error string    `json:"error"`
+}
+
+// Limits of the result of a preview.
+const (
+	maxPreviewRows       = 200
+	maxPreviewValueBytes = 4 << 10
+)
+
+// RecordedMessage is an input of Preview.
+type RecordedMessage struct {
+	transform.Input
+	Props []byte // encoded MQTT properties
+}
+
+// Settings returns the settings of the named connector, or ErrNotFound.
+func (con *Connectors) Settings(name string) (config.Connector, error) {
+	if con != nil {
+		for _, c := range con.list() {
+			if c.Name == name {
+				return c.o, nil
+			}
+		}
+	}
+	return config.Connector{}, ErrNotFound
+}
+
+// Preview applies the outbound routes of o to recorded messages, without contacting the remote
+// endpoint. find returns the messages for a topic filter, and its error ends the preview.
+// Evaluation stops at the deadline, and the result then covers fewer messages.
+func Preview(o *config.Connector, deadline time.Time, find func(filter string) ([]RecordedMessage, error)) ([]RoutePreview, error) {
+	b, all := newRowBuilder(o, o.OutRoutes()), []RoutePreview{}
+	for i := range b.routes {
+		r := &b.routes[i]
+		messages, err := find(r.Filter)
+		if err != nil {
+			return nil, err
+		}
+		p := routePreviewer{b: b, route: r, RoutePreview: RoutePreview{From: r.Filter, To: r.Topic, Rows: []PreviewRow{}, Errors: []PreviewError{}}}
+		for _, c := range listColumns(o, r) {
+			p.Columns = append(p.Columns, c.Name)
+		}
+		if p.Columns == nil {
+			p.Columns = []string{"payload"}
+		}
+		p.types = make([]string, len(p.Columns))
+		for ; p.Messages < len(messages) && time.Now().Before(deadline); p.Messages++ {
+			m := &messages[p.Messages]
+			m.UserProperties = func() map[string]any { return decodeUserProperties(m.Props) }
+			if err := p.addMessage(&m.Input); err != nil {
+				p.Errors = append(p.Errors, PreviewError{m.Topic, m.Time, err.Error()})
+			}
+		}
+		if o.Postgres() {
+			p.CreateTable = p.suggestTable()
+		}
+		all = append(all, p.RoutePreview)
+	}
+	return all, nil
+}
+
+// routePreviewer builds a RoutePreview.
+type routePreviewer struct {
+	RoutePreview
+	b     *rowBuilder
+	route *config.ConnectorRoute
+	types []string // SQL type that fits the values of each column so far; "" if all were nil
+}
+
+func (p *routePreviewer) addMessage(m *transform.Input) error {
+	out, err := p.b.applyRoutes(m)
+	if out.route != p.route {
+		p.Filtered++
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if out.rows == nil {
+		out.rows = []transform.Row{{strings.ToValidUTF8(string(m.Payload), "\uFFFD")}}
+	}
+	var rows []PreviewRow
+	for _, row := range out.rows {
+		shown := PreviewRow{Topic: m.Topic}
+		if p.b.o.Format == config.FormatInflux {
+			line, err := appendPoints(nil, p.route, []transform.Row{row}, m.Time, pointPosition{})
+			if err != nil {
+				return err
+			} else if len(line) == 0 {
+				continue
+			}
+			shown.Line = shortenText(string(line[:len(line)-1]))
+		}
+		for i, v := range row {
+			p.types[i] = widenType(p.types[i], suggestType(v))
+			if text := transform.AppendJSON(nil, v); len(text) <= maxPreviewValueBytes {
+				shown.Values = append(shown.Values, json.RawMessage(text))
+			} else {
+				shown.Values = append(shown.Values, shortenText(string(transform.AppendText(nil, v))))
+			}
+		}
+		rows = append(rows, shown)
+	}
+	if len(rows) == 0 {
+		p.Filtered++
+	}
+	p.Rows = append(p.Rows, rows[:min(len(rows), maxPreviewRows-len(p.Rows))]...)
+	return nil
+}
+
+func shortenText(text string) string {
+	if len(text) <= maxPreviewValueBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxPreviewValueBytes], "") + "..."
+}
+
+// suggestType returns the SQL type for a value, or "" for nil. An integer gets a floating-point
+// type, because a device that sends 21 may send 21.5 next.
+func suggestType(value any) string {
+	switch v := value.(type) {
+	case nil:
+		return ""
+	case bool:
+		return "boolean"
+	case int:
+		if int64(max(v, -v)) > 1<<53 {
+			return "numeric"
+		}
+		return "double precision"
+	case float64:
+		return "double precision"
+	case []byte:
+		return "bytea"
+	case time.Time:
+		return "timestamptz"
+	case transform.JSON:
+		if v[0] != '{' && v[0] != '[' {
+			return "numeric"
+		}
+		return "jsonb"
+	case string:
+		if _, err := time.Parse(time.RFC3339, v); err == nil {
+			return "timestamptz"
+		}
+	}
+	return "text"
+}
+
+// widenType returns an SQL type that accepts the values of both types.
+func widenType(a, b string) string {
+	both := []string{a, b}
+	switch {
+	case a == "" || a == b:
+		return b
+	case b == "":
+		return a
+	case slices.Contains(both, "bytea"):
+		return "bytea"
+	case slices.Contains(both, "jsonb"):
+		return "jsonb"
+	case slices.Contains(both, "numeric") && slices.Contains(both, "double precision"):
+		return "numeric"
+	}
+	return "text"
+}
+
+// suggestTable returns a CREATE TABLE statement for the rows of the route.
+func (p *routePreviewer) suggestTable() string {
+	create := "CREATE TABLE " + quoteTable(p.To)
+	if !hasColumns(p.route) {
+		return create + " " + messagesDefinition + "; -- the connector creates this table"
+	}
+	var lines, key []string
+	for i, name := range p.Columns {
+		if p.types[i] == "" {
+			p.types[i] = "text /* no recorded value; choose a type */"
+		}
+		lines = append(lines, quoteIdentifier(name)+" "+p.types[i])
+	}
+	for _, name := range p.route.Transform.Key {
+		key = append(key, quoteIdentifier(name))
+	}
+	if len(key) > 0 {
+		lines = append(lines, "PRIMARY KEY ("+strings.Join(key, ", ")+")")
+	}
+	return fmt.Sprintf("%s (\n  %s\n);", create, strings.Join(lines, ",\n  "))
+}

@@ -1,0 +1,160 @@
+package connector
+
+import (
+	"encoding/json"
+	"time"
+	"unicode/utf8"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/config/transform"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// rowBuilder applies the outbound routes of a connector to messages. Senders and previews both use
+// it. It must not be used concurrently.
+type rowBuilder struct {
+	o         *config.Connector
+	routes    []config.ConnectorRoute
+	mappings  []topicMapping // parallel to routes
+	evaluator transform.Evaluator
+}
+
+func newRowBuilder(o *config.Connector, routes []config.ConnectorRoute) *rowBuilder {
+	return &rowBuilder{o: o, routes: routes, mappings: newTopicMappings(routes, hasFixedDestinations(o))}
+}
+
+// hasFixedDestinations reports whether the destination of a route is a name, not a topic pattern.
+func hasFixedDestinations(o *config.Connector) bool {
+	return o.Kafka() || o.Postgres() || o.Format == config.FormatInflux
+}
+
+// writesRows reports whether the connector sends rows even for a route without columns.
+func writesRows(o *config.Connector) bool { return o.Postgres() || o.Format != "" }
+
+// routedMessage is the result of applying the routes to a message.
+type routedMessage struct {
+	route       *config.ConnectorRoute // nil if every matching route filters out the message
+	destination []byte
+	rows        []transform.Row // nil if the payload is forwarded unchanged
+	size        int             // approximate size of the rows in bytes
+}
+
+// applyRoutes applies the first route that matches m and does not filter it out. After an error,
+// the result has the route that failed.
+func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err error) {
+	name := []byte(m.Topic)
+	for i := range b.routes {
+		destination, matches := appendTopic(nil, b.mappings[i:i+1], name)
+		if !matches {
+			continue
+		}
+		out = routedMessage{route: &b.routes[i], destination: destination}
+		t := out.route.Transform
+		// An empty retained message deletes the remote retained message, so it passes unchanged.
+		if m.Retain && len(m.Payload) == 0 && b.o.Bridge() {
+			return out, nil
+		}
+		if t != nil {
+			if out.rows, out.size, err = b.evaluator.Evaluate(t.Program, m); err != nil {
+				return out, err
+			} else if len(out.rows) == 0 {
+				continue
+			}
+		}
+		if !t.Reshapes() {
+			out.rows = nil
+		}
+		if writesRows(b.o) && !hasColumns(out.route) {
+			b.addDefaultColumns(&out, m)
+		}
+		return out, nil
+	}
+	return routedMessage{}, nil
+}
+
+func hasColumns(r *config.ConnectorRoute) bool {
+	return r.Transform != nil && len(r.Transform.Columns) > 0
+}
+
+// The columns of a route that does not define any.
+var (
+	defaultTableColumns = []transform.Column{{Name: "time"}, {Name: "topic"}, {Name: "payload"}, {Name: "raw"}}
+	defaultLineColumns  = []transform.Column{{Name: "id"}, {Name: "time"}, {Name: "topic"}, {Name: "payload"}, {Name: "payload_base64"}}
+)
+
+// listColumns returns the columns of the rows that a route produces. It returns nil if the route
+// forwards payloads or the items of an array.
+func listColumns(o *config.Connector, r *config.ConnectorRoute) []transform.Column {
+	switch {
+	case hasColumns(r):
+		return r.Transform.Columns
+	case o.Postgres():
+		return defaultTableColumns
+	case o.Format != "":
+		return defaultLineColumns
+	}
+	return nil
+}
+
+// addDefaultColumns turns each item in out.rows, or else the payload, into a row with the default
+// columns.
+func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) {
+	var raw any
+	if out.rows == nil {
+		var payload any
+		switch isText := utf8.Valid(m.Payload); {
+		case isText && json.Valid(m.Payload):
+			payload = transform.JSON(m.Payload)
+		case isText && !b.o.Postgres():
+			payload = string(m.Payload)
+		default:
+			raw = append([]byte{}, m.Payload...)
+		}
+		out.rows, out.size = []transform.Row{{payload}}, len(m.Payload)
+	}
+	for i, row := range out.rows {
+		if b.o.Postgres() {
+			out.rows[i] = transform.Row{m.Time, m.Topic, row[0], raw}
+		} else {
+			out.rows[i] = transform.Row{m.ID, m.Time, string(out.destination), row[0], raw}
+		}
+		out.size += len(m.Topic) + 128
+	}
+}
+
+// encodeRows returns the rows in the connector's format, which must not be PostgreSQL. The result
+// is empty if there is nothing to send. position is passed to appendPoints.
+func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position pointPosition) (body []byte, err error) {
+	columns := listColumns(b.o, r.route)
+	switch {
+	case b.o.Format == config.FormatInflux:
+		return appendPoints(nil, r.route, r.rows, arrival, position)
+	case b.o.Format == config.FormatNDJSON:
+		for _, row := range r.rows {
+			body = append(transform.AppendObject(body, columns, row), '\n')
+		}
+		return body, nil
+	case r.route.Transform.Each == "":
+		return transform.AppendObject(nil, columns, r.rows[0]), nil
+	}
+	for i, row := range r.rows {
+		body = transform.AppendObject(append(body, "[,"[min(i, 1)]), columns, row)
+	}
+	return append(body, ']'), nil
+}
+
+// decodeUserProperties returns the user properties in props. Of two with the same name, the first
+// applies.
+func decodeUserProperties(props []byte) map[string]any {
+	all := map[string]any{}
+	var p mqtt.Properties
+	if p.DecodeForward(message.AppendWithoutPath(nil, props)) == nil {
+		for key, value := range p.User.All() {
+			if _, repeated := all[string(key)]; !repeated {
+				all[string(key)] = string(value)
+			}
+		}
+	}
+	return all
+}

@@ -1,0 +1,187 @@
+package connector
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/config/transform"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
+
+// A sender evaluates expressions on its own goroutine, just before it first sends a message, and
+// holds no lock while it does. The queue keeps the original message, so a dead letter can be
+// redriven through corrected routes.
+
+const (
+	// maxTransformTime limits how long a batch waits for the evaluation of further messages.
+	maxTransformTime = 50 * time.Millisecond
+	// batchInterval is the shortest time between two batches of rows, unless a batch is full.
+	batchInterval = 100 * time.Millisecond
+)
+
+// transformState is the part of an outgoingMessage that only routes with expressions or rows use.
+type transformState struct {
+	qos                uint8
+	arrival            int64 // date of first arrival in Unix milliseconds, if redriven; otherwise 0
+	clientID, username string
+
+	transformed bool
+	route       *config.ConnectorRoute
+	rows        []transform.Row // PostgreSQL only; other types get their rows as the payload
+	rowBytes    int             // approximate size of rows
+	original    []byte          // payload as published, if it was replaced and isStale needs it
+	addedBytes  int             // memory that the transformation added to the buffer
+}
+
+// needsRowBuilder reports whether messages must pass through a rowBuilder before they are sent.
+func needsRowBuilder(o *config.Connector, routes []config.ConnectorRoute) bool {
+	return writesRows(o) || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
+}
+
+// usesVariable reports whether an expression of the routes reads the named variable.
+func usesVariable(routes []config.ConnectorRoute, name string) bool {
+	for _, r := range routes {
+		if r.Transform != nil && r.Transform.Program.UsesVariable(name) {
+			return true
+		}
+	}
+	return false
+}
+
+// copyProperties copies the properties of a queued message to m, and moves the metadata that the
+// queue has added to them into fields.
+func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
+	m.transformState = transformState{qos: stored.QoS}
+	m.arrival, stored.Props = queues.CutArrival(&stored)
+	// The backlog can record publishers even after the setting was turned off.
+	clientID, username, rest := queues.CutPublisher(stored.Props)
+	m.clientID, m.username, stored.Props = string(clientID), string(username), rest
+	props, retained := queues.CutRetainMarker(&stored)
+	m.props, m.retain = append(m.props[:0], props...), retained
+}
+
+// transformBatch transforms the messages of list that are new. It reports the results of those that
+// are filtered out or invalid, and returns the others. If the batch takes too much time or memory,
+// it leaves the remaining messages for the next one.
+func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMessage {
+	if ps.builder == nil {
+		return list
+	}
+	var results []sendResult
+	kept, began := list[:0], time.Now()
+	for i, m := range list {
+		if !m.transformed && i > 0 && ps.deferFrom(m, time.Since(began) > maxTransformTime) {
+			break
+		}
+		if m.transformed {
+			kept = append(kept, m)
+		} else if send, err := ps.transformMessage(m); send {
+			kept = append(kept, m)
+		} else {
+			results = append(results, sendResult{at: m.at, err: err, filtered: err == nil})
+		}
+	}
+	ps.handleResults(results, nil)
+	return kept
+}
+
+// deferFrom moves the send position back to m if late is true or the rows in the buffer take too
+// much memory, and reports whether it did.
+func (ps *partitionSender) deferFrom(m *outgoingMessage, late bool) bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if !late && !ps.hasTooManyRows() {
+		return false
+	}
+	ps.sent = ps.first + (uint64(m.at)+maxWindow-ps.first%maxWindow)%maxWindow
+	return true
+}
+
+// hasTooManyRows reports whether no further message may be transformed until some are acknowledged.
+// The caller must hold mu.
+func (ps *partitionSender) hasTooManyRows() bool {
+	return ps.rowBytes > maxBytes || ps.rowBytes > 4*minBytes && ps.c.set.isOverBudget()
+}
+
+// transformMessage applies the routes to m, and reports whether there is anything to send.
+func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err error) {
+	in := transform.Input{
+		Topic: string(m.from), Payload: m.payload, Time: ps.arrivalDate(m), ClientID: m.clientID, Username: m.username, Retain: m.retain, QoS: int(m.qos),
+		UserProperties: func() map[string]any { return decodeUserProperties(m.props) },
+	}
+	if ps.c.o.Format == config.FormatNDJSON || usesVariable(ps.builder.routes, "id") {
+		in.ID = ps.messageID(m)
+	}
+	out, err := ps.builder.applyRoutes(&in)
+	if err != nil || out.route == nil {
+		return false, err
+	}
+	var body []byte
+	if out.rows != nil && !ps.c.o.Postgres() {
+		position := pointPosition{ps.p.Number, m.offset}
+		if body, err = ps.builder.encodeRows(&out, in.Time, position); len(body) == 0 {
+			return false, err
+		}
+	}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	before := m.size()
+	m.transformed, m.route, m.topic = true, out.route, out.destination
+	if out.rows != nil && m.liveOnly && m.retain {
+		m.original = append([]byte{}, m.payload...)
+	}
+	if body != nil {
+		m.payload, m.props = body, message.SetContentType(m.props, "application/json")
+	} else if out.rows != nil {
+		m.rows, m.rowBytes, m.payload = out.rows, out.size, reuseBuffer(m.payload, reusedBytes)[:0]
+	}
+	m.addedBytes = max(0, m.size()-before)
+	ps.addBytes(m.size() - before)
+	ps.rowBytes += m.addedBytes
+	return true, nil
+}
+
+// arrivalDate returns the date at which the broker received m.
+func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
+	if m.arrival != 0 {
+		return time.UnixMilli(m.arrival).UTC()
+	}
+	date := ps.c.set.o.Queues.Clock().Date(m.time)
+	if ps.c.o.Format != config.FormatInflux {
+		return date
+	}
+	// A repeated point overwrites the first only if its time is the same. The distance between node
+	// time and the date varies by a few milliseconds between nodes and runs, so it is rounded.
+	stored := time.UnixMilli(m.time).UTC()
+	return stored.Add(date.Sub(stored).Round(time.Second))
+}
+
+// awaitBatch waits until batchInterval has passed since the last batch began, or the buffer has
+// enough messages for an efficient one. Only connectors that write rows wait.
+func (ps *partitionSender) awaitBatch(ctx context.Context, last time.Time) {
+	wait := batchInterval - time.Since(last)
+	if wait <= 0 || !writesRows(&ps.c.o) {
+		return
+	}
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	for !ps.hasFullBatch() {
+		select {
+		case <-ps.wake:
+		case <-timer.C:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (ps *partitionSender) hasFullBatch() bool {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.next-ps.sent >= maxWindow/2 || ps.next > ps.sent && (ps.fullAt > 0 || ps.first < ps.suspect)
+}

@@ -1,0 +1,32 @@
+package need
+
+import (
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+)
+
+// OrdinaryUser returns the attributes with which to start a program that refuses to run as root,
+// and makes dir writable for it. The result is nil if the test does not run as root. The program
+// must accept --version.
+func OrdinaryUser(t testing.TB, program, dir string) *syscall.SysProcAttr {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	const nobody = 65534
+	asRoot := []syscall.SysProcIDMap{{ContainerID: nobody, HostID: 0, Size: 1}}
+	// A user namespace is the fallback for a checkout that only root can read.
+	for _, user := range []*syscall.SysProcAttr{
+		{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}},
+		{Cloneflags: syscall.CLONE_NEWUSER, UidMappings: asRoot, GidMappings: asRoot},
+	} {
+		c := exec.Command(program, "--version")
+		if c.Dir, c.SysProcAttr = "/", user; c.Run() == nil && (user.Credential == nil || os.Chown(dir, nobody, nobody) == nil) {
+			return user
+		}
+	}
+	skip(t, "cannot run "+program+" as a user other than root")
+	return nil
+}
