@@ -17,7 +17,7 @@ const connectorsPath = "/api/v1/connectors"
 func connectorCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "connector",
-		Short: "Manage connectors (MQTT bridges, Kafka and webhooks)",
+		Short: "Manage connectors (MQTT bridges, Kafka, webhooks and databases)",
 		Long: `Manage the connectors of a running node through its admin API. Connectors exchange messages
 with remote systems. Define them in the connectors section of the configuration; see
 docs/connectors.md.
@@ -29,7 +29,7 @@ inspect, redrive or purge these queues.`,
 		Args:    argRange(0, 0),
 		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(connectorListCommand(), connectorShowCommand(), connectorTestCommand(), connectorSyncCommand(), connectorPauseCommand(true), connectorPauseCommand(false))
+	c.AddCommand(connectorListCommand(), connectorShowCommand(), connectorTestCommand(), connectorPreviewCommand(), connectorSyncCommand(), connectorPauseCommand(true), connectorPauseCommand(false))
 	return c
 }
 
@@ -78,7 +78,7 @@ func connectorShowCommand() *cobra.Command {
 			return writeJSON(q.out, &d)
 		}
 		fmt.Fprintf(q.out, "connector %s, %s, %s\n", d.Name, d.To, d.State)
-		fmt.Fprintf(q.out, "%d sent, %d received, %d queued, lag %s, %d dead-lettered, %d dropped\n", d.Sent, d.Received, d.Waiting, formatLag(&d.ConnectorState), d.SetAside, d.Dropped)
+		fmt.Fprintf(q.out, "%d sent, %d received, %d queued, lag %s, %d dead-lettered, %d dropped, %d filtered out\n", d.Sent, d.Received, d.Waiting, formatLag(&d.ConnectorState), d.SetAside, d.Dropped, d.Filtered)
 		for _, route := range d.Out {
 			fmt.Fprintln(q.out, "out:", route)
 		}

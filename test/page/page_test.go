@@ -80,6 +80,32 @@ func TestConnector(t *testing.T) {
 	p.sees("Connector cloud paused", "Resume")
 }
 
+// The routes of a connector can be edited and previewed.
+func TestConnectorPreview(t *testing.T) {
+	s := start(t, "connectors.db.url=postgres://127.0.0.1:1/iot", "connectors.db.out={from: rooms/+, to: climate, columns: {room: 'levels[1]', celsius: payload.t * 1}}")
+	c, err := client.Dial(t.Context(), client.Options{URL: process.URL(s.node.Addr("mqtt").String())})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for _, payload := range []string{`{"t":21.5}`, `{"t":"unavailable"}`} {
+		if err := c.Publish(t.Context(), &mqtt.Publish{Topic: []byte("rooms/hall"), Payload: []byte(payload), QoS: 1}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p := open(t, s.url, "/connectors/db")
+	p.presses("Run preview")
+	p.sees("21.5", "column celsius: invalid operation", `"celsius" double precision`)
+	edit := func(text string) {
+		p.until(`!!(document.querySelector('textarea').value = %q)`, text)
+		p.presses("Run preview")
+	}
+	edit("- {from: rooms/+, to: t, where: celsius > 5}")
+	p.sees("unknown name celsius")
+	edit("- {from: rooms/+, to: t, where: payload.t == 21.5, columns: {doubled: payload.t * 2}}")
+	p.sees("2 examined, 1 filtered out, 0 failed", "doubled")
+}
+
 // The dashboard shows that the node is down, and recovers automatically when it is back.
 func TestDashboardRecoversAfterNodeRestart(t *testing.T) {
 	s := start(t)

@@ -30,7 +30,7 @@ func TestTypes(t *testing.T) {
 func TestLibraries(t *testing.T) {
 	packages(t)
 	for name, origin := range map[string]string{
-		"preact.mjs": "preact/dist/preact.mjs", "hooks.mjs": "preact/hooks/dist/hooks.mjs", "jsxRuntime.mjs": "preact/jsx-runtime/dist/jsxRuntime.mjs", "uPlot.esm.js": "uplot/dist/uPlot.esm.js",
+		"preact.mjs": "preact/dist/preact.mjs", "hooks.mjs": "preact/hooks/dist/hooks.mjs", "uPlot.esm.js": "uplot/dist/uPlot.esm.js",
 	} {
 		ours, err := os.ReadFile(filepath.Join(sources, "lib", name))
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -26,9 +27,10 @@ type ConnectorState struct {
 	Waiting          uint64 `json:"waiting"`
 	Oldest           string `json:"oldest,omitempty" format:"date-time" doc:"Time when the oldest queued message was stored."`
 	SecondsUntilFull int64  `json:"room_seconds,omitempty" doc:"Estimated seconds until the connector's queue is full, if the backlog keeps growing at its average rate. Omitted if the backlog is empty or less than a second old."`
-	SetAside         uint64 `json:"set_aside" doc:"Number of messages that the remote endpoint rejected permanently (dead letters), plus inbound messages that could not be published locally."`
+	SetAside         uint64 `json:"set_aside" doc:"Number of messages that an expression or the remote endpoint rejected permanently (dead letters), plus inbound messages that could not be published locally."`
 	Dropped          uint64 `json:"dropped" doc:"Number of messages dropped because of max_bytes or max_age."`
 	Sent             int64  `json:"sent" doc:"Number of messages sent since the nodes started."`
+	Filtered         int64  `json:"filtered" doc:"Number of messages that the routes filtered out since the nodes started."`
 	Received         int64  `json:"received" doc:"Number of messages received since the nodes started."`
 }
 
@@ -36,6 +38,7 @@ type ConnectorState struct {
 type ConnectorDetail struct {
 	ConnectorState
 	Out         []string        `json:"out,omitempty" doc:"Outbound routes."`
+	OutYAML     string          `json:"out_yaml,omitempty" doc:"Outbound routes as a YAML list."`
 	In          []string        `json:"in,omitempty" doc:"Inbound routes."`
 	Connections []ConnectorLink `json:"connections"`
 }
@@ -51,8 +54,8 @@ type ConnectorLink struct {
 	Retries   int    `json:"retries" doc:"Number of connection retries since the state last changed."`
 }
 
-// connectorParams holds the path parameter that identifies a connector.
-type connectorParams struct {
+// ConnectorParams holds the path parameter that identifies a connector.
+type ConnectorParams struct {
 	Connector string `path:"connector" doc:"Name of the connector."`
 }
 
@@ -71,6 +74,7 @@ func (a *api) registerConnectorEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connectors with their backlog, sorted by name"}, a.connectors)
 	registerJSON(a, endpoint{request: "GET " + c + "/{connector}", role: Viewer, summary: "Get a connector with its connections"}, a.connectorDetail)
 	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/try", role: Operator, summary: "Test a connector by opening a separate connection to its remote endpoint"}, a.testConnector)
+	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/preview", role: Operator, summary: "Preview the rows that a connector's routes produce from the message history, without writing anything"}, a.previewConnector)
 	registerJSON(a, endpoint{request: "POST " + c + "/{connector}/sync", role: Operator, summary: "Resend all matching retained messages through a connector"}, a.syncConnector)
 }
 
@@ -163,6 +167,7 @@ func secondsUntilFull(grown time.Duration, bytes, most float64) int64 {
 // that are up.
 func (c *ConnectorState) add(node string, s *connector.ConnectorStatus) {
 	c.Sent += s.Sent
+	c.Filtered += s.Filtered
 	c.Received += s.Received
 	sends := false
 	for _, p := range s.Connections() {
@@ -186,7 +191,7 @@ func (c *ConnectorState) add(node string, s *connector.ConnectorStatus) {
 	}
 }
 
-func (a *api) connectorDetail(ctx context.Context, in *connectorParams) (d ConnectorDetail, err error) {
+func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d ConnectorDetail, err error) {
 	byNode, _ := a.connectorsByNode(ctx)
 	known := false
 	d.Connections = []ConnectorLink{}
@@ -198,6 +203,9 @@ func (a *api) connectorDetail(ctx context.Context, in *connectorParams) (d Conne
 		s := &byNode[node][at]
 		if !known {
 			d.ConnectorState, d.Out, d.In, known = a.describeConnector(s), s.Out, s.In, true
+			if len(s.Out) > 0 {
+				d.OutYAML = config.FormatRoutes(s.Out)
+			}
 		}
 		d.add(node, s)
 		for i, c := range s.Connections() {
@@ -222,7 +230,7 @@ const recoveryWait = 3 * time.Second
 
 // testConnector opens a test connection. Because that sends no message, the test also fails if the
 // running connector cannot deliver.
-func (a *api) testConnector(ctx context.Context, in *connectorParams) (out Tried, err error) {
+func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried, err error) {
 	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
 	if errors.Is(err, connector.ErrNotFound) {
 		return out, err
@@ -240,7 +248,7 @@ func (a *api) testConnector(ctx context.Context, in *connectorParams) (out Tried
 	}
 }
 
-func (a *api) syncConnector(ctx context.Context, in *connectorParams) (out Synced, err error) {
+func (a *api) syncConnector(ctx context.Context, in *ConnectorParams) (out Synced, err error) {
 	out.Messages, err = a.Connectors.Sync(ctx, in.Connector)
 	return out, err
 }

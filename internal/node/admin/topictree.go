@@ -21,7 +21,7 @@ type TopicTree struct {
 	Page[PastTopic]
 	Since string `json:"since,omitempty" format:"date-time" doc:"Timestamp of the oldest message in the history. Omitted if the history is empty."`
 	Now   string `json:"now" format:"date-time" doc:"Current time on the node's clock."`
-	Gaps  []Gap  `json:"gaps,omitempty" doc:"Gaps in the history up to the requested time. Topics whose only messages fall into a gap are missing from the list. Set only if the parameter 'at' is."`
+	Gaps  []Gap  `json:"gaps,omitempty" doc:"Gaps in the history up to the requested time. Topics whose only messages fall into a gap are missing from the list. Present only if the request has the 'at' parameter."`
 }
 
 // PastTopic is a node of the history's topic tree: a topic, a prefix of other topics, or both.

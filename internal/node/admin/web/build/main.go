@@ -46,10 +46,12 @@ func bundle(dir string) (map[string][]byte, error) {
 		MinifyIdentifiers: true,
 		MinifySyntax:      true,
 		Charset:           api.CharsetUTF8,
-		JSX:               api.JSXAutomatic,
-		JSXImportSource:   "preact",
+		// The classic JSX transform produces less code than the automatic runtime.
+		JSXFactory:  "createElement",
+		JSXFragment: "Fragment",
+		Inject:      []string{lib("preact.mjs")},
 		Alias: map[string]string{
-			"preact": lib("preact.mjs"), "preact/hooks": lib("hooks.mjs"), "preact/jsx-runtime": lib("jsxRuntime.mjs"), "uplot": lib("uPlot.esm.js"),
+			"preact": lib("preact.mjs"), "preact/hooks": lib("hooks.mjs"), "uplot": lib("uPlot.esm.js"),
 		},
 		TsconfigRaw: "{}",
 		Banner:      map[string]string{"js": "/* With Preact and uPlot, MIT licence: internal/node/admin/web/lib/LICENSES */"},

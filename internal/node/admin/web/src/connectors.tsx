@@ -3,6 +3,7 @@ import { callApi, pathOf, withQuery } from './client'
 import { useData, useList } from './data'
 import { count, duration } from './format'
 import { useHasRole } from './me'
+import { Preview } from './preview'
 import { countCell } from './queues'
 import { href, type Route } from './route'
 import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
@@ -19,6 +20,7 @@ interface Connector {
   set_aside: number
   dropped: number
   sent: number
+  filtered: number
   received: number
 }
 
@@ -73,7 +75,7 @@ export function Connectors({ route }: { route: Route }) {
 export function ConnectorView({ name }: { name: string }) {
   const hasRole = useHasRole()
   const path = pathOf('connectors', name)
-  const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; in?: string[] }>(path, 2)
+  const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; out_yaml?: string; in?: string[] }>(path, 2)
   return (
     <>
       <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}</Head>
@@ -86,7 +88,7 @@ export function ConnectorView({ name }: { name: string }) {
             <Figure name="Delay">{c.waiting ? <Age of={c.oldest} /> : '–'}</Figure>
             <Figure name="Time until full"><TimeUntilFull c={c} /></Figure>
             <Figure name="Dead letters" alarm={c.set_aside > 0}><DeadLetterCount c={c} /></Figure>
-            <Figure name="Sent">{count(c.sent)}</Figure>
+            <Figure name="Sent" note={c.filtered > 0 && `${count(c.filtered)} filtered out`}>{count(c.sent)}</Figure>
             <Figure name="Received">{count(c.received)}</Figure>
           </Figures>
           <Section title="Routes">
@@ -95,6 +97,7 @@ export function ConnectorView({ name }: { name: string }) {
               columns={[{ head: 'Direction', cell: ([direction]) => direction }, { head: 'Topic filter and mapping', cell: ([, route]) => <span class="mono">{route}</span> }]}
             />
           </Section>
+          {c.out_yaml && hasRole('operator') && <Preview key={name} path={path} yaml={c.out_yaml} />}
           <Section title="Connections">
             <Table
               label="Connections" rows={c.connections} id={(l) => l.direction + l.partition} empty="No connections."
