@@ -21,7 +21,7 @@ var runtimeAddition string
 type edit struct{ file, before, anchor, after string }
 
 var edits = []edit{
-	// Fix the keys of the hash functions and the base address of the heap.
+	// Use a constant seed, so that hash keys and the heap's base address are the same in every run.
 	{file: "rand.go", before: "\t*seed = [32]byte{1}\n", anchor: "\tglobalRand.state.Init(*seed)\n"},
 	// Fix map seeds, the order of map iteration, hash/maphash and math/rand.
 	{file: "rand.go", anchor: "\nfunc rand() uint64 {\n", after: `

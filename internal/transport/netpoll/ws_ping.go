@@ -6,9 +6,10 @@ import "time"
 // A client with a one-minute keep alive does not ping early enough to prevent that, so the server
 // sends WebSocket pings.
 //
-// A connection then has two alarms: the handler's and the next ping. Only the earlier one is in the
-// timing wheel, so other connection types have no extra cost. Pongs are dropped and do not reset
-// the MQTT keep alive, which requires an MQTT packet [MQTT-3.1.2-24].
+// A connection with pings has two deadlines: the alarm that its handler set, and the next ping. The
+// timing wheel holds only the earlier one, so connections without pings need no second entry.
+// Pongs are discarded. They do not reset the MQTT keep alive timer, because only an MQTT packet may
+// do that [MQTT-3.1.2-24].
 
 // pingFrame is a ping with an empty payload, which every client can answer.
 var pingFrame = frameHeader(nil, opPing, 0)
