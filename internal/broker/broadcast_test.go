@@ -264,7 +264,9 @@ func (*turnMeter) Capture(*message.Message, queues.Publisher, *mqtt.Properties) 
 }
 
 // Relay implements WorkerQueues.
-func (*turnMeter) Relay(*message.Message, partition.DedupOrigin, AckTarget) bool { return false }
+func (*turnMeter) Relay(*message.Message, queues.Publisher, partition.DedupOrigin, AckTarget) bool {
+	return false
+}
 
 // EndTurn implements WorkerQueues. It is called after each turn that calls Worker.MarkDirty.
 func (m *turnMeter) EndTurn() {
