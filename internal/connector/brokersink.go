@@ -106,7 +106,7 @@ func (b *brokerSink) connect(ctx context.Context, o *client.Options) (err error)
 
 func (b *brokerSink) window() int {
 	_, held := b.once.bounds()
-	return min(maxWindow, max(0, b.receiveMaximum-held))
+	return min(b.w.c.bufferSize(), max(0, b.receiveMaximum-held))
 }
 func (b *brokerSink) ended() <-chan struct{} { return b.over }
 

@@ -62,8 +62,11 @@ type sendResult struct {
 
 // Limits and timing of a partitionSender.
 const (
-	maxWindow = 1000    // maximum number of buffered messages
-	maxBytes  = 8 << 20 // buffered bytes above which no more messages are accepted
+	maxWindow = 1000 // maximum number of buffered messages
+	// bridgeWindow replaces maxWindow for a bridge at QoS 1, whose throughput on a long link is
+	// limited only by the number of messages in flight.
+	bridgeWindow = 4000
+	maxBytes     = 8 << 20 // buffered bytes above which no more messages are accepted
 	// minBytes is the number of bytes that a sender may buffer even if the connectors have used up
 	// their memory budget.
 	minBytes = 256 << 10
@@ -132,7 +135,7 @@ type partitionSender struct {
 	kafkaBatch  int               // Kafka batch limit in bytes; 0 until a batch is too large
 
 	mu                sync.Mutex
-	ring              [maxWindow]*outgoingMessage // mu guards ring and the fields below
+	ring              []*outgoingMessage // mu guards ring and the fields below
 	first, next, sent uint64
 	bytes             int
 	rowBytes          int // the part of bytes that transformations have added
@@ -164,11 +167,28 @@ type partitionSender struct {
 
 func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.Partition) *partitionSender {
 	w := &partitionSender{connectionKeeper: newConnectionKeeper(from.c, p, "outbound"), from: from, consumer: consumer, pace: newRateLimiter(from.c.o.Rate)}
+	w.ring = make([]*outgoingMessage, from.c.bufferSize())
 	w.wake, w.primary = make(chan struct{}, 1), p.Number == 0 && from == from.c.firstSource() && len(from.c.in) == 0
 	if needsRowBuilder(&from.c.o, from.out) {
 		w.builder = newRowBuilder(&from.c.o, from.out)
 	}
 	return w
+}
+
+// bufferSize returns the number of messages that a sender of the connector can buffer.
+func (c *connector) bufferSize() int {
+	if c.o.Bridge() && !c.o.ExactlyOnce {
+		return bridgeWindow
+	}
+	return maxWindow
+}
+
+// capacity returns the size of the ring buffer, which never changes.
+func (ps *partitionSender) capacity() uint64 { return uint64(len(ps.ring)) }
+
+// slot returns the message at a position of the ring buffer. The caller must hold mu.
+func (ps *partitionSender) slot(position uint64) *outgoingMessage {
+	return ps.ring[position%ps.capacity()]
 }
 
 // newRateLimiter returns a limiter for perSecond messages per second, with a burst of one tenth of
@@ -190,14 +210,14 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 		ps.signalWake()
 		return partition.NoRoom
 	}
-	if ps.next-ps.first == maxWindow || ps.bytes > maxBytes || ps.bytes > minBytes && ps.c.set.isOverBudget() {
+	if ps.next-ps.first == ps.capacity() || ps.bytes > maxBytes || ps.bytes > minBytes && ps.c.set.isOverBudget() {
 		if ps.fullAt == 0 {
 			ps.signalWake() // ends the wait for a fuller batch
 		}
 		ps.fullAt = ps.bytes + 1
 		return partition.NoRoom
 	}
-	at := ps.next % maxWindow
+	at := ps.next % ps.capacity()
 	m := ps.ring[at]
 	if m == nil {
 		m = &outgoingMessage{at: uint16(at)}
@@ -246,7 +266,7 @@ func (ps *partitionSender) addBytes(n int) {
 
 // releaseFirst removes the oldest message from the ring buffer. The caller must hold mu.
 func (ps *partitionSender) releaseFirst() {
-	m := ps.ring[ps.first%maxWindow]
+	m := ps.slot(ps.first)
 	ps.addBytes(-m.size())
 	ps.rowBytes, m.transformState = ps.rowBytes-m.addedBytes, transformState{}
 	m.from, m.topic = reuseBuffer(m.from, reusedBytes), reuseBuffer(m.topic, reusedBytes)
@@ -451,7 +471,7 @@ func (ps *partitionSender) inFlightLimit(window int) int {
 func (ps *partitionSender) isLimitedByBytes() bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	return ps.bytes > minBytes && ps.next-ps.first < maxWindow/2
+	return ps.bytes > minBytes && ps.next-ps.first < ps.capacity()/2
 }
 
 // nextBatch advances the send position. Messages that must be sent are appended to toSend. For each
@@ -477,7 +497,7 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 		add(ps.pickIsolated())
 	}
 	for ; !ps.isolation.active && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
-		m := ps.ring[ps.sent%maxWindow]
+		m := ps.slot(ps.sent)
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message
 		}
@@ -497,7 +517,7 @@ func (ps *partitionSender) ringIndex(id uint16) (at uint16, ok bool) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	for i := ps.first; i < ps.sent; i++ { // usually the first message matches
-		if m := ps.ring[i%maxWindow]; !m.done && packetID(m.offset) == id {
+		if m := ps.slot(i); !m.done && packetID(m.offset) == id {
 			return m.at, true
 		}
 	}
@@ -529,7 +549,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	had := len(ps.unsettled)
 	ps.lastActivity = time.Now()
 	for _, a := range list {
-		if m := ps.ring[a.at%maxWindow]; m != nil && !m.done {
+		if m := ps.slot(uint64(a.at)); m != nil && !m.done {
 			if ps.recordResult(m, a); a.err != nil {
 				rejected = append(rejected, queues.Rejection{Token: m.token, Detail: a.err.Error()})
 			}
@@ -537,11 +557,11 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	}
 	// Advance past all finished messages, including any acknowledged out of order on an earlier
 	// connection.
-	for ps.first < ps.next && ps.ring[ps.first%maxWindow].done {
+	for ps.first < ps.next && ps.slot(ps.first).done {
 		ps.releaseFirst()
 	}
 	ps.sent = max(ps.sent, ps.first)
-	room := ps.fullAt > 0 && ps.next-ps.first <= maxWindow/2 && ps.bytes <= ps.fullAt/2
+	room := ps.fullAt > 0 && ps.next-ps.first <= ps.capacity()/2 && ps.bytes <= ps.fullAt/2
 	if room {
 		ps.fullAt = 0
 	}

@@ -75,7 +75,7 @@ func (ps *partitionSender) pickIsolated() *outgoingMessage {
 	parked := map[uint64]int{}
 	var other, follower *outgoingMessage
 	for i := ps.first; i < ps.next; i++ {
-		switch m := ps.ring[i%maxWindow]; {
+		switch m := ps.slot(i); {
 		case m.done:
 		case m.parked && ps.hasEvidenceAgainst(m):
 			iso.alone = m
@@ -101,9 +101,9 @@ func (ps *partitionSender) pickIsolated() *outgoingMessage {
 		time.AfterFunc(iso.pause, ps.signalWake)
 	} else if !time.Now().Before(iso.nextRound) {
 		for i := ps.first; i < ps.next; i++ {
-			ps.ring[i%maxWindow].parked = false
+			ps.slot(i).parked = false
 		}
-		iso.nextRound, iso.alone = time.Time{}, ps.ring[ps.first%maxWindow]
+		iso.nextRound, iso.alone = time.Time{}, ps.slot(ps.first)
 	}
 	return iso.alone
 }
@@ -125,7 +125,7 @@ func (ps *partitionSender) attributeFailure(why error) error {
 	var culprit *outgoingMessage
 	switch {
 	case vague:
-		culprit = ps.ring[r.at%maxWindow]
+		culprit = ps.slot(uint64(r.at))
 	case among:
 		ps.suspect = ps.sent
 	case errors.Is(why, errNoResponse) && (ps.bytes > writeSize || ps.c.o.Postgres()):
@@ -134,7 +134,7 @@ func (ps *partitionSender) attributeFailure(why error) error {
 	case ps.isolation.active:
 		culprit = ps.isolation.alone
 	case ps.sent-ps.first == 1:
-		culprit = ps.ring[ps.first%maxWindow]
+		culprit = ps.slot(ps.first)
 	default:
 		if ps.failedConnections++; ps.failedConnections >= 3 {
 			ps.suspect = ps.sent

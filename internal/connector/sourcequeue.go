@@ -166,7 +166,7 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	}
 	var all []*partitionSender
 	consumer := queues.NewConsumer(q, s.group, s)
-	consumer.SetWindow(maxWindow, true)
+	consumer.SetWindow(c.bufferSize(), true)
 	if len(s.routes) > 0 {
 		for _, p := range q.Partitions {
 			all = append(all, newPartitionSender(s, consumer, p))

@@ -97,7 +97,7 @@ func (ps *partitionSender) deferFrom(m *outgoingMessage, late bool) bool {
 	if !late && !ps.hasTooManyRows() {
 		return false
 	}
-	ps.sent = ps.first + (uint64(m.at)+maxWindow-ps.first%maxWindow)%maxWindow
+	ps.sent = ps.first + (uint64(m.at)+ps.capacity()-ps.first%ps.capacity())%ps.capacity()
 	return true
 }
 
