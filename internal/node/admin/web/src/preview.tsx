@@ -15,7 +15,7 @@ interface RoutePreview {
   create_table?: string
 }
 
-const shownRows = 20
+const shownRows = 10
 
 export function Preview({ path, yaml }: { path: string; yaml: string }) {
   const editor = useRef<HTMLTextAreaElement>(null)
@@ -36,14 +36,14 @@ export function Preview({ path, yaml }: { path: string; yaml: string }) {
     }
   }
   return (
-    <Section title="Preview">
+    <Section title="Preview"><div class="preview">
       <Field label="Outbound routes" hint="The preview applies these routes to recent messages in the history, and writes nothing. To keep a change, copy it into the configuration file.">
         <textarea ref={editor} name="routes" rows={Math.min(yaml.split('\n').length + 1, 20)} defaultValue={yaml} spellcheck={false} />
       </Field>
       <p><button type="button" disabled={busy} onClick={() => void act(run)}>Run preview</button> <ActionButton label="Copy YAML" run={copy} /></p>
       <ErrorMessage failure={failure} />
       {routes.map((r, i) => <RouteResult key={i} r={r} number={i + 1} />)}
-    </Section>
+    </div></Section>
   )
 }
 
