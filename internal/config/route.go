@@ -206,12 +206,12 @@ func (c *Connector) checkRoute(r *ConnectorRoute) error {
 		return err
 	}
 	switch {
-	case c.Postgres() && (r.Topic == r.Filter || !tableName.MatchString(r.Topic)):
+	case c.Postgres() && !tableName.MatchString(r.Topic):
 		return errors.New("missing or invalid table; use FILTER -> TABLE, or to: TABLE, where TABLE or SCHEMA.TABLE is made of A-Z a-z 0-9 _")
 	case c.Postgres():
 	case r.Transform == nil || len(r.Transform.Columns) == r.Transform.Tags:
 		return errors.New("an InfluxDB route needs columns, as in {from: sensors/+, to: climate, columns: {celsius: payload.temperature}}")
-	case r.Topic == r.Filter || !isValidName(r.Topic, true) || r.Topic[0] == '#':
+	case !isValidName(r.Topic, true) || strings.ContainsAny(r.Topic, "+#"):
 		return errors.New("missing or invalid measurement; set to: NAME")
 	}
 	return nil

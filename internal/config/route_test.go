@@ -69,6 +69,12 @@ func TestRouteErrorsHaveLineNumbers(t *testing.T) {
 	}
 }
 
+func TestTableMayHaveTheNameOfItsTopic(t *testing.T) {
+	if _, err := Parse("a.yaml", []byte("connectors: {db: {url: 'postgres://db', out: [telemetry -> telemetry]}}")); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestRouteMappingsInTheEnvironment(t *testing.T) {
 	for value, want := range map[string]int{"{from: a, where: 'qos in [1, 2]'}": 1, "[{from: a, where: retain}, b -> c]": 2, "{a}/#,b": 2} {
 		c, err := Load(Source{Env: []string{"MILLRACE_CONNECTORS__FAR__URL=mqtt://far", "MILLRACE_CONNECTORS__FAR__OUT=" + value}})

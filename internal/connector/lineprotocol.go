@@ -106,7 +106,7 @@ func appendField(dst []byte, fieldType string, value any) ([]byte, error) {
 	case int:
 		isNumber, isInteger = true, true
 	case float64:
-		isNumber, isInteger = true, v == math.Trunc(v) && math.Abs(v) <= 1<<53
+		isNumber, isInteger = true, v == math.Trunc(v) && math.Abs(v) < 1<<63
 	}
 	switch {
 	case fieldType == "float" && isNumber, fieldType == "boolean" && isBool:

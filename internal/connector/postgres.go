@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -46,9 +47,22 @@ func (c *connector) connectPostgres(ctx context.Context, name string) (*postgres
 	o.DialFunc = conn.traffic.dial
 	o.RuntimeParams["application_name"], o.RuntimeParams["client_encoding"] = name, "UTF8"
 	if conn.PgConn, err = pgconn.ConnectConfig(ctx, o); err != nil {
-		return nil, errors.New(strings.Join(strings.Fields(err.Error()), " ")) // one line
+		return nil, summarizeConnectError(err)
 	}
 	return conn, nil
+}
+
+// summarizeConnectError reduces an error that lists every attempt, with and without TLS and for
+// each address, to one line. A response of the server takes precedence over a network error.
+func summarizeConnectError(err error) error {
+	if response, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return response
+	}
+	lines := strings.Split(err.Error(), "\n")
+	if dial, ok := errors.AsType[*net.OpError](err); ok && strings.HasSuffix(lines[len(lines)-1], dial.Error()) {
+		return dial
+	}
+	return errors.New(strings.Join(strings.Fields(strings.Join(slices.Compact(lines), " ")), " "))
 }
 
 // requireVerifiedTLS applies the connector's tls section to each host in o.

@@ -1,12 +1,14 @@
 package connector
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"io"
 	"math"
 	"slices"
 	"strconv"
@@ -31,6 +33,9 @@ type postgresSink struct {
 	conn       *postgresConn
 	w          *partitionSender
 	statements map[*config.ConnectorRoute]*insertStatement
+	// The encoding of a value depends on the type of its column, so each batch checks the types.
+	tables      string // quoted names, separated by commas
+	columnTypes string // result of listColumnTypesSQL when the statements were built
 }
 
 func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink, error) {
@@ -47,12 +52,22 @@ func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink,
 		SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 		WHERE application_name = $1 AND usename = current_user AND xact_start < now() - $2::int * interval '1 ms'`,
 		name, fmt.Sprint(c.o.Timeout.Milliseconds()))
-	statements, err := conn.prepareTables(ctx, &c.o, w.builder.routes, true)
+	s := &postgresSink{conn: conn, w: w}
+	var tables []string
+	for _, r := range w.builder.routes {
+		tables = append(tables, quoteTable(r.Topic))
+	}
+	s.tables = strings.Join(tables, ",")
+	var types [][][]byte
+	if s.statements, err = conn.prepareTables(ctx, &c.o, w.builder.routes, true); err == nil {
+		types, err = conn.query(ctx, listColumnTypesSQL, s.tables)
+	}
 	if err != nil {
 		conn.close()
 		return nil, err
 	}
-	return &postgresSink{conn, w, statements}, nil
+	s.columnTypes = string(types[0][0])
+	return s, nil
 }
 
 func (s *postgresSink) window() int            { return maxWindow }
@@ -64,28 +79,95 @@ func (s *postgresSink) close()                 { s.conn.close() }
 // rowRejectedError means that the database rejected a value or a row of a transaction.
 type rowRejectedError struct{ error }
 
-// send implements sink. It halves a rejected batch until it has found the messages at fault.
+// send implements sink. If the database rejects a row, it writes the batch again message by
+// message.
 func (s *postgresSink) send(ctx context.Context, list []*outgoingMessage) error {
-	err := s.writeBatch(ctx, list)
+	var rejections map[uint64]error
+	t, err := s.begin(ctx, list)
+	if err == nil {
+		err = s.commit(ctx, t, s.groupRows(t.fresh))
+	}
 	if _, rejected := errors.AsType[*rowRejectedError](err); rejected {
-		if err := s.conn.Exec(ctx, "ROLLBACK").Close(); err != nil {
-			return &retryAfterError{err, 0}
-		}
-		if s.w.recordActivity(); len(list) > 1 {
-			if err := s.send(ctx, list[:len(list)/2]); err != nil {
-				return err
-			}
-			return s.send(ctx, list[len(list)/2:])
-		}
-	} else if err != nil {
+		s.w.recordActivity()
+		rejections, err = s.writeSeparately(ctx, list)
+	}
+	if err != nil {
 		return &retryAfterError{err, 0}
 	}
 	results := make([]sendResult, len(list))
 	for i, m := range list {
-		results[i] = sendResult{at: m.at, err: err}
+		results[i] = sendResult{at: m.at, err: rejections[m.offset]}
 	}
 	s.w.handleResults(results, nil)
 	return nil
+}
+
+// writeSeparately replaces a failed transaction with one that has a savepoint for each message, and
+// returns the rejections by offset. All messages are pipelined, so the number of round trips does
+// not depend on the number of rejections.
+func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMessage) (map[uint64]error, error) {
+	if err := s.conn.Exec(ctx, "ROLLBACK").Close(); err != nil {
+		return nil, err
+	}
+	t, err := s.begin(ctx, list)
+	if err != nil {
+		return nil, err
+	}
+	pipeline := s.conn.StartPipeline(ctx)
+	sendAndSync := func(statements ...string) {
+		for _, sql := range statements {
+			pipeline.SendQueryParams(sql, nil, nil, nil, nil)
+		}
+		pipeline.SendPipelineSync()
+	}
+	sendAndSync("SET CONSTRAINTS ALL IMMEDIATE", "SAVEPOINT message")
+	for _, m := range t.fresh {
+		// After an error, the server skips to the next sync, so the savepoint does not advance.
+		g := rowGroup{s.statements[m.route], m.rows}
+		pipeline.SendQueryParams(g.statement.sql, g.encodeArrays(), nil, binaryFormat, nil)
+		sendAndSync("RELEASE message", "SAVEPOINT message")
+		sendAndSync("ROLLBACK TO message")
+	}
+	rejections := map[uint64]error{}
+	if err = pipeline.Flush(); err == nil {
+		err = readUntilSync(pipeline)
+	}
+	for i := 0; err == nil && i < len(t.fresh); i++ {
+		m := t.fresh[i]
+		if err = readUntilSync(pipeline); err != nil {
+			statement := s.statements[m.route]
+			err = classifyWriteError(fmt.Errorf("table %s: %w", statement.table, err), statement)
+		}
+		if _, rejected := errors.AsType[*rowRejectedError](err); rejected {
+			rejections[m.offset], err = err, nil
+		}
+		if err == nil {
+			err = readUntilSync(pipeline)
+		}
+	}
+	if closeErr := pipeline.Close(); err != nil || closeErr != nil {
+		return nil, cmp.Or(err, closeErr)
+	}
+	// A rejected message is not recorded as written, because its dead letter may still be lost.
+	t.fresh = slices.DeleteFunc(t.fresh, func(m *outgoingMessage) bool { return rejections[m.offset] != nil })
+	return rejections, s.commit(ctx, t, nil)
+}
+
+// readUntilSync discards the results up to the next sync, and returns the first error.
+func readUntilSync(pipeline *pgconn.Pipeline) (first error) {
+	for {
+		result, err := pipeline.GetResults()
+		if reader, ok := result.(*pgconn.ResultReader); ok && err == nil {
+			_, err = reader.Close()
+		}
+		_, fromServer := errors.AsType[*pgconn.PgError](err)
+		_, synced := result.(*pgconn.PipelineSync)
+		if first = cmp.Or(first, err); synced || err != nil && !fromServer {
+			return first
+		} else if result == nil && err == nil {
+			return cmp.Or(first, io.ErrUnexpectedEOF)
+		}
+	}
 }
 
 const (
@@ -93,41 +175,56 @@ const (
 	// disk, and bounds the time for which a lock is awaited or held by an idle client.
 	configureTransactionSQL = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true)`
-	lockProgressSQL = "INSERT INTO " + progressTable + " (source) VALUES ($1) ON CONFLICT (source) DO UPDATE SET source = excluded.source RETURNING done, newest"
+	lockProgressSQL    = "INSERT INTO " + progressTable + " (source) VALUES ($1) ON CONFLICT (source) DO UPDATE SET source = excluded.source RETURNING done, newest"
+	listColumnTypesSQL = `SELECT string_agg(attname || ':' || atttypid, ',' ORDER BY attrelid, attnum) FROM pg_attribute
+		WHERE attrelid = ANY (ARRAY(SELECT to_regclass(t)::oid FROM unnest(string_to_array($1, ',')) t))`
 	saveProgressSQL = "UPDATE " + progressTable + " SET done = (done * int8multirange(int8range(NULL, $2))) + $3, newest = greatest(newest, $4) WHERE source = $1"
 )
 
 // binaryFormat selects the binary format for all parameters of a statement.
 var binaryFormat = []int16{1}
 
-// writeBatch writes the messages that the database does not have yet, in one transaction.
-func (s *postgresSink) writeBatch(ctx context.Context, list []*outgoingMessage) error {
+// batchTransaction is an open transaction that holds the lock on a partition's progress.
+type batchTransaction struct {
+	writeProgress
+	source string             // key in progressTable
+	floor  uint64             // lowest unsettled offset
+	fresh  []*outgoingMessage // messages that the database does not have yet
+}
+
+// begin starts the transaction for a batch.
+func (s *postgresSink) begin(ctx context.Context, list []*outgoingMessage) (*batchTransaction, error) {
 	c, group := s.w.c, s.w.groupStatus()
 	if group.Name == "" {
-		return errNotLeader
+		return nil, errNotLeader
 	}
 	// A seek gives the group a new ID, so the messages are then written again.
-	source := fmt.Sprintf("%s/%d/%d/%d%s", c.set.self, s.w.p.Queue().ID, group.ID, s.w.p.Number, c.set.run)
+	t := &batchTransaction{source: fmt.Sprintf("%s/%d/%d/%d%s", c.set.self, s.w.p.Queue().ID, group.ID, s.w.p.Number, c.set.run), floor: group.Floor}
 	timeout := c.o.Timeout.Milliseconds()
 	begin := new(pgconn.Batch)
 	begin.ExecParams("BEGIN ISOLATION LEVEL READ COMMITTED", nil, nil, nil, nil)
 	begin.ExecParams(configureTransactionSQL, encodeParameters(fmt.Sprint(timeout*3/4), fmt.Sprint(timeout<<maxTimeoutDoublings)), nil, nil, nil)
-	begin.ExecParams(lockProgressSQL, encodeParameters(source), nil, nil, nil)
+	begin.ExecParams(lockProgressSQL, encodeParameters(t.source), nil, nil, nil)
+	begin.ExecParams(listColumnTypesSQL, encodeParameters(s.tables), nil, nil, nil)
 	results, err := s.conn.ExecBatch(ctx, begin).ReadAll()
 	if err != nil {
-		return fmt.Errorf("table %s: %w", progressTable, err)
+		return nil, fmt.Errorf("table %s: %w", progressTable, err)
+	} else if string(results[3].Rows[0][0]) != s.columnTypes {
+		return nil, errors.New("the columns of a table have changed; reconnecting to read them again")
 	}
-	p, err := decodeProgress(results[2].Rows)
-	if err != nil {
-		return err
-	}
-	fresh := p.selectFresh(list)
+	t.writeProgress, err = decodeProgress(results[2].Rows)
+	t.fresh = t.selectFresh(list)
+	return t, err
+}
+
+// commit records t.fresh as written, inserts the given rows and commits.
+func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups []*rowGroup) error {
 	// Messages below the floor are settled, so including them keeps the set small.
-	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", group.Floor), fresh)
+	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", t.floor), t.fresh)
 	write := new(pgconn.Batch)
-	write.ExecParams(saveProgressSQL, encodeParameters(source, fmt.Sprint(p.validBelow), string(added)+"}", fmt.Sprint(p.newest)), nil, nil, nil)
+	write.ExecParams(saveProgressSQL, encodeParameters(t.source, fmt.Sprint(t.validBelow), string(added)+"}", fmt.Sprint(t.newest)), nil, nil, nil)
 	steps := []*insertStatement{nil}
-	for _, g := range s.groupRows(fresh) {
+	for _, g := range groups {
 		write.ExecParams(g.statement.sql, g.encodeArrays(), nil, binaryFormat, nil)
 		steps = append(steps, g.statement)
 	}

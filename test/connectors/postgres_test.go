@@ -139,6 +139,8 @@ func TestPostgres(t *testing.T) {
 		"publisher":         postgresTest.checkPublisher,
 		"redrive":           postgresTest.checkRedrive,
 		"broken table":      postgresTest.checkBrokenTable,
+		"altered column":    postgresTest.checkAlteredColumn,
+		"many rejections":   postgresTest.checkManyRejections,
 		"lost commit":       postgresTest.checkLostCommit,
 		"delay and seek":    postgresTest.checkDelayAndSeek,
 		"reverted disk":     postgresTest.checkRevertedDisk,
@@ -229,6 +231,13 @@ func (t postgresTest) checkRedrive() {
 	s.post("queues/connector.far.dlq/redrive", struct{}{})
 	s.drain(0)
 	t.expectRows("SELECT client, volts FROM redriven ORDER BY time, volts", "publisher|2.985", "publisher|3")
+
+	// A client cannot claim another identity by publishing to the dead-letter queue.
+	s.publisher.Publish(wire.Publish{Topic: "$queue/connector.far.dlq/a", Payload: `{"mv":1000}`, QoS: 1,
+		Props: []wire.Prop{wire.User("publisher-client-id", "other"), wire.User("publisher-username", "other")}})
+	s.post("queues/connector.far.dlq/redrive", struct{}{})
+	s.drain(0)
+	t.expectRows("SELECT client FROM redriven WHERE volts = 1", "publisher")
 }
 
 // Problems of the table keep the backlog.
@@ -262,6 +271,41 @@ func (t postgresTest) checkBrokenTable() {
 	s.publish("a", "3")
 	s.drain(1)
 	t.expectRows("SELECT k FROM writer.later ORDER BY k", "1", "2", "3")
+}
+
+// Values are encoded for the current type of their column. The queue cannot be deleted, because
+// later messages would be lost.
+func (t postgresTest) checkAlteredColumn() {
+	t.query("CREATE TABLE altered (n serial, v jsonb)")
+	s := t.startSite("{from: altered, to: altered, columns: {v: text}}")
+	s.publish("altered", "before")
+	s.drain(0)
+	t.query("ALTER TABLE altered ALTER v TYPE text")
+	request, _ := http.NewRequest("DELETE", fmt.Sprintf("http://%s/api/v1/queues/connector.far", s.node.AdminAddr()), nil)
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if response.Body.Close(); response.StatusCode != http.StatusConflict {
+		t.Errorf("deleting the connector's queue gave status %d", response.StatusCode)
+	}
+	s.publish("altered", "after")
+	s.drain(0)
+	t.expectRows("SELECT v FROM altered ORDER BY n", `"before"`, "after")
+}
+
+// Rejections do not cost a round trip each, which would exceed the time limit of the test. A
+// deferred constraint rejects only its own message.
+func (t postgresTest) checkManyRejections() {
+	t.query("CREATE TABLE few (n int CHECK (n % 2 = 0) UNIQUE DEFERRABLE INITIALLY DEFERRED)")
+	link := newShapedLink(t.T, t.db.Addr)
+	link.delay.Store(int64(50 * time.Millisecond))
+	s := startSite(t.T, "url=postgres://postgres@"+link.address()+"/postgres?sslmode=disable", "out={from: a, to: few, columns: {n: payload}}")
+	for i := range 601 {
+		s.publish("a", strconv.Itoa(i%600))
+	}
+	s.drain(301)
+	t.expectRows("SELECT count(*), max(n) FROM few", "300|598")
 }
 
 // A batch is not written again if the response to its commit is lost.

@@ -165,24 +165,22 @@ func TestQueueIsForwardedToRemoteQueue(t *testing.T) {
 // overtakes that one, or the end of the outage would reorder them.
 func TestOutageThatLooksLikeBadMessageKeepsOrder(t *testing.T) {
 	t.Parallel()
-	// The first three runs fail after the first message, and later runs accept all messages.
+	// Six runs fail after they read a message: three with both messages in flight, and three with
+	// only the first, which is then parked. Later runs accept all messages.
 	log := filepath.Join(t.TempDir(), "log")
 	script := fmt.Sprintf(`#!/bin/sh
 echo >>%[1]s.runs
 while read -r line; do
-  [ $(wc -l <%[1]s.runs) -gt 3 ] || { sleep 0.1; exit 1; }
+  [ $(wc -l <%[1]s.runs) -gt 6 ] || exit 1
   echo "$line" >>%[1]s
   echo ok
 done
 `, log)
 	settings := []string{"url=exec://" + writeFile(t, script, 0o700), "out=#"}
-	s := startSite(t, settings...)
+	s := startSite(t, append(settings, "paused=true")...)
 	s.publish("a", "first")
-	waitUntil(t, "the program has started its third run", func() bool {
-		runs, _ := os.ReadFile(log + ".runs")
-		return len(runs) >= 3
-	})
 	s.publish("a", "second")
+	s.post("queues/connector.far/resume", struct{}{})
 	s.drain(0)
 	lines, _ := os.ReadFile(log)
 	if first, second := strings.Index(string(lines), "first"), strings.Index(string(lines), "second"); first < 0 || second < first {

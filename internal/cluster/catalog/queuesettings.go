@@ -100,6 +100,8 @@ func (s *QueueSettings) ForDeadLetters() QueueSettings {
 	d := DefaultSettings()
 	d.ReplicationFactor, d.MinISR, d.ReplicaSync = s.ReplicationFactor, s.MinISR, s.ReplicaSync
 	d.MaxMessageSize = s.MaxMessageSize
+	// A redrive must not carry a publisher that a client has claimed.
+	d.RecordPublisher = s.RecordPublisher
 	return d
 }
 

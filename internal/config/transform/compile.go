@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"regexp/syntax"
 	"slices"
 	"strconv"
 	"strings"
@@ -183,8 +184,13 @@ func (r *rewriter) rewriteOperator(node *ast.Node, n *ast.BinaryNode) {
 			ast.Patch(node, newCall("$between", n.Left, bounds.Left, bounds.Right))
 		}
 	case "matches":
-		if _, constant := n.Right.(*ast.StringNode); !constant {
+		pattern, constant := n.Right.(*ast.StringNode)
+		if !constant {
 			r.err = errors.New("the pattern of matches must be a string literal")
+		} else if parsed, err := syntax.Parse(pattern.Value, syntax.Perl); err == nil {
+			// A match cannot be interrupted, so its worst case is charged in advance.
+			code, _ := syntax.Compile(parsed.Simplify()) // never fails
+			n.Left = newCall("$chargeMatch", &ast.IdentifierNode{Value: "$env"}, n.Left, &ast.IntegerNode{Value: len(code.Inst)})
 		}
 	case "+":
 		ast.Patch(node, newCharge(n))

@@ -9,10 +9,12 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 	_ "time/tzdata" // the container image has no time zone database
 
+	"github.com/expr-lang/expr/builtin"
 	"github.com/expr-lang/expr/vm/runtime"
 )
 
@@ -43,6 +45,13 @@ var internalFunctions = map[string]function{
 		e := a[0].(*Evaluator)
 		return a[1], e.charge(measureValue(a[1], maxWork+len(e.message.Payload)-e.work, 0))
 	}},
+	"$chargeMatch": {call: func(a ...any) (any, error) {
+		text, _ := asBytes(a[1]) // any other value fails or is false
+		const stepsPerValue = 32
+		return a[1], a[0].(*Evaluator).charge(int(min(int64(len(text))*int64(a[2].(int))/stepsPerValue, 1<<30)))
+	}},
+	"$trim":   {call: trimString},
+	"$int":    {call: convertToInt},
 	"$member": {call: readMember},
 	"$between": {call: func(a ...any) (any, error) {
 		return a[0] != nil && runtime.MoreOrEqual(a[0], a[1]) && runtime.LessOrEqual(a[0], a[2]), nil
@@ -80,6 +89,30 @@ func readMember(a ...any) (any, error) {
 		}
 	}
 	return nil, nil
+}
+
+// trimString is like trim in Expr, but limits the set of characters, because the time grows with
+// the product of both lengths.
+func trimString(a ...any) (any, error) {
+	text, isText := a[0].(string)
+	set, isSet := a[len(a)-1].(string)
+	switch {
+	case !isText:
+		return nil, fmt.Errorf("trim: %s is not a string", Describe(a[0]))
+	case len(a) == 1:
+		return strings.TrimSpace(text), nil
+	case !isSet || len(set) > 256:
+		return nil, errors.New("trim: the characters to remove must be a string of at most 256 bytes")
+	}
+	return strings.Trim(text, set), nil
+}
+
+// convertToInt is like int in Expr, but rejects a number that is out of range.
+func convertToInt(a ...any) (any, error) {
+	if n, ok := a[0].(float64); ok && !(math.Abs(n) < math.MaxInt) {
+		return nil, fmt.Errorf("int: %s is out of range", Describe(n))
+	}
+	return builtin.Int(a[0]), nil
 }
 
 func listPairs(a ...any) (any, error) {

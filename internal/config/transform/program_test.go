@@ -57,6 +57,7 @@ func TestColumnValues(t *testing.T) {
 		{"time.UnixMilli()", "", "1773480600250"},
 		{"payload.v / 1000", `{"v":2985}`, "2.985"},
 		{"sum(map(filter(payload, # > 1), # * 2))", "[1,2,3]", "10"},
+		{`[topic matches "^tele/", payload.a matches "x", trim(" a "), trim("-a-", "-"), int("7"), int(7.9)]`, "{}", `[true,false,"a","a",7,7]`},
 		{"let x = payload.v; x * x", `{"v":3}`, "9"},
 
 		// Integers stay integers.
@@ -152,6 +153,9 @@ func TestEvaluationIsBounded(t *testing.T) {
 	for _, c := range []struct{ expression, payload, want string }{
 		{"count(payload, count(payload, true) > 0)", numbers, "limit of"},
 		{"len(map(payload, payload))", numbers, "limit of"},
+		{`text matches "^.{0,900}x"`, strings.Repeat("a", 100_000), "limit of one million"},
+		{"trim(text, text)", numbers, "at most 256 bytes"},
+		{"int(payload)", "1e30", "out of range"},
 		{"len(1..2000000)", "", "budget"},
 		{`len(repeat("a", 2000000))`, "", "budget"},
 		{"len(payload)", strings.Repeat("[", 70) + strings.Repeat("]", 70), "levels deep"},

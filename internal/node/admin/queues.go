@@ -2,9 +2,11 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -12,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -249,6 +252,11 @@ func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
 	q, err := a.findQueue(in.Queue)
 	if err != nil {
 		return err
+	}
+	if name, ok := strings.CutPrefix(q.Name, connector.QueueOf("")); ok {
+		if _, err := a.Connectors.Settings(name); err == nil {
+			return Conflict(fmt.Errorf("connector %s needs this queue to capture messages; purge the queue, or remove the connector and reload first", name))
+		}
 	}
 	if err := a.Queues.Delete(ctx, q.Name); err != nil {
 		return err
