@@ -138,7 +138,7 @@ func TestContents(t *testing.T) {
 		"millrace_0.9.0_linux_*.tar.gz": `^millrace\n(?s:.*)^man/millrace-pub\.1\.gz$`,
 		"millrace-0.9.0.tgz":            `^millrace/Chart\.yaml$`,
 		"millrace_0.9.0_image.tar":      `^index\.json$`,
-		"millrace_0.9.0.cdx.json":       `"pkg:golang/go\.etcd\.io/raft/v3@`,
+		"millrace_0.9.0.cdx.json":       `(?s)"name": "github\.com/expr-lang/expr",\s+"version": "v1\..*"pkg:golang/github\.com/expr-lang/expr@v1\..*"pkg:golang/go\.etcd\.io/raft/v3@`,
 		"millrace-0.9.0-1.*.rpm":        `millrace-0\.9\.0-1\x00`,
 		"NOTES.md":                      `^### `,
 	} {

@@ -61,9 +61,28 @@ func (r *release) chart(context.Context) error {
 
 // writeSBOM writes a CycloneDX software bill of materials that lists the modules in the binary.
 func (r *release) writeSBOM(ctx context.Context) error {
-	return run(ctx, nil, "go", "run", "-trimpath", cyclonedx, "bin", "-json", "-std", "-noserial", "-notimestamp", "-version", "v"+r.version,
-		"-output", filepath.Join(r.out, "millrace_"+r.version+".cdx.json"), r.binary(r.platforms[0]))
+	path := filepath.Join(r.out, "millrace_"+r.version+".cdx.json")
+	err := run(ctx, nil, "go", "run", "-trimpath", cyclonedx, "bin", "-json", "-std", "-noserial", "-notimestamp", "-version", "v"+r.version,
+		"-output", path, r.binary(r.platforms[0]))
+	if err != nil {
+		return err
+	}
+	sbom, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	// List the copy from tools/exprpatch under its upstream name and version, so that vulnerability
+	// scanners recognize it.
+	sbom = patchedURL.ReplaceAll(sbom, []byte("$1@$2"))
+	sbom = patchedName.ReplaceAll(sbom, []byte(`$1"$3$2", "description": "modified by tools/exprpatch"`))
+	return os.WriteFile(path, sbom, 0o644)
 }
+
+// patchedURL and patchedName match the package URL and the name and version of a patched module.
+var (
+	patchedURL  = regexp.MustCompile(`\./bin/patched/([^"]+)-(v[^"@]+)@\(devel\)`)
+	patchedName = regexp.MustCompile(`\./bin/patched/([^"]+)-(v[^"]+)"(,\s*"version": ")\(devel\)"`)
+)
 
 // notes writes NOTES.md from this version's section of the changelog, or from the Unreleased
 // section if there is none.

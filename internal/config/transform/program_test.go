@@ -1,6 +1,8 @@
 package transform
 
 import (
+	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +57,7 @@ func TestColumnValues(t *testing.T) {
 		{"text", "\xff", "null"},
 		{"[id, topic, time, client_id, username, qos, retain, properties.unit]", "", `["m1","tele/plug/SENSOR","2026-03-14T09:30:00.25Z","plug",null,1,false,null]`},
 		{"time.UnixMilli()", "", "1773480600250"},
+		{`time.In(timezone("Asia/Tokyo")).Add(duration("1h")).Format("15:04")`, "", `"19:30"`},
 		{"payload.v / 1000", `{"v":2985}`, "2.985"},
 		{"sum(map(filter(payload, # > 1), # * 2))", "[1,2,3]", "10"},
 		{`[topic matches "^tele/", payload.a matches "x", trim(" a "), trim("-a-", "-"), int("7"), int(7.9)]`, "{}", `[true,false,"a","a",7,7]`},
@@ -94,6 +97,40 @@ func TestColumnValues(t *testing.T) {
 			t.Errorf("%s on %q: got %s, want %s", c.expression, c.payload, got, c.want)
 		}
 	}
+}
+
+// The builds of tools/exprpatch keep only listed methods. This test follows the results of all
+// methods, so it also finds a type that is missing from the list.
+func TestAllMethodsOfTimesCanBeCalled(t *testing.T) {
+	seen := map[reflect.Type]bool{}
+	var visit func(expression string, of reflect.Type)
+	visit = func(expression string, of reflect.Type) {
+		if seen[of] {
+			return
+		}
+		seen[of] = true
+		for m := range of.Methods() {
+			var calls []string
+			untyped := `(true ? ` + expression + ` : "")`
+			if of.Kind() != reflect.Pointer { // get dereferences its argument
+				calls = append(calls, fmt.Sprintf("get(%s, %q)", untyped, m.Name))
+			}
+			if m.Type.NumIn() == 1 && m.Type.NumOut() == 1 {
+				// The compiler resolves the first of these calls, and the machine resolves the
+				// second.
+				direct := expression + "." + m.Name + "()"
+				calls = append(calls, direct, untyped+"."+m.Name+"()")
+				visit(direct, m.Type.Out(0))
+			}
+			for _, call := range calls {
+				if got := evaluateColumn(call+" != nil", ""); got != "true" {
+					t.Errorf("%s: got %s", call, got)
+				}
+			}
+		}
+	}
+	visit("time", reflect.TypeFor[time.Time]())
+	visit("(time - time)", reflect.TypeFor[time.Duration]())
 }
 
 func TestErrorsNameTheCause(t *testing.T) {
