@@ -140,7 +140,7 @@ func connectorPauseCommand(pause bool) *cobra.Command {
 	var q adminCommand
 	verb, done, short := "resume", "resumed", "Resume a paused connector"
 	if pause {
-		verb, done, short = "pause", "is paused until you resume it, reload it with changed settings or restart the node", "Pause a connector; outgoing messages stay queued"
+		verb, done, short = "pause", "is paused until you resume it or restart a node", "Pause a connector; outgoing messages stay queued"
 	}
 	return q.bind(&cobra.Command{
 		Use: verb + " CONNECTOR", Short: short, Args: argRange(1, 1), Example: "  millrace connector " + verb + " cloud",

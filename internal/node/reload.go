@@ -146,10 +146,14 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
 	defer cancel()
 	for name, k := range cfg.Connectors {
-		if reflect.DeepEqual(k, n.config.Connectors[name]) {
-			continue // unchanged; declaring its queue again would resume the queue if it is paused
+		previous, existed := n.config.Connectors[name]
+		if reflect.DeepEqual(k, previous) {
+			continue
 		}
 		s := catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
+		if q := n.store.Queues.Find([]byte(connector.QueueOf(name))); q != nil && existed && k.Paused == previous.Paused {
+			s.Paused = q.Settings().Paused // an operator may have paused or resumed the connector
+		}
 		if err := n.store.Queues.Declare(ctx, connector.QueueOf(name), s); err != nil {
 			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}

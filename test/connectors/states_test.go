@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -185,5 +186,56 @@ done
 	lines, _ := os.ReadFile(log)
 	if first, second := strings.Index(string(lines), "first"), strings.Index(string(lines), "second"); first < 0 || second < first {
 		t.Errorf("the program accepted:\n%s", lines)
+	}
+}
+
+// An operator pauses a connector to edit its routes. The reload must not start sending.
+func TestReloadKeepsConnectorPaused(t *testing.T) {
+	t.Parallel()
+	const url = "url=http://127.0.0.1:1"
+	s := startSite(t, url, "out=a/#")
+	s.post("queues/connector.far/pause", struct{}{})
+	for _, step := range []struct {
+		setting string
+		paused  bool
+	}{{"timeout=9s", true}, {"paused=true", true}, {"paused=false", false}} {
+		s.reload(farSettings(url, "out=b/#", step.setting)...)
+		if state := s.state().State; (state == "paused") != step.paused {
+			t.Errorf("the state after a reload with %s is %s", step.setting, state)
+		}
+	}
+}
+
+// With storage.sync_interval, a power loss can discard the newest messages. An endpoint that has
+// seen them must not take later messages with the same offsets for duplicates.
+func TestMessageIDIsNotReusedAfterPowerLoss(t *testing.T) {
+	t.Parallel()
+	ids := make(chan string, 10)
+	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { ids <- r.Header.Get("Webhook-Id") }))
+	defer hook.Close()
+	settings := append(farSettings("url="+hook.URL, "out=#"), "storage.sync_interval=10s", "history.enabled=false")
+	n := startEditableNode(t, nil, settings...)
+	n.stop()
+	dir, synced := n.loadConfig(nil).Node.DataDir, t.TempDir()
+	if err := os.CopyFS(synced, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	seen := map[string]bool{}
+	for range 2 {
+		if err := errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(synced))); err != nil {
+			t.Fatal(err)
+		}
+		n.restart(settings...)
+		n.join("publisher").Publish(wire.Publish{Topic: "a", Payload: "1", QoS: 1})
+		select {
+		case id := <-ids:
+			if seen[id] {
+				t.Errorf("two messages have the ID %s", id)
+			}
+			seen[id] = true
+		case <-time.After(patience):
+			t.Fatal("the webhook received no request")
+		}
+		n.stop()
 	}
 }
